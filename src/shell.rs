@@ -48,6 +48,7 @@ pub mod columns;
 mod command;
 mod command_table;
 mod complete;
+mod delete;
 mod editor;
 pub mod exit;
 mod export_format;
@@ -78,6 +79,7 @@ mod top;
 mod txn;
 mod type_ahead;
 mod undo;
+mod usage;
 
 #[doc(hidden)]
 pub use self::progress::Progress;

@@ -46,10 +46,10 @@ pub(crate) use self::reservation::Reservation;
 pub use self::security::Security;
 pub use self::service::Service;
 pub use self::state::NodeState;
-pub(crate) use self::view::without_blocking;
 pub use self::view::{
     ChangeId, ChangeKind, History, KeyValue, LeaseKeys, Leases, NotKept, Scan, Version, View,
 };
+pub(crate) use self::view::{Measurement, Usage, without_blocking};
 pub use self::watch::{Batch, Event, Feed, Watch, WatchStream, Watching};
 pub use crate::api::problem::Applied;
 use crate::types::{

@@ -348,6 +348,7 @@ fn grows_state(operation: &Operation) -> bool {
         Operation::Judged(judged) => grows_state(&judged.operation),
         Operation::Delete { .. }
         | Operation::DeleteRange { .. }
+        | Operation::DeleteRangeUpTo { .. }
         | Operation::Expire
         | Operation::Retain(_)
         | Operation::BoundHistory(_)

@@ -32,6 +32,7 @@ mod receive;
 pub(crate) mod reorder;
 #[cfg(test)]
 mod tests;
+mod totals;
 mod view;
 mod wall_clock;
 
@@ -129,6 +130,8 @@ pub struct StorageActor {
     compacting: Option<u64>,
     /// Whether the next compaction step is scheduled.
     is_compaction_step_scheduled: bool,
+    /// Whether the next step of adding totals is scheduled.
+    is_adding_totals: bool,
     /// Whether the actor is closing, in which case checkpoints no longer wait for space.
     closing: bool,
     space: Arc<Space>,
@@ -165,6 +168,7 @@ impl StorageActor {
             needs_burst_checkpoint: false,
             compacting: None,
             is_compaction_step_scheduled: false,
+            is_adding_totals: false,
             closing: false,
             space,
             metrics,

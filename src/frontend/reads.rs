@@ -16,14 +16,11 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 pub(crate) use self::cursor::{BATCH_BYTES, BATCH_KEYS, Cursor};
-use crate::actors::messages::{RequestError, View, without_blocking};
-use crate::types::{Key, KeyRange, Record};
+use crate::actors::messages::{Measurement, RequestError, Usage, View, without_blocking};
+use crate::types::{Key, Record};
 
 /// The maximum number of threads that wait for the disk: a common depth of a device's queue.
 const POOL_THREADS: usize = 32;
-
-/// The number of keys that are counted at a time. Counting copies nothing, so this takes about as long as a batch of a scan.
-const COUNT_BATCH_KEYS: u64 = 1_024;
 
 /// The threads of the process for blocking reads. They start on demand, and exit after a few idle seconds.
 static POOL: LazyLock<Runtime> = LazyLock::new(|| {
@@ -60,22 +57,23 @@ impl Reads {
         self.run(view, key, |view, key| view.get(key)).await
     }
 
-    /// Counts a batch of keys at the start of `range`, and advances the range past them. Returns their number, and whether
-    /// more may follow. The caller should then yield to other tasks.
-    pub async fn count_batch(
+    /// Advances a measurement. If there is no result yet, the caller should yield to other tasks and call again.
+    pub async fn measure(
         &self,
         view: &Arc<dyn View>,
-        range: &mut KeyRange,
-    ) -> Result<(u64, bool), RequestError> {
-        if range.is_empty() {
-            return Ok((0, false));
+        measurement: &mut Measurement,
+    ) -> Result<Option<Usage>, RequestError> {
+        if measurement.range().is_empty() {
+            return Ok(Some(Usage::default()));
         }
-        let (count, last) =
-            self.run(view, range, |view, range| view.count(range, COUNT_BATCH_KEYS)).await?;
-        if let Some(last) = &last {
-            range.advance_past(last, false);
-        }
-        Ok((count, last.is_some()))
+        let (usage, advanced) = self
+            .run(view, measurement, |view, measurement| {
+                let mut advanced = measurement.clone();
+                Ok((view.measure(&mut advanced)?, advanced))
+            })
+            .await?;
+        *measurement = advanced;
+        Ok(usage)
     }
 
     /// Returns `read(view, input)`. `read` may be called twice, so it must have no side effects.

@@ -62,6 +62,7 @@ static FILES: &[(&str, &str)] = embed![
     "pages/keys/history.js",
     "pages/keys/key.js",
     "pages/keys/tree.js",
+    "pages/keys/usage.js",
     "pages/leases.js",
     "pages/watch.js",
     "ui/comparison.js",

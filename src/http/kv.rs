@@ -16,12 +16,12 @@ use super::contract::parameters::{DELETE_KEY, ONE_KEY, PUT_KEY, Parameter, READ_
 use super::error::{Code, HandlerResult, Problem};
 use super::protocol::body::{RequestBody, SizeLimit};
 use super::protocol::headers::{self, DELETED, Representation};
+use crate::api::write::DeletedRange;
 
 use super::protocol::reply::Reply;
 use super::protocol::target::{self, Params};
-use super::replay;
-use super::{State, node};
-use crate::api::write::{DeletedRange, Written};
+use super::{State, node, replay};
+use crate::api::write::{DeletedBatch, Written};
 use crate::types::{
     Condition, Expiry, Key, Lifetime, NotOwner, Operation, Outcome, RequestId, Revision,
 };
@@ -143,11 +143,25 @@ pub async fn execute_delete(
     request: &HttpRequest,
     state: &State,
 ) -> Result<DeletedRange, Problem> {
+    let DeletedBatch { deleted, revision, .. } =
+        execute_range_delete(operation, request_id, params, request, state).await?;
+    Ok(DeletedRange { deleted, revision })
+}
+
+/// Works like [`execute_delete`], and also reports whether a limit has left keys.
+pub async fn execute_range_delete(
+    operation: Operation,
+    request_id: Option<RequestId>,
+    params: &Params,
+    request: &HttpRequest,
+    state: &State,
+) -> Result<DeletedBatch, Problem> {
     let forward = state.should_forward(params.flag("redirect")?);
     let hold = state.admission.hold();
     let outcome = execute_write(operation, request_id, forward, hold, request, state).await?;
     match outcome.unstamped() {
-        Outcome::Deleted { count: deleted, revision } => Ok(DeletedRange { deleted, revision }),
+        Outcome::Deleted { count, revision } => Ok(DeletedBatch::new(count, revision, false)),
+        Outcome::PartlyDeleted { count, revision } => Ok(DeletedBatch::new(count, revision, true)),
         outcome => Err(outcome_to_problem(outcome)),
     }
 }

@@ -10,6 +10,7 @@ pub(crate) mod cursor;
 pub(crate) mod ndjson;
 pub(crate) mod page;
 pub(crate) mod pins;
+mod usage;
 
 use actix_web::HttpRequest;
 use actix_web::body::BoxBody;
@@ -21,13 +22,13 @@ use tokio::time::Instant;
 use super::admission::Permit;
 use super::contract::parameters::{DELETE_RANGE, RANGE, READ_RANGE};
 use super::error::{Code, HandlerResult, Problem};
-use super::kv::execute_delete;
-use super::kv::history;
+use super::kv::{execute_range_delete, history};
 use super::protocol::headers;
 use super::protocol::reply::Reply;
 use super::protocol::target::{self, Params};
 use super::{State, access_control, node};
 use crate::actors::messages::ReadView;
+use crate::api::write::{DeletedBatch, DeletedRange};
 use crate::frontend::node::log_range_delete;
 use crate::types::{Condition, KeyRange, Operation, Revision};
 use cursor::{Cursor, ScanPlan};
@@ -47,7 +48,7 @@ pub fn is_range_request(request: &HttpRequest) -> bool {
         && names().all(|name| name != "key")
 }
 
-/// `GET`: returns a page of a range, the whole range as NDJSON, or its key count.
+/// `GET`: returns a page of a range, the whole range as NDJSON, its key count or its usage.
 pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
     let params = Params::parse(request.uri().query(), &[RANGE, READ_RANGE])?;
     let deadline = Instant::now() + state.options.timeouts.request;
@@ -74,8 +75,8 @@ pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
     checked.map_err(|error| Problem::from_node(error, request))?;
     let mut hold = state.admission.hold();
     let vary = (header::VARY, HeaderValue::from_static("accept"));
-    if is_ndjson {
-        let revision = view.revision();
+    let revision = view.revision();
+    if is_ndjson && !plan.usage {
         let auth = access_control::StreamAuth::capture(state);
         let revoked = access_control::revocation(state, plan.range.clone());
         let revoked = Box::pin(async move { auth.explain(revoked.await).into() });
@@ -92,19 +93,29 @@ pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
         let reply = Reply::stream(headers::NDJSON, BoxBody::new(lines)).header(vary.0, vary.1);
         return Ok(reply.stale_for(stale_for).revision(revision));
     }
-    let limit = limit.unwrap_or(DEFAULT_LIMIT).min(state.options.limits.max_scan_results);
-    let page = page::build(&state.reads, &view, plan, limit, deadline, &mut hold).await;
-    let page = page.map_err(|error| error.into_problem(request))?;
-    let revision = view.revision();
-    let next = page.next.as_ref().map(|remaining| {
+    let max_limit = state.options.limits.max_scan_results;
+    let to_cursor = |remaining| {
         state.pinned_views.pin(read);
-        Cursor { revision, fingerprint, remaining: remaining.clone() }.encode()
-    });
-    let reply = page_reply(page, next, revision).holding(hold).header(vary.0, vary.1);
-    Ok(reply.stale_for(stale_for).revision(revision))
+        Cursor { revision, fingerprint, remaining }.encode()
+    };
+    let reply = if plan.usage {
+        let limit = limit.unwrap_or(max_limit).min(max_limit);
+        let page =
+            usage::build(&state.reads, &view.uncached(), plan, limit, deadline, &mut hold).await;
+        let (mut usage, remaining) = page.map_err(|error| error.into_problem(request))?;
+        usage.next = remaining.map(to_cursor);
+        Reply::sorted_json(&usage)
+    } else {
+        let limit = limit.unwrap_or(DEFAULT_LIMIT).min(max_limit);
+        let page = page::build(&state.reads, &view, plan, limit, deadline, &mut hold).await;
+        let mut page = page.map_err(|error| error.into_problem(request))?;
+        let next = page.next.take().map(to_cursor);
+        page_reply(page, next, revision)
+    };
+    Ok(reply.holding(hold).header(vary.0, vary.1).stale_for(stale_for).revision(revision))
 }
 
-/// `DELETE`: removes every key of a range in one write.
+/// `DELETE`: removes the keys of a range, or the first `limit`, in one write.
 pub async fn delete(request: &HttpRequest, state: &State) -> HandlerResult {
     let params = Params::parse(request.uri().query(), &[DELETE_RANGE])?;
     let range = parse_plan(&params)?.range;
@@ -115,12 +126,19 @@ pub async fn delete(request: &HttpRequest, state: &State) -> HandlerResult {
         ));
     }
     let request_id = headers::idempotency_key(request.headers())?;
-    let operation = Operation::DeleteRange { range };
-    let deleted = execute_delete(operation, request_id, &params, request, state).await?;
-    log_range_delete(deleted.deleted, deleted.revision);
-    Ok(Reply::sorted_json(&deleted)
-        .header(headers::DELETED, deleted.deleted)
-        .revision(deleted.revision))
+    let limit = params.count("limit")?;
+    let operation = match limit {
+        Some(limit) => Operation::DeleteRangeUpTo { range, limit: limit as u64 },
+        None => Operation::DeleteRange { range },
+    };
+    let batch = execute_range_delete(operation, request_id, &params, request, state).await?;
+    let DeletedBatch { deleted, revision, .. } = batch;
+    log_range_delete(deleted, revision);
+    let reply = match limit {
+        Some(_) => Reply::sorted_json(&batch),
+        None => Reply::sorted_json(&DeletedRange { deleted, revision }),
+    };
+    Ok(reply.header(headers::DELETED, deleted).revision(revision))
 }
 
 /// Handles `count_only`: counts the keys of the whole range and returns no items.
@@ -130,7 +148,7 @@ async fn count(
     state: &State,
     deadline: Instant,
 ) -> HandlerResult {
-    for name in ["limit", "cursor", "delimiter", "reverse", "keys_only"] {
+    for name in ["limit", "cursor", "delimiter", "reverse", "keys_only", "usage"] {
         if params.has(name) {
             return Err(Problem::parameter(name, "cannot be combined with count_only"));
         }
@@ -138,8 +156,9 @@ async fn count(
     let plan = parse_plan(params)?;
     let (view, _permit) = history::read(params, request, state).await?;
     // `uncached` bypasses the page cache.
-    let count = page::count(&state.reads, &view.view.uncached(), &plan.range, deadline).await;
-    let count = count.map_err(|error| error.into_problem(request))?;
+    let count =
+        usage::measure(&state.reads, &view.view.uncached(), plan.range, false, deadline).await;
+    let count = count.map_err(|error| error.into_problem(request))?.keys;
     let revision = view.view.revision();
     let document = json!({ "items": [], "next": null, "revision": revision, "count": count });
     Ok(Reply::json(&document).stale_for(view.stale_for).revision(revision))
@@ -187,6 +206,7 @@ fn parse_plan(params: &Params) -> Result<ScanPlan, Problem> {
         range,
         reverse: params.flag("reverse")?,
         keys_only: params.flag("keys_only")?,
+        usage: params.flag("usage")?,
         delimiter,
         prefix_len: params.bytes("prefix").unwrap_or_default().len(),
     })
@@ -219,6 +239,12 @@ fn parse_cursor(token: &[u8], params: &Params) -> Result<Cursor, Problem> {
     })?;
     if params.revision("revision")?.is_some_and(|revision| revision != cursor.revision) {
         return Err(Problem::parameter("revision", "differs from the cursor's revision; omit it"));
+    }
+    if params.has("usage") && params.flag("usage")? != cursor.remaining.usage {
+        return Err(Problem::parameter(
+            "cursor",
+            "belongs to a scan with a different value of usage",
+        ));
     }
     let has_no_scan_params = !SCAN_PARAMETERS.iter().any(|name| params.has(name));
     if has_no_scan_params || scan_fingerprint(params) == cursor.fingerprint {

@@ -54,6 +54,13 @@ pub enum Command {
         prefix: Vec<u8>,
         /// Skip the confirmation, even if all keys are removed.
         confirmed: bool,
+        is_batched: bool,
+    },
+    /// Shows the size of a prefix and of its folders.
+    Usage {
+        scan: Scan,
+        delimiter: Vec<u8>,
+        limit: Limit,
     },
     /// Lists keys. `limit` applies to all pages together.
     Scan {

@@ -102,13 +102,21 @@ commands![
             options: &[
                 option("--prefix", "PREFIX", "atomically delete all keys with this prefix"),
                 IF_REVISION,
-                flag("--yes", "skip the confirmation when deleting all keys (--prefix \"\")"),
+                flag(
+                    "--batch",
+                    "delete the prefix in many small writes: not atomic, but other requests need not wait"
+                ),
+                flag(
+                    "--yes",
+                    "skip the confirmation for a large prefix, or for all keys (--prefix \"\")"
+                ),
             ],
             arguments: 0..=1,
             examples: &[
                 "delete greeting",
                 "delete greeting --if-revision 7",
                 "delete --prefix tmp/",
+                "delete --prefix events/ --batch",
                 "delete --prefix \"\" --yes",
             ],
         }
@@ -138,6 +146,7 @@ commands![
             ],
         }
     ),
+    (Parser::Args(parsers::usage), maintenance::USAGE),
     (
         Parser::Args(parsers::ttl),
         Spec {

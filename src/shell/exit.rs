@@ -143,7 +143,9 @@ fn hint_for_code(code: &str) -> Option<&'static str> {
         }
         "unknown_node" => "`members` lists the nodes",
         "node_conflict" => "choose another ID, or `remove` the node that uses this one",
-        "storage_full" => "`delete` keys or free disk space; writes then resume automatically",
+        "storage_full" => {
+            "`delete` keys or free disk space; writes then resume automatically. `du` shows the largest prefixes"
+        }
         "overloaded" => {
             "retry in a moment; see the node's limits.* settings, and `user list` for rate limits"
         }

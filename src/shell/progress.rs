@@ -2,7 +2,7 @@
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// A progress bar that shows the bytes processed, and the total if known. It is cleared on drop.
+/// A progress bar that shows the bytes or keys processed, and the total if known. It is cleared on drop.
 pub struct Progress(ProgressBar);
 
 impl Progress {
@@ -15,6 +15,22 @@ impl Progress {
             }
             None => (ProgressBar::new_spinner(), "{msg} {bytes}, {bytes_per_sec}"),
         };
+        Progress::styled(bar, label, template)
+    }
+
+    /// Works like `new`, but counts keys.
+    pub fn of_keys(label: &'static str, total_keys: Option<u64>) -> Progress {
+        let (bar, template) = match total_keys {
+            Some(total) => (
+                ProgressBar::new(total),
+                "{msg} {wide_bar} {human_pos} of {human_len} keys, {eta} left",
+            ),
+            None => (ProgressBar::new_spinner(), "{msg} {human_pos} keys"),
+        };
+        Progress::styled(bar, label, template)
+    }
+
+    fn styled(bar: ProgressBar, label: &'static str, template: &str) -> Progress {
         let style = ProgressStyle::with_template(template);
         bar.set_style(style.expect("the progress template is valid"));
         bar.set_message(label);
@@ -26,8 +42,8 @@ impl Progress {
         self.set(done_bytes);
     }
 
-    pub fn set(&self, done_bytes: u64) {
-        self.0.set_position(done_bytes);
+    pub fn set(&self, done: u64) {
+        self.0.set_position(done);
     }
 }
 

@@ -108,6 +108,7 @@ impl Session {
                 Command::Get { .. }
                     | Command::TimeToLive { .. }
                     | Command::Scan { .. }
+                    | Command::Usage { .. }
                     | Command::History { .. }
                     | Command::Diff { .. }
                     | Command::Watch(_)
@@ -206,24 +207,11 @@ impl Session {
                     || json!({ "deleted": number, "revision": deleted.revision }),
                 )
             }
-            Command::DeletePrefix { prefix, confirmed } => {
-                if prefix.is_empty() && !confirmed {
-                    self.confirm("This deletes all keys in the store.")?;
-                }
-                let result = self.client.delete_prefix(&prefix).await?;
-                if result.deleted == 0 {
-                    print::note_wildcard(&prefix);
-                } else if self.is_terminal {
-                    let (prefix, revision) =
-                        (super::lexer::quote(&prefix), result.revision.saturating_sub(1));
-                    print::note(&format!(
-                        "to reverse this: undo --prefix {prefix} --revision {revision}"
-                    ));
-                }
-                self.print_result(
-                    || format!("OK deleted {}\n", result.deleted),
-                    || json!({ "deleted": result.deleted, "revision": result.revision }),
-                )
+            Command::DeletePrefix { prefix, confirmed, is_batched } => {
+                self.delete_prefix(&prefix, confirmed, is_batched).await
+            }
+            Command::Usage { scan, delimiter, limit } => {
+                self.usage(scan, &delimiter, self.max_items(limit)).await
             }
             Command::Scan { scan, limit } => self.scan(scan, self.max_items(limit)).await,
             Command::TimeToLive { key } => self.time_to_live(key).await,
@@ -303,13 +291,17 @@ impl Session {
 
     /// Prompts for confirmation before deleting all keys. Without a terminal, `--yes` is required instead.
     pub(super) fn confirm(&self, consequence: &str) -> Result<(), Failure> {
-        if self.mode == Mode::Pipe || !io::stdin().is_terminal() {
+        if !self.can_prompt() {
             return Err(Failure::Unsure);
         }
         match editor::prompt_line(&format!("{consequence} Type yes to continue: "))?.as_str() {
             "yes" => Ok(()),
             _ => Err(Failure::Refused),
         }
+    }
+
+    pub(super) fn can_prompt(&self) -> bool {
+        self.mode != Mode::Pipe && io::stdin().is_terminal()
     }
 
     /// Prints a result in the current format. `text` must end with a newline; a JSON document gets one.

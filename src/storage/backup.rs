@@ -201,6 +201,7 @@ struct Record<'p> {
 #[derive(Default)]
 #[doc(hidden)]
 pub struct StreamValidator {
+    version: u8,
     sequence: u64,
     records: u64,
     crc: crc32fast::Hasher,
@@ -226,7 +227,7 @@ impl StreamValidator {
             return Err(corrupt("the chunk is empty, or follows the last chunk"));
         };
         match kind {
-            HEADER if sequence == 0 => check_header(body)?,
+            HEADER if sequence == 0 => self.version = check_header(body)?,
             RECORDS if sequence > 0 => self.records += read_records(body, sequence, on_record)?,
             TRAILER if sequence > 0 => self.metadata = Some(self.read_trailer(chunk)?),
             _ => return Err(corrupt("unexpected chunk kind")),
@@ -253,9 +254,10 @@ impl StreamValidator {
     }
 }
 
-fn check_header(body: &[u8]) -> Result<(), ImportError> {
+/// Returns the version of the stream.
+fn check_header(body: &[u8]) -> Result<u8, ImportError> {
     match body.strip_prefix(&MAGIC) {
-        Some([OLDEST_VERSION..=NEWEST_VERSION]) => Ok(()),
+        Some(&[version @ OLDEST_VERSION..=NEWEST_VERSION]) => Ok(version),
         Some([found]) => Err(ImportError::Version { found: *found }),
         _ => Err(ImportError::Damaged { sequence: 0, what: "invalid snapshot header" }),
     }

@@ -14,11 +14,13 @@
 
 pub(crate) mod append;
 pub(crate) mod bulk_remove;
+pub(crate) mod bulk_replace;
 pub(crate) mod node;
 pub(crate) mod overwrite;
 mod prefetch;
 pub(crate) mod rebalance;
 pub(crate) mod split;
+pub(crate) mod totals;
 
 use std::cell::OnceCell;
 
@@ -26,6 +28,7 @@ pub use self::prefetch::{PREFETCH_KEYS, prefetch, read_ahead};
 use crate::storage::btree::append::{Edge, append, is_after_last_key};
 use crate::storage::btree::node::{
     Cell, MAX_INLINE_VALUE_BYTES, MAX_TREE_KEY_BYTES, MAX_VALUE_HEAD_BYTES, Node, NodeMut, Payload,
+    Summary, Totals,
 };
 use crate::storage::btree::overwrite::{Body, KeptBody, Present, PutResult};
 use crate::storage::btree::rebalance::UNDERFULL_BYTES;
@@ -43,6 +46,7 @@ pub struct PathStep {
     at: PageRef,
     slot: usize,
     child: PageRef,
+    summary: Summary,
 }
 
 /// Finds `key` and passes the payload of its cell to `read`.
@@ -134,18 +138,21 @@ pub fn replace(
     };
     let mut value = std::mem::take(&mut draft.value_buffer);
     value.clear();
-    let kept_body = &OnceCell::new();
+    let kept = OnceCell::new();
     let should_set = match position {
         None => decide(None, &mut value),
         Some(KeyPosition { leaf, found, .. }) => {
             let page = draft.page(leaf, guard)?;
             let current = found.ok().map(|slot| Node::new(&page).payload(slot));
-            decide(current.map(|payload| Present { payload, draft, guard, kept_body }), &mut value)
+            decide(
+                current.map(|payload| Present { payload, draft, guard, kept: &kept }),
+                &mut value,
+            )
         }
     }?;
-    let kept_body = kept_body.get().copied();
     let result = match should_set {
         true => {
+            let kept_body = kept.into_inner().map(|kept| kept.register(draft));
             draft.kept_page = kept_body.map(|kept_body| kept_body.page);
             let was_present = put_at(draft, tree, position, key, &mut value, body, guard);
             draft.kept_page = None;
@@ -170,18 +177,23 @@ fn put_at(
 ) -> Result<bool, StorageError> {
     debug_assert!(check_size(key, head, body.len_bytes()).is_ok());
     let len = head.len() + body.len_bytes();
+    let kept_remainder;
     let payload = match body {
         Body::Bytes(body) if len <= MAX_INLINE_VALUE_BYTES => {
             head.extend_from_slice(body);
             Payload::Inline(head)
         }
         Body::Bytes(body) => {
+            let remainder_bytes =
+                if draft.allows_remainders { node::remainder_len(body.len()) } else { 0 };
+            let (body, remainder) = body.split_at(body.len() - remainder_bytes);
             let page = draft.create_value(body, guard)?;
-            Payload::Overflow { head, len_bytes: len as u32, page }
+            Payload::Overflow { head, len_bytes: len as u32, page, remainder }
         }
         Body::Kept(KeptBody { page, .. }) => {
             debug_assert!(len > MAX_INLINE_VALUE_BYTES);
-            Payload::Overflow { head, len_bytes: len as u32, page }
+            kept_remainder = draft.kept_remainders.remove(&page).unwrap_or_default();
+            Payload::Overflow { head, len_bytes: len as u32, page, remainder: &kept_remainder }
         }
     };
     let was_present = match (tree.root, position) {
@@ -227,7 +239,7 @@ pub fn clear(draft: &mut Draft, tree: &mut Tree) -> Result<(), StorageError> {
         let mut overflow_pages = Vec::new();
         for slot in 0..node.count() {
             match node.payload(slot) {
-                Payload::Child(child) => nodes.push((child, Some(node.level() - 1))),
+                Payload::Child(child, _) => nodes.push((child, Some(node.level() - 1))),
                 Payload::Overflow { page, .. } => overflow_pages.push(page),
                 Payload::Inline(_) => {}
             }
@@ -277,15 +289,27 @@ fn try_in_place(
     new: Option<Payload<'_>>,
     guard: &Guard,
 ) -> Result<Option<bool>, StorageError> {
+    // Appends bypass the branches, so the totals of the last leaf are left to the commit.
+    let change = if !is_last && draft.path.last().is_some_and(|step| step.summary.known().is_some())
+    {
+        let page = draft.page(leaf, guard)?;
+        let old = found.ok().map(|slot| Node::new(&page).payload(slot));
+        Some([old, new].map(|it| it.map(|it| Totals::of_record(key.len(), it)).unwrap_or_default()))
+    } else {
+        None
+    };
     let result = try_edit_leaf(draft, leaf, found, key, new, guard)?;
     let Some((was_present, new_leaf)) = result else { return Ok(None) };
+    if new.is_none() && !was_present {
+        return Ok(Some(false));
+    }
     let path = std::mem::take(&mut draft.path);
     // A key was inserted into the last leaf, so cache the right edge for further appends. The leaf did not move, so
     // the transaction had already copied it, and with it all branches above it.
     if is_last && new.is_some() && (was_present, new_leaf) == (false, leaf) {
         draft.edges.record(Edge { root, parent: path.last().map(|step| step.at), leaf });
     }
-    if let Some(root) = relink(draft, &path, new_leaf, guard)? {
+    if let Some(root) = relink(draft, &path, new_leaf, change, guard)? {
         tree.root = Some(root);
     }
     draft.path = path;
@@ -324,7 +348,7 @@ fn descend(
         let slot = node.child_slot(key);
         is_last &= slot + 1 == node.count();
         let (child, level) = (node.child(slot), node.level() - 1);
-        path.push(PathStep { at, slot, child });
+        path.push(PathStep { at, slot, child, summary: node.summary(slot) });
         at = child;
         page = draft.child(at, level, guard)?;
     }
@@ -379,23 +403,27 @@ fn try_edit_leaf(
 pub fn overflow_page(payload: Payload<'_>) -> Option<PageRef> {
     match payload {
         Payload::Overflow { page, .. } => Some(page),
-        Payload::Inline(_) | Payload::Child(_) => None,
+        Payload::Inline(_) | Payload::Child(..) => None,
     }
 }
 
 /// Points the last branch of `path` to `child` and propagates the change upward. Returns the root if the change
-/// propagated through the whole path.
+/// propagated through the whole path. `change` has the totals of the old and the new record; without it, totals become pending.
 fn relink(
     draft: &mut Draft,
     path: &[PathStep],
     mut child: PageRef,
+    mut change: Option<[Totals; 2]>,
     guard: &Guard,
 ) -> Result<Option<PageRef>, StorageError> {
     for step in path.iter().rev() {
-        if step.child == child {
+        let summary = step.summary.after(change);
+        change = change.filter(|_| summary.known().is_some());
+        if (step.child, step.summary) == (child, summary) {
             return Ok(None);
         }
-        let set_child = |bytes: &mut [u8]| NodeMut::new(bytes).set_child(step.slot, child);
+        let set_child =
+            |bytes: &mut [u8]| NodeMut::new(bytes).set_child_with(step.slot, child, summary);
         child = draft.edit(step.at, guard, set_child)?;
     }
     Ok(Some(child))

@@ -28,6 +28,7 @@
 //! * `transact`: transactions of the HTTP API, whose outcome contains what they read.
 //! * `nested`: nested transactions. Their outcome contains only the path taken, and the front end builds the response
 //!   from history.
+//! * `range_delete`, `usage`: deletion and measurement of whole ranges.
 //! * `by_change`: records in the order of their last modification, for export as an etcd file.
 //! * `deadlines`, `leases`: expiry of records, and of leases with their attached keys. Both expire through log entries,
 //!   never by a node's own clock.
@@ -60,6 +61,7 @@ mod member_attributes;
 mod nested;
 mod outcome;
 mod prefetch;
+mod range_delete;
 pub mod replica;
 mod retention;
 mod revision_times;
@@ -69,6 +71,7 @@ mod tests;
 mod time_window;
 mod tombstones;
 mod transact;
+mod usage;
 mod versions;
 mod view;
 mod watch_backlog;
@@ -91,6 +94,7 @@ pub use self::layout::BadBytes;
 use self::replica::Replica;
 use self::retention::Policy;
 use self::tombstones::Tombstones;
+pub use self::usage::{Measurement, Usage};
 pub use self::versions::{Version, Versions};
 pub use self::view::{KvReader, KvSnapshot, Records};
 use super::TreeId;
@@ -108,7 +112,7 @@ use crate::types::{
 pub const FILE: &str = "conure.db";
 
 /// The records, by key.
-pub(crate) const KV: TreeId = TreeId::new(0);
+pub(crate) const KV: TreeId = super::store::root::RECORDS;
 /// Internal state that does not fit into the metadata of the root, such as the membership and the access table.
 pub(crate) const SYSTEM: TreeId = TreeId::new(1);
 /// The change index, which holds history: each change with the record that it replaced, by revision. Trees 2 and 3

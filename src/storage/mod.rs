@@ -25,6 +25,8 @@
 //!   overwrite     access to the value that a put replaces
 //!   prefetch      early loading of the nodes that writes will need
 //!   bulk_remove   removal of key ranges
+//!   bulk_replace  replacement of consecutive values
+//!   totals        the number and size of the live records below each branch cell
 //! store           commits and space accounting
 //!   root          the result of a commit: trees and metadata
 //!   txn           atomic write transactions
@@ -37,6 +39,7 @@
 //!   walk          traversal that verifies and accounts for every page
 //!   check         the same traversal on an open store
 //!   scrub         incremental verification of all pages while the store is in use
+//! record_head     the part of a record's encoding that the totals depend on
 //! error           errors, classified by how the caller must react
 //! ```
 //!
@@ -79,6 +82,7 @@ pub mod kv;
 #[doc(hidden)]
 pub mod log;
 mod pages;
+mod record_head;
 #[doc(hidden)]
 pub mod reserve;
 #[cfg(feature = "rocksdb")]

@@ -32,6 +32,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 
 use crate::planted_bugs::{PlantedBug, planted};
+use crate::storage::btree::totals;
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
 use crate::storage::pages::cache::pin;
@@ -181,6 +182,22 @@ impl Store {
     /// See [`StoreStats::dirty_bytes`].
     pub fn dirty_bytes(&self) -> u64 {
         self.dirty.bytes() + self.in_flight.as_ref().map_or(0, |pending| pending.bytes)
+    }
+
+    /// Adds totals to a few of the branch cells that an older format wrote, in one commit. Returns whether there were any.
+    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
+    pub(crate) fn add_totals(&mut self, max_leaves: usize) -> Result<bool, StorageError> {
+        if self.root().format < root::TOTALS_FORMAT {
+            return Ok(false);
+        }
+        let committed = self.snapshot().uncached();
+        let mut txn = self.begin();
+        let has_added = txn.change(root::RECORDS, |draft, tree| {
+            totals::add_missing(draft, tree, &committed, max_leaves)
+        })?;
+        drop(committed);
+        txn.commit()?;
+        Ok(has_added)
     }
 
     /// Runs one step of returning the memory of cold pages to the OS.

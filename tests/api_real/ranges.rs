@@ -13,6 +13,8 @@ cases! {
     "| `reverse=true` |" => reverse_returns_descending_order,
     "| `keys_only=true` |" => keys_only_omits_values,
     "| `count_only=true` |" => count_only_returns_count,
+    "| `usage=true` |" => usage_measures_folders_in_pages,
+    "With `limit=N`, a delete removes only" => delete_stops_at_limit,
     "| `delimiter=/` |" => delimiter_groups_common_prefixes,
     "| `cursor=C` |" => cursor_continues_at_same_revision,
     "With `Accept: application/x-ndjson`, the whole range is streamed" => ndjson_streams_whole_range,
@@ -91,6 +93,42 @@ async fn count_only_returns_count(fixture: &Fixture) {
     store(fixture, "count/", &["a", "b", "c"]).await;
     let count = fixture.get_json("/kv?prefix=count/&count_only=true").await;
     assert_eq!((&count["count"], &count["items"]), (&json!(3), &json!([])));
+}
+
+async fn usage_measures_folders_in_pages(fixture: &Fixture) {
+    store(fixture, "u/", &["a", "b/1", "b/2/3", "c/1", "d/1"]).await;
+    fixture.delete("/kv/u/d/1").await;
+    let totals = |page: &Value| json!([page["count"], page["bytes"], page["common_prefixes"]]);
+    assert_eq!(totals(&fixture.get_json("/kv?prefix=u/&usage").await), json!([4, 32, []]));
+    let cut = fixture.get_json("/kv?prefix=u/&usage&delimiter=/&start=u/b/2&end=u/c&reverse").await;
+    assert_eq!(totals(&cut), json!([1, 12, [{ "prefix": "u/b/", "count": 1, "bytes": 12 }]]));
+    let first = fixture.get_json("/kv?prefix=u/&usage&delimiter=/&limit=1").await;
+    assert_eq!(totals(&first), json!([4, 32, [{ "prefix": "u/b/", "count": 2, "bytes": 20 }]]));
+    fixture.delete("/kv?prefix=u/").await;
+    let rest = fixture.get_json(&format!("/kv?cursor={}", first["next"].as_str().unwrap())).await;
+    assert_eq!(totals(&rest), json!([1, 8, [{ "prefix": "u/c/", "count": 1, "bytes": 8 }]]));
+    assert_eq!(rest["next"], Value::Null);
+    let past =
+        fixture.get_json(&format!("/kv?prefix=u/&usage&revision={}", first["revision"])).await;
+    assert_eq!(totals(&past), json!([4, 32, []]));
+    fixture.get("/kv?prefix=u/&usage&count_only").await.assert_problem(400, "bad_parameter");
+}
+
+async fn delete_stops_at_limit(fixture: &Fixture) {
+    store(fixture, "batch/", &["a", "b", "c", "d"]).await;
+    fixture.delete("/kv?prefix=batch/&limit=0").await.assert_problem(400, "bad_parameter");
+    fixture.delete("/kv?limit=1").await.assert_problem(400, "missing_key");
+    for (sequence, more, left) in
+        [(1, true, &["c", "d"][..]), (1, true, &["c", "d"]), (2, false, &[])]
+    {
+        let id = format!("Idempotency-Key: batches:{sequence}");
+        let reply = fixture.send("DELETE", "/kv?prefix=batch/&limit=2", &[&id], None).await;
+        assert_eq!(
+            reply.json(),
+            json!({ "deleted": 2, "more": more, "revision": revision(&reply) })
+        );
+        assert_eq!(keys(&fixture.get_json("/kv?prefix=batch/").await, "batch/"), left);
+    }
 }
 
 async fn delimiter_groups_common_prefixes(fixture: &Fixture) {

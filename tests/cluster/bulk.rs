@@ -1,4 +1,5 @@
-//! Export and import through the real shell: between clusters, with binary data, at the limits, and repeated.
+//! Export and import through the real shell: between clusters, with binary data, at the limits, and repeated. Also `du`
+//! and `delete --batch`.
 
 use std::fs::{self, File};
 use std::process::Output;
@@ -184,4 +185,39 @@ async fn etcd_and_consul_exports_are_imported() {
             combined_output(&refused)
         );
     }
+}
+
+#[tokio::test]
+async fn largest_prefix_is_found_deleted_in_batches_and_restored() {
+    let node =
+        Node::start("node1", &[RELAXED_TIMEOUTS, &["--set=limits.max_scan_results=2"]].concat())
+            .await;
+    node.wait_until_ready().await;
+    let text = async |arguments: &[&str]| combined_output(&shell(&node, arguments).await);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let lines: String =
+        (0..4_001).map(|n| format!("{{\"key\":\"k/{n:04}\",\"value\":\"four\"}}\n")).collect();
+    fs::write(&file, lines).unwrap();
+    text(&["import", file.path().to_str().unwrap()]).await;
+    let (client, mut revision) = (client(vec![node.url()]), 0);
+    for key in [&b"a/1"[..], b"b/333", b"k0", b"\xff/22"] {
+        revision = client.put(key, "", Condition::None).await.unwrap().revision;
+    }
+    let usage = "40010\t4001\tk/\n5\t1\tb/\n4\t1\t\\xff/\n3\t1\ta/\n40024\t4005\t\n";
+    assert_eq!(text(&["du"]).await, usage);
+    assert!(
+        text(&["du", "--limit=1"])
+            .await
+            .starts_with("40010\t4001\tk/\n40024\t4005\t\nshowing the largest 1 of 4")
+    );
+
+    let hint = format!("to reverse this: undo --prefix k/ --revision {revision}");
+    assert_eq!(
+        text(&["delete", "--prefix=k/", "--batch"]).await,
+        format!("OK deleted 4001\n{hint}\n")
+    );
+    assert_eq!(client.status().await.unwrap().revision, revision + 3);
+    assert_eq!(text(&["du", "k"]).await, "2\t1\tk\n");
+    text(&hint.split(' ').skip(3).collect::<Vec<_>>()).await;
+    assert_eq!(text(&["du"]).await, usage);
 }

@@ -82,6 +82,8 @@ async fn each_permission_allows_only_its_requests() {
         ("GET /kv/b?history", None, &[]),
         ("GET /kv?prefix=", None, &[]),
         ("GET /kv?prefix=&count_only", None, &[]),
+        ("GET /kv?prefix=&usage", None, &[]),
+        ("DELETE /kv?prefix=b&limit=1", None, &[]),
         ("PUT /kv/b", Some("v"), &[]),
         ("DELETE /kv/b", None, &[]),
         ("DELETE /kv?prefix=b", None, &[]),

@@ -254,6 +254,8 @@ async fn assert_cluster_opens(release: &str) {
     apis[0].assert_has_records(&expected).await;
     assert_users_and_lease(&apis[0], &expected).await;
     for node in &mut nodes {
+        until("the totals", async || node.log().contains("finished adding totals").then_some(()))
+            .await;
         assert!(node.terminate().await.success());
         check_offline(node.data_dir()).await;
     }

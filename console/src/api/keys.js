@@ -13,7 +13,12 @@ import { session } from "./session.js";
  *   member runs an older release
  * @typedef {{value: Bytes, revision: number, lease?: string, expiresAt?: number}} Stored
  * @typedef {{key: string, isFolder: boolean, lease?: string, expires_at_ms?: number, create_revision?: number, mod_revision?: number, version?: number}} Entry
+ * @typedef {{count: number, bytes: number}} Totals
+ * @typedef {Totals & {folders: Map<string, Totals>, isPartial: boolean}} Usage
  */
+
+/** A page covers `limits.max_scan_results` folders, or 100,000 keys outside folders. */
+const MAX_USAGE_PAGES = 5;
 
 /** @param {string} key @param {AbortSignal} [signal] @returns {Promise<Stored | null>} */
 export async function getKey(key, signal) {
@@ -53,14 +58,33 @@ export async function listKeys({ prefix, start = prefix, delimiter, limit = 1000
   return { entries, next: page.next ? after : following && (after > range.end ? after : range.end) };
 }
 
-/** Counts the keys that the user may read. @param {string} prefix @param {AbortSignal} [signal] */
-export async function countKeys(prefix, signal) {
-  let total = 0;
+/**
+ * Measures the keys that the user may read, and their folders. `isPartial` means that only the first folders were examined.
+ * @param {string} prefix @param {string} [delimiter] @param {AbortSignal} [signal] @returns {Promise<Usage>}
+ */
+export async function measure(prefix, delimiter, signal) {
+  /** @type {Usage} */
+  const usage = { count: 0, bytes: 0, folders: new Map(), isPartial: false };
   for (const range of intersect(session.readable, prefixRange(prefix))) {
-    total += (await read({ path: "kv", query: { ...bounds(range), count_only: true } }, signal)).json().count;
+    const query = { prefix, ...bounds(range), delimiter: delimiter || undefined, usage: true };
+    let cursor;
+    for (let pages = 0; pages === 0 || (cursor && pages < MAX_USAGE_PAGES); pages++) {
+      /** @type {Totals & {common_prefixes: Totals[], next?: string}} */
+      const page = (await read({ path: "kv", query: { ...query, cursor } }, signal)).json();
+      if (!cursor) Object.assign(usage, sum(page, usage));
+      for (const folder of page.common_prefixes) {
+        const name = bytesField(folder, "prefix");
+        usage.folders.set(name, sum(folder, usage.folders.get(name)));
+      }
+      cursor = page.next;
+    }
+    usage.isPartial ||= Boolean(cursor);
   }
-  return total;
+  return usage;
 }
+
+/** @param {Totals} a @param {Totals} b */
+const sum = (a, b = { count: 0, bytes: 0 }) => ({ count: a.count + b.count, bytes: a.bytes + b.bytes });
 
 /**
  * @param {string} key @param {Bytes} value
@@ -94,8 +118,13 @@ export function deleteAction(key, base) {
   return { title: `Delete ${escape(key)}`, method: "DELETE", path: "kv", query: { key }, headers, words };
 }
 
-export function idempotencyKey() {
-  return { "Idempotency-Key": `console-${crypto.getRandomValues(new Uint32Array(3)).join("-")}:1` };
+export const idempotencyKey = () => idempotencyKeys()();
+
+/** Returns a source of headers for consecutive writes. They share one of the server's sessions. */
+export function idempotencyKeys() {
+  const client = `console-${crypto.getRandomValues(new Uint32Array(3)).join("-")}`;
+  let sequence = 0;
+  return () => ({ "Idempotency-Key": `${client}:${++sequence}` });
 }
 
 /** @param {Stored} base */

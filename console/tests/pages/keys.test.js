@@ -151,6 +151,42 @@ test("short: deleting a folder needs its name, and spares its neighbours", async
   await tab.see("1 key restored, 0 skipped.");
 });
 
+test("short: a folder shows its largest folders, and a large one is deleted in batches", async (t) => {
+  const [node, tab] = await start(
+    t,
+    { "a/<b>/1": "x", "a/z/1": "x".repeat(95), "a/z/2": "", "a/k": "" },
+    "#/folder/a/",
+  );
+  await tab.seeAll(".usage td:not(:has(progress))", [
+    "z/",
+    "105 bytes",
+    "2",
+    "<b>/",
+    "8 bytes",
+    "1",
+    "Other keys",
+    "3 bytes",
+    "1",
+  ]);
+  assert.deepEqual(await tab.accessibilityViolations(), []);
+  // The folder appears large, a batch has one key, and the response to the second batch is lost.
+  await tab.page.route(/usage/, (route) => route.fulfill({ json: { count: 100_000, bytes: 1, common_prefixes: [] } }));
+  let batches = 0;
+  await tab.page.route(/limit=2000/, async (route) => {
+    const response = await route.fetch({ url: route.request().url().replace("limit=2000", "limit=1") });
+    await (++batches === 2 ? route.abort() : route.fulfill({ response }));
+  });
+  await tab.press("Delete folder");
+  await tab.type("Type a/ to confirm", "a/");
+  await tab.press("Delete 100,000 keys");
+  await tab.see("may have been applied");
+  await tab.submit("Delete 100,000 keys");
+  await tab.see("Deleted 4 keys");
+  assert.deepEqual([batches, (await node.json("GET", "/kv?prefix=&usage")).count], [5, 0]);
+  await tab.press(/^Undo/);
+  await tab.see("4 keys restored, 0 skipped.");
+});
+
 test("the tree follows the keyboard and the delimiter, and loads as it scrolls", async (t) => {
   const [node, tab] = await start(t, { "a/x:1": "first", "a/y": "second", b: "" }, "#/keys");
   await tab.seeTree(["a/", "b"]);

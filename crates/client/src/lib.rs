@@ -143,7 +143,8 @@ pub use api::health::{ClusterHealth, HealthProblem, MemberHealth, Severity, Verd
 pub use api::item::{BadItem, History, Item, Page, Version, VersionKind};
 pub use api::lease::{LeaseInfo, LeaseKeys, LeasePage};
 pub use api::txn::{TxnDone, TxnOpResult};
-pub use api::write::{DeletedRange, Written};
+pub use api::usage::{PrefixUsage, Usage};
+pub use api::write::{DeletedBatch, DeletedRange, Written};
 
 /// The default limit on the size of a response. It fits the largest value that a server can be configured to accept (64
 /// MiB) in base64. A larger scan page is rejected and must be requested in smaller pages.

@@ -230,6 +230,7 @@ impl Run {
         let value = format!("{MARKER}{}", self.below(1_000_000)).repeat(copies).into();
         match self.below(12) {
             0 => Operation::DeleteRange { range },
+            11 => Operation::DeleteRangeUpTo { range, limit: 2 },
             1 => Operation::LeaseGrant { ttl_ms: 1_000 },
             2 => Operation::Put { key, value, condition, lifetime: Lifetime::Ttl { ms: 700 } },
             // This put takes effect only if the history still has the revision.

@@ -68,6 +68,7 @@ pub mod scenario;
 mod slow_links;
 mod timeline;
 mod timeline_recorder;
+pub mod totals;
 pub mod values;
 mod watchers;
 mod workload;

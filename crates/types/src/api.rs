@@ -6,6 +6,7 @@
 //! item.rs      keys, values, pages and histories
 //! txn.rs       transaction results
 //! lease.rs     leases and their keys
+//! usage.rs     the number and size of keys
 //! write.rs     write results
 //! access.rs    users, roles and tokens
 //! problem.rs   error responses
@@ -23,4 +24,5 @@ pub mod item;
 pub mod lease;
 pub mod problem;
 pub mod txn;
+pub mod usage;
 pub mod write;

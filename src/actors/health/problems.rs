@@ -103,7 +103,7 @@ impl Problems {
     pub fn add_of_quota(&mut self, name: &str, report: &Report, if_reached: Severity) {
         let mut add = self.of(name);
         let usage = format!("{} of {} bytes", report.used_bytes, report.quota_bytes);
-        let remedy = "Delete keys, or raise `quota_bytes` (`--quota-backend-bytes` in etcd mode) on all members.";
+        let remedy = "Delete keys, or raise `quota_bytes` (`--quota-backend-bytes` in etcd mode) on all members. `conuresh du` and the console's Keys page show the largest prefixes.";
         if report.is_quota_reached {
             add(
                 "quota_reached",

@@ -6,6 +6,7 @@ use super::RequestError;
 use crate::eventual::Stamp;
 pub use crate::storage::bolt::KeyValue;
 pub use crate::storage::kv::{ChangeId, ChangeKind, Version};
+pub(crate) use crate::storage::kv::{Measurement, Usage};
 pub(crate) use crate::storage::without_blocking;
 use crate::types::{
     Key, KeyRange, Lease, LeaseId, Operation, Outcome, Record, RequestId, Revision,
@@ -41,6 +42,17 @@ pub trait View: Send + Sync {
             }
         }
         Ok((count, None))
+    }
+
+    /// Advances the measurement of a range. Returns the result, or `None` if the caller should yield and call again.
+    #[doc(hidden)]
+    fn measure(&self, measurement: &mut Measurement) -> Result<Option<Usage>, RequestError> {
+        let mut usage = Usage::default();
+        for entry in self.scan(measurement.range(), false, false) {
+            let (key, record) = entry?;
+            usage.add_key(key.as_bytes().len() + record.value.len());
+        }
+        Ok(Some(usage))
     }
 
     /// Returns an uncached view of the same state, for a large scan: pages that are read from disk do not enter the

@@ -69,7 +69,7 @@ impl Quota {
         is_refused.then(|| RequestError::StorageFull {
             detail: format!(
                 "the store has reached its size quota ({} of {} bytes); reads and deletes still work; delete keys, or \
-                 raise quota_bytes",
+                 raise quota_bytes; `conuresh du` shows the largest prefixes",
                 self.used_bytes(),
                 self.limit_bytes()
             ),
@@ -96,7 +96,7 @@ impl Quota {
         match (self.was_reached.swap(is_over, Ordering::Relaxed), is_over) {
             (false, true) => log::warn!(
                 "the store has reached its size quota of {} bytes. While this node is the leader, puts are refused. \
-                 Delete keys or raise the quota; puts then resume automatically",
+                 Delete keys or raise the quota; puts then resume automatically. `conuresh du` shows the largest prefixes",
                 self.limit_bytes()
             ),
             (true, false) => log::info!("the store is below its size quota again"),

@@ -146,7 +146,10 @@ impl StorageActor {
 
     /// Starts a checkpoint if too many pages are dirty. Returns a channel that the response to the current batch must
     /// wait for, if any.
-    fn bound_dirty_pages(&mut self, ctx: &mut Context<Self>) -> Option<oneshot::Receiver<()>> {
+    pub(super) fn bound_dirty_pages(
+        &mut self,
+        ctx: &mut Context<Self>,
+    ) -> Option<oneshot::Receiver<()>> {
         let (dirty_bytes, cache_limit_bytes) = (self.kv.dirty_bytes(), self.kv.pool_bytes());
         let max_bytes = cache_limit_bytes.min(self.space.max_dirty_bytes());
         if dirty_bytes >= max_bytes / CHECKPOINT_DIVISOR && !self.is_retry_scheduled {

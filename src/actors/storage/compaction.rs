@@ -85,9 +85,10 @@ impl StorageActor {
     }
 
     /// Releases cold memory, and takes a checkpoint if that frees much space or saves the next start much log replay.
-    /// Also starts a compaction that a previous process left undone.
+    /// Also starts a compaction that a previous process left undone, and adds missing totals.
     fn run_maintenance(&mut self, ctx: &mut Context<Self>) {
         self.expire_transfers();
+        self.start_adding_totals(ctx);
         let stats = self.kv.stats();
         let commits =
             stats.txn.saturating_sub(std::mem::replace(&mut self.last_checked_txn, stats.txn));

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use crate::actors::messages::{
-    ChangeId, History, LeaseKeys, Leases, NotKept, RequestError, Scan, Version, View,
+    ChangeId, History, LeaseKeys, Leases, Measurement, NotKept, RequestError, Scan, Usage, Version,
+    View,
 };
 use crate::eventual::Stamp;
 use crate::storage::kv::{HistoryError, KvSnapshot, Versions};
@@ -75,8 +76,8 @@ impl View for PinnedView {
         Box::new(self.0.records(range, reverse, keys_only).map(|pair| pair.map_err(storage_error)))
     }
 
-    fn count(&self, range: &KeyRange, max_keys: u64) -> Result<(u64, Option<Key>), RequestError> {
-        self.0.records(range, false, true).count_up_to(max_keys).map_err(storage_error)
+    fn measure(&self, measurement: &mut Measurement) -> Result<Option<Usage>, RequestError> {
+        self.0.measure(measurement, next_change(&self.0)).map_err(storage_error)
     }
 
     fn in_passing(&self) -> Arc<dyn View> {
@@ -140,9 +141,8 @@ impl View for HistoricalView {
         }
     }
 
-    fn count(&self, range: &KeyRange, max_keys: u64) -> Result<(u64, Option<Key>), RequestError> {
-        let records = self.state.records_before(range, self.change, false, true);
-        records.map_err(storage_error)?.count_up_to(max_keys).map_err(storage_error)
+    fn measure(&self, measurement: &mut Measurement) -> Result<Option<Usage>, RequestError> {
+        self.state.measure(measurement, self.change).map_err(storage_error)
     }
 
     fn in_passing(&self) -> Arc<dyn View> {

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use crate::actors::messages::{
-    ChangeId, History, LeaseKeys, Leases, NotKept, RequestError, Scan, Version, View,
+    ChangeId, History, LeaseKeys, Leases, Measurement, NotKept, RequestError, Scan, Usage, Version,
+    View,
 };
 use crate::storage::error::StorageError;
 use crate::storage::kv::KvSnapshot;
@@ -90,8 +91,8 @@ impl View for WallClockView {
         Box::new(scan.map(|pair| pair.map(|(key, record)| (key, self.offset.record(record)))))
     }
 
-    fn count(&self, range: &KeyRange, max_keys: u64) -> Result<(u64, Option<Key>), RequestError> {
-        self.view.count(range, max_keys)
+    fn measure(&self, measurement: &mut Measurement) -> Result<Option<Usage>, RequestError> {
+        self.view.measure(measurement)
     }
 
     fn in_passing(&self) -> Arc<dyn View> {

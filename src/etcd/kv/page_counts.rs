@@ -1,9 +1,10 @@
 //! A cache of remaining key counts for paginated lists.
 //!
 //! A client lists a large range in pages, all at one revision, each starting right after the previous one. Every
-//! response must report `count`, the number of keys in the whole requested range. The first request scans the range,
+//! response must report `count`, the number of keys in the whole requested range. The first request counts the range,
 //! and caches the number of keys that follow its page. The next request asks for exactly those keys, so it finds its
-//! `count` in the cache and scans only its own page.
+//! `count` in the cache and scans only its own page. Otherwise each page would read all changes since the first or, in a
+//! tree without totals, the rest of the range.
 //!
 //! The state at a revision is immutable, so a cached count never becomes stale. The cache does not check permissions: a
 //! caller must have started an authorized read of the range before it uses a count.

@@ -12,7 +12,7 @@ use tokio::task::yield_now;
 use tonic::Status;
 
 use super::key_range;
-use crate::actors::messages::View;
+use crate::actors::messages::{Measurement, View};
 use crate::etcd::error::{EtcdError, from_node_error};
 use crate::etcd::proto::{KeyValue, RangeRequest};
 use crate::etcd::rpc::call::Call;
@@ -244,12 +244,12 @@ impl Scanner<'_> {
 
     async fn count_remaining(&mut self) -> Result<(), Status> {
         let reads = &self.call.frontend().reads;
+        let mut measurement = Measurement::new(self.remaining.clone(), false);
         loop {
-            let batch = reads.count_batch(self.view, &mut self.remaining).await;
-            let (keys, has_more) = batch.map_err(from_node_error)?;
-            self.count += keys;
-            self.matched += keys as usize;
-            if !has_more {
+            let usage = reads.measure(self.view, &mut measurement).await;
+            if let Some(usage) = usage.map_err(from_node_error)? {
+                self.count += usage.keys;
+                self.matched += usage.keys as usize;
                 return Ok(());
             }
             self.yield_and_check_deadline().await?;

@@ -163,7 +163,9 @@ impl Permissions {
                 }
                 self.check_write_key(key)
             }
-            Operation::DeleteRange { range } => self.check_write(range),
+            Operation::DeleteRange { range } | Operation::DeleteRangeUpTo { range, .. } => {
+                self.check_write(range)
+            }
             Operation::Txn(txn) | Operation::TxnKeepingExpiry { txn, .. } => {
                 for compare in txn.compare() {
                     self.read_key(&compare.key)?;

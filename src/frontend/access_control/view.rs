@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Permissions;
 use crate::actors::messages::{
-    ChangeId, History, LeaseKeys, Leases, NotKept, RequestError, Scan, View,
+    ChangeId, History, LeaseKeys, Leases, Measurement, NotKept, RequestError, Scan, Usage, View,
 };
 use crate::eventual::Stamp;
 use crate::frontend::Frontend;
@@ -44,9 +44,9 @@ impl View for RestrictedView {
         }
     }
 
-    fn count(&self, range: &KeyRange, max_keys: u64) -> Result<(u64, Option<Key>), RequestError> {
-        self.permissions.read(range)?;
-        self.view.count(range, max_keys)
+    fn measure(&self, measurement: &mut Measurement) -> Result<Option<Usage>, RequestError> {
+        self.permissions.read(measurement.range())?;
+        self.view.measure(measurement)
     }
 
     fn in_passing(&self) -> Arc<dyn View> {

@@ -148,6 +148,11 @@ pub const RANGE: &[Parameter] = &[
     parameter("keys_only", Kind::Flag, "Omits the values."),
     parameter("count_only", Kind::Flag, "Returns only the number of keys, in `count`."),
     parameter(
+        "usage",
+        Kind::Flag,
+        "Returns the number of keys and their size, and with `delimiter` those of each common prefix.",
+    ),
+    parameter(
         "delimiter",
         Kind::Bytes,
         "Groups keys that are equal up to the first delimiter after the prefix into one common prefix.",
@@ -157,7 +162,17 @@ pub const RANGE: &[Parameter] = &[
 /// The revision and consistency options of a range read.
 pub const READ_RANGE: &[Parameter] = &[REVISION, CONSISTENCY, STALE, MAX_STALE, REDIRECT];
 
-pub const DELETE_RANGE: &[Parameter] = &[PREFIX, START, END, REDIRECT];
+pub const DELETE_RANGE: &[Parameter] = &[
+    PREFIX,
+    START,
+    END,
+    parameter(
+        "limit",
+        Kind::Count,
+        "Deletes only this many keys from the start of the range. `more` reports whether any remain.",
+    ),
+    REDIRECT,
+];
 
 pub const TXN: &[Parameter] = &[REDIRECT];
 

@@ -163,6 +163,15 @@ pub fn all() -> Map<String, Value> {
         next: json!({ "type": "null" }), revision: number(), count: number(),
     };
     add("Count", object(count));
+    let prefix = object(
+        fields! { prefix?: text(), prefix_base64?: base64(), count: number(), bytes: number() },
+    );
+    add("PrefixUsage", require_one_encoding(prefix, "prefix"));
+    let usage = fields! {
+        count: number(), bytes: number(), common_prefixes: list(reference("PrefixUsage")),
+        next: or_null(text()), revision: number(),
+    };
+    add("Usage", object(usage));
     let history = fields! {
         items: list(reference("Version")), next: or_null(number()), trimmed: flag(),
         oldest_revision: number(), revision: number(),
@@ -170,7 +179,7 @@ pub fn all() -> Map<String, Value> {
     add("History", object(history));
     let variants = ["Item", "History"].map(reference);
     add("ReadKey", json!({ "oneOf": variants }));
-    let variants = ["Item", "Page", "Count", "History"].map(reference);
+    let variants = ["Item", "Page", "Count", "History", "Usage"].map(reference);
     add("Read", json!({ "oneOf": variants }));
     add(
         "Lines",
@@ -184,7 +193,7 @@ pub fn all() -> Map<String, Value> {
     add("PastLine", json!({ "oneOf": [progress, reference("Item"), end, failed] }));
     let written = fields! { revision: number(), create_revision: number(), version: number() };
     add("Written", object(written));
-    add("Deleted", object(fields! { deleted: number(), revision: number() }));
+    add("Deleted", object(fields! { deleted: number(), revision: number(), more?: flag() }));
     add("Events", json!({ "type": "string", "description": "Server-sent events." }));
     add("Previous", require_one_encoding(object(record()), "value"));
     add("Event", event());

@@ -28,6 +28,7 @@ const REVERSE: u8 = 1;
 const KEYS_ONLY: u8 = 2;
 const END: u8 = 4;
 const DELIMITER: u8 = 8;
+const USAGE: u8 = 16;
 
 /// The maximum length of a range bound: that of the successor of the longest key.
 const MAX_BOUND_BYTES: usize = MAX_KEY_BYTES + 1;
@@ -38,6 +39,8 @@ pub struct ScanPlan {
     pub range: KeyRange,
     pub reverse: bool,
     pub keys_only: bool,
+    /// Whether the range and its common prefixes are measured, and no items returned.
+    pub usage: bool,
     /// Keys that contain this delimiter after the prefix are reported as one common prefix instead of individually.
     /// Never empty.
     pub delimiter: Option<Bytes>,
@@ -56,12 +59,13 @@ pub struct Cursor {
 
 impl Cursor {
     pub fn encode(&self) -> String {
-        let ScanPlan { range, reverse, keys_only, delimiter, prefix_len } = &self.remaining;
+        let ScanPlan { range, reverse, keys_only, usage, delimiter, prefix_len } = &self.remaining;
         let flag = |set: bool, flag: u8| if set { flag } else { 0 };
         let mut token = vec![VERSION];
         token.push(
             flag(*reverse, REVERSE)
                 | flag(*keys_only, KEYS_ONLY)
+                | flag(*usage, USAGE)
                 | flag(range.end.is_some(), END)
                 | flag(delimiter.is_some(), DELIMITER),
         );
@@ -108,6 +112,7 @@ impl Cursor {
                 range: KeyRange { start, end },
                 reverse: flags & REVERSE != 0,
                 keys_only: flags & KEYS_ONLY != 0,
+                usage: flags & USAGE != 0,
                 delimiter,
                 prefix_len,
             },
@@ -157,7 +162,14 @@ mod tests {
                 |((revision, fingerprint, reverse, keys_only, at), start, end, delimiter)| {
                     let prefix_len = at.index(start.len() + 1);
                     let range = KeyRange { start, end };
-                    let remaining = ScanPlan { range, reverse, keys_only, delimiter, prefix_len };
+                    let remaining = ScanPlan {
+                        range,
+                        reverse,
+                        keys_only,
+                        usage: revision % 2 == 0,
+                        delimiter,
+                        prefix_len,
+                    };
                     Cursor { revision, fingerprint, remaining }
                 },
             )

@@ -281,6 +281,7 @@ mod tests {
     fn lines(view: Arc<dyn View>) -> NdjsonStream {
         let admission = Admission::new(&HttpOptions::default(), Arc::new(Metrics::new("test")));
         let plan = ScanPlan {
+            usage: false,
             range: Default::default(),
             reverse: false,
             keys_only: false,

@@ -22,7 +22,7 @@ use crate::api::item::Entry;
 use crate::frontend::reads::{Cursor, Reads};
 use crate::frontend::refusal::Refusal;
 use crate::http::admission::MemoryHold;
-use crate::http::error::{Code, Problem};
+use crate::http::error::Problem;
 use crate::http::kv::item;
 use crate::types::{Key, KeyRange, Record};
 
@@ -115,28 +115,6 @@ pub async fn build(
         json: writer.finish(remaining.delimiter.is_some()),
         next: has_more.then_some(remaining),
     })
-}
-
-/// Counts the keys of a range, or fails at the deadline.
-pub async fn count(
-    reads: &Reads,
-    view: &Arc<dyn View>,
-    range: &KeyRange,
-    deadline: Instant,
-) -> Result<u64, PageError> {
-    let (mut count, mut remaining) = (0, range.clone());
-    loop {
-        let (keys, has_more) = reads.count_batch(view, &mut remaining).await?;
-        count += keys;
-        if !has_more {
-            return Ok(count);
-        }
-        yield_now().await;
-        if Instant::now() >= deadline {
-            let detail = format!("timed out after counting {count} keys; count smaller ranges");
-            return Err(PageError::Refused(Problem::new(Code::Timeout, detail)));
-        }
-    }
 }
 
 impl ScanPlan {
@@ -370,7 +348,7 @@ pub mod tests {
                     None => items.insert(key.clone()),
                 };
             }
-            let plan = ScanPlan { range, reverse, keys_only: true, delimiter, prefix_len: prefix.len() };
+            let plan = ScanPlan { range, reverse, keys_only: true, usage: false, delimiter, prefix_len: prefix.len() };
             let rt = tokio::runtime::Builder::new_current_thread().build().unwrap();
             let entries = rt.block_on(collect_pages(view, plan, limit));
 

@@ -7,8 +7,7 @@ use glob::Pattern;
 
 use super::args::{CommandArgs, path_from_bytes};
 use super::{Command, GetOutput, Limit, UsageError};
-use crate::client::Moment;
-use crate::client::{Join, Keys, Scan, Watch};
+use crate::client::{Join, Keys, Moment, Scan, Watch};
 use crate::shell::formats::Format;
 use crate::shell::formats::table::Layout;
 use crate::shell::formats::writer::Writer;
@@ -58,12 +57,17 @@ pub fn get(args: &mut CommandArgs) -> ParseResult {
 
 pub fn delete(args: &mut CommandArgs) -> ParseResult {
     Ok(match (args.value("--prefix"), args.arguments.is_empty()) {
-        (Some(prefix), true) if !args.flag("--if-revision") => {
-            Command::DeletePrefix { prefix, confirmed: args.flag("--yes") }
-        }
+        (Some(prefix), true) if !args.flag("--if-revision") => Command::DeletePrefix {
+            prefix,
+            confirmed: args.flag("--yes"),
+            is_batched: args.flag("--batch"),
+        },
         (Some(_), _) => {
             return Err(args
                 .usage_error("--prefix cannot be combined with a key or a condition".to_owned()));
+        }
+        (None, _) if args.flag("--batch") => {
+            return Err(args.usage_error("--batch requires --prefix".to_owned()));
         }
         (None, true) => return Err(args.usage_error("a key is missing".to_owned())),
         (None, false) => Command::Delete { condition: args.condition()?, key: args.pop_key()? },
@@ -71,13 +75,21 @@ pub fn delete(args: &mut CommandArgs) -> ParseResult {
 }
 
 pub fn scan(args: &mut CommandArgs) -> ParseResult {
-    let limit = limit(args)?;
+    Ok(Command::Scan { limit: limit(args)?, scan: scan_range(args)? })
+}
+
+pub fn usage(args: &mut CommandArgs) -> ParseResult {
+    let delimiter = args.value("--delimiter").unwrap_or_else(|| b"/".to_vec());
+    Ok(Command::Usage { limit: limit(args)?, scan: scan_range(args)?, delimiter })
+}
+
+fn scan_range(args: &mut CommandArgs) -> Result<Scan, UsageError> {
     if args.flag("--prefix") && !args.arguments.is_empty() {
         return Err(
             args.usage_error("the PREFIX argument and --prefix are mutually exclusive".to_owned())
         );
     }
-    let scan = Scan {
+    Ok(Scan {
         prefix: args.value("--prefix").unwrap_or_else(|| pop_argument(args)).into(),
         start: args.value("--start").map(Bytes::from),
         end: args.value("--end").map(Bytes::from),
@@ -86,8 +98,7 @@ pub fn scan(args: &mut CommandArgs) -> ParseResult {
         keys_only: args.flag("--keys-only"),
         cursor: None,
         read: args.read_options()?,
-    };
-    Ok(Command::Scan { scan, limit })
+    })
 }
 
 pub fn ttl(args: &mut CommandArgs) -> ParseResult {

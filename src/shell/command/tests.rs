@@ -38,7 +38,7 @@ fn options_are_accepted_anywhere_after_command() {
     assert_eq!(read("get k --help"), Command::Help(Some("get")));
     assert_eq!(
         read("del --prefix a"),
-        Command::DeletePrefix { prefix: b"a".to_vec(), confirmed: false }
+        Command::DeletePrefix { prefix: b"a".to_vec(), confirmed: false, is_batched: false }
     );
     assert_eq!(
         read("join n2 h:1 --http-addr h:2 --nonvoter"),

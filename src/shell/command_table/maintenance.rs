@@ -1,6 +1,6 @@
 //! Specifications of the backup, import and maintenance commands.
 
-use super::{STALE, flag, option};
+use super::{LIMIT, REVISION, STALE, flag, option};
 use crate::shell::spec::Spec;
 
 pub const BACKUP: Spec = Spec {
@@ -99,4 +99,24 @@ pub const LOG_LEVEL: Spec = Spec {
     options: &[],
     arguments: 0..=1,
     examples: &["log-level", "log-level debug", "log-level info,conuredb::http=debug"],
+};
+
+pub const USAGE: Spec = Spec {
+    name: "du",
+    aliases: &[],
+    usage: "du [PREFIX]",
+    about: "show the size of each folder, largest first; a size covers keys and values, without history",
+    options: &[
+        option("--prefix", "PREFIX", "same as the PREFIX argument"),
+        option(
+            "--delimiter",
+            "TEXT",
+            "the end of a folder's name (default: /); if empty, show only the total",
+        ),
+        LIMIT,
+        REVISION,
+        STALE,
+    ],
+    arguments: 0..=1,
+    examples: &["du", "du /registry/ --limit 10", "du session: --delimiter :"],
 };

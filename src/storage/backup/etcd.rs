@@ -42,6 +42,7 @@ use crate::storage::error::StorageError;
 use crate::storage::kv::layout::{self, Due, KvMetadata, StoredRecord};
 use crate::storage::kv::{self, DEADLINES, KV, KvSnapshot, LEASE_KEYS, LEASES, pause_log_clock};
 use crate::storage::store::StoreOptions;
+use crate::storage::store::root::NEWEST_FORMAT;
 use crate::types::{
     DEFAULT_MAX_VALUE_BYTES, ETCD_MAX_TTL_S, Expiry, FIRST_LEVEL, Lease, LeaseId, LogId,
     MAX_KEY_BYTES, MAX_LEASE_KEYS, MAX_LEASES, NEWEST_LEVEL, NodeId, Record, Revision,
@@ -299,6 +300,7 @@ impl<F: Read + Seek> Importer<F> {
             // Write the lease index after the records of the batch: inserting sequentially into one tree at a time
             // leaves its pages full.
             let mut lease_index_keys = Vec::new();
+            txn.set_format(NEWEST_FORMAT);
             let mut bytes = 0;
             while bytes < COMMIT_BYTES {
                 let Some((key, location)) = keys.next()? else { break };

@@ -116,6 +116,8 @@ pub enum PlantedBug {
     SingleMark,
     /// A file under an unknown key is discarded like a corrupt one.
     WrongKeyIsCorruption,
+    /// The totals of a leaf include its tombstones.
+    TombstonesCounted,
 }
 
 impl PlantedBug {
@@ -179,6 +181,9 @@ impl PlantedBug {
         PlantedBug::SingleMark,
         PlantedBug::WrongKeyIsCorruption,
     ];
+
+    /// The bugs of the tree's totals, in addition to [`PlantedBug::ALL`].
+    pub const OF_TOTALS: &[PlantedBug] = &[PlantedBug::TombstonesCounted];
 
     /// Returns whether the bug is in the eventually consistent store.
     pub fn is_of_replicas(self) -> bool {
@@ -249,6 +254,7 @@ impl PlantedBug {
             PlantedBug::ObjectEndsWithBlank => "object-ends-with-blank",
             PlantedBug::SingleMark => "single-mark",
             PlantedBug::WrongKeyIsCorruption => "wrong-key-is-corruption",
+            PlantedBug::TombstonesCounted => "tombstones-counted",
         }
     }
 }

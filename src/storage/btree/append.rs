@@ -14,13 +14,15 @@
 //! is cached.
 
 use crate::storage::btree::node::{
-    Cell, Node, NodeMut, Payload, common_prefix_len, node_bytes, shortest_separator,
+    Cell, MAX_INLINE_VALUE_BYTES, Node, NodeMut, Payload, common_prefix_len, node_bytes,
+    shortest_separator,
 };
 use crate::storage::error::StorageError;
-use crate::storage::pages::cache::Guard;
+use crate::storage::pages::cache::{Guard, pin};
 use crate::storage::pages::draft::Draft;
 use crate::storage::pages::page::{PAGE_BYTES, PageKind, PageRef};
 use crate::storage::pages::pager::Pages;
+use crate::storage::store::root::Tree;
 
 /// The right edge of a tree, where appends go. All pages from the root down to the leaf belong to the current
 /// transaction.
@@ -94,6 +96,30 @@ pub fn append(
     Ok(true)
 }
 
+/// Appends entries with ascending keys to the last leaf for as long as they fit, if its edge is cached. Returns their number.
+pub fn fill_last_leaf<'v, K: AsRef<[u8]>>(
+    draft: &mut Draft,
+    tree: &mut Tree,
+    entries: impl Iterator<Item = (K, &'v [u8])>,
+) -> Result<usize, StorageError> {
+    let Some(edge) = tree.root.and_then(|root| draft.edges.for_root(root)) else { return Ok(0) };
+    let mut count = 0;
+    draft.edit(edge.leaf, &pin(), |bytes| {
+        for (key, value) in entries {
+            let (leaf, cell) =
+                (Node::new(bytes), Cell { key: key.as_ref(), payload: Payload::Inline(value) });
+            let is_last = count > 0 || leaf.is_all_less_than(cell.key);
+            if !is_last || value.len() > MAX_INLINE_VALUE_BYTES || !leaf.has_room_for(&cell, 0) {
+                break;
+            }
+            NodeMut::new(bytes).push(&cell);
+            count += 1;
+        }
+    })?;
+    tree.len += count as u64;
+    Ok(count)
+}
+
 /// Puts `cell` into a new last leaf and returns `true`, provided that the cell would not fit in the current last leaf
 /// even if that were rebuilt with another prefix, and that the parent has space.
 fn append_new_leaf(
@@ -105,27 +131,30 @@ fn append_new_leaf(
     let Some(parent) = edge.parent.filter(|parent| parent.span == 1) else { return Ok(false) };
     let page = draft.page(edge.leaf, guard)?;
     let leaf = Node::new(&page);
-    let keys = leaf.keys();
-    let mut cells: Vec<Cell<'_>> = leaf.cells(&keys).collect();
-    let last_key = cells[cells.len() - 1].key;
-    cells.push(*cell);
+    let last_key = &leaf.key(leaf.count() - 1);
     // Guess the new leaf's key prefix from its neighbour, since adjacent leaves have prefixes of similar length. A
     // leaf with a single cell would normally use that whole key as its prefix, which would force a rebuild at the next
     // put. If the guess is too short, the leaf is rebuilt once it is full, provided that this frees space.
     let prefix = &cell.key[..common_prefix_len(leaf.prefix(), cell.key)];
-    let is_full = node_bytes(0, &cells) > PAGE_BYTES;
+    let has_best_prefix = common_prefix_len(&leaf.key(0), cell.key) == leaf.prefix_len();
+    let is_full = has_best_prefix || {
+        let keys = leaf.keys();
+        node_bytes(0, &leaf.cells(&keys).chain([*cell]).collect::<Vec<_>>()) > PAGE_BYTES
+    };
     if !is_full || node_bytes(0, &[*cell]) > PAGE_BYTES {
         return Ok(false);
     }
     let separator = shortest_separator(last_key, cell.key).to_vec();
-    let child = |at| Cell { key: &separator, payload: Payload::Child(at) };
-    if !Node::new(&draft.page(parent, guard)?).has_room_for(&child(edge.leaf), 0) {
+    if !Node::new(&draft.page(parent, guard)?)
+        .has_room_for(&draft.child_cell(&separator, edge.leaf), 0)
+    {
         return Ok(false);
     }
     let fill = |bytes: &mut [u8]| NodeMut::init(bytes, 0, prefix).push(cell);
     drop(page);
     let leaf = draft.create(PageKind::Leaf, 1, guard, fill)?;
-    draft.edit(parent, guard, |bytes| NodeMut::new(bytes).push(&child(leaf)))?;
+    let child = draft.child_cell(&separator, leaf);
+    draft.edit(parent, guard, |bytes| NodeMut::new(bytes).push(&child))?;
     draft.edges.record(Edge { leaf, ..edge });
     Ok(true)
 }

@@ -15,13 +15,13 @@
 //! 32..34  dead bytes among cells    36..38  length of the prefix, 38..40 zeros
 //! 40..    the prefix, then the slots: head u32 (its four bytes read as a big-endian
 //!         number, stored little-endian), offset of the cell u16, length u16 of the key after
-//!         the prefix (bit 15: out of line)
+//!         the prefix (bit 15: out of line, or with totals)
 //! …end    cells
 //!
 //! leaf cell     value length u16, key after prefix and head, value
 //! out of line   value length u32, length of its inline part u8, reference to the overflow
-//!               page, key after prefix and head, inline part of the value
-//! branch cell   reference to the child, key after prefix and head
+//!               page, key after prefix and head, inline part of the value, remainder
+//! branch cell   reference to the child, [totals], key after prefix and head
 //! ```
 //!
 //! A head of fewer than four bytes is padded with zeros; the length distinguishes `a` from `a\0`. The child of a branch
@@ -30,18 +30,23 @@
 //!
 //! A value longer than [`MAX_INLINE_VALUE_BYTES`] is stored *out of line*, in an overflow page. The caller may keep the
 //! value's first bytes in the leaf, where they can be read without the rest. These bytes are the *value head*, which is
-//! unrelated to the key head. The rest of the value is its *body*.
+//! unrelated to the key head. The rest of the value is its *body*. If the body is longer than its overflow page can hold,
+//! the *remainder* is in the leaf too.
 //!
 //! Only this module and its submodules know the byte layout of a node. `edit` modifies a node. `validate` checks a node
 //! read from disk, after which all accesses are in bounds. The tree algorithms work with [`Cell`]s.
 
+mod cell;
 mod edit;
 mod search;
+mod summary;
 #[cfg(test)]
 mod tests;
 mod validate;
 
+pub use self::cell::{Cell, Payload};
 pub use self::edit::NodeMut;
+pub use self::summary::{Summary, Totals};
 
 use crate::storage::pages::page::{HEADER_BYTES, PAGE_BYTES, PageRef, u16_at, u32_at};
 use crate::types::MAX_KEY_BYTES;
@@ -58,13 +63,21 @@ pub const MAX_INLINE_VALUE_BYTES: usize =
 /// Maximum length of the part of an out-of-line value that stays in the leaf.
 pub const MAX_VALUE_HEAD_BYTES: usize = u8::MAX as usize;
 
+/// Maximum length of a value's remainder. The cell is then no larger than that of an inline value.
+const MAX_REMAINDER_BYTES: usize =
+    MAX_INLINE_VALUE_BYTES - MAX_VALUE_HEAD_BYTES - OVERFLOW_CELL_BYTES;
+
+/// Maximum span of an overflow page whose value has a remainder. A read has to copy such a value, which is not worth a
+/// saving of less than a ninth.
+const MAX_SPAN_WITH_REMAINDER: usize = 8;
+
 /// Bytes of a node before its slots.
 pub const NODE_HEADER_BYTES: usize = HEADER_BYTES + 8;
 
 /// Maximum length of a node in pages. The largest node is a branch with three children, too few to be split, and keys
 /// of maximum length.
 pub const MAX_NODE_PAGES: u32 = (NODE_HEADER_BYTES
-    + 3 * (SLOT_BYTES + BRANCH_CELL_BYTES + MAX_TREE_KEY_BYTES))
+    + 3 * (SLOT_BYTES + BRANCH_CELL_BYTES + TOTALS_BYTES + MAX_TREE_KEY_BYTES))
     .div_ceil(PAGE_BYTES) as u32;
 
 /// Upper limit of a node's level. No file can reach it: a file has at most 2^32 pages, and every branch has at least
@@ -81,57 +94,8 @@ const HEAD_BYTES: usize = 4;
 const INLINE_CELL_BYTES: usize = 2;
 const OVERFLOW_CELL_BYTES: usize = 4 + 1 + PageRef::ENCODED_BYTES;
 const BRANCH_CELL_BYTES: usize = PageRef::ENCODED_BYTES;
-const OUT_OF_LINE: u16 = 1 << 15;
-
-/// A decoded entry of a node, with its full key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cell<'a> {
-    pub key: &'a [u8],
-    pub payload: Payload<'a>,
-}
-
-/// The contents of a cell besides its key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Payload<'a> {
-    /// In a leaf: the value itself.
-    Inline(&'a [u8]),
-    /// In a leaf: the first bytes of a value, its total length, and the overflow page with the rest.
-    Overflow { head: &'a [u8], len_bytes: u32, page: PageRef },
-    /// In a branch: the reference to a child.
-    Child(PageRef),
-}
-
-impl<'a> Payload<'a> {
-    /// Returns the part of the value that is stored in the leaf: all of an inline value, or the head of a large one.
-    pub fn head(&self) -> &'a [u8] {
-        match *self {
-            Payload::Inline(value) => value,
-            Payload::Overflow { head, .. } => head,
-            Payload::Child(_) => unreachable!("a branch cell has no value"),
-        }
-    }
-
-    /// Returns the size of the cell without its key.
-    fn len(&self) -> usize {
-        match self {
-            Payload::Inline(value) => INLINE_CELL_BYTES + value.len(),
-            Payload::Overflow { head, .. } => OVERFLOW_CELL_BYTES + head.len(),
-            Payload::Child(_) => BRANCH_CELL_BYTES,
-        }
-    }
-}
-
-impl Cell<'_> {
-    /// Returns the size of the cell and its slot in a node with a prefix of `prefix_len` bytes.
-    pub fn size(&self, prefix_len: usize) -> usize {
-        SLOT_BYTES + self.len(prefix_len)
-    }
-
-    /// Returns the size of the cell without its slot.
-    fn len(&self, prefix_len: usize) -> usize {
-        self.key.len().saturating_sub(prefix_len + HEAD_BYTES) + self.payload.len()
-    }
-}
+const TOTALS_BYTES: usize = 12;
+const EXTENDED: u16 = 1 << 15;
 
 /// A decoded slot.
 #[derive(Clone, Copy)]
@@ -140,7 +104,8 @@ struct Slot {
     offset: usize,
     /// Length of the key after the prefix.
     suffix_len: usize,
-    is_out_of_line: bool,
+    /// In a leaf, whether the value is out of line. In a branch, whether the cell has totals.
+    is_extended: bool,
 }
 
 impl Slot {
@@ -213,12 +178,14 @@ impl<'a> Node<'a> {
     fn payload_of(&self, slot: &Slot) -> Payload<'a> {
         let cell = &self.bytes[slot.offset..];
         if !self.is_leaf() {
-            return Payload::Child(PageRef::decode(cell));
+            return Payload::Child(PageRef::decode(cell), Summary::decode(slot, cell));
         }
-        if slot.is_out_of_line {
+        if slot.is_extended {
             let head_at = OVERFLOW_CELL_BYTES + slot.tail_len();
+            let (head, rest) = cell[head_at..].split_at(cell[4].into());
             return Payload::Overflow {
-                head: &cell[head_at..][..cell[4].into()],
+                head,
+                remainder: &rest[..stored_remainder_len(cell)],
                 len_bytes: u32_at(cell, 0),
                 page: PageRef::decode(&cell[5..]),
             };
@@ -305,23 +272,29 @@ impl<'a> Node<'a> {
 
     fn cell_len(&self, slot: &Slot) -> usize {
         let cell = &self.bytes[slot.offset..];
-        slot.tail_len()
-            + match (self.is_leaf(), slot.is_out_of_line) {
-                (false, _) => BRANCH_CELL_BYTES,
-                (true, false) => INLINE_CELL_BYTES + usize::from(u16_at(cell, 0)),
-                (true, true) => OVERFLOW_CELL_BYTES + usize::from(cell[4]),
-            }
+        let value_bytes = match (self.is_leaf(), slot.is_extended) {
+            (false, _) => 0,
+            (true, false) => u16_at(cell, 0).into(),
+            (true, true) => usize::from(cell[4]) + stored_remainder_len(cell),
+        };
+        self.fixed_bytes(slot) + slot.tail_len() + value_bytes
+    }
+
+    /// Returns the length of the part of a cell that precedes its key.
+    #[inline]
+    fn fixed_bytes(&self, slot: &Slot) -> usize {
+        match (self.is_leaf(), slot.is_extended) {
+            (false, false) => BRANCH_CELL_BYTES,
+            (false, true) => BRANCH_CELL_BYTES + TOTALS_BYTES,
+            (true, false) => INLINE_CELL_BYTES,
+            (true, true) => OVERFLOW_CELL_BYTES,
+        }
     }
 
     /// Returns the part of the key that is stored in the cell.
     #[inline]
     fn tail(&self, slot: &Slot) -> &'a [u8] {
-        let fixed_bytes = match (self.is_leaf(), slot.is_out_of_line) {
-            (false, _) => BRANCH_CELL_BYTES,
-            (true, false) => INLINE_CELL_BYTES,
-            (true, true) => OVERFLOW_CELL_BYTES,
-        };
-        &self.bytes[slot.offset + fixed_bytes..][..slot.tail_len()]
+        &self.bytes[slot.offset + self.fixed_bytes(slot)..][..slot.tail_len()]
     }
 
     #[inline]
@@ -369,14 +342,14 @@ fn decode_slot(bytes: &[u8; SLOT_BYTES]) -> Slot {
     Slot {
         head: u32_at(bytes, 0),
         offset: u16_at(bytes, 4).into(),
-        suffix_len: (len & !OUT_OF_LINE).into(),
-        is_out_of_line: len & OUT_OF_LINE != 0,
+        suffix_len: (len & !EXTENDED).into(),
+        is_extended: len & EXTENDED != 0,
     }
 }
 
 fn encode_slot(slot: &Slot) -> [u8; SLOT_BYTES] {
     let mut bytes = [0; SLOT_BYTES];
-    let flag = if slot.is_out_of_line { OUT_OF_LINE } else { 0 };
+    let flag = if slot.is_extended { EXTENDED } else { 0 };
     bytes[0..4].copy_from_slice(&slot.head.to_le_bytes());
     bytes[4..6].copy_from_slice(&(slot.offset as u16).to_le_bytes());
     bytes[6..8].copy_from_slice(&(slot.suffix_len as u16 | flag).to_le_bytes());
@@ -393,6 +366,22 @@ fn key_head(suffix: &[u8]) -> u32 {
             head[..suffix.len()].copy_from_slice(suffix);
             u32::from_be_bytes(head)
         }
+    }
+}
+
+/// Returns the length of the remainder in an out-of-line cell.
+#[inline]
+fn stored_remainder_len(cell: &[u8]) -> usize {
+    let capacity = PageRef::decode(&cell[5..]).len_bytes().saturating_sub(HEADER_BYTES);
+    (u32_at(cell, 0) as usize).saturating_sub(usize::from(cell[4]) + capacity)
+}
+
+/// Returns how many bytes at the end of a body should stay in the leaf, because they would leave a page mostly empty.
+pub fn remainder_len(body_bytes: usize) -> usize {
+    let bytes = HEADER_BYTES + body_bytes;
+    match (bytes / PAGE_BYTES, bytes % PAGE_BYTES) {
+        (1..=MAX_SPAN_WITH_REMAINDER, len @ ..=MAX_REMAINDER_BYTES) => len,
+        _ => 0,
     }
 }
 

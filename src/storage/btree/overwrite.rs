@@ -20,7 +20,23 @@ pub struct Present<'a> {
     pub(crate) payload: Payload<'a>,
     pub(crate) draft: &'a Draft,
     pub(crate) guard: &'a Guard,
-    pub(crate) kept_body: &'a OnceCell<KeptBody>,
+    pub(crate) kept: &'a OnceCell<KeepRequest>,
+}
+
+/// A body that is to be kept if its entry is overwritten.
+pub(crate) struct KeepRequest {
+    body: KeptBody,
+    remainder: Vec<u8>,
+}
+
+impl KeepRequest {
+    /// Leaves the remainder with the draft until another entry takes the body.
+    pub fn register(self, draft: &mut Draft) -> KeptBody {
+        if !self.remainder.is_empty() {
+            draft.kept_remainders.insert(self.body.page, self.remainder);
+        }
+        self.body
+    }
 }
 
 /// The overflow page of an overwritten value. No entry refers to it until it is stored with another entry
@@ -74,12 +90,17 @@ impl Present<'_> {
     /// The page is kept only if the body alone is too large to be inline. The other entry then needs an overflow page
     /// however short its own head is.
     pub fn keep_body(&self) -> bool {
-        let Payload::Overflow { head, len_bytes, page } = self.payload else { return false };
+        let Payload::Overflow { head, len_bytes, page, remainder } = self.payload else {
+            return false;
+        };
         let len_bytes = len_bytes as usize - head.len();
         if len_bytes <= MAX_INLINE_VALUE_BYTES {
             return false;
         }
-        self.kept_body.get_or_init(|| KeptBody { page, len_bytes });
+        self.kept.get_or_init(|| KeepRequest {
+            body: KeptBody { page, len_bytes },
+            remainder: remainder.to_vec(),
+        });
         true
     }
 }

@@ -67,7 +67,7 @@ pub fn build_root(
         level += 1;
         let children: Vec<Cell<'_>> = std::iter::once((&[][..], first))
             .chain(replacement.rest.iter().map(|(key, page)| (&key[..], *page)))
-            .map(|(key, page)| Cell { key, payload: Payload::Child(page) })
+            .map(|(key, page)| draft.child_cell(key, page))
             .collect();
         replacement = build(draft, level, &children, true, guard)?;
     }
@@ -164,7 +164,8 @@ pub fn replace_child(
         return remove_child(draft, at, slot, guard);
     };
     let current = Node::new(&draft.page(at, guard)?).child(slot);
-    let at = if current == first {
+    // A fresh child keeps its reference when it changes, but its totals must become pending.
+    let at = if current == first && !draft.is_fresh(first) {
         at
     } else {
         draft.edit(at, guard, |bytes| NodeMut::new(bytes).set_child(slot, first))?
@@ -172,7 +173,14 @@ pub fn replace_child(
     if replacement.rest.is_empty() {
         return Ok(Replacement::single(at));
     }
-    splice(draft, at, slot + 1..slot + 1, &child_cells(&replacement.rest), is_rightmost, guard)
+    splice(
+        draft,
+        at,
+        slot + 1..slot + 1,
+        &child_cells(draft, &replacement.rest),
+        is_rightmost,
+        guard,
+    )
 }
 
 /// Puts `cell` into the full leaf at `slot` of the branch `at` by redistributing the cells of that leaf and a sibling.
@@ -231,22 +239,28 @@ fn redistribute(
     leaves.into_iter().try_for_each(|leaf| draft.discard(leaf))?;
     // With a longer prefix, all cells may fit in one leaf. The branch then loses a child.
     let shrunk = replacement.as_single().is_some();
-    let replacement = replace_pair(draft, at, left, replacement, guard)?;
+    let replacement = replace_children(draft, at, left..left + 2, replacement, guard)?;
     Ok(Some(ChangeResult { replacement, was_present: found.is_ok(), shrunk }))
 }
 
-/// Replaces the children at `left_slot` and `left_slot + 1` of the branch `at` with `replacement`.
-fn replace_pair(
+/// Replaces the children in `slots` of the branch `at` with `replacement`.
+pub fn replace_children(
     draft: &mut Draft,
     at: PageRef,
-    left_slot: usize,
+    slots: Range<usize>,
     replacement: Replacement,
     guard: &Guard,
 ) -> Result<Replacement, StorageError> {
-    let first = replacement.first.expect("rebuilding two nodes yields at least one");
-    let at = draft.edit(at, guard, |bytes| NodeMut::new(bytes).set_child(left_slot, first))?;
-    let right_slot = left_slot + 1;
-    splice(draft, at, right_slot..right_slot + 1, &child_cells(&replacement.rest), false, guard)
+    let first = replacement.first.expect("rebuilding nodes yields at least one");
+    let at = draft.edit(at, guard, |bytes| NodeMut::new(bytes).set_child(slots.start, first))?;
+    splice(
+        draft,
+        at,
+        slots.start + 1..slots.end,
+        &child_cells(draft, &replacement.rest),
+        false,
+        guard,
+    )
 }
 
 /// Removes the child at `slot`, which has become empty, from the branch `at`.
@@ -263,7 +277,7 @@ fn remove_child(
         return splice(draft, at, slot..slot + 1, &[], false, guard);
     }
     // The next child becomes the first and loses its lower bound.
-    let new_first = Cell { key: &[], payload: Payload::Child(node.child(1)) };
+    let new_first = Cell { key: &[], payload: Payload::Child(node.child(1), node.summary(1)) };
     drop(page);
     splice(draft, at, 0..2, &[new_first], false, guard)
 }
@@ -313,15 +327,15 @@ pub fn merge_if_underfull(
     let replacement = build_ranges(draft, level, &cells, ranges, guard)?;
     draft.discard(left_at)?;
     draft.discard(right_at)?;
-    replace_pair(draft, at, left_slot, replacement, guard)
+    replace_children(draft, at, left_slot..left_slot + 2, replacement, guard)
 }
 
 fn is_underfull(node: &Node<'_>) -> bool {
     node.used_bytes() < UNDERFULL_BYTES || (!node.is_leaf() && node.count() < 2)
 }
 
-fn child_cells(nodes: &[(Vec<u8>, PageRef)]) -> Vec<Cell<'_>> {
-    nodes.iter().map(|(key, page)| Cell { key, payload: Payload::Child(*page) }).collect()
+fn child_cells<'k>(draft: &Draft, nodes: &'k [(Vec<u8>, PageRef)]) -> Vec<Cell<'k>> {
+    nodes.iter().map(|(key, page)| draft.child_cell(key, *page)).collect()
 }
 
 /// Replaces the cells in `slots` of the node `at` with `new`. Edits in place if the result fits in a page, and

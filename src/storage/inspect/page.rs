@@ -230,12 +230,12 @@ fn dump_node(bytes: &[u8]) -> NodeDump {
         key: node.key(slot),
         carries: match node.payload(slot) {
             Payload::Inline(value) => CellPayload::Value { len_bytes: value.len() },
-            Payload::Overflow { head, len_bytes, page } => CellPayload::LongValue {
+            Payload::Overflow { head, len_bytes, page, remainder } => CellPayload::LongValue {
                 len_bytes: len_bytes as usize,
-                head_bytes: head.len(),
+                head_bytes: head.len() + remainder.len(),
                 page,
             },
-            Payload::Child(page) => CellPayload::Child(page),
+            Payload::Child(page, _) => CellPayload::Child(page),
         },
     });
     NodeDump {

@@ -3,17 +3,12 @@
 //! A write looks up the key's current record once, stores the new record, and appends a change that holds the replaced
 //! one (`super::history`). A deleted key leaves a tombstone, so that its history stays reachable from its entry in the
 //! `KV` tree. Conditions, counts and reads treat a tombstone as an absent key.
-//!
-//! A range delete holds [`RANGE_BATCH_KEYS`] keys in memory at a time, and writes tombstones and changes as single
-//! deletes do. If history cannot record it ([`Policy::can_record`]), it removes the records directly and discards all
-//! history.
 
-use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::change::{self, ChangeBuffer, ChangeId, ChangeKind, ReplacedValue, change_len};
+use super::change::{self, ChangeBuffer, ChangeId, ChangeKind, ReplacedValue};
 use super::history::{DeletedKey, HistorySize};
 use super::layout::{self, BadBytes, KvMetadata, StoredRecord};
 use super::replica::Replica;
@@ -23,14 +18,9 @@ use crate::eventual::Stamp;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::engine::{Present, WriteTxn};
 use crate::storage::error::StorageError;
-use crate::storage::store::cursor::Bounds;
 use crate::types::{
-    Access, Caller, Condition, EtcdState, Expiry, Key, KeyRange, Operation, Outcome, Record,
-    Revision,
+    Access, Caller, Condition, EtcdState, Expiry, Key, Operation, Outcome, Record, Revision,
 };
-
-/// Keys that a range delete holds in memory at a time: 1 MiB with the longest keys.
-const RANGE_BATCH_KEYS: usize = 256;
 
 pub(super) struct Batch<'a> {
     pub(super) txn: WriteTxn<'a>,
@@ -60,7 +50,7 @@ pub(super) struct CommandProgress {
     /// Whether the command has a revision. It takes one with its first write.
     has_revision: bool,
     /// The ordinal of its next change.
-    next_ordinal: u32,
+    pub(super) next_ordinal: u32,
     /// The ordinal of its next dot, in an eventually consistent store.
     pub(super) next_dot: u16,
     /// The amount of history that it added.
@@ -148,6 +138,7 @@ impl<'a> Batch<'a> {
                 let count = self.delete_range(range)?;
                 Ok(Outcome::Deleted { count, revision: self.metadata.revision })
             }
+            Operation::DeleteRangeUpTo { range, limit } => self.delete_range_up_to(range, *limit),
             Operation::Txn(txn) => self.transact(txn, |_| false),
             Operation::TxnKeepingExpiry { txn, puts } => {
                 self.transact(txn, |at| puts.contains(&at))
@@ -189,7 +180,7 @@ impl<'a> Batch<'a> {
     }
 
     /// Returns the id of the current command's next change.
-    fn next_change_id(&self) -> ChangeId {
+    pub(super) fn next_change_id(&self) -> ChangeId {
         ChangeId { revision: self.command_revision(), ordinal: self.command.next_ordinal }
     }
 
@@ -307,56 +298,6 @@ impl<'a> Batch<'a> {
         Ok(Outcome::Deleted { count, revision: self.metadata.revision })
     }
 
-    /// Deletes the keys of a range and returns their number.
-    pub(super) fn delete_range(&mut self, range: &KeyRange) -> Result<u64, StorageError> {
-        let size = self.measure_range(range)?;
-        let count = size.count;
-        if !self.policy.can_record(&size, self.metadata.level()) {
-            self.assign_revision();
-            self.unindex_range(range)?;
-            let removed = self.txn.delete_range(KV, range.clone())?;
-            self.tombstones_added -= (removed - count) as i64;
-            self.discard_history()?;
-        } else if count > 0 {
-            self.tombstone_range(range)?;
-        }
-        Ok(count)
-    }
-
-    /// Counts the live records of a range, and the size of the changes that would replace them.
-    pub(super) fn measure_range(&self, range: &KeyRange) -> Result<WriteSize, StorageError> {
-        let mut size = WriteSize::default();
-        if range.is_empty() {
-            return Ok(size);
-        }
-        let failure = self.txn.range(KV, range.clone())?.visit(|entry| {
-            match layout::decode_record_head(&mut entry.head()) {
-                Ok(stored) if stored.is_deleted => ControlFlow::Continue(()),
-                Ok(_) => {
-                    size.count += 1;
-                    size.change_bytes += change_len(entry.key, entry.value_len());
-                    size.disk_bytes += change::disk_cost(entry.key, entry.value_len());
-                    ControlFlow::Continue(())
-                }
-                Err(error) => ControlFlow::Break(error),
-            }
-        })?;
-        failure.map_or(Ok(size), |error| Err(bad_value(error)))
-    }
-
-    fn tombstone_range(&mut self, range: &KeyRange) -> Result<(), StorageError> {
-        let mut bounds = Bounds::from(range.clone());
-        loop {
-            let range = self.txn.range(KV, bounds.clone())?;
-            let keys: Vec<Bytes> = range.keys().take(RANGE_BATCH_KEYS).collect::<Result<_, _>>()?;
-            let Some(last) = keys.last() else { return Ok(()) };
-            bounds.start = Bound::Excluded(last.clone());
-            for key in &keys {
-                self.replace_with_tombstone(ChangeKind::Delete, key)?;
-            }
-        }
-    }
-
     /// Replaces a record with a tombstone. Returns whether the record existed.
     pub(super) fn replace_with_tombstone(
         &mut self,
@@ -420,13 +361,4 @@ fn decode_replaced<'a>(
             Err(bad_value(BadBytes("a record's value is split between its head and its body")))
         }
     }
-}
-
-/// The size of a write to a range.
-#[derive(Default)]
-pub(super) struct WriteSize {
-    pub count: u64,
-    pub change_bytes: u64,
-    /// An estimate of the additional disk space that its changes need.
-    pub disk_bytes: u64,
 }

@@ -16,7 +16,7 @@ const DELETE: u8 = 2;
 const EXPIRE: u8 = 3;
 
 /// The length of the fields before the replaced record.
-const FIXED_BYTES: usize = 1 + 2;
+pub const FIXED_BYTES: usize = 1 + 2;
 
 /// The longest key that fits into the head of a stored value.
 const MAX_INLINE_KEY_BYTES: usize = MAX_HEAD_BYTES - FIXED_BYTES - MAX_RECORD_HEAD_BYTES;
@@ -120,6 +120,16 @@ pub fn disk_cost(key: &[u8], stored_len: usize) -> u64 {
 /// pages can be moved to the change without copying.
 pub fn key_fits_head(key: &[u8]) -> bool {
     key.len() <= MAX_INLINE_KEY_BYTES
+}
+
+/// Appends a delete of the record with the encoded `record_head`, up to its value. Returns the length of the change's head.
+#[inline]
+pub fn append_delete(out: &mut Vec<u8>, key: &[u8], record_head: &[u8]) -> usize {
+    let [low, high] = (key.len() as u16).to_le_bytes();
+    out.extend_from_slice(&[DELETE, low, high]);
+    out.extend_from_slice(record_head);
+    out.extend_from_slice(key);
+    FIXED_BYTES + record_head.len() + if key_fits_head(key) { key.len() } else { 0 }
 }
 
 /// The value of a replaced record.

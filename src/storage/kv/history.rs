@@ -30,7 +30,7 @@ use super::batch::Batch;
 use super::change::{self, ChangeEntry, ChangeId, ChangeKind};
 use super::{CHANGES, KV, SYSTEM, bad_value, layout, retention};
 use crate::storage::TreeId;
-use crate::storage::engine::{EntryRef, KeptBody};
+use crate::storage::engine::{EntryRef, KeptBody, WriteTxn};
 use crate::storage::error::StorageError;
 use crate::storage::store::cursor::Bounds;
 use crate::types::{HISTORY_LEVEL, Level, Outcome, Retention, Revision};
@@ -102,17 +102,21 @@ impl Batch<'_> {
         id: ChangeId,
         kept_body: Option<KeptBody>,
     ) -> Result<(), StorageError> {
-        let (head, body) = (self.change.head(), self.change.body());
-        let body_bytes = kept_body.as_ref().map_or(body.len(), KeptBody::len_bytes);
-        let len_bytes = (head.len() + body_bytes) as u64;
-        self.metadata.change_bytes += len_bytes;
-        self.command.added.changes += 1;
-        self.command.added.bytes += len_bytes;
-        match kept_body {
-            Some(kept_body) => self.txn.put_kept(CHANGES, &id.encode(), head, kept_body)?,
-            None => self.txn.put_parts(CHANGES, &id.encode(), head, body)?,
-        };
-        self.record_change_time(id.revision)
+        let len_bytes =
+            put_change(&mut self.txn, id, self.change.head(), self.change.body(), kept_body)?;
+        self.count_changes(id.revision, HistorySize { changes: 1, bytes: len_bytes })
+    }
+
+    /// Accounts for changes that [`put_change`] has stored.
+    pub(super) fn count_changes(
+        &mut self,
+        revision: Revision,
+        added: HistorySize,
+    ) -> Result<(), StorageError> {
+        self.metadata.change_bytes += added.bytes;
+        self.command.added.changes += added.changes;
+        self.command.added.bytes += added.bytes;
+        self.record_change_time(revision)
     }
 
     /// Makes `revision` the oldest readable revision.
@@ -241,6 +245,22 @@ impl Batch<'_> {
         };
         self.txn.range(CHANGES, bounds)?.visit(visit)?.unwrap_or(Ok(()))
     }
+}
+
+/// Stores a change that consists of `head`, and `kept_body` or else `body`. Returns its length.
+pub(super) fn put_change(
+    txn: &mut WriteTxn<'_>,
+    id: ChangeId,
+    head: &[u8],
+    body: &[u8],
+    kept_body: Option<KeptBody>,
+) -> Result<u64, StorageError> {
+    let body_bytes = kept_body.as_ref().map_or(body.len(), KeptBody::len_bytes);
+    match kept_body {
+        Some(kept_body) => txn.put_kept(CHANGES, &id.encode(), head, kept_body)?,
+        None => txn.put_parts(CHANGES, &id.encode(), head, body)?,
+    };
+    Ok((head.len() + body_bytes) as u64)
 }
 
 /// Returns whether a tree entry belongs to history only: a change, a tombstone, or a time mark (see `retention`).

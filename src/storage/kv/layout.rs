@@ -43,10 +43,15 @@ mod stamp;
 
 use bytes::{Buf, BufMut, Bytes};
 
-pub use self::stamp::{put_stamp, stamp_len, take_stamp};
+pub use self::stamp::{put_stamp, take_stamp};
 use crate::eventual::Stamp;
 use crate::storage::error::UNSUPPORTED_LEVEL;
 use crate::storage::pages::page::MAX_TXN;
+pub use crate::storage::record_head::stamp_len;
+use crate::storage::record_head::{
+    FLAG_DELETED, FLAG_EXPIRES, FLAG_LEASE, FLAG_ORDINAL, FLAG_REISSUED, FLAG_STAMP, FLAG_WIDE,
+    NARROW_BYTES, WIDE_BYTES, head_len,
+};
 use crate::storage::{METADATA_BYTES, Metadata, StoredValue};
 use crate::types::{
     Expiry, FIRST_LEVEL, Lease, LeaseId, Level, LogId, NEWEST_LEVEL, Record, Revision,
@@ -54,15 +59,6 @@ use crate::types::{
 
 /// The length of a record head that is not wide and has no optional fields.
 pub const RECORD_HEAD_BYTES: usize = 1 + NARROW_BYTES;
-const NARROW_BYTES: usize = 6 + 4 + 2;
-const WIDE_BYTES: usize = 3 * 8;
-const FLAG_EXPIRES: u8 = 1;
-const FLAG_DELETED: u8 = 2;
-const FLAG_ORDINAL: u8 = 4;
-const FLAG_LEASE: u8 = 8;
-const FLAG_STAMP: u8 = 0x10;
-const FLAG_REISSUED: u8 = 0x20;
-const FLAG_WIDE: u8 = 0x80;
 
 /// The flags of the metadata.
 const APPLIED: u64 = 1;
@@ -305,12 +301,7 @@ pub fn decode_stamped_head(
     {
         return Err(BadBytes("a record has unknown flags"));
     }
-    let numbers_len = if has(FLAG_WIDE) { WIDE_BYTES } else { NARROW_BYTES };
-    let has_expiry = has(FLAG_EXPIRES) || has(FLAG_LEASE);
-    let stamp = if has(FLAG_STAMP) { stamp_len(has(FLAG_REISSUED)) } else { 0 };
-    let optional_len =
-        if has_expiry { 8 } else { 0 } + if has(FLAG_ORDINAL) { 4 } else { 0 } + stamp;
-    if bytes.remaining() < numbers_len + optional_len {
+    if 1 + bytes.remaining() < head_len(flags) {
         return Err(TRUNCATED);
     }
     let (create_revision, mod_revision, version) = if has(FLAG_WIDE) {

@@ -8,14 +8,16 @@
 
 use std::ops::ControlFlow;
 
-use super::batch::{Batch, WriteSize};
+use super::batch::Batch;
 use super::layout::{self, StoredRecord};
+use super::range_delete::WriteSize;
 use super::{KV, bad_value};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::engine::EntryRef;
 use crate::storage::error::StorageError;
 use crate::types::{
-    Condition, Expiry, KeyRange, Lifetime, Outcome, PartRefusal, RangeCompare, TxnPart, TxnPath,
+    Condition, Expiry, KeyRange, Lifetime, Outcome, PartRefusal, RangeCompare, Revision, TxnPart,
+    TxnPath,
 };
 
 /// The branches chosen, and the parts to execute in order.
@@ -83,7 +85,11 @@ impl Batch<'_> {
         };
         let result = match compare.range.is_empty() {
             true => None,
-            false => self.txn.range(KV, compare.range.clone())?.visit(evaluate)?,
+            false => self
+                .txn
+                .range(KV, compare.range.clone())?
+                .skip_deleted_before(Revision::MAX)
+                .visit(evaluate)?,
         };
         result.unwrap_or_else(|| Ok(!has_no_keys || compare.holds(None)))
     }

@@ -19,6 +19,7 @@
 //!   13 request id reused for a different write
 //!   14 stamped: time, base, the dot's origin, revision and ordinal, then another outcome
 //!   15 lease of another user: id
+//!   16 deleted up to a limit, and keys remain: count, revision
 //! result    kind u8 · its fields:
 //!    0 put: create_revision u64, version u64
 //!    1 deleted: count u64
@@ -86,6 +87,7 @@ fn put_outcome(bytes: &mut Vec<u8>, outcome: &Outcome) {
             put(1, &[*revision, *create_revision, *version])
         }
         Outcome::Deleted { count, revision } => put(2, &[*count, *revision]),
+        Outcome::PartlyDeleted { count, revision } => put(16, &[*count, *revision]),
         Outcome::ConditionFailed { current: None, revision } => put(3, &[*revision]),
         Outcome::ConditionFailed { current: Some(current), revision } => {
             put(4, &[*current, *revision])
@@ -205,6 +207,7 @@ fn read_outcome(reader: &mut Reader) -> Result<Outcome, BadBytes> {
         },
         13 => Outcome::KeyReused,
         15 => Outcome::NotOwner(NotOwner(layout::lease_id(reader.read_u64()?)?)),
+        16 => Outcome::PartlyDeleted { count: reader.read_u64()?, revision: reader.read_u64()? },
         14 => Outcome::Stamped {
             stamp: Stamp {
                 time: HybridTimestamp::from_number(reader.read_u64()?),
@@ -319,6 +322,7 @@ mod tests {
                 version
             }),
             (n(), n()).prop_map(|(count, revision)| Outcome::Deleted { count, revision }),
+            (n(), n()).prop_map(|(count, revision)| Outcome::PartlyDeleted { count, revision }),
             (any::<Option<u64>>(), n())
                 .prop_map(|(current, revision)| Outcome::ConditionFailed { current, revision }),
             n().prop_map(|last_sequence| Outcome::Superseded { last_sequence }),

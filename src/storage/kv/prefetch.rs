@@ -70,7 +70,9 @@ fn collect_keys<'a>(operation: &'a Operation, keys: &mut Vec<&'a [u8]>) {
         Operation::Put { key, .. }
         | Operation::PutKeepingExpiry { key, .. }
         | Operation::Delete { key, .. } => keys.push(key.as_bytes()),
-        Operation::DeleteRange { range } => keys.push(&range.start),
+        Operation::DeleteRange { range } | Operation::DeleteRangeUpTo { range, .. } => {
+            keys.push(&range.start)
+        }
         Operation::Txn(txn) | Operation::TxnKeepingExpiry { txn, .. } => {
             keys.extend(txn.compare().iter().map(|compare| compare.key.as_bytes()));
             keys.extend(txn.branch(true).iter().chain(txn.branch(false)).map(|op| match op {

@@ -23,10 +23,11 @@ use std::ops::Bound;
 
 use bytes::{Buf, BufMut, Bytes};
 
-use super::batch::{Batch, WriteSize};
+use super::batch::Batch;
 use super::change::ChangeId;
 use super::history::{HistorySize, SLACK_DIVISOR};
 use super::layout::BadBytes;
+use super::range_delete::WriteSize;
 use super::time_window::Window;
 use super::view::KvSnapshot;
 use super::{CHANGES, SYSTEM, bad_value};

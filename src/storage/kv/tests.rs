@@ -14,6 +14,7 @@ mod model;
 mod recent;
 mod replica;
 mod retention;
+mod totals;
 
 use std::io;
 use std::sync::Arc;
@@ -21,7 +22,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::retention::Policy;
-use super::{Entry, Kv, KvSnapshot, Payload, sessions::MAX_SESSIONS};
+use super::sessions::MAX_SESSIONS;
+use super::{Entry, Kv, KvSnapshot, Payload};
 use crate::storage::backup::{Export, Import, ImportError};
 use crate::storage::disk::{Calls, Disk, Fault, MemDisk, PowerCut};
 use crate::storage::store::StoreOptions;

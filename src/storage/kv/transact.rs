@@ -17,7 +17,7 @@ use crate::storage::error::StorageError;
 use crate::storage::store::txn::PREFETCH_KEYS;
 use crate::types::{
     Compare, Condition, ITEM_OVERHEAD_BYTES, Key, KeyRange, Lifetime, MAX_TXN_RANGE_ITEMS,
-    MAX_TXN_RESULT_BYTES, Outcome, Record, Txn, TxnOp, TxnResult,
+    MAX_TXN_RESULT_BYTES, Outcome, Record, Revision, Txn, TxnOp, TxnResult,
 };
 
 /// The parameters of a range read.
@@ -141,7 +141,7 @@ impl Batch<'_> {
             }
             ControlFlow::Continue(())
         };
-        let mut entries = self.txn.range(KV, range.clone())?;
+        let mut entries = self.txn.range(KV, range.clone())?.skip_deleted_before(Revision::MAX);
         let stopped = if reverse { entries.visit_back(read)? } else { entries.visit(read)? };
         stopped.unwrap_or(Ok(()))?;
         Ok(TxnResult::Found { items, has_more })

@@ -226,7 +226,7 @@ impl Records {
         reverse: bool,
         keys_only: bool,
     ) -> Records {
-        let inner = state.snapshot.range(KV, range.clone());
+        let inner = state.snapshot.range(KV, range.clone()).skip_deleted_before(change.revision);
         Records { state: state.clone(), inner, change, reverse, keys_only }
     }
 
@@ -288,7 +288,7 @@ fn read_record(
 
 /// Works like [`read_record`], but returns the record without its value, and where that is stored.
 #[inline]
-fn find_live(
+pub(super) fn find_live(
     state: &KvSnapshot,
     entry: &EntryRef<'_>,
     change: ChangeId,

@@ -8,10 +8,12 @@
 //!
 //! The tree algorithms read and edit through a draft and never deal with page allocation.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::storage::btree::PathStep;
 use crate::storage::btree::append::Edges;
+use crate::storage::btree::node::{Cell, Payload, Summary};
 use crate::storage::error::StorageError;
 use crate::storage::pages::cache::{CacheWriter, Guard, PageView};
 use crate::storage::pages::freemap::Freemap;
@@ -36,6 +38,12 @@ pub struct Draft {
     pub(crate) value_buffer: Vec<u8>,
     /// An overflow page that must not be discarded with its entry, because another entry will take it over.
     pub(crate) kept_page: Option<PageRef>,
+    /// The remainders of the values whose overflow pages await another entry.
+    pub(crate) kept_remainders: BTreeMap<PageRef, Vec<u8>>,
+    /// Whether the format allows new values to have a remainder.
+    pub(crate) allows_remainders: bool,
+    /// The summary of new branch cells in the tree that is being changed.
+    pub(crate) new_summary: Summary,
     /// The cached right edges of the trees that the transaction last appended to.
     pub(crate) edges: Edges,
 }
@@ -54,6 +62,9 @@ impl Draft {
             path,
             value_buffer,
             kept_page: None,
+            kept_remainders: BTreeMap::new(),
+            allows_remainders: false,
+            new_summary: Summary::Absent,
             edges,
         }
     }
@@ -63,6 +74,7 @@ impl Draft {
         debug_assert!(self.fresh.is_empty() && self.retired.is_empty());
         self.txn = committed + 1;
         self.edges = Edges::default();
+        self.kept_remainders.clear();
         assert!(self.txn < MAX_TXN, "transaction number exceeds 48 bits");
     }
 
@@ -98,6 +110,11 @@ impl Draft {
         self.cache.create(kind, at, guard, fill);
         self.fresh.push(at);
         Ok(at)
+    }
+
+    /// Returns a branch cell for a node that this transaction has created.
+    pub(crate) fn child_cell<'k>(&self, key: &'k [u8], child: PageRef) -> Cell<'k> {
+        Cell { key, payload: Payload::Child(child, self.new_summary) }
     }
 
     /// Creates the overflow page of a large value.

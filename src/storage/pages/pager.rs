@@ -67,19 +67,21 @@ pub trait Pages {
             Payload::Inline(value) => {
                 Ok(StoredValue { head: Bytes::copy_from_slice(value), body: Bytes::new() })
             }
-            Payload::Overflow { head, len_bytes, page: at } => {
-                let body = self.value_page(at, len_bytes as usize - head.len(), guard)?;
+            Payload::Overflow { head, len_bytes, page: at, remainder } => {
+                let page_bytes = len_bytes as usize - head.len() - remainder.len();
+                let body = self.value_page(at, page_bytes, remainder, guard)?;
                 Ok(StoredValue { head: Bytes::copy_from_slice(head), body })
             }
-            Payload::Child(_) => unreachable!("a branch cell has no value"),
+            Payload::Child(..) => unreachable!("a branch cell has no value"),
         }
     }
 
-    /// Reads the `len_bytes` of a value that are stored in the overflow page `at`.
+    /// Reads the `len_bytes` of a value that are stored in the overflow page `at`, and appends `remainder`.
     fn value_page(
         &self,
         at: PageRef,
         len_bytes: usize,
+        remainder: &[u8],
         guard: &Guard,
     ) -> Result<Bytes, StorageError> {
         let page = self.page(at, guard)?;
@@ -89,8 +91,8 @@ pub trait Pages {
             return Err(self.damaged(at, format!("a value of {len_bytes} bytes"), found));
         }
         Ok(match page {
-            PageView::Frame(bytes) => Bytes::copy_from_slice(&bytes[range]),
-            PageView::Large(page) => page.view(range),
+            PageView::Large(page) if remainder.is_empty() => page.view(range),
+            page => [&page[range], remainder].concat().into(),
         })
     }
 }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 
+use crate::types::Revision;
 use bytes::Bytes;
 use self_cell::self_cell;
 
@@ -126,6 +127,11 @@ impl<S: Source> Range<S> {
         visit: impl FnMut(EntryRef<'_>) -> ControlFlow<T>,
     ) -> Result<Option<T>, StorageError> {
         self.walk(End::Back, visit)
+    }
+
+    /// Does nothing: RocksDB has no totals.
+    pub(crate) fn skip_deleted_before(self, _: Revision) -> Range<S> {
+        self
     }
 
     /// Iterates over the keys only.

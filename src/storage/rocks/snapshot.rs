@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use crate::storage::btree::node::Totals;
+use crate::types::KeyRange;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use rocksdb::ReadOptions;
@@ -142,6 +144,11 @@ impl Snapshot {
     /// Returns the entries within `bounds`, iterable from either end. The range keeps the snapshot pinned.
     pub fn range(&self, tree: TreeId, bounds: impl Into<Bounds>) -> Range<Snapshot> {
         Range::new(self.clone(), tree, bounds.into())
+    }
+
+    /// Returns `None`: RocksDB has no totals.
+    pub(crate) fn totals(&self, _: &KeyRange) -> Result<Option<Totals>, StorageError> {
+        Ok(None)
     }
 
     /// Returns an iterator over the RocksDB keys in `low..high`.

@@ -249,6 +249,11 @@ impl Store {
     /// Does nothing: RocksDB keeps its cache.
     pub fn give_back_cold(&mut self) {}
 
+    /// Does nothing: RocksDB has no totals.
+    pub(crate) fn add_totals(&mut self, _: usize) -> Result<bool, StorageError> {
+        Ok(false)
+    }
+
     pub fn compact_step(&mut self, _: u32) -> Result<CompactProgress, StorageError> {
         Ok(CompactProgress::Done)
     }

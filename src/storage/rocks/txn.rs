@@ -10,13 +10,15 @@ use super::range::{Changes, Range, Source};
 use super::snapshot::Snapshot;
 use super::store::Store;
 use super::{encode_value, key_in, split_value, stored};
+use crate::storage::btree::bulk_replace::Decision;
 use crate::storage::btree::check_size;
-use crate::storage::btree::node::MAX_VALUE_HEAD_BYTES;
+use crate::storage::btree::node::{MAX_VALUE_HEAD_BYTES, Totals};
 use crate::storage::error::StorageError;
 use crate::storage::pages::page::TxnId;
 use crate::storage::pages::pager::StoredValue;
 use crate::storage::store::cursor::Bounds;
 use crate::storage::store::root::{Metadata, Root, TREES, TreeId};
+use crate::types::KeyRange;
 
 /// An open write transaction.
 pub struct WriteTxn<'a> {
@@ -243,6 +245,44 @@ impl<'a> WriteTxn<'a> {
         let (key, value) = (key_in(tree, key), encode_value(&head, body));
         self.store.draft.record(tree, key, Some(value), stored.is_some());
         Ok(kept.into_inner())
+    }
+
+    /// Offers the first entries of `range` to `decide`, which may give each a new value. Returns the kept bodies, in order.
+    pub(crate) fn replace_run(
+        &mut self,
+        tree: TreeId,
+        range: &KeyRange,
+        mut decide: impl FnMut(&[u8], Present<'_>, &mut Vec<u8>) -> Result<Decision, StorageError>,
+    ) -> Result<Vec<KeptBody>, StorageError> {
+        const MAX_RUN_KEYS: usize = 256;
+        let keys: Vec<Bytes> =
+            self.range(tree, range.clone())?.keys().take(MAX_RUN_KEYS).collect::<Result<_, _>>()?;
+        let mut kept_bodies = Vec::new();
+        for key in keys {
+            let mut decision = Decision::Keep;
+            kept_bodies.extend(self.replace(tree, &key, &[], |present, value| {
+                decision = present.map_or(Ok(Decision::Keep), |it| decide(&key, it, value))?;
+                Ok(matches!(decision, Decision::Replace))
+            })?);
+            if matches!(decision, Decision::Stop) {
+                break;
+            }
+        }
+        Ok(kept_bodies)
+    }
+
+    /// Stores nothing: in RocksDB, puts are as fast.
+    pub(crate) fn try_append<'v, K: AsRef<[u8]>>(
+        &mut self,
+        _: TreeId,
+        _: impl Iterator<Item = (K, &'v [u8])>,
+    ) -> Result<usize, StorageError> {
+        Ok(0)
+    }
+
+    /// Returns `None`: RocksDB has no totals.
+    pub(crate) fn totals(&self, _: &KeyRange) -> Result<Option<Totals>, StorageError> {
+        Ok(None)
     }
 
     /// Removes a key. Returns whether it existed.

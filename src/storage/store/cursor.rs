@@ -23,7 +23,7 @@ use crate::storage::error::StorageError;
 use crate::storage::pages::cache::{Guard, pin};
 use crate::storage::pages::page::PageRef;
 use crate::storage::pages::pager::{Pages, StoredValue};
-use crate::types::KeyRange;
+use crate::types::{KeyRange, Revision};
 
 /// The bounds of a key range, in bytewise key order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +56,8 @@ pub struct Range<P> {
     key: Vec<u8>,
     last_end: Option<End>,
     is_done: bool,
+    /// See [`Range::skip_deleted_before`].
+    deleted_before: Revision,
 }
 
 /// An entry borrowed from its page.
@@ -97,10 +99,7 @@ impl<'a> EntryRef<'a> {
 
     /// Returns the length of the value without reading it.
     pub fn value_len(&self) -> usize {
-        match self.value.payload {
-            Payload::Overflow { len_bytes, .. } => len_bytes as usize,
-            _ => self.head().len(),
-        }
+        self.value.payload.value_len()
     }
 
     /// Reads the whole value.
@@ -118,7 +117,23 @@ enum End {
 impl<P: Pages> Range<P> {
     pub(crate) fn new(pages: P, root: Option<PageRef>, bounds: Bounds) -> Range<P> {
         let (front, back, last_end) = (None, None, None);
-        Range { pages, root, bounds, front, back, key: Vec::new(), last_end, is_done: false }
+        Range {
+            pages,
+            root,
+            bounds,
+            front,
+            back,
+            key: Vec::new(),
+            last_end,
+            is_done: false,
+            deleted_before: 0,
+        }
+    }
+
+    /// Skips the subtrees that hold only tombstones from before `revision`. Other tombstones are still returned.
+    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
+    pub(crate) fn skip_deleted_before(self, revision: Revision) -> Range<P> {
+        Range { deleted_before: revision, ..self }
     }
 
     /// Calls `visit` with each entry from the front until it breaks. Returns the break value, or `None` at the end of
@@ -181,7 +196,7 @@ impl<P: Pages> Range<P> {
         };
         let path = match path {
             Some(path) => path,
-            None => path.insert(Path::seek(&self.pages, root, from, end)?),
+            None => path.insert(Path::seek(&self.pages, root, from, end, self.deleted_before)?),
         };
         self.last_end = Some(end);
         loop {

@@ -8,9 +8,15 @@
 
 use crate::storage::pages::page::{PageRef, TxnId, u64_at};
 
-/// The newest version of the file's format. Versions after [`FIRST_FORMAT`] have the same pages, and differ in what the state
+/// The newest version of the file's format. Versions after [`FIRST_FORMAT`] differ mainly in what the state
 /// machine stores in them at each protocol level ([`crate::types::Level`]).
 pub const NEWEST_FORMAT: u32 = 8;
+
+/// The format version from which branches of [`RECORDS`] have totals, and large values may have a remainder in their leaf.
+pub const TOTALS_FORMAT: u32 = 8;
+
+/// The tree of the state machine's records.
+pub const RECORDS: TreeId = TreeId::new(0);
 
 /// The format version of a store until `WriteTxn::set_format` selects a newer one.
 pub const FIRST_FORMAT: u32 = 4;

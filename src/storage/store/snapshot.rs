@@ -26,13 +26,15 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 
 use crate::storage::btree;
+use crate::storage::btree::node::Totals;
 use crate::storage::error::StorageError;
 use crate::storage::pages::cache::{Guard, PageView};
 use crate::storage::pages::page::{PageRef, TxnId};
 use crate::storage::pages::pager::{Pager, Pages, StoredValue};
 use crate::storage::pages::uncached::UncachedReads;
 use crate::storage::store::cursor::{Bounds, Range};
-use crate::storage::store::root::{Metadata, Root, TreeId};
+use crate::storage::store::root::{Metadata, RECORDS, Root, TreeId};
+use crate::types::KeyRange;
 
 /// A handle for taking snapshots from any thread.
 #[derive(Clone)]
@@ -154,6 +156,12 @@ impl Snapshot {
     /// Returns a double-ended iterator over the entries within `bounds`. It keeps the snapshot pinned.
     pub fn range(&self, tree: TreeId, bounds: impl Into<Bounds>) -> Range<Snapshot> {
         Range::new(self.clone(), self.root.tree(tree).root, bounds.into())
+    }
+
+    /// Returns the totals of the live records in `range`, unless the tree lacks them.
+    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
+    pub(crate) fn totals(&self, range: &KeyRange) -> Result<Option<Totals>, StorageError> {
+        btree::totals::of_range(self, self.root.tree(RECORDS), range)
     }
 
     /// Returns the pager, for callers that bypass the cache.

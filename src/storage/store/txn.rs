@@ -10,17 +10,19 @@ use bytes::Bytes;
 
 use crate::storage::btree;
 pub use crate::storage::btree::PREFETCH_KEYS;
-use crate::storage::btree::bulk_remove;
-use crate::storage::btree::node::MAX_VALUE_HEAD_BYTES;
+use crate::storage::btree::bulk_replace::{self, Decision};
+use crate::storage::btree::node::{MAX_VALUE_HEAD_BYTES, Summary, Totals};
 use crate::storage::btree::overwrite::Body;
 pub use crate::storage::btree::overwrite::{KeptBody, Present};
+use crate::storage::btree::{bulk_remove, totals};
 use crate::storage::error::StorageError;
 use crate::storage::pages::draft::Draft;
 use crate::storage::pages::page::TxnId;
 use crate::storage::pages::pager::StoredValue;
 use crate::storage::store::Store;
 use crate::storage::store::cursor::{Bounds, Range};
-use crate::storage::store::root::{Metadata, Root, Tree, TreeId};
+use crate::storage::store::root::{Metadata, RECORDS, Root, TOTALS_FORMAT, Tree, TreeId};
+use crate::types::KeyRange;
 
 /// An open write transaction.
 pub struct WriteTxn<'a> {
@@ -179,6 +181,35 @@ impl<'a> WriteTxn<'a> {
         Ok(result.and_then(|result| result.kept_body))
     }
 
+    /// Offers consecutive entries of `range` to `decide`, which may give each a new value of at most 255 bytes by appending it to
+    /// the vector. The start of the range must be an existing key. The run ends after a few leaves. Returns the overflow pages that
+    /// [`Present::keep_body`] kept, in order.
+    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
+    pub(crate) fn replace_run(
+        &mut self,
+        tree: TreeId,
+        range: &KeyRange,
+        decide: impl FnMut(&[u8], Present<'_>, &mut Vec<u8>) -> Result<Decision, StorageError>,
+    ) -> Result<Vec<KeptBody>, StorageError> {
+        self.change(tree, |draft, tree| bulk_replace::replace_run(draft, tree, range, decide))
+    }
+
+    /// Stores the first few `entries`, whose keys must ascend, if that is faster than puts. Returns their number, which may be 0.
+    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
+    pub(crate) fn try_append<'v, K: AsRef<[u8]>>(
+        &mut self,
+        tree: TreeId,
+        entries: impl Iterator<Item = (K, &'v [u8])>,
+    ) -> Result<usize, StorageError> {
+        self.change(tree, |draft, tree| btree::append::fill_last_leaf(draft, tree, entries))
+    }
+
+    /// Returns the totals of the live records in `range`, unless they are missing or pending.
+    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
+    pub(crate) fn totals(&self, range: &KeyRange) -> Result<Option<Totals>, StorageError> {
+        totals::of_range(&self.store.draft, self.tree(RECORDS)?, range)
+    }
+
     /// Removes a key and returns whether it existed.
     pub fn delete(&mut self, tree: TreeId, key: &[u8]) -> Result<bool, StorageError> {
         self.change(tree, |draft, tree| btree::remove(draft, tree, key))
@@ -214,10 +245,8 @@ impl<'a> WriteTxn<'a> {
 
     /// Atomically makes the changes visible to new snapshots. Does no I/O; the changes become durable at the next
     /// checkpoint. Returns the transaction's number, or the previous number if nothing changed.
-    pub fn commit(self) -> Result<TxnId, StorageError> {
-        if self.has_failed {
-            return Err(StorageError::TransactionFailed);
-        }
+    pub fn commit(mut self) -> Result<TxnId, StorageError> {
+        self.change(RECORDS, |draft, tree| totals::update(draft, *tree))?;
         let before = self.store.root();
         if self.root == before {
             return Ok(before.txn);
@@ -246,7 +275,11 @@ impl<'a> WriteTxn<'a> {
         if self.has_failed {
             return Err(StorageError::TransactionFailed);
         }
-        let result = operation(&mut self.store.draft, &mut self.root.trees[id.index()]);
+        let (draft, is_new_format) = (&mut self.store.draft, self.root.format >= TOTALS_FORMAT);
+        draft.allows_remainders = is_new_format;
+        draft.new_summary =
+            if is_new_format && id == RECORDS { Summary::Pending } else { Summary::Absent };
+        let result = operation(draft, &mut self.root.trees[id.index()]);
         self.has_failed = result.is_err();
         result
     }

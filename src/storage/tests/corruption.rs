@@ -2,7 +2,10 @@
 
 use super::crash::populated_disk;
 use super::*;
+use crate::storage::btree::node::{NodeMut, Summary, Totals};
+use crate::storage::pages::cache::pin;
 use crate::storage::pages::page::PAGE_BYTES;
+use crate::storage::store::root::NEWEST_FORMAT;
 
 /// Opens a corrupted disk image and reads all of it. The data must be correct or be rejected as corrupt, never wrong.
 /// Returns whether the corruption was detected.
@@ -148,4 +151,25 @@ fn corrupt_nodes_with_valid_checksum_never_panic() {
         }
     }
     assert!(valid > 1_000, "{valid}");
+}
+
+#[test]
+fn check_finds_wrong_totals() {
+    let mut store = open(&MemDisk::new()).unwrap();
+    let mut txn = store.begin();
+    txn.set_format(NEWEST_FORMAT);
+    (0..100_u8).for_each(|key| assert!(!txn.put(T, &[key], &[0; 200]).unwrap()));
+    txn.commit().unwrap();
+    store.check().unwrap();
+    let mut txn = store.begin();
+    let damage = |page: &mut [u8]| {
+        assert!(NodeMut::new(page).set_summary(1, Summary::Known(Totals::default())))
+    };
+    txn.change(T, |draft, tree| {
+        draft.edit(tree.root.unwrap(), &pin(), damage).map(|root| tree.root = Some(root))
+    })
+    .unwrap();
+    txn.commit().unwrap();
+    let error = store.check().unwrap_err().to_string();
+    assert!(error.contains("the totals in its parent"), "{error}");
 }

@@ -12,6 +12,7 @@ use proptest_state_machine::{ReferenceStateMachine, StateMachineTest, prop_state
 use super::*;
 use crate::storage::disk::PowerCut;
 use crate::storage::store::checkpoint::Checkpoint;
+use crate::storage::store::root::NEWEST_FORMAT;
 
 /// A step of the test. A held snapshot is selected by an index, modulo their count.
 #[derive(Clone, Debug)]
@@ -27,6 +28,8 @@ enum Transition {
     AbortCheckpoint,
     /// Runs a compaction step with this page budget.
     Compact(u32),
+    /// Selects the newest format, and adds totals for this many leaves.
+    AddTotals(usize),
     /// Simulates a process crash and reopens the file.
     Reopen,
     /// Simulates a power failure and reopens the file.
@@ -128,7 +131,10 @@ impl ReferenceStateMachine for Reference {
             10 * (1 - is_in_flight) => Just(Transition::BeginCheckpoint),
             10 * is_in_flight => Just(Transition::EndCheckpoint),
             3 * is_in_flight => Just(Transition::AbortCheckpoint),
-            12 => (1..40_u32).prop_map(Transition::Compact),
+            20 => prop_oneof![
+                3 => (1..40_u32).prop_map(Transition::Compact),
+                2 => (1..9_usize).prop_map(Transition::AddTotals),
+            ],
             2 => Just(Transition::Reopen),
             3 => any::<u64>().prop_map(Transition::Crash),
         ]
@@ -151,7 +157,7 @@ impl ReferenceStateMachine for Reference {
                     write(&mut maps.committed, step);
                 }
             }
-            Transition::RollBack(_) | Transition::Compact(_) => {}
+            Transition::RollBack(_) | Transition::Compact(_) | Transition::AddTotals(_) => {}
             Transition::Hold => maps.held.push(maps.committed.clone()),
             Transition::Release(nth) => drop(maps.held.swap_remove(nth % maps.held.len())),
             Transition::BeginCheckpoint => maps.in_flight = Some(maps.committed.clone()),
@@ -241,6 +247,12 @@ impl World {
                 }
             }
             Transition::Compact(pages) => drop(self.store.compact_step(pages)?),
+            Transition::AddTotals(leaves) => {
+                let mut txn = self.store.begin();
+                txn.set_format(NEWEST_FORMAT);
+                txn.commit()?;
+                self.store.add_totals(leaves)?;
+            }
             Transition::Reopen | Transition::Crash(_) => {
                 self.held.clear();
                 self.in_flight = None;

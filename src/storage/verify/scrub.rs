@@ -138,13 +138,16 @@ impl TreeStep<'_> {
         let keys = leaf.keys();
         let cells = leaf.cells(&keys).filter(|cell| cell.key >= self.from);
         for Cell { key, payload } in cells.collect::<Vec<_>>() {
-            let Payload::Overflow { head, len_bytes, page: value } = payload else { continue };
+            let Payload::Overflow { head, len_bytes, page: value, remainder } = payload else {
+                continue;
+            };
             if self.should_stop_at(key) {
                 return Some(key.to_vec());
             }
             let key_bounds = KeyBounds { low: key.to_vec(), high: Some([key, &[0]].concat()) };
             let Some(bytes) = self.read(value, &key_bounds) else { continue };
-            let (kind, len) = (page::kind(&bytes), len_bytes as usize - head.len());
+            let (kind, len) =
+                (page::kind(&bytes), len_bytes as usize - head.len() - remainder.len());
             if kind != PageKind::Value || page::payload_range(&bytes).len() != len {
                 self.record_mismatch(
                     value,

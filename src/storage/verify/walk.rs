@@ -1,7 +1,7 @@
 //! A traversal of whole trees that reads, verifies and accounts for every page.
 //!
 //! Besides the per-page checks, it verifies that keys are between the separators above them, that all leaves are at the
-//! same depth, and that value lengths and entry counts are correct. It also verifies that every page of the file is
+//! same depth, and that value lengths, totals and entry counts are correct. It also verifies that every page of the file is
 //! exactly one of live (in the newest root), held (only in an older root that is still in use) or free, so that none is
 //! used twice or leaked. Pages are read from disk, bypassing the cache, so that their checksums are verified.
 //!
@@ -14,7 +14,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::storage::btree::node::{Node, Payload};
+use crate::storage::btree::node::{Node, Payload, Summary};
 use crate::storage::error::StorageError;
 use crate::storage::pages::cache::pin;
 use crate::storage::pages::freemap::Freemap;
@@ -181,12 +181,12 @@ impl<'a> Walk<'a> {
         (self.corruptions, self.corruption_count)
     }
 
-    /// Checks the tree under `at`.
+    /// Checks the tree under `at`. `parent` has the level and the summary that the referring cell requires.
     fn check_node(
         &mut self,
         visit: &mut TreeVisit,
         at: PageRef,
-        level: Option<u8>,
+        parent: Option<(u8, Summary)>,
         bounds: KeyBounds<'_>,
     ) {
         let affected = || Some((visit.id, bounds.span()));
@@ -199,9 +199,21 @@ impl<'a> Walk<'a> {
             return self.record_mismatch(affected(), at, "a well-formed node".into(), found);
         }
         let node = Node::new(&bytes);
-        if let Some(level) = level.filter(|&level| level != node.level()) {
+        if let Some((level, _)) = parent.filter(|&(level, _)| level != node.level()) {
             let found = format!("level {}", node.level());
             return self.record_mismatch(affected(), at, format!("a node of level {level}"), found);
+        }
+        if let Some((_, Summary::Known(totals))) = parent
+            && node.totals() != Some(totals)
+        {
+            let found =
+                node.totals().map_or("a cell without totals".into(), |found| found.to_string());
+            self.record_mismatch(
+                affected(),
+                at,
+                format!("the totals in its parent, {totals}"),
+                found,
+            );
         }
         let keys = node.keys();
         let key_bytes = (0..node.count()).map(|slot| keys.get(slot).len()).sum();
@@ -222,7 +234,8 @@ impl<'a> Walk<'a> {
                 let expected = "separators within the parent's key range".into();
                 self.record_mismatch(Some((visit.id, bounds.span())), at, expected, found);
             } else {
-                self.check_node(visit, node.child(slot), Some(node.level() - 1), child_bounds);
+                let parent = Some((node.level() - 1, node.summary(slot)));
+                self.check_node(visit, node.child(slot), parent, child_bounds);
             }
         }
     }
@@ -247,9 +260,12 @@ impl<'a> Walk<'a> {
                     found,
                 );
             }
-            let Payload::Overflow { head, len_bytes, page: value } = cell.payload else { continue };
+            let Payload::Overflow { head, len_bytes, page: value, remainder } = cell.payload else {
+                continue;
+            };
             let Some(bytes) = self.load(value, affected) else { continue };
-            let (kind, len) = (page::kind(&bytes), len_bytes as usize - head.len());
+            let (kind, len) =
+                (page::kind(&bytes), len_bytes as usize - head.len() - remainder.len());
             if kind != PageKind::Value || page::payload_range(&bytes).len() != len {
                 let found = format!("a {kind:?}");
                 self.record_mismatch(affected(), value, format!("a value of {len} bytes"), found);

@@ -68,6 +68,7 @@ impl Store {
             | Operation::RewindLeaseClock { .. }
             | Operation::RetireName { .. }
             | Operation::SetMemberAttribute { .. }
+            | Operation::DeleteRangeUpTo { .. }
             | Operation::LeaseKeepAliveBatch { .. }
             | Operation::Replica(_)
             | Operation::Nested(_)

@@ -1,21 +1,25 @@
 // A folder: its size, and its deletion.
 
 import { request } from "../../api/http.js";
-import { countKeys, idempotencyKey, listKeys } from "../../api/keys.js";
+import { idempotencyKeys, listKeys, measure } from "../../api/keys.js";
 import { session } from "../../api/session.js";
 import { escape } from "../../lib/bytes.js";
 import { operands } from "../../lib/commands.js";
-import { count, number } from "../../lib/format.js";
+import { count, number, size } from "../../lib/format.js";
 import { covers, prefixRange } from "../../lib/ranges.js";
 import { dialog } from "../../ui/dialog.js";
 import { fill, h } from "../../ui/dom.js";
 import { offer, perform } from "../../ui/last-action.js";
-import { button, empty, facts, go, href, keyLink, load, notice, toast } from "../../ui/widgets.js";
+import { button, checkbox, empty, facts, go, href, keyLink, load, notice, toast } from "../../ui/widgets.js";
 import { offerUndo, revisionBefore } from "../backup/undo.js";
 import { drafts } from "./editor.js";
+import { usageChart } from "./usage.js";
 
-/** Counting reads every key, so a larger folder is counted only before its deletion. */
-const MAX_COUNTED_KEYS = 1000;
+/** The size of a folder from which batches are offered, and the size of a batch. Both are those of conuresh. */
+const LARGE_FOLDER_KEYS = 100_000;
+const BATCH_KEYS = 2000;
+
+/** @typedef {{deleted: number, revision: number, more?: boolean}} Deleted */
 
 /** @param {import("../keys.js").View} view @param {string} prefix */
 export function folderView({ pane, tree, signal }, prefix) {
@@ -33,8 +37,8 @@ export function folderView({ pane, tree, signal }, prefix) {
     prefix.endsWith(tree.delimiter) &&
     covers(session.writable, prefixRange(prefix));
   load(pane, signal, async () => {
-    const { entries, next } = await listKeys({ prefix, limit: MAX_COUNTED_KEYS }, signal);
-    const hasKeys = entries.length > 0 || Boolean(next);
+    const usage = await measure(prefix, tree.delimiter, signal);
+    const hasKeys = usage.count > 0;
     const remove = button("Delete folder", () => deleteFolder(tree, prefix), { class: "risky" });
     const advice = session.writable.length
       ? "Choose New key, or load a file with `conuresh import`."
@@ -47,9 +51,10 @@ export function folderView({ pane, tree, signal }, prefix) {
       h(
         "div",
         "heading",
-        facts({ Keys: number(entries.length) + (next ? " or more" : "") }),
+        facts({ Keys: number(usage.count), Size: size(usage.bytes) }),
         h("div", "actions", mayRead && button("Watch", () => go("watch", prefix)), hasKeys && mayDelete && remove),
       ),
+      usage.folders.size > 0 && usageChart(prefix, usage),
       hasKeys
         ? empty("Select a key", "Press `/` to jump to a prefix, or `?` for all shortcuts.")
         : empty("Nothing is stored here yet", advice),
@@ -59,40 +64,62 @@ export function folderView({ pane, tree, signal }, prefix) {
 
 /** @param {import("./tree.js").Tree} tree @param {string} prefix */
 async function deleteFolder(tree, prefix) {
-  const [name, keys, progress] = [escape(prefix), count(await countKeys(prefix), "key"), h("small")];
-  const call = {
-    title: `Delete ${name}`,
-    method: "DELETE",
-    path: "kv",
-    query: { prefix },
-    headers: idempotencyKey(),
-    words: ["delete", "--prefix", prefix],
-  };
+  const total = (await measure(prefix)).count;
+  const [name, keys, progress] = [escape(prefix), count(total, "key"), h("small", { role: "status" })];
+  const isLarge = total >= LARGE_FOLDER_KEYS && !session.isKvs;
+  const batches = checkbox("Delete in batches", isLarge, "Not atomic, but other requests need not wait.");
+  const [deleteAll, deleteBatch] = [deleter(prefix), deleter(prefix, BATCH_KEYS)];
+  let [deleted, undoRevision] = [0, 0];
   const action = async () => {
-    const { deleted, revision } = session.isKvs ? await deleteEach(prefix, progress) : (await perform(call)).json();
-    const text = `Deleted ${count(deleted, "key")}`;
-    if (deleted) offerUndo(text, { prefix, isOneKey: false, revision: revision - 1 }, tree);
-    else toast(text);
+    const steps = session.isKvs ? deleteEach(prefix) : batches.box.checked ? deleteBatch() : deleteAll();
+    for await (const step of steps) {
+      if (!deleted) undoRevision = step.revision - 1;
+      deleted += step.deleted;
+      const bar = h("progress", { value: deleted, max: total, "aria-label": "Progress" });
+      fill(progress, bar, `${number(deleted)} deleted`);
+      if (step.more && !progress.closest("dialog")?.open) throw new Error("Stopped.");
+    }
   };
-  const consequence = h("p", {}, `This deletes ${keys} under `, h("code", {}, name), ".");
-  if (!(await dialog("Delete folder", { submit: `Delete ${keys}`, confirmation: name, action }, consequence, progress)))
-    return;
-  tree.remove(prefix, true);
+  const isFinished = await dialog(
+    "Delete folder",
+    { submit: `Delete ${keys}`, confirmation: name, action },
+    h("p", {}, `This deletes ${keys} under `, h("code", {}, name), "."),
+    isLarge && batches.element,
+    progress,
+  );
+  if (!isFinished && !deleted) return;
+  const text = `${isFinished ? "Deleted" : "Stopped after"} ${count(deleted, "key")}`;
+  if (deleted) offerUndo(text, { prefix, isOneKey: false, revision: undoRevision }, tree);
+  else toast(text);
+  if (isFinished) tree.remove(prefix, true);
+  else tree.reload();
   go("keys");
 }
 
-/** Deletes keys one by one until the dialog closes: a KVS node has no range deletes. `revision` is that of the first. @param {string} prefix @param {HTMLElement} progress */
-async function deleteEach(prefix, progress) {
-  let [deleted, revision] = [0, 0];
+/** Returns a generator of range deletes. After a failure, its next call repeats the idempotency key. @param {string} prefix @param {number} [limit] */
+function deleter(prefix, limit) {
+  const words = ["delete", "--prefix", prefix, ...(limit ? ["--batch"] : [])];
+  const call = { title: `Delete ${escape(prefix)}`, method: "DELETE", path: "kv", query: { prefix, limit }, words };
+  const nextKey = idempotencyKeys();
+  let headers = nextKey();
+  return async function* () {
+    for (let more = true; more;) {
+      /** @type {Deleted} */
+      const step = (await perform({ ...call, headers })).json();
+      [headers, more] = [nextKey(), Boolean(step.more)];
+      yield step;
+    }
+  };
+}
+
+/** Deletes keys one by one: a KVS node has no range deletes. @param {string} prefix @returns {AsyncGenerator<Deleted>} */
+async function* deleteEach(prefix) {
   for (let start = prefix; start;) {
     const { entries, next = "" } = await listKeys({ prefix, start });
     for (const { key } of entries) {
-      if (!progress.closest("dialog")?.open) throw new Error(`Stopped after ${count(deleted, "key")}.`);
       const response = await request({ method: "DELETE", path: "kv", query: { key } });
-      revision ||= revisionBefore(response) + 1;
-      progress.textContent = `${number(++deleted)} deleted`;
+      yield { deleted: 1, revision: revisionBefore(response) + 1, more: true };
     }
     start = next;
   }
-  return { deleted, revision };
 }

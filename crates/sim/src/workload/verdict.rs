@@ -9,8 +9,9 @@ use super::super::recorder::Recorder;
 use super::super::timeline::{KeyChange, Timeline};
 use super::super::timeline_recorder::TimelineRecorder;
 use super::{Ttl, Workload};
+use crate::totals;
 use conuredb::actors::messages::{ChangeKind, Consistency};
-use conuredb::types::Revision;
+use conuredb::types::{KeyRange, Revision};
 
 impl Workload {
     /// Reads all data from a healthy node. Returns `false` if it refused a read.
@@ -28,6 +29,16 @@ impl Workload {
                 return false;
             }
         };
+        for state in view.at(view.revision().saturating_sub(20)).iter().chain([&view]) {
+            match totals::mismatch(&**state, &KeyRange::default()) {
+                Ok(None) => {}
+                Ok(Some(message)) => self.violation(format!("{node}: {message}")),
+                Err(error) => {
+                    self.record_read_error(node, start_count, &error);
+                    return false;
+                }
+            }
+        }
         for (key, value) in &self.history.borrow().write_once {
             match view.get(&key_of(key)) {
                 Ok(None) => self.findings.lost(&self.world, format!("{key}, at {node}")),

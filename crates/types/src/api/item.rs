@@ -141,7 +141,7 @@ pub fn write_bytes(out: &mut Vec<u8>, name: &str, bytes: &[u8]) {
     }
 }
 
-fn decode_bytes(
+pub(super) fn decode_bytes(
     text: Option<Cow<'_, str>>,
     base64: Option<String>,
 ) -> Result<Option<Bytes>, base64::DecodeError> {

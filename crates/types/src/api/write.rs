@@ -23,3 +23,22 @@ pub struct DeletedRange {
     /// The store's revision after the delete.
     pub revision: Revision,
 }
+
+/// The result of a range delete with a limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DeletedBatch {
+    /// The number of keys that were deleted.
+    pub deleted: u64,
+    /// The store's revision after the delete.
+    pub revision: Revision,
+    /// Whether keys remain in the range.
+    pub more: bool,
+}
+
+impl DeletedBatch {
+    #[doc(hidden)]
+    pub fn new(deleted: u64, revision: Revision, more: bool) -> DeletedBatch {
+        DeletedBatch { deleted, revision, more }
+    }
+}

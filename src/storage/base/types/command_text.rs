@@ -59,6 +59,10 @@ impl fmt::Display for Command {
             Operation::Txn(txn) | Operation::TxnKeepingExpiry { txn, .. } => {
                 write!(f, "transaction ({} operations)", txn.operations().count())
             }
+            Operation::DeleteRangeUpTo { range, limit } => {
+                write!(f, "delete up to {limit} keys of {} ..", range.start.escape_ascii())?;
+                range.end.iter().try_for_each(|end| write!(f, " {}", end.escape_ascii()))
+            }
             Operation::DeleteRange { range } => {
                 write!(f, "delete {} ..", range.start.escape_ascii())?;
                 range.end.iter().try_for_each(|end| write!(f, " {}", end.escape_ascii()))

@@ -245,10 +245,18 @@ pub enum Operation {
         node_id: NodeId,
         attribute: Box<MemberAttribute>,
     },
+    /// Deletes the first `limit` keys of a range. From protocol level 10 on.
+    DeleteRangeUpTo {
+        range: KeyRange,
+        limit: u64,
+    },
 }
 
 /// The protocol level from which a write can keep a key's expiry.
 pub const KEEP_EXPIRY_LEVEL: Level = 10;
+
+/// The protocol level from which a range delete can have a limit.
+const DELETE_LIMIT_LEVEL: Level = 10;
 
 impl Operation {
     /// Returns whether clients may request this operation. All others are internal.
@@ -258,6 +266,7 @@ impl Operation {
             Operation::Put { .. }
             | Operation::Delete { .. }
             | Operation::DeleteRange { .. }
+            | Operation::DeleteRangeUpTo { .. }
             | Operation::Txn(_)
             | Operation::PutKeepingExpiry { .. }
             | Operation::TxnKeepingExpiry { .. }
@@ -319,6 +328,7 @@ impl Operation {
                 KEEP_EXPIRY_LEVEL
             }
             Operation::Judged(authorized) => authorized.operation.level(),
+            Operation::DeleteRangeUpTo { .. } => DELETE_LIMIT_LEVEL,
             Operation::Replica(step) => step.level(),
             _ => FIRST_LEVEL,
         }
@@ -331,7 +341,9 @@ impl Operation {
                 key.as_bytes().len() + value.len()
             }
             Operation::Delete { key, .. } => key.as_bytes().len(),
-            Operation::DeleteRange { range } => range.payload_bytes(),
+            Operation::DeleteRange { range } | Operation::DeleteRangeUpTo { range, .. } => {
+                range.payload_bytes()
+            }
             Operation::Txn(txn) | Operation::TxnKeepingExpiry { txn, .. } => txn.payload_bytes(),
             Operation::Expire
             | Operation::Tick
@@ -414,6 +426,8 @@ pub enum Outcome {
     RevisionToCome,
     /// The result for each lease of a batch of keep-alives, in the order of the request.
     Renewals(Vec<Renewal>),
+    /// Like `Deleted`, but the delete reached its limit and left keys in its range.
+    PartlyDeleted { count: u64, revision: Revision },
 }
 
 impl Outcome {

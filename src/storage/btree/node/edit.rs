@@ -1,9 +1,9 @@
 //! In-place editing of a node.
 
 use super::{
-    BRANCH_CELL_BYTES, COUNT_OFFSET, Cell, DEAD_OFFSET, HEAD_BYTES, HEAP_OFFSET, INLINE_CELL_BYTES,
-    LEVEL_OFFSET, NODE_HEADER_BYTES, Node, OVERFLOW_CELL_BYTES, PREFIX_LEN_OFFSET, Payload,
-    SLOT_BYTES, Slot, encode_slot, key_head, prefix_len_of,
+    COUNT_OFFSET, Cell, DEAD_OFFSET, HEAD_BYTES, HEAP_OFFSET, INLINE_CELL_BYTES, LEVEL_OFFSET,
+    NODE_HEADER_BYTES, Node, OVERFLOW_CELL_BYTES, PREFIX_LEN_OFFSET, Payload, SLOT_BYTES, Slot,
+    Summary, encode_slot, key_head, prefix_len_of,
 };
 use crate::storage::pages::page::PageRef;
 
@@ -71,10 +71,12 @@ impl<'a> NodeMut<'a> {
         assert!(slots_end <= offset, "the cell does not fit in the node");
         encode_cell(&mut self.bytes[offset..offset + len], tail, &cell.payload);
         let slot_at = slots_start + slot * SLOT_BYTES;
-        self.bytes.copy_within(slot_at..slots_end - SLOT_BYTES, slot_at + SLOT_BYTES);
-        let is_out_of_line = matches!(cell.payload, Payload::Overflow { .. });
+        if slot < count {
+            self.bytes.copy_within(slot_at..slots_end - SLOT_BYTES, slot_at + SLOT_BYTES);
+        }
+        let is_extended = cell.payload.is_extended();
         let decoded_slot =
-            Slot { head: key_head(suffix), offset, suffix_len: suffix.len(), is_out_of_line };
+            Slot { head: key_head(suffix), offset, suffix_len: suffix.len(), is_extended };
         self.bytes[slot_at..slot_at + SLOT_BYTES].copy_from_slice(&encode_slot(&decoded_slot));
         self.put_u16(HEAP_OFFSET, offset);
         self.put_u16(COUNT_OFFSET, count + 1);
@@ -107,10 +109,24 @@ impl<'a> NodeMut<'a> {
         self.insert(slot, cell);
     }
 
-    /// Points the branch's cell at `slot` to another child.
+    /// Points the branch's cell at `slot` to another child, whose totals are then pending.
     pub fn set_child(&mut self, slot: usize, child: PageRef) {
+        self.set_child_with(slot, child, Summary::Pending);
+    }
+
+    pub fn set_child_with(&mut self, slot: usize, child: PageRef, summary: Summary) {
         let at = self.as_node().slot(slot).offset;
         child.encode(&mut self.bytes[at..]);
+        self.set_summary(slot, summary);
+    }
+
+    /// Sets the summary of the branch's cell at `slot`. Returns `false` if the cell has no space for one.
+    pub fn set_summary(&mut self, slot: usize, summary: Summary) -> bool {
+        let slot = self.as_node().slot(slot);
+        if slot.is_extended {
+            summary.encode(&mut self.bytes[slot.offset..]);
+        }
+        slot.is_extended
     }
 
     /// Points the out-of-line leaf cell at `slot` to a relocated overflow page.
@@ -155,16 +171,19 @@ fn encode_cell(out: &mut [u8], tail: &[u8], payload: &Payload<'_>) {
             out[INLINE_CELL_BYTES..][..tail.len()].copy_from_slice(tail);
             out[INLINE_CELL_BYTES + tail.len()..].copy_from_slice(value);
         }
-        Payload::Overflow { head, len_bytes, page } => {
+        Payload::Overflow { head, len_bytes, page, remainder } => {
             out[0..4].copy_from_slice(&len_bytes.to_le_bytes());
             out[4] = head.len() as u8;
             page.encode(&mut out[5..]);
             out[OVERFLOW_CELL_BYTES..][..tail.len()].copy_from_slice(tail);
-            out[OVERFLOW_CELL_BYTES + tail.len()..].copy_from_slice(head);
+            let value = &mut out[OVERFLOW_CELL_BYTES + tail.len()..];
+            value[..head.len()].copy_from_slice(head);
+            value[head.len()..].copy_from_slice(remainder);
         }
-        Payload::Child(page) => {
+        Payload::Child(page, summary) => {
             page.encode(out);
-            out[BRANCH_CELL_BYTES..].copy_from_slice(tail);
+            summary.encode(out);
+            out[payload.len()..].copy_from_slice(tail);
         }
     }
 }

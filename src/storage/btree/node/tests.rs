@@ -23,7 +23,13 @@ fn branch(keys: &[&[u8]]) -> Vec<u8> {
     let cells: Vec<_> = keys
         .iter()
         .enumerate()
-        .map(|(nth, key)| Cell { key, payload: Payload::Child(child(100 + nth as u64)) })
+        .map(|(nth, key)| Cell {
+            key,
+            payload: Payload::Child(
+                child(100 + nth as u64),
+                [Summary::Absent, Summary::Pending][nth % 2],
+            ),
+        })
         .collect();
     NodeMut::fill(&mut bytes, 1, &cells);
     bytes
@@ -133,7 +139,7 @@ proptest! {
             .map(|(nth, key)| Cell {
                 key,
                 payload: match nth % 3 {
-                    0 => Payload::Overflow { head: b"head", len_bytes: 3_000, page },
+                    0 => Payload::Overflow { head: b"head", len_bytes: 3_000, page, remainder: &[] },
                     _ => Payload::Inline(b"value"),
                 },
             })
@@ -160,7 +166,7 @@ fn set_value_handles_every_payload_size() {
     for payload in [
         Payload::Inline(b"six"),
         Payload::Inline(b"seven"),
-        Payload::Overflow { head: b"he", len_bytes: 2_000, page },
+        Payload::Overflow { head: b"he", len_bytes: 2_000, page, remainder: &[] },
         Payload::Inline(b""),
     ] {
         NodeMut::new(&mut bytes).set_value(1, &Cell { key: b"ab", payload });

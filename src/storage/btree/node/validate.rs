@@ -1,10 +1,10 @@
 //! Validation of a node read from disk. It runs once, so that all later accesses are in bounds.
 
 use super::{
-    HEAD_BYTES, MAX_INLINE_VALUE_BYTES, MAX_LEVEL, MAX_NODE_PAGES, MAX_TREE_KEY_BYTES, Node,
-    OVERFLOW_CELL_BYTES, Payload, SLOT_BYTES, Slot,
+    HEAD_BYTES, MAX_INLINE_VALUE_BYTES, MAX_LEVEL, MAX_NODE_PAGES, MAX_REMAINDER_BYTES,
+    MAX_TREE_KEY_BYTES, Node, Payload, SLOT_BYTES, Slot,
 };
-use crate::storage::pages::page::{self, PageKind, PageRef, span_of_payload, u16_at, u32_at};
+use crate::storage::pages::page::{self, PageKind, span_of_payload, u16_at, u32_at};
 
 impl Node<'_> {
     /// Checks everything that the accessors and searches rely on: cells within the page, strictly ascending keys and
@@ -50,13 +50,7 @@ impl Node<'_> {
     fn validate_cell(&self, index: usize, birth: u64) -> Result<usize, String> {
         let slot = self.slot(index);
         let end = self.bytes.len();
-        let fixed_bytes = match (self.is_leaf(), slot.is_out_of_line) {
-            (true, false) => 2,
-            (true, true) => OVERFLOW_CELL_BYTES,
-            (false, false) => PageRef::ENCODED_BYTES,
-            (false, true) => return Err("a branch with a value".into()),
-        };
-        if slot.offset < self.heap_start() || slot.offset + fixed_bytes > end {
+        if slot.offset < self.heap_start() || slot.offset + self.fixed_bytes(&slot) > end {
             return Err(format!("offset {}", slot.offset));
         }
         let cell = &self.bytes[slot.offset..end];
@@ -71,7 +65,7 @@ impl Node<'_> {
         if !is_zero_padded(&slot) {
             return Err(format!("a head of {:08x} for {} bytes", slot.head, slot.suffix_len));
         }
-        if self.is_leaf() && !slot.is_out_of_line {
+        if self.is_leaf() && !slot.is_extended {
             let value_len = usize::from(u16_at(cell, 0));
             if value_len > MAX_INLINE_VALUE_BYTES {
                 return Err(format!("an inline value of {value_len} bytes"));
@@ -79,14 +73,15 @@ impl Node<'_> {
             return Ok(len);
         }
         let (page, is_span_valid) = match self.payload(index) {
-            Payload::Overflow { page, head, .. } => {
-                let overflow_bytes = u32_at(cell, 0).checked_sub(head.len() as u32);
+            Payload::Overflow { page, head, remainder, .. } => {
+                let overflow_bytes =
+                    u32_at(cell, 0).checked_sub((head.len() + remainder.len()) as u32);
                 let span = overflow_bytes
                     .filter(|&overflow_bytes| overflow_bytes > 0)
                     .map(|overflow_bytes| span_of_payload(overflow_bytes as usize));
-                (page, span == Some(page.span))
+                (page, span == Some(page.span) && remainder.len() <= MAX_REMAINDER_BYTES)
             }
-            Payload::Child(page) => (page, (1..=MAX_NODE_PAGES).contains(&page.span)),
+            Payload::Child(page, _) => (page, (1..=MAX_NODE_PAGES).contains(&page.span)),
             Payload::Inline(_) => unreachable!("inline values were handled above"),
         };
         if !is_span_valid || page.birth > birth {

@@ -10,13 +10,6 @@ use bytes::{Buf, BufMut};
 
 use crate::eventual::{Dot, HybridTimestamp, Origin, Reissue, Stamp};
 
-const DOT_BYTES: usize = 8 + 6 + 2;
-
-/// Returns the encoded length of a stamp, which is greater for a reissued version.
-pub fn stamp_len(is_reissued: bool) -> usize {
-    8 + 8 + DOT_BYTES + if is_reissued { 1 + DOT_BYTES } else { 0 }
-}
-
 pub fn put_stamp(bytes: &mut Vec<u8>, stamp: &Stamp) {
     bytes.put_u64_le(stamp.time.number());
     bytes.put_u64_le(stamp.base.number());

@@ -72,6 +72,7 @@ impl Batch<'_> {
         let is_unsupported = match operation {
             Operation::Put { lifetime, .. } => matches!(lifetime, Lifetime::Lease(_)),
             Operation::DeleteRange { .. }
+            | Operation::DeleteRangeUpTo { .. }
             | Operation::Txn(_)
             | Operation::TxnKeepingExpiry { .. }
             | Operation::LeaseGrant { .. }

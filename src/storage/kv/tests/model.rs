@@ -145,6 +145,10 @@ impl Model {
                 next.remove(key.as_bytes());
             }
             Operation::DeleteRange { range } => next.retain(|key, _| !range.contains(key)),
+            Operation::DeleteRangeUpTo { range, limit } => {
+                let keys = self.current().keys().filter(|key| range.contains(key));
+                keys.take(*limit as usize).for_each(|key| drop(next.remove(key)));
+            }
             _ => {}
         }
         next

@@ -11,7 +11,9 @@
 use std::ops::Range;
 
 use crate::storage::btree::node::{Cell, NODE_HEADER_BYTES, Node, NodeMut, Payload, node_bytes};
-use crate::storage::btree::rebalance::{build_root, merge_if_underfull, replace_child, splice};
+use crate::storage::btree::rebalance::{
+    build_root, merge_if_underfull, replace_child, replace_children,
+};
 use crate::storage::btree::split::{NodeCopies, Replacement, build_ranges};
 use crate::storage::error::StorageError;
 use crate::storage::pages::cache::Guard;
@@ -135,7 +137,9 @@ impl Descent<'_> {
         let upper_bound = if is_last { upper_bound } else { Some(node.key(slot + 1)) };
         drop(page);
         let child_replacement = self.compact_subtree(child, level - 1, upper_bound)?;
-        let is_unchanged = child_replacement.as_single() == Some(child);
+        // A fresh child keeps its reference when it changes, and may be left with a single cell.
+        let is_unchanged =
+            child_replacement.as_single() == Some(child) && !self.draft.is_fresh(child);
         let replacement =
             replace_child(self.draft, at, slot, child_replacement, false, self.guard)?;
         match replacement.as_single() {
@@ -221,7 +225,6 @@ impl Descent<'_> {
         upper_bound: Option<&[u8]>,
     ) -> Result<Option<Replacement>, StorageError> {
         let page = self.draft.page(at, self.guard)?;
-        let lower_bound = Node::new(&page).key(slots.start);
         let is_last = slots.end == Node::new(&page).count();
         drop(page);
         let copies = NodeCopies::new(self.draft, leaves, 0, self.guard)?;
@@ -238,12 +241,7 @@ impl Descent<'_> {
             Some((key, _)) => Some(key.clone()),
             None => Some(self.from.to_vec()),
         };
-        let first = replacement.first.expect("a leaf is never empty");
-        let new: Vec<Cell<'_>> = std::iter::once((&lower_bound, first))
-            .chain(replacement.rest.iter().map(|(key, page)| (key, *page)))
-            .map(|(key, page)| Cell { key, payload: Payload::Child(page) })
-            .collect();
-        splice(self.draft, at, slots, &new, false, self.guard).map(Some)
+        replace_children(self.draft, at, slots, replacement, self.guard).map(Some)
     }
 
     /// Relocates the overflow pages of a leaf that are beyond the target, then the leaf itself if it is.
@@ -254,7 +252,7 @@ impl Descent<'_> {
         let overflow_pages: Vec<(usize, PageRef)> = (start..node.count())
             .filter_map(|slot| match node.payload(slot) {
                 Payload::Overflow { page, .. } => Some((slot, page)),
-                Payload::Inline(_) | Payload::Child(_) => None,
+                Payload::Inline(_) | Payload::Child(..) => None,
             })
             .filter(|&(_, value)| self.is_beyond_target(value))
             .collect();

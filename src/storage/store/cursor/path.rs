@@ -10,6 +10,7 @@ use crate::storage::error::StorageError;
 use crate::storage::pages::cache::{Guard, pin};
 use crate::storage::pages::page::PageRef;
 use crate::storage::pages::pager::Pages;
+use crate::types::Revision;
 
 /// The maximum number of leaves that are read from disk ahead of a scan: a common depth of a device's queue.
 const MAX_READ_AHEAD_LEAVES: usize = 32;
@@ -20,6 +21,8 @@ pub(super) struct Path {
     steps: Vec<PathStep>,
     /// The number of leaves that the path has left behind.
     passed_leaves: usize,
+    /// Subtrees with only tombstones from before this revision are skipped.
+    deleted_before: Revision,
 }
 
 #[derive(Clone, Copy)]
@@ -40,9 +43,10 @@ impl Path {
         root: PageRef,
         from: &Bound<Bytes>,
         end: End,
+        deleted_before: Revision,
     ) -> Result<Path, StorageError> {
         let guard = &pin();
-        let mut path = Path { steps: Vec::with_capacity(4), passed_leaves: 0 };
+        let mut path = Path { steps: Vec::with_capacity(4), passed_leaves: 0, deleted_before };
         let key = match from {
             Bound::Included(key) | Bound::Excluded(key) => Some(&key[..]),
             Bound::Unbounded => None,
@@ -100,7 +104,8 @@ impl Path {
         }
     }
 
-    /// Moves to the next child of the lowest branch on the path, and descends to its nearest leaf.
+    /// Moves to the next child of the lowest branch on the path, and descends to its nearest leaf. Stops at a child
+    /// that is skipped.
     fn descend(&mut self, pages: &impl Pages, end: End, guard: &Guard) -> Result<(), StorageError> {
         let branch = self.last_step();
         match end {
@@ -114,6 +119,10 @@ impl Path {
             }
             let parent = pages.page(at, guard)?;
             let parent = Node::new(&parent);
+            if parent.summary(slot).is_deleted_before(self.deleted_before) {
+                self.last_step().ahead = 0;
+                return Ok(());
+            }
             if level == 1 {
                 self.read_ahead(pages, &parent, end);
             }

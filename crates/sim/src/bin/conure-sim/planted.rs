@@ -31,7 +31,7 @@ mod built {
     use crate::worker::Scenario;
 
     fn all() -> impl Iterator<Item = PlantedBug> {
-        PlantedBug::ALL.into_iter().chain(PlantedBug::OF_BACKUPS.iter().copied())
+        [&PlantedBug::ALL, PlantedBug::OF_BACKUPS, PlantedBug::OF_TOTALS].concat().into_iter()
     }
 
     /// Searches for each bug, and returns whether all were detected.

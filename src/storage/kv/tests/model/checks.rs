@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use super::*;
 use crate::storage::TreeId;
 use crate::storage::kv::change::{ChangeEntry, decode_change};
+use crate::storage::kv::tests::totals::assert_usage;
 use crate::storage::kv::{CHANGES, ChangeId, ChangeStep, HistoryError, KV, Version};
 
 impl Model {
@@ -58,6 +59,7 @@ impl Model {
         }
         let range =
             KeyRange { start: Bytes::from_static(b"\x05"), end: Some(Bytes::from_static(b"\x0b")) };
+        check_usage(state, ChangeId::after_revision(revision), &range, version);
         let keys_only = state.records_at(&range, revision, true, true).unwrap();
         let keys_only: Vec<_> = keys_only.map(|pair| pair.unwrap()).collect();
         let expected = version.iter().rev().filter(|(key, _)| range.contains(key));
@@ -166,6 +168,14 @@ impl Model {
         });
         assert_eq!(seen.unwrap(), None);
     }
+}
+
+pub fn check_usage(state: &KvSnapshot, change: ChangeId, range: &KeyRange, expected: &State) {
+    let sizes = expected
+        .iter()
+        .filter(|(key, _)| range.contains(key))
+        .map(|(key, it)| key.len() + it.value.len());
+    assert_usage(state, change, range, sizes);
 }
 
 pub fn collect_records(records: crate::storage::kv::Records) -> State {

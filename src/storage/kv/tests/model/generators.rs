@@ -106,6 +106,10 @@ fn operations(newest: Revision) -> impl Strategy<Value = Operation> {
         4 => transactions(newest),
         4 => nested(newest),
         3 => key().prop_map(|key| Operation::Delete { key, condition: Condition::None }),
+        1 => (0..24u8, 1..6u64).prop_map(|(start, limit)| Operation::DeleteRangeUpTo {
+            range: KeyRange { start: vec![start].into(), end: None },
+            limit,
+        }),
         1 => (0..24u8, 0..24u8).prop_map(|(start, end)| Operation::DeleteRange {
             range: KeyRange { start: vec![start].into(), end: Some(vec![end].into()) },
         }),

@@ -168,6 +168,7 @@ impl Model {
             | Operation::SetAlarm { .. }
             | Operation::Delete { .. }
             | Operation::DeleteRange { .. }
+            | Operation::DeleteRangeUpTo { .. }
             | Operation::Txn(_)
             | Operation::Nested(_) => None,
         }

@@ -100,6 +100,7 @@ impl StateMachineTest for StoreTest {
                 expected.model.check_intermediate_txn_states(&kv.reader().snapshot());
             }
         }
+        kv.add_totals(1).unwrap();
         while kv.count_tombstones().unwrap() {}
         World { disk, kv }
     }

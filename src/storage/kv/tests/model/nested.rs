@@ -2,6 +2,7 @@
 
 use proptest::prelude::*;
 
+use super::checks::check_usage;
 use super::generators::{lifetime, revision};
 use super::*;
 use crate::storage::kv::{ChangeId, HistoryError};
@@ -102,7 +103,10 @@ impl Model {
         for (ordinal, expected) in states {
             let change = ChangeId { revision: before + 1, ordinal: *ordinal };
             match state.records_before(&KeyRange::default(), change, false, false) {
-                Ok(records) => assert_eq!(collect_records(records), *expected, "before {change:?}"),
+                Ok(records) => {
+                    assert_eq!(collect_records(records), *expected, "before {change:?}");
+                    check_usage(state, change, &KeyRange::default(), expected);
+                }
                 Err(HistoryError::Trimmed { .. }) if !response_reads_store => {
                     assert!(self.trimmed > *before)
                 }

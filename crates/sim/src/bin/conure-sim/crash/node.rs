@@ -1,5 +1,5 @@
 //! Crash workload for the log and the state machine together, as in a node: durable entries are applied, with
-//! concurrent checkpoints, log purges and compaction; startup replays the log.
+//! concurrent checkpoints, log purges, compaction and the migration to totals; startup replays the log.
 //!
 //! A state of this workload consists of the vote, the last log ID, and the records after all entries are applied. The
 //! first index of the log is not compared, but there must be no gap between the store and the log.
@@ -9,6 +9,7 @@ mod model;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use conuredb::actors::storage::PinnedView;
 use conuredb::codec;
 use conuredb::storage::disk::{Disk, MemDisk};
 use conuredb::storage::inspect::survey::{Finding, survey};
@@ -17,8 +18,8 @@ use conuredb::storage::log::{Log, LogEntry, LogWriter};
 use conuredb::storage::store::Store;
 use conuredb::storage::store::compact::CompactProgress;
 use conuredb::types::{
-    Alarm, AlarmKind, Command, Condition, Key, KeyRange, LeaseId, Lifetime, LogId, NestedTxn,
-    Operation, RangeCompare, RangeOperand, Relation, TxnPart,
+    Alarm, AlarmKind, Command, Condition, Key, KeyRange, LeaseId, Lifetime, LogId, NEWEST_LEVEL,
+    NestedTxn, Operation, RangeCompare, RangeOperand, Relation, TxnPart,
 };
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -120,6 +121,8 @@ impl NodeStorage {
             );
         }
         storage.apply_log()?;
+        read(&storage.kv, &storage.log)?;
+        while storage.kv.add_totals(2)? {}
         let state = read(&storage.kv, &storage.log)?;
         Ok((storage, state))
     }
@@ -176,6 +179,11 @@ fn read(kv: &Kv, log: &Log) -> Result<State, Failure> {
         Ok((key.into_bytes(), (record.mod_revision, record.value)))
     });
     let records = records.collect::<Result<_, Failure>>()?;
+    if let Some(message) =
+        conure_simulation::totals::mismatch(&PinnedView(state.clone()), &KeyRange::default())?
+    {
+        return Err(message.into());
+    }
     let log = log.state();
     if state.applied() != log.last {
         return Err(format!("applied up to {:?}, expected {:?}", state.applied(), log.last).into());
@@ -284,7 +292,12 @@ impl NodeWorkload<'_> {
     fn random_operation(&mut self) -> Operation {
         let key = |nth: u8| vec![b'k', nth % 7, nth];
         let nth = self.rng.random_range(0..KEYS);
-        match self.rng.random_range(0..17) {
+        match self.rng.random_range(0..20) {
+            // By then the tree has branches of the old format.
+            17 | 18 if self.history.current().records.len() > 8 => {
+                Operation::Raise { level: NEWEST_LEVEL }
+            }
+            19 => Operation::DeleteRangeUpTo { range: KeyRange::prefix("k"), limit: 3 },
             12 | 13 => Operation::Nested(Box::new(self.nested_txn(2))),
             14 => {
                 let revision = self.rng.random_range(0..=self.history.current().revision + 1);
@@ -304,7 +317,11 @@ impl NodeWorkload<'_> {
             },
             3 => Operation::DeleteRange { range: KeyRange::prefix(vec![b'k', nth % 7]) },
             kind => {
-                let max_len = if kind == 4 { 2_900 } else { 300 };
+                let max_len = match kind {
+                    4 => 4_600,
+                    5..9 => 1_900,
+                    _ => 300,
+                };
                 put(&key(nth), vec![self.rng.random(); self.rng.random_range(0..max_len)])
             }
         }
@@ -350,6 +367,7 @@ impl NodeWorkload<'_> {
     fn commit(&mut self) -> Result<(), Failure> {
         self.storage.writer.flush()?;
         self.acknowledge();
+        self.storage.kv.add_totals(1)?;
         self.storage.apply_log()
     }
 

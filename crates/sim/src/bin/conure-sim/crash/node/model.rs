@@ -33,6 +33,16 @@ impl State {
             }
             Operation::Delete { key, .. } => self.records.remove(key.as_bytes()).is_some(),
             Operation::DeleteRange { range } => self.delete_range(range),
+            Operation::DeleteRangeUpTo { range, limit } => {
+                let end =
+                    self.records.keys().filter(|key| range.contains(key)).nth(*limit as usize);
+                self.delete_range(&KeyRange {
+                    end: end.or(range.end.as_ref()).cloned(),
+                    ..range.clone()
+                })
+            }
+            // An unwritten store moves to revision 1.
+            Operation::Raise { .. } => self.revision == 0,
             Operation::Nested(op) => self.apply_txn_op(op, &self.records.clone()),
             Operation::Compact { revision } => {
                 if *revision <= self.revision {
@@ -53,7 +63,6 @@ impl State {
             | Operation::Expire
             | Operation::Retain(_)
             | Operation::BoundHistory(_)
-            | Operation::Raise { .. }
             | Operation::LeaseGrant { .. }
             | Operation::LeaseKeepAlive { .. }
             | Operation::LeaseKeepAliveBatch { .. }

@@ -1,0 +1,64 @@
+//! The part of a record's encoding that the B-tree needs for its totals: whether the record is a tombstone, and where its
+//! value begins. `kv::layout` has the whole encoding.
+
+use crate::types::Revision;
+
+pub const FLAG_EXPIRES: u8 = 1;
+pub const FLAG_DELETED: u8 = 2;
+pub const FLAG_ORDINAL: u8 = 4;
+pub const FLAG_LEASE: u8 = 8;
+pub const FLAG_STAMP: u8 = 0x10;
+pub const FLAG_REISSUED: u8 = 0x20;
+pub const FLAG_WIDE: u8 = 0x80;
+
+/// The length of the two revisions and the version, without and with [`FLAG_WIDE`].
+pub const NARROW_BYTES: usize = 6 + 4 + 2;
+pub const WIDE_BYTES: usize = 3 * 8;
+
+const DOT_BYTES: usize = 8 + 6 + 2;
+
+/// Returns the encoded length of a stamp, which is greater for a reissued version.
+pub const fn stamp_len(is_reissued: bool) -> usize {
+    8 + 8 + DOT_BYTES + if is_reissued { 1 + DOT_BYTES } else { 0 }
+}
+
+/// Returns the length of a record head that begins with `flags`.
+#[inline]
+pub fn head_len(flags: u8) -> usize {
+    // A table, because a commit calls this for every record of every leaf that it has modified.
+    const LENGTHS: [u8; 256] = {
+        let (mut lengths, mut flags) = ([0; 256], 0);
+        while flags < lengths.len() {
+            lengths[flags] = compute_head_len(flags as u8) as u8;
+            flags += 1;
+        }
+        lengths
+    };
+    LENGTHS[usize::from(flags)].into()
+}
+
+const fn compute_head_len(flags: u8) -> usize {
+    let numbers = if flags & FLAG_WIDE != 0 { WIDE_BYTES } else { NARROW_BYTES };
+    let expiry = if flags & (FLAG_EXPIRES | FLAG_LEASE) != 0 { 8 } else { 0 };
+    let ordinal = if flags & FLAG_ORDINAL != 0 { 4 } else { 0 };
+    let stamp = if flags & FLAG_STAMP != 0 { stamp_len(flags & FLAG_REISSUED != 0) } else { 0 };
+    1 + numbers + expiry + ordinal + stamp
+}
+
+/// Returns the length of the client's value in `stored_len` bytes that begin with `head`, or `None` for a tombstone.
+#[inline]
+pub fn value_len(head: &[u8], stored_len: usize) -> Option<usize> {
+    let flags = head.first().copied().unwrap_or_default();
+    (flags & FLAG_DELETED == 0).then(|| stored_len.saturating_sub(head_len(flags)))
+}
+
+/// Returns the revision of the delete that left `tombstone`, or `None` if it is truncated.
+#[inline]
+pub fn delete_revision(tombstone: &[u8]) -> Option<Revision> {
+    let (flags, numbers) = tombstone.split_first()?;
+    if flags & FLAG_WIDE != 0 {
+        return Some(u64::from_le_bytes(*numbers.get(8..)?.first_chunk()?));
+    }
+    // The revision is relative to `create_revision`, which is 0.
+    Some(u32::from_le_bytes(*numbers.get(6..)?.first_chunk()?).into())
+}
