@@ -33,6 +33,7 @@ mod fanout;
 mod feed;
 mod index;
 mod mailbox;
+mod pacing;
 mod position;
 #[cfg(test)]
 mod tests;
@@ -48,6 +49,7 @@ pub use self::budget::Share;
 use self::fanout::Fanout;
 use self::feed::WatcherFeed;
 use self::mailbox::{Mailbox, STALL_TIMEOUT};
+use self::pacing::Pacer;
 use self::position::Position;
 use super::messages::internal::Close;
 use super::messages::{RequestError, Watch, Watching};
@@ -56,11 +58,6 @@ use crate::metrics::Metrics;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::kv::{HistoryError, KvReader, KvSnapshot};
 use crate::types::{KeyRange, Revision};
-
-/// After a round, the actor pauses for one millisecond per this many deliveries, which is about the time needed to send
-/// them. Changes that arrive meanwhile share the next round. A large number of streams thus uses a bounded share of the
-/// CPU, while a small number gets each change immediately.
-const DELIVERIES_PER_PAUSE_MS: u32 = 100;
 
 /// The id of a watcher.
 type WatcherId = u64;
@@ -96,6 +93,7 @@ pub struct WatchActor {
     position: Arc<Position>,
     /// Whether a round is scheduled for the next applied batch.
     is_round_scheduled: bool,
+    pacer: Pacer,
     /// Whether a check for stalled watchers is scheduled.
     is_stall_check_scheduled: bool,
 }
@@ -118,6 +116,7 @@ impl WatchActor {
             generation,
             position,
             is_round_scheduled: false,
+            pacer: Pacer::default(),
             is_stall_check_scheduled: false,
         }
     }
@@ -144,8 +143,8 @@ impl WatchActor {
                 let deliveries = actor.run_round();
                 actor.release_pinned_states();
                 actor.schedule_stall_check(ctx);
-                let pause_ms = deliveries / DELIVERIES_PER_PAUSE_MS;
-                actor.schedule_round(Duration::from_millis(pause_ms.into()), ctx);
+                let pause = actor.pacer.pause_after(deliveries, tokio::time::Instant::now());
+                actor.schedule_round(pause, ctx);
             }
         }));
     }

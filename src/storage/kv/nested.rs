@@ -15,6 +15,7 @@ use super::{KV, bad_value};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::engine::EntryRef;
 use crate::storage::error::StorageError;
+use crate::storage::store::txn::PREFETCH_KEYS;
 use crate::types::{
     Condition, Expiry, KeyRange, Lifetime, Outcome, PartRefusal, RangeCompare, Revision, TxnPart,
     TxnPath,
@@ -45,8 +46,18 @@ impl Batch<'_> {
             }
         }
         let before = self.metadata.revision;
-        let changed = parts.into_iter().map(|part| self.execute_part(part));
-        let changed = changed.collect::<Result<_, _>>()?;
+        let mut changed = Vec::with_capacity(parts.len());
+        for window in parts.chunks(PREFETCH_KEYS) {
+            if window.len() > 1 {
+                self.prefetch_keys(window.iter().filter_map(|part| match part {
+                    TxnPart::Put { key, .. } => Some(key),
+                    _ => None,
+                }))?;
+            }
+            for part in window {
+                changed.push(self.execute_part(part)?);
+            }
+        }
         Ok(Outcome::Nested(TxnPath { before, succeeded, changed }))
     }
 

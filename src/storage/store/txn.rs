@@ -111,8 +111,11 @@ impl<'a> WriteTxn<'a> {
     /// here, but by the write that needs the page.
     #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
     pub(crate) fn read_ahead(&self, tree: TreeId, keys: &[&[u8]]) {
-        // A single key has nothing to overlap with.
-        if let ([_, _, ..], Ok(tree)) = (keys, self.tree(tree)) {
+        // A single key has nothing to overlap with, and a store that is cached needs no reads.
+        if let ([_, _, ..], Ok(tree)) = (keys, self.tree(tree))
+            && let stats = self.store.stats()
+            && stats.cached_bytes < stats.live_bytes - stats.live_bytes / 256
+        {
             let _ = btree::read_ahead(&self.store.draft, tree, keys);
         }
     }

@@ -5,6 +5,7 @@ use conuredb::etcd::proto::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     RangeRequest, WatchCreateRequest, WatchRequest,
 };
+use tokio::sync::mpsc;
 
 use super::args::Op;
 use super::error::ClientError;
@@ -15,6 +16,9 @@ use super::window::Window;
 const WATCH_STREAMS: usize = 10;
 const WATCHES_PER_STREAM: usize = 100;
 const LEASE_TTL_S: i64 = 600;
+
+/// The number of puts by which a writer may be ahead of its watchers.
+const MAX_UNDELIVERED_PUTS: usize = 32;
 
 /// Runs one client until the window closes, and verifies every response. The client owns the key `number`.
 pub async fn run(
@@ -55,23 +59,38 @@ async fn watch(
     let key = Keys::name(number);
     let mut streams = Vec::new();
     for _ in 0..WATCH_STREAMS {
-        streams.push(create_watches(connection, &key).await?);
+        streams.push((create_watches(connection, &key).await?, 0));
     }
-    while let Some(started) = window.next_arrival().await {
-        let value = keys.next_value(number);
-        connection.put(&key, value.clone()).await?;
-        keys.record_write(number);
-        for stream in &mut streams {
-            for _ in 0..WATCHES_PER_STREAM {
-                let events = stream.next().await?.events;
-                if !events.iter().map(|it| Some(&it.kv.as_ref()?.value)).eq([Some(&value)]) {
-                    return Err(connection.protocol_error(format!("wrong events for {key}")));
-                }
-            }
+    let (key, (sender, mut puts)) = (&key, mpsc::channel(MAX_UNDELIVERED_PUTS));
+    let write = async move {
+        while let Ok(slot) = sender.reserve().await
+            && let Some(started) = window.next_arrival().await
+        {
+            connection.put(key, keys.next_value(number)).await?;
+            keys.record_write(number);
+            slot.send(started);
         }
-        window.end(started);
-    }
-    Ok(())
+        Ok(())
+    };
+    let read = async {
+        while let Some(started) = puts.recv().await {
+            for (stream, received) in &mut streams {
+                while *received < WATCHES_PER_STREAM {
+                    let events = stream.next().await?.events;
+                    if events.is_empty()
+                        || events.iter().any(|it| it.kv.as_ref().is_none_or(|it| it.key != key))
+                    {
+                        return Err(connection.protocol_error(format!("wrong events for {key}")));
+                    }
+                    *received += events.len();
+                }
+                *received -= WATCHES_PER_STREAM;
+            }
+            window.end(started);
+        }
+        Ok(())
+    };
+    tokio::try_join!(write, read).map(drop)
 }
 
 async fn create_watches(connection: &Connection, key: &str) -> Result<Watcher, ClientError> {
