@@ -133,7 +133,14 @@ pub async fn delete(request: &HttpRequest, state: &State) -> HandlerResult {
     };
     let batch = execute_range_delete(operation, request_id, &params, request, state).await?;
     let DeletedBatch { deleted, revision, .. } = batch;
-    log_range_delete(deleted, revision);
+    if limit.is_none() {
+        log_range_delete(deleted, revision);
+    } else if deleted > 0 {
+        log::info!(
+            "a batch of a range delete removed {deleted} keys after revision {}; to reverse all batches, undo with the revision of the first such line",
+            revision - 1
+        );
+    }
     let reply = match limit {
         Some(_) => Reply::sorted_json(&batch),
         None => Reply::sorted_json(&DeletedRange { deleted, revision }),

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use indicatif::HumanCount;
-use rustix::process::{getpgrp, getpid, getsid};
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -12,7 +11,7 @@ use super::lexer::quote;
 use super::progress::Progress;
 use super::run::{Mode, Session};
 use super::{editor, print};
-use crate::client::Scan;
+use crate::client::{Applied, Scan, Usage};
 use crate::types::Revision;
 
 /// The keys of one batch: a few milliseconds of the writer's time.
@@ -21,30 +20,8 @@ const BATCH_KEYS: usize = 2_000;
 /// The size of a prefix from which batches are offered. An atomic delete of it delays other requests by about 0.1 s.
 const LARGE_PREFIX_KEYS: u64 = 100_000;
 
-/// The time for which a delete waits for the number of its keys, which it needs only to inform the user.
-const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The batches deleted so far. It prints the undo hint when it is dropped, so also after an error or Ctrl-C.
-struct Batches<'a> {
-    prefix: &'a [u8],
-    deleted: u64,
-    /// The revision before the first batch.
-    undo_revision: Option<Revision>,
-    is_finished: bool,
-}
-
-impl Drop for Batches<'_> {
-    fn drop(&mut self) {
-        let Some(revision) = self.undo_revision else { return };
-        if !self.is_finished {
-            let keys = print::count(self.deleted, "key");
-            print::note(&format!(
-                "stopped after at least {keys}; repeat the command to delete the rest"
-            ));
-        }
-        print_undo_hint(self.prefix, revision);
-    }
-}
+/// The time for which a delete waits for a read that only informs the user.
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Session {
     pub(super) async fn delete_prefix(
@@ -53,12 +30,13 @@ impl Session {
         is_confirmed: bool,
         is_batched: bool,
     ) -> Result<(), Failure> {
+        // A script may have a terminal too, and must not stop at a question.
         let may_offer = !is_confirmed
             && !is_batched
             && self.can_prompt()
-            && (prefix.is_empty() || self.is_typed());
-        let keys = if may_offer || is_batched { self.count_keys(prefix).await } else { None };
-        let is_batched = match keys {
+            && (prefix.is_empty() || self.mode == Mode::Interactive);
+        let before = if may_offer || is_batched { self.measure(prefix).await } else { None };
+        let is_batched = match before.as_ref().map(|usage| usage.count) {
             Some(keys @ LARGE_PREFIX_KEYS..) if may_offer => offer_batches(prefix, keys)?,
             _ if prefix.is_empty() && !is_confirmed => {
                 self.confirm("This deletes all keys in the store.")?;
@@ -67,11 +45,14 @@ impl Session {
             _ => is_batched,
         };
         let (deleted, document) = if is_batched {
-            self.delete_in_batches(prefix, keys).await?
+            self.delete_in_batches(prefix, before).await?
         } else {
             let result = self.client.delete_prefix(prefix).await?;
             if result.deleted > 0 && self.is_terminal {
-                print_undo_hint(prefix, result.revision.saturating_sub(1));
+                self.print_undo_hint(prefix, result.revision.saturating_sub(1));
+                if result.deleted >= LARGE_PREFIX_KEYS && !may_offer {
+                    print::note("other requests had to wait for this delete; --batch avoids that");
+                }
             }
             (result.deleted, json!(result))
         };
@@ -81,43 +62,81 @@ impl Session {
         self.print_result(|| format!("OK deleted {deleted}\n"), || document)
     }
 
-    /// Returns whether a person has typed the command. A script may have a terminal too, and must not stop at a question. Only
-    /// an interactive shell gives each command a process group of its own within its session.
-    fn is_typed(&self) -> bool {
-        self.mode == Mode::Interactive
-            || self.is_terminal && getpgrp() == getpid() && getsid(None) != Ok(getpid())
-    }
-
-    /// Returns the number of keys, unless the user may not read them or the server cannot tell.
-    async fn count_keys(&self, prefix: &[u8]) -> Option<u64> {
+    /// Measures the keys, unless the user may not read them or the server cannot tell.
+    async fn measure(&self, prefix: &[u8]) -> Option<Usage> {
         let scan = Scan { prefix: prefix.to_vec().into(), ..Scan::default() };
-        Some(timeout(COUNT_TIMEOUT, self.client.usage(&scan, None)).await.ok()?.ok()?.count)
+        timeout(READ_TIMEOUT, self.client.usage(&scan, None)).await.ok()?.ok()
     }
 
     /// Returns the number of deleted keys, and the command's JSON document.
     async fn delete_in_batches(
         &self,
         prefix: &[u8],
-        keys: Option<u64>,
+        before: Option<Usage>,
     ) -> Result<(u64, serde_json::Value), Failure> {
-        let mut batches = Batches { prefix, deleted: 0, undo_revision: None, is_finished: false };
-        let progress = Progress::of_keys("delete", keys);
-        loop {
-            let batch = self.client.delete_batch(prefix, BATCH_KEYS).await?;
-            if batch.deleted > 0 {
-                batches.undo_revision.get_or_insert(batch.revision.saturating_sub(1));
-            }
-            batches.deleted += batch.deleted;
-            progress.set(batches.deleted);
-            batches.is_finished = !batch.more;
-            if batches.is_finished {
-                let Batches { deleted, undo_revision, .. } = batches;
-                return Ok((
-                    deleted,
-                    json!({ "deleted": deleted, "revision": batch.revision, "undo_revision": undo_revision }),
-                ));
-            }
+        let mut batch =
+            self.client.delete_batch(prefix, BATCH_KEYS).await.inspect_err(|error| {
+                if error.is_code("refused") || error.is_code("bad_parameter") {
+                    print::note(
+                        "batches need release 0.5 on all members; an atomic delete does not",
+                    );
+                } else if let Some(before) = &before
+                    && error.applied() != Applied::No
+                {
+                    self.print_undo_hint(prefix, before.revision);
+                }
+            })?;
+        let mut deleted = batch.deleted;
+        let undo_revision = (deleted > 0).then(|| batch.revision.saturating_sub(1));
+        // The hint comes first, because a signal may end the process at any time.
+        if let Some(revision) = undo_revision {
+            self.print_undo_hint(prefix, revision);
         }
+        let progress = Progress::of_keys("delete", before.map(|usage| usage.count));
+        while batch.more {
+            progress.set(deleted);
+            batch = match self.client.delete_batch(prefix, BATCH_KEYS).await {
+                Ok(batch) => batch,
+                Err(error) => {
+                    drop(progress);
+                    print::note(&format!(
+                        "stopped after at least {deleted} keys; repeat the command to delete the rest"
+                    ));
+                    return Err(error.into());
+                }
+            };
+            deleted += batch.deleted;
+        }
+        drop(progress);
+        if let Some(revision) = undo_revision
+            && self.is_trimmed(prefix, revision).await
+        {
+            print::note(&format!(
+                "the history no longer has revision {revision}, so the undo needs a continuous backup"
+            ));
+        }
+        Ok((
+            deleted,
+            json!({ "deleted": deleted, "revision": batch.revision, "undo_revision": undo_revision }),
+        ))
+    }
+
+    /// Prints the command that reverses a delete, quoted for the shell in which the delete was given.
+    fn print_undo_hint(&self, prefix: &[u8], revision: Revision) {
+        let prefix =
+            if self.mode == Mode::OneShot { quote_argument(prefix) } else { quote(prefix) };
+        print::note(&format!("to reverse this: undo --prefix {prefix} --revision {revision}"));
+    }
+
+    async fn is_trimmed(&self, prefix: &[u8], revision: Revision) -> bool {
+        let mut scan = Scan {
+            prefix: prefix.to_vec().into(),
+            limit: Some(1),
+            keys_only: true,
+            ..Scan::default()
+        };
+        scan.read.revision = Some(revision);
+        matches!(timeout(READ_TIMEOUT, self.client.scan(&scan)).await, Ok(Err(error)) if error.is_code("revision_trimmed"))
     }
 }
 
@@ -139,6 +158,21 @@ fn offer_batches(prefix: &[u8], keys: u64) -> Result<bool, Failure> {
     }
 }
 
-fn print_undo_hint(prefix: &[u8], revision: Revision) {
-    print::note(&format!("to reverse this: undo --prefix {} --revision {revision}", quote(prefix)));
+/// Quotes an argument for the system's shell, which expands some characters between double quotes.
+fn quote_argument(bytes: &[u8]) -> String {
+    let quoted = quote(bytes);
+    if quoted.contains(['$', '`', '\\', '!']) {
+        format!("$'{}'", bytes.escape_ascii())
+    } else {
+        quoted
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn quoted_argument_is_not_expanded() {
+        assert_eq!(super::quote_argument(b"a b"), r#""a b""#);
+        assert_eq!(super::quote_argument(b"$HOME'\xff"), r"$'$HOME\'\xff'");
+    }
 }

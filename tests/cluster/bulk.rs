@@ -8,7 +8,7 @@ use std::time::Duration;
 use conuredb::types::Condition;
 
 use crate::cluster::{RELAXED_TIMEOUTS, client};
-use crate::harness::{Node, conuresh, run};
+use crate::harness::{Node, conuresh, run, until};
 
 /// More keys than fit in one transaction.
 const KEYS: usize = 700;
@@ -192,13 +192,8 @@ async fn largest_prefix_is_found_deleted_in_batches_and_restored() {
     let node =
         Node::start("node1", &[RELAXED_TIMEOUTS, &["--set=limits.max_scan_results=2"]].concat())
             .await;
-    node.wait_until_ready().await;
     let text = async |arguments: &[&str]| combined_output(&shell(&node, arguments).await);
-    let file = tempfile::NamedTempFile::new().unwrap();
-    let lines: String =
-        (0..4_001).map(|n| format!("{{\"key\":\"k/{n:04}\",\"value\":\"four\"}}\n")).collect();
-    fs::write(&file, lines).unwrap();
-    text(&["import", file.path().to_str().unwrap()]).await;
+    import_three_batches(&node).await;
     let (client, mut revision) = (client(vec![node.url()]), 0);
     for key in [&b"a/1"[..], b"b/333", b"k0", b"\xff/22"] {
         revision = client.put(key, "", Condition::None).await.unwrap().revision;
@@ -220,4 +215,30 @@ async fn largest_prefix_is_found_deleted_in_batches_and_restored() {
     assert_eq!(text(&["du", "k"]).await, "2\t1\tk\n");
     text(&hint.split(' ').skip(3).collect::<Vec<_>>()).await;
     assert_eq!(text(&["du"]).await, usage);
+}
+
+#[tokio::test]
+async fn batched_delete_reports_that_its_revision_is_trimmed() {
+    let node = Node::start(
+        "node1",
+        &[RELAXED_TIMEOUTS, &["--set=storage.history_max_changes=100"]].concat(),
+    )
+    .await;
+    import_three_batches(&node).await;
+    let client = client(vec![node.url()]);
+    until("the retention", async || {
+        (client.status().await.ok()?.oldest_revision > 1).then_some(())
+    })
+    .await;
+    let output = combined_output(&shell(&node, &["delete", "--prefix=k/", "--batch"]).await);
+    assert!(output.contains("the undo needs a continuous backup"), "{output}");
+}
+
+async fn import_three_batches(node: &Node) {
+    node.wait_until_ready().await;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let lines: String =
+        (0..4_001).map(|n| format!("{{\"key\":\"k/{n:04}\",\"value\":\"four\"}}\n")).collect();
+    fs::write(&file, lines).unwrap();
+    shell(node, &["import", file.path().to_str().unwrap()]).await;
 }

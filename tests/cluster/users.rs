@@ -95,6 +95,8 @@ async fn roles_apply_on_every_node_until_user_is_removed() {
     for (target, expected) in [
         ("/kv?prefix=app/", "200"),
         ("/kv?prefix=ap", "403"),
+        ("/kv?prefix=app/&usage", "200"),
+        ("/kv?prefix=ap&usage", "403"),
         ("/kv?prefix=", "403"),
         ("/watch?start=app/x", "403"),
         ("/status", "403"),

@@ -267,7 +267,7 @@ async fn invalid_range_parameters_are_refused() {
         ("GET", "", "missing_key"),
         ("GET", "limit=3", "missing_key"),
         ("DELETE", "", "missing_key"),
-        ("DELETE", "limit=3&prefix=a", "bad_parameter"),
+        ("DELETE", "limit=0&prefix=a", "bad_parameter"),
         ("GET", "prefix=a&end=", "bad_parameter"),
         ("GET", "prefix=a&limit=0", "bad_parameter"),
         ("GET", "prefix=a&limit=x", "bad_parameter"),

@@ -77,6 +77,7 @@ export async function measure(prefix, delimiter, signal) {
         usage.folders.set(name, sum(folder, usage.folders.get(name)));
       }
       cursor = page.next;
+      if (!page.common_prefixes.length) break;
     }
     usage.isPartial ||= Boolean(cursor);
   }

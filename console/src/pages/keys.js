@@ -21,11 +21,12 @@ export function keysPage(root, signal) {
     scopes(signal),
   ];
   let folder = "";
+  let refreshFolder = () => {};
   const create = button("New key", () => go("new", folder), { class: "primary", "aria-keyshortcuts": "n" });
   const browser = h(
     "section",
     { class: "card browser", "aria-label": "Browser" },
-    toolbar(tree),
+    toolbar(tree, () => refreshFolder()),
     tree.status,
     tree.element,
   );
@@ -35,6 +36,9 @@ export function keysPage(root, signal) {
     const view = { pane: h("div", "stack"), tree, signal: nextScope() };
     const isFolder = name === "folder" || (!key && name !== "new");
     folder = isFolder || name === "new" ? key : tree.parentOf(key);
+    refreshFolder = () => {
+      if (isFolder) folderView({ ...view, signal: nextScope() }, key);
+    };
     root.classList.toggle("has-key", !isFolder);
     if (name !== "new") tree.select(key, isFolder);
     const back =
@@ -66,8 +70,8 @@ export function keysPage(root, signal) {
   };
 }
 
-/** @param {Tree} tree */
-function toolbar(tree) {
+/** @param {Tree} tree @param {() => void} refreshFolder */
+function toolbar(tree, refreshFolder) {
   const search = input({
     type: "search",
     class: "mono",
@@ -82,6 +86,10 @@ function toolbar(tree) {
     title: "Delimiter",
   });
   const reload = () => tree.reload(unescape(search.value), unescape(delimiter.value));
+  const refresh = () => {
+    reload();
+    refreshFolder();
+  };
   search.oninput = reload;
   search.onkeydown = (event) => {
     if (!["Enter", "ArrowDown", "Escape"].includes(event.key)) return;
@@ -91,7 +99,7 @@ function toolbar(tree) {
   };
   delimiter.oninput = () => {
     localStorage.setItem("delimiter", delimiter.value);
-    reload();
+    refresh();
   };
   reload();
   return h(
@@ -99,6 +107,6 @@ function toolbar(tree) {
     "toolbar",
     search,
     delimiter,
-    button(icon("refresh"), reload, { "aria-label": "Refresh", title: "Refresh" }),
+    button(icon("refresh"), refresh, { "aria-label": "Refresh", title: "Refresh" }),
   );
 }

@@ -152,11 +152,10 @@ test("short: deleting a folder needs its name, and spares its neighbours", async
 });
 
 test("short: a folder shows its largest folders, and a large one is deleted in batches", async (t) => {
-  const [node, tab] = await start(
-    t,
-    { "a/<b>/1": "x", "a/z/1": "x".repeat(95), "a/z/2": "", "a/k": "" },
-    "#/folder/a/",
-  );
+  const [node, tab] = await start(t, { "a/<b>/1": "x", "a/z/1": "x".repeat(95), "a/z/2": "" }, "#/folder/a/");
+  await tab.see("105 bytes");
+  await node.put("a/k", "");
+  await tab.press("Refresh");
   await tab.seeAll(".usage td:not(:has(progress))", [
     "z/",
     "105 bytes",

@@ -30,7 +30,7 @@ pub trait View: Send + Sync {
     fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Scan<'_>;
 
     /// Counts the keys of a range in ascending order, up to `max_keys`. If it stops at that limit, it also returns the last
-    /// key that it counted.
+    /// key that it counted. This is API of release 0.4; the server uses `measure`.
     #[doc(hidden)]
     fn count(&self, range: &KeyRange, max_keys: u64) -> Result<(u64, Option<Key>), RequestError> {
         let mut count = 0;

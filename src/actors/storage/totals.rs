@@ -13,6 +13,9 @@ const STEP_LEAVES: usize = 32;
 /// The delay between two steps, which lets other messages run.
 const STEP_DELAY: Duration = Duration::from_millis(1);
 
+/// The delay while checkpoints lag behind.
+const BACKPRESSURE_DELAY: Duration = Duration::from_millis(200);
+
 /// The delay after a failed step. The cause is probably a corrupt page, which the next attempt meets again.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 
@@ -38,8 +41,7 @@ impl StorageActor {
                     );
                 }
                 self.publish_sizes();
-                self.bound_dirty_pages(ctx);
-                STEP_DELAY
+                if self.bound_dirty_pages(ctx).is_some() { BACKPRESSURE_DELAY } else { STEP_DELAY }
             }
             Ok(false) if was_running => {
                 log::info!("finished adding totals to the tree");

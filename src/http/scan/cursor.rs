@@ -3,7 +3,7 @@
 //! A token is self-contained, so it is valid on any node that still has its revision:
 //!
 //! ```text
-//! version u8 = 1 | flags u8 | revision u64 | fingerprint u32 | prefix_len u16
+//! version u8 | flags u8 | revision u64 | fingerprint u32 | prefix_len u16
 //!   | start_len u16, start | end_len u16, end      (flag END)
 //!   | delimiter_len u8, delimiter                  (flag DELIMITER)
 //!   | crc32 of all before u32
@@ -24,11 +24,12 @@ use bytes::Bytes;
 use crate::types::{KeyRange, MAX_KEY_BYTES, Revision};
 
 const VERSION: u8 = 1;
+/// The version of a cursor of `usage`. Release 0.4 would ignore a flag, and return items.
+const USAGE_VERSION: u8 = 2;
 const REVERSE: u8 = 1;
 const KEYS_ONLY: u8 = 2;
 const END: u8 = 4;
 const DELIMITER: u8 = 8;
-const USAGE: u8 = 16;
 
 /// The maximum length of a range bound: that of the successor of the longest key.
 const MAX_BOUND_BYTES: usize = MAX_KEY_BYTES + 1;
@@ -61,11 +62,10 @@ impl Cursor {
     pub fn encode(&self) -> String {
         let ScanPlan { range, reverse, keys_only, usage, delimiter, prefix_len } = &self.remaining;
         let flag = |set: bool, flag: u8| if set { flag } else { 0 };
-        let mut token = vec![VERSION];
+        let mut token = vec![if *usage { USAGE_VERSION } else { VERSION }];
         token.push(
             flag(*reverse, REVERSE)
                 | flag(*keys_only, KEYS_ONLY)
-                | flag(*usage, USAGE)
                 | flag(range.end.is_some(), END)
                 | flag(delimiter.is_some(), DELIMITER),
         );
@@ -104,7 +104,9 @@ impl Cursor {
         } else {
             None
         };
-        let is_valid = reader.0.is_empty() && version == VERSION && prefix_len <= start.len();
+        let is_valid = reader.0.is_empty()
+            && matches!(version, VERSION | USAGE_VERSION)
+            && prefix_len <= start.len();
         is_valid.then_some(Cursor {
             revision,
             fingerprint,
@@ -112,7 +114,7 @@ impl Cursor {
                 range: KeyRange { start, end },
                 reverse: flags & REVERSE != 0,
                 keys_only: flags & KEYS_ONLY != 0,
-                usage: flags & USAGE != 0,
+                usage: version == USAGE_VERSION,
                 delimiter,
                 prefix_len,
             },

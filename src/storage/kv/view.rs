@@ -231,6 +231,7 @@ impl Records {
     }
 
     /// Counts the records from the front, without copying them. If it stops at `max_keys`, it also returns the last key.
+    /// This is API of release 0.4; the server uses [`KvSnapshot::measure`].
     #[doc(hidden)]
     pub fn count_up_to(mut self, max_keys: u64) -> Result<(u64, Option<Key>), StorageError> {
         let mut count = 0;

@@ -75,7 +75,7 @@ impl Store {
             | Operation::LeaseGrantAs { .. }
             | Operation::Compact { .. }
             | Operation::EtcdUrl { .. }
-            | Operation::SetAlarm { .. } => unreachable!("the HTTP API never sends this operation"),
+            | Operation::SetAlarm { .. } => unreachable!("these tests never send this operation"),
             Operation::Put { lifetime: Lifetime::Lease(id), .. }
             | Operation::LeaseKeepAlive { id }
             | Operation::LeaseRevoke { id }

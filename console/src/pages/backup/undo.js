@@ -88,7 +88,7 @@ export async function undoDialog(report, deletion) {
     "Undo a delete",
     { submit: "Restore keys", action },
     prose(
-      "Puts back the keys that existed then and are missing now. To reset changed keys too, use `conuresh undo --exact`.",
+      "Puts back the keys that existed then and are missing now. To reset changed keys too, use `conuresh undo --exact`. For thousands of keys, `conuresh undo` is much faster.",
     ),
     field(deletion?.isOneKey ? "Key" : "Prefix", prefix),
     field("Revision or time", moment, "Such as 4711, 5m ago or 2026-12-24T09:30:00Z"),

@@ -6,7 +6,7 @@ import { session } from "../../api/session.js";
 import { escape } from "../../lib/bytes.js";
 import { operands } from "../../lib/commands.js";
 import { count, number, size } from "../../lib/format.js";
-import { covers, prefixRange } from "../../lib/ranges.js";
+import { covers, intersect, prefixRange } from "../../lib/ranges.js";
 import { dialog } from "../../ui/dialog.js";
 import { fill, h } from "../../ui/dom.js";
 import { offer, perform } from "../../ui/last-action.js";
@@ -57,7 +57,9 @@ export function folderView({ pane, tree, signal }, prefix) {
       usage.folders.size > 0 && usageChart(prefix, usage),
       hasKeys
         ? empty("Select a key", "Press `/` to jump to a prefix, or `?` for all shortcuts.")
-        : empty("Nothing is stored here yet", advice),
+        : intersect(session.readable, prefixRange(prefix)).length
+          ? empty("Nothing is stored here yet", advice)
+          : empty("You may not read this folder", "An admin can give you the permission."),
     );
   });
 }
@@ -67,7 +69,7 @@ async function deleteFolder(tree, prefix) {
   const total = (await measure(prefix)).count;
   const [name, keys, progress] = [escape(prefix), count(total, "key"), h("small", { role: "status" })];
   const isLarge = total >= LARGE_FOLDER_KEYS && !session.isKvs;
-  const batches = checkbox("Delete in batches", isLarge, "Not atomic, but other requests need not wait.");
+  const batches = checkbox("Delete in batches", isLarge);
   const [deleteAll, deleteBatch] = [deleter(prefix), deleter(prefix, BATCH_KEYS)];
   let [deleted, undoRevision] = [0, 0];
   const action = async () => {
@@ -84,7 +86,13 @@ async function deleteFolder(tree, prefix) {
     "Delete folder",
     { submit: `Delete ${keys}`, confirmation: name, action },
     h("p", {}, `This deletes ${keys} under `, h("code", {}, name), "."),
-    isLarge && batches.element,
+    isLarge &&
+      h(
+        "div",
+        {},
+        batches.element,
+        h("small", {}, "Not atomic, but other requests need not wait. All members need release 0.5."),
+      ),
     progress,
   );
   if (!isFinished && !deleted) return;
@@ -99,7 +107,8 @@ async function deleteFolder(tree, prefix) {
 /** Returns a generator of range deletes. After a failure, its next call repeats the idempotency key. @param {string} prefix @param {number} [limit] */
 function deleter(prefix, limit) {
   const words = ["delete", "--prefix", prefix, ...(limit ? ["--batch"] : [])];
-  const call = { title: `Delete ${escape(prefix)}`, method: "DELETE", path: "kv", query: { prefix, limit }, words };
+  const title = `Delete ${limit ? "a batch of " : ""}${escape(prefix)}`;
+  const call = { title, method: "DELETE", path: "kv", query: { prefix, limit }, words };
   const nextKey = idempotencyKeys();
   let headers = nextKey();
   return async function* () {
