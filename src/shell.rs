@@ -64,6 +64,7 @@ mod json;
 mod leases;
 mod lexer;
 mod locks;
+mod modify;
 mod output;
 mod password;
 mod print;

@@ -149,7 +149,7 @@ fn version_table_matches_formats() {
 
 #[test]
 fn error_codes_are_documented_with_their_status() {
-    let source = include_str!("../src/http/error.rs");
+    let source = include_str!("../src/http/error/code.rs");
     let codes: Vec<(&str, &str)> = source
         .lines()
         .filter_map(|line| {

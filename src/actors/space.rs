@@ -44,7 +44,7 @@ use crate::metrics::Metrics;
 use crate::storage::disk::Disk;
 use crate::storage::error::is_full;
 use crate::storage::reserve::Reserve;
-use crate::types::{HistoryBounds, Operation, TxnOp};
+use crate::types::{ExtendedTxn, HistoryBounds, Operation, TxnOp};
 
 /// When space is scarce, history is limited to the size of the reserve divided by this, because deletes add to history
 /// before they free anything.
@@ -337,10 +337,13 @@ fn grows_state(operation: &Operation) -> bool {
     match operation {
         Operation::Put { .. }
         | Operation::PutKeepingExpiry { .. }
+        | Operation::Modify { .. }
         | Operation::LeaseGrant { .. }
         | Operation::LeaseGrantAs { .. }
         | Operation::Raise { .. } => true,
-        Operation::Txn(txn) | Operation::TxnKeepingExpiry { txn, .. } => {
+        Operation::Txn(txn)
+        | Operation::TxnKeepingExpiry { txn, .. }
+        | Operation::ExtendedTxn(ExtendedTxn { txn, .. }) => {
             txn.operations().any(TxnOp::needs_space)
         }
         Operation::Nested(part) => part.adds(),

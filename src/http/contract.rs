@@ -39,6 +39,7 @@ pub enum Endpoint {
     Plain(RequiredPermission, Handler),
     Read,
     Put,
+    Modify,
     Delete,
     Txn,
     ListLeases,
@@ -70,6 +71,7 @@ impl Endpoint {
             | Endpoint::GetLease => RequiredPermission::Login,
             Endpoint::Read
             | Endpoint::Put
+            | Endpoint::Modify
             | Endpoint::Delete
             | Endpoint::Txn
             | Endpoint::GrantLease

@@ -12,13 +12,15 @@
 //! layer, and get no document: 400 for a malformed header, 431 for one beyond the parser's limits, and 408 for one that
 //! arrives too slowly.
 
+mod code;
+
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderName, HeaderValue};
 use actix_web::http::uri::PathAndQuery;
 use serde_json::{Map, Value, json};
 
-use super::contract::parameters::{ETAG, Header, OPTIONAL_STORE_REVISION};
+pub use self::code::Code;
 use super::protocol::headers;
 use super::protocol::reply::Reply;
 use crate::actors::messages::RequestError;
@@ -29,139 +31,6 @@ use crate::types::{KeyError, Revision};
 /// The `Retry-After` of a 429, 503 or 507. An election takes about this long, and a full disk is checked at this
 /// interval.
 const RETRY_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("1");
-
-/// A stable, machine-readable error code.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Code {
-    MissingKey,
-    KeyTooLong,
-    BadParameter,
-    BadBody,
-    TooManyOps,
-    RevisionInFuture,
-    Unauthorized,
-    Forbidden,
-    ReadOnly,
-    CrossOrigin,
-    UnknownHost,
-    KeyNotFound,
-    UnknownNode,
-    /// A relayed request got no answer. The status is not 502, which load balancers and alerts would count against the
-    /// healthy node that relayed it.
-    NodeUnreachable,
-    NotFound,
-    MethodNotAllowed,
-    RequestTimeout,
-    ValueTooLarge,
-    HeadTooLarge,
-    NodeConflict,
-    Refused,
-    /// A later write of the same client has been applied, so this write's outcome is no longer stored.
-    Superseded,
-    /// The `Idempotency-Key` was already used for a different write.
-    KeyReused,
-    RevisionTrimmed,
-    SlowWatcher,
-    LeaseNotFound,
-    LeaseLimit,
-    ConditionFailed,
-    Overloaded,
-    NotLeader,
-    NoLeader,
-    NotReady,
-    TooStale,
-    Timeout,
-    StorageFull,
-    StorageFailed,
-    Internal,
-}
-
-impl Code {
-    /// Returns the code's HTTP status, wire name and title.
-    fn definition(self) -> (u16, &'static str, &'static str) {
-        match self {
-            Code::MissingKey => (400, "missing_key", "Missing key"),
-            Code::KeyTooLong => (400, "key_too_long", "Key too long"),
-            Code::BadParameter => (400, "bad_parameter", "Invalid parameter or header"),
-            Code::BadBody => (400, "bad_body", "Invalid request body"),
-            Code::TooManyOps => (400, "too_many_ops", "Too many operations in transaction"),
-            Code::RevisionInFuture => (400, "revision_in_future", "Revision is in the future"),
-            Code::Unauthorized => (401, "unauthorized", "Authentication failed"),
-            Code::Forbidden => (403, "forbidden", "Permission denied"),
-            Code::ReadOnly => (403, "read_only", "Node is read-only"),
-            Code::CrossOrigin => (403, "cross_origin", "Cross-origin request not allowed"),
-            Code::UnknownHost => (421, "unknown_host", "Unknown host name"),
-            Code::KeyNotFound => (404, "key_not_found", "Key not found"),
-            Code::UnknownNode => (404, "unknown_node", "Cluster member not found"),
-            Code::NodeUnreachable => (424, "node_unreachable", "Cluster member unreachable"),
-            Code::NotFound => (404, "not_found", "Resource not found"),
-            Code::MethodNotAllowed => (405, "method_not_allowed", "Method not allowed"),
-            Code::RequestTimeout => (408, "request_timeout", "Timed out reading the request"),
-            Code::ValueTooLarge => (413, "value_too_large", "Value too large"),
-            Code::HeadTooLarge => (431, "head_too_large", "Request headers too large"),
-            Code::NodeConflict => (409, "node_conflict", "Conflict with another node"),
-            Code::Refused => (409, "refused", "Request refused by the cluster"),
-            Code::Superseded => (409, "superseded", "Write superseded by a later one"),
-            Code::KeyReused => (409, "key_reused", "Idempotency key reused for another write"),
-            Code::RevisionTrimmed => (410, "revision_trimmed", "Revision no longer in history"),
-            Code::SlowWatcher => (429, "slow_watcher", "Watcher too slow"),
-            Code::LeaseNotFound => (404, "lease_not_found", "Lease not found"),
-            Code::LeaseLimit => (409, "lease_limit", "Lease limit reached"),
-            Code::ConditionFailed => (412, "condition_failed", "Precondition failed"),
-            Code::Overloaded => (429, "overloaded", "Node overloaded"),
-            Code::NotLeader => (307, "not_leader", "Node is not the leader"),
-            Code::NoLeader => (503, "no_leader", "No leader available"),
-            Code::NotReady => (503, "not_ready", "Node not ready"),
-            Code::TooStale => (503, "too_stale", "Local state too stale"),
-            Code::Timeout => (504, "timeout", "Request timed out"),
-            Code::StorageFull => (507, "storage_full", "Disk full"),
-            Code::StorageFailed => (500, "storage_failed", "Storage failure"),
-            Code::Internal => (500, "internal", "Internal error"),
-        }
-    }
-
-    pub fn status_number(self) -> u16 {
-        self.definition().0
-    }
-
-    pub fn name(self) -> &'static str {
-        self.definition().1
-    }
-
-    pub fn title(self) -> &'static str {
-        self.definition().2
-    }
-
-    /// Returns the headers that are specific to this code. They exclude the headers of every response, and those that
-    /// follow from the HTTP status, such as `Retry-After`.
-    pub fn headers(self) -> &'static [Header] {
-        match self {
-            Code::KeyNotFound => &[OPTIONAL_STORE_REVISION],
-            Code::ConditionFailed => &[ETAG, OPTIONAL_STORE_REVISION],
-            _ => &[],
-        }
-    }
-
-    fn status(self) -> StatusCode {
-        StatusCode::from_u16(self.status_number()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
-    }
-
-    fn is_retryable(self) -> bool {
-        matches!(
-            self,
-            Code::RequestTimeout
-                | Code::Overloaded
-                | Code::SlowWatcher
-                | Code::NodeUnreachable
-                | Code::NotLeader
-                | Code::NoLeader
-                | Code::NotReady
-                | Code::TooStale
-                | Code::Timeout
-                | Code::StorageFull
-        )
-    }
-}
 
 /// A builder for an error response.
 #[derive(Debug)]
@@ -205,6 +74,10 @@ impl Problem {
 
     pub fn is(&self, code: Code) -> bool {
         self.code == code
+    }
+
+    pub fn is_retryable(&self) -> bool {
+        self.retryable
     }
 
     /// Adds a field to the document.
@@ -254,7 +127,7 @@ impl Problem {
     }
 
     /// Returns the detail, prefixed with the location.
-    fn detail(&self) -> String {
+    pub fn detail(&self) -> String {
         match self.location.is_empty() {
             true => self.detail.clone(),
             false => format!("{}: {}", self.location, self.detail),

@@ -5,6 +5,7 @@
 
 pub(crate) mod history;
 pub(crate) mod item;
+pub(crate) mod modify;
 
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
@@ -17,6 +18,7 @@ use super::error::{Code, HandlerResult, Problem};
 use super::protocol::body::{RequestBody, SizeLimit};
 use super::protocol::headers::{self, DELETED, Representation};
 use crate::api::write::DeletedRange;
+use crate::types::Record;
 
 use super::protocol::reply::Reply;
 use super::protocol::target::{self, Params};
@@ -50,17 +52,7 @@ pub async fn get(request: &HttpRequest, in_path: Option<&str>, state: &State) ->
     let reply = if headers::is_not_modified(request.headers(), mod_revision, representation) {
         Reply::not_modified()
     } else {
-        let mut hold = state.admission.hold();
-        match representation {
-            Representation::Json => {
-                hold.grow(item::max_item_bytes(&key, &record, false))?;
-                Reply::json(&item::record_entry(&key, &record, false)).holding(hold)
-            }
-            Representation::Raw => {
-                hold.grow(record.value.len())?;
-                Reply::new(StatusCode::OK, "application/octet-stream", record.value).holding(hold)
-            }
-        }
+        record_reply(&key, record, representation, state.admission.hold())?
     };
     let reply = match expiry {
         Expiry::Never => reply,
@@ -74,6 +66,25 @@ pub async fn get(request: &HttpRequest, in_path: Option<&str>, state: &State) ->
         .header(header::VARY, HeaderValue::from_static("accept"))
         .stale_for(view.stale_for)
         .revision(revision))
+}
+
+/// Encodes a value or its record, within the byte budget.
+fn record_reply(
+    key: &Key,
+    record: Record,
+    representation: Representation,
+    mut hold: MemoryHold,
+) -> HandlerResult {
+    Ok(match representation {
+        Representation::Json => {
+            hold.grow(item::max_item_bytes(key, &record, false))?;
+            Reply::json(&item::record_entry(key, &record, false)).holding(hold)
+        }
+        Representation::Raw => {
+            hold.grow(record.value.len())?;
+            Reply::new(StatusCode::OK, "application/octet-stream", record.value).holding(hold)
+        }
+    })
 }
 
 /// Returns the error for a key that has no value at `revision`.
@@ -109,6 +120,10 @@ pub async fn put(
     )?;
     let operation = put_operation(key, value, condition, lifetime);
     let outcome = execute_write(operation, request_id, forward, hold, request, state).await?;
+    put_reply(outcome, request)
+}
+
+fn put_reply(outcome: Outcome, request: &HttpRequest) -> HandlerResult {
     match outcome.unstamped() {
         Outcome::Put { revision, create_revision, version } => {
             let reply = match headers::wants_json(request) {
@@ -301,7 +316,7 @@ pub fn outcome_to_problem(outcome: Outcome) -> Problem {
         Outcome::KeyReused
         | Outcome::Put { .. }
         | Outcome::Deleted { .. }
-        | Outcome::Txn { .. }
+        | Outcome::Txn { .. } | Outcome::Modified(_)
         | Outcome::Lease(_) => Problem::new(
             Code::KeyReused,
             "write not applied: this idempotency key was already used for a different write; give each write \

@@ -98,6 +98,10 @@ pub async fn handle(
     let is_get = [Method::GET, Method::HEAD].contains(method);
     let resource = find(path);
     let is_key_request = matches!(resource, Some(Resource::Value(_))) || path == "/kv";
+    if is_key_request && method == Method::POST && super::kv::modify::is_requested(request) {
+        let detail = "a KVS node does not support add, touch, copy or rename: the last writer wins, so concurrent changes would be lost; use a Raft store";
+        return Some(Err(Problem::new(Code::Refused, detail)));
+    }
     if is_key_request && [Method::PUT, Method::DELETE].contains(method) {
         if let Err(problem) = check_writable(replicas, state) {
             return Some(Err(problem));

@@ -32,11 +32,13 @@ pub fn defer_rate_limit(
     endpoint: Option<Endpoint>,
     request: &HttpRequest,
 ) -> Result<(), Refusal> {
-    use Endpoint::{Delete, GrantLease, KeepAlive, Put, RevokeLease, Txn};
+    use Endpoint::{Delete, GrantLease, KeepAlive, Modify, Put, RevokeLease, Txn};
     // These handlers all write through `kv::execute_write`, which checks for the deferred refusal, and have no other
     // effect.
-    let is_write =
-        matches!(endpoint, Some(Put | Delete | Txn | GrantLease | RevokeLease | KeepAlive));
+    let is_write = matches!(
+        endpoint,
+        Some(Put | Modify | Delete | Txn | GrantLease | RevokeLease | KeepAlive)
+    );
     // Once a user is authenticated, `access_control::authenticate` returns `Overloaded` only for the rate limit.
     let is_rate_limit = matches!(refusal, Refusal::Overloaded(_)) && trace::permissions().is_some();
     if !(is_write && is_rate_limit && idempotency_key(request).is_some()) {

@@ -76,7 +76,10 @@ pub async fn serve(
         check_header_size(&request, state.options.limits.max_header_bytes)?;
         check_host(&request, state).await?;
         if allowed_origin.is_none() {
-            cors::check(&request)?;
+            // The console's files are public. Behind a proxy that rewrites `Host`, its own modules look cross-origin.
+            if !is_console {
+                cors::check(&request)?;
+            }
         } else if let Some(reply) = cors::preflight(&request) {
             return Ok(reply);
         }
@@ -270,6 +273,7 @@ async fn dispatch(
         Endpoint::Put => kv::put(request, path_param, body, state).await,
         Endpoint::Delete if is_range => Box::pin(scan::delete(request, state)).await,
         Endpoint::Delete => Box::pin(kv::delete(request, path_param, state)).await,
+        Endpoint::Modify => Box::pin(kv::modify::post(request, path_param, body, state)).await,
         Endpoint::Txn => Box::pin(txn::post(request, body, state)).await,
         Endpoint::ListLeases => Box::pin(leases::list(request, state)).await,
         Endpoint::GrantLease => Box::pin(leases::grant(request, body, state)).await,

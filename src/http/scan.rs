@@ -10,6 +10,7 @@ pub(crate) mod cursor;
 pub(crate) mod ndjson;
 pub(crate) mod page;
 pub(crate) mod pins;
+mod search;
 mod usage;
 
 use actix_web::HttpRequest;
@@ -77,6 +78,12 @@ pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
     let vary = (header::VARY, HeaderValue::from_static("accept"));
     let revision = view.revision();
     if is_ndjson && !plan.usage {
+        if plan.substring.is_some() {
+            return Err(Problem::parameter(
+                "contains",
+                "cannot be streamed; request JSON, and follow `next`",
+            ));
+        }
         let auth = access_control::StreamAuth::capture(state);
         let revoked = access_control::revocation(state, plan.range.clone());
         let revoked = Box::pin(async move { auth.explain(revoked.await).into() });
@@ -107,7 +114,11 @@ pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
         Reply::sorted_json(&usage)
     } else {
         let limit = limit.unwrap_or(DEFAULT_LIMIT).min(max_limit);
-        let page = page::build(&state.reads, &view, plan, limit, deadline, &mut hold).await;
+        let page = if plan.substring.is_some() {
+            search::build(&state.reads, &view.uncached(), plan, limit, deadline, &mut hold).await
+        } else {
+            page::build(&state.reads, &view, plan, limit, deadline, &mut hold).await
+        };
         let mut page = page.map_err(|error| error.into_problem(request))?;
         let next = page.next.take().map(to_cursor);
         page_reply(page, next, revision)
@@ -155,7 +166,7 @@ async fn count(
     state: &State,
     deadline: Instant,
 ) -> HandlerResult {
-    for name in ["limit", "cursor", "delimiter", "reverse", "keys_only", "usage"] {
+    for name in ["limit", "cursor", "delimiter", "reverse", "keys_only", "usage", "contains"] {
         if params.has(name) {
             return Err(Problem::parameter(name, "cannot be combined with count_only"));
         }
@@ -209,7 +220,12 @@ fn parse_plan(params: &Params) -> Result<ScanPlan, Problem> {
         let allowed = format!("must be 1 to {MAX_DELIMITER_BYTES} bytes long");
         return Err(Problem::parameter("delimiter", allowed));
     }
+    let substring = params.bound("contains")?;
+    if substring.is_some() && (delimiter.is_some() || params.flag("usage")?) {
+        return Err(Problem::parameter("contains", "cannot be combined with delimiter or usage"));
+    }
     Ok(ScanPlan {
+        substring,
         range,
         reverse: params.flag("reverse")?,
         keys_only: params.flag("keys_only")?,
@@ -251,6 +267,12 @@ fn parse_cursor(token: &[u8], params: &Params) -> Result<Cursor, Problem> {
         return Err(Problem::parameter(
             "cursor",
             "belongs to a scan with a different value of usage",
+        ));
+    }
+    if params.has("contains") && params.bytes("contains") != cursor.remaining.substring {
+        return Err(Problem::parameter(
+            "cursor",
+            "belongs to a scan with a different value of contains",
         ));
     }
     let has_no_scan_params = !SCAN_PARAMETERS.iter().any(|name| params.has(name));

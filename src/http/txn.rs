@@ -7,7 +7,7 @@
 mod fields;
 mod response;
 
-use std::collections::BTreeSet;
+use std::time::Duration;
 
 use actix_web::HttpRequest;
 use bytes::Bytes;
@@ -17,17 +17,17 @@ use self::fields::{Fields, KEY, VALUE};
 use super::State;
 use super::contract::parameters;
 use super::error::{Code, HandlerResult, Problem};
-use super::kv::{execute_write, outcome_to_problem};
+use super::kv::{execute_write, modify, outcome_to_problem};
 use super::protocol::body::{RequestBody, SizeLimit};
 use super::protocol::headers;
 use super::protocol::reply::Reply;
 use super::protocol::target::{self, Params};
-use crate::api::txn::TxnDone;
+use crate::api::txn::ExtendedTxnDone;
 use crate::frontend::json_shape::JsonShape;
 use crate::text;
 use crate::types::{
-    Compare, Key, KeyError, KeyRange, Lifetime, MAX_TXN_OPS, MAX_TXN_RANGE_ITEMS, Operand,
-    Operation, Outcome, Relation, Txn, TxnOp, TxnResult,
+    Compare, ExtendedOp, ExtendedTxn, Key, KeyError, KeyRange, MAX_TXN_OPS, MAX_TXN_RANGE_ITEMS,
+    Modification, Operand, Operation, Outcome, Relation, TxnOp, TxnResult,
 };
 
 /// The number of records that a range reads if it has no `limit`.
@@ -50,12 +50,13 @@ pub async fn post(request: &HttpRequest, body: &mut RequestBody, state: &State) 
     let (options, mut hold) = (&state.options, state.admission.hold());
     let body_limit = SizeLimit::for_transactions(options);
     let bytes = body.read(body_limit, options.timeouts.request, &mut hold).await?;
-    let (txn, puts) = parse(&bytes, options.limits.max_txn_ops, SizeLimit::for_values(options))?;
+    let extended = parse(&bytes, options.limits.max_txn_ops, SizeLimit::for_values(options))?;
     drop(bytes);
-    let operation = if puts.is_empty() {
-        Operation::Txn(txn.clone())
+    // Members of earlier releases know only the basic form.
+    let operation = if extended.rules.is_empty() {
+        Operation::Txn(extended.txn.clone())
     } else {
-        Operation::TxnKeepingExpiry { txn: txn.clone(), puts }
+        Operation::ExtendedTxn(extended.clone())
     };
     match execute_write(operation, request_id, forward, hold, request, state).await? {
         Outcome::Txn { succeeded, revision, mut results } => {
@@ -72,22 +73,29 @@ pub async fn post(request: &HttpRequest, body: &mut RequestBody, state: &State) 
                 let reads = results.iter_mut().filter(|result| is_read(result));
                 reads.for_each(|result| *result = TxnResult::Forgotten);
             }
-            let results =
-                txn.branch(succeeded).iter().zip(results).map(response::to_response).collect();
-            Ok(Reply::json(&TxnDone { succeeded, revision, results })
+            let results = extended
+                .txn
+                .branch(succeeded)
+                .iter()
+                .zip(results)
+                .map(response::to_response)
+                .collect();
+            Ok(Reply::json(&ExtendedTxnDone::new(succeeded, revision, results))
                 .revision(revision)
                 .holding(hold))
+        }
+        Outcome::NotModified { cause, index, revision }
+            if let Some((_, key, increment)) = extended.adds().find(|(at, ..)| *at == index) =>
+        {
+            let (branch, index) = extended.locate(index);
+            Err(modify::refusal(cause, key, &Modification::Add(*increment), revision, state)
+                .at(&format!("{branch}[{index}]")))
         }
         outcome => Err(outcome_to_problem(outcome)),
     }
 }
 
-/// Returns the transaction, and the indexes of its puts that have `"ttl":"keep"`.
-fn parse(
-    bytes: &[u8],
-    max_ops: usize,
-    value_limit: SizeLimit,
-) -> Result<(Txn, BTreeSet<usize>), Problem> {
+fn parse(bytes: &[u8], max_ops: usize, value_limit: SizeLimit) -> Result<ExtendedTxn, Problem> {
     if bytes.len() > MAX_VALUES && JsonShape::measure(bytes).values > MAX_VALUES {
         let detail = format!(
             "the body has more than {MAX_VALUES} JSON values; each list of a transaction is limited to \
@@ -110,16 +118,9 @@ fn parse(
     }
     let [compare, success, failure] = lists;
     let compare = parse_each("compare", compare, parse_comparison)?;
-    let (mut keeping, mut index) = (BTreeSet::new(), 0);
-    let mut parse_next = |fields| {
-        let operation = parse_operation(fields, value_limit, || keeping.extend([index]));
-        index += 1;
-        operation
-    };
-    let success = parse_each("success", success, &mut parse_next)?;
-    let failure = parse_each("failure", failure, &mut parse_next)?;
-    let txn = Txn::new(compare, success, failure).map_err(|error| bad_body(error.to_string()))?;
-    Ok((txn, keeping))
+    let success = parse_each("success", success, |fields| parse_operation(fields, value_limit))?;
+    let failure = parse_each("failure", failure, |fields| parse_operation(fields, value_limit))?;
+    ExtendedTxn::new(compare, success, failure).map_err(|error| bad_body(error.to_string()))
 }
 
 fn parse_lists<'a>(body: &'a Value<'a>) -> Result<[Vec<Fields<'a>>; 3], Problem> {
@@ -184,43 +185,21 @@ fn parse_comparison(mut fields: Fields<'_>) -> Result<Compare, Problem> {
     Ok(Compare { key: required_key(key)?, is: relation, to: operand })
 }
 
-fn parse_operation(
-    mut fields: Fields<'_>,
-    value_limit: SizeLimit,
-    keep_expiry: impl FnOnce(),
-) -> Result<TxnOp, Problem> {
+fn parse_operation(mut fields: Fields<'_>, value_limit: SizeLimit) -> Result<ExtendedOp, Problem> {
     let op = match fields.get("op") {
         Some(Value::Str(op)) => &**op,
-        Some(_) => return Err(bad_body("must be put, get, range or delete".to_owned()).at("op")),
+        Some(_) => {
+            return Err(bad_body("must be put, get, range, delete or add".to_owned()).at("op"));
+        }
         None => return Err(bad_body("missing field `op`".to_owned())),
     };
     match op {
-        "put" => {
-            let (key, value) = (fields.bytes(KEY)?, fields.bytes(VALUE)?);
-            let (ttl, lease) = (fields.text("ttl")?, fields.text("lease")?);
-            fields.finish()?;
-            let value =
-                value.ok_or_else(|| bad_body("a put requires value or value_base64".to_owned()))?;
-            if value.len() > value_limit.bytes {
-                return Err(value_limit.exceeded());
-            }
-            let ttl = ttl.map(|ttl| match ttl {
-                target::KEEP_TTL => Ok(target::Ttl::Keep),
-                ttl => text::duration(ttl).map(target::Ttl::Set),
-            });
-            let ttl = ttl.transpose().map_err(|error| {
-                bad_body(format!("must be a duration, such as 30s: {error}")).at("ttl")
-            })?;
-            let lifetime = target::lifetime(ttl, lease)?.unwrap_or_else(|| {
-                keep_expiry();
-                Lifetime::Unbounded
-            });
-            Ok(TxnOp::Put { key: required_key(key)?, value, lifetime })
-        }
+        "put" => parse_put(fields, value_limit),
+        "add" => parse_add(fields),
         "get" => {
             let key = fields.bytes(KEY)?;
             fields.finish()?;
-            Ok(TxnOp::Get { key: required_key(key)? })
+            Ok(TxnOp::Get { key: required_key(key)? }.into())
         }
         "range" => {
             let bounds = fields.bounds()?;
@@ -235,7 +214,7 @@ fn parse_operation(
             let range = range_from_bounds(bounds)?;
             let range = range
                 .ok_or_else(|| bad_body("a range requires prefix, start or end".to_owned()))?;
-            Ok(TxnOp::Range { range, limit, reverse, keys_only })
+            Ok(TxnOp::Range { range, limit, reverse, keys_only }.into())
         }
         "delete" => {
             let (key, bounds) = (fields.bytes(KEY)?, fields.bounds()?);
@@ -249,13 +228,48 @@ fn parse_operation(
                     ));
                 }
             };
-            Ok(TxnOp::Delete { range })
+            Ok(TxnOp::Delete { range }.into())
         }
         _ => {
-            let known = "`put`, `get`, `range`, `delete`";
+            let known = "`put`, `get`, `range`, `delete`, `add`";
             Err(bad_body(format!("unknown variant `{op}`, expected one of {known}")))
         }
     }
+}
+
+fn parse_put(mut fields: Fields<'_>, value_limit: SizeLimit) -> Result<ExtendedOp, Problem> {
+    let (key, value) = (fields.bytes(KEY)?, fields.bytes(VALUE)?);
+    let (ttl, lease) = (fields.text("ttl")?, fields.text("lease")?);
+    fields.finish()?;
+    let value = value.ok_or_else(|| bad_body("a put requires value or value_base64".to_owned()))?;
+    if value.len() > value_limit.bytes {
+        return Err(value_limit.exceeded());
+    }
+    let ttl = ttl.map(|ttl| match ttl {
+        target::KEEP_TTL => Ok(target::Ttl::Keep),
+        ttl => parse_ttl(ttl).map(target::Ttl::Set),
+    });
+    Ok(match (target::lifetime(ttl.transpose()?, lease)?, required_key(key)?) {
+        (Some(lifetime), key) => TxnOp::Put { key, value, lifetime }.into(),
+        (None, key) => ExtendedOp::PutKeepingExpiry { key, value },
+    })
+}
+
+fn parse_add(mut fields: Fields<'_>) -> Result<ExtendedOp, Problem> {
+    let (key, delta) = (fields.bytes(KEY)?, fields.integer("delta")?);
+    let (min, max, ttl) = (fields.integer("min")?, fields.integer("max")?, fields.text("ttl")?);
+    fields.finish()?;
+    let delta = delta.ok_or_else(|| bad_body("an add requires delta, such as -1".to_owned()))?;
+    let ttl_ms = ttl.map(|ttl| target::ttl_ms(parse_ttl(ttl)?)).transpose()?;
+    Ok(ExtendedOp::Add {
+        key: required_key(key)?,
+        increment: modify::increment(delta, min, max, ttl_ms)?,
+    })
+}
+
+fn parse_ttl(ttl: &str) -> Result<Duration, Problem> {
+    text::duration(ttl)
+        .map_err(|error| bad_body(format!("must be a duration, such as 30s: {error}")).at("ttl"))
 }
 
 fn required_key(bytes: Option<Bytes>) -> Result<Key, Problem> {

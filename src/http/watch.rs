@@ -19,7 +19,9 @@
 //!
 //! A watch holds a watcher permit, not a read permit. This module parses the request, [`stream`] is the response body,
 //! [`wire`] encodes events, [`position`] encodes their IDs, and [`outage`] ends the streams of a node that is not ready.
+//! [`initial`] opens a watch that begins with the current keys.
 
+mod initial;
 mod outage;
 mod position;
 mod stream;
@@ -61,6 +63,9 @@ pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
     let params = Params::parse(request.uri().query(), &[parameters::WATCH])?;
     let last_position = parse_last_event_id(request)?;
     let watched_cluster = parse_cluster_id(request)?;
+    if params.flag("initial")? && request.method() != Method::HEAD {
+        return initial::get(&params, last_position, watched_cluster, request, state).await;
+    }
     let origin = current_origin(last_position, request, state).await?;
     let watch = Watch {
         range: parse_range(&params)?,
@@ -83,13 +88,17 @@ pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
     }
     let cluster_id = if origin.is_none() { cluster_id(position, state).await } else { None };
     let events = EventStream::new(watching, origin, range, permit, state);
+    Ok(stream_reply(events, revision, cluster_id))
+}
+
+fn stream_reply(events: EventStream, revision: Revision, cluster_id: Option<HeaderValue>) -> Reply {
     let (name, value) = UNBUFFERED;
     let reply =
         Reply::stream(MEDIA_TYPE, BoxBody::new(events)).header(name, value).revision(revision);
-    Ok(match cluster_id {
+    match cluster_id {
         Some(id) => reply.header(CLUSTER_ID, id),
         None => reply,
-    })
+    }
 }
 
 /// Turns the refusal of a resumed watch into a stream that ends at once, if the node has no leader (see [`outage`]). It
@@ -220,6 +229,13 @@ fn start_revision(
     Ok(last_position.map(|last| last.revision + 1).or(from))
 }
 
+fn is_in_local_history(last: Position, origins: Option<&OriginHistory>) -> bool {
+    match (origins, last.origin) {
+        (Some(origins), Some(origin)) => origins.has(origin, last.revision),
+        (origins, origin) => origins.is_none() && origin.is_none(),
+    }
+}
+
 /// Returns the node's current origin (the ID of this run of a KVS node), or `None` on a Raft node, whose positions have
 /// no origin. Fails if `last_position` does not belong to this node's history.
 async fn current_origin(
@@ -229,11 +245,7 @@ async fn current_origin(
 ) -> Result<Option<Origin>, Problem> {
     let origins = node::origins(state).await;
     let origins = origins.map_err(|error| Problem::from_node(error, request))?;
-    let is_in_local_history = |last: Position| match (&origins, last.origin) {
-        (Some(origins), Some(origin)) => origins.has(origin, last.revision),
-        (origins, origin) => origins.is_none() && origin.is_none(),
-    };
-    match last_position.is_none_or(is_in_local_history) {
+    match last_position.is_none_or(|last| is_in_local_history(last, origins.as_ref())) {
         true => Ok(origins.map(|OriginHistory { present: current, .. }| current)),
         false => Err(Problem::new(
             Code::RevisionTrimmed,

@@ -20,8 +20,8 @@ use super::formats::writer::Writer;
 use super::import::ImportOptions;
 use super::lexer::{Word, escape};
 use super::spec::{self, Parser};
-use crate::client::{Join, ReadOptions, Scan, Watch};
-use crate::types::{Condition, Lifetime, Revision, Txn};
+use crate::client::{CopyOptions, Join, ReadOptions, Scan, Watch};
+use crate::types::{Condition, ExtendedTxn, Increment, Lifetime, Revision};
 
 /// The maximum number of items that `scan` or `history` lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +66,7 @@ pub enum Command {
     Scan {
         scan: Scan,
         limit: Limit,
+        substring: Option<Vec<u8>>,
     },
     /// Lists the versions of a key.
     History {
@@ -83,8 +84,21 @@ pub enum Command {
     TimeToLive {
         key: Vec<u8>,
     },
-    /// A transaction, and the indexes of its puts that keep their key's expiry.
-    Txn(Txn, Vec<usize>),
+    Add {
+        key: Vec<u8>,
+        increment: Increment,
+    },
+    Touch {
+        key: Vec<u8>,
+        ttl: Duration,
+    },
+    Copy {
+        from: Vec<u8>,
+        to: Vec<u8>,
+        options: CopyOptions,
+        is_rename: bool,
+    },
+    Txn(ExtendedTxn),
     /// Compare-and-swap: stores `new` if the current value is `old`.
     CompareAndSwap {
         key: Vec<u8>,
@@ -92,6 +106,8 @@ pub enum Command {
         new: Vec<u8>,
     },
     Watch(Watch),
+    /// Prints the current keys, and then their changes.
+    WatchWithInitialKeys(Watch),
     Lease(Lease),
     /// Runs a program under a lock.
     Lock {

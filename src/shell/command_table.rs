@@ -4,6 +4,7 @@ mod access;
 mod cluster;
 mod health;
 mod maintenance;
+mod modify;
 
 use super::command::{access as access_parsers, leases, parsers, txn};
 use super::spec::{Opt, Parser, Spec};
@@ -131,6 +132,7 @@ commands![
             options: &[
                 LIMIT,
                 option("--prefix", "PREFIX", "same as the PREFIX argument"),
+                option("--contains", "TEXT", "list only the keys that contain this text"),
                 flag("--keys-only", "omit the values"),
                 flag("--reverse", "list in descending key order"),
                 option("--start", "KEY", "start at this key (inclusive)"),
@@ -142,11 +144,16 @@ commands![
             examples: &[
                 "scan",
                 "scan user/ --limit 10",
+                "scan --contains 17345",
                 "scan --start b --end d --keys-only --reverse",
             ],
         }
     ),
     (Parser::Args(parsers::usage), maintenance::USAGE),
+    (Parser::Args(parsers::add), modify::ADD),
+    (Parser::Args(parsers::touch), modify::TOUCH),
+    (Parser::Args(parsers::copy), modify::COPY),
+    (Parser::Args(parsers::copy), modify::RENAME),
     (
         Parser::Args(parsers::ttl),
         Spec {
@@ -176,7 +183,7 @@ commands![
         Spec {
             name: "txn",
             aliases: &[],
-            usage: "txn [if KEY FIELD RELATION VALUE | if KEY exists|absent]… [then|else put|get|delete|scan …]… commit",
+            usage: "txn [if KEY FIELD RELATION VALUE | if KEY exists|absent]… [then|else put|add|get|delete|scan …]… commit",
             about: "run an atomic transaction; if every `if` comparison holds, the `then` operations run, \
                 otherwise the `else` operations. FIELD is value, version, create_revision or mod_revision, and \
                 RELATION is one of = != < <= > >=. The command may span several lines",
@@ -186,6 +193,7 @@ commands![
                 "txn if seat/1 absent then put seat/1 me else get seat/1 commit",
                 "txn if a version >= 2 if b value = \"x y\" then delete a then delete --prefix b/ commit",
                 "txn if a mod_revision = 7 then put a 1 then scan a/ commit",
+                "txn then add stock/1 -2 --min 0 then add stock/2 -1 --min 0 commit",
             ],
         }
     ),
@@ -227,6 +235,7 @@ commands![
                     "watch all keys with this prefix; \"\" watches every key"
                 ),
                 option("--from", "N", "start at revision N"),
+                flag("--initial", "print the current keys and a `synced` line first"),
                 flag("--prev", "also show the previous value"),
             ],
             arguments: 0..=1,

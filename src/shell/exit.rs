@@ -18,7 +18,7 @@ Exit codes:
   2  unknown command or invalid usage
   3  no server is reachable
   4  key, lease or node not found
-  5  condition failed (--if-absent, --if-revision, cas, lock --try)
+  5  condition failed (--if-absent, --if-revision, --min, --max, cas, copy, rename, lock --try)
   6  the outcome of a write is unknown
   7  the lock or the leadership was lost
   8  the cluster is degraded (doctor)
@@ -218,7 +218,7 @@ impl Failure {
                 ClientError::Refused { problem, .. } => match problem.code.as_str() {
                     // Match the error code, not the HTTP status: any web server returns 404.
                     "key_not_found" | "lease_not_found" | "unknown_node" => 4,
-                    "condition_failed" => 5,
+                    "condition_failed" | "out_of_bounds" => 5,
                     _ => 1,
                 },
                 _ => 1,
@@ -287,6 +287,11 @@ impl Failure {
                 if problem.code.is_empty() && problem.status < 500 =>
             {
                 "check that --server names a node's HTTP API (port 8081 by default), not its etcd or bare-key port"
+            }
+            Failure::Client(ClientError::Refused { problem, .. })
+                if problem.code == "condition_failed" && problem.detail.ends_with("overwrite") =>
+            {
+                "add --overwrite to replace the key"
             }
             // A login does not help against a missing or invalid certificate.
             Failure::Client(ClientError::Refused { problem, .. })

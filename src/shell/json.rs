@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::exit::Failure;
 use super::spec::Spec;
 use crate::api::item::Entry;
-use crate::client::{Event, Item, LogLevel, Members, TxnDone};
+use crate::client::{Event, ExtendedTxnDone, Item, LogLevel, Members};
 
 pub fn event(event: &Event) -> Value {
     let mut object = json!(event.item);
@@ -59,7 +59,7 @@ pub fn members(members: &Members, probe_errors: &[Option<String>]) -> Value {
     json!({ "leader": members.leader, "servers": servers })
 }
 
-pub fn txn(response: &TxnDone) -> Value {
+pub fn txn(response: &ExtendedTxnDone) -> Value {
     let mut document = json!(response);
     for op_result in document["results"].as_array_mut().into_iter().flatten() {
         // The server omits unused fields; add defaults so that scripts always find every field.

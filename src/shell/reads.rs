@@ -9,7 +9,7 @@ use super::output::{Output, for_terminal_or_script};
 use super::run::{Mode, Session};
 use super::{files, json, print};
 use crate::api::item::Entry;
-use crate::client::{Item, Keys, ReadOptions, Scan, Watch};
+use crate::client::{ErrorKind, Item, Keys, ReadOptions, Scan, Update, Watch};
 
 /// Page size of a scan.
 const PAGE_ITEMS: usize = 1_000;
@@ -69,13 +69,25 @@ impl Session {
     }
 
     /// Prints up to `limit` items, page by page as they arrive.
-    pub(super) async fn scan(&self, mut scan: Scan, limit: usize) -> Result<(), Failure> {
+    pub(super) async fn scan(
+        &self,
+        mut scan: Scan,
+        substring: Option<Vec<u8>>,
+        limit: usize,
+    ) -> Result<(), Failure> {
         let mut remaining = limit;
         let headings = if scan.keys_only { &["KEY"][..] } else { &["KEY", "VALUE"] };
         let mut is_first = true;
         loop {
             scan.limit = Some(remaining.min(PAGE_ITEMS));
-            let page = self.client.scan(&scan).await?;
+            let page = match &substring {
+                Some(substring) => self.client.search(&scan, substring).await?,
+                None => self.client.scan(&scan).await?,
+            };
+            if page.items.is_empty() && page.next.is_some() {
+                scan.cursor = page.next;
+                continue;
+            }
             if is_first && page.items.is_empty() {
                 print::note_wildcard(&scan.prefix);
             }
@@ -110,17 +122,7 @@ impl Session {
 
     /// Prints changes as they arrive, until the watch cannot be resumed on any server.
     pub(super) async fn watch(&self, watch: Watch) -> Result<(), Failure> {
-        if let Keys::One(key) = &watch.keys
-            && key.ends_with(b"/")
-        {
-            let key = quote(key);
-            print::note(&format!(
-                "watching only the key {key}; use `watch --prefix {key}` for all keys with that prefix"
-            ));
-        }
-        if let Keys::One(key) | Keys::Prefix(key) = &watch.keys {
-            print::note_wildcard(key);
-        }
+        note_likely_mistakes(&watch.keys);
         let mut watcher = self.client.watch(watch);
         while let Some(event) = watcher.next().await {
             let event = event?;
@@ -129,11 +131,61 @@ impl Session {
         Ok(())
     }
 
-    fn print_value(&self, bytes: &[u8]) -> Result<(), Failure> {
+    /// Prints the current keys and then their changes. Once they are loaded, it outlasts any outage.
+    pub(super) async fn watch_with_initial_keys(&self, watch: Watch) -> Result<(), Failure> {
+        note_likely_mistakes(&watch.keys);
+        let print_marker = |kind: &str, revision| {
+            self.print_result(
+                || format!("{revision}\t{kind}\n"),
+                || json!({ "kind": kind, "revision": revision }),
+            )
+        };
+        let mut watcher = self.client.watch_with_initial_keys(watch);
+        let (mut has_output, mut was_loaded, mut is_current) = (false, false, false);
+        loop {
+            match watcher.next().await {
+                Ok(Update::Event(event)) => {
+                    has_output = true;
+                    self.print_result(
+                        || print::event(&event, self.is_terminal),
+                        || json::event(&event),
+                    )?;
+                }
+                Ok(Update::Synced(revision)) => {
+                    (has_output, was_loaded, is_current) = (true, true, true);
+                    print_marker("synced", revision)?;
+                }
+                Ok(Update::Loading) if std::mem::take(&mut has_output) => print_marker("reset", 0)?,
+                Err(error) if !was_loaded || error.kind() != ErrorKind::Unavailable => {
+                    return Err(error.into());
+                }
+                Ok(Update::Disconnected) | Err(_) if std::mem::take(&mut is_current) => {
+                    print::note("the watch was interrupted; reconnecting")
+                }
+                _ => {}
+            }
+        }
+    }
+
+    pub(super) fn print_value(&self, bytes: &[u8]) -> Result<(), Failure> {
         match (self.is_terminal, self.mode) {
             (true, _) => self.write(print::value(bytes).as_bytes()),
             (false, Mode::OneShot) => self.write(bytes),
             (false, _) => self.write(&[bytes, b"\n"].concat()),
         }
+    }
+}
+
+fn note_likely_mistakes(keys: &Keys) {
+    if let Keys::One(key) = keys
+        && key.ends_with(b"/")
+    {
+        let key = quote(key);
+        print::note(&format!(
+            "watching only the key {key}; use `watch --prefix {key}` for all keys with that prefix"
+        ));
+    }
+    if let Keys::One(key) | Keys::Prefix(key) = keys {
+        print::note_wildcard(key);
     }
 }

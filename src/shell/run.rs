@@ -99,7 +99,12 @@ impl Session {
         }
         let runs_until_interrupted = matches!(
             invocation.action,
-            Action::BuiltIn(Command::Watch(_) | Command::Observe { .. } | Command::Top { .. })
+            Action::BuiltIn(
+                Command::Watch(_)
+                    | Command::WatchWithInitialKeys(_)
+                    | Command::Observe { .. }
+                    | Command::Top { .. }
+            )
         );
         let is_import = matches!(&invocation.action, Action::BuiltIn(Command::Import(options)) if !options.is_dry_run);
         let may_write = match &invocation.action {
@@ -112,6 +117,7 @@ impl Session {
                     | Command::History { .. }
                     | Command::Diff { .. }
                     | Command::Watch(_)
+                    | Command::WatchWithInitialKeys(_)
                     | Command::Observe { .. }
                     | Command::Lease(Lease::Show(_) | Lease::List)
                     | Command::Status
@@ -213,15 +219,23 @@ impl Session {
             Command::Usage { scan, delimiter, limit } => {
                 self.usage(scan, &delimiter, self.max_items(limit)).await
             }
-            Command::Scan { scan, limit } => self.scan(scan, self.max_items(limit)).await,
+            Command::Scan { scan, limit, substring } => {
+                self.scan(scan, substring, self.max_items(limit)).await
+            }
             Command::TimeToLive { key } => self.time_to_live(key).await,
-            Command::Txn(txn, keeping) => self.txn(&txn, &keeping).await,
+            Command::Add { key, increment } => self.add(&key, increment).await,
+            Command::Touch { key, ttl } => self.touch(key, ttl).await,
+            Command::Copy { from, to, options, is_rename } => {
+                self.copy(from, &to, options, is_rename).await
+            }
+            Command::Txn(txn) => self.txn(&txn).await,
             Command::CompareAndSwap { key, old, new } => self.compare_and_swap(key, old, new).await,
             Command::History { key, read, limit } => {
                 self.history(&key, read, self.max_items(limit)).await
             }
             Command::Diff { prefix, from, to } => self.diff(prefix.into(), from, to).await,
             Command::Watch(watch) => self.watch(watch).await,
+            Command::WatchWithInitialKeys(watch) => self.watch_with_initial_keys(watch).await,
             Command::Lease(lease) => self.lease(lease).await,
             Command::Lock { name, ttl, program, waits } => {
                 self.lock(&name, ttl, &program, waits).await

@@ -9,12 +9,12 @@ use super::lexer::escape;
 use super::output::{Output, for_terminal_or_script};
 use super::run::Session;
 use super::{json, print};
-use crate::client::TxnOpResult;
-use crate::types::{Compare, Key, Lifetime, Operand, Relation, Txn, TxnOp};
+use crate::client::{ClientError, ExtendedOpResult, TxnOpResult};
+use crate::types::{Compare, ExtendedTxn, Key, Lifetime, Operand, Relation, Txn, TxnOp};
 
 impl Session {
-    pub(super) async fn txn(&self, txn: &Txn, keeping: &[usize]) -> Result<(), Failure> {
-        let response = self.client.txn_keeping_expiry(txn, keeping).await?;
+    pub(super) async fn txn(&self, extended: &ExtendedTxn) -> Result<(), Failure> {
+        let response = self.client.extended_txn(extended).await.map_err(ClientError::from)?;
         if self.output == Output::Json {
             return self.write_lines([json::txn(&response)]);
         }
@@ -24,7 +24,7 @@ impl Session {
             for_terminal_or_script("FAILURE (comparison failed)", "OK else")
         };
         let mut text = format!("{outcome}, revision {}\n", response.revision);
-        let operations = txn.branch(response.succeeded).iter();
+        let operations = extended.txn.branch(response.succeeded).iter();
         for (operation, result) in operations.zip(&response.results) {
             self.push_result(&mut text, operation, result);
         }
@@ -32,10 +32,17 @@ impl Session {
     }
 
     /// Appends one line for a write, and one for each record that was read.
-    fn push_result(&self, text: &mut String, operation: &TxnOp, result: &TxnOpResult) {
+    fn push_result(&self, text: &mut String, operation: &TxnOp, result: &ExtendedOpResult) {
         let key = match operation {
             TxnOp::Put { key, .. } | TxnOp::Get { key } => escape(key.as_bytes()),
             TxnOp::Range { .. } | TxnOp::Delete { .. } => String::new(),
+        };
+        let result = match result {
+            ExtendedOpResult::Basic(result) => result,
+            ExtendedOpResult::Add { value, .. } => {
+                return text.push_str(&format!("add {key}, value {value}\n"));
+            }
+            _ => return,
         };
         let line = match result {
             TxnOpResult::Put { version, .. } => format!("put {key}, version {version}"),

@@ -28,6 +28,7 @@
 //! * `transact`: transactions of the HTTP API, whose outcome contains what they read.
 //! * `nested`: nested transactions. Their outcome contains only the path taken, and the front end builds the response
 //!   from history.
+//! * `modify`: adds, touches and copies, which derive a put from the current record.
 //! * `range_delete`, `usage`: deletion and measurement of whole ranges.
 //! * `by_change`: records in the order of their last modification, for export as an etcd file.
 //! * `deadlines`, `leases`: expiry of records, and of leases with their attached keys. Both expire through log entries,
@@ -58,6 +59,7 @@ mod lease_clock;
 mod leases;
 mod level;
 mod member_attributes;
+mod modify;
 mod nested;
 mod outcome;
 mod prefetch;

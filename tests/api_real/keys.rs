@@ -23,7 +23,7 @@ cases! {
     "| `If-Match: *` |" => if_match_star_requires_existing_key,
     "| `If-None-Match: *` |" => if_none_match_star_requires_absent_key,
     "| `If-None-Match: \"7\"` |" => if_none_match_with_current_etag_gets_304,
-    "`Idempotency-Key: <client>:<sequence>` on PUT, DELETE, POST /txn and POST /leases" => retried_write_is_applied_once,
+    "`Idempotency-Key: <client>:<sequence>` on PUT, DELETE, POST /kv, POST /txn and POST /leases" => retried_write_is_applied_once,
 }
 
 async fn put_accepts_body_or_query_value(fixture: &Fixture) {

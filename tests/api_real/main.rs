@@ -12,6 +12,7 @@
 //! keys.rs      single keys: values, conditions, retries, read options
 //! ranges.rs    pagination, streams, counts, deletes, history
 //! txn.rs       transactions
+//! modify.rs    add, touch, copy and rename
 //! leases.rs    TTLs and leases
 //! watch.rs     watches
 //! members.rs   cluster status and membership changes; backups, file compaction, probes
@@ -43,6 +44,7 @@ mod keys;
 mod leases;
 mod logs;
 mod members;
+mod modify;
 mod quorum;
 mod ranges;
 mod txn;
@@ -87,6 +89,7 @@ fn cases() -> impl Iterator<Item = &'static Case> {
         keys::CASES,
         ranges::CASES,
         txn::CASES,
+        modify::CASES,
         watch::CASES,
         leases::CASES,
         logs::CASES,

@@ -7,6 +7,7 @@ use crate::fixture::{Fixture, MAX_SCAN_RESULTS, revision};
 
 // Each case pairs a quotation from the documentation, usually the start of a table row, with the check for it.
 cases! {
+    "| `contains=TEXT` |" => contains_filters_keys,
     "| `prefix=P` |" => prefix_selects_range,
     "| `start=A`, `end=B` |" => start_and_end_select_range,
     "| `limit=N` |" => limit_bounds_page_size,
@@ -220,4 +221,29 @@ async fn history_lists_changes_of_key(fixture: &Fixture) {
     assert_eq!((&rest["trimmed"], &rest["oldest_revision"]), (&json!(false), &json!(0)));
     let none = fixture.get_json("/kv?key=history/none&history=true").await;
     assert_eq!(none["items"], json!([]));
+}
+
+async fn contains_filters_keys(fixture: &Fixture) {
+    for name in ["a17", "b", "c/170", "d1-7", "e17", "f"] {
+        fixture.store(&format!("search/{name}"), name).await;
+    }
+    for (reverse, expected) in [(false, ["a17", "c/170", "e17"]), (true, ["e17", "c/170", "a17"])] {
+        let first = fixture
+            .get_json(&format!("/kv?prefix=search/&contains=17&limit=2&reverse={reverse}"))
+            .await;
+        let target = format!("/kv?cursor={}", first["next"].as_str().unwrap());
+        let second = fixture.get_json(&target).await;
+        let items =
+            [&first, &second].into_iter().flat_map(|page| page["items"].as_array().unwrap());
+        assert_eq!(items.map(|item| &item["value"]).collect::<Vec<_>>(), expected);
+        assert!(second["next"].is_null());
+        fixture.get(&format!("{target}&contains=1")).await.assert_problem(400, "bad_parameter");
+    }
+    for other in ["count_only", "usage", "delimiter=/"] {
+        fixture
+            .get(&format!("/kv?prefix=&contains=17&{other}"))
+            .await
+            .assert_problem(400, "bad_parameter");
+    }
+    fixture.delete("/kv?prefix=search/&contains=17").await.assert_problem(400, "bad_parameter");
 }

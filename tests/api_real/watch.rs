@@ -12,6 +12,7 @@ cases! {
     "| `key=K`, `prefix=P`, `start=A`, `end=B` |" => watch_selects_keys_like_reads,
     "| `from_revision=N` |" => watch_starts_at_past_revision,
     "| `prev=true` |" => prev_includes_previous_value,
+    "| `initial=true` |" => initial_keys_precede_the_changes,
     "A client that connects again with `Last-Event-ID: <id>`" => last_event_id_resumes_watch,
     "`limits.max_watchers` limits the watches per node" => watcher_count_is_limited,
 }
@@ -113,4 +114,38 @@ pub async fn watcher_count_is_limited(fixture: &Fixture) {
         watching.push(watch(fixture, "prefix=", &[]).await);
     }
     fixture.get("/watch?prefix=").await.assert_problem(429, "overloaded");
+}
+
+async fn initial_keys_precede_the_changes(fixture: &Fixture) {
+    let first = fixture.store("watch/initial/a", "a").await;
+    fixture.store("watch/initial/b", "b").await;
+    let (resumed, other_cluster) =
+        (format!("Last-Event-ID: {first}"), format!("X-Conure-Cluster-Id: {:032}", 1));
+    for (headers, expected) in [
+        (vec![&*resumed], "b"),
+        (vec![], "a b"),
+        (vec!["Last-Event-ID: 0"], "reset a b"),
+        (vec!["Last-Event-ID: 999999999"], "reset a b"),
+        (vec![&resumed, &other_cluster], "reset a b"),
+    ] {
+        let open = async || {
+            let mut client = try_watch(fixture, "prefix=watch/initial/&initial", &headers).await?;
+            let mut seen = Vec::new();
+            loop {
+                let (kind, data, id) = event(&mut client).await;
+                match &*kind {
+                    // A resumed stream reports the limit on watchers this way.
+                    "error" => return None,
+                    "synced" if id > Some(first) && id == data["revision"].as_u64() => {
+                        return Some((client, seen));
+                    }
+                    _ => seen.push(data["value"].as_str().unwrap_or(&kind).to_owned()),
+                }
+            }
+        };
+        let (mut client, seen) = until("the synced event", open).await;
+        assert_eq!(seen.join(" "), expected);
+        let revision = fixture.store("watch/initial/b", "b").await;
+        assert_eq!(event(&mut client).await.2, Some(revision));
+    }
 }

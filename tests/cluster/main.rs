@@ -84,6 +84,7 @@ mod locks;
 mod logs;
 mod membership;
 mod metastore;
+mod modify;
 mod monitoring;
 mod original;
 mod raft_port;

@@ -113,9 +113,9 @@ async fn unknown_path_is_404_and_unknown_method_is_405() {
     }
     for (method, path, allow) in [
         ("POST", "/kv/k", "GET, HEAD, PUT, DELETE"),
-        ("PATCH", "/kv?key=k", "GET, HEAD, PUT, DELETE"),
-        ("OPTIONS", "/kv", "GET, HEAD, PUT, DELETE"),
-        ("BREW", "/kv/k", "GET, HEAD, PUT, DELETE"),
+        ("PATCH", "/kv?key=k", "GET, HEAD, PUT, DELETE, POST"),
+        ("OPTIONS", "/kv", "GET, HEAD, PUT, DELETE, POST"),
+        ("BREW", "/kv/k", "GET, HEAD, PUT, DELETE, POST"),
         ("GET", "/join", "POST"),
         ("PUT", "/remove", "POST"),
         ("DELETE", "/status", "GET, HEAD"),

@@ -138,6 +138,29 @@ async fn users_are_refused_until_all_nodes_are_upgraded() {
 }
 
 #[tokio::test]
+#[ignore = "needs conure-db 0.4.0"]
+async fn adds_are_refused_until_all_nodes_are_upgraded() {
+    const WRITES: [(&str, &str); 4] = [
+        ("/kv/n?add=1", ""),
+        ("/kv/n?ttl=1h", ""),
+        ("/kv/n?copy_to=m", ""),
+        ("/txn", r#"{"success":[{"op":"add","key":"n","delta":1}]}"#),
+    ];
+    let mut cluster = bootstrap_cluster(&RELEASE_0_4.program()).await;
+    for number in 0..3 {
+        for (target, body) in WRITES {
+            let status = cluster.nodes[0].post(target, body).await.status;
+            assert!(status == 409 || number == 0 && status >= 400, "{target}: {status}");
+        }
+        replace(&mut cluster.nodes[number], Path::new(env!("CARGO_BIN_EXE_conure-db"))).await;
+    }
+    wait_for_newest_protocol_level(&cluster).await;
+    for (target, body) in WRITES {
+        assert_eq!(cluster.nodes[0].post(target, body).await.status, 200, "{target}");
+    }
+}
+
+#[tokio::test]
 #[ignore = "needs conure-db 0.1.0"]
 async fn rolling_upgrade_from_0_1() {
     upgrade_under_load(&RELEASE_0_1).await;

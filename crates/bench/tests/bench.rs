@@ -281,7 +281,7 @@ fn more_clients_than_keys_are_refused() {
 #[test]
 #[ignore = "long: starts three clusters"]
 fn cluster_is_measured_through_etcd_api() {
-    for op in ["put", "get", "txn", "count", "watch", "keep-alive"] {
+    for op in ["put", "get", "txn", "count", "watch", "keep-alive", "add"] {
         let dir = tempfile::tempdir().unwrap();
         let [ops, clients] =
             if op == "watch" { ["--ops=3", "--clients=1"] } else { ["--ops=300", "--clients=20"] };

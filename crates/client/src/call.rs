@@ -3,6 +3,7 @@
 //! This module interprets a single HTTP exchange: which responses are successful, which errors are transient, and
 //! whether a request without a response may have been applied. `transport` decides whether to retry.
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -11,6 +12,7 @@ use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 
 use super::error::{Applied, ClientError, Problem, TRANSIENT_STATUSES};
+use super::kv::Value;
 use super::servers::base_url;
 use crate::addr::HttpAddr;
 use crate::types::LeaseId;
@@ -50,6 +52,8 @@ pub struct Call {
     pub lane: Lane,
     /// A timeout per attempt that overrides the client's default.
     pub attempt_timeout: Option<Duration>,
+    /// Receives the body of a 412 response, for the members that `Problem` lacks.
+    pub failed_condition: Option<Arc<OnceLock<Vec<u8>>>>,
 }
 
 impl Call {
@@ -62,6 +66,7 @@ impl Call {
             retry: Retry::Always,
             lane: Lane::Ordinary,
             attempt_timeout: None,
+            failed_condition: None,
         }
     }
 
@@ -125,6 +130,17 @@ impl Reply {
         let Some(lease) = self.headers.get("x-conure-lease") else { return Ok(None) };
         let parsed = lease.to_str().ok().and_then(|text| text.parse().ok());
         parsed.map(Some).ok_or_else(|| self.invalid(format!("invalid lease header {lease:?}")))
+    }
+
+    /// Converts a response that has a raw value.
+    pub fn into_value(self) -> Result<Value, ClientError> {
+        Ok(Value {
+            mod_revision: self.etag()?,
+            ttl: self.ttl()?,
+            lease: self.lease()?,
+            stale_ms: self.number("x-conure-stale-ms")?,
+            bytes: self.body,
+        })
     }
 
     pub fn invalid(&self, problem: String) -> ClientError {
@@ -197,6 +213,12 @@ pub fn classify_error_response(
     });
     problem.status = status.as_u16();
     problem.server = server.to_owned();
+    if let (StatusCode::PRECONDITION_FAILED, Some(document)) = (status, &call.failed_condition) {
+        document.get_or_init(|| body.to_vec());
+    }
+    if problem.code == "method_not_allowed" {
+        problem.detail.push_str("; this server may be older than the client, and need an upgrade");
+    }
     // If the response has no `applied` field (from a proxy, for example), a 5xx status leaves the outcome unknown. The
     // exceptions are 503 and 507, which are returned before anything is proposed.
     let refused_early = matches!(status.as_u16(), 503 | 507) || !status.is_server_error();

@@ -138,7 +138,7 @@ pub enum ClientError {
 pub enum ErrorKind {
     /// No server could serve the call before its timeout.
     Unavailable,
-    /// The key is not as the condition requires.
+    /// The key is not as the condition, or a bound of an add, requires.
     ConditionFailed,
     /// The revision is no longer retained, or is from a store that was replaced. Read the keys again.
     HistoryTrimmed,
@@ -158,7 +158,7 @@ impl ClientError {
                 ErrorKind::Unavailable
             }
             Self::Refused { problem, .. } => match &*problem.code {
-                "condition_failed" => ErrorKind::ConditionFailed,
+                "condition_failed" | "out_of_bounds" => ErrorKind::ConditionFailed,
                 "revision_trimmed" => ErrorKind::HistoryTrimmed,
                 "unauthorized" | "forbidden" => ErrorKind::AccessDenied,
                 "lease_not_found" => ErrorKind::LeaseLost,

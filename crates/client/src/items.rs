@@ -2,10 +2,13 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
+
 use super::Client;
+use super::call::Call;
 use super::error::ClientError;
-use super::kv::Scan;
-use crate::api::item::Item;
+use super::kv::{Scan, range_target};
+use crate::api::item::{Item, Page};
 use crate::types::Revision;
 
 /// An iterator over the items of a range, returned by [`Client::items`].
@@ -15,6 +18,7 @@ pub struct Items {
     page: VecDeque<Item>,
     revision: Option<Revision>,
     is_done: bool,
+    substring: Option<Bytes>,
 }
 
 impl Client {
@@ -37,11 +41,26 @@ impl Client {
     /// ```
     pub fn items(&self, scan: Scan) -> Items {
         let (client, page) = (self.clone(), VecDeque::new());
-        Items { client, scan, page, revision: None, is_done: false }
+        Items { client, scan, page, revision: None, is_done: false, substring: None }
+    }
+
+    /// Works like [`Client::scan`], for the keys that contain `substring`. A page can be empty although more follow;
+    /// [`Items::containing`] reads all pages.
+    ///
+    /// # Errors
+    ///
+    /// Refused by a server older than release 0.5. Other errors are the same as for `scan`.
+    pub async fn search(&self, scan: &Scan, substring: &[u8]) -> Result<Page, ClientError> {
+        self.call(&Call::get(range_target(scan).param("contains", substring))).await?.json()
     }
 }
 
 impl Items {
+    /// Restricts a new iterator to the keys that contain `substring`.
+    pub fn containing(self, substring: impl Into<Bytes>) -> Items {
+        Items { substring: Some(substring.into()), ..self }
+    }
+
     /// Returns the revision at which the range is read, or `None` before the first page has arrived.
     pub fn revision(&self) -> Option<Revision> {
         self.revision
@@ -55,7 +74,10 @@ impl Items {
     pub async fn next(&mut self) -> Result<Option<Item>, ClientError> {
         while self.page.is_empty() && !self.is_done {
             self.is_done = true; // stays set if the request fails
-            let page = self.client.scan(&self.scan).await?;
+            let page = match &self.substring {
+                Some(substring) => self.client.search(&self.scan, substring).await?,
+                None => self.client.scan(&self.scan).await?,
+            };
             self.is_done = page.next.is_none();
             self.scan.cursor = page.next;
             self.revision = Some(page.revision);

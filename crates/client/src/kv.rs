@@ -221,13 +221,7 @@ impl Client {
         else {
             return Ok(None);
         };
-        Ok(Some(Value {
-            mod_revision: reply.etag()?,
-            ttl: reply.ttl()?,
-            lease: reply.lease()?,
-            stale_ms: reply.number("x-conure-stale-ms")?,
-            bytes: reply.body,
-        }))
+        reply.into_value().map(Some)
     }
 
     /// Returns the value and all metadata of `key`, or `None` if the key does not exist.
@@ -347,7 +341,7 @@ pub(super) fn write_call(method: Method, target: impl Into<String>) -> Call {
     Call { method, retry: Retry::Always, ..Call::get(target) }
 }
 
-fn conditional(call: Call, condition: Condition) -> Call {
+pub(super) fn conditional(call: Call, condition: Condition) -> Call {
     match condition {
         Condition::None => call,
         Condition::Absent => call.header(IF_NONE_MATCH, "*"),
@@ -357,7 +351,9 @@ fn conditional(call: Call, condition: Condition) -> Call {
 }
 
 /// Maps `key_not_found` to `None`.
-fn none_if_not_found(result: Result<Reply, ClientError>) -> Result<Option<Reply>, ClientError> {
+pub(super) fn none_if_not_found(
+    result: Result<Reply, ClientError>,
+) -> Result<Option<Reply>, ClientError> {
     match result {
         Ok(reply) => Ok(Some(reply)),
         Err(error) if error.is_code("key_not_found") => Ok(None),

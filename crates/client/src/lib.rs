@@ -25,6 +25,8 @@
 //! | Read and write keys | [`Client::get`], [`Client::put`], [`Client::update`], [`Client::delete`] |
 //! | Read a range | [`Client::scan`], [`Client::items`], [`Client::stream`] |
 //! | Change several keys atomically | [`Client::txn`] |
+//! | Count, or extend a TTL | [`Client::add`], [`Client::extended_txn`], [`Client::touch`] |
+//! | Keep a local copy of a prefix | [`Client::mirror`] |
 //! | Follow changes | [`Client::watch`], [`Client::history`] |
 //! | Expire keys | [`Client::put_with_ttl`], [`Client::keep_lease`] |
 //! | Coordinate processes | [`Client::lock`], [`Client::campaign`] |
@@ -51,6 +53,8 @@
 //! ```text
 //! put, get, scan …   kv.rs        key-value operations
 //! update             update.rs    read-modify-write
+//! add, touch, copy   modify.rs    writes derived from the current value
+//! mirror             mirror.rs    a live copy of a prefix
 //! items              items.rs     a whole range, page by page
 //! stream             stream.rs    a whole range as one response, split by lines.rs
 //! history            history.rs   the versions of a key
@@ -102,6 +106,8 @@ mod leases;
 mod lines;
 mod liveness;
 mod lock;
+mod mirror;
+mod modify;
 mod observe;
 mod past;
 mod queue;
@@ -126,6 +132,8 @@ pub use items::Items;
 pub use keeper::{LeaseKeeper, LeaseLost};
 pub use kv::{Deleted, ReadOptions, Scan, Value};
 pub use lock::{LOCK_PREFIX, Lock};
+pub use mirror::{Mirror, MirrorError, Snapshot};
+pub use modify::{AddError, Added, CopyOptions};
 pub use observe::{Observation, Samples};
 pub use past::{Moment, PastEvent, PastKeys};
 pub use queue::RecipeError;
@@ -134,6 +142,8 @@ pub use tls::Tls;
 #[cfg(feature = "tls")]
 pub use tls::crypto;
 pub use txn::txn_document;
+#[doc(hidden)]
+pub use watch::initial::{InitialWatcher, Update};
 pub use watch::{Event, EventKind, Keys, Watch, WatchCloser, Watcher};
 
 #[doc(hidden)]
@@ -142,7 +152,7 @@ pub use api::cluster::{Compacting, Health, Join, Member, Members, Peer, Stats, S
 pub use api::health::{ClusterHealth, HealthProblem, MemberHealth, Severity, Verdict};
 pub use api::item::{BadItem, History, Item, Page, Version, VersionKind};
 pub use api::lease::{LeaseInfo, LeaseKeys, LeasePage};
-pub use api::txn::{TxnDone, TxnOpResult};
+pub use api::txn::{ExtendedOpResult, ExtendedTxnDone, TxnDone, TxnOpResult};
 pub use api::usage::{PrefixUsage, Usage};
 pub use api::write::{DeletedBatch, DeletedRange, Written};
 

@@ -6,9 +6,10 @@ use serde_json::{Value, json};
 use super::Client;
 use super::call::{Call, Retry};
 use super::error::ClientError;
+use super::modify::{AddError, increment_fields};
 use crate::api::item::{Entry, text_or_base64};
-use crate::api::txn::TxnDone;
-use crate::types::{Compare, KeyRange, Lifetime, Operand, Txn, TxnOp};
+use crate::api::txn::{ExtendedTxnDone, TxnDone};
+use crate::types::{Compare, ExtendedTxn, KeyRange, Lifetime, Operand, PutRule, Txn, TxnOp};
 
 impl Client {
     /// Executes a transaction atomically.
@@ -60,19 +61,41 @@ impl Client {
         txn: &Txn,
         puts: &[usize],
     ) -> Result<TxnDone, ClientError> {
-        let mut document = txn_document(txn);
-        for &index in puts {
-            let put = match index.checked_sub(txn.branch(true).len()) {
-                None => &mut document["success"][index],
-                Some(index) => &mut document["failure"][index],
-            };
-            put["ttl"] = "keep".into();
-            put.as_object_mut().and_then(|fields| fields.remove("lease"));
-        }
-        let (method, body) = (Method::POST, document.to_string().into());
-        let call = Call { method, body, retry: Retry::Always, ..Call::get("/txn") };
-        self.write(call.header(reqwest::header::CONTENT_TYPE, "application/json")).await?.json()
+        self.write(txn_call(&ExtendedTxn::keeping_expiry(txn.clone(), puts.iter().copied())))
+            .await?
+            .json()
     }
+
+    /// Like [`Client::txn`], for a transaction that may contain adds.
+    ///
+    /// # Errors
+    ///
+    /// If an add fails as in [`Client::add`], nothing is written. Other errors are the same as for `txn`.
+    pub async fn extended_txn(&self, txn: &ExtendedTxn) -> Result<ExtendedTxnDone, AddError> {
+        Ok(self.write_adds(txn_call(txn)).await?.json()?)
+    }
+}
+
+fn txn_call(extended: &ExtendedTxn) -> Call {
+    let mut document = txn_document(&extended.txn);
+    for (index, rule) in &extended.rules {
+        let (branch, index) = extended.locate(*index);
+        let fields = document[branch][index].as_object_mut().expect("an operation is an object");
+        if let PutRule::Add(increment) = rule {
+            fields["op"] = "add".into();
+            fields.remove("value");
+            fields.extend(
+                increment_fields("delta", *increment)
+                    .map(|(name, text)| (name.into(), text.into())),
+            );
+        } else {
+            fields.remove("lease");
+            fields.insert("ttl".into(), "keep".into());
+        }
+    }
+    let (method, body) = (Method::POST, document.to_string().into());
+    Call { method, body, retry: Retry::Always, ..Call::get("/txn") }
+        .header(reqwest::header::CONTENT_TYPE, "application/json")
 }
 
 /// Encodes `txn` as the JSON body of `POST /txn`.

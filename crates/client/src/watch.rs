@@ -9,6 +9,7 @@
 //! and start a new watch), or if no server is available for [`super::ClientOptions::timeout`].
 
 mod cursor;
+pub(super) mod initial;
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};

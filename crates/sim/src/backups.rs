@@ -21,7 +21,8 @@ use conuredb::env::Clock;
 use conuredb::metrics::Metrics;
 use conuredb::storage::encryption::Keyring;
 use conuredb::types::{
-    Condition, KeyRange, Lifetime, NestedTxn, Operation, Outcome, Revision, TxnPart,
+    Condition, ExtendedOp, ExtendedTxn, Increment, KeyRange, Lifetime, Modification, NestedTxn,
+    Operation, Outcome, Revision, TxnPart,
 };
 use futures_util::future::{join, join_all};
 use tokio::time::{Duration, sleep, timeout};
@@ -228,7 +229,29 @@ impl Run {
         let (key, range, condition) = (key_of(&name), KeyRange::prefix(name), Condition::None);
         let copies = if self.below(30) == 0 { 400 } else { 1 };
         let value = format!("{MARKER}{}", self.below(1_000_000)).repeat(copies).into();
-        match self.below(12) {
+        let modify = |key, modification| Operation::Modify {
+            key,
+            condition,
+            modification: Box::new(modification),
+        };
+        let counter = key_of(&format!("{MARKER}/n{}", self.below(2)));
+        let increment = Increment::by(1).at_most(3).with_ttl(Duration::from_secs(2));
+        match self.below(17) {
+            12 => modify(counter, Modification::Add(increment)),
+            13 => modify(key, Modification::Touch { ttl_ms: 1_500 }),
+            14 => modify(
+                counter,
+                Modification::Copy { to: key, overwrites: true, is_rename: self.below(2) == 0 },
+            ),
+            15 => {
+                let success = vec![
+                    ExtendedOp::PutKeepingExpiry { key, value },
+                    ExtendedOp::Add { key: counter, increment },
+                ];
+                Operation::ExtendedTxn(
+                    ExtendedTxn::new(Vec::new(), success, Vec::new()).expect("the keys differ"),
+                )
+            }
             0 => Operation::DeleteRange { range },
             11 => Operation::DeleteRangeUpTo { range, limit: 2 },
             1 => Operation::LeaseGrant { ttl_ms: 1_000 },

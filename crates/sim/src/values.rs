@@ -1,12 +1,20 @@
 //! The values that clients write. Each starts with the ID of its write, which determines all its bytes.
 
+use conuredb::types::parse_counter;
+
 use super::history::ValueId;
 
 /// One in this many values is large enough for overflow pages.
 const LARGE_ONE_IN: u64 = 16;
 
+/// The ID of the value 0 of a counter. Counters are not negative, and their values repeat.
+pub const FIRST_COUNTER: ValueId = 1 << 62;
+
 /// Returns the bytes of a value.
 pub fn body(value: ValueId) -> Vec<u8> {
+    if let Some(number) = value.checked_sub(FIRST_COUNTER) {
+        return number.to_string().into_bytes();
+    }
     // Mix the ID into all bits, with the multiplier of Knuth's linear congruential generator.
     let mixed = (value + 1).wrapping_mul(6_364_136_223_846_793_005);
     let len = match mixed >> 40 & (LARGE_ONE_IN - 1) {
@@ -26,6 +34,9 @@ pub fn body(value: ValueId) -> Vec<u8> {
 
 /// Returns the ID of the value with exactly these bytes, if there is one.
 pub fn parse(bytes: &[u8]) -> Option<ValueId> {
+    if let Some(number) = parse_counter(bytes) {
+        return Some(FIRST_COUNTER + u64::try_from(number).ok()?);
+    }
     let end = bytes.iter().position(|byte| *byte == b':')?;
     let value = std::str::from_utf8(&bytes[..end]).ok()?.parse().ok()?;
     (body(value) == bytes).then_some(value)

@@ -16,10 +16,12 @@
 //! * every observation and response matches the timeline, which is the store's change history ([`super::timeline`]);
 //! * no record expires early;
 //! * every node has every acknowledged write-once key, in its first version;
+//! * adds and touches account for every change of the counters ([`counters`]);
 //! * each lease ended correctly ([`leases`]);
 //! * no write was applied under outdated permissions ([`users`]).
 
 mod alarms;
+mod counters;
 mod etcd;
 mod leases;
 mod reads;
@@ -33,7 +35,7 @@ use std::ops::DerefMut;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use tokio::time::sleep;
 
 use self::leases::HeldLease;
@@ -121,6 +123,7 @@ struct WorkloadState {
     key_observations: Vec<KeyObservation>,
     history_reads: Vec<HistoryRead>,
     auth_epochs: AuthEpochs,
+    counter_calls: Vec<counters::Call>,
     etcd: etcd::Observations,
     is_stopped: bool,
 }
@@ -161,7 +164,7 @@ impl Workload {
     /// Runs all clients until [`Workload::stop`].
     pub async fn run(&self) {
         let clients = join_all((0..self.options.clients).map(|client| self.client(client)));
-        join(clients, self.run_etcd_clients()).await;
+        join3(clients, self.run_etcd_clients(), self.run_counter_clients()).await;
     }
 
     async fn client(&self, client: usize) {

@@ -75,22 +75,28 @@ impl Handler<ApplyTracked> for StorageActor {
 impl Handler<Apply> for StorageActor {
     type Result = ResponseFuture<Result<Vec<Outcome>, io::Error>>;
 
-    fn handle(&mut self, message: Apply, ctx: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, mut message: Apply, ctx: &mut Self::Context) -> Self::Result {
         let applied = self.check_generation(message.life).and_then(|()| {
-            let (started, entries) = (Instant::now(), message.entries.len() as u64);
-            let applied = self.kv.apply(message.entries).inspect(|_| {
-                self.count_applied(entries, started.elapsed());
+            let started = Instant::now();
+            let applied = self.kv.apply_some(&message.entries).inspect(|outcomes| {
+                message.entries.drain(..outcomes.len());
+                self.count_applied(outcomes.len() as u64, started.elapsed());
                 self.publish();
             });
             applied.map_err(|error| self.fatal(error))
         });
         let backpressure = applied.is_ok().then(|| self.bound_dirty_pages(ctx)).flatten();
         self.checkpoint_if_level_rose(ctx);
+        let rest = (!message.entries.is_empty()).then(|| (ctx.address(), message));
         Box::pin(async move {
             if let Some(release) = backpressure {
                 let _ = release.await; // dropping the sender also releases the batch
             }
-            applied
+            let mut outcomes = applied?;
+            if let Some((storage, rest)) = rest {
+                outcomes.extend(storage.send(rest).await.map_err(io::Error::other)??);
+            }
+            Ok(outcomes)
         })
     }
 }

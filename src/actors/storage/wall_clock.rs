@@ -54,6 +54,10 @@ impl ClockOffset {
                 }
                 Outcome::Txn { succeeded, revision, results }
             }
+            Outcome::Modified(mut modified) => {
+                modified.record.end = self.expiry(modified.record.end);
+                Outcome::Modified(modified)
+            }
             other => other,
         }
     }

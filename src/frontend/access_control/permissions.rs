@@ -7,8 +7,8 @@ use super::{AuthenticatedCaller, Principal, RequiredPermission, is_auth_disabled
 use crate::actors::messages::RequestError;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{
-    ANONYMOUS, Access, AccessChange, Condition, Key, KeyRange, NestedTxn, Operation,
-    RolePermissions, TxnOp, TxnPart,
+    ANONYMOUS, Access, AccessChange, Condition, Key, KeyRange, Modification, NestedTxn, Operation,
+    RolePermissions, Txn, TxnOp, TxnPart,
 };
 
 self_cell::self_cell!(
@@ -166,16 +166,13 @@ impl Permissions {
             Operation::DeleteRange { range } | Operation::DeleteRangeUpTo { range, .. } => {
                 self.check_write(range)
             }
-            Operation::Txn(txn) | Operation::TxnKeepingExpiry { txn, .. } => {
-                for compare in txn.compare() {
-                    self.read_key(&compare.key)?;
-                }
-                txn.operations().try_for_each(|operation| match operation {
-                    TxnOp::Put { key, .. } => self.check_write_key(key),
-                    TxnOp::Get { key } => self.read_key(key),
-                    TxnOp::Range { range, .. } => self.read(range),
-                    TxnOp::Delete { range } => self.check_write(range),
-                })
+            Operation::Txn(txn) | Operation::TxnKeepingExpiry { txn, .. } => self.check_txn(txn),
+            Operation::ExtendedTxn(extended) => {
+                extended.adds().try_for_each(|(_, key, _)| self.read_key(key))?;
+                self.check_txn(&extended.txn)
+            }
+            Operation::Modify { key, modification, .. } => {
+                self.check_modification(key, modification)
             }
             // Leases are useful only to writers, and their number is limited. The state machine checks ownership.
             Operation::LeaseGrant { .. }
@@ -214,6 +211,37 @@ impl Permissions {
                 detail: "this operation is internal and cannot be requested by clients".to_owned(),
             }),
         }
+    }
+
+    fn check_txn(&self, txn: &Txn) -> Result<(), RequestError> {
+        for compare in txn.compare() {
+            self.read_key(&compare.key)?;
+        }
+        txn.operations().try_for_each(|operation| match operation {
+            TxnOp::Put { key, .. } => self.check_write_key(key),
+            TxnOp::Get { key } => self.read_key(key),
+            TxnOp::Range { range, .. } => self.read(range),
+            TxnOp::Delete { range } => self.check_write(range),
+        })
+    }
+
+    fn check_modification(
+        &self,
+        key: &Key,
+        modification: &Modification,
+    ) -> Result<(), RequestError> {
+        self.read_key(key)?;
+        let Modification::Copy { to, overwrites, is_rename } = modification else {
+            return self.check_write_key(key);
+        };
+        if *is_rename {
+            self.check_write_key(key)?;
+        }
+        // The refusal to overwrite reveals that the key exists.
+        if !overwrites {
+            self.read_key(to)?;
+        }
+        self.check_write_key(to)
     }
 
     pub(super) fn check_txn_op(&self, txn_op: &TxnPart) -> Result<(), RequestError> {

@@ -25,6 +25,8 @@ pub enum Kind {
     Flag,
     /// A positive integer.
     Count,
+    /// A signed 64-bit integer.
+    Integer,
     Revision,
     /// A duration with its unit.
     Duration,
@@ -41,6 +43,7 @@ impl Kind {
             Kind::Bytes => json!({ "type": "string" }),
             Kind::Flag => json!({ "type": "string", "enum": ["true", "1", "false", "0"] }),
             Kind::Count => json!({ "type": "integer", "minimum": 1 }),
+            Kind::Integer => json!({ "type": "integer", "format": "int64" }),
             Kind::Revision => json!({ "type": "integer", "minimum": 0 }),
             Kind::Duration => {
                 json!({ "type": "string", "examples": ["500ms", "30s", "1h 30m"], "minLength": 2 })
@@ -128,6 +131,17 @@ pub const PUT_KEY: &[Parameter] = &[
     REDIRECT,
 ];
 
+pub const MODIFY_KEY: &[Parameter] = &[
+    parameter("add", Kind::Integer, "Adds this number to the value. A missing key counts as 0."),
+    parameter("min", Kind::Integer, "With `add`, refuses a lower sum."),
+    parameter("max", Kind::Integer, "With `add`, refuses a higher sum."),
+    parameter("ttl", Kind::Duration, "Sets a new TTL. With `add`, only if that creates the key."),
+    parameter("copy_to", Kind::Key, "Copies the value and its expiry time or lease to this key."),
+    parameter("rename_to", Kind::Key, "Works like `copy_to`, and deletes the original."),
+    parameter("overwrite", Kind::Flag, "Lets a copy or rename replace an existing key."),
+    REDIRECT,
+];
+
 pub const DELETE_KEY: &[Parameter] = &[REDIRECT];
 
 /// The parameters of GET, PUT and DELETE on `/kv/{path}` in the KVS API. They lack `redirect`, because a KVS node never
@@ -146,6 +160,11 @@ pub const RANGE: &[Parameter] = &[
     LIMIT,
     parameter("reverse", Kind::Flag, "Returns keys in descending order."),
     parameter("keys_only", Kind::Flag, "Omits the values."),
+    parameter(
+        "contains",
+        Kind::Bytes,
+        "Returns only keys that contain this text. A page can be empty although `next` is set.",
+    ),
     parameter("count_only", Kind::Flag, "Returns only the number of keys, in `count`."),
     parameter(
         "usage",
@@ -183,6 +202,11 @@ pub const WATCH: &[Parameter] = &[
     END,
     parameter("from_revision", Kind::Count, "Starts the watch at this revision."),
     parameter("prev", Kind::Flag, "Includes the previous record in each event."),
+    parameter(
+        "initial",
+        Kind::Flag,
+        "Sends the current keys and a `synced` event first. A `reset` event precedes a reload.",
+    ),
 ];
 
 pub const GRANT: &[Parameter] = &[

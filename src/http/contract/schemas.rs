@@ -138,7 +138,7 @@ fn problem() -> Value {
         leader?: text(), leader_http?: text(),
         revision?: number(), current_revision?: or_null(number()), oldest_revision?: number(),
         last_sequence?: number(), resume_from?: number(), age_ms?: number(), max_ms?: number(),
-        outage?: flag(),
+        outage?: flag(), key?: text(), key_base64?: base64(), current_value?: text(), ttl_ms?: number(),
         max_bytes?: number(), max_ops?: number(), reasons?: list(text()),
     })
 }
@@ -193,11 +193,16 @@ pub fn all() -> Map<String, Value> {
     add("PastLine", json!({ "oneOf": [progress, reference("Item"), end, failed] }));
     let written = fields! { revision: number(), create_revision: number(), version: number() };
     add("Written", object(written));
+    add("Modified", json!({ "oneOf": [reference("Item"), reference("Written")] }));
     add("Deleted", object(fields! { deleted: number(), revision: number(), more?: flag() }));
     add("Events", json!({ "type": "string", "description": "Server-sent events." }));
     add("Previous", require_one_encoding(object(record()), "value"));
     add("Event", event());
-    add("EventData", json!({ "anyOf": [reference("Event"), reference("Problem")] }));
+    add("Marker", object(fields! { revision: number() }));
+    add(
+        "EventData",
+        json!({ "anyOf": [reference("Event"), reference("Marker"), reference("Problem")] }),
+    );
     add(
         "Metrics",
         json!({ "type": "string", "description": "OpenMetrics 1.0, or Prometheus text 0.0.4." }),

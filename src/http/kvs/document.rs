@@ -29,6 +29,7 @@ fn document() -> Value {
     // A ready node serves `/readyz` as the contract describes.
     paths.retain(|path, _| matches!(find(path), None | Some(Resource::OpenApi | Resource::Ready)));
     paths.extend(kvs_paths());
+    paths["/kv"].as_object_mut().and_then(|operations| operations.remove("post"));
     // The key parameter and the headers are those of the contract.
     paths[KEY_PATH]["parameters"] = raft_key_path["parameters"].clone();
     for (verb, queries) in [("get", KVS_GET), ("put", KVS_PUT), ("delete", KVS_DELETE)] {

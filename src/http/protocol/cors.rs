@@ -25,7 +25,7 @@ pub fn check(request: &HttpRequest) -> Result<(), Problem> {
         |name| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
     let is_get = [Method::GET, Method::HEAD].contains(request.method());
     let checked = frontend::origin::check(is_get, header_value).map_err(Problem::from);
-    checked.map_err(|problem| problem.hint("to allow it, add its origin to http_origins"))
+    checked.map_err(|problem| problem.hint("to allow it, add its origin to http_origins, or make your proxy pass the Host header unchanged"))
 }
 
 /// Returns the response to a CORS preflight request, or `None` for any other request.

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use crate::http::contract::parameters::{Kind, Parameter};
 use crate::http::error::{Code, Problem};
 use crate::text;
-use crate::types::{Key, LeaseId, Lifetime, MAX_KEY_BYTES, MAX_TTL_MS, Revision};
+use crate::types::{Key, LeaseId, Lifetime, MAX_KEY_BYTES, MAX_TTL_MS, Revision, parse_counter};
 
 /// Decodes a query value, in which a plus sign means a space.
 fn decode_in_query(raw: &str) -> Result<Bytes, usize> {
@@ -163,6 +163,16 @@ impl Params {
             Ok(Some(0)) | Err(_) => Err(Problem::parameter(name, "must be a positive integer")),
             Ok(count) => Ok(count),
         }
+    }
+
+    /// Parses a signed integer. Whitespace is ignored, because the plus sign of `add=+1` arrives as a space.
+    pub fn integer(&self, name: &str) -> Result<Option<i64>, Problem> {
+        let Some(value) = self.lookup(name, &[Kind::Integer]) else { return Ok(None) };
+        value
+            .as_deref()
+            .and_then(parse_counter)
+            .map(Some)
+            .ok_or_else(|| Problem::parameter(name, "must be a signed 64-bit integer, such as -1"))
     }
 
     /// Parses a store revision: a non-negative integer.

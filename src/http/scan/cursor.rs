@@ -6,6 +6,7 @@
 //! version u8 | flags u8 | revision u64 | fingerprint u32 | prefix_len u16
 //!   | start_len u16, start | end_len u16, end      (flag END)
 //!   | delimiter_len u8, delimiter                  (flag DELIMITER)
+//!   | substring_len u16, substring                 (version 3)
 //!   | crc32 of all before u32
 //! ```
 //!
@@ -26,6 +27,8 @@ use crate::types::{KeyRange, MAX_KEY_BYTES, Revision};
 const VERSION: u8 = 1;
 /// The version of a cursor of `usage`. Release 0.4 would ignore a flag, and return items.
 const USAGE_VERSION: u8 = 2;
+/// The version of a cursor of `contains`.
+const SEARCH_VERSION: u8 = 3;
 const REVERSE: u8 = 1;
 const KEYS_ONLY: u8 = 2;
 const END: u8 = 4;
@@ -35,7 +38,7 @@ const DELIMITER: u8 = 8;
 const MAX_BOUND_BYTES: usize = MAX_KEY_BYTES + 1;
 
 /// The range and options of a scan, or of its remainder.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ScanPlan {
     pub range: KeyRange,
     pub reverse: bool,
@@ -47,6 +50,8 @@ pub struct ScanPlan {
     pub delimiter: Option<Bytes>,
     /// The length of the scan's `prefix` parameter. The prefix itself is the first `prefix_len` bytes of `range.start`.
     pub prefix_len: usize,
+    /// The text that the returned keys contain.
+    pub substring: Option<Bytes>,
 }
 
 /// A position in a scan.
@@ -60,9 +65,16 @@ pub struct Cursor {
 
 impl Cursor {
     pub fn encode(&self) -> String {
-        let ScanPlan { range, reverse, keys_only, usage, delimiter, prefix_len } = &self.remaining;
+        let ScanPlan { range, reverse, keys_only, usage, delimiter, prefix_len, substring } =
+            &self.remaining;
         let flag = |set: bool, flag: u8| if set { flag } else { 0 };
-        let mut token = vec![if *usage { USAGE_VERSION } else { VERSION }];
+        let mut token = vec![if *usage {
+            USAGE_VERSION
+        } else if substring.is_some() {
+            SEARCH_VERSION
+        } else {
+            VERSION
+        }];
         token.push(
             flag(*reverse, REVERSE)
                 | flag(*keys_only, KEYS_ONLY)
@@ -79,6 +91,10 @@ impl Cursor {
         if let Some(delimiter) = delimiter {
             token.push(delimiter.len() as u8);
             token.extend_from_slice(delimiter);
+        }
+        if let Some(substring) = substring {
+            token.extend((substring.len() as u16).to_be_bytes());
+            token.extend_from_slice(substring);
         }
         token.extend(crc32fast::hash(&token).to_be_bytes());
         URL_SAFE_NO_PAD.encode(token)
@@ -104,8 +120,9 @@ impl Cursor {
         } else {
             None
         };
+        let substring = if version == SEARCH_VERSION { Some(reader.bound()?) } else { None };
         let is_valid = reader.0.is_empty()
-            && matches!(version, VERSION | USAGE_VERSION)
+            && matches!(version, VERSION | USAGE_VERSION | SEARCH_VERSION)
             && prefix_len <= start.len();
         is_valid.then_some(Cursor {
             revision,
@@ -115,6 +132,7 @@ impl Cursor {
                 reverse: flags & REVERSE != 0,
                 keys_only: flags & KEYS_ONLY != 0,
                 usage: version == USAGE_VERSION,
+                substring,
                 delimiter,
                 prefix_len,
             },
@@ -165,6 +183,7 @@ mod tests {
                     let prefix_len = at.index(start.len() + 1);
                     let range = KeyRange { start, end };
                     let remaining = ScanPlan {
+                        substring: None,
                         range,
                         reverse,
                         keys_only,

@@ -117,8 +117,24 @@ impl NdjsonStream {
         }
     }
 
-    /// Polls for the next chunk.
+    /// Polls for the next chunk of the body.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, io::Error>>> {
+        Poll::Ready(match ready!(self.poll_lines(context)) {
+            Some(Ok(lines)) => Some(Ok(lines.into())),
+            Some(Err(problem)) => {
+                Some(Ok(format!("{}\n", json!({ "error": problem.document() })).into()))
+            }
+            // Aborting discards buffered data. The error line was flushed during the preceding yield.
+            None => matches!(self.state, State::Failed)
+                .then(|| Err(io::Error::other("range stream aborted"))),
+        })
+    }
+
+    /// Polls for the next complete lines. The stream ends after an error.
+    pub fn poll_lines(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Vec<u8>, Problem>>> {
         self.has_yielded = !self.has_yielded && self.reading.is_none();
         if self.has_yielded {
             // If the task woke itself, the runtime would poll it about a hundred more times before checking for I/O.
@@ -126,13 +142,8 @@ impl NdjsonStream {
             let _ = pin!(yield_now()).poll(context);
             return Poll::Pending;
         }
-        match self.state {
-            State::Finished => return Poll::Ready(None),
-            // Aborting discards buffered data. The error line was flushed during the preceding yield.
-            State::Failed => {
-                return Poll::Ready(Some(Err(io::Error::other("range stream aborted"))));
-            }
-            State::Scanning => {}
+        if !matches!(self.state, State::Scanning) {
+            return Poll::Ready(None);
         }
         let chunk = match self.revoked.as_mut().poll(context) {
             Poll::Ready(refusal) => {
@@ -143,11 +154,10 @@ impl NdjsonStream {
         };
         match chunk {
             Ok(chunk) if chunk.is_empty() => Poll::Ready(None),
-            Ok(chunk) => Poll::Ready(Some(Ok(chunk.into()))),
+            Ok(chunk) => Poll::Ready(Some(Ok(chunk))),
             Err(problem) => {
                 self.state = State::Failed;
-                let line = format!("{}\n", json!({ "error": problem.document() }));
-                Poll::Ready(Some(Ok(line.into())))
+                Poll::Ready(Some(Err(problem)))
             }
         }
     }
@@ -281,6 +291,7 @@ mod tests {
     fn lines(view: Arc<dyn View>) -> NdjsonStream {
         let admission = Admission::new(&HttpOptions::default(), Arc::new(Metrics::new("test")));
         let plan = ScanPlan {
+            substring: None,
             usage: false,
             range: Default::default(),
             reverse: false,

@@ -148,23 +148,23 @@ impl ScanPlan {
 }
 
 /// The two lists of a page as JSON text.
-struct Writer {
+pub(super) struct Writer {
     items: Vec<u8>,
     prefixes: Vec<u8>,
-    entries: usize,
+    pub(super) entries: usize,
 }
 
 impl Writer {
-    fn new() -> Writer {
+    pub(super) fn new() -> Writer {
         let (items, prefixes) = (b"{\"items\":[".to_vec(), b",\"common_prefixes\":[".to_vec());
         Writer { items, prefixes, entries: 0 }
     }
 
-    fn len_bytes(&self) -> usize {
+    pub(super) fn len_bytes(&self) -> usize {
         self.items.len() + self.prefixes.len()
     }
 
-    fn item(&mut self, key: &Key, record: &Record, keys_only: bool) {
+    pub(super) fn item(&mut self, key: &Key, record: &Record, keys_only: bool) {
         push_separator(&mut self.items);
         item::write_record(&mut self.items, key, record, keys_only);
         self.entries += 1;
@@ -176,7 +176,7 @@ impl Writer {
         self.entries += 1;
     }
 
-    fn finish(self, with_prefixes: bool) -> Vec<u8> {
+    pub(super) fn finish(self, with_prefixes: bool) -> Vec<u8> {
         let mut json = self.items;
         json.push(b']');
         if with_prefixes {
@@ -348,7 +348,7 @@ pub mod tests {
                     None => items.insert(key.clone()),
                 };
             }
-            let plan = ScanPlan { range, reverse, keys_only: true, usage: false, delimiter, prefix_len: prefix.len() };
+            let plan = ScanPlan { substring: None, range, reverse, keys_only: true, usage: false, delimiter, prefix_len: prefix.len() };
             let rt = tokio::runtime::Builder::new_current_thread().build().unwrap();
             let entries = rt.block_on(collect_pages(view, plan, limit));
 

@@ -8,7 +8,7 @@ use serde_json_borrow::{ObjectAsVec, Value};
 use super::bad_body;
 use crate::api::item::BASE64;
 use crate::http::error::Problem;
-use crate::types::{KeyError, MAX_KEY_BYTES};
+use crate::types::{KeyError, MAX_KEY_BYTES, parse_counter};
 
 /// The two names of a binary field: for text, and for base64.
 type FieldNames = [&'static str; 2];
@@ -57,6 +57,15 @@ impl<'a> Fields<'a> {
     ) -> Result<T, Problem> {
         let Some(value) = self.get(name) else { return Ok(T::default()) };
         serde_json::from_value(value.into()).map_err(|error| bad_body(error.to_string()).at(name))
+    }
+
+    /// Reads a signed integer. It may be a string, because JavaScript's numbers have only 53 bits.
+    pub fn integer(&mut self, name: &'static str) -> Result<Option<i64>, Problem> {
+        let Some(value) = self.get(name).filter(|value| !value.is_null()) else { return Ok(None) };
+        let integer = serde_json::Value::from(value)
+            .as_i64()
+            .or_else(|| parse_counter(value.as_str()?.as_bytes()));
+        integer.map(Some).ok_or_else(|| type_error(value, "a signed 64-bit integer").at(name))
     }
 
     /// Reads bytes given as text or as base64.

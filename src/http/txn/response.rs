@@ -1,7 +1,7 @@
 //! The response to a transaction: one result for each operation of the executed branch, in order.
 
 use crate::api::item::Item;
-use crate::api::txn::TxnOpResult;
+use crate::api::txn::{ExtendedOpResult, TxnOpResult};
 use crate::http::kv::item;
 use crate::types::{Key, Record, TxnOp, TxnResult};
 
@@ -16,9 +16,12 @@ pub fn max_json_bytes(results: &[TxnResult]) -> usize {
 }
 
 /// Converts the result of one operation for the response. Values are shared, not copied.
-pub fn to_response((operation, result): (&TxnOp, TxnResult)) -> TxnOpResult {
+pub fn to_response((operation, result): (&TxnOp, TxnResult)) -> ExtendedOpResult {
     let get = |item, too_large, forgotten| TxnOpResult::Get { item, too_large, forgotten };
-    match (operation, result) {
+    ExtendedOpResult::Basic(match (operation, result) {
+        (_, TxnResult::Added { value, create_revision, version }) => {
+            return ExtendedOpResult::Add { value, create_revision, version };
+        }
         (TxnOp::Put { .. }, TxnResult::Put { create_revision, version }) => {
             TxnOpResult::Put { create_revision, version }
         }
@@ -40,7 +43,7 @@ pub fn to_response((operation, result): (&TxnOp, TxnResult)) -> TxnOpResult {
         // The result is `Forgotten`: it was discarded because of its size. That happens only to reads, and ranges are
         // handled above, so this is a get.
         _ => get(None, false, true),
-    }
+    })
 }
 
 fn to_item((key, record): (Key, Record), key_only: bool) -> Item {

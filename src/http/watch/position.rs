@@ -16,6 +16,11 @@ pub struct Position {
     pub revision: Revision,
 }
 
+impl Position {
+    /// The position while the initial keys are sent. A watch that resumes from it gets them again.
+    pub const LOADING: Position = Position { origin: None, revision: 0 };
+}
+
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(origin) = self.origin {

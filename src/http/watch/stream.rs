@@ -19,7 +19,8 @@ use crate::actors::messages::replica::Origin;
 use crate::actors::messages::{Batch, Feed, RequestError, Watching};
 use crate::frontend::access_control::{self, StreamAuth};
 use crate::http::State;
-use crate::types::KeyRange;
+use crate::http::scan::ndjson::NdjsonStream;
+use crate::types::{KeyRange, Revision};
 
 /// The size of one write to the socket, so that a large event is not copied whole into the connection's buffer.
 const SLICE_BYTES: usize = 32 * 1024;
@@ -34,6 +35,13 @@ pub struct EventStream {
     /// The position up to which all events have been delivered.
     position: Position,
     is_finished: bool,
+    /// The initial keys that have not been sent yet, and their revision or 0.
+    keys: Option<NdjsonStream>,
+    keys_revision: Revision,
+    /// The revision at which a `synced` event is due.
+    sync_revision: Option<Revision>,
+    /// Whether the last event belongs to an incomplete revision. No marker may follow it.
+    is_mid_revision: bool,
     auth: StreamAuth,
     range: KeyRange,
     /// Resolves when the permission is revoked, which closes an idle watch.
@@ -60,6 +68,10 @@ impl EventStream {
             batch: None,
             position,
             is_finished: false,
+            keys: None,
+            keys_revision: 0,
+            sync_revision: None,
+            is_mid_revision: false,
             auth: StreamAuth::capture(state),
             revoked: Box::pin(access_control::revocation(state, range.clone())),
             range,
@@ -69,7 +81,52 @@ impl EventStream {
         }
     }
 
+    /// Sends a `synced` event once the stream has reached `revision`.
+    pub fn synced_at(self, revision: Revision) -> EventStream {
+        EventStream { sync_revision: Some(revision), ..self }
+    }
+
+    /// Begins with the keys as of `revision`, and skips the changes that they include.
+    pub fn after_keys(
+        mut self,
+        keys: NdjsonStream,
+        revision: Revision,
+        is_reload: bool,
+    ) -> EventStream {
+        self.parts = [wire::preamble(Position::LOADING)].into();
+        self.parts.extend(is_reload.then(|| wire::marker("reset", revision, Position::LOADING)));
+        (self.keys, self.keys_revision, self.position.revision) = (Some(keys), revision, revision);
+        self
+    }
+
+    /// Queues the `synced` event if it is due, and returns whether it was.
+    fn report_sync(&mut self) -> bool {
+        let Some(due) = self.sync_revision.filter(|_| !self.is_mid_revision) else { return false };
+        let revision = self.position.revision.max(self.feed.position());
+        if revision >= due {
+            (self.sync_revision, self.position.revision) = (None, revision);
+            self.parts.push_back(wire::marker("synced", revision, self.position));
+        }
+        revision >= due
+    }
+
+    /// Removes the events that the initial keys include.
+    fn without_delivered(&self, batch: Arc<Batch>) -> Arc<Batch> {
+        let delivered = self.keys_revision;
+        let skipped = batch.events.partition_point(|event| event.revision <= delivered);
+        if skipped == 0 && batch.through >= delivered {
+            return batch;
+        }
+        Arc::new(Batch::new(
+            batch.events[skipped..].to_vec(),
+            batch.through.max(delivered),
+            batch.with_previous,
+            batch.is_own,
+        ))
+    }
+
     fn enqueue(&mut self, batch: Arc<Batch>) {
+        let batch = self.without_delivered(batch);
         // The permission is checked after the batch was read, so the access rules are at least as new as the batch's
         // events.
         if let Err(refusal) = self.auth.check_read(&self.range) {
@@ -82,6 +139,8 @@ impl EventStream {
             return self.fail(problem.into());
         }
         self.position.revision = batch.through;
+        self.is_mid_revision =
+            batch.events.last().is_some_and(|last| last.revision > batch.through);
         if batch.events.is_empty() {
             self.parts.push_back(wire::heartbeat(self.position));
         } else {
@@ -104,7 +163,10 @@ impl EventStream {
 
     fn fail(&mut self, problem: Problem) {
         self.is_finished = true;
-        self.parts.push_back(wire::error(problem, self.position));
+        self.parts.push_back(wire::error(
+            problem,
+            if self.keys.is_some() { Position::LOADING } else { self.position },
+        ));
     }
 }
 
@@ -140,8 +202,20 @@ impl MessageBody for EventStream {
                 stream.fail(stream.auth.explain(refusal).into());
                 continue;
             }
+            if let Some(keys) = &mut stream.keys {
+                match ready!(keys.poll_lines(cx)) {
+                    Some(Ok(lines)) => stream.parts.push_back(wire::initial_puts(&lines)),
+                    Some(Err(problem)) => stream.fail(problem),
+                    None => stream.keys = None,
+                }
+                continue;
+            }
+            if stream.report_sync() {
+                continue;
+            }
             let next = match stream.feed.as_mut().poll_next(cx) {
                 Poll::Ready(next) => next.map(|batch| batch.map_err(Problem::without_request)),
+                Poll::Pending if stream.report_sync() => continue,
                 Poll::Pending => Some(Err(ready!(stream.outage.as_mut().poll(cx)))),
             };
             match next {

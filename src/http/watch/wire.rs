@@ -8,6 +8,7 @@ use super::position::Position;
 use crate::actors::messages::replica::Origin;
 use crate::actors::messages::{Batch, Event};
 use crate::api::item::Entry;
+use crate::types::Revision;
 
 /// The delay before a browser reconnects, in milliseconds.
 const RETRY_MS: u32 = 1_000;
@@ -24,6 +25,19 @@ pub fn preamble(position: Position) -> Bytes {
 /// Encodes a heartbeat that reports the watch's progress.
 pub fn heartbeat(position: Position) -> Bytes {
     format!(": heartbeat\nid: {position}\n\n").into()
+}
+
+/// Encodes a `reset` or `synced` event.
+pub fn marker(name: &str, revision: Revision, position: Position) -> Bytes {
+    format!("event: {name}\ndata: {{\"revision\":{revision}}}\nid: {position}\n\n").into()
+}
+
+/// Encodes each line of a range stream as a put.
+pub fn initial_puts(lines: &[u8]) -> Bytes {
+    let events = lines
+        .split_inclusive(|byte| *byte == b'\n')
+        .flat_map(|line| [&b"event: put\ndata: "[..], line, b"\n"]);
+    events.collect::<Vec<_>>().concat().into()
 }
 
 /// Encodes the error that closes a stream, with the revision to resume from.

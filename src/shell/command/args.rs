@@ -12,7 +12,7 @@ use crate::shell::files::FileArg;
 use crate::shell::lexer::{Word, escape, quote};
 use crate::shell::spec::Spec;
 use crate::text;
-use crate::types::Condition;
+use crate::types::{Condition, parse_counter};
 
 /// Commands that take a value to store. Such a value may begin with a dash and be mistaken for an option.
 const VALUE_COMMANDS: [&str; 2] = ["put", "cas"];
@@ -33,7 +33,9 @@ impl CommandArgs {
         let mut options_end = false;
         while let Some(mut word) = words.next() {
             let is_option = word.bare && word.bytes.len() > 1 && word.bytes.starts_with(b"-");
-            if options_end || !is_option {
+            let is_amount =
+                self.spec.name == "add" && word.bytes.get(1).is_some_and(u8::is_ascii_digit);
+            if options_end || !is_option || is_amount {
                 word.bare &= !options_end;
                 self.arguments.push(word);
             } else if word.bytes == b"--" {
@@ -203,6 +205,16 @@ impl CommandArgs {
                 "invalid value {text:?} for {name}: expected a non-negative integer"
             ))),
         }
+    }
+
+    /// Parses a signed integer. `name` is the argument or option that has it.
+    pub fn integer(&self, name: &str, word: &[u8]) -> Result<i64, UsageError> {
+        parse_counter(word).ok_or_else(|| {
+            self.usage_error(format!(
+                "invalid value {:?} for {name}: expected a signed 64-bit integer",
+                escape(word)
+            ))
+        })
     }
 
     pub fn duration(&self, name: &str) -> Result<Option<Duration>, UsageError> {

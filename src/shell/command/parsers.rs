@@ -7,7 +7,7 @@ use glob::Pattern;
 
 use super::args::{CommandArgs, path_from_bytes};
 use super::{Command, GetOutput, Limit, UsageError};
-use crate::client::{Join, Keys, Moment, Scan, Watch};
+use crate::client::{CopyOptions, Join, Keys, Moment, Scan, Watch};
 use crate::shell::formats::Format;
 use crate::shell::formats::table::Layout;
 use crate::shell::formats::writer::Writer;
@@ -15,7 +15,8 @@ use crate::shell::import::ImportOptions;
 use crate::shell::lexer::{Word, escape};
 use crate::shell::spec;
 use crate::shell::undo::UndoOptions;
-use crate::types::{AskedBy, Revision};
+use crate::text;
+use crate::types::{AskedBy, Increment, Revision};
 
 /// The default and the minimum refresh interval of `top`.
 const DEFAULT_TOP_INTERVAL: Duration = Duration::from_secs(1);
@@ -75,7 +76,11 @@ pub fn delete(args: &mut CommandArgs) -> ParseResult {
 }
 
 pub fn scan(args: &mut CommandArgs) -> ParseResult {
-    Ok(Command::Scan { limit: limit(args)?, scan: scan_range(args)? })
+    Ok(Command::Scan {
+        substring: args.value("--contains"),
+        limit: limit(args)?,
+        scan: scan_range(args)?,
+    })
 }
 
 pub fn usage(args: &mut CommandArgs) -> ParseResult {
@@ -110,6 +115,43 @@ pub fn cas(args: &mut CommandArgs) -> ParseResult {
     Ok(Command::CompareAndSwap { key: args.pop_key()?, old, new })
 }
 
+pub fn add(args: &mut CommandArgs) -> ParseResult {
+    Ok(Command::Add { increment: pop_increment(args)?, key: args.pop_key()? })
+}
+
+pub fn pop_increment(args: &mut CommandArgs) -> Result<Increment, UsageError> {
+    let amount = pop_argument(args);
+    let mut increment = Increment::by(args.integer("AMOUNT", &amount)?);
+    let bound = |name| args.value(name).map(|word| args.integer(name, &word)).transpose();
+    (increment.min, increment.max) = (bound("--min")?, bound("--max")?);
+    Ok(args.duration("--ttl")?.map_or(increment, |ttl| increment.with_ttl(ttl)))
+}
+
+pub fn touch(args: &mut CommandArgs) -> ParseResult {
+    let ttl = match (args.duration("--ttl")?, args.arguments.len()) {
+        (Some(ttl), 1) => ttl,
+        (None, 2) => {
+            let word = args.pop_text()?;
+            text::duration(&word)
+                .map_err(|why| args.usage_error(format!("invalid duration {word:?}: {why}")))?
+        }
+        _ => return Err(args.usage_error("give one TTL, such as 30m".to_owned())),
+    };
+    Ok(Command::Touch { key: args.pop_key()?, ttl })
+}
+
+/// Parses `copy` and `rename`.
+pub fn copy(args: &mut CommandArgs) -> ParseResult {
+    let options =
+        CopyOptions::default().overwrite(args.flag("--overwrite")).only_if(args.condition()?);
+    Ok(Command::Copy {
+        to: args.pop_key()?,
+        from: args.pop_key()?,
+        options,
+        is_rename: args.spec.name == "rename",
+    })
+}
+
 pub fn history(args: &mut CommandArgs) -> ParseResult {
     Ok(Command::History { read: args.read_options()?, limit: limit(args)?, key: args.pop_key()? })
 }
@@ -132,7 +174,14 @@ pub fn watch(args: &mut CommandArgs) -> ParseResult {
     if from == Some(0) {
         return Err(args.usage_error("--from must be at least 1".to_owned()));
     }
-    Ok(Command::Watch(Watch { keys, from, previous: args.flag("--prev") }))
+    let watch = Watch { keys, from, previous: args.flag("--prev") };
+    match (args.flag("--initial"), from) {
+        (false, _) => Ok(Command::Watch(watch)),
+        (true, None) => Ok(Command::WatchWithInitialKeys(watch)),
+        (true, Some(_)) => {
+            Err(args.usage_error("--initial and --from are mutually exclusive".to_owned()))
+        }
+    }
 }
 
 pub fn lease(args: &mut CommandArgs) -> ParseResult {

@@ -6,6 +6,7 @@
 //!   if user/7 version >= 2
 //!   then put seat/1 user/7       also with --ttl 30s, --ttl keep or --lease ID
 //!   then delete waiting/7        delete --prefix P, too
+//!   then add free -1 --min 0     with the options of `add`
 //!   else get seat/1              put, get, delete, scan PREFIX
 //! commit
 //! ```
@@ -18,17 +19,23 @@ use std::iter::Peekable;
 use std::vec::IntoIter;
 
 use super::super::spec::{self, Spec};
-use super::{Command, UsageError};
+use super::args::CommandArgs;
+use super::{Command, UsageError, parsers};
 use crate::shell::lexer::{Word, escape};
 use crate::text;
 use crate::types::{
-    Compare, Key, KeyRange, Lifetime, MAX_TXN_RANGE_ITEMS, Operand, Relation, Txn, TxnOp,
+    Compare, ExtendedOp, ExtendedTxn, Key, KeyRange, Lifetime, MAX_TXN_RANGE_ITEMS, Operand,
+    Relation, TxnOp,
 };
 
 const CLAUSES: [&[u8]; 4] = [b"if", b"then", b"else", b"commit"];
 
 fn is_bare(word: &Word, text: &[u8]) -> bool {
     word.bare && word.bytes == text
+}
+
+fn is_clause(word: &Word) -> bool {
+    CLAUSES.iter().any(|clause| is_bare(word, clause))
 }
 
 /// Returns whether the words start a transaction that has no `commit` yet.
@@ -58,12 +65,9 @@ pub fn parse(spec: &'static Spec, words: IntoIter<Word>) -> Result<Command, Usag
             }
         }
     }
-    let keeps = success.iter().chain(&failure).map(|(_, keeps_expiry)| *keeps_expiry);
-    let puts = keeps.enumerate().filter_map(|(index, keeps)| keeps.then_some(index)).collect();
-    let [success, failure] =
-        [success, failure].map(|branch| branch.into_iter().map(|(op, _)| op).collect());
-    let txn = Txn::new(compare, success, failure);
-    txn.map(|txn| Command::Txn(txn, puts)).map_err(|error| parser.usage_error(error.to_string()))
+    ExtendedTxn::new(compare, success, failure)
+        .map(Command::Txn)
+        .map_err(|error| parser.usage_error(error.to_string()))
 }
 
 struct ClauseParser {
@@ -92,15 +96,17 @@ impl ClauseParser {
         Ok(Compare { key, is, to })
     }
 
-    /// Returns an operation, and whether it is a put that keeps its key's expiry.
-    fn operation(&mut self) -> Result<(TxnOp, bool), UsageError> {
-        let name = escape(&self.word("put, get, delete or scan")?.bytes);
-        let operation = match spec::find(&name).map(|spec| spec.name) {
+    fn operation(&mut self) -> Result<ExtendedOp, UsageError> {
+        let name = escape(&self.word("put, add, get, delete or scan")?.bytes);
+        let spec = spec::find(&name);
+        let operation = match spec.map(|spec| spec.name) {
+            Some("add") if let Some(spec) = spec => return self.add(spec),
             Some("put") => {
                 let (key, value) = (self.key()?, self.word("a value")?.bytes.into());
-                let lifetime = self.lifetime()?;
-                let put = TxnOp::Put { key, value, lifetime: lifetime.unwrap_or_default() };
-                return Ok((put, lifetime.is_none()));
+                let Some(lifetime) = self.lifetime()? else {
+                    return Ok(ExtendedOp::PutKeepingExpiry { key, value });
+                };
+                TxnOp::Put { key, value, lifetime }
             }
             Some("get") => TxnOp::Get { key: self.key()? },
             Some("delete") => {
@@ -111,7 +117,6 @@ impl ClauseParser {
                 TxnOp::Delete { range }
             }
             Some("scan") => {
-                let is_clause = |word: &Word| CLAUSES.iter().any(|clause| is_bare(word, clause));
                 let prefix = self.words.next_if(|word| !is_clause(word));
                 let range = KeyRange::prefix(prefix.map(|word| word.bytes).unwrap_or_default());
                 let limit = MAX_TXN_RANGE_ITEMS;
@@ -119,11 +124,20 @@ impl ClauseParser {
             }
             _ => {
                 return Err(self.usage_error(format!(
-                    "unknown operation {name:?}: expected put, get, delete or scan"
+                    "unknown operation {name:?}: expected put, add, get, delete or scan"
                 )));
             }
         };
-        Ok((operation, false))
+        Ok(operation.into())
+    }
+
+    /// Parses the rest of a clause as the arguments of the command `add`.
+    fn add(&mut self, spec: &'static Spec) -> Result<ExtendedOp, UsageError> {
+        let mut args = CommandArgs { spec, arguments: Vec::new(), options: Vec::new() };
+        args.parse(std::iter::from_fn(|| self.words.next_if(|word| !is_clause(word))))?;
+        let increment = parsers::pop_increment(&mut args)?;
+        let key = Key::new(args.pop_key()?).map_err(|error| self.usage_error(error.to_string()))?;
+        Ok(ExtendedOp::Add { key, increment })
     }
 
     fn key(&mut self) -> Result<Key, UsageError> {
@@ -190,7 +204,7 @@ mod tests {
         let key = |text: &'static str| Key::new(text).unwrap();
         let operand = |to, text| Compare { key: key(text), is: Relation::Equal, to };
         let (limit, reverse, keys_only) = (MAX_TXN_RANGE_ITEMS, false, false);
-        let expected = Txn::new(
+        let expected = crate::types::Txn::new(
             vec![operand(Operand::Value("x y".into()), "a"), operand(Operand::Exists(false), "b")],
             vec![
                 TxnOp::Put {
@@ -202,7 +216,10 @@ mod tests {
             ],
             vec![TxnOp::Delete { range: KeyRange::prefix("a") }],
         );
-        assert_eq!(read(lines), Ok(Command::Txn(expected.unwrap(), Vec::new())));
+        assert_eq!(
+            read(lines),
+            Ok(Command::Txn(ExtendedTxn::keeping_expiry(expected.unwrap(), [])))
+        );
         assert_eq!(read(line), read(lines));
     }
 

@@ -111,11 +111,14 @@ impl Replay {
         });
         self.has_passed_time = first_late.is_some();
         entries.truncate(first_late.unwrap_or(usize::MAX));
-        self.kv.apply(entries)?;
-        if self.kv.dirty_bytes() >= CHECKPOINT_BYTES
-            && let Some(checkpoint) = self.kv.begin_checkpoint()?
-        {
-            self.kv.finish_checkpoint(checkpoint.write())?;
+        let mut rest = &entries[..];
+        while !rest.is_empty() {
+            rest = &rest[self.kv.apply_some(rest)?.len()..];
+            if self.kv.dirty_bytes() >= CHECKPOINT_BYTES
+                && let Some(checkpoint) = self.kv.begin_checkpoint()?
+            {
+                self.kv.finish_checkpoint(checkpoint.write())?;
+            }
         }
         Ok(())
     }

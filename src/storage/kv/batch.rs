@@ -19,7 +19,8 @@ use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::engine::{Present, WriteTxn};
 use crate::storage::error::StorageError;
 use crate::types::{
-    Access, Caller, Condition, EtcdState, Expiry, Key, Operation, Outcome, Record, Revision,
+    Access, Caller, Condition, EtcdState, Expiry, ExtendedTxn, Key, Operation, Outcome, Record,
+    Revision,
 };
 
 pub(super) struct Batch<'a> {
@@ -32,6 +33,8 @@ pub(super) struct Batch<'a> {
     pub(super) trimmed_through: Revision,
     /// Tombstones added minus tombstones removed since counting began (`super::tombstones`).
     pub(super) tombstones_added: i64,
+    /// The size of the values that this commit has written although its entries do not contain them.
+    pub(super) copied_bytes: usize,
     pub(super) command: CommandProgress,
     /// The next change to append to history.
     pub(super) change: ChangeBuffer,
@@ -139,10 +142,14 @@ impl<'a> Batch<'a> {
                 Ok(Outcome::Deleted { count, revision: self.metadata.revision })
             }
             Operation::DeleteRangeUpTo { range, limit } => self.delete_range_up_to(range, *limit),
-            Operation::Txn(txn) => self.transact(txn, |_| false),
-            Operation::TxnKeepingExpiry { txn, puts } => {
-                self.transact(txn, |at| puts.contains(&at))
+            Operation::Modify { key, condition, modification } => {
+                self.modify(key, *condition, modification)
             }
+            Operation::Txn(txn) => self.transact(&ExtendedTxn::keeping_expiry(txn.clone(), [])),
+            Operation::TxnKeepingExpiry { txn, puts } => {
+                self.transact(&ExtendedTxn::keeping_expiry(txn.clone(), puts.clone()))
+            }
+            Operation::ExtendedTxn(txn) => self.transact(txn),
             Operation::Expire => self.expire(0),
             Operation::ExpireWithGrace { grace_ms } => self.expire(*grace_ms),
             Operation::RewindLeaseClock { lease_ms } => self.rewind_lease_clock(*lease_ms),

@@ -17,8 +17,14 @@ use crate::types::{Access, Outcome};
 /// A callback that receives new access rules before readers can see a state that has them.
 pub(super) type AccessListener = Box<dyn Fn(&Arc<Access>) + Send + Sync>;
 
+/// The size of touched and copied values after which a commit ends. Their entries are small, so the size of a batch does
+/// not limit its dirty pages.
+const MAX_COPIED_BYTES: usize = 16 << 20;
+
 enum CommitAttempt {
     Committed(Vec<Outcome>),
+    /// The first entries were committed, and have reached [`MAX_COPIED_BYTES`].
+    Full(Vec<Outcome>),
     /// Nothing was applied. Only this many entries may share the commit.
     Split(usize),
 }
@@ -30,6 +36,16 @@ impl Kv {
     /// # Errors
     /// Fails if the store cannot be read or written. A log entry is applied completely or not at all.
     pub fn apply(&mut self, entries: Vec<Entry>) -> Result<Vec<Outcome>, StorageError> {
+        let mut outcomes = self.apply_some(&entries)?;
+        while outcomes.len() < entries.len() {
+            outcomes.extend(self.apply_some(&entries[outcomes.len()..])?);
+        }
+        Ok(outcomes)
+    }
+
+    /// Works like [`Kv::apply`], but stops after a log entry if a checkpoint may be due. Only the applied entries get outcomes.
+    #[doc(hidden)]
+    pub fn apply_some(&mut self, entries: &[Entry]) -> Result<Vec<Outcome>, StorageError> {
         let (mut outcomes, mut end) = (Vec::new(), entries.len());
         loop {
             let start = outcomes.len();
@@ -41,6 +57,10 @@ impl Kv {
                         return Ok(outcomes);
                     }
                     end = entries.len();
+                }
+                CommitAttempt::Full(more) => {
+                    outcomes.extend(more);
+                    return Ok(outcomes);
                 }
                 CommitAttempt::Split(count) => end = start + count,
             }
@@ -63,6 +83,7 @@ impl Kv {
             revision_before_entry: metadata.revision,
             trimmed_through: 0,
             tombstones_added: self.tombstones.added,
+            copied_bytes: 0,
             command: CommandProgress::default(),
             change: ChangeBuffer::new(),
             replica: self.replica.clone(),
@@ -73,10 +94,15 @@ impl Kv {
         };
         batch.read_ahead(entries);
         let (mut outcomes, mut entry_start) = (Vec::with_capacity(entries.len()), 0);
-        for window in entries.chunks(PREFETCH_KEYS) {
+        'entries: for window in entries.chunks(PREFETCH_KEYS) {
             // Applying is bound by memory latency, and the keys are known in advance.
             batch.prefetch(window)?;
             for entry in window {
+                if batch.copied_bytes >= MAX_COPIED_BYTES
+                    && batch.metadata.applied != Some(entry.id)
+                {
+                    break 'entries;
+                }
                 if metadata.applied.is_some_and(|last| entry.id.index <= last.index)
                     || batch.metadata.revision >= self.last_revision
                 {
@@ -112,6 +138,10 @@ impl Kv {
         self.replica = replica;
         self.access = access;
         self.etcd = etcd;
-        Ok(CommitAttempt::Committed(outcomes))
+        Ok(if outcomes.len() < entries.len() {
+            CommitAttempt::Full(outcomes)
+        } else {
+            CommitAttempt::Committed(outcomes)
+        })
     }
 }

@@ -20,12 +20,15 @@
 //!   14 stamped: time, base, the dot's origin, revision and ordinal, then another outcome
 //!   15 lease of another user: id
 //!   16 deleted up to a limit, and keys remain: count, revision
+//!   17 modified: time left, whether the value follows, record head, value length u32, value
+//!   18 not modified: index, revision, cause, its number or lease, time left
 //! result    kind u8 · its fields:
 //!    0 put: create_revision u64, version u64
 //!    1 deleted: count u64
 //!    2 found: has_more u8, items u32, and for each item:
 //!      key length u16, key, record head, value length u32, value
 //!    3 read result discarded
+//!    4 added: value i64, create_revision u64, version u64
 //! ```
 //!
 //! Sessions are numerous, so the reads of a transaction are discarded if they exceed [`MAX_SESSION_READ_BYTES`].
@@ -34,7 +37,9 @@ use bytes::{Buf, BufMut, Bytes};
 
 use super::layout::{self, BadBytes, StoredRecord};
 use crate::eventual::{Dot, HybridTimestamp, Origin, Stamp};
-use crate::types::{Key, Lease, LeaseLimit, NotOwner, Outcome, Record, TxnResult};
+use crate::types::{
+    Key, Lease, LeaseLimit, Modified, ModifyRefusal, NotOwner, Outcome, Record, TxnResult,
+};
 
 /// The maximum size of the read results that a session keeps.
 pub const MAX_SESSION_READ_BYTES: usize = 4 * 1024;
@@ -52,6 +57,9 @@ pub struct Session {
 
 /// The tag that precedes a digest, in the position of an outcome's kind.
 const DIGEST: u8 = 12;
+
+/// The time left of a key without a TTL.
+const NO_TTL: u64 = u64::MAX;
 
 /// Encodes a session.
 pub fn encode_session(session: &Session) -> Vec<u8> {
@@ -109,6 +117,21 @@ fn put_outcome(bytes: &mut Vec<u8>, outcome: &Outcome) {
         Outcome::LeaseLimit(LeaseLimit::Leases) => put(9, &[]),
         Outcome::LeaseLimit(LeaseLimit::Keys(id)) => put(10, &[id.number()]),
         Outcome::Expired { keys, leases, revision } => put(11, &[*keys, *leases, *revision]),
+        Outcome::Modified(modified) => {
+            put(17, &[modified.ttl_ms.unwrap_or(NO_TTL), modified.has_value.into()]);
+            put_record(bytes, &modified.record);
+        }
+        Outcome::NotModified { cause, index, revision } => {
+            let (kind, number, ttl_ms) = match *cause {
+                ModifyRefusal::NoKey => (0, 0, None),
+                ModifyRefusal::Leased(id) => (1, id.number(), None),
+                ModifyRefusal::TargetExists => (2, 0, None),
+                ModifyRefusal::NotAnInteger => (3, 0, None),
+                ModifyRefusal::Overflow { current } => (4, current as u64, None),
+                ModifyRefusal::OutOfBounds { current, ttl_ms } => (5, current as u64, ttl_ms),
+            };
+            put(18, &[*index as u64, *revision, kind, number, ttl_ms.unwrap_or(NO_TTL)]);
+        }
         Outcome::KeyReused => put(13, &[]),
         Outcome::NotOwner(NotOwner(id)) => put(15, &[id.number()]),
         Outcome::Stamped { stamp, outcome } => {
@@ -144,14 +167,24 @@ fn put_result(bytes: &mut Vec<u8>, result: &TxnResult, with_reads: bool) {
             for (key, record) in items {
                 bytes.put_u16_le(key.as_bytes().len() as u16);
                 bytes.put_slice(key.as_bytes());
-                let (head, len) = layout::encode_record_head(&record.clone().into());
-                bytes.put_slice(&head[..len]);
-                bytes.put_u32_le(record.value.len() as u32);
-                bytes.put_slice(&record.value);
+                put_record(bytes, record);
             }
         }
         TxnResult::Found { .. } | TxnResult::Forgotten => bytes.put_u8(3),
+        TxnResult::Added { value, create_revision, version } => {
+            bytes.put_u8(4);
+            bytes.put_i64_le(*value);
+            bytes.put_u64_le(*create_revision);
+            bytes.put_u64_le(*version);
+        }
     }
+}
+
+fn put_record(bytes: &mut Vec<u8>, record: &Record) {
+    let (head, len) = layout::encode_record_head(&record.clone().into());
+    bytes.put_slice(&head[..len]);
+    bytes.put_u32_le(record.value.len() as u32);
+    bytes.put_slice(&record.value);
 }
 
 const TRUNCATED: BadBytes = BadBytes("a session is too short");
@@ -208,6 +241,16 @@ fn read_outcome(reader: &mut Reader) -> Result<Outcome, BadBytes> {
         13 => Outcome::KeyReused,
         15 => Outcome::NotOwner(NotOwner(layout::lease_id(reader.read_u64()?)?)),
         16 => Outcome::PartlyDeleted { count: reader.read_u64()?, revision: reader.read_u64()? },
+        17 => Outcome::Modified(Box::new(Modified {
+            ttl_ms: reader.read_ttl()?,
+            has_value: reader.read_u64()? != 0,
+            record: read_record(reader)?,
+        })),
+        18 => Outcome::NotModified {
+            index: reader.read_u64()? as usize,
+            revision: reader.read_u64()?,
+            cause: read_refusal(reader)?,
+        },
         14 => Outcome::Stamped {
             stamp: Stamp {
                 time: HybridTimestamp::from_number(reader.read_u64()?),
@@ -228,6 +271,19 @@ fn read_outcome(reader: &mut Reader) -> Result<Outcome, BadBytes> {
     })
 }
 
+fn read_refusal(reader: &mut Reader) -> Result<ModifyRefusal, BadBytes> {
+    let (kind, number, ttl_ms) = (reader.read_u64()?, reader.read_u64()?, reader.read_ttl()?);
+    Ok(match kind {
+        0 => ModifyRefusal::NoKey,
+        1 => ModifyRefusal::Leased(layout::lease_id(number)?),
+        2 => ModifyRefusal::TargetExists,
+        3 => ModifyRefusal::NotAnInteger,
+        4 => ModifyRefusal::Overflow { current: number as i64 },
+        5 => ModifyRefusal::OutOfBounds { current: number as i64, ttl_ms },
+        _ => return Err(BadBytes("a session has an unknown refusal")),
+    })
+}
+
 fn read_results(reader: &mut Reader) -> Result<Vec<TxnResult>, BadBytes> {
     let count = reader.take(2)?.get_u16_le();
     (0..count)
@@ -245,6 +301,11 @@ fn read_results(reader: &mut Reader) -> Result<Vec<TxnResult>, BadBytes> {
                     TxnResult::Found { items, has_more }
                 }
                 3 => TxnResult::Forgotten,
+                4 => TxnResult::Added {
+                    value: reader.read_u64()? as i64,
+                    create_revision: reader.read_u64()?,
+                    version: reader.read_u64()?,
+                },
                 _ => return Err(BadBytes("a session has an unknown result")),
             })
         })
@@ -255,10 +316,14 @@ fn read_item(reader: &mut Reader) -> Result<(Key, Record), BadBytes> {
     let key_len = reader.take(2)?.get_u16_le();
     let key = Key::new(reader.take(key_len.into())?);
     let key = key.map_err(|_| BadBytes("a key in a session has an invalid length"))?;
+    Ok((key, read_record(reader)?))
+}
+
+fn read_record(reader: &mut Reader) -> Result<Record, BadBytes> {
     let StoredRecord { mut record, .. } = layout::decode_record_head(&mut reader.0)?;
     let value_len = reader.take(4)?.get_u32_le();
     record.value = reader.take(value_len as usize)?;
-    Ok((key, record))
+    Ok(record)
 }
 
 /// A bounds-checked cursor over encoded bytes.
@@ -276,126 +341,14 @@ impl Reader {
         Ok(self.take(1)?[0])
     }
 
+    fn read_ttl(&mut self) -> Result<Option<u64>, BadBytes> {
+        Ok(Some(self.read_u64()?).filter(|ms| *ms != NO_TTL))
+    }
+
     fn read_u64(&mut self) -> Result<u64, BadBytes> {
         Ok(self.take(8)?.get_u64_le())
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::layout::tests::expiries;
-    use super::*;
-    use crate::types::{Expiry, LeaseId};
-    use proptest::prelude::*;
-
-    fn results() -> impl Strategy<Value = TxnResult> {
-        let n = any::<u64>;
-        let bytes = |len| proptest::collection::vec(any::<u8>(), len).prop_map(Bytes::from);
-        let item = (bytes(1..9), n(), n(), expiries(), bytes(0..9)).prop_map(
-            |(key, create_revision, mod_revision, end, value)| {
-                let version = create_revision ^ 1;
-                let key = Key::new(key).unwrap();
-                (key, Record { create_revision, mod_revision, version, end, value })
-            },
-        );
-        prop_oneof![
-            (n(), n())
-                .prop_map(|(create_revision, version)| TxnResult::Put { create_revision, version }),
-            n().prop_map(|count| TxnResult::Deleted { count }),
-            (proptest::collection::vec(item, 0..4), any::<bool>())
-                .prop_map(|(items, has_more)| TxnResult::Found { items, has_more }),
-            Just(TxnResult::Forgotten),
-        ]
-    }
-
-    fn lease_ids() -> impl Strategy<Value = LeaseId> {
-        (1..=u64::MAX).prop_map(|number| LeaseId::new(number).unwrap())
-    }
-
-    fn outcomes() -> impl Strategy<Value = Outcome> {
-        let n = any::<u64>;
-        prop_oneof![
-            Just(Outcome::None),
-            (n(), n(), n()).prop_map(|(revision, create_revision, version)| Outcome::Put {
-                revision,
-                create_revision,
-                version
-            }),
-            (n(), n()).prop_map(|(count, revision)| Outcome::Deleted { count, revision }),
-            (n(), n()).prop_map(|(count, revision)| Outcome::PartlyDeleted { count, revision }),
-            (any::<Option<u64>>(), n())
-                .prop_map(|(current, revision)| Outcome::ConditionFailed { current, revision }),
-            n().prop_map(|last_sequence| Outcome::Superseded { last_sequence }),
-            (any::<bool>(), n(), proptest::collection::vec(results(), 0..6)).prop_map(
-                |(succeeded, revision, results)| Outcome::Txn { succeeded, revision, results }
-            ),
-            (lease_ids(), n(), n(), n()).prop_map(|(id, ttl_ms, expires_at_ms, keys)| {
-                Outcome::Lease(Lease { id, ttl_ms, expires_at_ms, keys })
-            }),
-            lease_ids().prop_map(Outcome::NoLease),
-            Just(Outcome::KeyReused),
-            lease_ids().prop_map(|id| Outcome::NotOwner(NotOwner(id))),
-            any::<[u64; 7]>().prop_map(|n| Outcome::Stamped {
-                stamp: Stamp {
-                    time: HybridTimestamp::from_number(n[0]),
-                    base: HybridTimestamp::from_number(n[1]),
-                    name: Dot {
-                        origin: Origin::from_number(n[2]),
-                        revision: n[3],
-                        ordinal: n[4] as u16,
-                    },
-                    told: None,
-                },
-                outcome: Box::new(Outcome::Deleted { count: n[5], revision: n[6] }),
-            }),
-            Just(Outcome::LeaseLimit(LeaseLimit::Leases)),
-            lease_ids().prop_map(|id| Outcome::LeaseLimit(LeaseLimit::Keys(id))),
-            (n(), n(), n()).prop_map(|(keys, leases, revision)| Outcome::Expired {
-                keys,
-                leases,
-                revision
-            }),
-        ]
-    }
-
-    proptest! {
-        #[test]
-        fn sessions_round_trip(
-            (sequence, used_at, digest) in any::<(u64, u64, Option<u32>)>(),
-            outcome in outcomes(),
-        ) {
-            let session = Session { sequence, used_at, digest, outcome };
-            let bytes = Bytes::from(encode_session(&session));
-            prop_assert_eq!(decode_session(&bytes), Ok(session));
-            for len in 0..bytes.len() {
-                prop_assert!(decode_session(&bytes.slice(..len)).is_err());
-            }
-        }
-
-        #[test]
-        fn garbage_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
-            let _ = decode_session(&bytes.into());
-        }
-    }
-
-    #[test]
-    fn large_outcome_is_stored_without_its_reads() {
-        let record = Record {
-            create_revision: 1,
-            mod_revision: 1,
-            version: 1,
-            end: Expiry::Never,
-            value: vec![0; MAX_SESSION_READ_BYTES].into(),
-        };
-        let found =
-            TxnResult::Found { items: vec![(Key::new("k").unwrap(), record)], has_more: false };
-        let results = vec![TxnResult::Deleted { count: 7 }, found];
-        let outcome = Outcome::Txn { succeeded: true, revision: 9, results };
-        let session = Session { sequence: 1, used_at: 1, digest: None, outcome };
-        let bytes = Bytes::from(encode_session(&session));
-        let kept = vec![TxnResult::Deleted { count: 7 }, TxnResult::Forgotten];
-        let outcome = Outcome::Txn { succeeded: true, revision: 9, results: kept };
-        assert_eq!(decode_session(&bytes), Ok(Session { outcome, ..session }));
-        assert!(bytes.len() < 64);
-    }
-}
+mod tests;

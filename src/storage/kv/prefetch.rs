@@ -5,7 +5,7 @@ use super::batch::Batch;
 use super::{Entry, KV, Kv, Payload};
 use crate::storage::error::StorageError;
 use crate::storage::store::txn::PREFETCH_KEYS;
-use crate::types::{Key, Operation, TxnOp, TxnPart};
+use crate::types::{ExtendedTxn, Key, Operation, TxnOp, TxnPart};
 
 impl Kv {
     /// Starts the disk reads that applying `entries` will need. Changes nothing.
@@ -31,6 +31,7 @@ impl Batch<'_> {
         self.prefetch_keys(operations(entries).filter_map(|operation| match operation {
             Operation::Put { key, .. }
             | Operation::PutKeepingExpiry { key, .. }
+            | Operation::Modify { key, .. }
             | Operation::Delete { key, .. } => Some(key),
             _ => None,
         }))
@@ -69,11 +70,14 @@ fn collect_keys<'a>(operation: &'a Operation, keys: &mut Vec<&'a [u8]>) {
     match operation {
         Operation::Put { key, .. }
         | Operation::PutKeepingExpiry { key, .. }
+        | Operation::Modify { key, .. }
         | Operation::Delete { key, .. } => keys.push(key.as_bytes()),
         Operation::DeleteRange { range } | Operation::DeleteRangeUpTo { range, .. } => {
             keys.push(&range.start)
         }
-        Operation::Txn(txn) | Operation::TxnKeepingExpiry { txn, .. } => {
+        Operation::Txn(txn)
+        | Operation::TxnKeepingExpiry { txn, .. }
+        | Operation::ExtendedTxn(ExtendedTxn { txn, .. }) => {
             keys.extend(txn.compare().iter().map(|compare| compare.key.as_bytes()));
             keys.extend(txn.branch(true).iter().chain(txn.branch(false)).map(|op| match op {
                 TxnOp::Put { key, .. } | TxnOp::Get { key } => key.as_bytes(),

@@ -11,6 +11,7 @@ mod lease_clock;
 mod leases;
 mod level;
 mod model;
+mod modify;
 mod recent;
 mod replica;
 mod retention;

@@ -4,20 +4,22 @@
 //! A transaction runs within one log entry, so it is isolated. Its reads are limited by constants rather than by
 //! per-node settings, because a session may store the outcome, which must then be the same on every node.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
 use super::batch::Batch;
 use super::layout::{self, BadBytes, StoredRecord};
+use super::modify::Sum;
 use super::{KV, bad_value};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::engine::EntryRef;
 use crate::storage::error::StorageError;
 use crate::storage::store::txn::PREFETCH_KEYS;
 use crate::types::{
-    Compare, Condition, ITEM_OVERHEAD_BYTES, Key, KeyRange, Lifetime, MAX_TXN_RANGE_ITEMS,
-    MAX_TXN_RESULT_BYTES, Outcome, Record, Revision, Txn, TxnOp, TxnResult,
+    Compare, ExtendedTxn, ITEM_OVERHEAD_BYTES, Key, KeyRange, Lifetime, MAX_TXN_RANGE_ITEMS,
+    MAX_TXN_RESULT_BYTES, Outcome, PutRule, Record, Revision, TxnOp, TxnResult,
 };
 
 /// The parameters of a range read.
@@ -29,12 +31,8 @@ struct RangeRead<'a> {
 }
 
 impl Batch<'_> {
-    /// Applies `txn`. `keeps_expiry` selects the puts that keep their key's expiry, by index in [`Txn::operations`].
-    pub(super) fn transact(
-        &mut self,
-        txn: &Txn,
-        keeps_expiry: impl Fn(usize) -> bool,
-    ) -> Result<Outcome, StorageError> {
+    pub(super) fn transact(&mut self, extended: &ExtendedTxn) -> Result<Outcome, StorageError> {
+        let ExtendedTxn { txn, rules, .. } = extended;
         let mut succeeded = true;
         for compare in txn.compare() {
             succeeded = succeeded && self.holds(compare)?;
@@ -45,13 +43,34 @@ impl Batch<'_> {
         let mut remaining_bytes = MAX_TXN_RESULT_BYTES;
         let mut results = Vec::with_capacity(txn.branch(succeeded).len());
         let first_index = if succeeded { 0 } else { txn.branch(true).len() };
+        // No other operation of the branch writes the key of an add, so all sums are known before the first write.
+        let (mut sums, indexes) =
+            (BTreeMap::new(), first_index..first_index + txn.branch(succeeded).len());
+        for (index, key, increment) in extended.adds().filter(|(index, ..)| indexes.contains(index))
+        {
+            let record = self.get_live(key.as_bytes())?.map(|stored| stored.record);
+            match self.sum(record.as_ref(), increment) {
+                Ok(sum) => sums.insert(index, sum),
+                Err(cause) => {
+                    return Ok(Outcome::NotModified {
+                        cause,
+                        index,
+                        revision: self.metadata.revision,
+                    });
+                }
+            };
+        }
         for window in txn.branch(succeeded).chunks(PREFETCH_KEYS) {
             self.prefetch_keys(puts(window).map(|(key, _)| key))?;
             for operation in window {
-                let keeps = keeps_expiry(first_index + results.len());
+                let index = first_index + results.len();
+                let (keeps, sum) =
+                    (rules.get(&index) == Some(&PutRule::KeepExpiry), sums.get(&index));
                 match self.planted_bug_result(operation, results.is_empty()) {
                     Some(faked) => results.push(faked),
-                    None => results.push(self.execute(operation, keeps, &mut remaining_bytes)?),
+                    None => {
+                        results.push(self.execute(operation, keeps, sum, &mut remaining_bytes)?)
+                    }
                 }
             }
         }
@@ -79,23 +98,23 @@ impl Batch<'_> {
         &mut self,
         operation: &TxnOp,
         keeps_expiry: bool,
+        sum: Option<&Sum>,
         remaining_bytes: &mut usize,
     ) -> Result<TxnResult, StorageError> {
         match operation {
+            TxnOp::Put { key, .. } if let Some(sum) = sum => {
+                let Record { create_revision, version, .. } = self.store_sum(key, sum)?;
+                Ok(TxnResult::Added { value: sum.value, create_revision, version })
+            }
             TxnOp::Put { key, value, lifetime } => {
                 let expiry = if keeps_expiry {
                     self.current_expiry(key)?
                 } else {
                     self.expiry_for(*lifetime)
                 };
-                match self.put(key, value, expiry, Condition::None)? {
-                    Outcome::Put { create_revision, version, .. } => {
-                        Ok(TxnResult::Put { create_revision, version })
-                    }
-                    other => {
-                        unreachable!("an unconditional put always succeeds, but returned {other:?}")
-                    }
-                }
+                let Record { create_revision, version, .. } =
+                    self.store(key, value.clone(), expiry)?;
+                Ok(TxnResult::Put { create_revision, version })
             }
             TxnOp::Get { key } => {
                 let range = &KeyRange::only(key);

@@ -1,5 +1,7 @@
 //! The store of the fake node, and how it applies writes.
 
+use conuredb::types::ModifyRefusal;
+
 use super::*;
 
 pub struct Store {
@@ -54,6 +56,22 @@ impl Store {
                 return self.execute(authorized.without_authorization());
             }
             Operation::Access(_) => return Outcome::None,
+            // These only respond. Their effects are tested on real nodes.
+            Operation::Modify { key, condition, modification } => {
+                return match self.map.get(key.as_bytes()) {
+                    None => {
+                        Outcome::NotModified { cause: ModifyRefusal::NoKey, index: 0, revision }
+                    }
+                    Some(record) if !condition.holds(Some(record.mod_revision)) => {
+                        Outcome::ConditionFailed { current: Some(record.mod_revision), revision }
+                    }
+                    Some(_) if modification.target().is_some() => {
+                        Outcome::Put { revision, create_revision: revision, version: 1 }
+                    }
+                    Some(record) => Outcome::Modified(Box::new(record.clone().into())),
+                };
+            }
+            Operation::ExtendedTxn(extended) => self.apply_txn(&extended.txn, next),
             Operation::PutKeepingExpiry { .. } | Operation::TxnKeepingExpiry { .. } => {
                 unreachable!("ttl=keep is tested on real nodes")
             }

@@ -175,6 +175,8 @@ pub enum Op {
     Watch,
     /// Renewals of one lease per client; needs --via grpc
     KeepAlive,
+    /// Increments of one key by all clients: adds over HTTP, and compare-and-swap over gRPC
+    Add,
 }
 
 impl Op {
@@ -189,11 +191,12 @@ impl Op {
             Op::Count => "count",
             Op::Watch => "watch",
             Op::KeepAlive => "keep-alive",
+            Op::Add => "add",
         }
     }
 
     pub fn reads(self) -> bool {
-        !matches!(self, Op::Put | Op::Txn | Op::Watch | Op::KeepAlive)
+        !matches!(self, Op::Put | Op::Txn | Op::Watch | Op::KeepAlive | Op::Add)
     }
 
     pub fn needs_grpc(self) -> bool {

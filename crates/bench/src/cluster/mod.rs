@@ -8,6 +8,7 @@
 //! args       the flags
 //! contender  the state of one system under test across rounds
 //! round      one round of clients
+//! counter    increments of one contended key
 //! capacity   the search for the highest rate within a latency limit
 //! probes     requests for cached data beside the load
 //! slow_link  a proxy that delays the traffic between nodes
@@ -36,6 +37,7 @@ mod capacity;
 pub mod client;
 mod contender;
 pub mod conure;
+mod counter;
 mod delay;
 pub mod error;
 pub mod etcd;

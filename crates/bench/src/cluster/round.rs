@@ -14,10 +14,10 @@ use tokio::time::{Instant, sleep};
 use super::args::{ClusterArgs, Op, Spread, System};
 use super::client::{Client, RunningSystem};
 use super::error::{ClientError, ClusterError};
-use super::etcd_ops;
 use super::keys::{KeyPicker, Keys};
 use super::process::mean_resident_bytes;
 use super::window::{Measurement, Window, join_until};
+use super::{counter, etcd_ops};
 use crate::data::Rng;
 
 /// The number of clients that load and verify the keys.
@@ -38,6 +38,8 @@ struct Shared {
     window: Window,
     /// The clients that have finished.
     finished: RefCell<Vec<Client>>,
+    /// The results of increments.
+    sums: RefCell<Vec<i64>>,
 }
 
 /// Runs a round, with new connections.
@@ -71,6 +73,7 @@ pub async fn run_with(
         batch: args.batch,
         window: window?.with_rate(rate),
         finished: RefCell::default(),
+        sums: RefCell::default(),
     });
     let mut tasks = JoinSet::new();
     let count = clients.len();
@@ -92,6 +95,11 @@ pub async fn run_with(
         sleep(Duration::from_secs(memory_delay_s)).await;
         *rss_bytes = mean_resident_bytes(processes)? as f64;
     }
+    counter::check(shared.sums.take()).map_err(|reason| ClusterError::WrongData {
+        system: running.system,
+        key: counter::KEY.into(),
+        reason,
+    })?;
     Ok((measurement, shared.finished.take()))
 }
 
@@ -114,12 +122,21 @@ async fn run_client(
             source,
         });
     }
+    let mut sum = 0;
     while let Some(started) = shared.window.next_arrival().await {
         let number = picker.next();
         let is_write = shared.op == Op::Put || shared.op == Op::Mixed && picker.flip_coin();
         let (keys, system) = (&shared.keys, shared.system);
         match shared.op {
             _ if is_write => put(keys, system, &mut client, number).await?,
+            Op::Add => {
+                sum = counter::increment(&mut client, sum).await.map_err(request_error(
+                    system,
+                    "adding to",
+                    counter::KEY,
+                ))?;
+                shared.sums.borrow_mut().push(sum);
+            }
             Op::Scan => scan(keys, system, &mut client, number).await?,
             Op::Txn => {
                 let mut numbers = BTreeSet::from([number]);

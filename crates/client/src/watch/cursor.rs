@@ -1,5 +1,6 @@
 //! The position of a watch, and the connections that advance it.
 
+use std::collections::VecDeque;
 use std::error::Error;
 use std::time::Duration;
 
@@ -15,12 +16,16 @@ use super::super::events::{Block, EventReader};
 use super::super::kv::Target;
 use super::super::lines::MAX_ESCAPED_BYTES;
 use super::super::{Client, STREAM_IDLE_TIMEOUT};
+use super::initial::Update;
 use super::{Event, EventKind, Keys, Watch};
 use crate::api::item::{Entry, Item};
 use crate::types::Revision;
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 const CLUSTER_ID: HeaderName = HeaderName::from_static("x-conure-cluster-id");
+
+/// The position while the initial keys arrive.
+const LOADING: &str = "0";
 
 /// After a node has reported an outage, a load balancer may refuse the watch, or pass it to nodes that hang.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -50,6 +55,8 @@ pub struct Cursor {
     cluster_id: String,
     /// Set from the first response after a disconnect until a block arrives. A proxy may hold back the stream.
     deadline: Option<Instant>,
+    /// For a watch with the initial keys, the updates other than events that have not been returned yet.
+    pub markers: Option<VecDeque<Update>>,
 }
 
 struct Connection {
@@ -103,6 +110,7 @@ impl Cursor {
             is_in_outage: false,
             connecting: JoinSet::new(),
             pending: None,
+            markers: None,
         }
     }
 
@@ -126,7 +134,7 @@ impl Cursor {
 
     /// Takes one step: connects, processes one buffered block, or waits for more data. Returns the block's event, if
     /// any.
-    async fn step(&mut self) -> Result<Option<Event>, ClientError> {
+    pub async fn step(&mut self) -> Result<Option<Event>, ClientError> {
         let Some(connection) = &mut self.connection else {
             self.connection = Some(self.connect().await?);
             return Ok(None);
@@ -169,7 +177,7 @@ impl Cursor {
     /// Updates the position from `block` and returns its event, unless that has already been delivered.
     fn process_block(&mut self, block: &Block) -> Result<Option<Event>, String> {
         let event = match &block.event[..] {
-            "" => None,
+            "" | "reset" | "synced" => None,
             name => {
                 let kind = EventKind::from_name(name);
                 let kind = kind.ok_or_else(|| format!("unknown event type {name:?}"))?;
@@ -186,6 +194,9 @@ impl Cursor {
             self.delivered += 1;
         }
         if !block.id.is_empty() {
+            if self.markers.is_some() && block.id == LOADING {
+                self.duplicates = 0;
+            }
             let revision = block.id.rsplit('.').next().unwrap_or_default();
             let revision = revision.parse::<Revision>();
             let revision = revision.map_err(|_| format!("invalid event id {:?}", block.id))?;
@@ -193,6 +204,13 @@ impl Cursor {
             self.last_id.clone_from(&block.id);
             if self.duplicates == 0 {
                 self.delivered = 0;
+                if let Some(markers) = &mut self.markers {
+                    markers.push_back(match &*block.event {
+                        "synced" => Update::Synced(revision),
+                        _ if block.id == LOADING => Update::Loading,
+                        _ => Update::Position(revision),
+                    });
+                }
             }
         }
         Ok(event.filter(|_| !is_duplicate))
@@ -205,6 +223,10 @@ impl Cursor {
                     let (connection, deadline) = connected?;
                     self.deadline.get_or_insert(deadline);
                     if let Some(id) = &connection.cluster_id {
+                        // The position must not outlive its cluster, even if this connection delivers nothing.
+                        if self.markers.is_some() && self.cluster_id != *id {
+                            LOADING.clone_into(&mut self.last_id);
+                        }
                         self.cluster_id.clone_from(id);
                     }
                     self.duplicates = self.delivered;
@@ -225,10 +247,11 @@ impl Cursor {
             [(LAST_EVENT_ID, self.last_id.clone()), (CLUSTER_ID, self.cluster_id.clone())];
         call.headers.extend(resumed.into_iter().filter(|(_, value)| !value.is_empty()));
         let (mut client, failures) = (self.client.clone(), self.empty_connections);
-        if self.is_in_outage {
+        if self.is_in_outage && self.markers.is_none() {
             client = client.until(client.deadline().max(Instant::now() + OUTAGE_TIMEOUT));
         }
-        let delayed_writes = self.position.is_none().then(|| client.delay_writes());
+        let delayed_writes =
+            (self.position.is_none() && self.markers.is_none()).then(|| client.delay_writes());
         self.empty_connections += 1;
         self.connecting.spawn(async move {
             let (client, call, _delayed_writes) = (&client, &call, delayed_writes);
@@ -246,7 +269,12 @@ impl Cursor {
         });
     }
 
+    pub fn is_connected(&self) -> bool {
+        self.connection.is_some()
+    }
+
     pub fn disconnect(&mut self) {
+        self.deadline = None;
         self.connection = None;
         self.connecting.abort_all();
     }
@@ -259,7 +287,9 @@ impl Cursor {
             Keys::Range(start, None) => target.param("start", start),
             Keys::Range(start, Some(end)) => target.param("start", start).param("end", end),
         };
-        if let Some(from) = self.position {
+        if self.markers.is_some() {
+            target = target.param("initial", b"true");
+        } else if let Some(from) = self.position {
             target = target.param("from_revision", from.to_string().as_bytes());
         }
         match self.watch.previous {

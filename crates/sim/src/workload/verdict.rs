@@ -8,6 +8,7 @@ use super::super::history::{Action, Call, Response, Step, StepResult, ValueId};
 use super::super::recorder::Recorder;
 use super::super::timeline::{KeyChange, Timeline};
 use super::super::timeline_recorder::TimelineRecorder;
+use super::counters::is_counter;
 use super::{Ttl, Workload};
 use crate::totals;
 use conuredb::actors::messages::{ChangeKind, Consistency};
@@ -65,6 +66,7 @@ impl Workload {
         self.check_leases(timeline, timeline_recorder);
         self.check_permissions(timeline);
         self.check_etcd(timeline);
+        self.check_counters(timeline, timeline_recorder);
         for group in 0..self.options.groups {
             self.check_responses(timeline, group);
             self.check_group(timeline, group);
@@ -75,7 +77,7 @@ impl Workload {
     fn check_values(&self, timeline: &Timeline) {
         let state = self.state.borrow();
         let mut put = BTreeSet::new();
-        for change in timeline.changes() {
+        for change in timeline.changes().iter().filter(|change| !is_counter(&change.key)) {
             let Some(record) = change.record else { continue };
             if state.values.get(record.value as usize) != Some(&change.key) {
                 self.violation(format!(

@@ -144,6 +144,9 @@ impl Workload {
                 *lease == Lease { expires_at_ms: lease.expires_at_ms, ..*second }
                     && is_same_time(lease.expires_at_ms, second.expires_at_ms)
             }
+            (Outcome::Modified(first), Outcome::Modified(second)) => {
+                first.ttl_ms == second.ttl_ms && is_same_record(&first.record, &second.record)
+            }
             _ => *first == again,
         };
         if !is_same {
@@ -171,15 +174,18 @@ fn is_same_time(ms: u64, second_ms: u64) -> bool {
     ms.abs_diff(second_ms) <= CLOCK_TOLERANCE_MS
 }
 
-/// Returns whether an operation of a resent transaction has the same result as the first time. Read results may have
-/// been dropped.
-fn is_same_result(first: &TxnResult, second: &TxnResult) -> bool {
-    let is_same_record = |record: &Record, second: &Record| match (record.end, second.end) {
+fn is_same_record(record: &Record, second: &Record) -> bool {
+    match (record.end, second.end) {
         (Expiry::At { ms }, Expiry::At { ms: second_ms }) => {
             is_same_time(ms, second_ms) && *record == Record { end: record.end, ..second.clone() }
         }
         _ => record == second,
-    };
+    }
+}
+
+/// Returns whether an operation of a resent transaction has the same result as the first time. Read results may have
+/// been dropped.
+fn is_same_result(first: &TxnResult, second: &TxnResult) -> bool {
     match (first, second) {
         (_, TxnResult::Forgotten) => true,
         (

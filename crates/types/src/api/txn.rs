@@ -1,7 +1,7 @@
 //! Transaction results. The request is a [`crate::types::Txn`].
 
 use serde::ser::SerializeMap;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::item::Item;
 use crate::types::Revision;
@@ -94,4 +94,55 @@ impl Serialize for TxnOpResult {
         }
         map.end()
     }
+}
+
+/// The result of an [`ExtendedTxn`](crate::types::ExtendedTxn).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ExtendedTxnDone {
+    /// Whether all comparisons were true, so that the success branch ran.
+    pub succeeded: bool,
+    /// The revision of the writes, or the store's current revision if nothing was written.
+    pub revision: Revision,
+    /// One result for each operation of the branch that ran.
+    pub results: Vec<ExtendedOpResult>,
+}
+
+impl ExtendedTxnDone {
+    #[doc(hidden)]
+    pub fn new(
+        succeeded: bool,
+        revision: Revision,
+        results: Vec<ExtendedOpResult>,
+    ) -> ExtendedTxnDone {
+        ExtendedTxnDone { succeeded, revision, results }
+    }
+}
+
+/// The result of an [`ExtendedOp`](crate::types::ExtendedOp).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "op", rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum ExtendedOpResult {
+    /// The result of an add.
+    Add {
+        /// The new value. JSON has it as text, like every value, because JavaScript would round a number.
+        #[serde(serialize_with = "serialize_counter", deserialize_with = "deserialize_counter")]
+        value: i64,
+        /// The revision that created the key.
+        create_revision: Revision,
+        /// The number of writes since the key was created, including this one.
+        version: u64,
+    },
+    /// The result of any other operation.
+    #[serde(untagged)]
+    Basic(TxnOpResult),
+}
+
+fn serialize_counter<S: Serializer>(value: &i64, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(value)
+}
+
+fn deserialize_counter<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i64, D::Error> {
+    String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
 }

@@ -37,6 +37,11 @@ fn request() -> Value {
         op: one_of(&["put"]), key?: key(), key_base64?: base64(), value?: text(), value_base64?: base64(),
         ttl?: duration(), lease?: Kind::Lease.schema(),
     };
+    let integer = || json!({ "anyOf": [Kind::Integer.schema(), { "type": "string", "pattern": "^-?[0-9]+$" }] });
+    let add = fields! {
+        op: one_of(&["add"]), key?: key(), key_base64?: base64(),
+        delta: integer(), min?: integer(), max?: integer(), ttl?: duration(),
+    };
     let key_operation = |op| fields! { op: one_of(&[op]), key?: key(), key_base64?: base64() };
     let range = fields! {
         op: one_of(&["range"]),
@@ -46,6 +51,7 @@ fn request() -> Value {
     let operations = list(json!({
         "oneOf": [
             object(put),
+            object(add),
             object(key_operation("get")),
             object(range.into_iter().chain(bounds())),
             object(key_operation("delete").into_iter().chain(bounds())),
@@ -65,7 +71,8 @@ fn response() -> Value {
         op: one_of(&["range"]), items?: list(reference("Item")), more?: flag(), forgotten?: flag(),
     };
     let delete = fields! { op: one_of(&["delete"]), deleted: number() };
-    let results = [object(put), object(get), object(range), object(delete)];
+    let add = fields! { op: one_of(&["add"]), value: text(), create_revision: number(), version: number() };
+    let results = [object(put), object(add), object(get), object(range), object(delete)];
     object(
         fields! { succeeded: flag(), revision: number(), results: list(json!({ "oneOf": results })) },
     )

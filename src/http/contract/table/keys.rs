@@ -19,6 +19,8 @@ const KEY_ERRORS: &[Code] = &[Code::MissingKey, Code::KeyTooLong];
 /// The errors of a read at a revision that is not available.
 const REVISION_ERRORS: &[Code] = &[Code::RevisionInFuture, Code::RevisionTrimmed];
 
+const ADD_ERRORS: &[Code] = &[Code::OutOfBounds, Code::NotAnInteger, Code::Overflow];
+
 const READ_HEADERS: &[Header] = &[ETAG, STORE_REVISION, STALE_MS, TTL, LEASE, VARY];
 
 const NOT_MODIFIED: Success = Success {
@@ -65,6 +67,13 @@ const DELETE_RESPONSES: &[Success] = &[Success {
     description: "The keys were deleted or did not exist.",
     headers: &[DELETED, STORE_REVISION],
     content: &[OK, content(JSON, "Deleted")],
+}];
+
+const MODIFY_RESPONSES: &[Success] = &[Success {
+    status: 200,
+    description: "An add or touch returns the new value as a read does. A copy or rename responds as a put does.",
+    headers: &[ETAG, STORE_REVISION, TTL, LEASE],
+    content: &[content(BYTES, "Bytes"), OK, content(JSON, "Modified")],
 }];
 
 const PUT_BODY: Option<Body> = Some(Body {
@@ -120,6 +129,25 @@ const fn put(id: &'static str, parameters: &'static [&'static [Parameter]]) -> O
     }
 }
 
+const fn modify(id: &'static str, parameters: &'static [&'static [Parameter]]) -> Operation {
+    Operation {
+        endpoint: Endpoint::Modify,
+        verb: Verb::Post,
+        summary: "Add to a counter, or touch, copy or rename a key",
+        body: None,
+        responses: MODIFY_RESPONSES,
+        problems: &[
+            COMMON_ERRORS,
+            KEY_ERRORS,
+            ADD_ERRORS,
+            &[Code::MethodNotAllowed, Code::BadBody, Code::KeyNotFound, Code::ConditionFailed],
+            &[Code::KeyHasLease, Code::LeaseLimit],
+            WRITE_ERRORS,
+        ],
+        ..put(id, parameters)
+    }
+}
+
 const fn delete(id: &'static str, parameters: &'static [&'static [Parameter]]) -> Operation {
     Operation {
         endpoint: Endpoint::Delete,
@@ -143,6 +171,7 @@ pub static RESOURCES: &[Resource] = &[
             read("readKey", &[p::READ_KEY], ONE_KEY_RESPONSES),
             put("putKey", &[p::PUT_KEY]),
             delete("deleteKey", &[p::DELETE_KEY]),
+            modify("modifyKey", &[p::MODIFY_KEY]),
         ],
     },
     Resource {
@@ -152,6 +181,7 @@ pub static RESOURCES: &[Resource] = &[
             read("read", &[p::ONE_KEY, p::READ_KEY, p::RANGE, p::READ_RANGE], READ_RESPONSES),
             put("put", &[p::ONE_KEY, p::PUT_KEY]),
             delete("delete", &[p::ONE_KEY, p::DELETE_KEY, p::DELETE_RANGE]),
+            modify("modify", &[p::ONE_KEY, p::MODIFY_KEY]),
         ],
     },
     Resource {
@@ -177,6 +207,7 @@ pub static RESOURCES: &[Resource] = &[
                 KEY_ERRORS,
                 BODY_ERRORS,
                 &[Code::TooManyOps],
+                ADD_ERRORS,
                 LEASE_ERRORS,
                 WRITE_ERRORS,
             ],
@@ -208,6 +239,7 @@ pub static RESOURCES: &[Resource] = &[
                 COMMON_ERRORS,
                 KEY_ERRORS,
                 &[Code::RevisionTrimmed, Code::Overloaded, Code::NotReady, Code::StorageFailed],
+                &[Code::NoLeader, Code::Timeout],
             ],
         }],
     },

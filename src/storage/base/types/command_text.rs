@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{Command, Operation};
+use super::{Command, ExtendedTxn, Modification, Operation};
 
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -11,6 +11,14 @@ impl fmt::Display for Command {
                 write!(f, "put {key} ({} bytes)", value.len())
             }
             Operation::Delete { key, .. } => write!(f, "delete {key}"),
+            Operation::Modify { key, modification, .. } => match &**modification {
+                Modification::Add(_) => write!(f, "add to {key}"),
+                Modification::Touch { ttl_ms } => {
+                    write!(f, "touch {key} with a TTL of {ttl_ms} ms")
+                }
+                Modification::Copy { to, is_rename: false, .. } => write!(f, "copy {key} to {to}"),
+                Modification::Copy { to, is_rename: true, .. } => write!(f, "rename {key} to {to}"),
+            },
             Operation::Expire => write!(f, "expire"),
             Operation::Retain(retention) => write!(f, "retain {retention:?}"),
             Operation::BoundHistory(bounds) => write!(f, "set {bounds:?}"),
@@ -56,7 +64,9 @@ impl fmt::Display for Command {
             }
             Operation::SetAlarm { alarm, is_on: true } => write!(f, "set {alarm:?}"),
             Operation::SetAlarm { alarm, is_on: false } => write!(f, "clear {alarm:?}"),
-            Operation::Txn(txn) | Operation::TxnKeepingExpiry { txn, .. } => {
+            Operation::Txn(txn)
+            | Operation::TxnKeepingExpiry { txn, .. }
+            | Operation::ExtendedTxn(ExtendedTxn { txn, .. }) => {
                 write!(f, "transaction ({} operations)", txn.operations().count())
             }
             Operation::DeleteRangeUpTo { range, limit } => {

@@ -11,7 +11,9 @@ mod command_text;
 mod etcd;
 mod lease;
 mod level;
+mod modification;
 mod nested;
+mod outcome;
 mod retention;
 mod txn;
 
@@ -22,8 +24,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::eventual::Stamp;
-use crate::eventual::step::{Step, StepResult};
+use crate::eventual::step::Step;
 
 pub use conure_types::api::cluster::AskedBy;
 pub use conure_types::types::*;
@@ -32,7 +33,9 @@ pub use self::access::*;
 pub use self::etcd::*;
 pub use self::lease::*;
 pub use self::level::*;
+pub use self::modification::*;
 pub use self::nested::*;
+pub use self::outcome::Outcome;
 #[doc(hidden)]
 pub use self::retention::HISTORY_LEVEL;
 pub use self::retention::{HistoryBounds, Retention};
@@ -236,6 +239,7 @@ pub enum Operation {
         condition: Condition,
     },
     /// Like `Txn`, but the puts at these indexes of [`Txn::operations`] keep the expiry time or lease of their keys.
+    /// It is only read from logs; nodes propose `ExtendedTxn`.
     TxnKeepingExpiry {
         txn: Txn,
         puts: BTreeSet<usize>,
@@ -250,6 +254,14 @@ pub enum Operation {
         range: KeyRange,
         limit: u64,
     },
+    /// Derives a write from the current record of a key, if `condition` holds for it. From protocol level 10 on.
+    Modify {
+        key: Key,
+        condition: Condition,
+        modification: Box<Modification>,
+    },
+    /// A transaction whose puts may depend on the records that they replace. From protocol level 10 on.
+    ExtendedTxn(ExtendedTxn),
 }
 
 /// The protocol level from which a write can keep a key's expiry.
@@ -257,6 +269,9 @@ pub const KEEP_EXPIRY_LEVEL: Level = 10;
 
 /// The protocol level from which a range delete can have a limit.
 const DELETE_LIMIT_LEVEL: Level = 10;
+
+/// The protocol level of adds, touches and copies.
+const MODIFY_LEVEL: Level = 10;
 
 impl Operation {
     /// Returns whether clients may request this operation. All others are internal.
@@ -270,6 +285,8 @@ impl Operation {
             | Operation::Txn(_)
             | Operation::PutKeepingExpiry { .. }
             | Operation::TxnKeepingExpiry { .. }
+            | Operation::Modify { .. }
+            | Operation::ExtendedTxn(_)
             | Operation::LeaseGrant { .. }
             | Operation::LeaseGrantAs { .. }
             | Operation::LeaseKeepAlive { .. }
@@ -329,6 +346,7 @@ impl Operation {
             }
             Operation::Judged(authorized) => authorized.operation.level(),
             Operation::DeleteRangeUpTo { .. } => DELETE_LIMIT_LEVEL,
+            Operation::Modify { .. } | Operation::ExtendedTxn(_) => MODIFY_LEVEL,
             Operation::Replica(step) => step.level(),
             _ => FIRST_LEVEL,
         }
@@ -340,11 +358,16 @@ impl Operation {
             Operation::Put { key, value, .. } | Operation::PutKeepingExpiry { key, value, .. } => {
                 key.as_bytes().len() + value.len()
             }
+            Operation::Modify { key, modification, .. } => {
+                key.as_bytes().len() + modification.target().map_or(0, |to| to.as_bytes().len())
+            }
             Operation::Delete { key, .. } => key.as_bytes().len(),
             Operation::DeleteRange { range } | Operation::DeleteRangeUpTo { range, .. } => {
                 range.payload_bytes()
             }
-            Operation::Txn(txn) | Operation::TxnKeepingExpiry { txn, .. } => txn.payload_bytes(),
+            Operation::Txn(txn)
+            | Operation::TxnKeepingExpiry { txn, .. }
+            | Operation::ExtendedTxn(ExtendedTxn { txn, .. }) => txn.payload_bytes(),
             Operation::Expire
             | Operation::Tick
             | Operation::ExpireWithGrace { .. }
@@ -369,74 +392,6 @@ impl Operation {
             Operation::Replica(step) => step.payload_bytes(),
             Operation::Judged(authorized) => authorized.operation.payload_bytes(),
             Operation::Nested(part) => part.payload_bytes(),
-        }
-    }
-}
-
-/// The result of applying a [`Command`], identical on every node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
-    /// The value was stored.
-    Put { revision: Revision, create_revision: Revision, version: u64 },
-    /// `count` keys were deleted. `revision` is that of the delete, or the store's current revision if no key matched,
-    /// since an empty delete creates no revision.
-    Deleted { count: u64, revision: Revision },
-    /// Nothing was written: the condition did not hold. `current` is the key's `mod_revision`.
-    ConditionFailed { current: Option<Revision>, revision: Revision },
-    /// Nothing was written: the client's `sequence` is lower than one that was already applied, and its outcome is no
-    /// longer kept.
-    Superseded { last_sequence: u64 },
-    /// One branch of the transaction was executed. `revision` is that of its writes, or the store's current revision if
-    /// there were none.
-    Txn { succeeded: bool, revision: Revision, results: Vec<TxnResult> },
-    /// There is no result: the entry has no command (a new leader's blank entry, a membership change), its command
-    /// returns nothing, or it was skipped because it had already been applied.
-    None,
-    /// The numbers of keys and leases that expired. The keys of an expired lease are deleted with it.
-    Expired { keys: u64, leases: u64, revision: Revision },
-    /// The lease was granted or renewed.
-    Lease(Lease),
-    /// Nothing was written: the lease does not exist, or no longer exists.
-    NoLease(LeaseId),
-    /// Nothing was written: a limit on leases would have been exceeded.
-    LeaseLimit(LeaseLimit),
-    /// Nothing was written: the idempotency key was reused. A different write was already applied with this sequence
-    /// number.
-    KeyReused,
-    /// The outcome of a write in an eventually consistent store, with its version metadata.
-    Stamped { stamp: Stamp, outcome: Box<Outcome> },
-    /// The result of a replication step ([`Operation::Replica`]).
-    Stepped(StepResult),
-    /// Nothing was written: the authorization is outdated, because the auth epoch has changed since the write was
-    /// authorized.
-    Outdated,
-    /// Nothing was written: the lease belongs to another user.
-    NotOwner(NotOwner),
-    /// The change to users, roles or tokens was refused.
-    AccessRefused(AccessRefusal),
-    /// A nested transaction was executed.
-    Nested(TxnPath),
-    /// Nothing was written: an operation of a nested transaction cannot be executed.
-    PartRefused(PartRefusal),
-    /// The history was compacted. `revision` is the store's current revision.
-    Compacted { revision: Revision },
-    /// Nothing was compacted: there is no history before the requested revision.
-    AlreadyCompacted,
-    /// Nothing was compacted: the requested revision is in the future.
-    RevisionToCome,
-    /// The result for each lease of a batch of keep-alives, in the order of the request.
-    Renewals(Vec<Renewal>),
-    /// Like `Deleted`, but the delete reached its limit and left keys in its range.
-    PartlyDeleted { count: u64, revision: Revision },
-}
-
-impl Outcome {
-    /// Returns the outcome without version metadata, in the form that all stores share.
-    #[inline]
-    pub fn unstamped(self) -> Outcome {
-        match self {
-            Outcome::Stamped { outcome, .. } => *outcome,
-            outcome => outcome,
         }
     }
 }

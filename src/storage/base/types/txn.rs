@@ -35,4 +35,10 @@ pub enum TxnResult {
     /// from one gets this. The HTTP API also returns it if the results of a transaction that wrote exceed the memory
     /// available for responses.
     Forgotten,
+    /// The result of an add, with the new value.
+    Added {
+        value: i64,
+        create_revision: Revision,
+        version: u64,
+    },
 }

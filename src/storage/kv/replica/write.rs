@@ -75,6 +75,8 @@ impl Batch<'_> {
             | Operation::DeleteRangeUpTo { .. }
             | Operation::Txn(_)
             | Operation::TxnKeepingExpiry { .. }
+            | Operation::ExtendedTxn(_)
+            | Operation::Modify { .. }
             | Operation::LeaseGrant { .. }
             | Operation::LeaseGrantAs { .. }
             | Operation::Nested(_) => true,

@@ -153,6 +153,8 @@ impl Model {
             | Operation::ClockStep { .. }
             | Operation::PutKeepingExpiry { .. }
             | Operation::TxnKeepingExpiry { .. }
+            | Operation::ExtendedTxn(_)
+            | Operation::Modify { .. }
             | Operation::Tick
             | Operation::ExpireWithGrace { .. }
             | Operation::RewindLeaseClock { .. }

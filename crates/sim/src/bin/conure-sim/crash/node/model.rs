@@ -71,6 +71,8 @@ impl State {
             | Operation::ClockStep { .. }
             | Operation::PutKeepingExpiry { .. }
             | Operation::TxnKeepingExpiry { .. }
+            | Operation::ExtendedTxn(_)
+            | Operation::Modify { .. }
             | Operation::Tick
             | Operation::ExpireWithGrace { .. }
             | Operation::RewindLeaseClock { .. }

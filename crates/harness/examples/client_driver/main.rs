@@ -1,6 +1,8 @@
 //! The Rust driver of the clients' conformance suite. `clients/conformance/driver.py` describes the protocol.
 #![allow(clippy::disallowed_methods, reason = "a test program with real files and randomness")]
 
+mod recipes;
+
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -29,20 +31,27 @@ async fn main() {
         lock: None,
         leadership: None,
     };
+    let mut mirror = None;
     for request in lines {
+        if let Some(response) = recipes::execute_on_mirror(&driver.db, &mut mirror, &request).await
+        {
+            println!("{response}");
+            continue;
+        }
         let response = match driver.execute(&request).await {
             Ok(result) => json!({ "result": result }),
-            Err(RecipeError::Client(error)) => {
-                let code = error.problem().map_or("unreachable", |problem| &problem.code);
-                let applied =
-                    if error.was_applied() { json!("yes") } else { json!(error.applied()) };
-                let kind = format!("{:?}", error.kind());
-                json!({ "error": code, "applied": applied, "type": kind, "message": error.to_string() })
-            }
+            Err(RecipeError::Client(error)) => failure(&error),
             Err(_) => json!({ "error": "lease_lost", "applied": "no", "type": "LeaseLost" }),
         };
         println!("{response}");
     }
+}
+
+fn failure(error: &ClientError) -> Value {
+    let code = error.problem().map_or("unreachable", |problem| &problem.code);
+    let applied = if error.was_applied() { json!("yes") } else { json!(error.applied()) };
+    let kind = format!("{:?}", error.kind());
+    json!({ "error": code, "applied": applied, "type": kind, "message": error.to_string() })
 }
 
 fn connect(config: &Request) -> Client {
@@ -116,6 +125,9 @@ impl Driver {
                 json!(try_join_all((0..count).map(|_| increment(db, &key))).await?.len())
             }
             "txn" => self.txn(key, value, revision, keeps).await?,
+            op @ ("add" | "order" | "buy" | "touch" | "copy" | "rename") => {
+                recipes::modify(db, op, request).await?
+            }
             "burst" => {
                 let puts = (0..count).map(|_| db.put(&key, value.clone(), condition));
                 json!(join_all(puts).await.iter().filter(|put| put.is_err()).count())
@@ -169,7 +181,7 @@ impl Driver {
                 (_, Some(lock), _) => json!(lock.release().await?),
                 (.., leadership) => json!(leadership.unwrap().resign().await?),
             },
-            op => json!(self.open(op, key, read, request.0["reverse"] == true).await?),
+            op => json!(self.open(op, key, read, request).await?),
         })
     }
 
@@ -178,7 +190,7 @@ impl Driver {
         op: &str,
         key: Vec<u8>,
         read: ReadOptions,
-        reverse: bool,
+        request: &Request,
     ) -> Result<(), ClientError> {
         self.watcher = None;
         self.items = match op {
@@ -186,10 +198,14 @@ impl Driver {
                 let items = self.db.items(Scan {
                     prefix: key.into(),
                     limit: Some(3),
-                    reverse,
+                    reverse: request.0["reverse"] == true,
                     read,
                     ..Scan::default()
                 });
+                let items = match request.parsed::<String>("contains") {
+                    Some(substring) => items.containing(substring),
+                    None => items,
+                };
                 stream::try_unfold(items, async |mut items| {
                     Ok(items.next().await?.map(|next| (item(&next), items)))
                 })
