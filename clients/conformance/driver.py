@@ -6,6 +6,10 @@ are decimal strings. Most operations are those of the library. The others are:
 
 * `scan` (in pages of three), `watch`, `history` and `observe` open an iterator, and `take` reads `count` items of it.
 * `increment` runs `count` updates of a counter concurrently, and `burst` as many puts. It returns how many failed.
+* `add` adds the number in `value`, with a minimum of 0. `order` does that to the key and to `to` in a transaction.
+  Both return text, and for a crossed bound the key and its value.
+* `buy` takes 1 in `count` threads, and returns the sums.
+* `mirror` opens a mirror, and sums its values in every state. `mirrored` waits for `revision` and reports on it.
 * `contend` makes `count` threads or tasks take one lock, and returns how many held it at once.
 * `outlast` holds a scoped lock until it is lost.
 * `position` and `close_watch` apply to the last watch opened with `handle`. The latter closes it during a wait.

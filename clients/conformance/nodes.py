@@ -107,7 +107,7 @@ class Cluster(list):
 
 
 @contextlib.contextmanager
-def running(directory, size=3, secure=False, kvs=False):
+def running(directory, size=3, secure=False, kvs=False, flags=()):
     nodes = Cluster(Node(directory, f"node{number + 1}") for number in range(size))
     if secure:
         for name in "secret", "token":
@@ -116,7 +116,7 @@ def running(directory, size=3, secure=False, kvs=False):
             subprocess.run([BIN / "conure-db", "cert", *args], cwd=directory, check=True, capture_output=True)
     with contextlib.ExitStack() as stack:
         for node in nodes:
-            node.args += ["--etcd-addr", node.etcd, "--cluster", ",".join(it.raft for it in nodes)]
+            node.args += ["--etcd-addr", node.etcd, "--cluster", ",".join(it.raft for it in nodes), *flags]
             if secure:
                 node.args += [
                     f"--tls-dir=certs/{node.name}",
@@ -169,7 +169,12 @@ class Proxy:
     def accept(self):
         with contextlib.suppress(OSError):
             while True:
-                client, server = self.listener.accept()[0], socket.create_connection(self.node.http.split(":"))
+                client = self.listener.accept()[0]
+                try:
+                    server = socket.create_connection(self.node.http.split(":"))
+                except ConnectionError:
+                    client.close()
+                    continue
                 self.connections += 1
                 for args in (client, server, False), (server, client, True):
                     threading.Thread(target=self.copy, args=args, daemon=True).start()

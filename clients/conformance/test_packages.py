@@ -1,4 +1,4 @@
-"""The installed packages: the programs of docs/CLIENTS.md, CommonJS, Jest and a browser."""
+"""The installed packages: the programs of the manual, CommonJS, Jest and a browser."""
 
 import os
 import queue
@@ -18,6 +18,8 @@ from nodes import running
 
 ROOT = Path(__file__).parents[2]
 EXAMPLES = re.findall(r"^```(python|ts|go)\n(.*?)^```", (ROOT / "docs/CLIENTS.md").read_text(), re.S | re.M)
+RECIPES = re.findall(r"^```python\n(.*?)^```", (ROOT / "docs/RECIPES.md").read_text(), re.S | re.M)
+EXAMPLES.append(("python", "\n".join(RECIPES)))
 TSC = ROOT / "clients/typescript/node_modules/.bin/tsc"
 COMMANDS = {
     "python": ("example.py", "mypy --strict example.py >&2 && python example.py"),

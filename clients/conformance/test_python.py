@@ -138,3 +138,25 @@ def test_stopped_loop_blocks_no_other(cluster, key):
     asyncio.run(main())
     loop.run_until_complete(asyncio.gather(*stalled, return_exceptions=True))
     loop.close()
+
+
+def test_mirror_continues_in_a_forked_child(cluster, key):
+    program = f"""
+config = db.mirror({key})
+if os.fork() == 0:
+    config.wait_for(db.put({key}, "child"))
+    sys.exit(config.get({key}).text != "child")
+assert os.wait()[1] == 0
+config.wait_for(db.put({key}, "parent"))
+"""
+    run_program(cluster, program)
+
+
+def test_mirror_ends_when_it_is_closed_or_dropped(db, cluster, key):
+    with ThreadPoolExecutor() as pool, db.mirror(key) as config:
+        changes = config.changes()
+        assert len(next(changes)) == 0
+        waiting = pool.submit(list, changes)
+    assert waiting.result() == [] and not config.is_current
+    db.mirror(key)
+    until(lambda: all("\nconuredb_watchers 0\n" in node.call("GET", "/metrics").text for node in cluster))

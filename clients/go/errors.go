@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 )
 
 // The kinds of [Error], for [errors.Is].
@@ -16,6 +17,7 @@ var (
 	ErrAccessDenied    = errors.New("conuredb: access denied")
 	ErrLeaseLost       = errors.New("conuredb: the lease has ended, or may have")
 	ErrLocked          = errors.New("conuredb: the lock is taken")
+	ErrMirrorTooLarge  = errors.New("conuredb: the mirror exceeds its limit")
 )
 
 // Applied tells whether any attempt of a failed write took effect.
@@ -30,7 +32,8 @@ const (
 
 // Error is a failed call. It wraps the error of the network or of the context, if there is one.
 type Error struct {
-	// Code is the server's error code, or "unreachable", "aborted", "bad_response", "lease_lost" or "locked".
+	// Code is the server's error code, or "unreachable", "aborted", "bad_response", "lease_lost", "locked"
+	// or "mirror_too_large".
 	Code    string
 	Detail  string
 	Applied Applied
@@ -48,9 +51,22 @@ func (e *Error) Is(target error) bool { return target == e.kind }
 
 func (e *Error) Unwrap() error { return e.cause }
 
+// OutOfBounds is the cause of an [ErrConditionFailed] if an add would cross [Min] or [Max], for [errors.As].
+type OutOfBounds struct {
+	// Key is the counter, Current its value, and TTL the time until it expires, or 0.
+	Key     string
+	Current int64
+	TTL     time.Duration
+}
+
+func (e *OutOfBounds) Error() string {
+	return fmt.Sprintf("conuredb: the counter %q is %d", e.Key, e.Current)
+}
+
 var kinds = map[string]error{
 	"key_not_found":    ErrNotFound,
 	"condition_failed": ErrConditionFailed,
+	"out_of_bounds":    ErrConditionFailed,
 	"revision_trimmed": ErrHistoryTrimmed,
 	"unauthorized":     ErrAccessDenied,
 	"forbidden":        ErrAccessDenied,
@@ -61,7 +77,10 @@ var kinds = map[string]error{
 func responseError(server string, status int, body []byte) *Error {
 	var problem struct {
 		Error
-		Status int
+		record
+		Status  int
+		Current int64 `json:"current_value,string"`
+		TTLMs   int64 `json:"ttl_ms"`
 	}
 	e := &problem.Error
 	if json.Unmarshal(body, &problem) == nil && e.Code != "" && e.Applied != "" {
@@ -74,6 +93,12 @@ func responseError(server string, status int, body []byte) *Error {
 		}
 	}
 	e.Detail, e.kind = server+": "+e.Detail, kinds[e.Code]
+	switch e.Code {
+	case "out_of_bounds":
+		e.cause = &OutOfBounds{problem.item().Key, problem.Current, time.Duration(problem.TTLMs) * time.Millisecond}
+	case "method_not_allowed":
+		e.Detail += "; this server may be older than the client, and need an upgrade"
+	}
 	if slices.Contains([]int{307, 408, 429, 502, 503, 504}, status) {
 		e.kind = ErrUnavailable
 	}

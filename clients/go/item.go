@@ -13,7 +13,7 @@ type Item struct {
 	// Revision is that of the key's last write.
 	Revision, CreateRevision, Version uint64
 	Lease                             string
-	// TTL is the time until the key expires, or 0. Only [Client.Get] reports it.
+	// TTL is the time until the key expires, or 0. [Client.Get] and [Client.Touch] report it.
 	TTL time.Duration
 }
 

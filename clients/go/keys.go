@@ -14,9 +14,13 @@ import (
 
 // Get returns a key, or [ErrNotFound].
 func (c *Client) Get(ctx context.Context, key string, options ...Option) (Item, error) {
+	return fetchItem(ctx, c.send, http.MethodGet, key, options)
+}
+
+func fetchItem(ctx context.Context, send func(context.Context, *call) error, method, key string, options []Option) (Item, error) {
 	var found record
-	r := newCall(http.MethodGet, "/kv", url.Values{"key": {key}}, &found, options...)
-	if err := c.send(ctx, r); err != nil {
+	r := newCall(method, "/kv", url.Values{"key": {key}}, &found, options...)
+	if err := send(ctx, r); err != nil {
 		return Item{}, err
 	}
 	item := found.item()

@@ -25,6 +25,15 @@ func IfRevision(revision uint64) Option {
 // IfAbsent makes a put fail with [ErrConditionFailed] if the key exists.
 func IfAbsent() Option { return func(r *call) { r.header.Set("If-None-Match", "*") } }
 
+// Min makes an add fail with [OutOfBounds] instead of storing a lower sum.
+func Min(sum int64) Option { return parameter("min", sum) }
+
+// Max makes an add fail with [OutOfBounds] instead of storing a higher sum.
+func Max(sum int64) Option { return parameter("max", sum) }
+
+// Overwrite lets a copy or rename replace an existing key.
+func Overwrite() Option { return parameter("overwrite", true) }
+
 // AtRevision reads an earlier state.
 func AtRevision(revision uint64) Option { return parameter("revision", revision) }
 
@@ -45,6 +54,9 @@ func Start(key string) Option { return parameter("start", key) }
 // End sets the exclusive end of a scan.
 func End(key string) Option { return parameter("end", key) }
 
+// Contains restricts a scan to the keys that contain a text.
+func Contains(text string) Option { return parameter("contains", text) }
+
 // Reverse scans in descending order.
 func Reverse() Option { return parameter("reverse", true) }
 
@@ -56,6 +68,9 @@ func PageSize(keys int) Option { return parameter("limit", keys) }
 
 // FromRevision sets the first revision that a watch delivers.
 func FromRevision(revision uint64) Option { return parameter("from_revision", revision) }
+
+// MaxBytes limits the keys and values of a mirror, plus 256 bytes per key. The default is 64 MiB.
+func MaxBytes(limit int) Option { return func(r *call) { r.maxBytes = limit } }
 
 func parameter(name string, value any) Option {
 	return func(r *call) { r.query.Set(name, fmt.Sprint(value)) }

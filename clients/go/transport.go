@@ -38,6 +38,7 @@ type call struct {
 	result       any           // receives the JSON response
 	isStream     bool
 	isWrite      bool
+	maxBytes     int // of a mirror
 	lane         lane
 
 	applied  Applied

@@ -33,6 +33,8 @@ type OpResult struct {
 	Items      []Item
 	Deleted    int
 	Incomplete bool
+	// Value is the sum of an add.
+	Value int64
 }
 
 // Txn runs a transaction as one atomic write.
@@ -44,7 +46,8 @@ func (c *Client) Txn(ctx context.Context, txn Txn) (result TxnResult, err error)
 			Items           []record
 			Deleted         int
 			More, Forgotten bool
-			TooLarge        bool `json:"too_large"`
+			Value           int64 `json:",string"`
+			TooLarge        bool  `json:"too_large"`
 		}
 	}
 	r := newCall(http.MethodPost, "/txn", nil, &done)
@@ -53,7 +56,7 @@ func (c *Client) Txn(ctx context.Context, txn Txn) (result TxnResult, err error)
 	}
 	result = done.TxnResult
 	for _, op := range done.Results {
-		converted := OpResult{Deleted: op.Deleted, Incomplete: op.More || op.Forgotten || op.TooLarge}
+		converted := OpResult{Deleted: op.Deleted, Value: op.Value, Incomplete: op.More || op.Forgotten || op.TooLarge}
 		if op.Item != nil {
 			op.Items = []record{*op.Item}
 		}
@@ -90,7 +93,15 @@ func CompareVersion(key, relation string, version uint64) Compare {
 
 // OpPut stores a value. The server refuses options other than [WithTTL], [KeepTTL] and [WithLease].
 func OpPut(key string, value []byte, options ...Option) Op {
-	op := Op{"op": "put", "key_base64": encode(key), "value_base64": encode(value)}
+	return Op{"op": "put", "key_base64": encode(key), "value_base64": encode(value)}.with(options)
+}
+
+// OpAdd is like [Client.Add]. If it fails, so does the transaction, which then writes nothing.
+func OpAdd(key string, delta int64, options ...Option) Op {
+	return Op{"op": "add", "key_base64": encode(key), "delta": delta}.with(options)
+}
+
+func (op Op) with(options []Option) Op {
 	r := newCall("", "", url.Values{}, nil, options...)
 	for _, fields := range []map[string][]string{r.query, r.header} {
 		for name, values := range fields {

@@ -6,12 +6,13 @@ import inspect
 import json
 import ssl
 import sys
+import threading
 import time
 from base64 import b64decode, b64encode
 from concurrent.futures import ThreadPoolExecutor
 
 import httpx
-from conuredb import AsyncClient, Client, Error, Item, txn
+from conuredb import AsyncClient, Client, Error, Item, OutOfBounds, txn
 
 IS_ASYNC = sys.argv[1:] == ["asyncio"]
 
@@ -64,6 +65,15 @@ class Driver:
         self.held = await enter(self.stack, manager)
         return self.held
 
+    def audit(self, snapshot):
+        self.totals.add(sum(int(it.value) for it in snapshot.values()))
+
+    async def audit_all(self):
+        with contextlib.suppress(Error):
+            changes = self.mirror.changes()
+            while (snapshot := await done((anext if IS_ASYNC else next)(changes, None))) is not None:
+                self.audit(snapshot)
+
     async def execute(self, op, key="", value="", revision=None, ttl=None, lease=None, count=0, wait=None, **flags):
         db, key, value, revision = self.db, b64decode(key), b64decode(value), revision and int(revision)
         ttl = "keep" if "keep" in flags else ttl
@@ -95,6 +105,40 @@ class Driver:
                     )
                 )
                 return result.succeeded, result.results[-1].items
+            case "add" | "order":
+                try:
+                    if op == "add":
+                        return str(await done(db.add(key, int(value), min=0, ttl=ttl)))
+                    adds = [txn.add(it, int(value), min=0) for it in (key, flags["to"])]
+                    return [str(it.value) for it in (await done(db.txn(then=adds))).results]
+                except OutOfBounds as error:
+                    return f"{error.key.decode()} is {error.current}"
+            case "buy":
+
+                async def buy():
+                    with contextlib.suppress(OutOfBounds):
+                        return await done(db.add(key, -1, min=0))
+
+                return await concurrently(count, buy)
+            case "touch":
+                return await done(db.touch(key, ttl))
+            case "copy" | "rename":
+                return str(await done(getattr(db, op)(key, if_revision=revision, **flags)))
+            case "mirror":
+                self.mirror, self.totals = await done(db.mirror(key, max_bytes=count)), set()
+                self.first = self.mirror.snapshot()
+                if IS_ASYNC:
+                    self.auditor = asyncio.create_task(self.audit_all())
+                else:
+                    threading.Thread(target=run_blocking, args=[self.audit_all()], daemon=True).start()
+            case "mirrored":
+                await done(self.mirror.wait_for(revision or 0))
+                return {
+                    "current": self.mirror.is_current,
+                    "items": list(self.mirror.snapshot().values()),
+                    "changed": len(self.mirror.snapshot().changed_since(self.first)),
+                    "totals": list(self.totals.copy()),
+                }
             case "scan":
                 self.items = db.scan(key, page_size=3, revision=revision, **flags)
             case "watch":

@@ -2,9 +2,9 @@
 
 import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
-import { Client, ConureError, txn } from "conuredb";
+import { Client, ConureError, OutOfBounds, txn } from "conuredb";
 
-let config, db, items, held;
+let config, db, items, held, mirror, first, totals;
 
 const base64 = (bytes) => Buffer.from(bytes).toString("base64");
 
@@ -20,6 +20,14 @@ async function connect({ servers, cert, cert_key, ...options }) {
   const { Agent, fetch } = await import("undici");
   const dispatcher = new Agent({ connect: { cert: readFileSync(cert), key: readFileSync(cert_key) } });
   return new Client(servers, { ...options, fetch: (url, init) => fetch(url, { ...init, dispatcher }) });
+}
+
+const crossed = (error) =>
+  error instanceof OutOfBounds ? `${error.keyText} is ${error.current}` : Promise.reject(error);
+
+async function audit() {
+  for await (const snapshot of mirror.changes())
+    totals.add([...snapshot].reduce((sum, it) => sum + Number(it.text), 0));
 }
 
 const operations = {
@@ -43,7 +51,39 @@ const operations = {
     );
     return [succeeded, results.at(-1).items];
   },
-  scan: ({ key, revision, reverse }) => void (items = db.scan({ prefix: key, pageSize: 3, revision, reverse })),
+  add: ({ key, value, ttl }) => db.add(key, BigInt(value), { min: 0, ttl }).catch(crossed),
+  order: ({ key, value, to }) =>
+    db
+      .txn(
+        [],
+        [key, to].map((it) => txn.add(it, BigInt(value), { min: 0 })),
+      )
+      .then((done) => done.results.map((it) => it.value), crossed),
+  buy: ({ key, count }) =>
+    Promise.all(
+      Array.from({ length: count }, () =>
+        db.add(key, -1, { min: 0 }).then(Number, async (error) => void (await crossed(error))),
+      ),
+    ),
+  touch: ({ key, ttl }) => db.touch(key, ttl),
+  copy: ({ key, to, overwrite, revision }) => db.copy(key, to, { overwrite, ifRevision: revision }),
+  rename: ({ key, to, overwrite, revision }) => db.rename(key, to, { overwrite, ifRevision: revision }),
+  async mirror({ key, count }) {
+    mirror = await db.mirror(key, { maxBytes: count });
+    [first, totals] = [mirror.snapshot(), new Set()];
+    audit().catch(() => {});
+  },
+  async mirrored({ revision = 0n }) {
+    await mirror.waitFor(revision);
+    return {
+      current: mirror.isCurrent,
+      items: [...mirror.snapshot()],
+      changed: mirror.snapshot().changedSince(first).length,
+      totals: [...totals],
+    };
+  },
+  scan: ({ key, revision, reverse, contains }) =>
+    void (items = db.scan({ prefix: key, pageSize: 3, contains, revision, reverse })),
   watch: ({ key, revision }) => void (items = db.watch({ prefix: key, fromRevision: revision })),
   history: ({ key }) => void (items = db.history(key)),
   observe: ({ key }) => void (items = db.observe(key)),

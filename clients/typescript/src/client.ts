@@ -1,5 +1,6 @@
 import { Keys } from "./keys.js";
 import { Lease, Lock, nextChange, readQueue } from "./lease.js";
+import { Mirror, type MirrorOptions } from "./mirror.js";
 import { DEADLINE, type Data, type Item, type Options, concat } from "./model.js";
 import { closable } from "./watch.js";
 
@@ -15,6 +16,11 @@ const electionPrefix = (name: Data): Uint8Array => concat("election/", name, "/"
 
 /** A client that fails over between its servers, and applies each write once however often it is retried. */
 export class Client extends Keys {
+  /** Loads the keys with a prefix, and keeps them current until the mirror is closed. `signal` ends only the load. */
+  async mirror(prefix: Data, options: MirrorOptions = {}): Promise<Mirror> {
+    return new Mirror(this.transport, options).load(prefix, options.signal);
+  }
+
   /** Grants a lease of `ttl` seconds, and keeps it alive. */
   lease(ttl = DEFAULT_TTL, { signal }: Options = {}): Promise<Lease> {
     return new Lease(this, ttl).start(ttl, { signal });

@@ -1,3 +1,5 @@
+import { Item, type Wire } from "./model.js";
+
 export type Applied = "no" | "unknown" | "yes";
 
 /** A failed call. */
@@ -6,7 +8,7 @@ export class ConureError extends Error {
 
   constructor(
     message: string,
-    /** The server's error code, or `unreachable`, `aborted`, `closed`, `bad_response`, `lease_lost` or `too_many_connections`. */
+    /** The server's error code, or `unreachable`, `aborted`, `closed`, `bad_response`, `lease_lost`, `mirror_too_large` or `too_many_connections`. */
     readonly code: string,
     /** Whether any attempt of a write took effect. */
     public applied: Applied = "no",
@@ -21,6 +23,25 @@ export class Unavailable extends ConureError {}
 
 /** The key is not as `ifRevision` or `ifAbsent` requires. */
 export class ConditionFailed extends ConureError {}
+
+/** An add would cross `min` or `max`. */
+export class OutOfBounds extends ConditionFailed {
+  /** The key of the counter. */
+  readonly key: Uint8Array;
+  readonly keyText: string;
+  /** Its value. */
+  readonly current: bigint;
+  /** The seconds until it expires. */
+  readonly ttl?: number;
+
+  /** @internal */
+  constructor(message: string, problem: Wire & { current_value: string; ttl_ms?: number }) {
+    super(message, "out_of_bounds");
+    ({ key: this.key, keyText: this.keyText } = new Item(problem));
+    this.current = BigInt(problem.current_value);
+    this.ttl = problem.ttl_ms === undefined ? undefined : problem.ttl_ms / 1000;
+  }
+}
 
 /** The revision is no longer retained, or its store was replaced. Read the keys again, and continue from there. */
 export class HistoryTrimmed extends ConureError {}
@@ -64,9 +85,12 @@ export function fromResponse(server: string, status: number, body: string): Conu
   try {
     const document = JSON.parse(body);
     if (document.code && document.applied) problem = document;
+    if (problem.code === "out_of_bounds") return new OutOfBounds(`${server}: ${problem.detail}`, document);
   } catch {
     // The body is not JSON.
   }
+  if (problem.code === "method_not_allowed")
+    problem.detail += "; this server may be older than the client, and need an upgrade";
   const Class = TRANSIENT_STATUSES.includes(problem.status) ? Unavailable : (CLASSES[problem.code] ?? ConureError);
   return new Class(`${server}: ${problem.detail}`, problem.code, problem.applied);
 }

@@ -2,6 +2,7 @@
 
 import { hasCode } from "./errors.js";
 import {
+  type Bounds,
   type Change,
   DEADLINE,
   type Data,
@@ -10,7 +11,9 @@ import {
   type Options,
   type Wire,
   base64,
+  bounds,
   duration,
+  integer,
   lifetime,
   parse,
   stringify,
@@ -18,7 +21,7 @@ import {
   toBytes,
   toChange,
 } from "./model.js";
-import { type ClientOptions, Transport } from "./transport.js";
+import { type ClientOptions, type Reply, Transport } from "./transport.js";
 import type { Compare, Op, Result } from "./txn.js";
 import { backoffMs, sleep } from "./waiting.js";
 import { type Watch, openWatch } from "./watch.js";
@@ -36,11 +39,22 @@ export interface PutOptions extends Options, Lifetime {
   ifAbsent?: boolean;
 }
 
+export interface AddOptions extends Options, Bounds {}
+
+export interface CopyOptions extends Options {
+  /** Replaces the new key if it exists. */
+  overwrite?: boolean;
+  /** A condition on the original key. */
+  ifRevision?: bigint;
+}
+
 export interface ScanOptions extends ReadOptions {
   prefix?: Data;
   start?: Data;
   /** Exclusive. */
   end?: Data;
+  /** A part of the key. */
+  contains?: Data;
   reverse?: boolean;
   keysOnly?: boolean;
   pageSize?: number;
@@ -55,6 +69,7 @@ type WireResult = {
   item?: Wire;
   items?: Wire[];
   deleted?: number;
+  value?: string;
   more?: boolean;
   too_large?: boolean;
   forgotten?: boolean;
@@ -70,27 +85,20 @@ export class Keys {
 
   /** Returns the key, or null if it does not exist. */
   async get(key: Data, options: ReadOptions = {}): Promise<Item | null> {
-    try {
-      const call = {
-        target: target("/kv", { key, ...reading(options) }),
-        headers: { Accept: "application/json" },
-        signal: options.signal,
-        deadline: options[DEADLINE],
-      };
-      const { text, response } = await this.transport.send(call);
-      const ttl = response.headers.get("x-conure-ttl");
-      return new Item(parse(text), ttl ? parseInt(ttl) / 1000 : undefined);
-    } catch (error) {
-      if (hasCode(error, "key_not_found")) return null;
-      throw error;
-    }
+    const call = {
+      target: target("/kv", { key, ...reading(options) }),
+      headers: { Accept: "application/json" },
+      signal: options.signal,
+      deadline: options[DEADLINE],
+    };
+    return toItem(this.transport.send(call));
   }
 
   /** Stores a value, and returns the revision. Without `ttl`, `lease` or `keepTtl` the key becomes permanent. */
   async put(key: Data, value: Data, options: PutOptions = {}): Promise<bigint> {
     // The copy keeps a retry identical if the caller reuses its buffer.
     const body = typeof value === "string" ? value : toBytes(value).slice();
-    const { response } = await this.transport.write({
+    const reply = await this.transport.write({
       method: "PUT",
       target: target("/kv", { key, ...lifetime(options) }),
       body,
@@ -98,7 +106,7 @@ export class Keys {
       signal: options.signal,
       deadline: options[DEADLINE],
     });
-    return BigInt(response.headers.get("x-conure-revision") ?? 0);
+    return revisionOf(reply);
   }
 
   async putJson(key: Data, value: unknown, options?: PutOptions): Promise<bigint> {
@@ -121,6 +129,28 @@ export class Keys {
     return JSON.parse(
       (await this.transport.write({ method: "DELETE", target: target("/kv", { prefix }), signal })).text,
     ).deleted;
+  }
+
+  /** Adds to a counter atomically and returns the sum, or throws `OutOfBounds`. A missing key counts as 0. */
+  async add(key: Data, delta: number | bigint = 1, options: AddOptions = {}): Promise<bigint> {
+    return BigInt(
+      JSON.parse((await this.#modify({ key, add: integer(delta), ...bounds(options) }, options)).text).value,
+    );
+  }
+
+  /** Makes a key expire in `ttl` seconds and returns it, or null if it does not exist. */
+  async touch(key: Data, ttl: number, { signal }: Options = {}): Promise<Item | null> {
+    return toItem(this.#modify({ key, ttl: duration(ttl) ?? "" }, { signal }));
+  }
+
+  /** Copies a value and its expiry, and returns the revision. Without `overwrite`, `to` must not exist. */
+  async copy(key: Data, to: Data, options: CopyOptions = {}): Promise<bigint> {
+    return revisionOf(await this.#modify({ key, copy_to: toBytes(to), overwrite: options.overwrite }, options));
+  }
+
+  /** Like `copy`, and deletes `key` in the same revision. */
+  async rename(key: Data, to: Data, options: CopyOptions = {}): Promise<bigint> {
+    return revisionOf(await this.#modify({ key, rename_to: toBytes(to), overwrite: options.overwrite }, options));
   }
 
   /** Replaces a value with `change(old)` atomically, keeping its expiry. A conflict calls `change` again. */
@@ -159,10 +189,11 @@ export class Keys {
     });
     const done = parse<{ succeeded: boolean; revision: string; results: WireResult[] }>(text);
     const results = done.results.map(
-      ({ item, items = item ? [item] : [], deleted = 0, more, too_large, forgotten }) => ({
+      ({ item, items = item ? [item] : [], deleted = 0, more, too_large, forgotten, value }) => ({
         items: items.map((it) => new Item(it)),
         deleted,
         incomplete: Boolean(more || too_large || forgotten),
+        ...(value !== undefined && { value: BigInt(value) }),
       }),
     );
     return { succeeded: done.succeeded, revision: BigInt(done.revision), results };
@@ -177,8 +208,8 @@ export class Keys {
   async *scan(options: ScanOptions = {}): AsyncGenerator<Item, void> {
     if (typeof options !== "object" || ArrayBuffer.isView(options))
       throw new TypeError('scan takes options, such as { prefix: "app/" }');
-    const { prefix = "", start, end, reverse, keysOnly, pageSize = 1000 } = options;
-    for (let query: object = { prefix, start, end, reverse, keys_only: keysOnly }; ;) {
+    const { prefix = "", start, end, contains, reverse, keysOnly, pageSize = 1000 } = options;
+    for (let query: object = { prefix, start, end, contains, reverse, keys_only: keysOnly }; ;) {
       const { items, next } = await this.#page({ ...reading(options), ...query, limit: pageSize }, options);
       for (const item of items) yield new Item(item);
       if (!next) return;
@@ -226,8 +257,26 @@ export class Keys {
     );
   }
 
+  #modify(query: Parameters<typeof target>[1], options: PutOptions): Promise<Reply> {
+    const headers = { Accept: "application/json", ...condition(options) };
+    return this.transport.write({ method: "POST", target: target("/kv", query), headers, signal: options.signal });
+  }
+
   async #page(query: Parameters<typeof target>[1], { signal, [DEADLINE]: deadline }: Options): Promise<Page> {
     return parse((await this.transport.send({ target: target("/kv", query), signal, deadline })).text);
+  }
+}
+
+const revisionOf = ({ response }: Reply): bigint => BigInt(response.headers.get("x-conure-revision") ?? 0);
+
+async function toItem(reply: Promise<Reply>): Promise<Item | null> {
+  try {
+    const { text, response } = await reply;
+    const ttl = response.headers.get("x-conure-ttl");
+    return new Item(parse(text), ttl ? parseInt(ttl) / 1000 : undefined);
+  } catch (error) {
+    if (hasCode(error, "key_not_found")) return null;
+    throw error;
   }
 }
 

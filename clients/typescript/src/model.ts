@@ -39,7 +39,7 @@ export class Item {
   readonly createRevision: bigint;
   readonly version: number;
   readonly lease?: string;
-  /** The seconds until the key expires. Only `get` reports it. */
+  /** The seconds until the key expires. `get` and `touch` report it. */
   readonly ttl?: number;
 
   /** @internal */
@@ -95,6 +95,26 @@ export function lifetime({ ttl, lease, keepTtl }: Lifetime): { ttl?: string; lea
   return { ttl: keepTtl || `${ttl}` === "keep" ? "keep" : duration(ttl), lease };
 }
 
+/** The options of an add. */
+export interface Bounds {
+  /** The lowest and the highest sum that may be stored. */
+  min?: number | bigint;
+  max?: number | bigint;
+  /** The seconds after which the key expires, if the add creates it. */
+  ttl?: number;
+}
+
+export const bounds = ({ min, max, ttl }: Bounds): Record<string, string | undefined> => ({
+  min: integer(min),
+  max: integer(max),
+  ttl: duration(ttl),
+});
+
+export function integer(number?: number | bigint): string | undefined {
+  if (number === undefined || typeof number === "bigint" || Number.isSafeInteger(number)) return number?.toString();
+  throw new TypeError(`expected a bigint or an integer below 2^53, got ${number}`);
+}
+
 export function toBytes(data: Data): Uint8Array {
   if (typeof data === "string") return encoder.encode(data);
   if (ArrayBuffer.isView(data)) return new Uint8Array(data.buffer, data.byteOffset, data.byteLength);
@@ -119,7 +139,7 @@ export function target(path: string, query: Record<string, Data | number | bigin
   return `${path}?${pairs.join("&")}`;
 }
 
-function toByteString(data: Data): string {
+export function toByteString(data: Data): string {
   const bytes = toBytes(data);
   let string = "";
   for (let at = 0; at < bytes.length; at += 8192) string += String.fromCharCode(...bytes.subarray(at, at + 8192));

@@ -1,6 +1,6 @@
 // The comparisons, operations and results of `Client.txn`.
 
-import { type Data, type Item, type Lifetime, base64, lifetime } from "./model.js";
+import { type Bounds, type Data, type Item, type Lifetime, base64, bounds, integer, lifetime } from "./model.js";
 
 export type Relation = "=" | "!=" | "<" | "<=" | ">" | ">=";
 export type Compare = Readonly<{ is: Relation; [field: string]: unknown }>;
@@ -10,8 +10,8 @@ export interface Result {
   /** Whether all comparisons held. */
   succeeded: boolean;
   revision: bigint;
-  /** What each operation read or deleted. If `incomplete`, read the keys again at `revision`. */
-  results: { items: Item[]; deleted: number; incomplete: boolean }[];
+  /** What each operation read or deleted, or the `value` after an add. If `incomplete`, read the keys again at `revision`. */
+  results: { items: Item[]; deleted: number; incomplete: boolean; value?: bigint }[];
 }
 
 const compare = (key: Data, is: Relation, operand: object): Compare => ({ key_base64: base64(key), is, ...operand });
@@ -27,6 +27,11 @@ export const version = (key: Data, is: Relation, operand: number): Compare => co
 
 export function put(key: Data, data: Data, options: Lifetime = {}): Op {
   return { op: "put", key_base64: base64(key), value_base64: base64(data), ...lifetime(options) };
+}
+
+/** Like `Client.add`. If it fails, the transaction throws and writes nothing. */
+export function add(key: Data, delta: number | bigint = 1, options: Bounds = {}): Op {
+  return { op: "add", key_base64: base64(key), delta: integer(delta), ...bounds(options) };
 }
 
 export const get = (key: Data): Op => ({ op: "get", key_base64: base64(key) });

@@ -10,7 +10,7 @@ const IDLE_TIMEOUT_MS = 40_000;
 /** After a node has reported an outage, a load balancer may refuse the watch, or pass it to nodes that hang. */
 const OUTAGE_TIMEOUT_MS = 120_000;
 
-const CLUSTER_ID = "X-Conure-Cluster-Id";
+export const CLUSTER_ID = "X-Conure-Cluster-Id";
 
 /** The changes of a key or prefix. The iteration ends only with an error, or when it is closed, as `break` does. */
 export interface Watch extends AsyncGenerator<Change, void> {
@@ -120,8 +120,8 @@ async function* follow(
   }
 }
 
-/** Parses server-sent events until the stream ends, breaks or falls silent. The first must arrive by `deadline`. */
-async function* blocks(
+/** Parses server-sent events until the stream ends, breaks or falls silent. The first must arrive by `deadline`. @internal */
+export async function* blocks(
   transport: Transport,
   { server, response, close: abort }: Reply,
   deadline: number,

@@ -22,14 +22,15 @@ import (
 )
 
 type request struct {
-	Op, Lease, User, Password, Token, CA, Cert           string
-	CertKey                                              string `json:"cert_key"`
-	Servers                                              []string
-	Key, Value                                           []byte
-	Revision                                             uint64 `json:",string"`
-	TTL, Wait, Timeout                                   float64
-	Count                                                int
-	Stale, Absent, Reverse, Bare, Keep, Canceled, Handle bool
+	Op, Lease, User, Password, Token, CA, Cert, To, Contains string
+	CertKey                                                  string `json:"cert_key"`
+	Servers                                                  []string
+	Key, Value                                               []byte
+	Revision                                                 uint64 `json:",string"`
+	TTL, Wait, Timeout                                       float64
+	Count                                                    int
+	Stale, Absent, Reverse, Bare, Keep, Canceled, Handle     bool
+	Overwrite                                                bool
 }
 
 type object = map[string]any
@@ -180,7 +181,7 @@ func execute(r request) (result any, err error) {
 	case "time_puts":
 		result = timePuts(r).Seconds()
 	default:
-		panic(r.Op)
+		return executeRecipe(key, r)
 	}
 	return result, err
 }
@@ -198,6 +199,8 @@ func (r request) options(withRevision func(uint64) conuredb.Option) (options []c
 	add(r.Keep, conuredb.KeepTTL())
 	add(r.Absent, conuredb.IfAbsent())
 	add(r.Reverse, conuredb.Reverse())
+	add(r.Overwrite, conuredb.Overwrite())
+	add(r.Contains != "", conuredb.Contains(r.Contains))
 	return options
 }
 

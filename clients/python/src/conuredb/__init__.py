@@ -9,11 +9,14 @@ Keys and values are bytes; text is encoded as UTF-8. Durations are seconds.
 from . import txn
 from ._async.client import AsyncClient
 from ._async.lease import AsyncLease, AsyncLock
+from ._async.mirror import AsyncMirror
 from ._async.watch import AsyncWatch
-from ._errors import AccessDenied, ConditionFailed, Error, HistoryTrimmed, LeaseLost, Unavailable
+from ._errors import AccessDenied, ConditionFailed, Error, HistoryTrimmed, LeaseLost, OutOfBounds, Unavailable
+from ._mirror import Snapshot
 from ._model import Event, Item
 from ._sync.client import Client
 from ._sync.lease import Lease, Lock
+from ._sync.mirror import Mirror
 from ._sync.watch import Watch
 
 __all__ = [
@@ -21,6 +24,7 @@ __all__ = [
     "AsyncClient",
     "AsyncLease",
     "AsyncLock",
+    "AsyncMirror",
     "AsyncWatch",
     "Client",
     "ConditionFailed",
@@ -31,6 +35,9 @@ __all__ = [
     "Lease",
     "LeaseLost",
     "Lock",
+    "Mirror",
+    "OutOfBounds",
+    "Snapshot",
     "Unavailable",
     "Watch",
     "txn",

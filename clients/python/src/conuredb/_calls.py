@@ -9,7 +9,7 @@ import httpx
 
 from ._cluster import UNBOUNDED, Call, Scope, backoff
 from ._errors import ConditionFailed, Error, LeaseLost
-from ._model import Data, Document, Event, Item, Ttl, duration, item_fields, target, to_bytes
+from ._model import Data, Document, Event, Item, Ttl, duration, integer, item_fields, target, to_bytes
 from .txn import Compare, Op, OpResult, Result
 
 T = TypeVar("T")
@@ -21,8 +21,16 @@ def reading(revision: int | None, stale: bool, max_stale: float | None) -> Docum
 
 
 def get(key: Data, options: Document) -> Plan[Item | None]:
+    return _item(Call("GET", target("/kv", key=key, **options)))
+
+
+def touch(key: Data, ttl: float) -> Plan[Item | None]:
+    return _item(Call("POST", target("/kv", key=key, ttl=duration(ttl)), b"", is_write=True))
+
+
+def _item(call: Call) -> Plan[Item | None]:
     try:
-        response = yield Call("GET", target("/kv", key=key, **options))
+        response = yield call
     except Error as error:
         if error.code == "key_not_found":
             return None
@@ -36,6 +44,16 @@ def put(
 ) -> Plan[int]:
     resource = target("/kv", key=key, ttl=duration(ttl), lease=lease)
     response = yield Call("PUT", resource, to_bytes(value), _condition(if_revision, if_absent), is_write=True)
+    return int(response.headers["x-conure-revision"])
+
+
+def add(key: Data, delta: int, low: int | None, high: int | None, ttl: float | None) -> Plan[int]:
+    resource = target("/kv", key=key, add=integer(delta) or "", min=integer(low), max=integer(high), ttl=duration(ttl))
+    return int((yield Call("POST", resource, b"", is_write=True)).json()["value"])
+
+
+def copy(key: Data, if_revision: int | None, **query: Data | bool) -> Plan[int]:
+    response = yield Call("POST", target("/kv", key=key, **query), b"", _condition(if_revision), is_write=True)
     return int(response.headers["x-conure-revision"])
 
 
@@ -140,4 +158,5 @@ def _condition(revision: int | None, absent: bool = False) -> dict[str, str]:
 def _op_result(result: Document) -> OpResult:
     items = [result["item"]] if result.get("item") else result.get("items", [])
     incomplete = any(result.get(name) for name in ("more", "too_large", "forgotten"))
-    return OpResult([Item(**item_fields(it)) for it in items], result.get("deleted", 0), incomplete)
+    value = int(result["value"]) if "value" in result else None
+    return OpResult([Item(**item_fields(it)) for it in items], result.get("deleted", 0), incomplete, value)

@@ -1,6 +1,7 @@
 """The errors of the client."""
 
 import json
+from base64 import b64decode
 from typing import Literal
 
 Applied = Literal["no", "unknown", "yes"]
@@ -25,6 +26,14 @@ class Unavailable(Error):
 
 class ConditionFailed(Error):
     """The key is not as `if_revision` or `if_absent` requires."""
+
+
+class OutOfBounds(ConditionFailed):
+    """An add would cross `min` or `max`. The counter `key` has the value `current`, and expires in `ttl` seconds."""
+
+    key: bytes
+    current: int
+    ttl: float | None
 
 
 class HistoryTrimmed(Error):
@@ -58,5 +67,13 @@ def from_response(server: str, status: int, body: bytes) -> Error:
     except (ValueError, KeyError, TypeError):
         code, detail = "bad_response", f"status {status} is not from ConureDB's HTTP API: {body[:200]!r}"
         applied = "no" if 300 <= status < 500 else "unknown"
+    if code == "out_of_bounds":
+        error = OutOfBounds(f"{server}: {detail}", code, applied)
+        error.key = problem["key"].encode() if "key" in problem else b64decode(problem["key_base64"])
+        error.current = int(problem["current_value"])
+        error.ttl = problem["ttl_ms"] / 1000 if "ttl_ms" in problem else None
+        return error
+    if code == "method_not_allowed":
+        detail += "; this server may be older than the client, and need an upgrade"
     kind = Unavailable if status in _TRANSIENT_STATUSES else _CLASSES.get(code, Error)
     return kind(f"{server}: {detail}", code, applied)

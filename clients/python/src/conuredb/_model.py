@@ -2,6 +2,7 @@
 
 import json
 import math
+import operator
 from base64 import b64decode
 from dataclasses import dataclass
 from typing import Any, Literal
@@ -14,7 +15,7 @@ Ttl = float | Literal["keep"] | None
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """A key and its value. `revision` is that of its last write. Only `get` reports `ttl`, the time left."""
+    """A key and its value. `revision` is that of its last write. `get` and `touch` report `ttl`, the time left."""
 
     key: bytes
     value: bytes
@@ -63,6 +64,11 @@ def to_bytes(data: Data) -> bytes:
 
 def duration(seconds: Ttl) -> str | None:
     return seconds if seconds is None or isinstance(seconds, str) else f"{math.ceil(seconds * 1000)}ms"
+
+
+def integer(number: int | None) -> str | None:
+    """Raises `TypeError` for a fraction, which `int` would round."""
+    return None if number is None else f"{operator.index(number):d}"
 
 
 def target(path: str, **query: Data | int | None) -> str:

@@ -4,7 +4,7 @@ from base64 import b64encode
 from dataclasses import dataclass
 from typing import Literal, NewType
 
-from ._model import Data, Document, Item, Ttl, duration, to_bytes
+from ._model import Data, Document, Item, Ttl, duration, integer, to_bytes
 
 Compare = NewType("Compare", Document)
 Op = NewType("Op", Document)
@@ -18,6 +18,8 @@ class OpResult:
     items: list[Item]
     deleted: int
     incomplete: bool
+    # The sum of an add.
+    value: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +54,12 @@ def version(key: Data, relation: Relation, operand: int) -> Compare:
 def put(key: Data, value: Data, *, ttl: Ttl = None, lease: str | None = None) -> Op:
     fields = {"op": "put", **_encode(key=key, value=value), "ttl": duration(ttl), "lease": lease}
     return Op({name: field for name, field in fields.items() if field is not None})
+
+
+def add(key: Data, delta: int = 1, *, min: int | None = None, max: int | None = None, ttl: float | None = None) -> Op:
+    """Like `Client.add`. If it fails, the transaction raises and writes nothing."""
+    fields = {"delta": integer(delta), "min": integer(min), "max": integer(max), "ttl": duration(ttl)}
+    return Op({"op": "add", **_encode(key=key), **{name: it for name, it in fields.items() if it is not None}})
 
 
 def get(key: Data) -> Op:

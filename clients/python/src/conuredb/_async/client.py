@@ -8,10 +8,12 @@ from contextlib import suppress
 from .. import _calls
 from .._cluster import DEFAULT_SERVER, Cluster
 from .._lease import LEAVE_TIMEOUT, Election, election_prefix, lock_prefix, read_queue
+from .._mirror import DEFAULT_MAX_BYTES, Replica
 from .._model import Data, Event, Item, Ttl
 from .._watch import Cursor
 from ..txn import Compare, Op, Result
 from .lease import AsyncLease, AsyncLock, Holding
+from .mirror import AsyncMirror
 from .transport import Transport
 from .watch import AsyncWatch, observe
 
@@ -72,6 +74,24 @@ class AsyncClient:
         """Deletes the keys with a prefix in one write, and returns their number."""
         return await self._transport.run(_calls.delete_prefix(prefix))
 
+    async def add(
+        self, key: Data, delta: int = 1, *, min: int | None = None, max: int | None = None, ttl: float | None = None
+    ) -> int:
+        """Adds to a counter atomically and returns the sum, or raises `OutOfBounds`. `ttl` applies to a new key."""
+        return await self._transport.run(_calls.add(key, delta, min, max, ttl))
+
+    async def touch(self, key: Data, ttl: float) -> Item | None:
+        """Gives a key a new TTL and returns it, or None if it does not exist."""
+        return await self._transport.run(_calls.touch(key, ttl))
+
+    async def copy(self, key: Data, to: Data, *, overwrite: bool = False, if_revision: int | None = None) -> int:
+        """Copies a value and its expiry, and returns the revision. Without `overwrite`, `to` must not exist."""
+        return await self._transport.run(_calls.copy(key, if_revision, copy_to=to, overwrite=overwrite))
+
+    async def rename(self, key: Data, to: Data, *, overwrite: bool = False, if_revision: int | None = None) -> int:
+        """Like `copy`, and deletes `key` in the same revision."""
+        return await self._transport.run(_calls.copy(key, if_revision, rename_to=to, overwrite=overwrite))
+
     async def update(self, key: Data, change: Callable[[bytes | None], Data]) -> bytes:
         """Replaces a value with `change(old)` atomically, keeping its expiry. A conflict calls `change` again."""
         update = _calls.Update(key, self._transport.cluster.timeout)
@@ -98,6 +118,7 @@ class AsyncClient:
         *,
         start: Data | None = None,
         end: Data | None = None,
+        contains: Data | None = None,
         reverse: bool = False,
         keys_only: bool = False,
         page_size: int = 1000,
@@ -105,8 +126,15 @@ class AsyncClient:
         stale: bool = False,
         max_stale: float | None = None,
     ) -> AsyncGenerator[Item, None]:
-        """Yields keys in order, all as of one revision. `end` is exclusive."""
-        selection = {"prefix": prefix, "start": start, "end": end, "reverse": reverse, "keys_only": keys_only}
+        """Yields keys in order, all as of one revision. `end` is exclusive, and `contains` is a part of the key."""
+        selection = {
+            "prefix": prefix,
+            "start": start,
+            "end": end,
+            "contains": contains,
+            "reverse": reverse,
+            "keys_only": keys_only,
+        }
         pages = _calls.Scan(selection, page_size, _calls.reading(revision, stale, max_stale))
         while pages.has_more:
             for item in await self._transport.run(pages.page()):
@@ -127,6 +155,10 @@ class AsyncClient:
         This client's writes wait for that, and so does `async with`.
         """
         return AsyncWatch(self._transport, Cursor(key, prefix, from_revision))
+
+    def mirror(self, prefix: Data, *, max_bytes: int = DEFAULT_MAX_BYTES) -> AsyncMirror:
+        """Returns a live copy of the keys with a prefix. `async with` or `await` loads it."""
+        return AsyncMirror(self._transport, Replica(prefix, max_bytes))
 
     def lease(self, ttl: float = 10) -> Holding[AsyncLease]:
         """Keeps a new lease alive for the duration of an `async with` block."""

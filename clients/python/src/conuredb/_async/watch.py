@@ -101,7 +101,7 @@ class AsyncWatch(Feed[Event]):
     """The changes of a key or prefix. `async with` waits until it is open. It ends only if it is closed."""
 
     def __init__(self, transport: Transport, cursor: Cursor) -> None:
-        super().__init__(transport, cursor.events, partial(_follow, transport, cursor, UNBOUNDED))
+        super().__init__(transport, cursor.events, partial(follow, transport, cursor, UNBOUNDED))
         self._transport, self._cursor = transport, cursor
         try:
             self._open()
@@ -139,12 +139,12 @@ def observe(transport: Transport, election: Election) -> Feed[Item | None]:
 async def wait_for_change(transport: Transport, cursor: Cursor, scope: Scope) -> None:
     """Waits until the keys have changed, or may have."""
     with suppress(HistoryTrimmed):
-        async with aclosing(_follow(transport, cursor, scope)) as steps:
+        async with aclosing(follow(transport, cursor, scope)) as steps:
             while not cursor.events:
                 await anext(steps)
 
 
-async def _follow(transport: Transport, cursor: Cursor, scope: Scope) -> Steps:
+async def follow(transport: Transport, cursor: Cursor, scope: Scope) -> Steps:
     opening = scope.within(transport.cluster.timeout)
     while True:
         exchange = await transport.send(cursor.call(), opening)

@@ -8,10 +8,12 @@ from contextlib import suppress
 from .. import _calls
 from .._cluster import DEFAULT_SERVER, Cluster
 from .._lease import Election, election_prefix, lock_prefix, read_queue
+from .._mirror import DEFAULT_MAX_BYTES, Replica
 from .._model import Data, Event, Item, Ttl
 from .._watch import Cursor
 from ..txn import Compare, Op, Result
 from .lease import Lease, Lock
+from .mirror import Mirror
 from .transport import Transport
 from .watch import Watch, observe
 
@@ -76,6 +78,24 @@ class Client:
         """Deletes the keys with a prefix in one write, and returns their number."""
         return self._transport.run(_calls.delete_prefix(prefix))
 
+    def add(
+        self, key: Data, delta: int = 1, *, min: int | None = None, max: int | None = None, ttl: float | None = None
+    ) -> int:
+        """Adds to a counter atomically and returns the sum, or raises `OutOfBounds`. `ttl` applies to a new key."""
+        return self._transport.run(_calls.add(key, delta, min, max, ttl))
+
+    def touch(self, key: Data, ttl: float) -> Item | None:
+        """Gives a key a new TTL and returns it, or None if it does not exist."""
+        return self._transport.run(_calls.touch(key, ttl))
+
+    def copy(self, key: Data, to: Data, *, overwrite: bool = False, if_revision: int | None = None) -> int:
+        """Copies a value and its expiry, and returns the revision. Without `overwrite`, `to` must not exist."""
+        return self._transport.run(_calls.copy(key, if_revision, copy_to=to, overwrite=overwrite))
+
+    def rename(self, key: Data, to: Data, *, overwrite: bool = False, if_revision: int | None = None) -> int:
+        """Like `copy`, and deletes `key` in the same revision."""
+        return self._transport.run(_calls.copy(key, if_revision, rename_to=to, overwrite=overwrite))
+
     def update(self, key: Data, change: Callable[[bytes | None], Data]) -> bytes:
         """Replaces a value with `change(old)` atomically, keeping its expiry. A conflict calls `change` again."""
         update = _calls.Update(key, self._transport.cluster.timeout)
@@ -100,6 +120,7 @@ class Client:
         *,
         start: Data | None = None,
         end: Data | None = None,
+        contains: Data | None = None,
         reverse: bool = False,
         keys_only: bool = False,
         page_size: int = 1000,
@@ -107,8 +128,15 @@ class Client:
         stale: bool = False,
         max_stale: float | None = None,
     ) -> Generator[Item, None, None]:
-        """Yields keys in order, all as of one revision. `end` is exclusive."""
-        selection = {"prefix": prefix, "start": start, "end": end, "reverse": reverse, "keys_only": keys_only}
+        """Yields keys in order, all as of one revision. `end` is exclusive, and `contains` is a part of the key."""
+        selection = {
+            "prefix": prefix,
+            "start": start,
+            "end": end,
+            "contains": contains,
+            "reverse": reverse,
+            "keys_only": keys_only,
+        }
         pages = _calls.Scan(selection, page_size, _calls.reading(revision, stale, max_stale))
         while pages.has_more:
             yield from self._transport.run(pages.page())
@@ -122,6 +150,10 @@ class Client:
     def watch(self, key: Data | None = None, *, prefix: Data | None = None, from_revision: int | None = None) -> Watch:
         """Yields each change of a key or prefix once, from `from_revision` or from the time of this call."""
         return Watch(self._transport, Cursor(key, prefix, from_revision))
+
+    def mirror(self, prefix: Data, *, max_bytes: int = DEFAULT_MAX_BYTES) -> Mirror:
+        """Loads the keys with a prefix, and keeps them current until the mirror is closed."""
+        return Mirror(self._transport, Replica(prefix, max_bytes))
 
     def lease(self, ttl: float = 10) -> Lease:
         """Grants a lease, and keeps it alive."""

@@ -92,7 +92,7 @@ class Watch(Feed[Event]):
     """The changes of a key or prefix. It ends only if it is closed, which a `with` block does."""
 
     def __init__(self, transport: Transport, cursor: Cursor) -> None:
-        super().__init__(cursor.events, partial(_follow, transport, cursor))
+        super().__init__(cursor.events, partial(follow, transport, cursor))
         self._cursor = cursor
         while not cursor.has_begun:
             self._advance()
@@ -121,12 +121,12 @@ def observe(transport: Transport, election: Election) -> Feed[Item | None]:
 
 def wait_for_change(transport: Transport, cursor: Cursor, scope: Scope) -> None:
     """Waits until the keys have changed, or may have."""
-    with suppress(HistoryTrimmed), closing(_follow(transport, cursor, scope)) as steps:
+    with suppress(HistoryTrimmed), closing(follow(transport, cursor, scope)) as steps:
         while not cursor.events:
             next(steps)
 
 
-def _follow(transport: Transport, cursor: Cursor, scope: Scope) -> Steps:
+def follow(transport: Transport, cursor: Cursor, scope: Scope) -> Steps:
     opening = scope.within(transport.cluster.timeout)
     while True:
         exchange = transport.send(cursor.call(), opening)
