@@ -57,6 +57,7 @@ static FILES: &[(&str, &str)] = embed![
     "pages/cluster/charts.js",
     "pages/cluster/diagram.js",
     "pages/keys.js",
+    "pages/keys/copy.js",
     "pages/keys/editor.js",
     "pages/keys/folder.js",
     "pages/keys/history.js",
@@ -105,9 +106,9 @@ pub fn serve(path: &str, request: &HttpRequest, state: &State) -> HandlerResult 
         Some("") => "index.html",
         Some(name) => name,
         None => {
-            let location = if request.uri().path() == path { "/ui/" } else { "/eventual/ui/" };
+            // The location is relative, so that it keeps `/eventual` and the path prefix of a proxy.
             let reply = Reply::new(StatusCode::FOUND, "text/plain; charset=utf-8", "");
-            return Ok(reply.header(header::LOCATION, HeaderValue::from_static(location)));
+            return Ok(reply.header(header::LOCATION, HeaderValue::from_static("ui/")));
         }
     };
     let Some((_, text)) = FILES.iter().find(|(file, _)| *file == name) else {

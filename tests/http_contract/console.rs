@@ -8,7 +8,7 @@ use conuredb::http::HttpOptions;
 
 use crate::server::Server;
 
-const MAX_TOTAL_BYTES: usize = 200_000;
+const MAX_TOTAL_BYTES: usize = 250_000;
 
 #[actix_web::test]
 async fn every_file_is_served_without_a_login_and_within_the_budget() {
@@ -50,7 +50,7 @@ async fn only_the_console_may_run_scripts_also_after_revalidation() {
 async fn only_browsers_are_redirected() {
     let server = Server::unchecked();
     let reply = server.request("GET", "/", &["Accept: text/html,*/*;q=0.8"], None).await;
-    assert_eq!((reply.status, reply.header("location")), (302, Some("/ui/")));
+    assert_eq!((reply.status, reply.header("location")), (302, Some("ui/")));
     assert_eq!(server.get("/").await.status, 404);
     assert_eq!(server.put("/ui/", b"x").await.status, 405);
 }
@@ -61,4 +61,15 @@ async fn setting_turns_the_console_off() {
     for target in ["/", "/ui", "/ui/", "/ui/main.js"] {
         assert_eq!(server.request("GET", target, &["Accept: text/html"], None).await.status, 404);
     }
+}
+
+#[actix_web::test]
+async fn files_load_behind_a_proxy_that_rewrites_the_host_and_writes_name_the_remedy() {
+    let (server, origin) = (Server::unchecked(), ["Origin: http://ops.test"]);
+    assert_eq!(server.request("GET", "/ui/main.js", &origin, None).await.status, 200);
+    let problem = server
+        .request("POST", "/kv/k?add=1", &origin, None)
+        .await
+        .assert_problem(403, "cross_origin");
+    assert!(problem["detail"].to_string().contains("Host header"), "{problem}");
 }

@@ -6,7 +6,7 @@ import { every, untilVisible } from "./schedule.js";
 
 /**
  * @import {Call} from "../lib/commands.js"
- * @typedef {{code: string, detail: string, applied?: string, retryable?: boolean, max_bytes?: number}} ProblemDocument
+ * @typedef {{code: string, detail: string, applied?: string, retryable?: boolean, max_bytes?: number, key?: string, key_base64?: string}} ProblemDocument
  */
 
 /** Relative to the page, so that the console works below a proxy's path prefix and below `/eventual`. */
@@ -148,10 +148,13 @@ function unreachable({ method }) {
 }
 
 /** @param {ProblemDocument} problem */
-function explain({ code, detail, max_bytes }) {
+function explain({ code, detail, max_bytes, key, key_base64 }) {
   if (code === "value_too_large" && max_bytes)
     return `The value exceeds this node's limit of ${size(max_bytes)}. Shorten it, or raise limits.max_value_bytes.`;
   if (code === "no_leader") return "The cluster has no quorum, so nothing was changed. Try again when it has a leader.";
+  if (code === "condition_failed" && (key || key_base64))
+    return "That key already exists. Choose another name, or select Overwrite.";
+  if (code === "method_not_allowed") return "This needs release 0.5 on all members.";
   if (code === "condition_failed") return "The key has changed since you opened it. Review the new version first.";
   return sentence(detail);
 }

@@ -40,15 +40,18 @@ export async function getKey(key, signal) {
 /**
  * Lists one page of the keys that the user may read. `next` is the `start` of the next page: unlike a cursor, it does not
  * expire while the page is open.
- * @param {{prefix: string, start?: string, delimiter?: string, limit?: number}} query @param {AbortSignal} [signal]
+ * @param {{prefix: string, start?: string, delimiter?: string, contains?: string, limit?: number}} query @param {AbortSignal} [signal]
  * @returns {Promise<{entries: Entry[], next?: string}>}
  */
-export async function listKeys({ prefix, start = prefix, delimiter, limit = 1000 }, signal) {
+export async function listKeys({ prefix, start = prefix, delimiter, contains, limit = 1000 }, signal) {
   const [range, following] = intersect(session.readable, { start, end: prefixRange(prefix).end });
   if (!range) return { entries: [] };
-  const query = { prefix, ...bounds(range), delimiter: delimiter || undefined, keys_only: true, limit };
+  const query = { prefix, ...bounds(range), delimiter: delimiter || undefined, contains, keys_only: true, limit };
   /** @type {{items: {}[], common_prefixes?: {}[], next: string | null}} */
-  const page = (await read({ path: "kv", query }, signal)).json();
+  let page = (await read({ path: "kv", query }, signal)).json();
+  // A page of a search covers a limited number of keys, which need not match.
+  while (contains && page.next && !page.items.length)
+    page = (await read({ path: "kv", query: { cursor: page.next, limit } }, signal)).json();
   const entries = [
     ...page.items.map((item) => ({ ...item, key: bytesField(item, "key"), isFolder: false })),
     ...(page.common_prefixes ?? []).map((item) => ({ key: bytesField(item, "prefix"), isFolder: true })),

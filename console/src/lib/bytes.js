@@ -12,6 +12,9 @@ const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 const SPECIAL =
   /\\(?=x[\da-fA-F]{2})|[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][\x80-\xbf]{3}|[^ -~]/g;
 
+/** Characters that look like nothing or like a space. The selector of an emoji's colour form is left out. */
+const INVISIBLE = /(?!\ufe0f)[\p{Cc}\p{Cf}\p{Z}\p{Default_Ignorable_Code_Point}\u2800]/u;
+
 /** @param {string} text */
 export const encode = (text) => encoder.encode(text);
 
@@ -51,14 +54,15 @@ export const hex = (byte) => byte.charCodeAt(0).toString(16).padStart(2, "0");
  * Converts a byte string to text, with `\xNN` for invalid UTF-8 and invisible characters. Different bytes give
  * different text.
  * @param {string} string
- * @param {string} keep control characters to leave as they are
+ * @param {string} keep control characters to leave as they are; text that has these also keeps all its spaces
  */
 export function escape(string, keep = "") {
-  return string.replace(SPECIAL, (match) => {
+  const escaped = string.replace(SPECIAL, (match) => {
     if (keep.includes(match)) return match;
     const text = match.length > 1 && decode(fromByteString(match));
-    return text && !/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/u.test(text) ? text : match.replace(/./gs, (byte) => `\\x${hex(byte)}`);
+    return text && !INVISIBLE.test(text) ? text : match.replace(/./gs, (byte) => `\\x${hex(byte)}`);
   });
+  return keep ? escaped : escaped.replace(/^ | (?= |$)/g, "\\x20");
 }
 
 /** @param {string} _ @param {string} digits */

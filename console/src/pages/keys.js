@@ -4,7 +4,7 @@ import { scopes } from "../api/schedule.js";
 import { session } from "../api/session.js";
 import { escape, unescape } from "../lib/bytes.js";
 import { fill, h } from "../ui/dom.js";
-import { button, go, href, icon, input, pageHeader } from "../ui/widgets.js";
+import { button, checkbox, go, href, icon, input, pageHeader } from "../ui/widgets.js";
 import { editor } from "./keys/editor.js";
 import { folderView } from "./keys/folder.js";
 import { historyView } from "./keys/history.js";
@@ -75,8 +75,8 @@ function toolbar(tree, refreshFolder) {
   const search = input({
     type: "search",
     class: "mono",
-    placeholder: "Jump to a prefix",
-    "aria-label": "Jump to a prefix",
+    placeholder: "Search keys",
+    "aria-label": "Search keys",
     "aria-keyshortcuts": "/",
   });
   const delimiter = input({
@@ -85,12 +85,17 @@ function toolbar(tree, refreshFolder) {
     "aria-label": "Delimiter",
     title: "Delimiter",
   });
-  const reload = () => tree.reload(unescape(search.value), unescape(delimiter.value));
+  const anywhere = checkbox("Match anywhere in the key", false);
+  const options = h("div", "toolbar", anywhere.element);
+  const reload = () => {
+    options.hidden = !search.value;
+    tree.search(unescape(search.value), unescape(delimiter.value), anywhere.box.checked);
+  };
   const refresh = () => {
-    reload();
+    tree.refresh();
     refreshFolder();
   };
-  search.oninput = reload;
+  search.oninput = anywhere.box.oninput = reload;
   search.onkeydown = (event) => {
     if (!["Enter", "ArrowDown", "Escape"].includes(event.key)) return;
     event.preventDefault();
@@ -99,14 +104,16 @@ function toolbar(tree, refreshFolder) {
   };
   delimiter.oninput = () => {
     localStorage.setItem("delimiter", delimiter.value);
-    refresh();
+    reload();
+    refreshFolder();
   };
   reload();
-  return h(
+  const controls = h(
     "div",
     "toolbar",
     search,
     delimiter,
     button(icon("refresh"), refresh, { "aria-label": "Refresh", title: "Refresh" }),
   );
+  return [controls, options];
 }

@@ -15,13 +15,13 @@ for (const type of ["pointerdown", "keydown"]) addEventListener(type, () => (isP
 /** Offers the request behind a view. @param {Action} action */
 export function offer(action) {
   if (isPinned) return;
-  const { title, words, server } = action;
+  const { title, words, server = BASE } = action;
   patch(
     byId("last-action"),
     icon("terminal"),
     h("span", "clip", title),
     button("Copy as curl", () => copy(curl(action, BASE, Boolean(credentials.token))), { class: "small" }),
-    words && button("Copy as conuresh", () => copy(conuresh(words, server || BASE)), { class: "small" }),
+    words && server && button("Copy as conuresh", () => copy(conuresh(words, server)), { class: "small" }),
   );
 }
 

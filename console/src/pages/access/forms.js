@@ -104,8 +104,8 @@ export function editRole(access, existing) {
     const lists = Object.entries({ read, write }).flatMap(([kind, list]) =>
       list.length ? [`--${kind}`, list.join(",")] : [],
     );
-    // conuresh separates prefixes with commas.
-    const words = [...read, ...write].some((it) => it.includes(","))
+    // conuresh separates prefixes with commas, and refuses a final asterisk.
+    const words = [...read, ...write].some((it) => /,|\*$/.test(it))
       ? undefined
       : ["role", "set", name, ...lists, ...granted.map((it) => `--${it}`)];
     await perform(
@@ -148,6 +148,10 @@ function prefixList(verb, prefixes = []) {
   const parse = (/** @type {string} */ line) => {
     const text = decode(fromByteString(unescape(line)));
     if (text === null) throw new Error(`The prefix ${line} is not UTF-8. Grant it with etcdctl.`);
+    if (line.trimEnd().endsWith("*") && !prefixes.includes(text))
+      throw new Error(
+        `* is not a wildcard. ${text.trim() === "*" ? `Select ${all.label}` : `The prefix ${line.trimEnd().slice(0, -1)} covers all keys that begin with it`}.`,
+      );
     return text;
   };
   const value = () => (all.box.checked ? [""] : area.value.split("\n").filter(Boolean).map(parse));

@@ -121,7 +121,7 @@ function compact({ name, url }) {
     path: "compact",
     query: { node: name },
     words: ["compact"],
-    server: url,
+    server: serverOf(name, url),
   };
   return confirm(
     call,
@@ -133,10 +133,18 @@ function compact({ name, url }) {
 
 /** @param {Member} member */
 async function setLogLevel({ name, url }) {
-  const call = { title: `Set the log level of ${name}`, path: "log-level", query: { node: name }, server: url };
+  const call = {
+    title: `Set the log level of ${name}`,
+    path: "log-level",
+    query: { node: name },
+    server: serverOf(name, url),
+  };
   const filter = input({ class: "mono", required: true, value: (await request(call)).text().trim() });
   const action = () =>
     perform({ ...call, method: "PUT", body: filter.value, words: ["log-level", utf8(filter.value)] });
   const content = field("Filter", filter, "error, warn, info or debug, or a list such as info,conuredb::http=debug");
   if (await dialog(call.title, { submit: "Set", action }, content)) toast("Log level set");
 }
+
+/** Returns the address at which conuresh reaches a member, or "". Unlike the page, it does not relay. @param {string} name @param {string} [url] */
+const serverOf = (name, url) => url || (name === cluster.self ? undefined : "");

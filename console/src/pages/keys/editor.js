@@ -82,6 +82,7 @@ export function editor({ pane, tree, signal }, key, base, prefix = "") {
   /** @param {string} target @param {Stored | null} replaced */
   async function send(target, replaced) {
     const bytes = validate(target, draft);
+    if (!replaced && expires && !draft.ttl.trim() && !(await askForTtl())) return;
     fill(messages);
     try {
       await perform((draft.pending ??= putAction(target, bytes, replaced, draft.ttl.trim())));
@@ -100,6 +101,18 @@ export function editor({ pane, tree, signal }, key, base, prefix = "") {
     toast("Saved");
     tree.add(target);
     if (!signal.aborted) go("keys", target);
+  }
+
+  /** Asks for the TTL of a key that has gone with its expiry. Without one, it would become permanent unnoticed. */
+  function askForTtl() {
+    const answer = input({ required: true, pattern: ".*\\S.*" });
+    const action = () => change({ ttl: (ttl.value = answer.value) });
+    return dialog(
+      "Create the key again",
+      { submit: "Create", action },
+      h("p", {}, "This key had an expiry, which cannot be kept."),
+      field("TTL", answer, "For example 30s or 7d, or never."),
+    );
   }
 
   async function cancel() {
@@ -167,7 +180,7 @@ function validate(key, draft) {
 /** @param {Stored | null} base @param {Stored | null} theirs @param {Bytes} mine @param {() => void} overwrite */
 function conflict(base, theirs, mine, overwrite) {
   const what = !theirs
-    ? "was deleted after you opened it"
+    ? `${base?.lease || base?.expiresAt ? "expired or " : ""}was deleted after you opened it`
     : base
       ? "was changed after you opened it"
       : "already exists";

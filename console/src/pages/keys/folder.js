@@ -1,16 +1,16 @@
-// A folder: its size, and its deletion.
+// A folder: its size, its export and its deletion.
 
-import { request } from "../../api/http.js";
+import { read, request } from "../../api/http.js";
 import { idempotencyKeys, listKeys, measure } from "../../api/keys.js";
 import { session } from "../../api/session.js";
-import { escape } from "../../lib/bytes.js";
+import { escape, utf8 } from "../../lib/bytes.js";
 import { operands } from "../../lib/commands.js";
 import { count, number, size } from "../../lib/format.js";
 import { covers, intersect, prefixRange } from "../../lib/ranges.js";
 import { dialog } from "../../ui/dialog.js";
 import { fill, h } from "../../ui/dom.js";
 import { offer, perform } from "../../ui/last-action.js";
-import { button, checkbox, empty, facts, go, href, keyLink, load, notice, toast } from "../../ui/widgets.js";
+import { button, checkbox, download, empty, facts, go, href, keyLink, load, notice, toast } from "../../ui/widgets.js";
 import { offerUndo, revisionBefore } from "../backup/undo.js";
 import { drafts } from "./editor.js";
 import { usageChart } from "./usage.js";
@@ -18,6 +18,10 @@ import { usageChart } from "./usage.js";
 /** The size of a folder from which batches are offered, and the size of a batch. Both are those of conuresh. */
 const LARGE_FOLDER_KEYS = 100_000;
 const BATCH_KEYS = 2000;
+
+/** An export passes through the browser's memory. Each line has about 100 bytes besides its key and value. */
+const MAX_EXPORT_BYTES = 256 * 1024 * 1024;
+const LINE_BYTES = 100;
 
 /** @typedef {{deleted: number, revision: number, more?: boolean}} Deleted */
 
@@ -52,16 +56,46 @@ export function folderView({ pane, tree, signal }, prefix) {
         "div",
         "heading",
         facts({ Keys: number(usage.count), Size: size(usage.bytes) }),
-        h("div", "actions", mayRead && button("Watch", () => go("watch", prefix)), hasKeys && mayDelete && remove),
+        h(
+          "div",
+          "actions",
+          mayRead && button("Watch", () => go("watch", prefix)),
+          hasKeys && mayRead && button("Export", () => exportFolder(prefix)),
+          hasKeys && mayDelete && remove,
+        ),
       ),
       usage.folders.size > 0 && usageChart(prefix, usage),
       hasKeys
-        ? empty("Select a key", "Press `/` to jump to a prefix, or `?` for all shortcuts.")
+        ? empty("Select a key", "Press `/` to search, or `?` for all shortcuts.")
         : intersect(session.readable, prefixRange(prefix)).length
           ? empty("Nothing is stored here yet", advice)
           : empty("You may not read this folder", "An admin can give you the permission."),
     );
   });
+}
+
+/** Downloads the keys of one revision as JSON Lines, which `conuresh import` reads. @param {string} prefix */
+async function exportFolder(prefix) {
+  const name = `${
+    escape(prefix)
+      .match(/[\p{L}\p{N}]+/gu)
+      ?.join("-")
+      .slice(0, 100) ?? "keys"
+  }.jsonl`;
+  const call = {
+    title: `Export ${escape(prefix) || "all keys"}`,
+    path: "kv",
+    query: { prefix },
+    headers: { Accept: "application/x-ndjson" },
+    words: ["export", "--prefix", prefix, utf8(name)],
+  };
+  offer(call);
+  const usage = await measure(prefix);
+  if (usage.bytes + usage.count * LINE_BYTES > MAX_EXPORT_BYTES)
+    throw new Error("This folder is too large for the browser. Use Copy as conuresh below.");
+  toast(`Exporting ${count(usage.count, "key")}…`);
+  download([(await read(call)).bytes], name);
+  toast(`Exported to ${name}`);
 }
 
 /** @param {import("./tree.js").Tree} tree @param {string} prefix */

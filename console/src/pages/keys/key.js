@@ -2,7 +2,7 @@
 
 import { deleteAction, getKey, listKeys, putAction } from "../../api/keys.js";
 import { every } from "../../api/schedule.js";
-import { mayWrite } from "../../api/session.js";
+import { mayWrite, session } from "../../api/session.js";
 import { watch } from "../../api/watch.js";
 import { escape } from "../../lib/bytes.js";
 import { operands } from "../../lib/commands.js";
@@ -13,6 +13,7 @@ import { offer, perform } from "../../ui/last-action.js";
 import { valueViewer } from "../../ui/value.js";
 import { button, download, empty, facts, failure, field, go, href, input, load, notice } from "../../ui/widgets.js";
 import { offerUndo, revisionBefore } from "../backup/undo.js";
+import { copyKey } from "./copy.js";
 import { drafts, editor } from "./editor.js";
 
 /**
@@ -122,7 +123,11 @@ function actions({ tree }, key, stored, edit) {
     mayWrite(key) && [
       button("Edit", edit, { class: "small", "aria-keyshortcuts": "e" }),
       button("Set TTL", setTtl, { class: "small" }),
+      !session.isKvs && button("Rename", () => copyKey("Rename", tree, key, stored), { class: "small" }),
     ],
+    !session.isKvs &&
+      session.writable.length > 0 &&
+      button("Copy to…", () => copyKey("Copy", tree, key, stored), { class: "small" }),
     button("Download", () => download([stored.value], escape(key.slice(tree.parentOf(key).length)) || "value"), {
       class: "small",
     }),

@@ -14,6 +14,7 @@ import { ROW_PX, onViewChange, visibleRows } from "../../ui/window.js";
  * @property {string} key for a placeholder, the start of its page
  * @property {string} parent the prefix under which it is listed
  * @property {number} depth
+ * @property {string} [contains] for a placeholder, the text that its keys contain
  * @property {boolean} [expires]
  * @property {boolean} [isLoading]
  */
@@ -26,7 +27,9 @@ export class Tree {
   element = h("div", { class: "tree", role: "tree", tabindex: 0, "aria-label": "Keys" }, this.#content);
   status = h("div");
   delimiter = "/";
-  #prefix = "";
+  /** The search text, and whether it may occur anywhere in a key instead of being its prefix. */
+  #text = "";
+  #isAnywhere = false;
   /** @type {Row[]} */
   #rows = [];
   /** @type {Set<string>} */
@@ -45,12 +48,46 @@ export class Tree {
     onViewChange(this.element, signal, () => this.#render());
   }
 
-  reload(prefix = this.#prefix, delimiter = this.delimiter) {
-    this.#selected.isRevealed = prefix !== this.#prefix;
-    [this.#prefix, this.delimiter, this.#cursor, this.#signal] = [prefix, delimiter, 0, this.#nextScope()];
-    this.#rows = [{ kind: "more", key: prefix, parent: prefix, depth: 0 }];
+  /** @param {string} text @param {string} delimiter @param {boolean} isAnywhere */
+  search(text, delimiter, isAnywhere) {
+    const isNew = text !== this.#text;
+    [this.#text, this.delimiter, this.#isAnywhere] = [text, delimiter, isAnywhere && text !== ""];
+    this.reload();
+    this.#selected.isRevealed = isNew;
+  }
+
+  /** Starts again from the top, and reveals the selected row. */
+  reload() {
+    [this.#selected.isRevealed, this.#cursor, this.#signal] = [false, 0, this.#nextScope()];
+    this.#rows = [this.#root()];
     fill(this.status);
     this.#render();
+  }
+
+  /** Loads the rows again down to those in view, and only then replaces them, so that the view stays where it is. */
+  refresh() {
+    const signal = (this.#signal = this.#nextScope());
+    const top = () => Math.floor(this.element.scrollTop / ROW_PX);
+    const bottom = () =>
+      this.#rows[Math.min(top() + Math.ceil(this.element.clientHeight / ROW_PX), this.#rows.length - 1)];
+    for (const row of this.#rows) row.isLoading = false;
+    fill(this.status);
+    load(this.status, signal, async () => {
+      const rows = [this.#root()];
+      for (let at = 0; at < rows.length && rows[at].key <= (bottom()?.key ?? "") && rows.length < MAX_ROWS;) {
+        if (rows[at].kind === "more") rows.splice(at, 1, ...(await this.#fetchRows(rows[at], signal)));
+        else at++;
+      }
+      const moved = (/** @type {number} */ index) => {
+        const found = rows.findIndex((it) => it.key >= (this.#rows[index]?.key ?? ""));
+        return found < 0 ? Math.max(0, rows.length - 1) : found;
+      };
+      const offset = this.element.scrollTop && this.element.scrollTop + (moved(top()) - top()) * ROW_PX;
+      [this.#cursor, this.#rows, this.#selected.isRevealed] = [moved(this.#cursor), rows, true];
+      visibleRows(this.element, this.#content, rows.length);
+      this.element.scrollTop = offset;
+      this.#render();
+    });
   }
 
   /** @param {string} key */
@@ -82,6 +119,12 @@ export class Tree {
     }
     this.#rows = rows;
     this.#moveTo(this.#cursor);
+  }
+
+  /** @returns {Row} */
+  #root(isAnywhere = this.#isAnywhere) {
+    const prefix = isAnywhere ? "" : this.#text;
+    return { kind: "more", key: prefix, parent: prefix, depth: 0, contains: isAnywhere ? this.#text : undefined };
   }
 
   /** @param {Row} row */
@@ -116,19 +159,26 @@ export class Tree {
     }
   }
 
-  /** @param {Row} placeholder */
-  async #loadPage(placeholder) {
-    const { parent, depth } = placeholder;
+  /** @param {Row} placeholder @param {AbortSignal} signal @returns {Promise<Row[]>} */
+  async #fetchRows({ key: start, parent, depth, contains }, signal) {
     const { entries, next } = await listKeys(
-      { prefix: parent, start: placeholder.key, delimiter: this.delimiter },
-      this.#signal,
+      { prefix: parent, start, contains, delimiter: contains ? "" : this.delimiter },
+      signal,
     );
+    // If no key begins with the text, the user is probably looking for a part of one.
+    if (parent && !depth && start === parent && !entries.length && !next) return [this.#root(true)];
     const rows = entries.flatMap(({ key, isFolder, lease, expires_at_ms }) => {
       /** @type {Row} */
       const row = { kind: isFolder ? "folder" : "key", key, parent, depth, expires: Boolean(lease || expires_at_ms) };
       return this.#isOpen(row) ? [row, contentsOf(row)] : row;
     });
-    if (next) rows.push({ kind: "more", key: next, parent, depth });
+    if (next) rows.push({ kind: "more", key: next, parent, depth, contains });
+    return rows;
+  }
+
+  /** @param {Row} placeholder */
+  async #loadPage(placeholder) {
+    const rows = await this.#fetchRows(placeholder, this.#signal);
     const index = this.#rows.lastIndexOf(placeholder);
     if (index < 0) return;
     this.#rows.splice(index, 1, ...rows);
@@ -189,14 +239,11 @@ export class Tree {
     const isCursorShown = this.#cursor >= first && this.#cursor < end;
     this.element.setAttribute("aria-activedescendant", isCursorShown ? `row-${this.#cursor}` : "");
     if (this.element.hidden)
-      fill(
-        this.status,
-        empty("No keys", this.#prefix ? "No key begins with this prefix." : "Keys appear here as a tree."),
-      );
+      fill(this.status, empty("No keys", this.#text ? "No key contains this text." : "Keys appear here as a tree."));
     for (const row of rows.filter((it) => it.kind === "more" && !it.isLoading)) {
       row.isLoading = this.#rows.length < MAX_ROWS;
       if (row.isLoading) load(this.status, this.#signal, () => this.#loadPage(row));
-      else fill(this.status, notice("warning", "The tree is full. Jump to a longer prefix to see more keys."));
+      else fill(this.status, notice("warning", "The tree is full. Search for a longer text to see more keys."));
     }
   }
 
