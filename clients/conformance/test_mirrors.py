@@ -57,6 +57,14 @@ def test_connection_that_breaks_in_a_load_or_a_revision_shows_no_part_of_it(conn
     assert until(lambda: db.mirrored()["totals"]) == [3]
 
 
+@pytest.mark.direct
+def test_server_that_refuses_the_watch_is_left(connect, library, cluster, key):
+    proxy = Proxy(cluster[0], b"-cut")
+    db = connect(library, [proxy.url, f"http://{cluster[0].etcd}"])
+    db.mirror(key, count=LIMIT)
+    assert values(db.mirrored(revision=put_all(cluster[0], {f"{key.decode()}-cut": 1}))) == [1]
+
+
 def test_memory_is_limited(connect, cluster, key):
     drivers = [connect(library, cluster.urls) for library in COMMANDS]
     writer = drivers[0]
@@ -150,6 +158,7 @@ def test_outages_beyond_the_timeout_are_survived(connect, tmp_path):
 @pytest.mark.long
 def test_revoked_permission_is_reported_until_it_is_granted_again(connect, tmp_path):
     with running(tmp_path, size=1, secure=True) as nodes:
+        nodes.change_access(set_user={"name": "root", "roles": ["admin"], "password": "a-password"})
         nodes.change_access(set_role={"name": "reader", "read": [""]})
         nodes.change_access(set_user={"name": "ada", "roles": ["reader"], "password": "a-password"})
         drivers = [connect(library, nodes.urls, user="ada", password="a-password") for library in COMMANDS]

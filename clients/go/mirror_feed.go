@@ -44,7 +44,9 @@ func (f *mirrorFeed) run() {
 		})
 		if f.cursor.reader != nil {
 			f.cursor.disconnect(f.ctx)
-		} else {
+		} else if client := f.cursor.client; f.ctx.Err() == nil {
+			// Another server may accept the watch, as during an upgrade.
+			client.leave(client.current.Load())
 			sleep(f.ctx, retryPause)
 		}
 		if isLasting(err) {

@@ -156,7 +156,7 @@ impl Session {
                     print_marker("synced", revision)?;
                 }
                 Ok(Update::Loading) if std::mem::take(&mut has_output) => print_marker("reset", 0)?,
-                Err(error) if !was_loaded || error.kind() != ErrorKind::Unavailable => {
+                Err(error) if !was_loaded || error.kind() == ErrorKind::AccessDenied => {
                     return Err(error.into());
                 }
                 Ok(Update::Disconnected) | Err(_) if std::mem::take(&mut is_current) => {

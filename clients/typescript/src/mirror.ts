@@ -119,6 +119,8 @@ export class Mirror {
             "unreachable",
           );
       } catch (error) {
+        // Another server may accept the watch, as during an upgrade.
+        if (!signal.aborted) this.#transport.leave();
         this.#error =
           error instanceof ConureError
             ? error

@@ -177,7 +177,7 @@ export class Transport {
   }
 
   /** Returns the next server, and makes later calls begin there. */
-  leave(server: string): string {
+  leave(server: string = this.#current): string {
     const next = this.#servers[(this.#servers.indexOf(server) + 1) % this.#servers.length];
     if (this.#current === server) this.#current = next;
     return next;

@@ -235,10 +235,10 @@ impl Run {
             modification: Box::new(modification),
         };
         let counter = key_of(&format!("{MARKER}/n{}", self.below(2)));
-        let increment = Increment::by(1).at_most(3).with_ttl(Duration::from_secs(2));
+        let increment = Increment::by(1).at_most(3).with_ttl(Duration::from_secs(1));
         match self.below(17) {
             12 => modify(counter, Modification::Add(increment)),
-            13 => modify(key, Modification::Touch { ttl_ms: 1_500 }),
+            13 => modify(key, Modification::Touch { ttl_ms: 900 }),
             14 => modify(
                 counter,
                 Modification::Copy { to: key, overwrites: true, is_rename: self.below(2) == 0 },

@@ -171,7 +171,12 @@ fn parse(key: &Key, params: &Params) -> Result<Modification, Problem> {
         .expect("the caller has checked the query");
     let is_allowed = |name| [action, "redirect"].contains(&name) || options.contains(&name);
     if let Some(other) = MODIFY_KEY.iter().find(|it| params.has(it.name) && !is_allowed(it.name)) {
-        return Err(Problem::parameter(other.name, format!("cannot be combined with {action}")));
+        let detail = if matches!(other.name, "min" | "max") {
+            "applies only to add".to_owned()
+        } else {
+            format!("cannot be combined with {action}")
+        };
+        return Err(Problem::parameter(other.name, detail));
     }
     let ttl_ms = params.duration("ttl")?.map(target::ttl_ms).transpose()?;
     if let Some(delta) = params.integer("add")? {
@@ -200,9 +205,11 @@ async fn reply(
     request: &HttpRequest,
     state: &State,
 ) -> HandlerResult {
-    let Modified { mut record, has_value, ttl_ms, .. } = modified;
+    let Modified { mut record, has_value, mut ttl_ms, .. } = modified;
     if !has_value {
-        record = Box::pin(read_back(key, record.mod_revision, request, state)).await?;
+        let written = record.mod_revision;
+        record = Box::pin(read_back(key, written, request, state)).await?;
+        ttl_ms = ttl_ms.filter(|_| record.mod_revision == written);
     }
     let (revision, lease, representation) =
         (record.mod_revision, record.lease(), headers::negotiate_representation(request));

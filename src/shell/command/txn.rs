@@ -34,6 +34,10 @@ fn is_bare(word: &Word, text: &[u8]) -> bool {
     word.bare && word.bytes == text
 }
 
+fn is_help(word: &Word) -> bool {
+    is_bare(word, b"--help") || is_bare(word, b"-h")
+}
+
 fn is_clause(word: &Word) -> bool {
     CLAUSES.iter().any(|clause| is_bare(word, clause))
 }
@@ -41,8 +45,7 @@ fn is_clause(word: &Word) -> bool {
 /// Returns whether the words start a transaction that has no `commit` yet.
 pub fn is_incomplete(words: &[Word]) -> bool {
     let begins = words.first().is_some_and(|word| is_bare(word, b"txn"));
-    let wants_help =
-        words.get(1).is_some_and(|word| is_bare(word, b"--help") || is_bare(word, b"-h"));
+    let wants_help = words.get(1).is_some_and(is_help);
     begins && !wants_help && !words.last().is_some_and(|word| is_bare(word, b"commit"))
 }
 
@@ -134,7 +137,9 @@ impl ClauseParser {
     /// Parses the rest of a clause as the arguments of the command `add`.
     fn add(&mut self, spec: &'static Spec) -> Result<ExtendedOp, UsageError> {
         let mut args = CommandArgs { spec, arguments: Vec::new(), options: Vec::new() };
-        args.parse(std::iter::from_fn(|| self.words.next_if(|word| !is_clause(word))))?;
+        // A request for help is left for the caller.
+        let ends_clause = |word: &Word| is_clause(word) || is_help(word);
+        args.parse(std::iter::from_fn(|| self.words.next_if(|word| !ends_clause(word))))?;
         let increment = parsers::pop_increment(&mut args)?;
         let key = Key::new(args.pop_key()?).map_err(|error| self.usage_error(error.to_string()))?;
         Ok(ExtendedOp::Add { key, increment })
@@ -221,6 +226,11 @@ mod tests {
             Ok(Command::Txn(ExtendedTxn::keeping_expiry(expected.unwrap(), [])))
         );
         assert_eq!(read(line), read(lines));
+    }
+
+    #[test]
+    fn help_after_an_add_runs_nothing() {
+        assert_eq!(read("txn then add a 1 --help commit"), Ok(Command::Help(Some("txn"))));
     }
 
     #[test]

@@ -30,6 +30,13 @@ impl Batch<'_> {
             (Modification::Touch { .. } | Modification::Copy { .. }, None) => {
                 Ok(self.not_modified(ModifyRefusal::NoKey))
             }
+            // After an outage a key can be long overdue before the leader expires it. It must neither be revived nor replace another.
+            (Modification::Touch { .. } | Modification::Copy { .. }, Some(record))
+                if self.is_overdue(&record) =>
+            {
+                self.replace_with_tombstone(ChangeKind::Expire, key.as_bytes())?;
+                Ok(self.not_modified(ModifyRefusal::NoKey))
+            }
             _ if !condition.holds(current) => {
                 Ok(Outcome::ConditionFailed { current, revision: self.metadata.revision })
             }
@@ -49,12 +56,13 @@ impl Batch<'_> {
         }
     }
 
-    /// Evaluates an add without writing.
+    /// Evaluates an add without writing. An overdue counter starts again, or its expiry would discard the add.
     pub(super) fn sum(
         &self,
         record: Option<&Record>,
         increment: &Increment,
     ) -> Result<Sum, ModifyRefusal> {
+        let record = record.filter(|record| !self.is_overdue(record));
         let current = record
             .map_or(Some(0), |record| parse_counter(&record.value))
             .ok_or(ModifyRefusal::NotAnInteger)?;
@@ -95,11 +103,6 @@ impl Batch<'_> {
         if let Some(lease) = record.lease() {
             return Ok(self.not_modified(ModifyRefusal::Leased(lease)));
         }
-        // After an outage a key can be long overdue before the leader expires it. It must not be revived.
-        if self.time_left_ms(&record) == Some(0) {
-            self.replace_with_tombstone(ChangeKind::Expire, key.as_bytes())?;
-            return Ok(self.not_modified(ModifyRefusal::NoKey));
-        }
         self.copied_bytes += record.value.len();
         let record =
             self.store(key, record.value, self.expiry_for(Lifetime::Ttl { ms: ttl_ms }))?;
@@ -127,6 +130,10 @@ impl Batch<'_> {
 
     fn exists(&self, key: &Key) -> Result<bool, StorageError> {
         Ok(self.get_head(key.as_bytes())?.is_some_and(|stored| !stored.is_deleted))
+    }
+
+    fn is_overdue(&self, record: &Record) -> bool {
+        self.time_left_ms(record) == Some(0)
     }
 
     fn time_left_ms(&self, record: &Record) -> Option<u64> {

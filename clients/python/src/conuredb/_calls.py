@@ -25,7 +25,7 @@ def get(key: Data, options: Document) -> Plan[Item | None]:
 
 
 def touch(key: Data, ttl: float) -> Plan[Item | None]:
-    return _item(Call("POST", target("/kv", key=key, ttl=duration(ttl)), b"", is_write=True))
+    return _item(Call("POST", target("/kv", key=key, ttl=duration(ttl) or ""), b"", is_write=True))
 
 
 def _item(call: Call) -> Plan[Item | None]:

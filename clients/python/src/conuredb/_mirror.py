@@ -77,12 +77,15 @@ class Replica(Cursor):
         if (error := self.error) and (not self.generation or _is_lasting(error)):
             raise error.with_traceback(None)
 
-    def fail(self, cause: Exception) -> float:
+    def fail(self, cause: Exception, cluster: Cluster) -> float:
         """Records a failure, and returns the time until the next attempt."""
         error = cause if isinstance(cause, Error) else Error(f"the watch sent invalid data: {cause!r}", "bad_response")
         self.confirmed_at = -math.inf
         self.is_closed |= error.code == "closed"
         self._discard_pending()
+        if not self.is_closed:
+            # Another server may accept the watch, as during an upgrade.
+            cluster.leave(cluster.process.current)
         if not isinstance(error, HistoryTrimmed):
             self.error = error
         return _LASTING_RETRY_PAUSE if _is_lasting(error) else _RETRY_PAUSE
@@ -112,7 +115,10 @@ class Replica(Cursor):
     def _accept(self, block: Document) -> None:
         kind, position = block.get("event"), block.get("id")
         if kind == "error":
-            raise from_response(self._server.url, 0, block["data"].encode())
+            error = from_response(self._server.url, 0, block["data"].encode())
+            if self.generation and isinstance(error, Unavailable):
+                self.error = error
+            raise error
         if kind in ("put", "delete", "expire"):
             item = Item(**item_fields(json.loads(block["data"])))
             self._pending[item.key] = item if kind == "put" else None

@@ -1,7 +1,7 @@
 // The dialog that copies or renames a key.
 
 import { idempotencyKey } from "../../api/keys.js";
-import { isRetryable } from "../../api/http.js";
+import { hasCode, isRetryable } from "../../api/http.js";
 import { escape, unescape } from "../../lib/bytes.js";
 import { operands } from "../../lib/commands.js";
 import { dialog } from "../../ui/dialog.js";
@@ -34,7 +34,8 @@ export async function copyKey(verb, tree, key, { revision, lease, expiresAt }) {
       words: [command, "--if-revision", `${revision}`, ...(checked ? ["--overwrite"] : []), ...operands(key, to)],
     }).catch((error) => {
       if (!isRetryable(error)) attempt = idempotencyKey();
-      throw error;
+      const isOutdated = hasCode(error, "condition_failed") && "current_revision" in error.problem;
+      throw isOutdated ? new Error("The key has changed since you opened this. Cancel to see the change.") : error;
     });
   }
 

@@ -269,6 +269,12 @@ impl Cursor {
         });
     }
 
+    pub fn leave_server(&mut self) {
+        let servers = &self.client.shared.servers;
+        servers.set_current(&servers.after(&servers.current()));
+        self.disconnect();
+    }
+
     pub fn is_connected(&self) -> bool {
         self.connection.is_some()
     }

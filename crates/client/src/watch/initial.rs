@@ -40,13 +40,14 @@ impl InitialWatcher {
     ///
     /// # Errors
     ///
-    /// Fails if no server accepts the watch within the client's timeout. The next call tries again.
+    /// Fails if no server accepts the watch within the client's timeout. The next call begins with another server, which may
+    /// accept what this one has refused, as during an upgrade.
     pub async fn next(&mut self) -> Result<Update, ClientError> {
         loop {
             if let Some(marker) = self.0.markers.as_mut().and_then(|markers| markers.pop_front()) {
                 return Ok(marker);
             }
-            match self.0.step().await.inspect_err(|_| self.0.disconnect()) {
+            match self.0.step().await.inspect_err(|_| self.0.leave_server()) {
                 Ok(Some(event)) => return Ok(Update::Event(Box::new(event))),
                 Ok(None) if self.0.is_connected() => {}
                 Err(error) if !error.is_code("revision_trimmed") => return Err(error),

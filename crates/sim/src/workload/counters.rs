@@ -4,8 +4,7 @@
 //! in the timeline. The calls are linearizable if each response is what a model predicts there, no call takes effect before
 //! a revision that was observed when it began, and every put belongs to exactly one call.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use conuredb::storage::kv::ChangeKind;
@@ -157,9 +156,31 @@ impl Action {
         }
     }
 
-    /// Returns the effect of this action on the state at `revision`.
-    fn predict(self, timeline: &Timeline, revision: Revision) -> Result<Vec<Put>, Refusal> {
-        let read = |slot: usize| timeline.record_at(&key_of(KEYS[slot]), revision).map(summarize);
+    /// Returns whether this action can have `effect` on the state at `revision`, in which any key with a TTL may be overdue.
+    fn can_have(
+        self,
+        effect: &Result<Vec<Put>, Refusal>,
+        timeline: &Timeline,
+        revision: Revision,
+    ) -> bool {
+        // A touch of an overdue key expires it, so the timeline shows that.
+        let sets = if matches!(self, Action::Touch(_)) { 1 } else { 1 << KEYS.len() };
+        (0..sets).any(|overdue| self.predict(timeline, revision, overdue) == *effect)
+    }
+
+    /// Returns the effect of this action. `overdue` has a bit for each key.
+    fn predict(
+        self,
+        timeline: &Timeline,
+        revision: Revision,
+        overdue: usize,
+    ) -> Result<Vec<Put>, Refusal> {
+        let read = |slot: usize| {
+            timeline
+                .record_at(&key_of(KEYS[slot]), revision)
+                .map(summarize)
+                .filter(|(_, expires)| !expires || overdue >> slot & 1 == 0)
+        };
         if let Action::Touch(slot) = self {
             return read(slot)
                 .map(|(value, _)| vec![(key_of(KEYS[slot]), value, true)])
@@ -215,14 +236,14 @@ fn puts_at(timeline: &Timeline, revision: Revision) -> Vec<Put> {
         .collect()
 }
 
-/// Checks the responses, and returns the call behind each revision that has put a counter.
+/// Checks the responses, and that calls without one account for all other puts. Returns the acknowledged writes by revision.
 fn attribute<'a>(
     calls: &'a [Call],
     timeline: &Timeline,
 ) -> Result<BTreeMap<Revision, &'a Call>, String> {
     let explains = |call: &Call, revision| {
         revision > call.newest
-            && call.action.predict(timeline, revision - 1) == Ok(puts_at(timeline, revision))
+            && call.action.can_have(&Ok(puts_at(timeline, revision)), timeline, revision - 1)
     };
     let (mut writers, mut unknown) = (BTreeMap::new(), Vec::new());
     for call in calls {
@@ -234,7 +255,7 @@ fn attribute<'a>(
             }
             Some((revision, Err(refusal))) => {
                 *revision >= call.newest
-                    && call.action.predict(timeline, *revision) == Err(*refusal)
+                    && call.action.can_have(&Err(*refusal), timeline, *revision)
             }
             None => {
                 unknown.push(call);
@@ -245,42 +266,71 @@ fn attribute<'a>(
             return Err(format!("{call:?} does not match the history of the counters"));
         }
     }
-    // Only equal actions have equal effects, and the earliest of them constrains the least.
-    unknown.sort_by_key(|call| (call.started_ms, call.newest));
-    for change in timeline
+
+    let puts = timeline
         .changes()
         .iter()
-        .filter(|change| is_counter(&change.key) && change.record.is_some())
+        .filter(|change| is_counter(&change.key) && change.record.is_some());
+    let revisions: BTreeSet<Revision> = puts
+        .map(|change| change.revision)
+        .filter(|revision| !writers.contains_key(revision))
+        .collect();
+    let (mut assigned, fits) =
+        (vec![None; unknown.len()], |call: usize, revision| explains(unknown[call], revision));
+    match revisions
+        .into_iter()
+        .find(|revision| !assign(*revision, &fits, &mut assigned, &mut BTreeSet::new()))
     {
-        if let Entry::Vacant(writer) = writers.entry(change.revision) {
-            let found = unknown.iter().position(|call| explains(call, change.revision));
-            writer.insert(
-                unknown.remove(found.ok_or_else(|| format!("no call accounts for {change:?}"))?),
-            );
-        }
+        Some(revision) => Err(format!("no call accounts for {:?}", timeline.changes_at(revision))),
+        None => Ok(writers),
     }
-    Ok(writers)
 }
 
-/// Checks that no counter expired within the TTL of its creation or its last touch.
+/// Extends a bipartite matching of calls to revisions along an augmenting path.
+fn assign(
+    revision: Revision,
+    fits: &impl Fn(usize, Revision) -> bool,
+    assigned: &mut [Option<Revision>],
+    tried: &mut BTreeSet<usize>,
+) -> bool {
+    let found = (0..assigned.len()).find(|&call| {
+        fits(call, revision)
+            && tried.insert(call)
+            && assigned[call].is_none_or(|other| assign(other, fits, assigned, tried))
+    });
+    found.inspect(|&call| assigned[call] = Some(revision)).is_some()
+}
+
+/// Checks that no counter expired or started again within the TTL of its creation or its last touch.
 fn check_expiries(
     writers: &BTreeMap<Revision, &Call>,
     timeline: &Timeline,
     recorder: &TimelineRecorder,
 ) -> Result<(), String> {
-    for key in KEYS.map(key_of) {
+    for (slot, key) in KEYS.map(key_of).iter().enumerate() {
         let mut earliest_ms = 0;
-        for change in timeline.changes_of_key(&key, Revision::MAX) {
-            if let Some(call) = writers.get(&change.revision) {
-                if change.previous.is_none() || matches!(call.action, Action::Touch(_)) {
-                    earliest_ms = call.started_ms + TTL_MS;
-                }
-            } else if change.kind != ChangeKind::Expire
-                || recorder.seen_ms(change.revision) < earliest_ms
+        for change in timeline.changes_of_key(key, Revision::MAX) {
+            let (call, puts) =
+                (writers.get(&change.revision), Ok(puts_at(timeline, change.revision)));
+            let continues = |call: &&Call| {
+                [0, 1 << (1 - slot)].into_iter().any(|overdue| {
+                    call.action.predict(timeline, change.revision - 1, overdue) == puts
+                })
+            };
+            let has_ended = change.record.is_none() || !call.is_none_or(continues);
+            if change.kind == ChangeKind::Delete
+                || has_ended && recorder.seen_ms(change.revision) < earliest_ms
             {
                 return Err(format!(
                     "a counter was deleted, or expired before {earliest_ms} ms: {change:?}"
                 ));
+            }
+            if let Some(call) = call
+                && (has_ended
+                    || change.previous.is_none()
+                    || matches!(call.action, Action::Touch(_)))
+            {
+                earliest_ms = call.started_ms + TTL_MS;
             }
         }
     }

@@ -51,8 +51,8 @@ struct Parts {
 pub enum TxnError {
     /// A branch puts a key that another of its operations puts or deletes.
     #[error(
-        "{branch}[{put_at}] and {branch}[{at}] both write key {key}: a key that a branch puts must not be put or \
-         deleted by another of its operations"
+        "{branch}[{put_at}] and {branch}[{at}] both write key {key}: a key that a branch puts or adds to must not \
+         be written by another of its operations"
     )]
     WrittenTwice {
         /// The name of the branch: `success` or `failure`.

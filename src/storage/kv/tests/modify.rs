@@ -104,7 +104,7 @@ fn a_retry_returns_every_kind_of_outcome_although_the_keys_are_gone() {
 }
 
 #[test]
-fn only_a_touch_moves_a_deadline_and_it_revives_no_key() {
+fn only_a_touch_moves_a_deadline_and_an_overdue_key_counts_as_missing() {
     let mut driver = Driver::new();
     let count = || add("n", Increment::by(1).with_ttl(Duration::from_millis(500)));
     for (time_ms, operation, deadline) in [
@@ -112,6 +112,9 @@ fn only_a_touch_moves_a_deadline_and_it_revives_no_key() {
         (1_200, count(), Some(1_500)),
         (1_499, touch("n", 501), Some(2_000)),
         (2_000, touch("n", 500), None),
+        (3_000, count(), Some(3_500)),
+        (3_500, count(), Some(4_000)),
+        (4_000, copy("n", "m", false), None),
     ] {
         driver.apply_at(time_ms, operation);
         assert_eq!(

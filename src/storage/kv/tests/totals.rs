@@ -69,6 +69,7 @@ impl Driver {
     }
 }
 
+#[cfg(not(feature = "rocksdb"))]
 fn numbered(count: usize, value_bytes: usize) -> Map {
     (0..count).map(|n| (format!("{n:05}"), format!("{n:05}").repeat(value_bytes / 5))).collect()
 }

@@ -89,7 +89,7 @@ def _start(transport: Transport, replica: Replica, updated: asyncio.Event) -> as
                     async for _ in steps:
                         updated.set()
             except Exception as error:
-                pause = replica.fail(error)
+                pause = replica.fail(error, transport.cluster)
                 updated.set()
                 await asyncio.sleep(pause)
 

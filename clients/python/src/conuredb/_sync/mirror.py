@@ -48,6 +48,7 @@ class Mirror(Reads):
             self._updated.notify_all()
 
     def __enter__(self) -> "Mirror":
+        self._replica.check_open()
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -86,6 +87,6 @@ def _run(transport: Transport, replica: Replica, updated: threading.Condition) -
                     updated.notify_all()
         except Exception as error:
             with updated:
-                pause = replica.fail(error)
+                pause = replica.fail(error, transport.cluster)
                 updated.notify_all()
             time.sleep(pause)
