@@ -231,6 +231,32 @@ fn help_lists_commands_and_exit_codes() {
 }
 
 #[test]
+fn watch_with_initial_keys_marks_each_load() {
+    let load = |key, revision| {
+        format!(
+            "id: 0\n\nevent: put\ndata: {{\"key\":\"{key}\",\"value\":\"v\",\"mod_revision\":2}}\n\n\
+             event: synced\ndata: {{}}\nid: {revision}\n\n"
+        )
+    };
+    let streams = std::sync::Mutex::new(
+        [load("a", 4), format!("event: reset\ndata: {{}}\n{}", load("b", 9))].into_iter(),
+    );
+    let shell = Shell::with_script(move |request| {
+        let is_watch = request.target == "/watch?prefix=&initial=true";
+        match is_watch.then(|| streams.lock().unwrap().next()).flatten() {
+            Some(events) => Response::ok(events),
+            None => Response::problem(403, "forbidden", "no"),
+        }
+    });
+    let output = shell.run(&["watch", "--prefix", "", "--initial"]);
+    assert_eq!(
+        text(&output.stdout),
+        "2\tput\ta\tv\n4\tsynced\n0\treset\n2\tput\tb\tv\n9\tsynced\n"
+    );
+    assert_eq!(output.status.code(), Some(1));
+}
+
+#[test]
 fn watch_prints_each_change_until_permanent_error() {
     let events = "id: 4\n\nevent: put\ndata: {\"key\":\"a\\tb\",\"value\":\"new\",\"mod_revision\":5,\
                   \"create_revision\":1,\"version\":2,\"previous\":{\"value\":\"old\"}}\nid: 5\n\n\

@@ -88,9 +88,12 @@ impl Session<'_> {
     }
 
     async fn take_snapshot(&self) -> Result<SnapshotEnd, ArchiveError> {
+        // The snapshot claims to have every write before its time, which only a leader that is confirmed afterwards knows.
+        let now_ms = self.context.log_ms();
+        self.confirm_leadership().await?;
         let ((index, state), log_bytes) = (self.pin()?, self.log_bytes.get());
         let id = SnapshotId { index, random: self.context.random.below(1_000_000_000) };
-        let clock_ms = self.context.log_ms().max(state.clock_ms());
+        let clock_ms = now_ms.max(state.clock_ms());
         let point = Point::new(state.revision(), ClockOffset::of(&state)?.wall_ms(clock_ms));
         let mut end = SnapshotEnd { id, parts: 0, point, clock_ms, level: state.level().into() };
         let export = Export::new(state.uncached());

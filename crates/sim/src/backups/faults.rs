@@ -222,7 +222,7 @@ impl Run {
         Err(format!("the backup did not reach state {state}"))
     }
 
-    fn isolate(&self, name: &str) {
+    pub(super) fn isolate(&self, name: &str) {
         for other in self.names.iter().filter(|other| **other != name) {
             self.world.network.cut(name, other);
             self.world.network.cut(other, name);

@@ -85,6 +85,35 @@ fn followers_keep_the_log_through_an_outage_and_a_failover() {
     );
 }
 
+#[test]
+fn deposed_leader_does_not_date_its_old_state() {
+    script(
+        |run| {
+            run.options.settings.snapshot_interval = Duration::from_secs(20);
+            run.options.settings.max_log_bytes = 0;
+        },
+        async |run| {
+            let (old_revision, _) = run.mark().await;
+            run.world.set_paused("n1", true);
+            run.isolate("n1");
+            // The next leader's writes fall into a gap.
+            run.bucket.state().is_down = true;
+            sleep(Duration::from_secs(3)).await;
+            let leader = client::leader(&run.world, &run.names[1..]).await;
+            for _ in 0..300 {
+                client::put(&run.world, &leader, "k", b"", None).await.unwrap();
+                sleep(Duration::from_millis(100)).await;
+            }
+            let target = Target::Time(run.wall_ms() - 5_000);
+            run.bucket.state().is_down = false;
+            run.world.set_paused("n1", false);
+            sleep(Duration::from_secs(30)).await;
+            let error = run.restore(target).await.unwrap_err();
+            assert!(error.contains(&format!("restored is revision {old_revision} ")), "{error}");
+        },
+    );
+}
+
 const HOUR_MS: i64 = 3_600_000;
 
 fn one_node(run: &mut Run) {
