@@ -58,6 +58,7 @@
 //! # Cargo features
 //!
 //! * `rocksdb` replaces the B-tree with RocksDB. The two engines cannot read each other's files.
+//! * `portable` replaces the system calls of Linux with those that are used on macOS, to test them.
 //! * `planted-bugs` compiles in the deliberate bugs that test the simulator. Never enable it in production.
 //!
 //! # Layers
@@ -72,7 +73,7 @@
 //!          client · shell            the client side; depends on layer 0 only
 //! layer 2  actors                    messages · node · storage · log · peer · raft · membership · watch · http
 //! layer 1  storage                   disk · the B-tree file · kv · log · backup · identity; synchronous
-//! layer 0  types · text · api · codec · config · env · eventual · knobs · logs · metrics · planted_bugs · proof · threads
+//! layer 0  types · text · api · codec · config · env · eventual · knobs · logs · metrics · planted_bugs · platform · proof · threads
 //! ```
 //!
 //! Some modules are compiled as separate crates and re-exported here: `client` as `conure-client`, `storage` and the
@@ -96,6 +97,8 @@ pub mod http;
 pub mod logs;
 pub mod metrics;
 pub mod os;
+#[doc(hidden)]
+pub mod platform;
 #[doc(hidden)]
 pub mod proof;
 #[doc(hidden)]

@@ -2,8 +2,7 @@
 
 use std::ffi::CStr;
 
-/// Names the current thread. The operating system shows the first 15 bytes.
+/// Names the current thread. Linux shows the first 15 bytes.
 pub fn name(name: &CStr) {
-    // The name is only for diagnostics, so a failure is ignored.
-    let _ = rustix::thread::set_name(name);
+    crate::platform::set_thread_name(name);
 }

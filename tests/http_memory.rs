@@ -30,6 +30,7 @@ fn peak_bytes() -> usize {
 }
 
 #[actix_web::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn memory_stays_flat() {
     check_oversized_body().await;
     check_streamed_range().await;

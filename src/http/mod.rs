@@ -76,10 +76,10 @@ use crate::actors::messages::{Backups, Gateway};
 use crate::frontend::tls::{self, ClientTls, ClientVerifier};
 use crate::frontend::{Frontend, access_control, access_log, admission, host, options, trace};
 use crate::metrics::{InFlight, Metrics};
+use crate::platform;
 use crate::threads;
 use metastore::PendingJoins;
 use scan::pins::Pins;
-use socket2::SockRef;
 
 pub use options::{FollowerMode, Options as HttpOptions};
 
@@ -274,9 +274,7 @@ pub fn server(state: State, sockets: Vec<Socket>, workers: usize) -> io::Result<
         .tls_handshake_timeout(tls::HANDSHAKE_TIMEOUT)
         .disable_signals();
     for Socket { listener, tls } in sockets {
-        // Accepted connections inherit this timeout for unacknowledged data. It also disconnects a client that stops
-        // reading, because the kernel applies it to data that are blocked by a full receive window too.
-        SockRef::from(&listener).set_tcp_user_timeout(Some(options.stall_timeout))?;
+        platform::set_stall_timeout(&listener, options.stall_timeout)?;
         server = match tls {
             Some(tls) => server.listen_rustls_0_23(listener, tls.config)?,
             None => server.listen(listener)?,

@@ -3,7 +3,7 @@
 //! A node stops if it cannot open its next log file. Client connections therefore get only the descriptors that remain
 //! after those that the node needs itself.
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 
 use crate::actors::peer::listener::{MAX_CONNECTIONS, MAX_HANDSHAKES};
 
@@ -15,11 +15,10 @@ const RESERVED_FILES: u64 = 80;
 /// of what remains after `RESERVED_FILES`.
 const PEER_FILES: u64 = (MAX_CONNECTIONS + MAX_HANDSHAKES) as u64;
 
-/// Raises the soft limit, which is initially 1024 for most services, to the hard limit. Returns the resulting limit.
+/// Raises the soft limit, which is initially 1024 for most services and 256 on macOS, as far as permitted. Returns the result.
 pub fn raise() -> u64 {
-    let limit = getrlimit(Resource::Nofile);
     // If the call fails, the previous limit stays in effect.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
+    let _ = rlimit::increase_nofile_limit(u64::MAX);
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 

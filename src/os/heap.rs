@@ -16,6 +16,8 @@ use std::ffi::{c_int, c_long, c_void};
 
 pub use mimalloc::MiMalloc as Allocator;
 
+use crate::platform;
+
 /// The time for which freed memory is kept for reuse before it is returned to the system. With mimalloc's default of 10
 /// ms, most large values land in pages that were just returned, and their page faults take a fifth of a node's CPU
 /// time.
@@ -53,11 +55,7 @@ const SEGMENT_BYTES: usize = 32 << 20;
 pub fn begin_with_small_pages(threads: usize) {
     let allocated = Box::new(0_u8);
     let start = std::ptr::from_ref(&*allocated).map_addr(|at| at - at % SEGMENT_BYTES);
-    let advice = rustix::mm::Advice::LinuxNoHugepage;
-    // SAFETY: the advice changes neither contents nor access permissions, whatever is mapped in the range. A failure
-    // is ignored, since it only leaves huge pages enabled.
-    let _ =
-        unsafe { rustix::mm::madvise(start.cast_mut().cast(), threads * SEGMENT_BYTES, advice) };
+    platform::avoid_huge_pages(start.cast_mut().cast(), threads * SEGMENT_BYTES);
 }
 
 /// The id of the allocator's first arena, the mapping that holds the first segments.
@@ -86,8 +84,7 @@ fn disable_huge_pages(arena: c_int, max_bytes: usize) -> usize {
     // SAFETY: `arena_bytes` is valid for writes. It is set to 0 if there is no such arena.
     let start = unsafe { mi_arena_area(arena, &raw mut arena_bytes) };
     let len_bytes = max_bytes.min(arena_bytes);
-    // SAFETY: as in `begin_with_small_pages`.
-    let _ = unsafe { rustix::mm::madvise(start, len_bytes, rustix::mm::Advice::LinuxNoHugepage) };
+    platform::avoid_huge_pages(start, len_bytes);
     len_bytes
 }
 

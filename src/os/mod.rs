@@ -3,7 +3,7 @@
 //!
 //! The rest of the code uses the clock, randomness and the network through traits, so that the simulator can replace
 //! them. Direct calls to the operating system are allowed only in the *outermost layer*: this module, the real disk of
-//! `storage::disk`, the shell and the binaries. Only the binaries import this module.
+//! `storage::disk`, `platform`, the shell and the binaries. Only the binaries import this module.
 #![allow(clippy::disallowed_methods)] // other modules must get these from here, or through a trait
 
 #[doc(hidden)]

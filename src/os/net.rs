@@ -144,7 +144,8 @@ impl Listener for OsListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Incoming>> {
         Box::pin(async {
             let (stream, from) = self.socket.accept().await?;
-            stream.set_nodelay(true)?;
+            // On macOS this fails if the peer has already reset the connection.
+            let _ = stream.set_nodelay(true);
             Ok(Incoming::plain(Box::new(stream), from.to_string()))
         })
     }

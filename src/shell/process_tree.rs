@@ -4,13 +4,13 @@
 //! before the processes that it started. `conuresh` therefore starts a *guard* process, which in turn starts the
 //! program. The guard is this same binary under another name, and all it does is:
 //!
-//! * adopt orphans, so that the whole tree stays below it (`PR_SET_CHILD_SUBREAPER`);
+//! * keep track of the whole tree, including orphans;
 //! * keep running until no process of the tree is left;
-//! * terminate the tree on SIGUSR1. The kernel also sends that signal when `conuresh` dies
-//!   (`PR_SET_PDEATHSIG`), which covers SIGKILL, when `conuresh` cannot clean up by itself.
+//! * terminate the tree on SIGUSR1. It also gets that signal when `conuresh` dies, which covers SIGKILL, when
+//!   `conuresh` cannot clean up by itself.
 //!
-//! A process that starts its own session (`setsid`, as daemons do) leaves the tree. All others stay in the process
-//! group of `conuresh`, so that terminal signals reach them as if they had been started directly.
+//! A process that starts its own session (`setsid`, as daemons do) leaves the tree. At a terminal, all others stay in
+//! the process group of `conuresh`, so that its signals reach them as if they had been started directly.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -18,10 +18,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
-use rustix::process::{
-    Pid, Signal, getpid, getppid, kill_process, set_child_subreaper,
-    set_parent_process_death_signal,
-};
+use rustix::process::{Pid, Signal, getpid, getppid, kill_process};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
@@ -30,6 +27,7 @@ use super::exit::Failure;
 use super::locks::{Signals, exit_code};
 use super::print;
 use super::run::Mode;
+use crate::platform::{self, descendants};
 
 /// The name under which the guard runs, as `ps` shows it.
 const GUARD_NAME: &str = "conuresh-guard";
@@ -53,7 +51,7 @@ impl ProcessTree {
         variables: [(&str, OsString); 2],
         grace: Duration,
     ) -> io::Result<ProcessTree> {
-        let mut guard = Command::new("/proc/self/exe");
+        let mut guard = Command::new(platform::own_executable()?);
         guard.arg0(GUARD_NAME).arg(getpid().as_raw_nonzero().to_string());
         guard.arg(grace.as_millis().to_string());
         guard.args(program.iter().cloned().map(OsString::from_vec)).envs(variables);
@@ -119,9 +117,7 @@ async fn supervise(
 ) -> Result<ExitStatus, Failure> {
     let mut signals = Signals::listen(Mode::OneShot)?;
     let mut termination_requests = signal(SignalKind::user_defined1()).map_err(Failure::Runtime)?;
-    let to_failure = |error: rustix::io::Errno| Failure::Runtime(error.into());
-    set_child_subreaper(Some(getpid())).map_err(to_failure)?;
-    set_parent_process_death_signal(Some(Signal::USR1)).map_err(to_failure)?;
+    platform::adopt_descendants(Signal::USR1).map_err(Failure::Runtime)?;
     // `conuresh` may have died before the parent-death signal was set.
     if getppid().is_none_or(|pid| u64::from(pid.as_raw_nonzero().get().unsigned_abs()) != shell_pid)
     {
@@ -143,7 +139,7 @@ async fn supervise(
             signal = signals.next() => {
                 was_signalled = true;
                 if !signals.is_delivered_directly(signal) {
-                    descendants(getpid()).into_iter().for_each(|pid| send(pid, signal));
+                    descendants().into_iter().for_each(|pid| send(pid, signal));
                 }
             }
         }
@@ -169,7 +165,7 @@ async fn wait_for_descendants() {
     let notice_at = Instant::now() + NOTICE_DELAY;
     let mut notified = false;
     loop {
-        let remaining = descendants(getpid());
+        let remaining = descendants();
         if remaining.is_empty() {
             return;
         }
@@ -188,11 +184,11 @@ async fn wait_for_descendants() {
 
 /// Terminates the process tree: SIGTERM first, then SIGKILL after `grace`.
 async fn terminate_descendants(grace: Duration) {
-    descendants(getpid()).into_iter().for_each(|pid| send(pid, Signal::TERM));
+    descendants().into_iter().for_each(|pid| send(pid, Signal::TERM));
     let kill_at = Instant::now() + grace;
     loop {
         // List them on every iteration: a process that was just forking may leave a new child behind.
-        let remaining = descendants(getpid());
+        let remaining = descendants();
         if remaining.is_empty() {
             return;
         }
@@ -206,63 +202,4 @@ async fn terminate_descendants(grace: Duration) {
 fn send(pid: Pid, signal: Signal) {
     // This fails if the process has just exited.
     let _ = kill_process(pid, signal);
-}
-
-/// Returns the live descendants of `root` that are in its session.
-fn descendants(root: Pid) -> Vec<Pid> {
-    let processes = processes();
-    let root = root.as_raw_nonzero().get();
-    let Some(session) = processes.iter().find(|it| it.pid == root).map(|it| it.session) else {
-        return Vec::new();
-    };
-    let mut tree = vec![root];
-    let mut next = 0;
-    while let Some(&parent) = tree.get(next) {
-        tree.extend(processes.iter().filter(|it| it.parent == parent).map(|it| it.pid));
-        next += 1;
-    }
-    let is_live_descendant = |it: &&Process| {
-        it.pid != root && !it.is_dead && it.session == session && tree.contains(&it.pid)
-    };
-    processes.iter().filter(is_live_descendant).filter_map(|it| Pid::from_raw(it.pid)).collect()
-}
-
-#[derive(Debug, PartialEq, Eq)]
-struct Process {
-    pid: i32,
-    parent: i32,
-    session: i32,
-    is_dead: bool,
-}
-
-#[allow(clippy::disallowed_methods, reason = "the process list is read from the operating system")]
-fn processes() -> Vec<Process> {
-    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    let stats = entries.filter_map(|entry| std::fs::read(entry.path().join("stat")).ok());
-    stats.filter_map(|stat| parse_stat(&String::from_utf8_lossy(&stat))).collect()
-}
-
-/// Parses `/proc/PID/stat`: PID, name in parentheses, state, parent, process group, session.
-fn parse_stat(stat: &str) -> Option<Process> {
-    let (before_state, after_name) = stat.rsplit_once(')')?;
-    let mut fields = after_name.split_whitespace();
-    let state = fields.next()?;
-    let mut number = || fields.next()?.parse().ok();
-    let (parent, _group, session) = (number()?, number()?, number()?);
-    let pid = before_state.split_whitespace().next()?.parse().ok()?;
-    Some(Process { pid, parent, session, is_dead: matches!(state, "Z" | "X") })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn proc_stat_parses_names_with_parentheses() {
-        let process =
-            |pid, parent, session, is_dead| Some(Process { pid, parent, session, is_dead });
-        assert_eq!(parse_stat("12 (sh) S 7 12 5 0 -1"), process(12, 7, 5, false));
-        assert_eq!(parse_stat("13 (a) Z (b) Z 12 12 5 0 -1"), process(13, 12, 5, true));
-        assert_eq!(parse_stat("13 (cut"), None);
-    }
 }

@@ -82,6 +82,7 @@ pub mod kv;
 #[doc(hidden)]
 pub mod log;
 mod pages;
+mod platform;
 mod record_head;
 #[doc(hidden)]
 pub mod reserve;

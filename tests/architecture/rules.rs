@@ -21,6 +21,7 @@ pub const BASE_LAYER: &[&str] = &[
     "knobs",
     "logs",
     "planted_bugs",
+    "platform",
     "proof",
     "threads",
 ];
@@ -165,6 +166,9 @@ pub const OVERSIZED: &[(&str, &str)] = &[];
 /// Files with unsafe code, each with its reason.
 pub const UNSAFE: &[(&str, &str)] = &[
     ("src/os/heap.rs", "page size and purge delay of the allocator, which have no safe API"),
+    ("src/platform/linux.rs", "advice on memory, which has no safe API"),
+    ("src/storage/platform/linux.rs", "advice on memory, which has no safe API"),
+    ("src/storage/platform/portable.rs", "replacing a mapping, which has no safe API"),
     (
         "src/storage/pages/cache.rs",
         "epoch-based page access, which avoids a reference count shared by all CPUs",

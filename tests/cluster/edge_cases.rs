@@ -112,6 +112,7 @@ async fn values_up_to_the_limit_round_trip_on_every_node() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn oversized_body_is_refused_without_memory_growth() {
     let cluster = Cluster::start(3, &[]).await;
     let leader = cluster.leader().await;

@@ -16,6 +16,7 @@ fn exit_code_and_output(output: &Output) -> (Option<i32>, String) {
 }
 
 #[tokio::test]
+#[cfg_attr(any(not(target_os = "linux"), feature = "portable"), ignore = "needs Linux")]
 async fn idle_heap_uses_small_pages_and_requests_huge_pages_for_growth() {
     if !fs::exists("/sys/kernel/mm/transparent_hugepage").expect("/sys is readable") {
         return eprintln!("this kernel has no huge pages");
@@ -286,6 +287,7 @@ async fn logs_are_json_lines_on_request() {
         assert!(line["level"].is_string() && line["message"].is_string(), "{line}");
     }
     assert!(log.contains("serves HTTP on"), "{log}");
+    assert!(log.contains(&format!("web console at {}/ui/", node.url())), "{log}");
 }
 
 #[tokio::test]
@@ -342,6 +344,7 @@ async fn node_exits_when_data_directory_is_deleted() {
 
 /// Fails if `crates/histogram` no longer replaces the upstream histogram library, whose tables add 26 MB.
 #[tokio::test]
+#[cfg_attr(any(not(target_os = "linux"), feature = "portable"), ignore = "needs Linux")]
 async fn idle_node_allocates_less_than_30_mb() {
     let node = Node::start("node1", &["--workers=2"]).await;
     node.wait_until_ready().await;

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::Write;
+use std::os::unix::process::CommandExt;
 use std::process::{Child, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -29,6 +30,8 @@ impl Shell {
         let file = |name| File::create(output_dir.path().join(name)).unwrap();
         let mut command = conuresh(node, arguments);
         command.stdin(Stdio::piped()).stdout(file("out")).stderr(file("err"));
+        // As an interactive shell does. Otherwise results on macOS would depend on whether the tests have a terminal.
+        command.process_group(0);
         // `conuresh` needs `PATH` to find the program that it runs under the lock.
         command.env("PATH", std::env::var_os("PATH").unwrap_or_default());
         Shell { process: command.spawn().unwrap(), output_dir }

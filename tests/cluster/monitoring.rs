@@ -162,6 +162,7 @@ async fn metrics_cover_process_disk_and_requests() {
 }
 
 #[tokio::test]
+#[cfg_attr(any(not(target_os = "linux"), feature = "portable"), ignore = "needs Linux")]
 async fn threads_are_named_by_role() {
     let cluster = Cluster::start(1, &[]).await;
     cluster.leader().await;

@@ -27,6 +27,7 @@ async fn send_to_raft_port(node: &Node, bytes: Vec<u8>) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn garbage_on_raft_port_is_logged_once_and_harmless() {
     let cluster = Cluster::start(3, &[]).await;
     let client = cluster.client(0);

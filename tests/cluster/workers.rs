@@ -50,6 +50,7 @@ async fn connect_and_request(address: &str) -> BufReader<TcpStream> {
 }
 
 #[tokio::test]
+#[cfg_attr(any(not(target_os = "linux"), feature = "portable"), ignore = "needs Linux")]
 async fn sixteen_workers_serve_one_store_with_few_resources() {
     let (few, many) = tokio::join!(start_with_workers(2), start_with_workers(16));
     until("eight descriptors for each additional worker of both ports", async || {
@@ -85,6 +86,7 @@ async fn connection_limit_is_not_rounded_down_to_a_multiple_of_the_workers() {
 }
 
 #[tokio::test]
+#[cfg_attr(any(not(target_os = "linux"), feature = "portable"), ignore = "needs Linux")]
 async fn workers_and_connections_fit_within_the_open_file_limit() {
     let node = Node::start_with_fd_limit("node1", &["--workers=16"], 256).await;
     // Four additional workers take 32 descriptors, the node reserves 80, and peers get a quarter of the rest.

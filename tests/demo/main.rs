@@ -173,6 +173,26 @@ fn partitioned_node_serves_no_stale_value_and_recovers() {
 }
 
 #[test]
+fn demo_raises_a_low_limit_on_open_files() {
+    let script = "ulimit -Sn 64; echo put a 1 | \"$0\" demo";
+    let output =
+        Command::new("sh").args(["-c", script, env!("CARGO_BIN_EXE_conure-db")]).output().unwrap();
+    assert_eq!(text(&output.stdout), "OK revision 2\n", "{output:?}");
+}
+
+#[test]
+fn port_in_use_is_refused_with_a_remedy() {
+    let (dir, taken) = (DemoDir::empty(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let output =
+        dir.run_with_input(&["--port", &taken.local_addr().unwrap().port().to_string()], "");
+    assert!(
+        !output.status.success() && text(&output.stderr).contains("choose another --port"),
+        "{output:?}"
+    );
+    dir.assert_empty();
+}
+
+#[test]
 fn demo_works_with_tls_and_users() {
     let dir = DemoDir::empty();
     let commands = "user add ada --admin\nput a 1\nkill 1\nput a 2\nstart 1\npartition 2\nput a 3\n\

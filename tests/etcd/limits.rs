@@ -131,6 +131,7 @@ async fn an_error_after_a_large_read_keeps_its_status() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn long_lists_are_refused_before_decoding() {
     const ITEMS: usize = 1_000_000;
     let node = start_node("node1", &[]).await;
@@ -153,6 +154,7 @@ async fn long_lists_are_refused_before_decoding() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn announced_length_allocates_no_memory() {
     let node = start_node("node1", &[]).await;
     let virtual_kib = || {

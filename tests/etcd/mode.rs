@@ -190,6 +190,7 @@ async fn cluster_forms_and_replaces_a_member() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn flags_choose_ports_and_limits() {
     let mut process = Process::new("a");
     let systemd = UnixDatagram::bind(process.home.path().join("notify")).unwrap();

@@ -13,6 +13,7 @@
 //! targets.rs     absurd limits, cursors, keys and parameters
 //! peers.rs       the Raft port: truncated, replayed and invalid frames, and floods
 //! ```
+#![cfg(target_os = "linux")] // memory is measured through /proc
 #![allow(clippy::disallowed_methods)] // these tests need real clocks, files and sockets
 
 #[path = "../cluster/harness.rs"]

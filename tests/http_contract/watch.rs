@@ -237,6 +237,7 @@ async fn watch_limit_is_separate_from_read_limit() {
 }
 
 #[actix_web::test]
+#[cfg_attr(any(not(target_os = "linux"), feature = "portable"), ignore = "needs Linux")]
 async fn stalled_client_is_disconnected_and_releases_permit() {
     let options = HttpOptions {
         limits: Limits { max_watchers: 1, ..Limits::default() },

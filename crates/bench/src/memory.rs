@@ -37,7 +37,7 @@ pub fn parse(text: &str, name: &str) -> Option<u64> {
     Some(kib * 1024)
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
 

@@ -1,4 +1,5 @@
 //! End-to-end tests of the `conure-bench` binary, with few keys.
+#![cfg(target_os = "linux")] // the benchmarks measure through /proc
 #![allow(clippy::disallowed_methods)] // these tests need real processes and files
 
 use std::collections::{BTreeMap, BTreeSet};

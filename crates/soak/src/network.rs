@@ -224,6 +224,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
     async fn cut_blocks_one_direction_until_healed() {
         let network = Network::open(2).await.unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

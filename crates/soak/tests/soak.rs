@@ -1,5 +1,6 @@
 //! End-to-end tests of the `conure-soak` binary, at a small size. A normal run has sixty faults and fifty thousand
 //! operations against release builds.
+#![cfg(target_os = "linux")] // the relay identifies its callers through /proc
 
 use std::collections::BTreeSet;
 use std::process::{Command, Output};

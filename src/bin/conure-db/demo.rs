@@ -19,6 +19,7 @@ mod journal;
 mod links;
 
 use std::io::{self, Write};
+use std::net::TcpListener;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -50,6 +51,10 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
     nodes: u8,
 
+    /// Local port that forwards to any running node, for clients and the console; 0 chooses a free one
+    #[arg(long, default_value_t = 0)]
+    port: u16,
+
     /// Shut the nodes down gracefully and keep their data on exit
     #[arg(long)]
     keep: bool,
@@ -79,6 +84,9 @@ pub fn run(args: &Args) -> ExitCode {
 
 fn demo(args: &Args) -> Result<ExitCode, String> {
     let failed = |what: &'static str| move |error: io::Error| format!("{what}: {error}");
+    let listener = TcpListener::bind(("127.0.0.1", args.port)).map_err(|error| {
+        format!("cannot listen on 127.0.0.1:{}: {error}; choose another --port", args.port)
+    })?;
     let temp_dir = tempfile::Builder::new().prefix("conure-demo-").tempdir();
     let temp_dir = temp_dir.map_err(failed(
         "cannot create a temporary directory (set TMPDIR to choose its location)",
@@ -103,9 +111,9 @@ fn demo(args: &Args) -> Result<ExitCode, String> {
     runtime.spawn(exit_on_signal(cleanup.clone(), is_interactive.clone()));
 
     let result = runtime.block_on(start_all(&cluster)).and_then(|()| {
-        let console = runtime.block_on(forwarder::start(cluster.clone()));
+        let console = runtime.block_on(forwarder::start(listener, cluster.clone()));
         // Not on standard output, where scripts take each URL for a node's.
-        eprintln!("console  {}", console.map_err(failed("no free port"))?);
+        eprintln!("console  {}", console.map_err(failed("cannot serve the console"))?);
         let summary = describe(&cluster, &log_path.display().to_string());
         match args.no_shell {
             true => {

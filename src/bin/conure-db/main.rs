@@ -99,6 +99,8 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    // The demo and the offline tools need this as much as a node.
+    conuredb::os::files::raise();
     heap::begin_with_small_pages(workers::thread_count(workers::MIN_DEFAULT));
     heap::keep_freed_memory();
     // The demo's shell supports `lock`, which starts this binary again as the guard process that supervises the

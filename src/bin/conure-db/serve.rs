@@ -188,6 +188,9 @@ async fn serve(
         if let Some(https) = &config.https_addr {
             log::info!("{} serves HTTPS on {https}", config.node_id);
         }
+        if config.console {
+            log::info!("{} serves the web console at {advertised}/ui/", config.node_id);
+        }
     }
     serve_until_shutdown(running, &config, hangup).await
 }

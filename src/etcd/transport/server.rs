@@ -18,7 +18,6 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
-use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
@@ -34,6 +33,7 @@ use crate::etcd::rpc::stream::monitor_leader;
 use crate::etcd::{Etcd, PortPolicy};
 use crate::frontend::tls::{HANDSHAKE_TIMEOUT, certificate_of};
 use crate::metrics::InFlight;
+use crate::platform;
 
 /// The first byte of a TLS connection. An HTTP connection begins with a letter.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -70,9 +70,7 @@ impl Server {
             .map(|count| Arc::new(Semaphore::new(count)));
         let mut ports = Vec::new();
         for (socket, policy) in sockets {
-            // Accepted connections inherit this option. It disconnects clients that vanish without closing.
-            let stall_timeout = etcd.frontend.options.stall_timeout;
-            SockRef::from(&socket).set_tcp_user_timeout(Some(stall_timeout))?;
+            platform::set_stall_timeout(&socket, etcd.frontend.options.stall_timeout)?;
             socket.set_nonblocking(true)?;
             let _runtime_guard = workers.first().enter();
             let permits =

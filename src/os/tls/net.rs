@@ -120,7 +120,8 @@ impl Listener for TlsListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Incoming>> {
         Box::pin(async {
             let (stream, from) = self.socket.accept().await?;
-            stream.set_nodelay(true)?;
+            // On macOS this fails if the peer has already reset the connection.
+            let _ = stream.set_nodelay(true);
             let opening = Box::pin(open(stream, self.tls.clone(), self.is_mixed));
             Ok(Incoming { from: from.to_string(), opening })
         })

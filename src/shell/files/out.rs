@@ -12,12 +12,11 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Advice, fadvise};
-
 use super::{BUFFER_BYTES, FileArg};
+use crate::platform;
 use crate::shell::exit::Failure;
 
 /// Maximum length of a chain of symbolic links, the same as on Linux.
@@ -98,8 +97,7 @@ impl Write for OutFile {
             && self.dirty_bytes >= WRITE_BEHIND_BYTES
         {
             self.dirty_bytes = 0;
-            // `DontNeed` starts the writeback of dirty pages. It fails on a pipe, which is harmless.
-            let _ = fadvise(&open_file.file, 0, None, Advice::DontNeed);
+            platform::start_writeback(&open_file.file);
         }
         self.writer.write(bytes).inspect(|len_bytes| self.dirty_bytes += len_bytes)
     }
@@ -143,8 +141,8 @@ impl OpenFile {
 
     fn finish(&mut self) -> io::Result<()> {
         match (self.file.sync_all(), &self.final_path) {
-            // Pipes and most devices cannot be synced.
-            (Err(why), None) if why.kind() == ErrorKind::InvalidInput => {}
+            // Pipes and character devices cannot be synced, and each system has its own errors for that.
+            (Err(_), None) if !self.file.metadata()?.file_type().is_block_device() => {}
             (synced, None) => synced?,
             (synced, Some(final_path)) => {
                 synced?;
@@ -240,7 +238,7 @@ mod tests {
     fn named_pipe_is_written_in_place() {
         let home = tempfile::tempdir().unwrap();
         let pipe = home.path().join("pipe");
-        rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
+        assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
         std::thread::scope(|threads| {
             let reader = threads.spawn(|| fs::read_to_string(&pipe).unwrap());
             write(&pipe, "all of it").unwrap();

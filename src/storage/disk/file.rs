@@ -17,16 +17,16 @@
 #![allow(clippy::disallowed_methods)]
 
 use std::fs::{self, File, TryLockError};
-use std::io::{self, IoSliceMut};
-use std::num::NonZeroU64;
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, fstatvfs};
-use rustix::io::{Errno, ReadWriteFlags, preadv2};
+use rustix::fs::fstatvfs;
+use rustix::io::Errno;
 
 use super::{Disk, DiskFile, LOCK_NAME, check_name};
+use crate::storage::platform;
 
 /// Chunk size for writing zeros where the file system cannot reserve blocks. 1 MiB keeps the number of calls low and
 /// the buffer small.
@@ -37,7 +37,7 @@ const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
 /// The error message for a file system that cannot sync directories.
-const DIR_SYNC_UNSUPPORTED: &str = "the file system does not support syncing directories, which is typical of folders shared with a Windows \
+const DIR_SYNC_UNSUPPORTED: &str = "the file system does not support syncing directories, which is typical of network shares and of folders shared with a Windows \
     or macOS host; keep the data on a local disk or in a container volume";
 
 /// A directory on a real file system, locked for this process.
@@ -242,21 +242,15 @@ impl DiskFile for OpenFile {
         self.file.read_exact_at(buf, offset).map_err(|error| self.with_context("read", error))
     }
 
-    /// Reads from the kernel's page cache only. Any other result, including a file system that lacks `RWF_NOWAIT`, is
-    /// left to a blocking read, which reports the real error if there is one.
+    /// Reads from the kernel's page cache only. Any failure is left to a blocking read, which reports the real error.
     fn try_read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-        let len = buf.len();
-        match preadv2(&self.file, &mut [IoSliceMut::new(buf)], offset, ReadWriteFlags::NOWAIT) {
-            Ok(read) if read == len => Ok(()),
-            _ => Err(io::ErrorKind::WouldBlock.into()),
-        }
+        platform::read_cached(&self.file, offset, buf)
+            .then_some(())
+            .ok_or(io::ErrorKind::WouldBlock.into())
     }
 
     fn read_ahead(&self, offset: u64, len: u64) {
-        // Without a length, the advice would cover the rest of the file.
-        if let Some(len) = NonZeroU64::new(len) {
-            let _ = fadvise(&self.file, offset, Some(len), Advice::WillNeed);
-        }
+        platform::read_ahead(&self.file, offset, len);
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
@@ -284,7 +278,7 @@ impl DiskFile for OpenFile {
             return Ok(());
         }
         let reserved = loop {
-            match fallocate(&self.file, FallocateFlags::empty(), current_len, len - current_len) {
+            match platform::reserve_blocks(&self.file, current_len, len - current_len) {
                 Err(Errno::INTR) => {}
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => break self.write_zeros_up_to(len),
                 result => break result.map_err(io::Error::from),
@@ -315,7 +309,10 @@ fn create_directory(path: &Path) -> io::Result<()> {
 /// Makes the entries of a directory durable.
 fn sync_directory(directory: &File) -> io::Result<()> {
     directory.sync_all().map_err(|error| match Errno::from_io_error(&error) {
-        Some(Errno::INVAL) => io::Error::new(io::ErrorKind::Unsupported, DIR_SYNC_UNSUPPORTED),
+        // macOS passes `F_FULLFSYNC` to the file system as an ioctl.
+        Some(Errno::INVAL | Errno::NOTSUP | Errno::NOTTY) => {
+            io::Error::new(io::ErrorKind::Unsupported, DIR_SYNC_UNSUPPORTED)
+        }
         _ => error,
     })
 }

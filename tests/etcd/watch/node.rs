@@ -148,6 +148,7 @@ async fn shutdown_notifies_watchers() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 async fn ten_thousand_watches_share_a_connection() {
     const STREAMS: usize = 500;
     const WATCHES: usize = 20;

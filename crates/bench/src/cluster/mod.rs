@@ -53,6 +53,7 @@ pub mod process;
 pub mod report;
 pub mod round;
 pub mod security;
+#[cfg_attr(not(target_os = "linux"), path = "slow_disk/unsupported.rs")]
 mod slow_disk;
 mod slow_link;
 pub mod window;

@@ -6,12 +6,11 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use rustix::fs::{major, minor};
+use rustix::fs::{major, minor, stat};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::time::{ClockId, clock_gettime};
 
@@ -194,7 +193,7 @@ pub fn mean_resident_bytes(processes: &[Process]) -> Result<u64, ClusterError> {
 /// device. The per-process counter in `/proc` is not used, because it counts large page cache folios in full although
 /// only their changed blocks are written.
 pub fn disk_written_bytes(processes: &[Process]) -> Option<u64> {
-    let device = fs::metadata(&processes.first()?.log).ok()?.dev();
+    let device = stat(&processes.first()?.log).ok()?.st_dev;
     let stat = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
     let text = fs::read_to_string(stat).ok()?;
     let sectors: u64 = text.split_whitespace().nth(6)?.parse().ok()?;
@@ -235,6 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
     fn cpu_time_includes_exited_threads() {
         let (times, pid) = (ThreadTimes::default(), std::process::id());
         let duration = Duration::from_millis(50);

@@ -1,5 +1,5 @@
-//! The console's port. Like a load balancer, it forwards each connection to a running node, so the page keeps working
-//! whichever node is killed.
+//! The port of `--port` and of the console. Like a load balancer, it forwards each connection to a running node, so
+//! clients keep working whichever node is killed.
 
 use std::io;
 use std::sync::Arc;
@@ -11,14 +11,15 @@ use tokio::sync::Semaphore;
 
 use super::cluster::Cluster;
 
-/// A browser opens six connections. The nodes share this process's limit on open files.
-const MAX_CONNECTIONS: usize = 64;
+/// A client library opens up to 160 connections, and one per watch. The nodes share this process's limit on open files.
+const MAX_CONNECTIONS: usize = 512;
 
 const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Starts forwarding from a free port, and returns the URL of the console.
-pub async fn start(cluster: Arc<Cluster>) -> io::Result<String> {
-    let listener = TcpListener::bind("127.0.0.1:0").await?;
+/// Starts forwarding, and returns the URL of the console.
+pub async fn start(listener: std::net::TcpListener, cluster: Arc<Cluster>) -> io::Result<String> {
+    listener.set_nonblocking(true)?;
+    let listener = TcpListener::from_std(listener)?;
     let scheme = if cluster.ca().is_some() { "https" } else { "http" };
     let url = format!("{scheme}://{}/ui/", listener.local_addr()?);
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));

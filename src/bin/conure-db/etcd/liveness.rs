@@ -2,12 +2,11 @@
 //! answers it on an abstract Unix socket, which needs no writable directory.
 
 use std::io::{self, Read};
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use conuredb::platform;
 use tokio::io::AsyncWriteExt;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,7 +37,7 @@ pub fn probe() -> ExitCode {
 
 /// Names the socket after the PID namespace and the host name, because containers may share their network and either of these.
 fn address() -> io::Result<SocketAddr> {
-    let namespace = std::fs::metadata("/proc/self/ns/pid").map_or(0, |it| it.ino());
+    let namespace = platform::pid_namespace().unwrap_or(0);
     let host = crc32fast::hash(std::env::var_os("HOSTNAME").unwrap_or_default().as_encoded_bytes());
-    SocketAddr::from_abstract_name(format!("conuredb-etcd-{namespace}-{host:08x}"))
+    platform::abstract_socket(&format!("conuredb-etcd-{namespace}-{host:08x}"))
 }

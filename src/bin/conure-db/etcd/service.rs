@@ -2,12 +2,12 @@
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
-use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use conuredb::actors::messages::Gateway;
+use conuredb::platform;
 use rustix::stdio::dup2_stderr;
 
 use super::values::Values;
@@ -56,7 +56,7 @@ pub async fn announce_readiness(gateway: Gateway) {
 
 fn notify(socket: &str) -> io::Result<usize> {
     let address = match socket.strip_prefix('@') {
-        Some(name) => SocketAddr::from_abstract_name(name)?,
+        Some(name) => platform::abstract_socket(name)?,
         None => SocketAddr::from_pathname(socket)?,
     };
     UnixDatagram::unbound()?.send_to_addr(b"READY=1", &address)

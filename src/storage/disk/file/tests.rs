@@ -64,6 +64,7 @@ fn files_are_accessible_to_owner_only() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 fn unsupported_directory_sync_has_its_own_error() {
     // `/proc` rejects the sync, like a folder that a virtual machine shares with its host.
     let error = sync_directory(&File::open("/proc").unwrap()).unwrap_err();

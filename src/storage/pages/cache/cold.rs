@@ -112,7 +112,7 @@ impl Cache {
                 false => pool.free.extend(frames),
             }
         }
-        drop(pool); // do not block other threads during `madvise`
+        drop(pool); // do not block other threads during the system calls
         for &block in &blocks {
             // SAFETY: all frames of the block were free, so no entry points to them and no reader is using them. They
             // are now in no list, so no thread can take one.

@@ -13,10 +13,11 @@ use std::ptr::NonNull;
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
 
-use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
+use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous, munmap};
 
 use super::array::{Array, locate};
 use crate::storage::pages::page::PAGE_BYTES;
+use crate::storage::platform;
 
 /// Number of a frame.
 pub type FrameId = u32;
@@ -145,10 +146,9 @@ impl Frames {
     /// # Safety
     /// The frames must be mapped, and must not be read or written during the call.
     pub unsafe fn release_block(&self, block: u32) {
-        let start = self.pointer(frames_of(block).start).as_ptr().cast();
-        // SAFETY: mappings consist of whole blocks; the caller guarantees the rest. If `madvise` fails, the memory
-        // stays allocated.
-        let _ = unsafe { madvise(start, HUGE_PAGE_BYTES, Advice::LinuxDontNeed) };
+        let start = self.pointer(frames_of(block).start).cast();
+        // SAFETY: mappings consist of whole blocks, which are aligned for any page size; the caller guarantees the rest.
+        unsafe { platform::release_memory(start, HUGE_PAGE_BYTES) };
     }
 
     /// Ensures that the frame is mapped.
@@ -219,21 +219,15 @@ impl Mapping {
         // SAFETY: the mapping is one huge page longer than needed, and `padding` is less than that.
         let base = unsafe { map.add(padding) };
         if bucket >= FIRST_HUGE_MAPPING {
-            // SAFETY: the range is within the mapping created above, and the advice does not change its bytes. If it is
-            // refused, normal pages work too, only more slowly.
-            let _ = unsafe { madvise(base.as_ptr().cast(), len, Advice::LinuxHugepage) };
+            platform::prefer_huge_pages(base.cast(), len);
         }
         Mapping { base, map, map_bytes }
     }
 
     /// Prefaults the huge page that begins `offset` bytes after the first frame.
     fn prefault(&self, offset: usize) {
-        // SAFETY: `offset` was derived from the number of a frame in this mapping, so the huge page is within it. The
-        // advice changes no bytes. A kernel without it (Linux before 5.14) faults the memory in on first access.
-        let _ = unsafe {
-            let start = self.base.as_ptr().add(offset).cast();
-            madvise(start, HUGE_PAGE_BYTES, Advice::LinuxPopulateWrite)
-        };
+        // SAFETY: `offset` was derived from the number of a frame in this mapping, so the huge page is within it.
+        platform::prefault(unsafe { self.base.add(offset) }.cast(), HUGE_PAGE_BYTES);
     }
 }
 
@@ -264,6 +258,19 @@ mod tests {
             // SAFETY: there are no more writes.
             let bytes = unsafe { frames.bytes(id) };
             assert!(bytes.iter().all(|&byte| byte == id as u8 | 1), "frame {id}");
+        }
+    }
+
+    #[test]
+    fn released_block_is_zeroed_and_its_neighbours_are_kept() {
+        let (frames, block) = (Frames::new(), frames_of(4));
+        let ids = [block.start - 1, block.start, block.end - 1, block.end];
+        frames.ensure_mapped(block.start);
+        // SAFETY: the frames are in one mapping. Only this test uses it, and it holds one reference at a time.
+        unsafe {
+            ids.iter().for_each(|id| frames.bytes_mut(*id).fill(7));
+            frames.release_block(4);
+            assert_eq!(ids.map(|id| frames.bytes(id)[0]), [7, 0, 0, 7]);
         }
     }
 

@@ -1,0 +1,29 @@
+//! Refuses `--sync-ms` on systems other than Linux.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use super::error::ClusterError;
+
+pub enum SlowDisk {}
+
+impl SlowDisk {
+    pub fn mount(
+        _parent: &Path,
+        _sync: Duration,
+        _read: Duration,
+    ) -> Result<SlowDisk, ClusterError> {
+        Err(ClusterError::io("mount the file system for --sync-ms (it needs Linux)")(
+            io::ErrorKind::Unsupported.into(),
+        ))
+    }
+
+    pub fn path(&self) -> &Path {
+        match *self {}
+    }
+
+    pub fn empty_page_cache(&self) -> Result<(), ClusterError> {
+        match *self {}
+    }
+}

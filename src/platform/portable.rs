@@ -1,0 +1,70 @@
+//! The counterparts of the calls in `linux.rs` for any Unix system. Hints do nothing.
+
+mod descendants;
+
+use std::ffi::{CStr, c_void};
+use std::fs::File;
+use std::io;
+use std::net::TcpListener;
+use std::os::unix::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use rustix::process::{Resource, getrlimit};
+use socket2::{SockRef, TcpKeepalive};
+use sysinfo::{Pid, Process, ProcessRefreshKind, ProcessesToUpdate, System};
+
+pub(crate) use self::descendants::{adopt_descendants, descendants};
+use crate::metrics::Sample;
+
+pub fn abstract_socket(_name: &str) -> io::Result<SocketAddr> {
+    Err(io::Error::new(io::ErrorKind::Unsupported, "abstract sockets exist only on Linux"))
+}
+
+pub fn pid_namespace() -> Option<u64> {
+    None
+}
+
+pub(crate) fn own_executable() -> io::Result<PathBuf> {
+    std::env::current_exe()
+}
+
+pub(crate) fn set_thread_name(_name: &CStr) {}
+
+/// Turns on TCP keepalive, which finds a client that has vanished, but not one that has stopped reading.
+pub(crate) fn set_stall_timeout(listener: &TcpListener, timeout: Duration) -> io::Result<()> {
+    // The option counts whole seconds, and has a maximum.
+    let idle = timeout.clamp(Duration::from_secs(1), Duration::from_hours(2));
+    SockRef::from(listener).set_tcp_keepalive(&TcpKeepalive::new().with_time(idle))
+}
+
+pub(crate) fn start_writeback(_file: &File) {}
+
+pub(crate) fn avoid_huge_pages(_start: *mut c_void, _len_bytes: usize) {}
+
+pub(crate) fn memory_bytes() -> Option<u64> {
+    let mut system = System::new().ok()?;
+    system.refresh_memory();
+    Some(system.total_memory()).filter(|bytes| *bytes > 0)
+}
+
+/// Returns the process metrics, except for the number of threads.
+pub(crate) fn process_sample() -> Sample {
+    let Ok(mut system) = System::new() else { return Sample::default() };
+    let details = ProcessRefreshKind::nothing().without_tasks().with_cpu().with_memory();
+    system.refresh_processes_specifics(ProcessesToUpdate::Some(&[own_pid()]), false, details);
+    let process = system.process(own_pid());
+    Sample {
+        cpu_seconds: process
+            .map(|it| Duration::from_millis(it.accumulated_cpu_time()).as_secs_f64()),
+        resident_bytes: process.map(Process::memory),
+        virtual_bytes: process.map(Process::virtual_memory),
+        open_fds: process.and_then(Process::open_files).map(|count| count as u64),
+        max_fds: getrlimit(Resource::Nofile).current,
+        ..Sample::default()
+    }
+}
+
+fn own_pid() -> Pid {
+    Pid::from_u32(std::process::id())
+}
