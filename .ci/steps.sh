@@ -29,6 +29,18 @@ enter_npm_package() {
     npm ci --no-audit --no-fund --ignore-scripts --prefer-offline --loglevel=error
 }
 
+# conda_packages NAME PROGRAM PACKAGE…: installs packages of conda-forge into $CACHE/NAME, unless that has PROGRAM, and puts
+# them first on the PATH.
+conda_packages() {
+    local prefix=$CACHE/$1 program=$2
+    shift 2
+    if [[ ! -x $prefix/bin/$program ]]; then
+        command -v micromamba >/dev/null || skip "micromamba, which fetches $*, is not installed"
+        micromamba create --yes --override-channels --channel conda-forge --prefix "$prefix" "$@" >/dev/null
+    fi
+    PATH=$prefix/bin:$PATH
+}
+
 # ---- Ignored tests
 #
 # The reason of an ignored test selects the step that runs it: `needs PROGRAM…`, `needs root` or `long: …`.
@@ -57,6 +69,11 @@ step_format() { cargo fmt --all --check; }
 step_scripts() {
     needs shellcheck
     find .ci deploy tests -type f \( -name '*.sh' -o -path '.ci/*' \) -exec shellcheck --external-sources {} +
+}
+
+step_workflows() {
+    command -v actionlint >/dev/null || conda_packages actionlint actionlint actionlint
+    actionlint .github/workflows/*.yml
 }
 
 step_lints() { cargo clippy --workspace --all-targets --locked --quiet -- -D warnings; }
@@ -149,10 +166,9 @@ step_long_tests() {
 }
 
 step_s3() {
-    PATH=$PATH:$CACHE/s3/bin:$CACHE/azurite/node_modules/.bin
+    PATH=$PATH:$CACHE/azurite/node_modules/.bin
     if ! command -v weed >/dev/null || ! command -v rclone >/dev/null; then
-        command -v micromamba >/dev/null || skip 'neither SeaweedFS and rclone nor micromamba, which fetches them, are installed'
-        micromamba create --yes --quiet --override-channels --channel conda-forge --prefix "$CACHE/s3" seaweedfs rclone
+        conda_packages s3 weed seaweedfs rclone
     fi
     if ! command -v azurite-blob >/dev/null; then
         command -v npm >/dev/null || skip 'neither Azurite nor npm, which fetches it, is installed'
@@ -176,6 +192,32 @@ step_outside() { tests/outside.sh; }
 step_rocksdb() {
     [[ ${ROCKSDB_LIB_DIR:-} || -d /usr/include/rocksdb ]] || skip 'RocksDB is not installed (see .ci/setup)'
     tests/rocksdb.sh
+}
+
+# Runs tests with the system calls that are used on macOS, with its limit on open files, and like there with a temporary
+# directory behind a symbolic link.
+step_portable_tests() {
+    mkdir -p "$WORK/private"
+    ln -sfn private "$WORK/var"
+    local test=(cargo test --workspace --locked --no-fail-fast --features portable --lib --test cluster --test demo)
+    "${test[@]}" --quiet --no-run
+    ulimit -Sn 256
+    TMPDIR=$WORK/var "${test[@]}"
+}
+
+# Type-checks the binaries and all tests for macOS. Zig compiles the C code of the dependencies.
+step_macos_check() {
+    needs python3
+    conda_packages macos rustc rust=1.96.0 rust-std-aarch64-apple-darwin=1.96.0
+    python3 -m venv "$CACHE/zig"
+    PATH=$CACHE/zig/bin:$PATH
+    pip install --quiet --disable-pip-version-check cargo-zigbuild==0.24.1 ziglang==0.16.0
+    cargo-zigbuild check --workspace --all-targets --locked --quiet --keep-going --target aarch64-apple-darwin
+}
+
+step_macos() {
+    (step_portable_tests)
+    step_macos_check
 }
 
 # ---- Simulation
@@ -282,7 +324,7 @@ step_apiserver() {
 }
 
 test_clients() {
-    needs python3 node npm go etcdctl chromium
+    needs python3 node npm go etcdctl chromium tmux curl
     build_debug
     tests/clients.sh "$DEBUG" "$@"
 }
@@ -299,6 +341,13 @@ step_containers() {
     needs docker debootstrap
     build_release
     tests/compose.sh "$RELEASE"
+}
+
+step_artifacts() {
+    needs cargo-deb python3 npm
+    command -v helm >/dev/null || conda_packages helm helm kubernetes-helm
+    build_release
+    tests/artifacts.sh "$RELEASE"
 }
 
 needs_namespaces() {

@@ -2,7 +2,7 @@
 # Builds the Debian package: both binaries, the systemd unit, the configuration file, completions and man pages.
 #
 #   deploy/deb.sh            into target/debian
-#   deploy/deb.sh --built    from the binaries that deploy/optimise.sh built in target/dist
+#   deploy/deb.sh --built    from the binaries in target/dist
 #
 # Needs cargo-deb: cargo install cargo-deb --locked
 set -euo pipefail

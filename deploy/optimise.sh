@@ -3,9 +3,15 @@
 # profile under the benchmark workloads, and a second build is optimized with that profile.
 #
 #   deploy/optimise.sh
+#   deploy/optimise.sh --check     only checks the prerequisites
 #
-# Needs an llvm-profdata that matches the compiler's LLVM: `rustup component add llvm-tools`, or one on the PATH.
+# Needs Linux, and an llvm-profdata that matches the compiler's LLVM: `rustup component add llvm-tools`, or one on the PATH.
 set -euo pipefail
+
+if [[ $(uname -s) != Linux ]]; then
+    printf 'optimise: the benchmark workloads need Linux\n' >&2
+    exit 1
+fi
 
 cd "$(dirname "$0")/.."
 TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")
@@ -18,6 +24,7 @@ if [[ $(llvm-profdata --version 2>&1) != *"version $llvm."* ]]; then
     printf 'optimise: llvm-profdata for LLVM %s not found; run: rustup component add llvm-tools\n' "$llvm" >&2
     exit 1
 fi
+[[ ${1:-} != --check ]] || exit 0
 
 # build DIR FLAG: both builds must use the same packages and features, or the profile does not match.
 build() {

@@ -5,7 +5,7 @@
 #   tests/clients.sh DIR speed           each library against its bare HTTP library
 #
 # DIR contains conure-db, conuresh and, for the suite, examples/client_driver; `cargo test --workspace --no-run` builds them in
-# target/debug. Needs Python, Node.js, Go, etcdctl, nginx and Chromium.
+# target/debug. Needs Python, Node.js, Go, etcdctl, nginx, tmux, curl and Chromium.
 set -euo pipefail
 
 CONURE_BIN=$(realpath "${1:?pass the directory of the binaries}")

@@ -40,3 +40,20 @@ jobs:
           node-version: 20
       - run: rustup component add clippy rustfmt
       - run: .ci/run
+
+  # The gate's scripts need Linux, so this runs the README's commands.
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 90
+    env:
+      RUSTUP_TOOLCHAIN: "1.95"
+      # Debug information would not fit on the runner's disk.
+      CARGO_PROFILE_DEV_DEBUG: "0"
+      CARGO_INCREMENTAL: "0"
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: echo put color blue | cargo run --locked -- demo
+      - run: cargo test --workspace --locked --no-fail-fast
