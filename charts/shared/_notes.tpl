@@ -18,7 +18,7 @@ From this machine:
   kubectl -n {{ .Release.Namespace }} port-forward svc/{{ $name }} {{ include "conuredb.port" . }}
   curl {{ if eq $scheme "https" }}--cacert ca.crt {{ end }}{{ $scheme }}://localhost:{{ include "conuredb.port" . }}/readyz
 
-To open a shell:
+The web console is at /ui/ on that port. To open a shell:
 
   kubectl -n {{ .Release.Namespace }} exec -it {{ $name }}-0 -- conuresh
 
