@@ -12,10 +12,18 @@ DIR=$(cd "$2" && pwd)
 readonly TAG=$1 DIR
 cd "$(dirname "$0")/.."
 
-notes=$(awk -v version="${TAG#v}" '/^## / { is_selected = $2 == version; next } is_selected' CHANGELOG.md)
-if [[ -z $notes ]]; then
-    printf 'publish: add the section "## %s" to CHANGELOG.md\n' "${TAG#v}" >&2
+fail() {
+    printf 'publish: %s\n' "$*" >&2
     exit 1
+}
+
+notes=$(awk -v version="${TAG#v}" '/^## / { is_selected = $2 == version; next } is_selected' CHANGELOG.md)
+[[ $notes ]] || fail "add the section \"## ${TAG#v}\" to CHANGELOG.md"
+for file in "$DIR"/conuredb[-_]*.*; do
+    [[ ${file##*/} == *[-_]"${TAG#v}"[-_.]* ]] || fail "$file is no artifact of $TAG; pass a directory with only those"
+done
+if [[ -z ${3:-} ]] && grep -qF "## ${TAG#v} (unreleased)" CHANGELOG.md; then
+    fail 'remove "(unreleased)" from CHANGELOG.md, and tag that commit'
 fi
 printf '%s\n\n' "$notes"
 deploy/checksums.sh "$DIR"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the release artifacts into target/download, or into the directory CONURE_DOWNLOAD:
+# Builds the release artifacts into target/download, or into the directory RELEASE_DIR:
 #
 #   archive   conuredb-VERSION-MACHINE-SYSTEM.tar.gz   both binaries, the manual, man pages and completions
 #   deb       conuredb_VERSION_ARCHITECTURE.deb        needs cargo-deb
@@ -13,13 +13,15 @@
 #
 # The binaries are compiled by deploy/optimise.sh, or without a profile where that cannot run. CONURE_PROGRAMS names prebuilt
 # ones instead: their directory, or an archive. Without access to an image registry, set CONURE_BASE_IMAGE to a local Debian
-# image whose C library is at least as new as this machine's. If CONURE_TAG is set, it must be vVERSION.
+# image whose C library is at least as new as this machine's. If RELEASE_TAG is set, it must be vVERSION.
 #
 # The archive is also built on macOS, with Bash 3.2 and BSD tools.
 set -euo pipefail
 
+[[ ${CONURE_PROGRAMS:-/} == /* ]] || CONURE_PROGRAMS=$PWD/$CONURE_PROGRAMS
+[[ ${RELEASE_DIR:-/} == /* ]] || RELEASE_DIR=$PWD/$RELEASE_DIR
 cd "$(dirname "$0")/.."
-readonly OUT=${CONURE_DOWNLOAD:-target/download}
+readonly OUT=${RELEASE_DIR:-target/download}
 VERSION=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 MACHINE=$(uname -m | sed s/arm64/aarch64/)
 SYSTEM=$(uname -s | sed 's/Darwin/macos/; s/Linux/linux/')
@@ -40,7 +42,7 @@ needs() { "$@" >/dev/null 2>&1 || fail "the artifact $part needs \`$*\` to work;
 # Fails before anything is compiled.
 check_arguments() {
     local file part
-    [[ ${CONURE_TAG:-v$VERSION} == "v$VERSION" ]] || fail "the tag is $CONURE_TAG, but Cargo.toml has version $VERSION"
+    [[ ${RELEASE_TAG:-v$VERSION} == "v$VERSION" ]] || fail "the tag is $RELEASE_TAG, but Cargo.toml has version $VERSION"
     for file in clients/python/pyproject.toml clients/typescript/package.json charts/*/Chart.yaml; do
         grep -qE "^ *\"?version\"?(:| =) \"?$VERSION(\"|\$)" "$file" || fail "set the version in $file to $VERSION"
     done
@@ -92,7 +94,10 @@ build_archive() {
     prepare_programs
     deploy/pages.sh "$PROGRAMS" "$dir/share"
     cp -R "$PROGRAMS" "$dir/bin"
-    cp -R docs LICENSE README.md CHANGELOG.md deploy/conure-db.example.yml "$dir"
+    mkdir "$dir/deploy" "$dir/.github"
+    cp -RL docs charts LICENSE ./*.md Procfile deploy/conure-db.example.yml "$dir"
+    cp -R deploy/{conure-db.example.yml,grafana,prometheus,systemd} "$dir/deploy"
+    cp .github/SECURITY.md "$dir/.github"
     [[ $SYSTEM != linux ]] || cp deploy/systemd/conure-db.service "$dir"
     COPYFILE_DISABLE=1 tar -czf "$STAGED/$name.tar.gz" "${options[@]}" -C "$WORK" "$name"
 }
@@ -137,7 +142,5 @@ mkdir -p "$STAGED" "$OUT"
 for part in "$@"; do
     "build_$part"
 done
-# Only the default directory is known to hold nothing but earlier artifacts.
-[[ ${CONURE_DOWNLOAD:-} ]] || rm -rf "${OUT:?}"/*
 mv "$STAGED"/* "$OUT"
 deploy/checksums.sh "$OUT"

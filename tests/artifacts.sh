@@ -10,16 +10,18 @@ CONURE_PROGRAMS=$(realpath "${1:?pass the directory of the binaries}")
 cd "$(dirname "$0")/.."
 WORK=$(mktemp -d "${TMPDIR:-/tmp}/conuredb-artifacts.XXXXXX")
 trap 'rm -rf "$WORK"' EXIT
-CONURE_TAG=v$("$CONURE_PROGRAMS/conuresh" --version | cut --delimiter=' ' --fields=2)
-export CONURE_PROGRAMS CONURE_TAG CONURE_DOWNLOAD=$WORK/download
+RELEASE_TAG=v$("$CONURE_PROGRAMS/conuresh" --version | cut --delimiter=' ' --fields=2)
+export CONURE_PROGRAMS RELEASE_TAG RELEASE_DIR=$WORK/download
 
-[[ $(CONURE_TAG=v0.0.1 deploy/release.sh archive 2>&1) == *'the tag is v0.0.1'* ]]
+[[ $(RELEASE_TAG=v0.0.1 deploy/release.sh archive 2>&1) == *'the tag is v0.0.1'* ]]
 deploy/release.sh archive >/dev/null
-CONURE_PROGRAMS=$(echo "$CONURE_DOWNLOAD"/*-linux.tar.gz)
+CONURE_PROGRAMS=$(echo "$RELEASE_DIR"/*-linux.tar.gz)
 tests/archive.sh "$CONURE_PROGRAMS"
 deploy/release.sh deb charts wheel npm >/dev/null
-deploy/publish.sh "$CONURE_TAG" "$CONURE_DOWNLOAD" --dry-run >/dev/null
+[[ $(deploy/publish.sh v0.4.0 "$RELEASE_DIR" --dry-run 2>&1) == *'is no artifact of v0.4.0'* ]]
+deploy/publish.sh "$RELEASE_TAG" "$RELEASE_DIR" --dry-run >/dev/null
 
+unset CONURE_PROGRAMS
 cd "$WORK"
 [[ $(cd download && sha256sum --check SHA256SUMS | grep --count OK) == 6 ]]
 dpkg-deb --field download/*.deb Depends | grep libc6
@@ -32,5 +34,5 @@ python3 -m venv python
 python/bin/pip install --quiet --disable-pip-version-check download/*.whl
 python/bin/python -c 'import conuredb; conuredb.Client().close()'
 echo '{}' >package.json
-npm install --silent "./download/conuredb-${CONURE_TAG#v}.tgz"
+npm install --silent "./download/conuredb-${RELEASE_TAG#v}.tgz"
 node --eval 'new (require("conuredb").Client)().close()'

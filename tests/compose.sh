@@ -116,8 +116,8 @@ build_image() {
 
 # Checks the release artifacts: the binaries in the archive run, and the image archive loads and runs.
 check_release_artifacts() {
-    local download=target/download image dir
-    CONURE_PROGRAMS=$BINARIES CONURE_BASE_IMAGE=$BASE_IMAGE deploy/release.sh archive image \
+    local download=$WORK/download image dir
+    RELEASE_DIR=$download CONURE_PROGRAMS=$BINARIES CONURE_BASE_IMAGE=$BASE_IMAGE deploy/release.sh archive image \
         >"$WORK/release.log" 2>&1 || fail "deploy/release.sh: $(tail -n 20 "$WORK/release.log")"
     (cd "$download" && sha256sum --check --quiet SHA256SUMS) || fail "SHA256SUMS does not match the artifacts"
     mkdir "$WORK/unpacked"

@@ -9,7 +9,7 @@ permissions:
   contents: read
 
 env:
-  CONURE_TAG: ${{ github.ref_name }}
+  RELEASE_TAG: ${{ github.ref_name }}
 
 jobs:
   linux:
@@ -101,6 +101,6 @@ jobs:
         with:
           path: target/download
           merge-multiple: true
-      - run: deploy/publish.sh "$CONURE_TAG" target/download
+      - run: deploy/publish.sh "$RELEASE_TAG" target/download
         env:
           GH_TOKEN: ${{ github.token }}

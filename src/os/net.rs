@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use crate::actors::peer::net::{Incoming, Listener, Network, Stream};
 use crate::config::HttpAddr;
+use crate::platform;
 
 /// The listen backlog, which the kernel caps at `net.core.somaxconn`. All clients of a failed node reconnect at once,
 /// and a connection that finds the backlog full is retried only a second later.
@@ -39,6 +40,7 @@ fn bind_first(addresses: impl Iterator<Item = SocketAddr>) -> io::Result<std::ne
 }
 
 fn listen(socket: Socket, address: SocketAddr) -> io::Result<std::net::TcpListener> {
+    platform::refuse_shared_port(address)?;
     // Lingering connections of a previous process must not block the port.
     socket.set_reuse_address(true)?;
     if address.is_ipv6() && address.ip().is_unspecified() {
@@ -172,7 +174,9 @@ mod tests {
     }
 
     #[tokio::test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
     async fn backlog_holds_burst_of_connections() {
+        crate::os::files::raise();
         let listener = TcpNetwork.listen("127.0.0.1:0").await.unwrap();
         let address = listener.local_address().parse().unwrap();
         // A connection attempt that finds the backlog full gets no response.

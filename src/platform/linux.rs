@@ -46,6 +46,11 @@ pub(crate) fn set_stall_timeout(listener: &TcpListener, timeout: Duration) -> io
     SockRef::from(listener).set_tcp_user_timeout(Some(timeout))
 }
 
+/// Fails if a listener on `address` would share its port with another. On Linux, `bind` itself refuses that.
+pub(crate) fn refuse_shared_port(_address: std::net::SocketAddr) -> io::Result<()> {
+    Ok(())
+}
+
 /// Starts the writeback of a file's dirty pages. It has no effect on a pipe.
 pub(crate) fn start_writeback(file: &File) {
     let _ = fs::fadvise(file, 0, None, fs::Advice::DontNeed);

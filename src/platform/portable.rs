@@ -5,17 +5,20 @@ mod descendants;
 use std::ffi::{CStr, c_void};
 use std::fs::File;
 use std::io;
-use std::net::TcpListener;
+use std::net::{self, Ipv4Addr, TcpListener, TcpStream};
 use std::os::unix::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
-use socket2::{SockRef, TcpKeepalive};
 use sysinfo::{Pid, Process, ProcessRefreshKind, ProcessesToUpdate, System};
 
 pub(crate) use self::descendants::{adopt_descendants, descendants};
 use crate::metrics::Sample;
+
+/// The kernel answers a connection on loopback at once.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub fn abstract_socket(_name: &str) -> io::Result<SocketAddr> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "abstract sockets exist only on Linux"))
@@ -31,11 +34,23 @@ pub(crate) fn own_executable() -> io::Result<PathBuf> {
 
 pub(crate) fn set_thread_name(_name: &CStr) {}
 
-/// Turns on TCP keepalive, which finds a client that has vanished, but not one that has stopped reading.
-pub(crate) fn set_stall_timeout(listener: &TcpListener, timeout: Duration) -> io::Result<()> {
-    // The option counts whole seconds, and has a maximum.
-    let idle = timeout.clamp(Duration::from_secs(1), Duration::from_hours(2));
-    SockRef::from(listener).set_tcp_keepalive(&TcpKeepalive::new().with_time(idle))
+/// Does nothing: macOS has no timeout that accepted connections inherit.
+pub(crate) fn set_stall_timeout(_listener: &TcpListener, _timeout: Duration) -> io::Result<()> {
+    Ok(())
+}
+
+/// With `SO_REUSEADDR`, macOS lets a wildcard and a loopback listener share a port, and the latter gets all local clients.
+pub(crate) fn refuse_shared_port(mut address: net::SocketAddr) -> io::Result<()> {
+    if address.ip().is_unspecified() {
+        address.set_ip(Ipv4Addr::LOCALHOST.into());
+    }
+    if address.port() != 0
+        && address.ip().is_loopback()
+        && TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_ok()
+    {
+        return Err(Errno::ADDRINUSE.into());
+    }
+    Ok(())
 }
 
 pub(crate) fn start_writeback(_file: &File) {}

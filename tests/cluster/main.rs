@@ -80,6 +80,7 @@ mod leadership;
 mod leases;
 mod lifecycle;
 mod limits;
+mod lock_groups;
 mod locks;
 mod logs;
 mod membership;

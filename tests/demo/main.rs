@@ -182,7 +182,7 @@ fn demo_raises_a_low_limit_on_open_files() {
 
 #[test]
 fn port_in_use_is_refused_with_a_remedy() {
-    let (dir, taken) = (DemoDir::empty(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let (dir, taken) = (DemoDir::empty(), std::net::TcpListener::bind("0.0.0.0:0").unwrap());
     let output =
         dir.run_with_input(&["--port", &taken.local_addr().unwrap().port().to_string()], "");
     assert!(
@@ -190,6 +190,20 @@ fn port_in_use_is_refused_with_a_remedy() {
         "{output:?}"
     );
     dir.assert_empty();
+}
+
+#[tokio::test]
+async fn port_avoids_a_node_that_is_cut_off() {
+    let (dir, port) = (DemoDir::empty(), conure_harness::free_port().unwrap().to_string());
+    let mut demo = DemoProcess(dir.demo(&["--port", &port]).spawn().unwrap());
+    let mut lines = BufReader::new(demo.0.stdout.take().unwrap()).lines();
+    let http = conure_harness::http().pool_max_idle_per_host(0).build().unwrap();
+    for (command, expected) in [("partition 3", "node2"), ("heal", "node3"), ("kill 3", "node2")] {
+        writeln!(demo.0.stdin.as_mut().unwrap(), "{command}").unwrap();
+        lines.next().unwrap().unwrap();
+        let reply = http.get(format!("http://127.0.0.1:{port}/status")).send().await.unwrap();
+        assert_eq!(reply.headers()["x-conure-served-by"], expected, "after {command}");
+    }
 }
 
 #[test]

@@ -224,8 +224,11 @@ fn signal_at_prompt_cleans_up() {
 
 /// Returns whether a process is running. A zombie counts as exited.
 fn is_running(pid: Pid) -> bool {
-    let status = std::fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_pid()));
-    status.is_ok_and(|status| !status.rsplit(") ").next().is_some_and(|rest| rest.starts_with('Z')))
+    let state = std::process::Command::new("ps")
+        .args(["-o", "stat=", "-p", &pid.to_string()])
+        .output()
+        .unwrap();
+    state.stdout.trim_ascii().first().is_some_and(|letter| *letter != b'Z')
 }
 
 #[test]

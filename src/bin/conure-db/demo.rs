@@ -19,13 +19,13 @@ mod journal;
 mod links;
 
 use std::io::{self, Write};
-use std::net::TcpListener;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use conuredb::client::ClientOptions;
+use conuredb::os::net;
 use conuredb::shell::{self, Shell, Vocabulary};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -84,7 +84,7 @@ pub fn run(args: &Args) -> ExitCode {
 
 fn demo(args: &Args) -> Result<ExitCode, String> {
     let failed = |what: &'static str| move |error: io::Error| format!("{what}: {error}");
-    let listener = TcpListener::bind(("127.0.0.1", args.port)).map_err(|error| {
+    let listener = net::bind(&format!("127.0.0.1:{}", args.port)).map_err(|error| {
         format!("cannot listen on 127.0.0.1:{}: {error}; choose another --port", args.port)
     })?;
     let temp_dir = tempfile::Builder::new().prefix("conure-demo-").tempdir();

@@ -202,6 +202,9 @@ impl Member {
             on_fatal: Arc::new(serve::exit_after_fatal_error),
         };
         let running = RunningNode::start(&config, setup).await?;
+        if let Some(address) = self.topology.http_listener.as_ref().filter(|_| config.console) {
+            log::info!("{} serves the web console on {address}, at /ui/", config.node_id);
+        }
         self.topology.remember_peer_url(&config);
         running.node.list_as(self.policy.member_name.unwrap_or_default());
         let Certificates { client, peer, .. } = self.certificates;

@@ -1,12 +1,13 @@
 //! The descendants of this process, on a system that hands all orphans to `init`.
 //!
-//! An orphan is recognized by its process group, if that group is the program's alone. Without a terminal, this process
-//! starts such a group. With one it cannot, because only the foreground group may use the terminal; but an interactive
-//! shell has already made the parent the leader of a group. That leaves scripts at a terminal, and orphans in other
+//! An orphan is recognized by its process group, if that group is the program's alone. That holds if the parent leads
+//! the group, as a job of an interactive shell does. Otherwise this process starts a group, unless it has a terminal,
+//! which only the foreground group may use. That leaves scripts at a terminal, and orphans in other
 //! groups. These count only if a periodic scan saw them while their parent was alive.
 
 use std::collections::BTreeSet;
 use std::fs::File;
+use std::io::IsTerminal;
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use std::{io, thread};
@@ -32,22 +33,30 @@ struct Tracker {
 }
 
 pub(crate) fn adopt_descendants(on_parent_death: Signal) -> io::Result<()> {
-    let (parent, has_terminal) = (getppid(), File::open("/dev/tty").is_ok());
-    if !has_terminal {
+    let parent = getppid();
+    let is_job = Some(getpgrp()) == parent;
+    let starts_group = !is_job && !io::stdin().is_terminal() && File::open("/dev/tty").is_err();
+    if starts_group {
         setpgid(None, None)?;
     }
     let mut tracker = Tracker {
         system: System::new()
             .map_err(|error| io::Error::other(format!("cannot list processes: {error}")))?,
-        group: Some(getpgrp()).filter(|group| !has_terminal || Some(*group) == parent),
+        group: (is_job || starts_group).then(getpgrp),
         unrelated: BTreeSet::new(),
         known: Vec::new(),
     };
     tracker.unrelated = tracker.session().iter().map(|it| it.pid).collect();
     TRACKER.get_or_init(|| Mutex::new(tracker));
     let watch = move || {
+        let mut was_stopped = false;
         while getppid() == parent {
-            descendants();
+            // A signal that stops the parent's group does not reach the new one.
+            let is_stopped = starts_group && parent.is_some_and(is_stopped);
+            for pid in descendants().into_iter().filter(|_| is_stopped || was_stopped) {
+                let _ = kill_process(pid, if is_stopped { Signal::STOP } else { Signal::CONT });
+            }
+            was_stopped = is_stopped;
             thread::sleep(SCAN_INTERVAL);
         }
         let _ = kill_process(getpid(), on_parent_death);
@@ -70,6 +79,16 @@ pub(crate) fn descendants() -> Vec<Pid> {
     let roots = orphans.chain(tracker.known.iter().map(|pid| pid.as_raw_pid())).collect();
     tracker.known = live_descendants(&processes, roots);
     tracker.known.clone()
+}
+
+/// Uses a new listing, because on macOS `sysinfo` reads the state of a process only when it first sees it.
+fn is_stopped(pid: Pid) -> bool {
+    let pid = sysinfo::Pid::from_u32(pid.as_raw_pid().cast_unsigned());
+    System::new().is_ok_and(|mut system| {
+        let details = ProcessRefreshKind::nothing().without_tasks();
+        system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), false, details);
+        system.process(pid).is_some_and(|it| it.status() == ProcessStatus::Stop)
+    })
 }
 
 impl Tracker {

@@ -49,6 +49,10 @@ impl FileArg {
     /// the data.
     pub fn detect_stdout(self) -> FileArg {
         let FileArg::File(path) = &self else { return self };
+        // On macOS, these paths report another device than the descriptor does.
+        if path == "/dev/stdout" || path == "/dev/fd/1" {
+            return FileArg::Stdio;
+        }
         let stdout = io::stdout().as_fd().try_clone_to_owned().map(File::from);
         let stdout =
             stdout.and_then(|stdout| stdout.metadata()).map(|stdout| (stdout.dev(), stdout.ino()));

@@ -31,7 +31,7 @@ use crate::running::{NodeSetup, RunningNode};
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Interval for polling a condition.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The page cache size. Like the segment size below, it is smaller than the default, because several nodes share this
 /// machine.
@@ -166,6 +166,15 @@ impl Cluster {
     pub async fn is_running(&self, number: usize) -> bool {
         let running = self.nodes[number].running.lock().await;
         running.as_ref().is_some_and(|running| !running.thread.is_finished())
+    }
+
+    /// Returns the numbers of the running nodes.
+    pub async fn running(&self) -> Vec<usize> {
+        let mut running = Vec::new();
+        for number in 0..self.count() {
+            running.extend(self.is_running(number).await.then_some(number));
+        }
+        running
     }
 
     /// Starts a stopped node on its directory and its ports.

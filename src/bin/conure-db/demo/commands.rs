@@ -3,13 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use conuredb::api::cluster::Members;
 use conuredb::client::Client;
 use conuredb::shell::for_terminal_or_script;
 use conuredb::shell::{Done, Extra, Spec, columns};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, POLL_INTERVAL};
 
 /// Timeout for a node's status response.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -115,9 +117,14 @@ impl Commands {
             .kill(number)
             .await
             .map_err(|error| format!("{error}; start it with `start {id}`"))?;
-        let (name, remaining) = (self.cluster.name(number), self.running_count().await);
+        let (name, remaining) = (self.cluster.name(number), self.cluster.running().await.len());
         let total = self.cluster.count();
-        let quorum_note = match remaining * 2 > total {
+        let has_majority = remaining * 2 > total;
+        if has_majority {
+            // A partition may prevent the election.
+            let _ = timeout(STATUS_TIMEOUT, self.wait_for_successor(name)).await;
+        }
+        let quorum_note = match has_majority {
             true => format!("{remaining} of {total} nodes are still running"),
             false => format!(
                 "{remaining} of {total} nodes are not a majority, so writes fail until another node starts"
@@ -132,7 +139,10 @@ impl Commands {
         self.cluster.start(number).await?;
         let name = self.cluster.name(number);
         let text = format!("restarted {name} with its existing data; it is catching up");
-        Ok(Done { text, json: json!({ "started": name, "running": self.running_count().await }) })
+        Ok(Done {
+            text,
+            json: json!({ "started": name, "running": self.cluster.running().await.len() }),
+        })
     }
 
     fn partition(&self, ids: &[String]) -> Result<Done, String> {
@@ -162,12 +172,17 @@ impl Commands {
         Done { text: "removed all partitions".to_owned(), json: json!({ "healed": true }) }
     }
 
-    async fn running_count(&self) -> usize {
-        let mut running_count = 0;
-        for number in 0..self.cluster.count() {
-            running_count += usize::from(self.cluster.is_running(number).await);
+    /// Waits until the running nodes follow a leader other than `killed`, so that the next prompt shows it.
+    async fn wait_for_successor(&self, killed: &str) {
+        let client = self.client.clone().with_credentials(&self.cluster.credentials());
+        let lacks_successor = |members: Members| {
+            !members.servers.iter().any(|it| it.address == members.leader && it.id != killed)
+        };
+        for url in self.cluster.running().await.into_iter().map(|number| self.cluster.url(number)) {
+            while client.members_of(&url, STATUS_TIMEOUT).await.is_ok_and(lacks_successor) {
+                sleep(POLL_INTERVAL).await;
+            }
         }
-        running_count
     }
 
     /// Returns the names of the nodes from which this one is partitioned.

@@ -1,6 +1,7 @@
 //! The port of `--port` and of the console. Like a load balancer, it forwards each connection to a running node, so
-//! clients keep working whichever node is killed.
+//! clients keep working whichever node is killed or cut off.
 
+use std::cmp::Reverse;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,11 +42,17 @@ pub async fn start(listener: std::net::TcpListener, cluster: Arc<Cluster>) -> io
 }
 
 async fn forward(mut client: TcpStream, cluster: &Cluster) -> io::Result<()> {
-    // Experiments usually begin with the first node, which is the leader.
-    for number in (0..cluster.count()).rev() {
-        if cluster.is_running(number).await
-            && let Ok(mut node) = TcpStream::connect(cluster.http_addr(number)).await
-        {
+    let (running, partitions) = (cluster.running().await, cluster.links.partitions());
+    let peers = |one: usize| {
+        let is_cut =
+            |other: usize| partitions.contains(&(one, other)) || partitions.contains(&(other, one));
+        running.iter().filter(|other| !is_cut(**other)).count()
+    };
+    let mut preferred = running.clone();
+    // Among equals the last is best: experiments usually begin with the first node, which is the leader.
+    preferred.sort_by_key(|number| Reverse((peers(*number), *number)));
+    for number in preferred {
+        if let Ok(mut node) = TcpStream::connect(cluster.http_addr(number)).await {
             client.set_nodelay(true)?;
             node.set_nodelay(true)?;
             return copy_bidirectional(&mut client, &mut node).await.map(drop);

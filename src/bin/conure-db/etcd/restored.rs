@@ -117,7 +117,7 @@ fn conflict(directory: &DataDir) -> String {
     format!(
         "{path} holds this member's data, and also a folder `member` that was restored or copied since. To keep the \
          current data, remove {path}/member. To serve the snapshot instead, move everything else away: \
-         `find {path}/ -mindepth 1 -maxdepth 1 ! -name member -exec mv -t OLD_DIR {{}} +`{}",
+         `find {path}/ -mindepth 1 -maxdepth 1 ! -name member -exec mv {{}} OLD_DIR/ ';'`{}",
         log.unwrap_or_default()
     )
 }
