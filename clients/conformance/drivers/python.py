@@ -11,8 +11,9 @@ import time
 from base64 import b64decode, b64encode
 from concurrent.futures import ThreadPoolExecutor
 
+import conuredb  # for the names that release 0.4 lacks, with which one test runs this driver
 import httpx
-from conuredb import AsyncClient, Client, Error, Item, OutOfBounds, txn
+from conuredb import AsyncClient, Client, Error, Item, txn
 
 IS_ASYNC = sys.argv[1:] == ["asyncio"]
 
@@ -111,12 +112,12 @@ class Driver:
                         return str(await done(db.add(key, int(value), min=0, ttl=ttl)))
                     adds = [txn.add(it, int(value), min=0) for it in (key, flags["to"])]
                     return [str(it.value) for it in (await done(db.txn(then=adds))).results]
-                except OutOfBounds as error:
+                except conuredb.OutOfBounds as error:
                     return f"{error.key.decode()} is {error.current}"
             case "buy":
 
                 async def buy():
-                    with contextlib.suppress(OutOfBounds):
+                    with contextlib.suppress(conuredb.OutOfBounds):
                         return await done(db.add(key, -1, min=0))
 
                 return await concurrently(count, buy)
