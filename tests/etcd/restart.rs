@@ -9,6 +9,12 @@ use crate::node::{grpc_client, start_node};
 use crate::test_users::Admin;
 use crate::watch::{create, key_watch, try_watch};
 
+/// Reads the file `commit` (docs/FORMAT.md).
+fn saved_commit_index(node: &NodeProcess) -> Option<u64> {
+    let file = std::fs::read(node.data_dir().join("commit")).ok()?;
+    Some(u64::from_le_bytes(file.get(24..32)?.try_into().ok()?))
+}
+
 async fn client_with_token(token: &str, node: &NodeProcess) -> Client {
     let mut client = grpc_client(node).await;
     client.metadata.push(("token", token.to_owned()));
@@ -31,6 +37,16 @@ async fn restarted_node_does_not_authenticate_from_stale_checkpoint() {
     .await
     .expect("two voters");
     let token = Admin::create(&first).await.add_user("bob", &["admin"]).await;
+
+    // A node that is killed before it knows that the token is committed withholds stale reads too.
+    let status = http().build().unwrap().get(format!("{}/status", first.url())).bearer_auth(&token);
+    let status: serde_json::Value = status.send().await.unwrap().json().await.unwrap();
+    let applied = status["applied_index"].as_u64().unwrap();
+    until("node2 to save the commit index", DEFAULT_TIMEOUT, async || {
+        (saved_commit_index(&second)? >= applied).then_some(())
+    })
+    .await
+    .unwrap();
 
     // Without node1 there is no quorum, so node2 stays at a checkpoint that has no users.
     for node in [&mut first, &mut second] {
