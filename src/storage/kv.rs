@@ -59,6 +59,9 @@ mod lease_clock;
 mod leases;
 mod level;
 mod member_attributes;
+// The API check reads the documentation, and the model is not part of the API.
+#[cfg(any(test, all(feature = "model", not(doc))))]
+pub mod model;
 mod modify;
 mod nested;
 mod outcome;

@@ -324,7 +324,7 @@ pub(super) fn candidate_id(level: Level, clock_ms: u64, index: u64) -> u64 {
 }
 
 /// Mixes the bits of `number` bijectively (the finalizer of splitmix64).
-fn mix_bits(number: u64) -> u64 {
+pub(super) fn mix_bits(number: u64) -> u64 {
     let number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     number ^ (number >> 31)

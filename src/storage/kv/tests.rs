@@ -6,6 +6,7 @@ mod by_change;
 mod compact;
 mod deadlines;
 mod etcd;
+mod frozen_levels;
 mod history;
 mod lease_clock;
 mod leases;

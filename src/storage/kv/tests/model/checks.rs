@@ -1,12 +1,16 @@
 //! Assertions that a store matches the model.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use super::*;
 use crate::storage::TreeId;
 use crate::storage::kv::change::{ChangeEntry, decode_change};
+use crate::storage::kv::deadlines::LEASE_SECTION;
 use crate::storage::kv::tests::totals::assert_usage;
-use crate::storage::kv::{CHANGES, ChangeId, ChangeStep, HistoryError, KV, Version};
+use crate::storage::kv::{
+    CHANGES, ChangeId, ChangeStep, DEADLINES, HistoryError, KV, LEASE_KEYS, Version,
+};
 
 impl Model {
     /// Checks the current state and the extent of history.
@@ -38,7 +42,7 @@ impl Model {
             } else {
                 assert_eq!(
                     collect_records(all.unwrap()),
-                    self.states[revision as usize],
+                    *self.states[revision as usize],
                     "at {revision}"
                 );
                 self.check_reads_at(state, revision);
@@ -151,6 +155,54 @@ impl Model {
         }
         assert_eq!(found, expected, "from {from}");
         assert_eq!(at, ChangeId { revision: state.revision() + 1, ordinal: 0 });
+    }
+
+    /// Checks that the store can still read the state that each part of a nested transaction saw, if its response needs it.
+    pub fn check_part_states(&self, state: &KvSnapshot) {
+        for (change, expected) in &self.part_states {
+            match state.records_before(&KeyRange::default(), *change, false, false) {
+                Ok(records) => {
+                    assert_eq!(collect_records(records), **expected, "before {change:?}");
+                    check_usage(state, *change, &KeyRange::default(), expected);
+                }
+                Err(HistoryError::Trimmed { .. }) if !self.response_reads_history => {
+                    assert!(self.trimmed >= change.revision)
+                }
+                Err(error) => panic!("before {change:?}: {error}"),
+            }
+        }
+    }
+
+    /// Checks that the indexes match the records and leases exactly.
+    fn check_indexes(&self, state: &KvSnapshot) {
+        let (mut deadlines, leases) = (BTreeSet::new(), self.leases());
+        for (key, record) in self.current() {
+            deadlines.extend(
+                record.expires_at_ms().map(|ms| [&ms.to_be_bytes()[..], &[0], key].concat()),
+            );
+        }
+        for Lease { id, expires_at_ms, .. } in &leases {
+            let stored_ms = expires_at_ms + self.lease_clock_ms() - self.clock_ms;
+            deadlines
+                .insert([&stored_ms.to_be_bytes()[..], &[1], &id.number().to_be_bytes()].concat());
+            let keys: Vec<Key> = state.lease_keys(*id, None).map(Result::unwrap).collect();
+            assert_eq!(keys, self.lease_keys(*id));
+        }
+        let in_one_section = |key: Bytes| key.strip_prefix(LEASE_SECTION).unwrap_or(&key).to_vec();
+        let found = state.entries(DEADLINES).map(|entry| in_one_section(entry.unwrap().0));
+        assert_eq!(found.collect::<BTreeSet<_>>(), deadlines);
+        assert_eq!(state.entries(DEADLINES).count(), deadlines.len());
+        assert_eq!(
+            state.entries(LEASE_KEYS).count() as u64,
+            leases.iter().map(|lease| lease.keys).sum::<u64>()
+        );
+        assert_eq!(state.leases(None).map(Result::unwrap).collect::<Vec<_>>(), leases);
+    }
+
+    /// Counts the keys whose last retained change is a delete or an expiry.
+    fn tombstones(&self) -> usize {
+        let last: BTreeMap<_, _> = self.retained.iter().map(|it| (&it.key, it.kind)).collect();
+        last.values().filter(|&&kind| kind != ChangeKind::Put).count()
     }
 
     fn check_sizes(&self, state: &KvSnapshot) {

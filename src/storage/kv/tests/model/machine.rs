@@ -2,22 +2,42 @@
 //!
 //! After every step, the store must match the model's current state. At the end it must also match the model's history,
 //! and equal an empty store that applies the whole log in one call. A failing sequence shrinks to the shortest one that
-//! still fails. Lease references are relative to the latest grant, so they keep their meaning when a step is removed.
+//! still fails. An entry is generated from a seed and the current state, so it stays valid when a step is removed.
 
 use proptest::prelude::*;
 use proptest_state_machine::{ReferenceStateMachine, StateMachineTest, prop_state_machine};
 
-use super::checks::contents;
-use super::generators::{Transition, transitions};
 use super::*;
+
+#[derive(Debug, Clone)]
+enum Transition {
+    Apply { seed: u64 },
+    Checkpoint,
+    Crash,
+    Install,
+}
 
 /// The expected state, and the log that produces it.
 #[derive(Clone, Debug)]
 struct Expected {
     model: Model,
     log: Vec<Entry>,
-    /// The outcome of the last entry, if the model predicts it.
-    outcome: Option<Outcome>,
+    /// The outcome of the last entry.
+    outcome: Outcome,
+}
+
+impl Expected {
+    fn new(max_retained: u64, level: Level) -> Expected {
+        let mut expected =
+            Expected { model: Model::new(max_retained), log: Vec::new(), outcome: Outcome::None };
+        expected.push(entry_at(0, 0, Operation::Raise { level }));
+        expected
+    }
+
+    fn push(&mut self, entry: Entry) {
+        self.outcome = self.model.apply(&entry);
+        self.log.push(entry);
+    }
 }
 
 struct Reference;
@@ -28,30 +48,23 @@ impl ReferenceStateMachine for Reference {
 
     fn init_state() -> BoxedStrategy<Expected> {
         let changes = prop_oneof![3..40u64, Just(1_000)];
-        changes
-            .prop_map(|changes| Expected {
-                model: Model::new(changes),
-                log: Vec::new(),
-                outcome: None,
-            })
-            .boxed()
+        let level = prop_oneof![FIRST_LEVEL..NEWEST_LEVEL, Just(NEWEST_LEVEL)];
+        (changes, level).prop_map(|(changes, level)| Expected::new(changes, level)).boxed()
     }
 
-    fn transitions(expected: &Expected) -> BoxedStrategy<Transition> {
-        transitions(expected.model.revision()).boxed()
+    fn transitions(_: &Expected) -> BoxedStrategy<Transition> {
+        prop_oneof![
+            24 => any::<u64>().no_shrink().prop_map(|seed| Transition::Apply { seed }),
+            1 => Just(Transition::Checkpoint),
+            1 => Just(Transition::Crash),
+            1 => Just(Transition::Install),
+        ]
+        .boxed()
     }
 
     fn apply(mut expected: Expected, transition: &Transition) -> Expected {
-        if let Transition::Apply(operation, time_ms) = transition {
-            let (model, index) = (&mut expected.model, expected.log.len() as u64);
-            let operation = match model.leases.resolve_ids(operation.clone()) {
-                Operation::Retain(_) => Operation::Retain(model.retention()),
-                operation => operation,
-            };
-            expected.outcome = model.apply(&operation, *time_ms, index);
-            let command = Command { time_ms: *time_ms, request_id: None, operation };
-            let id = LogId { term: 1, index };
-            expected.log.push(Entry { id, payload: Payload::Command(command) });
+        if let Transition::Apply { seed } = transition {
+            expected.push(random_entry(&expected.model, NEWEST_LEVEL, *seed));
         }
         expected
     }
@@ -70,7 +83,9 @@ impl StateMachineTest for StoreTest {
 
     fn init_test(expected: &Expected) -> World {
         let disk = MemDisk::new();
-        World { kv: open_with(&disk, expected.model.retention()), disk }
+        let mut kv = open_with(&disk, expected.model.retention());
+        kv.apply(expected.log.clone()).unwrap();
+        World { kv, disk }
     }
 
     fn apply(world: World, expected: &Expected, transition: Transition) -> World {
@@ -91,13 +106,10 @@ impl StateMachineTest for StoreTest {
                 install(kv.reader().snapshot(), &mut target);
                 kv = target;
             }
-            Transition::Apply(..) => {
-                let last = expected.log[expected.log.len() - 1..].to_vec();
-                let outcome = kv.apply(last).unwrap();
-                if let Some(expected) = &expected.outcome {
-                    assert_eq!(outcome, std::slice::from_ref(expected));
-                }
-                expected.model.check_intermediate_txn_states(&kv.reader().snapshot());
+            Transition::Apply { .. } => {
+                let last = expected.log.last().unwrap();
+                assert_eq!(kv.apply(vec![last.clone()]).unwrap()[0], expected.outcome, "{last:?}");
+                expected.model.check_part_states(&kv.reader().snapshot());
             }
         }
         kv.add_totals(1).unwrap();
@@ -124,12 +136,12 @@ impl StateMachineTest for StoreTest {
 
 prop_state_machine! {
     #![proptest_config(ProptestConfig {
-        cases: crate::storage::tests::test_size(24, 64),
+        cases: crate::storage::tests::test_size(24, 256),
         ..ProptestConfig::default()
     })]
 
     #[test]
-    fn store_matches_the_model(sequential 1..80 => StoreTest);
+    fn store_matches_the_model(sequential 1..160 => StoreTest);
 }
 
 /// Regression test from a shrunk failure: records expire although the leader's clock went backwards twice.
@@ -164,12 +176,11 @@ fn records_expire_on_time_when_the_leader_clock_goes_backwards() {
         (last, 296),
         (Operation::Expire, 47),
     ];
-    let mut expected = Expected { model: Model::new(1_000), log: Vec::new(), outcome: None };
+    let mut expected = Expected::new(1_000, FIRST_LEVEL);
     let mut world = StoreTest::init_test(&expected);
     for (operation, time_ms) in steps {
-        let step = Transition::Apply(operation, time_ms);
-        expected = Reference::apply(expected, &step);
-        world = StoreTest::apply(world, &expected, step);
+        expected.push(entry_at(expected.log.len(), time_ms, operation));
+        world = StoreTest::apply(world, &expected, Transition::Apply { seed: 0 });
         StoreTest::check_invariants(&world, &expected);
     }
     assert_eq!(expected.model.current().len(), 1, "two of the three records have expired");
