@@ -44,7 +44,7 @@ use crate::metrics::Metrics;
 use crate::storage::disk::Disk;
 use crate::storage::error::is_full;
 use crate::storage::reserve::Reserve;
-use crate::types::{ExtendedTxn, HistoryBounds, Operation, TxnOp};
+use crate::types::{HistoryBounds, Operation};
 
 /// When space is scarce, history is limited to the size of the reserve divided by this, because deletes add to history
 /// before they free anything.
@@ -182,7 +182,7 @@ impl Space {
                     .refusal(operation)
                     .or_else(|| self.peer_disks.refusal(operation));
             }
-            SpaceState::Enough | SpaceState::Reserve if !grows_state(operation) => return None,
+            SpaceState::Enough | SpaceState::Reserve if !operation.grows_state() => return None,
             SpaceState::Enough => {
                 "the NOSPACE alarm is active; reads and deletes still work; clear it with `etcdctl alarm disarm`"
             }
@@ -329,45 +329,5 @@ impl Space {
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Reserve> {
         self.reserve.lock().expect("a thread panicked while it held the reserve lock")
-    }
-}
-
-/// Returns whether `operation` can grow the state permanently.
-fn grows_state(operation: &Operation) -> bool {
-    match operation {
-        Operation::Put { .. }
-        | Operation::PutKeepingExpiry { .. }
-        | Operation::Modify { .. }
-        | Operation::LeaseGrant { .. }
-        | Operation::LeaseGrantAs { .. }
-        | Operation::Raise { .. } => true,
-        Operation::Txn(txn)
-        | Operation::TxnKeepingExpiry { txn, .. }
-        | Operation::ExtendedTxn(ExtendedTxn { txn, .. }) => {
-            txn.operations().any(TxnOp::needs_space)
-        }
-        Operation::Nested(part) => part.adds(),
-        Operation::Replica(step) => step.adds(),
-        Operation::Judged(judged) => grows_state(&judged.operation),
-        Operation::Delete { .. }
-        | Operation::DeleteRange { .. }
-        | Operation::DeleteRangeUpTo { .. }
-        | Operation::Expire
-        | Operation::Retain(_)
-        | Operation::BoundHistory(_)
-        | Operation::LeaseKeepAlive { .. }
-        | Operation::LeaseKeepAliveBatch { .. }
-        | Operation::LeaseRevoke { .. }
-        | Operation::ClockAhead { .. }
-        | Operation::ClockStep { .. }
-        | Operation::Tick
-        | Operation::ExpireWithGrace { .. }
-        | Operation::RewindLeaseClock { .. }
-        | Operation::RetireName { .. }
-        | Operation::SetMemberAttribute { .. }
-        | Operation::Access(_)
-        | Operation::Compact { .. }
-        | Operation::EtcdUrl { .. }
-        | Operation::SetAlarm { .. } => false,
     }
 }

@@ -218,7 +218,7 @@ pub fn restrict_view(state: &Frontend, read: ReadView) -> ReadView {
 
 /// Authorizes a read-only transaction, which does not pass through the write path's check.
 pub fn check_txn(state: &Frontend, part: &TxnPart) -> Result<(), RequestError> {
-    Permissions::current(state).map_or(Ok(()), |permissions| permissions.check_txn_op(part))
+    Permissions::current(state).map_or(Ok(()), |permissions| permissions.check_plan(&part.plan()))
 }
 
 /// Checks that the caller is an admin.

@@ -7,7 +7,7 @@
 //!
 //! Rules:
 //! * Every command that writes takes one revision, however many keys it touches. A failed condition or a delete that
-//!   matches no key takes none.
+//!   matches no key takes none. Overdue keys that a command expires take a revision before it.
 //! * A command with a request id is applied at most once (`sessions`).
 //! * An entry at or below the applied index is skipped, because the log is replayed after a crash. The commands of one
 //!   log entry arrive as entries with the same id and share one commit, so none of them is mistaken for a replay of the
@@ -25,10 +25,9 @@
 //! even if the value is in overflow pages, so it is cheap to read.
 //!
 //! The other modules:
-//! * `transact`: transactions of the HTTP API, whose outcome contains what they read.
-//! * `nested`: nested transactions. Their outcome contains only the path taken, and the front end builds the response
-//!   from history.
-//! * `modify`: adds, touches and copies, which derive a put from the current record.
+//! * `evaluate`, `lookup`: the evaluator of every write of keys, and its reads.
+//! * `overdue`: the rule for keys whose TTL has run out.
+//! * `model`: the reference model.
 //! * `range_delete`, `usage`: deletion and measurement of whole ranges.
 //! * `by_change`: records in the order of their last modification, for export as an etcd file.
 //! * `deadlines`, `leases`: expiry of records, and of leases with their attached keys. Both expire through log entries,
@@ -51,6 +50,7 @@ pub mod clock_steps;
 mod commit;
 mod deadlines;
 mod etcd;
+mod evaluate;
 mod historical_read;
 mod history;
 pub mod incarnations;
@@ -58,13 +58,13 @@ pub mod layout;
 mod lease_clock;
 mod leases;
 mod level;
+mod lookup;
 mod member_attributes;
 // The API check reads the documentation, and the model is not part of the API.
 #[cfg(any(test, all(feature = "model", not(doc))))]
 pub mod model;
-mod modify;
-mod nested;
 mod outcome;
+mod overdue;
 mod prefetch;
 mod range_delete;
 pub mod replica;
@@ -75,7 +75,6 @@ mod sessions;
 mod tests;
 mod time_window;
 mod tombstones;
-mod transact;
 mod usage;
 mod versions;
 mod view;

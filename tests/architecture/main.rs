@@ -122,6 +122,12 @@ fn no_unlisted_unsafe_code_or_unfinished_work() {
     assert_none(sources().iter().flat_map(rules::unfinished_work).collect());
 }
 
+#[test]
+fn matches_on_operations_name_every_variant() {
+    let product = sources().into_iter().filter(|source| source.module().is_some());
+    assert_none(product.flat_map(|source| rules::wildcard_operation_arms(&source)).collect());
+}
+
 /// The CI gate selects ignored tests by their reason (`.ci/steps.sh`), so a test with an unknown reason would never
 /// run.
 #[test]

@@ -221,6 +221,26 @@ fn glob_includes(path: &[String], module: &str) -> bool {
     parent.is_some_and(|parent| module.starts_with(&format!("{}::", parent.join("::"))))
 }
 
+/// Finds the arms that would silently accept a new variant of `Operation`. It relies on rustfmt's indentation.
+pub fn wildcard_operation_arms(source: &Source) -> Vec<Violation> {
+    let lines: Vec<&str> = source.text.lines().collect();
+    let indent = |line: &str| line.len() - line.trim_start().len();
+    let is_name = |text: &str| text.trim().chars().all(|it| it == '_' || it.is_ascii_lowercase());
+    let is_violation = |&number: &usize| {
+        let arm = lines[number];
+        let earlier = lines[..number].iter().rev().take_while(|line| indent(line) >= indent(arm));
+        arm.split_once(" => ").is_some_and(|(pattern, _)| is_name(pattern))
+            && earlier
+                .filter(|line| indent(line) == indent(arm))
+                .any(|line| line.trim_start_matches([' ', '|', '(']).starts_with("Operation::"))
+    };
+    let rule = "a match on `Operation` must name every variant";
+    (0..lines.len())
+        .filter(is_violation)
+        .map(|number| source.violation(number + 1, rule.into()))
+        .collect()
+}
+
 /// Finds the imports of `source` from higher layers. Binaries and tests may import anything.
 pub fn upward_imports(source: &Source) -> Vec<Violation> {
     let Some(module) = source.module() else { return Vec::new() };

@@ -105,13 +105,9 @@ pub async fn write(context: &Context, write: &Write) -> Result<Outcome, RequestE
 
 /// Returns whether a write may be sent again after an attempt whose outcome is unknown.
 fn is_repeatable(write: &Write) -> bool {
-    let operation = match &write.operation {
-        Operation::Judged(judged) => &judged.operation,
-        operation => operation,
-    };
     write.request_id.is_some()
         || matches!(
-            operation,
+            write.operation.unwrapped(),
             Operation::LeaseKeepAlive { .. } | Operation::LeaseKeepAliveBatch { .. }
         )
 }

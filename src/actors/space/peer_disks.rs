@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use super::grows_state;
 use crate::actors::messages::RequestError;
 use crate::types::{NodeId, Operation};
 
@@ -32,7 +31,7 @@ impl PeerDisks {
 
     /// Returns the error for a write that would use up the reserve that the followers need for deletes.
     pub(super) fn refusal(&self, operation: &Operation) -> Option<RequestError> {
-        (self.quorum_lacks_space() && grows_state(operation)).then(|| RequestError::StorageFull {
+        (self.quorum_lacks_space() && operation.grows_state()).then(|| RequestError::StorageFull {
             detail: format!(
                 "the disk is full on {}, so no quorum has space: reads and deletes still work; delete keys, or free \
                  space there",

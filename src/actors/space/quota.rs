@@ -8,7 +8,6 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use super::grows_state;
 use crate::actors::messages::RequestError;
 use crate::types::Operation;
 
@@ -65,7 +64,7 @@ impl Quota {
     /// eventually consistent nodes continues, so that they still converge.
     pub(super) fn refusal(&self, operation: &Operation) -> Option<RequestError> {
         let is_refused =
-            self.is_reached() && operation.is_client_operation() && grows_state(operation);
+            self.is_reached() && operation.is_client_operation() && operation.grows_state();
         is_refused.then(|| RequestError::StorageFull {
             detail: format!(
                 "the store has reached its size quota ({} of {} bytes); reads and deletes still work; delete keys, or \

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::storage::disk::MemDisk;
-use crate::types::{Condition, Key, KeyRange, LeaseId, Lifetime, Retention, Txn};
+use crate::types::{Condition, Key, KeyRange, LeaseId, Lifetime, Retention, Txn, TxnOp};
 
 fn space(disk: &MemDisk) -> Space {
     let metrics = Arc::new(Metrics::new("test"));

@@ -57,11 +57,8 @@ impl AcknowledgedRevision {
 /// Returns whether this member must apply `operation` before it responds. That is the case if the operation creates no
 /// revision that a later read could wait for, although its effect is served from the local state.
 pub fn needs_local_apply(operation: &Operation) -> bool {
-    match operation {
-        Operation::Compact { .. } | Operation::SetAlarm { .. } => true,
-        Operation::Access(change) => matches!(**change, AccessChange::Account(_)),
-        _ => false,
-    }
+    matches!(operation, Operation::Compact { .. } | Operation::SetAlarm { .. })
+        || matches!(operation, Operation::Access(change) if matches!(**change, AccessChange::Account(_)))
 }
 
 impl Call {

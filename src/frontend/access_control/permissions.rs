@@ -7,8 +7,7 @@ use super::{AuthenticatedCaller, Principal, RequiredPermission, is_auth_disabled
 use crate::actors::messages::RequestError;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{
-    ANONYMOUS, Access, AccessChange, Condition, Key, KeyRange, Modification, NestedTxn, Operation,
-    RolePermissions, Txn, TxnOp, TxnPart,
+    ANONYMOUS, Access, AccessChange, Key, KeyRange, KeyUse, Keys, Operation, Plan, RolePermissions,
 };
 
 self_cell::self_cell!(
@@ -131,48 +130,27 @@ impl Permissions {
         self.require(is_allowed, || format!("read {}", describe_range(range)))
     }
 
-    fn check_write(&self, range: &KeyRange) -> Result<(), RequestError> {
-        let is_allowed = self.granted().may_write(range);
-        self.require(is_allowed, || format!("write {}", describe_range(range)))
-    }
-
     /// Checks that the caller may read `key`.
     pub fn read_key(&self, key: &Key) -> Result<(), RequestError> {
         let is_allowed = self.granted().may_read_key(key);
         self.require(is_allowed, || format!("read \"{key}\""))
     }
 
-    fn check_write_key(&self, key: &Key) -> Result<(), RequestError> {
-        let is_allowed = self.granted().may_write_key(key);
-        self.require(is_allowed, || format!("write \"{key}\""))
-    }
-
     /// Authorizes an operation, including all comparisons and both branches of a transaction. The match has no wildcard
     /// arm, so a new operation does not compile until it has a rule.
     pub fn check(&self, operation: &Operation) -> Result<(), RequestError> {
         match operation {
-            Operation::Put { key, condition, .. }
-            | Operation::PutKeepingExpiry { key, condition, .. }
-            | Operation::Delete { key, condition } => {
-                // The result of a condition reveals something about the key, so it needs read permission.
-                match condition {
-                    Condition::None => {}
-                    Condition::Absent | Condition::Present | Condition::ModRevision(_) => {
-                        self.read_key(key)?;
-                    }
-                }
-                self.check_write_key(key)
-            }
-            Operation::DeleteRange { range } | Operation::DeleteRangeUpTo { range, .. } => {
-                self.check_write(range)
-            }
-            Operation::Txn(txn) | Operation::TxnKeepingExpiry { txn, .. } => self.check_txn(txn),
-            Operation::ExtendedTxn(extended) => {
-                extended.adds().try_for_each(|(_, key, _)| self.read_key(key))?;
-                self.check_txn(&extended.txn)
-            }
-            Operation::Modify { key, modification, .. } => {
-                self.check_modification(key, modification)
+            Operation::Put { .. }
+            | Operation::PutKeepingExpiry { .. }
+            | Operation::Delete { .. }
+            | Operation::DeleteRange { .. }
+            | Operation::DeleteRangeUpTo { .. }
+            | Operation::Modify { .. }
+            | Operation::Txn(_)
+            | Operation::TxnKeepingExpiry { .. }
+            | Operation::ExtendedTxn(_)
+            | Operation::Nested(_) => {
+                self.check_plan(&operation.plan().expect("an operation that names keys has a plan"))
             }
             // Leases are useful only to writers, and their number is limited. The state machine checks ownership.
             Operation::LeaseGrant { .. }
@@ -186,7 +164,6 @@ impl Permissions {
                 })
             }
             Operation::Access(change) => self.check_change(change),
-            Operation::Nested(txn_op) => self.check_txn_op(txn_op),
             Operation::Compact { .. } => {
                 let is_allowed = self.granted().may_operate();
                 self.require(is_allowed, || "compact the history".to_owned())
@@ -213,59 +190,31 @@ impl Permissions {
         }
     }
 
-    fn check_txn(&self, txn: &Txn) -> Result<(), RequestError> {
-        for compare in txn.compare() {
-            self.read_key(&compare.key)?;
-        }
-        txn.operations().try_for_each(|operation| match operation {
-            TxnOp::Put { key, .. } => self.check_write_key(key),
-            TxnOp::Get { key } => self.read_key(key),
-            TxnOp::Range { range, .. } => self.read(range),
-            TxnOp::Delete { range } => self.check_write(range),
-        })
+    /// Authorizes the footprint of a plan. The error names the first use of keys that is denied.
+    pub(super) fn check_plan(&self, plan: &Plan<'_>) -> Result<(), RequestError> {
+        let mut result = Ok(());
+        plan.visit_footprint(|used| {
+            if result.is_ok() {
+                result = self.check_use(used);
+            }
+        });
+        result
     }
 
-    fn check_modification(
-        &self,
-        key: &Key,
-        modification: &Modification,
-    ) -> Result<(), RequestError> {
-        self.read_key(key)?;
-        let Modification::Copy { to, overwrites, is_rename } = modification else {
-            return self.check_write_key(key);
-        };
-        if *is_rename {
-            self.check_write_key(key)?;
-        }
-        // The refusal to overwrite reveals that the key exists.
-        if !overwrites {
-            self.read_key(to)?;
-        }
-        self.check_write_key(to)
-    }
-
-    pub(super) fn check_txn_op(&self, txn_op: &TxnPart) -> Result<(), RequestError> {
-        match txn_op {
-            TxnPart::Put { key, value, lifetime, with_previous } => {
-                // A put that keeps the current value or lifetime fails on a missing key, which reveals whether the key
-                // exists.
-                if *with_previous || value.is_none() || lifetime.is_none() {
-                    self.read_key(key)?;
-                }
-                self.check_write_key(key)
+    fn check_use(&self, used: KeyUse<'_>) -> Result<(), RequestError> {
+        if let Keys::One(key) = used.keys {
+            if used.reads {
+                self.read_key(key)?;
             }
-            TxnPart::Delete { range, with_previous } => {
-                if *with_previous {
-                    self.read(range)?;
-                }
-                self.check_write(range)
-            }
-            TxnPart::Read { range, .. } => self.read(range),
-            TxnPart::Txn(NestedTxn { compare, success, failure }) => {
-                compare.iter().try_for_each(|compare| self.read(&compare.range))?;
-                success.iter().chain(failure).try_for_each(|txn_op| self.check_txn_op(txn_op))
-            }
+            let is_allowed = !used.writes || self.granted().may_write_key(key);
+            return self.require(is_allowed, || format!("write \"{key}\""));
         }
+        let range = used.keys.to_range();
+        if used.reads {
+            self.read(&range)?;
+        }
+        let is_allowed = !used.writes || self.granted().may_write(&range);
+        self.require(is_allowed, || format!("write {}", describe_range(&range)))
     }
 
     /// Authorizes a change of users, roles or tokens. Users may manage their own password and tokens. The exception is

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::change::{self, ChangeBuffer, ChangeId, ChangeKind, ReplacedValue};
 use super::history::{DeletedKey, HistorySize};
 use super::layout::{self, BadBytes, KvMetadata, StoredRecord};
+use super::overdue::OVERDUE_LEVEL;
 use super::replica::Replica;
 use super::retention::{MAX_TRIMS_PER_RETAIN, Policy};
 use super::{Entry, KV, MEMBERSHIP, Payload, SYSTEM, bad_value, incarnations, sessions};
@@ -19,8 +20,7 @@ use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::engine::{Present, WriteTxn};
 use crate::storage::error::StorageError;
 use crate::types::{
-    Access, Caller, Condition, EtcdState, Expiry, ExtendedTxn, Key, Operation, Outcome, Record,
-    Revision,
+    Access, Caller, EtcdState, Expiry, Key, Operation, Outcome, Plan, Record, Revision,
 };
 
 pub(super) struct Batch<'a> {
@@ -29,6 +29,8 @@ pub(super) struct Batch<'a> {
     pub(super) policy: Policy,
     /// The revision before the log entry that is being applied.
     pub(super) revision_before_entry: Revision,
+    /// The revision at which a point-in-time restore stops.
+    pub(super) last_revision: Revision,
     /// The revision of the newest change that this commit removed from history, or 0.
     pub(super) trimmed_through: Revision,
     /// Tombstones added minus tombstones removed since counting began (`super::tombstones`).
@@ -58,10 +60,24 @@ pub(super) struct CommandProgress {
     pub(super) next_dot: u16,
     /// The amount of history that it added.
     pub(super) added: HistorySize,
+    /// The stamp of a client's write, in an eventually consistent store.
+    pub(super) stamp: Option<Stamp>,
+}
+
+impl CommandProgress {
+    /// Makes the command's next write take a new revision.
+    pub(super) fn end_revision(&mut self) {
+        (self.has_revision, self.next_ordinal) = (false, 0);
+    }
 }
 
 impl<'a> Batch<'a> {
-    pub(super) fn apply_entry(&mut self, entry: &'a Entry) -> Result<Outcome, StorageError> {
+    /// Applies an entry. `plan` is that of its operation.
+    pub(super) fn apply_entry(
+        &mut self,
+        entry: &'a Entry,
+        plan: Option<&Plan<'_>>,
+    ) -> Result<Outcome, StorageError> {
         let (command, authorization) = match &entry.payload {
             Payload::Blank => return self.stop_lease_clock().map(|()| Outcome::None),
             Payload::Membership { entry: membership, members } => {
@@ -98,13 +114,15 @@ impl<'a> Batch<'a> {
         }
         self.caller = authorization.map(|(_, caller)| caller);
         let Some(request_id) = &command.request_id else {
-            return self.apply_operation(operation);
+            return Ok(self.apply_operation(operation, plan)?.unwrap_or(Outcome::None));
         };
         let digest = sessions::digest(self.metadata.level(), operation)?;
         if let Some(outcome) = sessions::replay(&self.txn, request_id, digest)? {
             return Ok(outcome);
         }
-        let outcome = self.apply_operation(operation)?;
+        let Some(outcome) = self.apply_operation(operation, plan)? else {
+            return Ok(Outcome::None);
+        };
         let count = &mut self.metadata.sessions;
         sessions::record_outcome(
             &mut self.txn,
@@ -117,39 +135,40 @@ impl<'a> Batch<'a> {
         Ok(outcome)
     }
 
-    /// Applies one operation and trims history.
+    /// Applies one operation and trims history. Returns `None` if a point-in-time restore stops at the revision in
+    /// which its overdue keys expire.
     ///
     /// Trimming runs after each command rather than once per commit, because nodes group commands into commits
     /// differently and must still reach the same state.
-    fn apply_operation(&mut self, operation: &Operation) -> Result<Outcome, StorageError> {
+    fn apply_operation(
+        &mut self,
+        operation: &Operation,
+        plan: Option<&Plan<'_>>,
+    ) -> Result<Option<Outcome>, StorageError> {
         self.command = CommandProgress::default();
-        if self.is_unsupported(operation) {
-            return Ok(Outcome::None);
+        if self.replica.is_some() && operation.needs_consensus() {
+            return Ok(Some(Outcome::None));
         }
         let outcome = match operation {
-            Operation::Put { key, value, condition, lifetime } => {
-                match self.check_leases([(key, *lifetime)].into_iter())? {
-                    Some(refusal) => Ok(refusal),
-                    None => self.put(key, value, self.expiry_for(*lifetime), *condition),
+            Operation::Put { .. }
+            | Operation::PutKeepingExpiry { .. }
+            | Operation::Delete { .. }
+            | Operation::DeleteRange { .. }
+            | Operation::DeleteRangeUpTo { .. }
+            | Operation::Modify { .. }
+            | Operation::Txn(_)
+            | Operation::TxnKeepingExpiry { .. }
+            | Operation::ExtendedTxn(_)
+            | Operation::Nested(_) => {
+                let plan = plan.expect("an operation that names keys has a plan");
+                self.expire_overdue(plan)?;
+                if self.metadata.revision >= self.last_revision
+                    && self.metadata.level() >= OVERDUE_LEVEL
+                {
+                    return Ok(None);
                 }
+                self.evaluate(plan)
             }
-            Operation::PutKeepingExpiry { key, value, condition } => {
-                self.put(key, value, self.current_expiry(key)?, *condition)
-            }
-            Operation::Delete { key, condition } => self.delete(key, *condition),
-            Operation::DeleteRange { range } => {
-                let count = self.delete_range(range)?;
-                Ok(Outcome::Deleted { count, revision: self.metadata.revision })
-            }
-            Operation::DeleteRangeUpTo { range, limit } => self.delete_range_up_to(range, *limit),
-            Operation::Modify { key, condition, modification } => {
-                self.modify(key, *condition, modification)
-            }
-            Operation::Txn(txn) => self.transact(&ExtendedTxn::keeping_expiry(txn.clone(), [])),
-            Operation::TxnKeepingExpiry { txn, puts } => {
-                self.transact(&ExtendedTxn::keeping_expiry(txn.clone(), puts.clone()))
-            }
-            Operation::ExtendedTxn(txn) => self.transact(txn),
             Operation::Expire => self.expire(0),
             Operation::ExpireWithGrace { grace_ms } => self.expire(*grace_ms),
             Operation::RewindLeaseClock { lease_ms } => self.rewind_lease_clock(*lease_ms),
@@ -176,14 +195,15 @@ impl<'a> Batch<'a> {
             Operation::Compact { revision } => Ok(self.compact(*revision)),
             // `Payload::from` has already removed the authorization wrapper, and wrappers are never nested.
             Operation::Judged(_) => Ok(Outcome::Outdated),
-            Operation::Nested(part) => self.transact_nested(part),
             Operation::EtcdUrl { node_id, url } => self.set_etcd_url(*node_id, url.as_ref()),
             Operation::SetAlarm { alarm, is_on } => self.set_alarm(*alarm, *is_on),
         }?;
-        let outcome = self.stamp_delete(operation, outcome)?;
         let is_retain = matches!(operation, Operation::Retain(_));
         self.trim(if is_retain { MAX_TRIMS_PER_RETAIN } else { 0 })?;
-        Ok(outcome)
+        Ok(Some(match self.command.stamp {
+            Some(stamp) => Outcome::Stamped { stamp, outcome: Box::new(outcome) },
+            None => outcome,
+        }))
     }
 
     /// Returns the id of the current command's next change.
@@ -210,99 +230,74 @@ impl<'a> Batch<'a> {
         id
     }
 
-    /// Returns the record or tombstone of `key`.
-    pub(super) fn get_stored(&self, key: &[u8]) -> Result<Option<StoredRecord>, StorageError> {
-        let stored = self.txn.get_stored(KV, key)?;
-        stored.map(|bytes| layout::decode_record(bytes).map_err(bad_value)).transpose()
-    }
-
-    /// Returns the record of `key`, unless it is a tombstone.
-    pub(super) fn get_live(&self, key: &[u8]) -> Result<Option<StoredRecord>, StorageError> {
-        Ok(self.get_stored(key)?.filter(|stored| !stored.is_deleted))
-    }
-
-    /// Returns the record or tombstone of `key`, without its value.
-    pub(super) fn get_head(&self, key: &[u8]) -> Result<Option<StoredRecord>, StorageError> {
-        let read = |mut head: &[u8]| layout::decode_record_head(&mut head).map_err(bad_value);
-        self.txn.read_head(KV, key, read)?.transpose()
-    }
-
-    /// Stores a value if `condition` holds for the key. The caller must have checked that the lease, if any, accepts
-    /// the key ([`Batch::check_leases`]).
+    /// Stores a value, and returns the new record without it. The caller must have checked that the lease, if any,
+    /// accepts the key ([`Batch::check_leases`]).
     pub(super) fn put(
         &mut self,
         key: &Key,
         value: &Bytes,
         expiry: Expiry,
-        condition: Condition,
-    ) -> Result<Outcome, StorageError> {
+    ) -> Result<Record, StorageError> {
         match self.replica {
-            Some(_) => self.put_stamped(key, value, expiry, condition),
-            None => self.put_with_expiry(key, value, expiry, condition, None),
+            Some(_) => self.put_stamped(key, value, expiry),
+            None => self.put_record(key, value, expiry, None),
         }
     }
 
-    /// Stores a value with the expiry `expiry` if `condition` holds. An eventually consistent store passes the
-    /// version's `stamp`.
-    pub(super) fn put_with_expiry(
+    /// Does the work of [`Batch::put`] in one descent. An eventually consistent store passes the version's `stamp`.
+    pub(super) fn put_record(
         &mut self,
         key: &Key,
         value: &Bytes,
         expiry: Expiry,
-        condition: Condition,
         stamp: Option<&Stamp>,
-    ) -> Result<Outcome, StorageError> {
-        let ChangeId { revision, ordinal } = self.next_change_id();
-        let Batch { txn, metadata, change, .. } = self;
-        let mut outcome = Outcome::None;
+    ) -> Result<Record, StorageError> {
+        let id @ ChangeId { revision, ordinal } = self.allocate_change_id();
+        let record = Record {
+            create_revision: revision,
+            mod_revision: revision,
+            version: 1,
+            end: expiry,
+            value: Bytes::new(),
+        };
+        let mut new = StoredRecord { record, ordinal, is_deleted: false };
+        let Batch { txn, change, .. } = self;
         let (mut old_expiry, mut was_deleted) = (Expiry::Never, false);
         let kept_body = txn.replace(KV, key.as_bytes(), value, |existing, head| {
             let stored = existing
                 .as_ref()
                 .map(|existing| decode_replaced(key.as_bytes(), existing))
                 .transpose()?;
-            let live =
-                stored.as_ref().map(|(stored, _)| stored).filter(|stored| !stored.is_deleted);
-            let current = live.map(|live| live.record.mod_revision);
-            if !condition.holds(current) {
-                outcome = Outcome::ConditionFailed { current, revision: metadata.revision };
-                return Ok(false);
+            match &stored {
+                Some((StoredRecord { record: old, is_deleted: false, .. }, _)) => {
+                    old_expiry = old.end;
+                    new.record.create_revision = old.create_revision;
+                    new.record.version = old.version + 1;
+                }
+                tombstone => was_deleted = tombstone.is_some(),
             }
-            old_expiry = live.map_or(Expiry::Never, |live| live.record.end);
-            was_deleted = stored.is_some() && live.is_none();
-            let create_revision = live.map_or(revision, |live| live.record.create_revision);
-            let version = live.map_or(1, |live| live.record.version + 1);
-            let value = Bytes::new();
-            let record =
-                Record { create_revision, mod_revision: revision, version, end: expiry, value };
-            let new_record = StoredRecord { record, ordinal, is_deleted: false };
-            let (bytes, len) = layout::encode_record_head(&new_record);
+            let (bytes, len) = layout::encode_record_head(&new);
             head.extend_from_slice(&bytes[..len]);
             if let Some(stamp) = stamp {
                 layout::add_stamp(head, stamp);
             }
             let replaced = stored.as_ref().map(|(stored, value)| (stored, value.clone()));
             change.encode(ChangeKind::Put, key.as_bytes(), replaced);
-            outcome = Outcome::Put { revision, create_revision, version };
             Ok(true)
         })?;
-        if let Outcome::Put { .. } = outcome {
-            self.tombstones_added -= i64::from(was_deleted);
-            let id = self.allocate_change_id();
-            self.update_expiry_indexes(key.as_bytes(), old_expiry, expiry)?;
-            self.append_change(id, kept_body)?;
-        }
-        Ok(outcome)
+        self.tombstones_added -= i64::from(was_deleted);
+        self.update_expiry_indexes(key.as_bytes(), old_expiry, expiry)?;
+        self.append_change(id, kept_body)?;
+        Ok(new.record)
     }
 
-    fn delete(&mut self, key: &Key, condition: Condition) -> Result<Outcome, StorageError> {
-        let existing = self.get_head(key.as_bytes())?.and_then(StoredRecord::live);
-        let current = existing.as_ref().map(|record| record.mod_revision);
-        if !condition.holds(current) {
-            return Ok(Outcome::ConditionFailed { current, revision: self.metadata.revision });
+    /// Applies a client's delete, and returns whether the key existed.
+    pub(super) fn delete(&mut self, key: &Key) -> Result<bool, StorageError> {
+        let has_existed = self.replace_with_tombstone(ChangeKind::Delete, key.as_bytes())?;
+        if self.replica.is_some() {
+            self.stamp_delete(key.as_bytes(), has_existed)?;
         }
-        let count = u64::from(self.replace_with_tombstone(ChangeKind::Delete, key.as_bytes())?);
-        Ok(Outcome::Deleted { count, revision: self.metadata.revision })
+        Ok(has_existed)
     }
 
     /// Replaces a record with a tombstone. Returns whether the record existed.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::batch::{Batch, CommandProgress};
 use super::change::ChangeBuffer;
 use super::layout::KvMetadata;
+use super::prefetch::plans_of;
 use super::{Entry, Kv, replica};
 use crate::storage::error::StorageError;
 use crate::storage::store::txn::PREFETCH_KEYS;
@@ -81,6 +82,7 @@ impl Kv {
             metadata,
             policy: self.policy.clone(),
             revision_before_entry: metadata.revision,
+            last_revision: self.last_revision,
             trimmed_through: 0,
             tombstones_added: self.tombstones.added,
             copied_bytes: 0,
@@ -92,12 +94,15 @@ impl Kv {
             caller: None,
             etcd: self.etcd.clone(),
         };
-        batch.read_ahead(entries);
+        let plans = plans_of(entries);
+        batch.read_ahead(&plans);
         let (mut outcomes, mut entry_start) = (Vec::with_capacity(entries.len()), 0);
-        'entries: for window in entries.chunks(PREFETCH_KEYS) {
+        'entries: for (window, plans) in
+            entries.chunks(PREFETCH_KEYS).zip(plans.chunks(PREFETCH_KEYS))
+        {
             // Applying is bound by memory latency, and the keys are known in advance.
-            batch.prefetch(window)?;
-            for entry in window {
+            batch.prefetch(plans)?;
+            for (entry, plan) in window.iter().zip(plans) {
                 if batch.copied_bytes >= MAX_COPIED_BYTES
                     && batch.metadata.applied != Some(entry.id)
                 {
@@ -113,7 +118,7 @@ impl Kv {
                     (entry_start, batch.revision_before_entry) =
                         (outcomes.len(), batch.metadata.revision);
                 }
-                outcomes.push(batch.apply_entry(entry)?);
+                outcomes.push(batch.apply_entry(entry, plan.as_ref())?);
                 if batch.trimmed_through > metadata.revision && entry_start > 0 {
                     return Ok(CommitAttempt::Split(entry_start));
                 }

@@ -13,7 +13,7 @@
 //!
 //! Expiry is a log entry of its own, `Operation::Expire`, which the leader proposes when a deadline has passed. It
 //! removes the record on every node alike, and takes a revision and records a change as a delete does. Reads never
-//! check deadlines, so the state at a revision is the same whenever it is read.
+//! check deadlines, so the state at a revision is the same whenever it is read. Writes do (`overdue`).
 //!
 //! A record expires at its own deadline, with a lease (`leases`), or never. [`Batch::update_expiry_indexes`] keeps the
 //! deadline index and the index of lease keys consistent with the records.
@@ -31,7 +31,7 @@ use super::{DEADLINES, KV, LEASES, bad_value};
 use crate::storage::engine::EntryRef;
 use crate::storage::error::StorageError;
 use crate::storage::store::cursor::Bounds;
-use crate::types::{EXPIRE_BATCH_KEYS, Expiry, Key, KeyRange, Lease, LeaseId, Lifetime, Outcome};
+use crate::types::{EXPIRE_BATCH_KEYS, Expiry, KeyRange, Lease, LeaseId, Lifetime, Outcome};
 
 /// The key prefix of the second section. It sorts after every key of the first section, whose ninth byte is 0 or 1.
 pub(super) const LEASE_SECTION: &[u8] = b"\xff\xff\xff\xff\xff\xff\xff\xff\x02";
@@ -188,10 +188,28 @@ impl Batch<'_> {
         }
     }
 
-    /// Returns when `key` expires: never, if it does not exist.
-    pub(super) fn current_expiry(&self, key: &Key) -> Result<Expiry, StorageError> {
-        let record = self.get_head(key.as_bytes())?.and_then(layout::StoredRecord::live);
-        Ok(record.map_or(Expiry::Never, |record| record.end))
+    /// Returns the wanted keys among the first `max_deadlines` that have passed.
+    pub(super) fn overdue_keys(
+        &self,
+        max_deadlines: usize,
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> Result<Vec<Bytes>, StorageError> {
+        let (mut keys, mut examined) = (Vec::new(), 0);
+        let stopped = self.txn.range(DEADLINES, SECTIONS[0]())?.visit(|entry| {
+            examined += 1;
+            match layout::split_deadline(entry.key) {
+                Err(error) => return ControlFlow::Break(Err(bad_value(error))),
+                Ok((ms, _)) if ms > self.metadata.clock_ms || examined > max_deadlines => {
+                    return ControlFlow::Break(Ok(()));
+                }
+                Ok((_, Due::Record(key))) if is_wanted(key) => {
+                    keys.push(Bytes::copy_from_slice(key))
+                }
+                Ok(_) => {}
+            }
+            ControlFlow::Continue(())
+        })?;
+        stopped.transpose().map(|_| keys)
     }
 
     /// Updates the indexes when the expiry of a record changes.

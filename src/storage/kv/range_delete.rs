@@ -2,7 +2,7 @@
 //!
 //! If history cannot record a delete (`Policy::can_record`), it removes the records directly and discards all history.
 
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -13,11 +13,11 @@ use super::layout::{self, BadBytes, MAX_RECORD_HEAD_BYTES, StoredRecord};
 use super::{CHANGES, KV, bad_value};
 use crate::storage::btree::bulk_replace::Decision;
 use crate::storage::btree::node::remainder_len;
-use crate::storage::engine::{EntryRef, KeptBody, Present};
+use crate::storage::engine::{KeptBody, Present};
 use crate::storage::error::StorageError;
 use crate::storage::record_head;
 use crate::storage::record_head::{FLAG_DELETED, FLAG_EXPIRES, FLAG_LEASE};
-use crate::types::{Expiry, KeyRange, Level, Outcome, Revision};
+use crate::types::{Expiry, KeyRange, Level};
 
 /// A run ends once it holds this many bytes. Only large values with long keys reach it, because they have to be copied.
 const MAX_RUN_BYTES: usize = 1 << 20;
@@ -113,34 +113,26 @@ impl Batch<'_> {
         Ok(size.count)
     }
 
-    /// Deletes the first `limit` keys of a range.
-    pub(super) fn delete_range_up_to(
-        &mut self,
+    /// Returns the part of `range` that holds its first `limit` keys, if it has more.
+    pub(super) fn limit_range(
+        &self,
         range: &KeyRange,
-        limit: u64,
-    ) -> Result<Outcome, StorageError> {
-        let first_kept = self.nth_key(range, limit)?;
-        let has_more = first_kept.is_some();
-        let end = first_kept.or_else(|| range.end.clone());
-        let count = self.delete_range(&KeyRange { start: range.start.clone(), end })?;
-        let revision = self.metadata.revision;
-        Ok(if has_more {
-            Outcome::PartlyDeleted { count, revision }
-        } else {
-            Outcome::Deleted { count, revision }
-        })
+        limit: Option<u64>,
+    ) -> Result<Option<KeyRange>, StorageError> {
+        let end = limit.map_or(Ok(None), |limit| self.nth_key(range, limit))?;
+        Ok(end.map(|end| KeyRange { start: range.start.clone(), end: Some(end) }))
     }
 
     /// Counts the live records of a range, and the size of the changes that would replace them.
     pub(super) fn measure_range(&self, range: &KeyRange) -> Result<WriteSize, StorageError> {
         let has_remainders = self.metadata.level() >= REMAINDER_LEVEL;
         let mut size = WriteSize::default();
-        self.visit_live(range, |entry, value_len| {
+        self.visit_live(range, false, |entry, value_len| {
             size.count += 1;
             size.change_bytes += change::change_len(entry.key, entry.value_len());
             size.disk_bytes += change::disk_cost(entry.key, entry.value_len());
             size.disk_bytes += if has_remainders { remainder_len(value_len) as u64 } else { 0 };
-            ControlFlow::<()>::Continue(())
+            Ok(true)
         })?;
         Ok(size)
     }
@@ -158,29 +150,15 @@ impl Batch<'_> {
 
     /// Returns the key of the live record that follows `skipped` others in `range`.
     fn nth_key(&self, range: &KeyRange, mut skipped: u64) -> Result<Option<Bytes>, StorageError> {
-        self.visit_live(range, |entry, _| {
-            if skipped == 0 {
-                return ControlFlow::Break(Bytes::copy_from_slice(entry.key));
+        let mut key = None;
+        self.visit_live(range, false, |entry, _| {
+            match skipped {
+                0 => key = Some(Bytes::copy_from_slice(entry.key)),
+                _ => skipped -= 1,
             }
-            skipped -= 1;
-            ControlFlow::Continue(())
-        })
-    }
-
-    /// Calls `visit` with each live record of `range` and the length of its value.
-    fn visit_live<T>(
-        &self,
-        range: &KeyRange,
-        mut visit: impl FnMut(EntryRef<'_>, usize) -> ControlFlow<T>,
-    ) -> Result<Option<T>, StorageError> {
-        if range.is_empty() {
-            return Ok(None);
-        }
-        let mut entries = self.txn.range(KV, range.clone())?.skip_deleted_before(Revision::MAX);
-        entries.visit(|entry| match record_head::value_len(entry.head(), entry.value_len()) {
-            Some(value_len) => visit(entry, value_len),
-            None => ControlFlow::Continue(()),
-        })
+            Ok(key.is_none())
+        })?;
+        Ok(key)
     }
 
     /// Replaces the live records of `range` with tombstones, and returns their number. A single one is faster without a run.

@@ -114,3 +114,17 @@ fn unfinished_work_is_found() {
     assert_eq!(found("fn f() { dbg!(1); std::unimplemented!() }"), 2);
     assert_eq!(found("fn todo() { let todo = !0; } // \"dbg!\" in TODOS"), 0);
 }
+
+#[test]
+fn wildcard_arm_is_found_only_in_a_match_on_operations() {
+    let count = |first: &str, last: &str| {
+        let text =
+            format!("match it {{\n    {first} => {{\n        1\n    }}\n    {last} => 2,\n}}");
+        wildcard_operation_arms(&source("src/a.rs", &text)).len()
+    };
+    assert_eq!([count("Operation::Tick", "_"), count("Operation::Tick", "other")], [1, 1]);
+    assert_eq!(
+        [count("Outcome::None", "_"), count("Operation::Tick", "Operation::Expire")],
+        [0, 0]
+    );
+}

@@ -9,11 +9,14 @@
 mod access;
 mod command_text;
 mod etcd;
+mod footprint;
 mod lease;
 mod level;
 mod modification;
 mod nested;
 mod outcome;
+pub(crate) mod plan;
+mod properties;
 mod retention;
 mod txn;
 
@@ -31,11 +34,15 @@ pub use conure_types::types::*;
 
 pub use self::access::*;
 pub use self::etcd::*;
+#[doc(hidden)]
+pub use self::footprint::{KeyUse, Keys};
 pub use self::lease::*;
 pub use self::level::*;
 pub use self::modification::*;
 pub use self::nested::*;
 pub use self::outcome::Outcome;
+#[doc(hidden)]
+pub use self::plan::Plan;
 #[doc(hidden)]
 pub use self::retention::HISTORY_LEVEL;
 pub use self::retention::{HistoryBounds, Retention};
@@ -267,52 +274,7 @@ pub enum Operation {
 /// The protocol level from which a write can keep a key's expiry.
 pub const KEEP_EXPIRY_LEVEL: Level = 10;
 
-/// The protocol level from which a range delete can have a limit.
-const DELETE_LIMIT_LEVEL: Level = 10;
-
-/// The protocol level of adds, touches and copies.
-const MODIFY_LEVEL: Level = 10;
-
 impl Operation {
-    /// Returns whether clients may request this operation. All others are internal.
-    #[inline]
-    pub fn is_client_operation(&self) -> bool {
-        match self {
-            Operation::Put { .. }
-            | Operation::Delete { .. }
-            | Operation::DeleteRange { .. }
-            | Operation::DeleteRangeUpTo { .. }
-            | Operation::Txn(_)
-            | Operation::PutKeepingExpiry { .. }
-            | Operation::TxnKeepingExpiry { .. }
-            | Operation::Modify { .. }
-            | Operation::ExtendedTxn(_)
-            | Operation::LeaseGrant { .. }
-            | Operation::LeaseGrantAs { .. }
-            | Operation::LeaseKeepAlive { .. }
-            | Operation::LeaseKeepAliveBatch { .. }
-            | Operation::LeaseRevoke { .. }
-            | Operation::Access(_)
-            | Operation::Judged(_)
-            | Operation::Nested(_)
-            | Operation::Compact { .. }
-            | Operation::SetAlarm { .. } => true,
-            Operation::Expire
-            | Operation::Tick
-            | Operation::ExpireWithGrace { .. }
-            | Operation::RewindLeaseClock { .. }
-            | Operation::RetireName { .. }
-            | Operation::SetMemberAttribute { .. }
-            | Operation::Retain(_)
-            | Operation::BoundHistory(_)
-            | Operation::Raise { .. }
-            | Operation::ClockAhead { .. }
-            | Operation::ClockStep { .. }
-            | Operation::Replica(_)
-            | Operation::EtcdUrl { .. } => false,
-        }
-    }
-
     #[doc(hidden)]
     pub fn is_of_clients(&self) -> bool {
         self.is_client_operation()
@@ -320,78 +282,12 @@ impl Operation {
 
     /// Returns the client's operation without the authorization wrapper.
     pub fn without_authorization(self) -> Operation {
-        match self {
-            Operation::Judged(authorized) => Arc::unwrap_or_clone(authorized).operation,
-            operation => operation,
-        }
+        let Operation::Judged(authorized) = self else { return self };
+        Arc::unwrap_or_clone(authorized).operation
     }
 
     #[doc(hidden)]
     pub fn unjudged(self) -> Operation {
         self.without_authorization()
-    }
-
-    /// Returns the protocol level that a client operation or replication step requires. Members at a lower level cannot
-    /// decode it.
-    pub fn level(&self) -> Level {
-        match self {
-            Operation::Access(change) => change.level(),
-            Operation::Nested(_)
-            | Operation::Compact { .. }
-            | Operation::LeaseGrantAs { .. }
-            | Operation::SetAlarm { .. } => ETCD_LEVEL,
-            Operation::LeaseKeepAliveBatch { .. } => LEASE_CLOCK_LEVEL,
-            Operation::PutKeepingExpiry { .. } | Operation::TxnKeepingExpiry { .. } => {
-                KEEP_EXPIRY_LEVEL
-            }
-            Operation::Judged(authorized) => authorized.operation.level(),
-            Operation::DeleteRangeUpTo { .. } => DELETE_LIMIT_LEVEL,
-            Operation::Modify { .. } | Operation::ExtendedTxn(_) => MODIFY_LEVEL,
-            Operation::Replica(step) => step.level(),
-            _ => FIRST_LEVEL,
-        }
-    }
-
-    /// Returns the total size of the client's keys and values in this operation.
-    pub fn payload_bytes(&self) -> usize {
-        match self {
-            Operation::Put { key, value, .. } | Operation::PutKeepingExpiry { key, value, .. } => {
-                key.as_bytes().len() + value.len()
-            }
-            Operation::Modify { key, modification, .. } => {
-                key.as_bytes().len() + modification.target().map_or(0, |to| to.as_bytes().len())
-            }
-            Operation::Delete { key, .. } => key.as_bytes().len(),
-            Operation::DeleteRange { range } | Operation::DeleteRangeUpTo { range, .. } => {
-                range.payload_bytes()
-            }
-            Operation::Txn(txn)
-            | Operation::TxnKeepingExpiry { txn, .. }
-            | Operation::ExtendedTxn(ExtendedTxn { txn, .. }) => txn.payload_bytes(),
-            Operation::Expire
-            | Operation::Tick
-            | Operation::ExpireWithGrace { .. }
-            | Operation::RewindLeaseClock { .. }
-            | Operation::RetireName { .. }
-            | Operation::SetMemberAttribute { .. }
-            | Operation::Retain(_)
-            | Operation::BoundHistory(_)
-            | Operation::LeaseGrant { .. }
-            | Operation::LeaseGrantAs { .. }
-            | Operation::LeaseKeepAlive { .. }
-            | Operation::LeaseRevoke { .. }
-            | Operation::Raise { .. }
-            | Operation::ClockAhead { .. }
-            | Operation::ClockStep { .. }
-            | Operation::Access(_)
-            | Operation::Compact { .. }
-            | Operation::EtcdUrl { .. }
-            | Operation::SetAlarm { .. } => 0,
-            // An encoded id takes at most 9 bytes.
-            Operation::LeaseKeepAliveBatch { ids } => 9 * ids.len(),
-            Operation::Replica(step) => step.payload_bytes(),
-            Operation::Judged(authorized) => authorized.operation.payload_bytes(),
-            Operation::Nested(part) => part.payload_bytes(),
-        }
     }
 }

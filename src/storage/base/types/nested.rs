@@ -120,7 +120,7 @@ impl TxnPart {
 
     /// Returns whether any branch has a put, and so needs disk space.
     pub fn adds(&self) -> bool {
-        self.has(|part| matches!(part, TxnPart::Put { .. }))
+        self.plan().has_put()
     }
 
     pub fn writes(&self) -> bool {
@@ -139,16 +139,7 @@ impl TxnPart {
 
     /// Returns the total size of the client's keys and values in this part.
     pub fn payload_bytes(&self) -> usize {
-        match self {
-            TxnPart::Put { key, value, .. } => {
-                key.as_bytes().len() + value.as_ref().map_or(0, Bytes::len)
-            }
-            TxnPart::Delete { range, .. } | TxnPart::Read { range, .. } => range.payload_bytes(),
-            TxnPart::Txn(txn) => {
-                let compared = txn.compare.iter().map(RangeCompare::payload_bytes);
-                compared.chain(txn.parts().map(TxnPart::payload_bytes)).sum()
-            }
-        }
+        self.plan().payload_bytes()
     }
 }
 
@@ -176,10 +167,5 @@ impl RangeCompare {
     /// Returns whether the comparison needs values rather than only metadata.
     pub fn reads_values(&self) -> bool {
         matches!(self.to, RangeOperand::Value(_))
-    }
-
-    fn payload_bytes(&self) -> usize {
-        let value = if let RangeOperand::Value(value) = &self.to { value.len() } else { 0 };
-        self.range.payload_bytes() + value
     }
 }

@@ -7,7 +7,7 @@ use crate::storage::error::StorageError;
 use crate::storage::kv::batch::Batch;
 use crate::storage::kv::change::ChangeKind;
 use crate::storage::store::txn::PREFETCH_KEYS;
-use crate::types::{Condition, Expiry};
+use crate::types::Expiry;
 
 use super::VersionMeta;
 
@@ -41,7 +41,7 @@ impl Batch<'_> {
         result.is_done = true;
         self.read_ahead_keys(records.iter().map(|record| record.key.as_bytes()));
         for window in records.chunks(PREFETCH_KEYS) {
-            self.prefetch_keys(window.iter().map(|record| &record.key))?;
+            self.prefetch_keys(window.iter().map(|record| record.key.as_bytes()))?;
             for record in window {
                 self.merge(record, &mut result)?;
             }
@@ -136,7 +136,7 @@ impl Batch<'_> {
         match content {
             Content::Value(value) if !is_expired => {
                 let expiry = end_ms.map_or(Expiry::Never, |ms| Expiry::At { ms });
-                self.put_with_expiry(key, value, expiry, Condition::None, Some(stamp))?;
+                self.put_record(key, value, expiry, Some(stamp))?;
                 return self.index_stamped_record(bytes, previous, &meta);
             }
             Content::Deleted => self.remove_record(bytes, ChangeKind::Delete)?,

@@ -8,7 +8,7 @@ use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::error::StorageError;
 use crate::storage::kv::batch::Batch;
 use crate::storage::kv::change::ChangeKind;
-use crate::types::{Condition, Expiry, Key, Lifetime, Operation, Outcome};
+use crate::types::{Expiry, Key, Record};
 
 /// Returns the key of an entry in the index of local writes, in the `REPLICA` tree.
 pub(super) fn local_write_key(revision: u64, ordinal: u16) -> [u8; 11] {
@@ -25,64 +25,36 @@ impl Batch<'_> {
         key: &Key,
         value: &Bytes,
         expiry: Expiry,
-        condition: Condition,
-    ) -> Result<Outcome, StorageError> {
+    ) -> Result<Record, StorageError> {
         let previous = self.raw_version_meta(key.as_bytes())?;
         let stamp = self.next_stamp(previous.as_ref());
-        let outcome = self.put_with_expiry(key, value, expiry, condition, Some(&stamp))?;
-        let Outcome::Put { .. } = outcome else { return Ok(outcome) };
+        let record = self.put_record(key, value, expiry, Some(&stamp))?;
         self.consume_dot(stamp.name);
         let meta = VersionMeta::for_live_record(stamp, expiry);
         self.index_stamped_record(key.as_bytes(), previous.as_ref(), &meta)?;
         self.index_local_write(key.as_bytes(), stamp.name)?;
-        Ok(Outcome::Stamped { stamp, outcome: Box::new(outcome) })
+        self.command.stamp = Some(stamp);
+        Ok(record)
     }
 
     /// Writes the tombstone for a client's delete. Deleting an absent key also leaves one, because a write of that key
     /// may still be in flight from another node.
     pub(in crate::storage::kv) fn stamp_delete(
         &mut self,
-        operation: &Operation,
-        outcome: Outcome,
-    ) -> Result<Outcome, StorageError> {
-        let (key, count) = match (operation, &outcome) {
-            _ if self.replica.is_none() => return Ok(outcome),
-            (Operation::Delete { key, .. }, Outcome::Deleted { count, .. }) => {
-                (key.as_bytes(), *count)
-            }
-            _ => return Ok(outcome),
-        };
+        key: &[u8],
+        has_existed: bool,
+    ) -> Result<(), StorageError> {
         let previous = self.raw_version_meta(key)?;
         let stamp = self.next_stamp(previous.as_ref());
         self.consume_dot(stamp.name);
         let meta = VersionMeta { stamp, is_deleted: true, end_ms: None };
         self.set_tombstone_stamp(key, previous.as_ref(), Some(&meta))?;
         self.index_local_write(key, stamp.name)?;
-        if count == 0 && planted(PlantedBug::NothingBuried) {
+        if !has_existed && planted(PlantedBug::NothingBuried) {
             self.set_tombstone_stamp(key, Some(&meta), None)?;
         }
-        // Even a delete of an absent key has now consumed a revision.
-        let outcome = Outcome::Deleted { count, revision: self.metadata.revision };
-        Ok(Outcome::Stamped { stamp, outcome: Box::new(outcome) })
-    }
-
-    /// Returns whether the store is eventually consistent and does not support `operation`. Keys are replicated
-    /// independently, which rules out transactions, leases and range deletes.
-    pub(in crate::storage::kv) fn is_unsupported(&self, operation: &Operation) -> bool {
-        let is_unsupported = match operation {
-            Operation::Put { lifetime, .. } => matches!(lifetime, Lifetime::Lease(_)),
-            Operation::DeleteRange { .. }
-            | Operation::DeleteRangeUpTo { .. }
-            | Operation::Txn(_)
-            | Operation::TxnKeepingExpiry { .. }
-            | Operation::ExtendedTxn(_)
-            | Operation::Modify { .. }
-            | Operation::LeaseGrant { .. }
-            | Operation::LeaseGrantAs { .. }
-            | Operation::Nested(_) => true,
-            _ => false,
-        };
-        is_unsupported && self.replica.is_some()
+        self.command.stamp = Some(stamp);
+        Ok(())
     }
 
     /// Returns the stamp for a client write that replaces `previous`. Its timestamp is the wall-clock time of the
