@@ -107,6 +107,7 @@ step_api() {
     tests/api/check.sh 0.2.0
     tests/api/check.sh 0.3.0
     tests/api/check.sh 0.4.0
+    tests/api/check.sh 0.5.0
 }
 
 step_dependencies() {
@@ -182,7 +183,8 @@ step_upgrade() {
     CONURE_DB_0_2=$(tests/upgrade/build-release.sh 0.2.0)
     CONURE_DB_0_3=$(tests/upgrade/build-release.sh 0.3.0)
     CONURE_DB_0_4=$(tests/upgrade/build-release.sh 0.4.0)
-    export CONURE_DB_0_1 CONURE_DB_0_2 CONURE_DB_0_3 CONURE_DB_0_4
+    CONURE_DB_0_5=$(tests/upgrade/build-release.sh 0.5.0)
+    export CONURE_DB_0_1 CONURE_DB_0_2 CONURE_DB_0_3 CONURE_DB_0_4 CONURE_DB_0_5
     cargo test --workspace --locked --test upgrade -- --ignored --nocapture
 }
 

@@ -6,6 +6,7 @@ declare -rA RELEASE_COMMITS=(
     [0.2.0]=ce484c4522ef4e9cd2aa2eb7b4c491f54d886501
     [0.3.0]=e58f310ed28ee632403cef5a82fff41ede0234f8
     [0.4.0]=2728928ba9b3239da4ca62a1e6a327f84c0fd085
+    [0.5.0]=0ce0d29414a4c5af126a2e7a8e55b4892e23374b
 )
 
 # Writes the sources of release VERSION into the folder TO.

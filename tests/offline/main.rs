@@ -361,11 +361,11 @@ fn uncheckable_directory_is_refused_with_reason() {
     let newer = Directory::new();
     newer.change(STORE_FILE, |bytes| {
         let page = &mut bytes[..PAGE_BYTES];
-        page[8] = 9;
+        page[8] = 99;
         let checksum = crc32fast::hash(&[&page[..12], &page[16..512]].concat());
         page[12..16].copy_from_slice(&checksum.to_le_bytes());
     });
-    assert_refused(&newer, "format version 9");
+    assert_refused(&newer, "format version 99");
 
     let newer = Directory::new();
     newer.change("log-0000000000000002.seg", |bytes| {

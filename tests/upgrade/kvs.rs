@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use self::nodes::KvsNodes;
 use crate::harness::until;
-use crate::rolling::{RELEASE_0_2, RELEASE_0_3, RELEASE_0_4};
+use crate::rolling::{RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5};
 
 const NEW_PROGRAM: &str = env!("CARGO_BIN_EXE_conure-db");
 
@@ -95,6 +95,12 @@ async fn rolling_upgrade_from_0_3_keeps_replicating() {
 #[ignore = "needs conure-db 0.4.0"]
 async fn rolling_upgrade_from_0_4_keeps_replicating() {
     upgrade_under_load(&RELEASE_0_4.program()).await;
+}
+
+#[tokio::test]
+#[ignore = "needs conure-db 0.5.0"]
+async fn rolling_upgrade_from_0_5_keeps_replicating() {
+    upgrade_under_load(&RELEASE_0_5.program()).await;
 }
 
 async fn upgrade_under_load(old_program: &Path) {

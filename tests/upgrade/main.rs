@@ -7,7 +7,7 @@
 //! kvs.rs       the same for the nodes of an eventually consistent (KVS) store
 //! ```
 //!
-//! Rolling upgrades need the released programs, named by the variables `CONURE_DB_0_1` to `CONURE_DB_0_4`, and are ignored
+//! Rolling upgrades need the released programs, named by the variables `CONURE_DB_0_1` to `CONURE_DB_0_5`, and are ignored
 //! by default. `.ci/run upgrade` builds the programs from git history and runs these tests.
 #![allow(clippy::disallowed_methods)] // these tests need real clocks, files and sockets
 

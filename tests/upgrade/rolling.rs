@@ -30,6 +30,7 @@ const RELEASE_0_1: Release = Release { variable: "CONURE_DB_0_1", level: 6, stor
 pub const RELEASE_0_2: Release = Release { variable: "CONURE_DB_0_2", level: 7, store_format: 5 };
 pub const RELEASE_0_3: Release = Release { variable: "CONURE_DB_0_3", level: 8, store_format: 6 };
 pub const RELEASE_0_4: Release = Release { variable: "CONURE_DB_0_4", level: 9, store_format: 7 };
+pub const RELEASE_0_5: Release = Release { variable: "CONURE_DB_0_5", level: 10, store_format: 8 };
 
 impl Release {
     pub fn program(&self) -> PathBuf {
@@ -184,6 +185,12 @@ async fn rolling_upgrade_from_0_4() {
     upgrade_under_load(&RELEASE_0_4).await;
 }
 
+#[tokio::test]
+#[ignore = "needs conure-db 0.5.0"]
+async fn rolling_upgrade_from_0_5() {
+    upgrade_under_load(&RELEASE_0_5).await;
+}
+
 /// Upgrades two nodes, rolls them back, and upgrades all three. No step may lose a write or stop the cluster.
 async fn upgrade_under_load(release: &Release) {
     let old_program = release.program();
@@ -243,7 +250,7 @@ async fn upgrade_under_load(release: &Release) {
     assert!(!node.wait_for_exit().await.success());
     let readable_format = release.store_format;
     let refused =
-        node.log_lines(&format!("format version 8, this release reads version {readable_format}"));
+        node.log_lines(&format!("format version 9, this release reads version {readable_format}"));
     assert_eq!(refused.len(), 1, "{}", node.log_tail());
     // With an empty directory, the released program requests to join, and both sides log the version mismatch.
     node.wipe();

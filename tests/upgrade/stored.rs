@@ -18,6 +18,7 @@ const RELEASE_0_1: &str = "60ba61c";
 const RELEASE_0_2: &str = "ce484c4";
 const RELEASE_0_3: &str = "e58f310";
 const RELEASE_0_4: &str = "2728928";
+const RELEASE_0_5: &str = "0ce0d29";
 
 /// The name of the Raft node that wrote the files.
 const NAME: &str = "n1";
@@ -226,7 +227,7 @@ async fn backup_of_0_2_is_restored() {
 
 #[tokio::test]
 async fn killed_clusters_open_at_new_addresses() {
-    for release in [RELEASE_0_3, RELEASE_0_4] {
+    for release in [RELEASE_0_3, RELEASE_0_4, RELEASE_0_5] {
         assert_cluster_opens(release).await;
     }
 }
@@ -254,8 +255,8 @@ async fn assert_cluster_opens(release: &str) {
     apis[0].assert_has_records(&expected).await;
     assert_users_and_lease(&apis[0], &expected).await;
     for node in &mut nodes {
-        until("the totals", async || node.log().contains("finished adding totals").then_some(()))
-            .await;
+        let has_totals = || release == RELEASE_0_5 || node.log().contains("finished adding totals");
+        until("the totals", async || has_totals().then_some(())).await;
         assert!(node.terminate().await.success());
         check_offline(node.data_dir()).await;
     }
@@ -263,7 +264,7 @@ async fn assert_cluster_opens(release: &str) {
 
 #[tokio::test]
 async fn backups_of_clusters_are_restored() {
-    for release in [RELEASE_0_3, RELEASE_0_4] {
+    for release in [RELEASE_0_3, RELEASE_0_4, RELEASE_0_5] {
         let dir = restore_backup(release, "cluster.backup.gz").await;
         let expected = expected_records(release, "cluster.ndjson.gz", 145).await;
         assert_opens(&dir.path().join("restored"), &expected, Some(ROOT)).await;
@@ -272,7 +273,7 @@ async fn backups_of_clusters_are_restored() {
 
 #[tokio::test]
 async fn killed_kvs_nodes_open() {
-    for release in [RELEASE_0_2, RELEASE_0_3, RELEASE_0_4] {
+    for release in [RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5] {
         assert_kvs_node_opens(release).await;
     }
 }
@@ -295,7 +296,7 @@ async fn assert_kvs_node_opens(release: &str) {
 
 #[tokio::test]
 async fn killed_and_moved_metastore_nodes_open() {
-    for release in [RELEASE_0_2, RELEASE_0_3, RELEASE_0_4] {
+    for release in [RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5] {
         assert_metastore_node_opens(release).await;
     }
 }
@@ -345,10 +346,17 @@ async fn encrypted_node_and_backups_of_0_4_have_the_same_records() {
 
 #[cfg(not(feature = "rocksdb"))]
 #[tokio::test]
-async fn killed_encrypted_node_and_location_of_0_4_open_and_continue() {
-    let killed = extract(RELEASE_0_4, "encrypted-killed.tar.gz").await;
-    let backup = extract(RELEASE_0_4, "location.tar.gz").await;
-    let expected = expected_records(RELEASE_0_4, "encrypted.ndjson.gz", 49).await;
+async fn killed_encrypted_nodes_and_locations_open_and_continue() {
+    for release in [RELEASE_0_4, RELEASE_0_5] {
+        assert_encrypted_node_continues(release).await;
+    }
+}
+
+#[cfg(not(feature = "rocksdb"))]
+async fn assert_encrypted_node_continues(release: &str) {
+    let killed = extract(release, "encrypted-killed.tar.gz").await;
+    let backup = extract(release, "location.tar.gz").await;
+    let expected = expected_records(release, "encrypted.ndjson.gz", 49).await;
     let key = format!("--encryption-key-command=echo {}", "0123456789abcdef".repeat(4));
     let mut restore = conure_db();
     restore.current_dir(&backup).args(["restore", &key, "--from=location", "--data-dir=restored"]);
@@ -376,9 +384,15 @@ async fn killed_encrypted_node_and_location_of_0_4_open_and_continue() {
 }
 
 #[tokio::test]
-async fn killed_member_of_0_4_opens_in_etcd_mode() {
-    let dir = extract(RELEASE_0_4, "etcd-killed.tar.gz").await;
-    let expected = expected_records(RELEASE_0_4, "etcd.ndjson.gz", 19_001).await;
+async fn killed_members_open_in_etcd_mode() {
+    for release in [RELEASE_0_4, RELEASE_0_5] {
+        assert_etcd_member_opens(release).await;
+    }
+}
+
+async fn assert_etcd_member_opens(release: &str) {
+    let dir = extract(release, "etcd-killed.tar.gz").await;
+    let expected = expected_records(release, "etcd.ndjson.gz", 19_001).await;
     let [peer, client, http] = [(); 3].map(|()| format!("127.0.0.1:{}", free_port().unwrap()));
     let line = format!(
         "etcd --name m1 --listen-peer-urls http://{peer} --initial-advertise-peer-urls http://{peer} \
@@ -388,4 +402,23 @@ async fn killed_member_of_0_4_opens_in_etcd_mode() {
     Api { url: format!("http://{http}"), login: None }.assert_has_records(&expected).await;
     drop(node);
     check_offline(&dir.path().join("m1.etcd")).await;
+}
+
+#[tokio::test]
+async fn etcd_snapshot_of_0_5_is_restored() {
+    let dir = TempDir::new().unwrap();
+    fs::write(dir.path().join("etcd.db"), gunzip(RELEASE_0_5, "etcd.snapshot.gz").await).unwrap();
+    let mut restore = conure_db();
+    restore.current_dir(&dir);
+    restore.args(["restore", "--from-etcd=etcd.db", "--data-dir=restored", "--node-id", NAME]);
+    output_of(restore).await;
+    let expected = expected_records(RELEASE_0_5, "etcd.ndjson.gz", 19_001).await;
+    let node = Node::start_at(NAME, &[], &dir.path().join("restored")).await;
+    let found = Api { url: node.url(), login: None }.records().await;
+    // An import pauses the log clock until the node has started, which moves the deadlines.
+    let without_time = |mut record: Value| {
+        record["expires_at_ms"] = record["expires_at_ms"].is_u64().into();
+        record
+    };
+    assert!(found.into_iter().map(without_time).eq(expected.into_iter().map(without_time)));
 }

@@ -13,6 +13,7 @@ mod leases;
 mod level;
 mod model;
 mod modify;
+mod overdue;
 mod recent;
 mod replica;
 mod retention;

@@ -12,6 +12,7 @@
 //! | 8 | 0.3 |
 //! | 9 | 0.4 |
 //! | 10 | 0.5 |
+//! | 11 | 0.6 |
 
 /// A protocol level. Equal to the protocol version that nodes exchange in their handshake.
 pub type Level = u16;
@@ -20,4 +21,4 @@ pub type Level = u16;
 pub const FIRST_LEVEL: Level = 6;
 
 /// The level that this release adds.
-pub const NEWEST_LEVEL: Level = 10;
+pub const NEWEST_LEVEL: Level = 11;

@@ -118,6 +118,11 @@ fn writes_that_see_two_states(level: Level) -> Vec<Operation> {
 }
 
 #[test]
+fn every_write_sees_an_overdue_key_in_one_state() {
+    assert_eq!(writes_that_see_two_states(NEWEST_LEVEL), []);
+}
+
+#[test]
 fn guarded_adds_of_level_10_see_an_overdue_key_in_two_states() {
     let found = writes_that_see_two_states(10);
     // Two conditions and five comparisons hold for the overdue record.
