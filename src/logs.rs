@@ -293,8 +293,10 @@ fn json(
     let message = record.args().to_string();
     let (text, fields) = split_fields(&message);
     for (name, value) in fields {
-        let number = value.parse::<u64>().map(Value::from);
-        line.insert(name.to_owned(), number.unwrap_or_else(|_| value.into()));
+        // A key such as `007` is not a number.
+        let number =
+            value.parse::<u64>().ok().filter(|_| !["key", "reads", "writes"].contains(&name));
+        line.insert(name.to_owned(), number.map_or_else(|| value.into(), Value::from));
     }
     line.extend(node.map(|node| ("node".to_owned(), node.into())));
     line.insert("time".to_owned(), out.timestamp_millis().to_string().into());

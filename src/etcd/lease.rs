@@ -15,6 +15,7 @@ use super::proto::{
 };
 use super::rpc::call::Call;
 use crate::frontend::access_control::lease_filter;
+use crate::frontend::trace;
 use crate::types::{ETCD_MAX_TTL_S, Lease, LeaseId, Operation, Outcome};
 
 /// The minimum TTL. Shorter ones are raised to it, as in etcd.
@@ -59,6 +60,7 @@ pub async fn revoke(
     call: Arc<Call>,
 ) -> Result<LeaseRevokeResponse, Status> {
     let id = LeaseId::new(request.id as u64).ok_or(EtcdError::LeaseNotFound)?;
+    trace::record_subject(&id.to_string());
     match call.write(Operation::LeaseRevoke { id }).await? {
         Outcome::Deleted { revision, .. } => {
             Ok(LeaseRevokeResponse { header: call.header(revision) })

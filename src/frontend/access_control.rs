@@ -164,6 +164,7 @@ pub fn authorize(
     operation: Operation,
     request_id: Option<RequestId>,
 ) -> Result<AuthorizedWrite, RequestError> {
+    trace::record_write(operation.action(), operation.plan().as_ref());
     check_certificate_not_revoked()?;
     let Some(permissions) = Permissions::current(state) else {
         return Ok(AuthorizedWrite {
@@ -218,7 +219,9 @@ pub fn restrict_view(state: &Frontend, read: ReadView) -> ReadView {
 
 /// Authorizes a read-only transaction, which does not pass through the write path's check.
 pub fn check_txn(state: &Frontend, part: &TxnPart) -> Result<(), RequestError> {
-    Permissions::current(state).map_or(Ok(()), |permissions| permissions.check_plan(&part.plan()))
+    let plan = part.plan();
+    trace::record_write("txn", Some(&plan));
+    Permissions::current(state).map_or(Ok(()), |permissions| permissions.check_plan(&plan))
 }
 
 /// Checks that the caller is an admin.

@@ -162,14 +162,19 @@ impl<K: Fn() -> LogField> FinishedRequest<'_, K> {
     fn write_line(&self, target: &str, level: log::Level, event: &str, state: &Frontend) {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let client = self.request.client.map_or_else(String::new, |address| address.to_string());
-        let key = (self.request.key)();
+        // `about` describes a change of access, and a login must not look like one because it stores a token.
+        let write = self.request.context.write.get().filter(|_| !self.request.is_access_control);
+        let key = match ((self.request.key)(), write.and_then(|write| write.first_key())) {
+            (LogField { len_bytes: 0, .. }, Some(first)) => LogField::from_bytes(first),
+            (key, _) => key,
+        };
         let about = self.request.context.subject.get().map(|about| format!(" about={about}"));
         let tried = self.failed_login_user().map(|name| format!(" tried={name}"));
         log::log!(
             target: target,
             level,
             "{event} request_id={} method={} route={} {key_field}={} {key_field}_bytes={} status={} ms={} \
-             body_ms={} node_ms={} served_by={} client={client} user={}{}{}",
+             body_ms={} node_ms={} served_by={} client={client} user={}{}{}{}",
             self.request.context.id,
             self.request.method,
             self.request.route,
@@ -183,6 +188,8 @@ impl<K: Fn() -> LogField> FinishedRequest<'_, K> {
             self.request.context.caller().who.name(),
             about.unwrap_or_default(),
             tried.unwrap_or_default(),
+            // The keys come last, because log collectors truncate long lines.
+            write.map(ToString::to_string).unwrap_or_default(),
             key_field = self.request.key_field,
         );
     }
@@ -201,6 +208,10 @@ impl LogField {
         let text = format!("{}{ellipsis}", key[..key.len().min(MAX_KEY_CHARS)].escape_ascii());
         // A space would start another field of the line.
         LogField { text: text.replace(' ', r"\x20"), len_bytes: key.len() }
+    }
+
+    pub fn into_text(self) -> String {
+        self.text
     }
 
     /// Truncates and escapes client-supplied text so that it is a single field value.

@@ -11,6 +11,7 @@
 //! | `json_shape` | measuring JSON before it is parsed |
 //! | `access_control` | all authentication and authorization |
 //! | `origin`, `host` | protection against cross-site requests and DNS rebinding |
+//! | `write_summary` | the action and the keys of a write, for the logs |
 //! | `node` | calls to the node's actors, with timeouts |
 //! | `reads` | reads of a view that do not block a worker |
 //! | `trace`, `access_log` | request ids; the access, slow-request and audit logs |
@@ -30,6 +31,7 @@ pub(crate) mod refusal;
 pub(crate) mod responses;
 pub mod tls;
 pub(crate) mod trace;
+mod write_summary;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

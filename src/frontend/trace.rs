@@ -15,6 +15,8 @@ use tokio::time::Instant;
 
 use super::access_control::{AuthenticatedCaller, ClientCertificate, Permissions};
 use super::access_log::LogField;
+use super::write_summary::WriteSummary;
+use crate::types::Plan;
 
 /// The maximum length of a client-supplied request id.
 const MAX_ID_BYTES: usize = 128;
@@ -52,10 +54,12 @@ pub struct RequestContext {
     node: PhaseTime,
     caller: OnceLock<Permissions>,
     certificate: OnceLock<Arc<ClientCertificate>>,
-    /// For the log: the member, user or role that the request changes.
+    /// For the log: the member, user, role or lease that the request changes.
     pub subject: OnceLock<Box<str>>,
     /// For the log: the user name of a password login.
     pub login_user: OnceLock<Box<str>>,
+    /// For the log: the first write of the request.
+    pub(super) write: OnceLock<WriteSummary>,
 }
 
 /// The time that a request has spent in one phase, in nanoseconds.
@@ -86,6 +90,7 @@ impl RequestContext {
             certificate: OnceLock::new(),
             subject: OnceLock::new(),
             login_user: OnceLock::new(),
+            write: OnceLock::new(),
         })
     }
 
@@ -144,9 +149,14 @@ pub fn with_certificate<T>(read: impl FnOnce(&Arc<ClientCertificate>) -> T) -> O
     CURRENT.try_with(|context| context.certificate.get().map(read)).ok().flatten()
 }
 
-/// Records which member, user or role the request changes.
+/// Records which member, user, role or lease the request changes.
 pub fn record_subject(subject: &str) {
     let _ = CURRENT.try_with(|context| context.subject.set(LogField::sanitize(subject)));
+}
+
+/// Records the action and the keys of a write, which may yet be refused.
+pub fn record_write(action: &'static str, plan: Option<&Plan<'_>>) {
+    let _ = CURRENT.try_with(|context| context.write.set(WriteSummary::new(action, plan)).is_ok());
 }
 
 /// Records the user name of a password login, which may yet fail.

@@ -12,6 +12,7 @@ cases! {
     "Every request has an ID: the value of `X-Request-Id`" => every_response_has_request_id,
     "| `conuredb::http::access` |" => every_request_is_logged_at_debug,
     "| `conuredb::http::slow` |" => slow_request_is_logged,
+    "The line of a write also has its `action`" => write_is_logged_with_its_action_and_keys,
     "| `conuredb::audit` |" => refused_request_is_audited_with_caller,
     "| `conuredb::actors::raft::write` |" => leader_logs_forwarded_write,
     "| `GET /log-level` |" => log_filter_is_readable,
@@ -43,6 +44,21 @@ async fn every_request_is_logged_at_debug(fixture: &Fixture) {
     let line = wait_for_log_line(fixture.node(), &["http::access", "request_id=logged-1"]).await;
     for text in ["method=PUT", "route=kv", "key=user%2f1", "key_bytes=6", "status=200"] {
         assert!(line.contains(text), "{text} is missing from {line}");
+    }
+    assert!(!fixture.node().log().contains("secret"), "values must not be logged");
+}
+
+async fn write_is_logged_with_its_action_and_keys(fixture: &Fixture) {
+    let txn = r#"{"compare":[{"key":"log/a","version":0}],"success":[{"op":"put","key":"log/b","value":"secret"}],"failure":[{"op":"delete","prefix":"log/"}]}"#;
+    for (target, body, key, fields) in [
+        ("/txn", txn, "key=log/b ", "action=txn reads=log/a writes=log/b,log/..log0"),
+        ("/kv/log/b?copy_to=log/c", "", "key=log/b ", "action=copy reads=log/b writes=log/c"),
+        ("/kv/log/c?rename_to=log/d", "", "key=log/c ", "action=rename writes=log/c,log/d"),
+        ("/kv/log/n?add=1", "", "key=log/n ", "action=add writes=log/n"),
+    ] {
+        fixture.send("POST", target, &[], Some(body.as_bytes())).await;
+        let line = wait_for_log_line(fixture.node(), &["http::access", key, fields]).await;
+        assert!(line.ends_with(fields), "{line}");
     }
     assert!(!fixture.node().log().contains("secret"), "values must not be logged");
 }

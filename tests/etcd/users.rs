@@ -130,3 +130,13 @@ async fn permissions_apply_under_nospace_alarm() {
     let disabled: Result<AuthResponse, _> = bob.unary(disable, AuthRequest::default()).await;
     assert_eq!(code_and_message(disabled).0, Code::PermissionDenied);
 }
+
+#[tokio::test]
+async fn audit_log_names_the_keys_of_a_transaction() {
+    let node = start_node("node1", &["--audit=all"]).await;
+    let txn = json!({ "compare": [{ "key": "YQ==" }], "success": [{ "request_put": { "key": "Yg==" } }] });
+    Gateway::new(&node.etcd_addr().unwrap()).post_json("/v3/kv/txn", txn).await;
+    let line = until("the audit line", DEFAULT_TIMEOUT, async || node.log_lines("KV/Txn").pop());
+    let line = line.await.unwrap();
+    assert!(line.contains(" key=b ") && line.ends_with(" action=txn reads=a writes=b"), "{line}");
+}
