@@ -7,6 +7,8 @@
 //! kvs.rs       the same for the nodes of an eventually consistent (KVS) store
 //! ```
 //!
+//! `single_child.rs` opens and repairs a file with a fault of release 0.4.
+//!
 //! Rolling upgrades need the released programs, named by the variables `CONURE_DB_0_1` to `CONURE_DB_0_5`, and are ignored
 //! by default. `.ci/run upgrade` builds the programs from git history and runs these tests.
 #![allow(clippy::disallowed_methods)] // these tests need real clocks, files and sockets
@@ -26,4 +28,6 @@ mod load;
 
 mod kvs;
 mod rolling;
+#[cfg(not(feature = "rocksdb"))]
+mod single_child;
 mod stored;

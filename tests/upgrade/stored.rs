@@ -17,11 +17,11 @@ use crate::harness::{Node, conure_db, run, until};
 const RELEASE_0_1: &str = "60ba61c";
 const RELEASE_0_2: &str = "ce484c4";
 const RELEASE_0_3: &str = "e58f310";
-const RELEASE_0_4: &str = "2728928";
+pub const RELEASE_0_4: &str = "2728928";
 const RELEASE_0_5: &str = "0ce0d29";
 
 /// The name of the Raft node that wrote the files.
-const NAME: &str = "n1";
+pub const NAME: &str = "n1";
 
 /// A user's name and password.
 type Login = (&'static str, &'static str);
@@ -48,7 +48,7 @@ async fn gunzip(release: &str, file: &str) -> Vec<u8> {
     output_of(gzip).await
 }
 
-async fn extract(release: &str, archive: &str) -> TempDir {
+pub async fn extract(release: &str, archive: &str) -> TempDir {
     let dir = TempDir::new().unwrap();
     let mut tar = Command::new("tar");
     tar.arg("-xzf").arg(release_file(release, archive)).arg("-C").arg(dir.path());
@@ -84,7 +84,7 @@ fn records(lines: &[u8]) -> Vec<Value> {
         .collect()
 }
 
-async fn expected_records(release: &str, file: &str, at_least: usize) -> Vec<Value> {
+pub async fn expected_records(release: &str, file: &str, at_least: usize) -> Vec<Value> {
     let expected = records(&gunzip(release, file).await);
     assert!(expected.len() >= at_least, "{file} has {} records", expected.len());
     expected
@@ -101,7 +101,7 @@ fn assert_same_record(mut found: Value, mut expected: Value) {
     }
 }
 
-async fn check_offline(data_dir: &Path) {
+pub async fn check_offline(data_dir: &Path) {
     let mut check = conure_db();
     check.arg("check").arg("--data-dir").arg(data_dir);
     output_of(check).await;
@@ -161,7 +161,7 @@ impl Api {
 }
 
 /// Starts a Raft node on a directory, compares its records, and checks its files before and after.
-async fn assert_opens(data_dir: &Path, expected: &[Value], login: Option<Login>) {
+pub async fn assert_opens(data_dir: &Path, expected: &[Value], login: Option<Login>) {
     check_offline(data_dir).await;
     let mut node = Node::start_at(NAME, &[], data_dir).await;
     let api = Api { url: node.url(), login };

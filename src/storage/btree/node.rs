@@ -143,6 +143,12 @@ impl<'a> Node<'a> {
         self.level() == 0
     }
 
+    /// Returns whether this is a branch with only one child. No commit creates one, but the file compaction of release
+    /// 0.4 did. It works like any other branch.
+    pub fn has_single_child(&self) -> bool {
+        !self.is_leaf() && self.count() == 1
+    }
+
     /// Returns the common prefix of the keys.
     #[inline]
     pub fn prefix(&self) -> &'a [u8] {

@@ -9,7 +9,7 @@
 //! then more than half full on average, and a tree that loses keys from one end avoids rebalancing the leaf at that end
 //! on every removal.
 //!
-//! Every branch has at least two children, and borrows from a sibling if necessary. Nodes that span several pages are
+//! A branch keeps at least two children, and borrows from a sibling if necessary. Nodes that span several pages are
 //! rebuilt on each change rather than edited.
 
 use std::ops::Range;
@@ -305,7 +305,7 @@ pub fn merge_if_underfull(
     let (left, right) = (draft.child(left_at, level, guard)?, draft.child(right_at, level, guard)?);
     let (left, right) = (Node::new(&left), Node::new(&right));
     let left_count = left.count();
-    let has_single_child = level > 0 && left_count.min(right.count()) < 2;
+    let has_single_child = left.has_single_child() || right.has_single_child();
     if !has_single_child && left.used_bytes() + right.used_bytes() > PAGE_BYTES + NODE_HEADER_BYTES
     {
         return Ok(unchanged);
@@ -331,7 +331,7 @@ pub fn merge_if_underfull(
 }
 
 fn is_underfull(node: &Node<'_>) -> bool {
-    node.used_bytes() < UNDERFULL_BYTES || (!node.is_leaf() && node.count() < 2)
+    node.used_bytes() < UNDERFULL_BYTES || node.has_single_child()
 }
 
 fn child_cells<'k>(draft: &Draft, nodes: &'k [(Vec<u8>, PageRef)]) -> Vec<Cell<'k>> {

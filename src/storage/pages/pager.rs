@@ -9,6 +9,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 
@@ -142,11 +143,19 @@ pub struct Pager {
     location: String,
     cache: Arc<Cache>,
     last_corruption: LastCorruption,
+    /// Whether a branch with a single child was read since the last compaction, which repairs those.
+    pub has_read_single_child: AtomicBool,
 }
 
 impl Pager {
     pub fn new(file: Arc<dyn DiskFile>, location: String, cache: Arc<Cache>) -> Pager {
-        Pager { file, location, cache, last_corruption: LastCorruption::default() }
+        Pager {
+            file,
+            location,
+            cache,
+            last_corruption: LastCorruption::default(),
+            has_read_single_child: false.into(),
+        }
     }
 
     pub fn file(&self) -> &Arc<dyn DiskFile> {
@@ -204,6 +213,9 @@ impl Pager {
             Node::validate(bytes).map_err(|problem| {
                 self.corruption_error(at, "a well-formed node".into(), problem)
             })?;
+            if Node::new(bytes).has_single_child() {
+                self.has_read_single_child.store(true, Ordering::Relaxed);
+            }
         }
         Ok(())
     }

@@ -26,6 +26,8 @@
 
 mod walk;
 
+use std::sync::atomic::Ordering;
+
 use crate::storage::error::StorageError;
 use crate::storage::pages::cache::pin;
 use crate::storage::pages::page::TxnId;
@@ -173,7 +175,7 @@ impl Store {
     ///
     /// * a quarter of the file is free and will not be needed again soon,
     /// * the trees have shrunk by a quarter of their remaining entries since the last compaction, or
-    /// * the file has a hole, which makes a compaction necessary.
+    /// * the file has a hole or a branch with a single child, which a compaction repairs.
     ///
     /// The first two conditions apply only to files larger than `SMALL_FILE_PAGES`.
     pub fn wants_compaction(&self) -> bool {
@@ -183,7 +185,9 @@ impl Store {
         let is_sparse =
             free_pages > file_pages / 4 && free_pages > trigger.free_pages + file_pages / 8;
         let shrank = trigger.shrunk_entries(&self.root()) > self.root().entries() / 4;
-        trigger.has_hole || file_pages > SMALL_FILE_PAGES && (is_sparse || shrank)
+        trigger.has_hole
+            || self.pager.has_read_single_child.load(Ordering::Relaxed)
+            || file_pages > SMALL_FILE_PAGES && (is_sparse || shrank)
     }
 
     /// Returns whether enough pages were freed since the last compaction to make truncation worthwhile.
@@ -215,6 +219,7 @@ impl Store {
         };
         if !matches!(result, Ok(CompactProgress::Stepped | CompactProgress::NeedsCheckpoint)) {
             self.compaction_trigger.free_pages = self.freemap().free_pages();
+            self.pager.has_read_single_child.store(false, Ordering::Relaxed);
         }
         result
     }

@@ -49,7 +49,7 @@ fn every_other_key(model: &Model) -> Vec<Vec<u8>> {
 
 /// Runs one compaction to completion, calling `after_step` after each step. Returns the number of checkpoints that it
 /// needed.
-fn compact(store: &mut Store, mut after_step: impl FnMut(&mut Store)) -> u32 {
+pub(super) fn compact(store: &mut Store, mut after_step: impl FnMut(&mut Store)) -> u32 {
     let mut checkpoints = 0;
     for _ in 0..MAX_STEPS {
         let progress = store.compact_step(STEP_PAGES).unwrap();

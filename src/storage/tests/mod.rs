@@ -9,6 +9,7 @@ mod crash;
 mod model;
 mod overflow;
 mod scrub;
+mod single_child;
 // Included as a file, because the harness crate depends on an async runtime.
 #[path = "../../../crates/harness/src/size.rs"]
 mod size;

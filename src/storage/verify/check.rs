@@ -22,7 +22,8 @@ pub struct CheckReport {
 }
 
 impl Store {
-    /// Checks the newest root and returns the first problem as an error.
+    /// Checks the newest root and returns the first problem as an error. Unlike the offline check, it also reports a
+    /// branch with a single child, so that tests notice a change that creates one.
     pub fn check(&mut self) -> Result<CheckReport, StorageError> {
         self.draft.freemap.load_all(&*self.pager)?;
         let in_flight = self.in_flight.iter().flat_map(|checkpoint| checkpoint.pages.iter());
@@ -39,9 +40,12 @@ impl Store {
             report.node_bytes += nodes.node_bytes;
         }
         walk.check_page_accounting(self.freemap());
-        match walk.into_corruptions().0.into_iter().next() {
-            None => Ok(report),
-            Some(corruption) => Err(corruption.error),
+        match (walk.single_child_branch, walk.into_corruptions().0.into_iter().next()) {
+            (_, Some(corruption)) => Err(corruption.error),
+            (Some(at), None) => {
+                Err(self.pager.corruption_error(at, "two children".into(), "a single child".into()))
+            }
+            (None, None) => Ok(report),
         }
     }
 }

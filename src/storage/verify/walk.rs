@@ -77,6 +77,8 @@ pub struct Walk<'a> {
     claims: BTreeMap<u64, (u64, &'static str)>,
     corruptions: Vec<Corruption>,
     corruption_count: u64,
+    /// A branch with a single child, if any was found. That is not corruption.
+    pub single_child_branch: Option<PageRef>,
 }
 
 /// The tree being walked.
@@ -158,7 +160,14 @@ impl TreeShape {
 impl<'a> Walk<'a> {
     /// Begins a walk. The pages in `dirty` exist only in memory.
     pub fn new(pager: &'a Pager, dirty: BTreeSet<PageRef>) -> Walk<'a> {
-        Walk { pager, dirty, claims: BTreeMap::new(), corruptions: Vec::new(), corruption_count: 0 }
+        Walk {
+            pager,
+            dirty,
+            claims: BTreeMap::new(),
+            corruptions: Vec::new(),
+            corruption_count: 0,
+            single_child_branch: None,
+        }
     }
 
     /// Walks a tree and returns the statistics of its readable part.
@@ -214,6 +223,9 @@ impl<'a> Walk<'a> {
                 format!("the totals in its parent, {totals}"),
                 found,
             );
+        }
+        if node.has_single_child() {
+            self.single_child_branch = Some(at);
         }
         let keys = node.keys();
         let key_bytes = (0..node.count()).map(|slot| keys.get(slot).len()).sum();

@@ -19,7 +19,7 @@ impl Node<'_> {
         if is_leaf != node.is_leaf() || node.level() > MAX_LEVEL {
             return Err(format!("a {:?} of level {}", page::kind(bytes), node.level()));
         }
-        if node.count() < if is_leaf { 1 } else { 2 } {
+        if node.count() == 0 {
             return Err(format!("a {:?} of {} cells", page::kind(bytes), node.count()));
         }
         let slots_end = node.slots_start() + node.count() * SLOT_BYTES;

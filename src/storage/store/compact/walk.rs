@@ -4,6 +4,7 @@
 //! siblings under the same parent (a *window*). It propagates the result to the branches above like any other change
 //! ([`crate::storage::btree::rebalance`]). Sparse leaves are merged. Other leaves are relocated if they are beyond the
 //! target, the page number below which all live data should fit. So are overflow pages and the branches on the path.
+//! A branch with a single child is merged with a sibling first.
 //!
 //! Relocating a page is just copying it, because the free map allocates low pages first. If no low page is free, the
 //! walk is *blocked* and records where to retry.
@@ -135,7 +136,14 @@ impl Descent<'_> {
         }
         let (child, is_last) = (node.child(slot), slot + 1 == node.count());
         let upper_bound = if is_last { upper_bound } else { Some(node.key(slot + 1)) };
+        let needs_repair = node.count() > 1
+            && Node::new(&self.draft.child(child, level - 1, self.guard)?).has_single_child();
         drop(page);
+        if needs_repair {
+            // The next descent continues below the merged branch.
+            self.walk.resume_key = Some(self.from.to_vec());
+            return merge_if_underfull(self.draft, at, slot, self.guard);
+        }
         let child_replacement = self.compact_subtree(child, level - 1, upper_bound)?;
         // A fresh child keeps its reference when it changes, and may be left with a single cell.
         let is_unchanged =
