@@ -294,7 +294,7 @@ pub fn outcome_to_problem(outcome: Outcome) -> Problem {
             Code::Superseded,
             format!(
                 "this client's write with sequence number {last_sequence} was already applied; use increasing \
-                 sequence numbers and keep one write in flight at a time"
+                 sequence numbers and keep one write in flight at a time, or put an opaque key in double quotes"
             ),
         )
         .with("last_sequence", last_sequence)
@@ -320,7 +320,7 @@ pub fn outcome_to_problem(outcome: Outcome) -> Problem {
         | Outcome::Lease(_) => Problem::new(
             Code::KeyReused,
             "write not applied: this idempotency key was already used for a different write; give each write \
-             its own sequence number",
+             its own key or sequence number",
         ),
         outcome => Problem::new(Code::Internal, format!("unexpected outcome of a write: {outcome:?}"))
             .outcome_unknown(),

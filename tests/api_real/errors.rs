@@ -65,7 +65,7 @@ async fn missing_or_overlong_key_is_rejected(fixture: &Fixture) {
 async fn invalid_parameter_or_body_is_rejected(fixture: &Fixture) {
     fixture.get("/kv/%zz").await.assert_problem(400, "bad_parameter");
     fixture
-        .send("PUT", "/kv/k", &["Idempotency-Key: none"], Some(b"v"))
+        .send("PUT", "/kv/k", &["Idempotency-Key: \"\""], Some(b"v"))
         .await
         .assert_problem(400, "bad_parameter");
     for (target, body) in [("/txn", "no JSON"), ("/join", "{}"), ("/leases", r#"{"ttl":30}"#)] {

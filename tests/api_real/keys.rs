@@ -23,7 +23,8 @@ cases! {
     "| `If-Match: *` |" => if_match_star_requires_existing_key,
     "| `If-None-Match: *` |" => if_none_match_star_requires_absent_key,
     "| `If-None-Match: \"7\"` |" => if_none_match_with_current_etag_gets_304,
-    "`Idempotency-Key: <client>:<sequence>` on PUT, DELETE, POST /kv, POST /txn and POST /leases" => retried_write_is_applied_once,
+    "| any other ASCII text" => opaque_keys_are_retried_in_any_order,
+    "| `<client>:<sequence>`, as the libraries send it" => retried_write_is_applied_once,
 }
 
 async fn put_accepts_body_or_query_value(fixture: &Fixture) {
@@ -282,4 +283,18 @@ async fn retried_write_is_applied_once(fixture: &Fixture) {
         (reply.status == 200 && reply.text() == "t").then_some(())
     })
     .await;
+}
+
+async fn opaque_keys_are_retried_in_any_order(fixture: &Fixture) {
+    let add = async |key: &str, delta: u8| {
+        let header = format!("Idempotency-Key: {key}");
+        fixture.send("POST", &format!("/kv/opaque?add={delta}"), &[&header], None).await
+    };
+    let uuid = "0b6f3c52-7d1e-4a90-9c35-2f8e61d4a7b3";
+    let writes = [(uuid, "1"), ("\"order:9\"", "2"), ("\"order:8\"", "3"), ("order 7", "4")];
+    for (key, sum) in writes.into_iter().chain(writes).chain([(&*format!("\"{uuid}\""), "1")]) {
+        assert_eq!(add(key, 1).await.text(), sum, "{key}");
+    }
+    add(uuid, 2).await.assert_problem(409, "key_reused");
+    assert_eq!(fixture.get("/kv/opaque").await.text(), "4");
 }

@@ -164,6 +164,7 @@ const HEADER_ROWS: &[&str] = &[
     "| Request |",
     "| Parameter |",
     "| Header |",
+    "| Key | In flight |",
     "| In `compare` |",
     "| In `success` and `failure` |",
     "| `code` | When |",

@@ -143,7 +143,7 @@ async fn every_documented_parameter_and_header_is_read() {
                     is_unknown
                 }
                 _ if parameter["schema"].get("pattern").is_some() => {
-                    let probe = valid.clone().header(&format!("{name}: no such thing"));
+                    let probe = valid.clone().header(&format!("{name}: naïve"));
                     probe.send(&server).await.status != 400
                 }
                 // These headers accept any value, so an invalid one cannot show that they are read. The documented

@@ -162,6 +162,28 @@ async fn adds_are_refused_until_all_nodes_are_upgraded() {
 }
 
 #[tokio::test]
+#[ignore = "needs conure-db 0.5.0"]
+async fn opaque_idempotency_keys_are_refused_until_all_nodes_are_upgraded() {
+    let add = async |node: &Node| {
+        let headers = [("idempotency-key", "order-1042")];
+        until("a leader", async || {
+            let reply = node.request(reqwest::Method::POST, "/kv/n?add=1", &headers, "").await;
+            reply.ok().filter(|reply| reply.status < 500)
+        })
+        .await
+    };
+    let mut cluster = bootstrap_cluster(&RELEASE_0_5.program()).await;
+    for number in 0..3 {
+        assert_eq!(add(&cluster.nodes[0]).await.status, if number == 0 { 400 } else { 409 });
+        replace(&mut cluster.nodes[number], Path::new(env!("CARGO_BIN_EXE_conure-db"))).await;
+    }
+    wait_for_newest_protocol_level(&cluster).await;
+    for node in &cluster.nodes {
+        assert_eq!(add(node).await.text(), "1");
+    }
+}
+
+#[tokio::test]
 #[ignore = "needs conure-db 0.1.0"]
 async fn rolling_upgrade_from_0_1() {
     upgrade_under_load(&RELEASE_0_1).await;

@@ -19,7 +19,14 @@ use crate::actors::messages::{RequestError, Write, request_id_for_log};
 use crate::codec::CodecError;
 use crate::metrics::InFlight;
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::{Command, FIRST_LEVEL, KEEP_EXPIRY_LEVEL, NodeId, Operation, Outcome};
+use crate::types::{
+    Command, FIRST_LEVEL, KEEP_EXPIRY_LEVEL, NodeId, Operation, Outcome, RequestId,
+};
+
+/// The time in which a leader normally raises the protocol level after the last member was upgraded.
+const LEVEL_RAISE_WAIT: Duration = Duration::from_millis(500);
+
+const NO_LEADER: &str = "an election is in progress, or no quorum is reachable";
 
 /// The result of one attempt.
 pub enum Attempt {
@@ -56,9 +63,11 @@ pub async fn write(context: &Context, write: &Write) -> Result<Outcome, RequestE
         // Clients have a fallback for `ttl=keep`, and a wait would slow down each of their updates during an upgrade.
         let is_upgrading = level == KEEP_EXPIRY_LEVEL && context.level() > FIRST_LEVEL;
         if is_upgrading || !context.pause(retry_deadline(started)).await {
-            let detail = "some members run an older release that does not support this write; upgrade all members first";
-            return Err(RequestError::Refused { detail: detail.to_owned() });
+            return Err(older_release("this write"));
         }
+    }
+    if let Some(id) = write.request_id.as_ref().filter(|id| context.level() < id.level()) {
+        Box::pin(wait_for_id_level(context, id, retry_deadline(started))).await?;
     }
     let repeatable = is_repeatable(write);
     // Once an attempt may have been applied, the outcome stays unknown even if later attempts are refused.
@@ -103,6 +112,39 @@ pub async fn write(context: &Context, write: &Write) -> Result<Outcome, RequestE
     }
 }
 
+/// Waits for the protocol level that a request id requires. Without a leader the error is retryable, as for any other
+/// write: this node may not know the level of its cluster yet.
+async fn wait_for_id_level(
+    context: &Context,
+    id: &RequestId,
+    deadline: Instant,
+) -> Result<(), RequestError> {
+    let mut until = deadline;
+    while context.level() < id.level() {
+        let has_leader = context.raft().is_ok_and(|raft| context.leader(&raft).is_some());
+        if has_leader && context.level() > FIRST_LEVEL {
+            until = until.min(Instant::now() + LEVEL_RAISE_WAIT);
+        }
+        if !context.pause(until).await {
+            context.raft()?;
+            return Err(if has_leader {
+                older_release("an Idempotency-Key other than <client>:<sequence>")
+            } else {
+                RequestError::NoLeader { reason: NO_LEADER.into() }
+            });
+        }
+    }
+    Ok(())
+}
+
+fn older_release(feature: &str) -> RequestError {
+    RequestError::Refused {
+        detail: format!(
+            "some members run an older release that does not support {feature}; upgrade all members first"
+        ),
+    }
+}
+
 /// Returns whether a write may be sent again after an attempt whose outcome is unknown.
 fn is_repeatable(write: &Write) -> bool {
     write.request_id.is_some()
@@ -122,9 +164,7 @@ async fn attempt(
         return propose_tagged(context, raft, write, None, deadline).await;
     }
     match context.leader(raft) {
-        None => Attempt::NotTaken {
-            reason: "an election is in progress, or no quorum is reachable".into(),
-        },
+        None => Attempt::NotTaken { reason: NO_LEADER.into() },
         // This node was elected just after the check above.
         Some((leader, _)) if leader == context.own_id() => Attempt::leadership_changing(),
         Some((_, node)) if !write.forward => Attempt::Refused(RequestError::NotLeader {

@@ -4,7 +4,7 @@
 
 use serde_json::{Value, json};
 
-use crate::types::{MAX_CLIENT_BYTES, MAX_KEY_BYTES};
+use crate::types::MAX_KEY_BYTES;
 
 /// A parameter of a query or a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -313,12 +313,9 @@ pub const IF_NONE_MATCH_READ: Header = header(
 );
 pub const IDEMPOTENCY_KEY: Header = header(
     "Idempotency-Key",
-    // The 128 is `MAX_CLIENT_BYTES`, as asserted below.
-    HeaderFormat::Pattern("^[!-~]{1,128}:[0-9]{1,20}$"),
-    "`<client>:<sequence>`. A write that is retried with the same key is applied only once.",
+    HeaderFormat::Pattern("^[ -~]+$"),
+    "A unique text such as a UUID, or `<client>:<sequence>`. A write that is retried with the same key is applied only once.",
 );
-const _: () =
-    assert!(MAX_CLIENT_BYTES == 128, "the Idempotency-Key pattern must match MAX_CLIENT_BYTES");
 pub const LAST_EVENT_ID: Header = header(
     "Last-Event-ID",
     HeaderFormat::Pattern(r"^([0-9a-f]+\.)?[0-9]*$"),

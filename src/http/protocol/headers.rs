@@ -138,7 +138,7 @@ pub fn sole_if_match(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
     Ok(single_value(headers, &header::IF_MATCH)?.filter(|_| is_sole))
 }
 
-/// Parses `Idempotency-Key: <client>:<sequence>`. The client ID may contain colons; the last colon is the separator.
+/// Parses `Idempotency-Key`: either `<client>:<sequence>`, split at the last colon, or an opaque key, which may be quoted.
 pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<RequestId>, Problem> {
     let Some(value) = single_value(headers, &IDEMPOTENCY_KEY)? else { return Ok(None) };
     let parsed = value.rsplit_once(':').and_then(|(client, sequence)| {
@@ -148,15 +148,15 @@ pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<RequestId>, Problem
         let sequence = sequence.parse().ok().filter(|_| is_client && is_number)?;
         Some(RequestId { client: client.to_owned(), sequence })
     });
-    parsed.map(Some).ok_or_else(|| {
-        Problem::parameter(
+    let key = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(value);
+    // An unset variable in a script would otherwise make different requests look like retries.
+    if key.trim().is_empty() {
+        return Err(Problem::parameter(
             "idempotency-key",
-            format_args!(
-                "must be <client>:<sequence>, with a client name of 1 to {MAX_CLIENT_BYTES} printable bytes \
-                 and a sequence number below 2^64"
-            ),
-        )
-    })
+            "must not be empty; send a text that is unique to this write, such as a UUID",
+        ));
+    }
+    Ok(Some(parsed.unwrap_or_else(|| RequestId::opaque(key.as_bytes()))))
 }
 
 /// Returns whether `Accept` explicitly lists JSON.
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn idempotency_key_is_client_and_sequence() {
+    fn idempotency_key_is_client_and_sequence_or_opaque() {
         let id = |value: &str| {
             idempotency_key(request_with(&[("idempotency-key", value)]).headers()).ok()
         };
@@ -263,12 +263,15 @@ mod tests {
         assert_eq!(id("urn:uuid:1:18446744073709551615"), some("urn:uuid:1", u64::MAX));
         let longest = "c".repeat(MAX_CLIENT_BYTES);
         assert_eq!(id(&format!("{longest}:1")), some(&longest, 1));
-        for invalid in
-            ["", "c", ":1", "c:", "c:-1", "c:+1", "c:x", "a b:1", "c:18446744073709551616"]
+        let opaque = |key: &str| Some(Some(RequestId::opaque(key.as_bytes())));
+        let too_long = format!("{longest}c:1");
+        for key in
+            ["c", ":1", "c:", "c:-1", "c:+1", "c:x", "a b:1", "c:18446744073709551616", &too_long]
         {
-            assert_eq!(id(invalid), None, "{invalid}");
+            assert_eq!((id(key), id(&format!("\"{key}\""))), (opaque(key), opaque(key)), "{key}");
         }
-        assert_eq!(id(&format!("{longest}c:1")), None);
+        assert_eq!(id("\"c:1\""), opaque("c:1"));
+        assert_eq!((id(""), id("\"\"")), (None, None));
         assert_eq!(idempotency_key(request_with(&[]).headers()).ok(), Some(None));
     }
 

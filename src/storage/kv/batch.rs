@@ -123,10 +123,9 @@ impl<'a> Batch<'a> {
         let Some(outcome) = self.apply_operation(operation, plan)? else {
             return Ok(Outcome::None);
         };
-        let count = &mut self.metadata.sessions;
         sessions::record_outcome(
             &mut self.txn,
-            count,
+            &mut self.metadata,
             request_id,
             entry.id.index,
             digest,

@@ -24,7 +24,7 @@
 //!   "incarnations" → current and former members, see `incarnations` ·
 //!   "retention" → history limits · "mark/" revision u64 big-endian → time, see `retention`
 //! tree 2, sessions: client name → session
-//!   sequence u64 · used_at u64 (log index) · outcome, see `outcome`
+//!   sequence u64 · used_at u64 (log index, plus 2^63 for an opaque key) · outcome, see `outcome`
 //! tree 3, session ages: used_at u64 big-endian · client name → nothing
 //! tree 4, changes: revision u64 big-endian · ordinal u32 big-endian → change, see `change`
 //!   kind u8 (0 put of a new record, 1 put over a record, 2 delete, 3 expiry) · key length u16 ·

@@ -9,11 +9,14 @@
 //!
 //! Beyond [`MAX_SESSIONS`] clients, the one that wrote least recently is evicted, and a retry of its last write would
 //! be applied again. Age is measured in log indexes, so every node evicts the same session.
+//!
+//! An opaque key ([`RequestId::opaque`]) is a session with one write. These sessions have their own limit and their own
+//! section of the age index, so neither kind evicts the other.
 
 use std::cmp::Ordering;
 
 use super::bad_value;
-use super::layout::{self, BadBytes};
+use super::layout::{self, BadBytes, KvMetadata};
 use super::outcome::{self, Session};
 use super::view::KvSnapshot;
 use crate::codec;
@@ -21,14 +24,20 @@ use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::TreeId;
 use crate::storage::engine::WriteTxn;
 use crate::storage::error::StorageError;
-use crate::storage::store::cursor::Bounds;
-use crate::types::{Level, Operation, Outcome, RequestId};
+use crate::types::{KeyRange, Level, Operation, Outcome, RequestId};
 
 pub(crate) const SESSIONS: TreeId = TreeId::new(2);
 pub(crate) const AGES: TreeId = TreeId::new(3);
 
 /// Maximum sessions: about 4 MiB of tree with client names of typical length.
 pub const MAX_SESSIONS: u64 = 16_384;
+
+/// Maximum opaque keys. The last 100,000 are promised. The margin exceeds the commands of one log entry, which have the
+/// same age and are evicted in the order of their hashes.
+pub(super) const MAX_OPAQUE_KEYS: u64 = 110_000;
+
+/// The number that is added to the age of an opaque key. It is above every log index.
+const OPAQUE_AGES: u64 = 1 << 63;
 
 /// The protocol level from which sessions store a checksum of their write.
 const DIGEST_LEVEL: Level = 7;
@@ -89,21 +98,27 @@ impl KvSnapshot {
     }
 }
 
-/// Records the outcome of a request that was applied at log index `used_at`.
+/// Records the outcome of a request that was applied at log index `index`.
 pub(super) fn record_outcome(
     txn: &mut WriteTxn<'_>,
-    count: &mut u64,
+    metadata: &mut KvMetadata,
     request_id: &RequestId,
-    used_at: u64,
+    index: u64,
     digest: Option<u32>,
     outcome: &Outcome,
 ) -> Result<(), StorageError> {
     let client = request_id.client.as_str();
+    let is_opaque = request_id.is_opaque() && metadata.level() >= request_id.level();
+    let first_age = if is_opaque { OPAQUE_AGES } else { 0 };
+    let used_at = first_age + index;
+    // The metadata counts only the sessions of clients.
     match load(txn, client)? {
         Some(before) => {
             txn.delete(AGES, &layout::age_key(before.used_at, client))?;
         }
-        None => add_or_evict(txn, count)?,
+        None if is_opaque && txn.len(SESSIONS)? < metadata.sessions + MAX_OPAQUE_KEYS => {}
+        None if !is_opaque && metadata.sessions < MAX_SESSIONS => metadata.sessions += 1,
+        None => evict_oldest(txn, first_age)?,
     }
     let (sequence, outcome) = (request_id.sequence, outcome.clone());
     let session = Session { sequence, used_at, digest, outcome };
@@ -112,13 +127,10 @@ pub(super) fn record_outcome(
     Ok(())
 }
 
-/// Counts a new session, or evicts the oldest one if the table is full.
-fn add_or_evict(txn: &mut WriteTxn<'_>, count: &mut u64) -> Result<(), StorageError> {
-    if *count < MAX_SESSIONS {
-        *count += 1;
-        return Ok(());
-    }
-    let oldest = txn.range(AGES, Bounds::ALL)?.keys().next();
+/// Evicts the oldest session in the section of the age index that starts at `first_age`.
+fn evict_oldest(txn: &mut WriteTxn<'_>, first_age: u64) -> Result<(), StorageError> {
+    let section = KeyRange { start: layout::age_key(first_age, "").into(), end: None };
+    let oldest = txn.range(AGES, section)?.keys().next();
     if let Some(key) = oldest.transpose()? {
         txn.delete(SESSIONS, layout::age_client(&key).map_err(bad_value)?)?;
         txn.delete(AGES, &key)?;

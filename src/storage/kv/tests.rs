@@ -25,7 +25,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::retention::Policy;
-use super::sessions::MAX_SESSIONS;
+use super::sessions::{MAX_OPAQUE_KEYS, MAX_SESSIONS};
 use super::{Entry, Kv, KvSnapshot, Payload};
 use crate::storage::backup::{Export, Import, ImportError};
 use crate::storage::disk::{Calls, Disk, Fault, MemDisk, PowerCut};
@@ -200,6 +200,25 @@ fn full_session_table_evicts_least_recently_used() {
     assert!(revision(kept) < last, "c2 was evicted");
     let evicted = driver.apply_with_request_id(Some(("c1", 1)), put("a", "x", Condition::None));
     assert_eq!(revision(evicted), last + 1, "c1 was not evicted");
+}
+
+#[test]
+fn opaque_keys_and_client_sessions_do_not_evict_each_other() {
+    let opaque = |number: u64| RequestId::opaque(&number.to_le_bytes());
+    let client = |number: u64| RequestId { client: format!("c{number}"), sequence: 1 };
+    let mut driver = Driver::new();
+    driver.apply(Operation::Raise { level: NEWEST_LEVEL });
+    let ids = (0..2)
+        .map(client)
+        .chain((0..=MAX_OPAQUE_KEYS).map(opaque))
+        .chain((2..=MAX_SESSIONS).map(client));
+    let entries = ids.map(|id| driver.entry(Some(id), Operation::Tick)).collect();
+    driver.kv.apply(entries).unwrap();
+    let is_kept = |id| driver.snapshot().session_outcome(&id, None).unwrap().is_some();
+    assert_eq!(
+        [client(0), client(1), opaque(0), opaque(1)].map(is_kept),
+        [false, true, false, true]
+    );
 }
 
 #[test]

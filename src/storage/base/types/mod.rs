@@ -17,6 +17,7 @@ mod nested;
 mod outcome;
 pub(crate) mod plan;
 mod properties;
+mod request_id;
 mod retention;
 mod txn;
 
@@ -43,6 +44,7 @@ pub use self::nested::*;
 pub use self::outcome::Outcome;
 #[doc(hidden)]
 pub use self::plan::Plan;
+pub use self::request_id::{MAX_CLIENT_BYTES, RequestId};
 #[doc(hidden)]
 pub use self::retention::HISTORY_LEVEL;
 pub use self::retention::{HistoryBounds, Retention};
@@ -106,19 +108,6 @@ impl fmt::Display for LogId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "T{}-{}", self.term, self.index)
     }
-}
-
-/// The maximum length of the client name in an `Idempotency-Key`, in bytes.
-pub const MAX_CLIENT_BYTES: usize = 128;
-
-/// The id of a request that may be retried: `Idempotency-Key: <client>:<sequence>`.
-///
-/// A client gives its writes increasing sequence numbers and has one in flight at a time. The store keeps the outcome
-/// of each client's latest sequence number (Raft dissertation, section 6.3).
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct RequestId {
-    pub client: String,
-    pub sequence: u64,
 }
 
 /// A write in the Raft log.

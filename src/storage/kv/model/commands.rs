@@ -60,6 +60,15 @@ impl Generator<'_> {
     /// Makes the command the next write of a client, a retry, or a misuse of a sequence number.
     fn add_request_id(&mut self, command: &mut Command) {
         let mut id = RequestId { client: self.user.to_owned(), sequence: 1 };
+        if self.model.level >= 11 && self.below(2) == 0 {
+            let id = RequestId::opaque(self.key().as_bytes());
+            let first = self.model.last_writes.get(&id.client).and_then(|it| it.operation.clone());
+            if let Some(operation) = first.filter(|_| self.below(2) == 0) {
+                command.operation = operation;
+            }
+            command.request_id = Some(id);
+            return;
+        }
         if let Some(last) = self.model.last_writes.get(&id.client) {
             id.sequence = last.sequence;
             match (self.below(8), &last.operation) {

@@ -1,0 +1,46 @@
+//! The ids by which the store recognizes a retried request.
+
+use serde::{Deserialize, Serialize};
+
+use super::{FIRST_LEVEL, Level};
+
+/// The protocol level from which opaque keys are kept apart from the sessions of clients.
+const OPAQUE_KEY_LEVEL: Level = 11;
+
+/// The end of the client name that stands for an opaque key. No header can contain it.
+const OPAQUE_SUFFIX: char = '\0';
+
+/// The length of the hash of an opaque key: 128 bits.
+const HASH_DIGITS: usize = 32;
+
+/// The maximum length of the client name in an `Idempotency-Key`, in bytes.
+pub const MAX_CLIENT_BYTES: usize = 128;
+
+/// The id of a request that may be retried: `Idempotency-Key: <client>:<sequence>`.
+///
+/// A client gives its writes increasing sequence numbers and has one in flight at a time. The store keeps the outcome
+/// of each client's latest sequence number (Raft dissertation, section 6.3).
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct RequestId {
+    pub client: String,
+    pub sequence: u64,
+}
+
+impl RequestId {
+    /// Returns the id for an opaque key, such as a UUID. It is that of a client who writes only once, and whose name is
+    /// the hash of the key. Any number of these may be in flight.
+    pub fn opaque(key: &[u8]) -> RequestId {
+        let hash = blake3::hash(key).to_hex();
+        RequestId { client: format!("{}{OPAQUE_SUFFIX}", &hash[..HASH_DIGITS]), sequence: 0 }
+    }
+
+    /// Returns the protocol level that a write with this id requires.
+    #[doc(hidden)]
+    pub fn level(&self) -> Level {
+        if self.is_opaque() { OPAQUE_KEY_LEVEL } else { FIRST_LEVEL }
+    }
+
+    pub(crate) fn is_opaque(&self) -> bool {
+        self.sequence == 0 && self.client.ends_with(OPAQUE_SUFFIX)
+    }
+}
