@@ -1,16 +1,18 @@
-//! Adds and touches on contended counters, and their check.
+//! Adds, guarded adds and touches on contended counters, and their check.
 //!
 //! The values of a counter repeat, so they cannot identify their writes. But every response has a revision, which fixes its place
 //! in the timeline. The calls are linearizable if each response is what a model predicts there, no call takes effect before
-//! a revision that was observed when it began, and every put belongs to exactly one call.
+//! a revision that was observed when it began, and every put belongs to exactly one call. A call expires an overdue
+//! counter in an earlier revision, so the timeline alone determines what its guard and its sum see.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use conuredb::storage::kv::ChangeKind;
 use conuredb::types::{
-    Condition, Expiry, ExtendedOp, ExtendedTxn, Increment, Key, Modification, ModifyRefusal,
-    Operation, Outcome, Revision, TxnResult, parse_counter,
+    Compare, Condition, Expiry, ExtendedOp, ExtendedTxn, Increment, Key, Modification,
+    ModifyRefusal, Operand, Operation, Outcome, Relation, RequestId, Revision, TxnResult,
+    parse_counter,
 };
 use futures_util::future::join_all;
 use tokio::time::sleep;
@@ -35,9 +37,18 @@ const DELAY_FACTOR: u64 = 4;
 #[derive(Clone, Copy, Debug)]
 enum Action {
     Add(usize, i64),
+    AddIf(usize, i64, Guard),
     /// Adds to this key and subtracts from the other, in one transaction.
     Transfer(usize, i64),
     Touch(usize),
+}
+
+/// The condition of an add, or the comparison of its transaction.
+#[derive(Clone, Copy, Debug)]
+enum Guard {
+    Present,
+    Absent,
+    AtLeast(i64),
 }
 
 /// A write that may have been applied.
@@ -50,8 +61,12 @@ pub(super) struct Call {
     response: Option<(Revision, Result<Vec<i64>, Refusal>)>,
 }
 
-/// The index of the operation that failed, and the value of its key.
-type Refusal = (usize, Option<i64>);
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Refusal {
+    GuardFailed,
+    NoKey,
+    OutOfBounds { index: usize, current: i64 },
+}
 
 /// A key, its new value, and whether it expires.
 type Put = (Key, i64, bool);
@@ -84,13 +99,20 @@ impl Workload {
 
     async fn modify_counter(&self, client: usize) {
         let (slot, amount) = (self.below(KEYS.len()), [-2, -1, 1, 2][self.below(4)]);
-        let action = match self.below(6) {
+        let action = match self.below(10) {
             0 => Action::Touch(slot),
             1 | 2 => Action::Transfer(slot, amount),
+            3 => Action::AddIf(slot, amount, Guard::Present),
+            4 => Action::AddIf(slot, amount, Guard::Absent),
+            5 | 6 => Action::AddIf(slot, amount, Guard::AtLeast(self.below(4) as i64)),
             _ => Action::Add(slot, amount),
         };
         let (started_ms, newest) = (self.world.now_ms(), self.history.borrow().newest_revision);
-        let request_id = (self.below(3) > 0).then(|| self.request_id(client));
+        let request_id = match self.below(3) {
+            0 => None,
+            1 => Some(self.request_id(client)),
+            _ => Some(RequestId::opaque(format!("{:?}", self.request_id(client)).as_bytes())),
+        };
         let sent = self
             .send(
                 client,
@@ -122,7 +144,7 @@ impl Workload {
 impl Action {
     fn adds(self) -> Vec<(usize, i64)> {
         match self {
-            Action::Add(slot, amount) => vec![(slot, amount)],
+            Action::Add(slot, amount) | Action::AddIf(slot, amount, _) => vec![(slot, amount)],
             Action::Transfer(slot, amount) => vec![(slot, amount), (1 - slot, -amount)],
             Action::Touch(_) => Vec::new(),
         }
@@ -133,65 +155,61 @@ impl Action {
             let bounded = Increment::by(amount).at_least(0).at_most(MAX_VALUE);
             if slot == 0 { bounded.with_ttl(Duration::from_millis(TTL_MS)) } else { bounded }
         };
-        let (slot, modification) = match self {
-            Action::Add(slot, amount) => (slot, Modification::Add(increment(slot, amount))),
-            Action::Touch(slot) => (slot, Modification::Touch { ttl_ms: TTL_MS }),
-            Action::Transfer(..) => {
-                let add = |(slot, amount)| ExtendedOp::Add {
-                    key: key_of(KEYS[slot]),
-                    increment: increment(slot, amount),
-                };
-                let txn = ExtendedTxn::new(
-                    Vec::new(),
-                    self.adds().into_iter().map(add).collect(),
-                    Vec::new(),
-                );
-                return Operation::ExtendedTxn(txn.expect("the keys differ"));
-            }
-        };
-        Operation::Modify {
+        let modify = |slot: usize, condition, modification| Operation::Modify {
             key: key_of(KEYS[slot]),
-            condition: Condition::None,
+            condition,
             modification: Box::new(modification),
-        }
-    }
-
-    /// Returns whether this action can have `effect` on the state at `revision`, in which any key with a TTL may be overdue.
-    fn can_have(
-        self,
-        effect: &Result<Vec<Put>, Refusal>,
-        timeline: &Timeline,
-        revision: Revision,
-    ) -> bool {
-        // A touch of an overdue key expires it, so the timeline shows that.
-        let sets = if matches!(self, Action::Touch(_)) { 1 } else { 1 << KEYS.len() };
-        (0..sets).any(|overdue| self.predict(timeline, revision, overdue) == *effect)
-    }
-
-    /// Returns the effect of this action. `overdue` has a bit for each key.
-    fn predict(
-        self,
-        timeline: &Timeline,
-        revision: Revision,
-        overdue: usize,
-    ) -> Result<Vec<Put>, Refusal> {
-        let read = |slot: usize| {
-            timeline
-                .record_at(&key_of(KEYS[slot]), revision)
-                .map(summarize)
-                .filter(|(_, expires)| !expires || overdue >> slot & 1 == 0)
         };
+        let add_if = |slot, amount, condition| {
+            modify(slot, condition, Modification::Add(increment(slot, amount)))
+        };
+        let compare = match self {
+            Action::Touch(slot) => {
+                return modify(slot, Condition::None, Modification::Touch { ttl_ms: TTL_MS });
+            }
+            Action::Add(slot, amount) => return add_if(slot, amount, Condition::None),
+            Action::AddIf(slot, amount, Guard::Present) => {
+                return add_if(slot, amount, Condition::Present);
+            }
+            Action::AddIf(slot, amount, Guard::Absent) => {
+                return add_if(slot, amount, Condition::Absent);
+            }
+            Action::AddIf(slot, _, Guard::AtLeast(min)) => {
+                // Counters have one digit, so their byte order is their numeric order.
+                let to = Operand::Value(min.to_string().into());
+                vec![Compare { key: key_of(KEYS[slot]), is: Relation::GreaterOrEqual, to }]
+            }
+            Action::Transfer(..) => Vec::new(),
+        };
+        let add = |(slot, amount)| ExtendedOp::Add {
+            key: key_of(KEYS[slot]),
+            increment: increment(slot, amount),
+        };
+        let txn = ExtendedTxn::new(compare, self.adds().into_iter().map(add).collect(), Vec::new());
+        Operation::ExtendedTxn(txn.expect("the keys differ"))
+    }
+
+    /// Returns the effect of this action on the state at `revision`.
+    fn predict(self, timeline: &Timeline, revision: Revision) -> Result<Vec<Put>, Refusal> {
+        let read = |slot: usize| timeline.record_at(&key_of(KEYS[slot]), revision).map(summarize);
+        if let Action::AddIf(slot, _, guard) = self {
+            match (guard, read(slot)) {
+                (Guard::Present, Some(_)) | (Guard::Absent, None) => {}
+                (Guard::AtLeast(min), Some((value, _))) if value >= min => {}
+                _ => return Err(Refusal::GuardFailed),
+            }
+        }
         if let Action::Touch(slot) = self {
             return read(slot)
                 .map(|(value, _)| vec![(key_of(KEYS[slot]), value, true)])
-                .ok_or((0, None));
+                .ok_or(Refusal::NoKey);
         }
         let add = |(index, (slot, amount)): (usize, (usize, i64))| {
             let (value, expires) = read(slot).unwrap_or((0, slot == 0));
             (0..=MAX_VALUE)
                 .contains(&(value + amount))
                 .then(|| (key_of(KEYS[slot]), value + amount, expires))
-                .ok_or((index, Some(value)))
+                .ok_or(Refusal::OutOfBounds { index, current: value })
         };
         self.adds().into_iter().enumerate().map(add).collect()
     }
@@ -202,20 +220,22 @@ fn to_response(outcome: &Outcome) -> Option<(Revision, Result<Vec<i64>, Refusal>
         Outcome::Modified(it) => {
             (it.record.mod_revision, Ok(vec![parse_counter(&it.record.value)?]))
         }
+        Outcome::ConditionFailed { revision, .. }
+        | Outcome::Txn { succeeded: false, revision, .. } => (*revision, Err(Refusal::GuardFailed)),
         Outcome::Txn { revision, results, .. } => {
             let sum = |result: &TxnResult| {
                 if let TxnResult::Added { value, .. } = result { Some(*value) } else { None }
             };
             (*revision, Ok(results.iter().map(sum).collect::<Option<_>>()?))
         }
-        Outcome::NotModified { cause: ModifyRefusal::NoKey, index, revision } => {
-            (*revision, Err((*index, None)))
+        Outcome::NotModified { cause: ModifyRefusal::NoKey, index: 0, revision } => {
+            (*revision, Err(Refusal::NoKey))
         }
         Outcome::NotModified {
             cause: ModifyRefusal::OutOfBounds { current, .. },
             index,
             revision,
-        } => (*revision, Err((*index, Some(*current)))),
+        } => (*revision, Err(Refusal::OutOfBounds { index: *index, current: *current })),
         _ => return None,
     })
 }
@@ -243,7 +263,7 @@ fn attribute<'a>(
 ) -> Result<BTreeMap<Revision, &'a Call>, String> {
     let explains = |call: &Call, revision| {
         revision > call.newest
-            && call.action.can_have(&Ok(puts_at(timeline, revision)), timeline, revision - 1)
+            && call.action.predict(timeline, revision - 1) == Ok(puts_at(timeline, revision))
     };
     let (mut writers, mut unknown) = (BTreeMap::new(), Vec::new());
     for call in calls {
@@ -255,7 +275,7 @@ fn attribute<'a>(
             }
             Some((revision, Err(refusal))) => {
                 *revision >= call.newest
-                    && call.action.can_have(&Err(*refusal), timeline, *revision)
+                    && call.action.predict(timeline, *revision) == Err(*refusal)
             }
             None => {
                 unknown.push(call);
@@ -301,34 +321,24 @@ fn assign(
     found.inspect(|&call| assigned[call] = Some(revision)).is_some()
 }
 
-/// Checks that no counter expired or started again within the TTL of its creation or its last touch.
+/// Checks that no counter expired within the TTL of its creation or its last touch.
 fn check_expiries(
     writers: &BTreeMap<Revision, &Call>,
     timeline: &Timeline,
     recorder: &TimelineRecorder,
 ) -> Result<(), String> {
-    for (slot, key) in KEYS.map(key_of).iter().enumerate() {
+    for key in &KEYS.map(key_of) {
         let mut earliest_ms = 0;
         for change in timeline.changes_of_key(key, Revision::MAX) {
-            let (call, puts) =
-                (writers.get(&change.revision), Ok(puts_at(timeline, change.revision)));
-            let continues = |call: &&Call| {
-                [0, 1 << (1 - slot)].into_iter().any(|overdue| {
-                    call.action.predict(timeline, change.revision - 1, overdue) == puts
-                })
-            };
-            let has_ended = change.record.is_none() || !call.is_none_or(continues);
             if change.kind == ChangeKind::Delete
-                || has_ended && recorder.seen_ms(change.revision) < earliest_ms
+                || change.record.is_none() && recorder.seen_ms(change.revision) < earliest_ms
             {
                 return Err(format!(
                     "a counter was deleted, or expired before {earliest_ms} ms: {change:?}"
                 ));
             }
-            if let Some(call) = call
-                && (has_ended
-                    || change.previous.is_none()
-                    || matches!(call.action, Action::Touch(_)))
+            if let Some(call) = writers.get(&change.revision)
+                && (change.previous.is_none() || matches!(call.action, Action::Touch(_)))
             {
                 earliest_ms = call.started_ms + TTL_MS;
             }

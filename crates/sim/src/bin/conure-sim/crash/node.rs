@@ -13,13 +13,14 @@ use conuredb::actors::storage::PinnedView;
 use conuredb::codec;
 use conuredb::storage::disk::{Disk, MemDisk};
 use conuredb::storage::inspect::survey::{Finding, survey};
+use conuredb::storage::kv::model::Model;
 use conuredb::storage::kv::{Entry, FILE, Kv, Payload};
 use conuredb::storage::log::{Log, LogEntry, LogWriter};
 use conuredb::storage::store::Store;
 use conuredb::storage::store::compact::CompactProgress;
 use conuredb::types::{
     Alarm, AlarmKind, Command, Condition, Key, KeyRange, LeaseId, Lifetime, LogId, NEWEST_LEVEL,
-    NestedTxn, Operation, RangeCompare, RangeOperand, Relation, TxnPart,
+    NestedTxn, Operation, RangeCompare, RangeOperand, Relation, Retention, TxnPart,
 };
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -49,7 +50,17 @@ impl Subject for Node {
         history: &mut History<State>,
     ) -> Result<(), Failure> {
         let (storage, _) = NodeStorage::open(disk)?;
-        NodeWorkload { storage, history, rng, term: 1, committed: State::default() }.run()
+        let model = Model::new(Retention::default().changes);
+        NodeWorkload {
+            storage,
+            history,
+            rng,
+            term: 1,
+            committed: State::default(),
+            committed_model: model.clone(),
+            model,
+        }
+        .run()
     }
 
     fn recover(disk: &MemDisk) -> Result<State, Failure> {
@@ -66,9 +77,11 @@ impl Subject for Node {
     fn write_after_recovery(disk: &MemDisk, recovered: &State) -> (State, Result<(), Failure>) {
         let last = recovered.last.map_or(LogId { term: 1, index: 0 }, |last| last);
         let id = LogId { term: last.term + 1, index: last.index + 1 };
-        let operation = put(b"gone on", vec![7; 2_500]);
+        let (key, value) = ("gone on", vec![7; 2_500]);
+        let operation = put(key.as_bytes(), value.clone());
         let mut next = recovered.clone();
-        next.apply(&operation);
+        next.revision += 1;
+        next.records.insert(key.into(), (next.revision, value.into()));
         next.last = Some(id);
         let write = || {
             let (mut storage, _) = NodeStorage::open(Arc::new(disk.clone()))?;
@@ -216,6 +229,9 @@ struct NodeWorkload<'a> {
     term: u64,
     /// The state after the durable entries. They count as committed because the node is the only voter.
     committed: State,
+    committed_model: Model,
+    /// The state machine after all entries of the log.
+    model: Model,
 }
 
 impl NodeWorkload<'_> {
@@ -270,6 +286,7 @@ impl NodeWorkload<'_> {
     fn acknowledge(&mut self) {
         self.history.mark_durable();
         self.committed = self.history.current().clone();
+        self.committed_model = self.model.clone();
     }
 
     /// Appends entries, which are not durable yet.
@@ -278,13 +295,13 @@ impl NodeWorkload<'_> {
             let operation = self.random_operation();
             let index = self.history.current().last.map_or(1, |last| last.index + 1);
             let id = LogId { term: self.term, index };
-            let command = Command { time_ms: 0, request_id: None, operation: operation.clone() };
+            let command = Command { time_ms: 0, request_id: None, operation };
             let payload = codec::encode(&command)?.into();
             self.storage.log.append(vec![LogEntry { id, payload }])?;
-            self.push_state(|state| {
-                state.apply(&operation);
-                state.last = Some(id);
-            });
+            self.model.apply(&Entry { id, payload: command.into() });
+            let mut state = State { last: Some(id), ..self.history.current().clone() };
+            state.update(&self.model);
+            self.history.begin_state(state);
         }
         Ok(())
     }
@@ -359,6 +376,7 @@ impl NodeWorkload<'_> {
         }
         self.storage.log.truncate_after(Some(last.index))?;
         self.term += 1;
+        self.model = self.committed_model.clone();
         // The vote is not an entry, so truncation keeps it.
         self.push_state(|state| *state = State { vote: state.vote.take(), ..committed });
         Ok(())
