@@ -122,7 +122,7 @@ metrics! {
         "Proposals of this node that failed or have an unknown outcome"
     ),
     read_indexes_failed: counter("raft_read_indexes_failed", "Failed read index rounds; the affected reads are retried"),
-    expired_keys: counter("expired_keys", "Keys expired by this node as leader"),
+    expired_keys: counter("expired_keys", "Keys expired by this node as leader, without those that a write found overdue"),
     leases: gauge("leases", "Active leases"),
     expired_leases: counter("expired_leases", "Leases expired by this node as leader"),
     commit_index: gauge("raft_commit_index", "Highest log index known to be committed"),
