@@ -190,7 +190,8 @@ metrics! {
         "Earliest expiry in this node's certificate chain, in Unix seconds; 0 without TLS"
     ),
     tls_reload_failures: counter("tls_reload_failures", "Failed TLS certificate reloads"),
-    quota_bytes: gauge_bytes("quota", "Limit on conuredb_db_live_bytes; 0 without a quota"),
+    quota_exempt_bytes: gauge_bytes("quota_exempt", "Live bytes that hold idempotency keys, and do not count toward the quota; 0 without a quota"),
+    quota_bytes: gauge_bytes("quota", "Limit on conuredb_db_live_bytes minus the exempt bytes; 0 without a quota"),
     storage_full: gauge("storage_full", "1 while the disk is full, otherwise 0"),
     backup_state: gauge("backup_state", "0 off, 1 standby, 2 ok, 3 starting, 4 behind, 5 refused, 6 shared"),
     backup_revision: gauge("backup_revision", "Newest restorable revision, on the leader"),

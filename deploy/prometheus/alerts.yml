@@ -131,7 +131,7 @@ groups:
           description: "While this node is the leader, puts fail with 507. Delete keys or free disk space; the condition then clears automatically."
 
       - alert: ConureQuotaNearlyReached
-        expr: conuredb_db_live_bytes > 0.9 * conuredb_quota_bytes and conuredb_quota_bytes > 0
+        expr: conuredb_db_live_bytes - conuredb_quota_exempt_bytes > 0.9 * conuredb_quota_bytes and conuredb_quota_bytes > 0
         for: 1m
         labels: { severity: warning }
         annotations:

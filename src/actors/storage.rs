@@ -28,6 +28,7 @@ mod compaction;
 mod hiding;
 mod keys;
 mod published;
+pub(crate) mod quota;
 mod receive;
 pub(crate) mod reorder;
 #[cfg(test)]
@@ -219,7 +220,7 @@ impl StorageActor {
         self.metrics.db_held_bytes.set(stats.held_bytes);
         self.metrics.db_dirty_bytes.set(stats.dirty_bytes);
         self.metrics.cache_bytes.set(stats.cached_bytes);
-        self.space.quota.set_used(stats.live_bytes);
+        self.publish_quota_use(stats.live_bytes, self.space.quota.limit_bytes());
         self.space.note_growth(stats.growth_bytes);
     }
 

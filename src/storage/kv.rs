@@ -347,6 +347,12 @@ impl Kv {
         self.store.wants_compaction()
     }
 
+    /// Returns whether the file is known to have a branch with a single child, which a file compaction repairs.
+    #[doc(hidden)]
+    pub fn needs_repair(&self) -> bool {
+        self.store.needs_repair()
+    }
+
     /// Returns whether a file compaction could shrink the file at all.
     pub fn can_compact(&self) -> bool {
         self.store.can_compact()

@@ -35,6 +35,7 @@
 //!   checkpoint    the writes and fsyncs that make a root durable
 //!   open          opening or creating the file, and finding its durable root
 //!   compact       incremental compaction: packs leaves and shrinks the file
+//!   tree_sizes    the pages that one tree uses
 //! verify          consistency checks
 //!   walk          traversal that verifies and accounts for every page
 //!   check         the same traversal on an open store

@@ -25,6 +25,7 @@ pub mod cursor;
 pub(crate) mod open;
 pub(crate) mod root;
 pub mod snapshot;
+mod tree_sizes;
 pub mod txn;
 
 use std::sync::Arc;
@@ -46,6 +47,7 @@ use crate::storage::store::checkpoint::{Checkpoint, CheckpointDone};
 use crate::storage::store::compact::{Compaction, CompactionTrigger};
 use crate::storage::store::root::{FIRST_FORMAT, Root};
 use crate::storage::store::snapshot::{Reader, Snapshot};
+use crate::storage::store::tree_sizes::TreeSizes;
 use crate::storage::store::txn::WriteTxn;
 
 /// A run of free pages at the end of the file that is longer than this (1 MiB) justifies a checkpoint, which truncates
@@ -108,6 +110,7 @@ pub struct Store {
     /// The compaction in progress, and the statistics collected since the last one.
     pub(super) compaction: Option<Compaction>,
     pub(super) compaction_trigger: CompactionTrigger,
+    tree_sizes: TreeSizes,
 }
 
 /// The store's record of a checkpoint in flight.
@@ -139,6 +142,7 @@ impl Store {
             has_fatal_error: false,
             compaction: None,
             compaction_trigger: CompactionTrigger::default(),
+            tree_sizes: TreeSizes::default(),
         })
     }
 

@@ -94,3 +94,28 @@ async fn large_touches_are_replayed_after_a_crash_and_count_against_the_quota() 
     });
     assert!(refusal.await.contains("storage_full"));
 }
+
+#[cfg(not(feature = "rocksdb"))]
+#[tokio::test]
+async fn idempotency_keys_do_not_fill_the_quota() {
+    let mut node =
+        Node::start("node1", &[RELAXED_TIMEOUTS, &["--quota-bytes=1MiB"]].concat()).await;
+    node.put_with_retries("/kv/k", vec![b'x'; 3_900]).await;
+    for number in 0..400 {
+        let (headers, read) = (
+            [("idempotency-key", &*format!("read-{number}"))],
+            r#"{"success":[{"op":"get","key":"k"}]}"#,
+        );
+        until("a transaction", async || {
+            let reply = node.request(reqwest::Method::POST, "/txn", &headers, read).await;
+            reply.ok().filter(|reply| reply.status == 200)
+        })
+        .await;
+    }
+    node.put_with_retries("/kv/a", "1").await;
+    assert!(node.terminate().await.success());
+    assert!(node.data_dir().join("conure.db").metadata().unwrap().len() > 1 << 20);
+    node.restart().await;
+    node.put_with_retries("/kv/b", "1").await;
+    assert!(!node.log().contains("reached its size quota"), "{}", node.log_tail());
+}

@@ -6,6 +6,7 @@ use super::Node;
 use super::arbiters::start_actor;
 use crate::actors::membership::{AdmitWithoutSecret, ListAs};
 use crate::actors::scrub::ScrubActor;
+use crate::actors::storage::quota::SetQuota;
 
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -61,7 +62,7 @@ impl Node {
 
     /// Sets the size of the store from which this node, as leader, refuses writes that grow it. 0 means no limit.
     pub fn set_quota(&self, quota_bytes: u64) {
-        self.space.quota.set_limit(quota_bytes);
+        self.storage.do_send(SetQuota { bytes: quota_bytes });
         self.metrics.quota_bytes.set(quota_bytes);
     }
 

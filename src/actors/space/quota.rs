@@ -1,4 +1,4 @@
-//! The size quota: a limit on the pages that the store's current state uses, including its history.
+//! The size quota: a limit on the pages that the store's current state uses, including its history but not its sessions.
 //!
 //! The leader compares its own size before it proposes a write, so the writes in flight may exceed the quota. Nothing is
 //! stored or replicated, and the condition ends as soon as the store is small enough.

@@ -59,6 +59,11 @@ impl StorageActor {
             stats.free_bytes,
             stats.file_bytes
         );
+        if self.kv.needs_repair() {
+            log::info!(
+                "the file compaction also repairs branches with a single child, which an earlier release has written"
+            );
+        }
         self.compacting = Some(stats.file_bytes);
         self.metrics.compacting.set(1);
     }

@@ -129,7 +129,7 @@ fn print_store(out: &mut dyn Write, store: &StoreSurvey) -> io::Result<()> {
         "          applied {}, revision {}, {}",
         display_or(store.metadata.applied, "nothing"),
         store.metadata.revision,
-        format_count(store.metadata.sessions, "session")
+        format_count(store.metadata.sessions, "client session")
     )?;
     writeln!(
         out,

@@ -123,7 +123,7 @@ fn print_meta(
         "  metadata     applied {}, revision {}, {}",
         display_or(metadata.applied, "nothing"),
         metadata.revision,
-        format_count(metadata.sessions, "session")
+        format_count(metadata.sessions, "client session")
     )?;
     for id in TreeId::all() {
         let tree = meta.root.tree(id);

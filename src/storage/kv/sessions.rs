@@ -15,10 +15,10 @@
 
 use std::cmp::Ordering;
 
-use super::bad_value;
 use super::layout::{self, BadBytes, KvMetadata};
 use super::outcome::{self, Session};
 use super::view::KvSnapshot;
+use super::{Kv, bad_value};
 use crate::codec;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::TreeId;
@@ -79,6 +79,14 @@ fn stored_outcome(
             _ => session.outcome,
         }),
         Ordering::Less => Some(Outcome::Superseded { last_sequence: session.sequence }),
+    }
+}
+
+impl Kv {
+    /// Returns the size of the pages that sessions and opaque keys use. The first call on a file reads those pages.
+    #[doc(hidden)]
+    pub fn session_bytes(&self) -> u64 {
+        self.store.tree_bytes(SESSIONS) + self.store.tree_bytes(AGES)
     }
 }
 

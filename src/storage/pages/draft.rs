@@ -32,6 +32,8 @@ pub struct Draft {
     fresh: Vec<PageRef>,
     /// Committed pages that the transaction replaced.
     retired: Vec<PageRef>,
+    /// Pages created minus pages discarded, since the transaction last took this count.
+    pub(crate) net_pages: i64,
     /// Reusable buffer for the root-to-leaf path of a put or removal.
     pub(crate) path: Vec<PathStep>,
     /// Reusable buffer for the value of a put.
@@ -59,6 +61,7 @@ impl Draft {
             txn: 0,
             fresh,
             retired,
+            net_pages: 0,
             path,
             value_buffer,
             kept_page: None,
@@ -109,6 +112,7 @@ impl Draft {
         let at = allocate(&mut self.freemap, &self.pager, self.txn, span)?;
         self.cache.create(kind, at, guard, fill);
         self.fresh.push(at);
+        self.net_pages += i64::from(at.span);
         Ok(at)
     }
 
@@ -122,6 +126,7 @@ impl Draft {
         let at = allocate(&mut self.freemap, &self.pager, self.txn, span_of_payload(body.len()))?;
         self.cache.create_value(at, body, guard);
         self.fresh.push(at);
+        self.net_pages += i64::from(at.span);
         Ok(at)
     }
 
@@ -151,6 +156,7 @@ impl Draft {
         if self.kept_page == Some(at) {
             return Ok(());
         }
+        self.net_pages -= i64::from(at.span);
         if !self.is_fresh(at) {
             return self.record_retired(at);
         }

@@ -240,6 +240,15 @@ impl Store {
         false
     }
 
+    pub(crate) fn needs_repair(&self) -> bool {
+        false
+    }
+
+    /// Returns 0. Only the quota needs the size of a tree, and this engine has no quota.
+    pub(crate) fn tree_bytes(&self, _: crate::storage::TreeId) -> u64 {
+        0
+    }
+
     pub fn can_compact(&self) -> bool {
         false
     }

@@ -186,8 +186,13 @@ impl Store {
             free_pages > file_pages / 4 && free_pages > trigger.free_pages + file_pages / 8;
         let shrank = trigger.shrunk_entries(&self.root()) > self.root().entries() / 4;
         trigger.has_hole
-            || self.pager.has_read_single_child.load(Ordering::Relaxed)
+            || self.needs_repair()
             || file_pages > SMALL_FILE_PAGES && (is_sparse || shrank)
+    }
+
+    /// Returns whether a branch with a single child was read since the last compaction.
+    pub(crate) fn needs_repair(&self) -> bool {
+        self.pager.has_read_single_child.load(Ordering::Relaxed)
     }
 
     /// Returns whether enough pages were freed since the last compaction to make truncation worthwhile.

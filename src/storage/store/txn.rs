@@ -21,7 +21,7 @@ use crate::storage::pages::page::TxnId;
 use crate::storage::pages::pager::StoredValue;
 use crate::storage::store::Store;
 use crate::storage::store::cursor::{Bounds, Range};
-use crate::storage::store::root::{Metadata, RECORDS, Root, TOTALS_FORMAT, Tree, TreeId};
+use crate::storage::store::root::{Metadata, RECORDS, Root, TOTALS_FORMAT, TREES, Tree, TreeId};
 use crate::types::KeyRange;
 
 /// An open write transaction.
@@ -29,13 +29,15 @@ pub struct WriteTxn<'a> {
     store: &'a mut Store,
     /// The root that the commit will publish.
     root: Root,
+    /// The growth of each tree since the file was opened, including this transaction.
+    grown_pages: [i64; TREES],
     has_failed: bool,
 }
 
 impl<'a> WriteTxn<'a> {
     pub(crate) fn new(store: &'a mut Store) -> WriteTxn<'a> {
         let root = store.root();
-        WriteTxn { store, root, has_failed: false }
+        WriteTxn { grown_pages: store.tree_sizes.grown_pages, store, root, has_failed: false }
     }
 
     pub fn get(&self, tree: TreeId, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
@@ -254,6 +256,7 @@ impl<'a> WriteTxn<'a> {
         if self.root == before {
             return Ok(before.txn);
         }
+        self.store.tree_sizes.grown_pages = self.grown_pages;
         Ok(self.store.publish(self.root))
     }
 
@@ -283,6 +286,7 @@ impl<'a> WriteTxn<'a> {
         draft.new_summary =
             if is_new_format && id == RECORDS { Summary::Pending } else { Summary::Absent };
         let result = operation(draft, &mut self.root.trees[id.index()]);
+        self.grown_pages[id.index()] += std::mem::take(&mut draft.net_pages);
         self.has_failed = result.is_err();
         result
     }

@@ -15,6 +15,7 @@ mod single_child;
 mod size;
 mod space;
 mod syncs;
+mod tree_sizes;
 mod trees;
 mod trim;
 

@@ -10,6 +10,8 @@ use crate::eventual::Stamp;
 use crate::eventual::step::StepResult;
 
 /// The result of applying a [`Command`](super::Command), identical on every node.
+///
+/// A command that wrote nothing itself may still have expired the overdue keys that it depends on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     /// The value was stored.
