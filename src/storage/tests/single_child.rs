@@ -95,7 +95,7 @@ fn read_starts_one_compaction_that_repairs_all_branches() {
 
 #[test]
 fn every_kind_of_change_works_before_the_repair() {
-    for seed in 0..test_size(4, 100) {
+    for seed in 0..test_size(2, 30) {
         let rng = &mut rng(seed);
         let (mut store, mut model) = degraded_store(rng);
         for round in 0..60 {

@@ -148,3 +148,38 @@ fn step_of_the_leaders_clock_during_a_comparison_does_not_change_the_offset() {
         }
     });
 }
+
+/// After the first restart, a slow wall clock adds to the margin, and the missing voter prevents a measurement.
+#[test]
+fn second_full_restart_does_not_shorten_a_ttl() {
+    World::run(0, |world| async move {
+        start_three_nodes(&world).await;
+        let ttl = Duration::from_secs(20);
+        let put = async || {
+            let (key, lifetime) = (key_of("k"), Lifetime::Ttl { ms: ttl.as_millis() as u64 });
+            let put =
+                Operation::Put { key, value: "v".into(), condition: Condition::None, lifetime };
+            clients::write(&world, "n1", put, None).await.expect("write failed");
+        };
+        let restart = async |names: &[&str]| {
+            NAMES.iter().filter(|name| world.is_running(name)).for_each(|name| world.crash(name));
+            sleep(Duration::from_secs(3)).await;
+            for name in names {
+                world.start(name, &NAMES).await;
+            }
+            sleep(Duration::from_secs(4)).await;
+        };
+        put().await;
+        world.clock("n2").expect("unknown machine").jump(-400);
+        restart(&NAMES[..2]).await;
+        let started_at = world.elapsed();
+        put().await;
+        restart(&NAMES).await;
+        sleep(started_at + ttl - Duration::from_millis(50) - world.elapsed()).await;
+        let key_exists =
+            async || clients::get(&world, "n1", "k").await.expect("read failed").is_some();
+        assert!(key_exists().await, "expired early");
+        sleep(MAX_UNCOUNTED_TIME).await;
+        assert!(!key_exists().await, "expired late");
+    });
+}

@@ -97,7 +97,7 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
         let can_query = state.level() >= CLOCKS_LEVEL;
         let metrics = raft.metrics().borrow_watched().clone();
         match (leader == context.own_id(), is_synchronized) {
-            (true, false) => initialize(&context, &metrics, &state, can_query).await,
+            (true, false) => initialize(&context, &raft, &metrics, &state, can_query).await,
             (true, true) if can_query => {
                 if let Some(measured_ms) = compare_clocks(&context, &metrics, &mut skewed).await {
                     is_offset_confirmed |=
@@ -141,7 +141,13 @@ async fn follow_leader(context: &Context, leader: NodeId, node: &PeerNode) -> bo
 }
 
 /// Initializes the log clock on a leader that has not been synchronized since it started.
-async fn initialize(context: &Context, metrics: &Metrics, state: &KvSnapshot, can_query: bool) {
+async fn initialize(
+    context: &Context,
+    raft: &RaftHandle,
+    metrics: &Metrics,
+    state: &KvSnapshot,
+    can_query: bool,
+) {
     // The replicated clock is known only once all entries of earlier leaders are applied.
     if state.applied().is_none_or(|applied| applied.term < metrics.current_term) {
         return;
@@ -161,6 +167,12 @@ async fn initialize(context: &Context, metrics: &Metrics, state: &KvSnapshot, ca
     if let Some(MajorityTime { behind_ms, .. }) = MajorityTime::from_offsets(behind, voters) {
         let wall_ms = local.now_ms().saturating_add_signed(-behind_ms - margin_ms);
         context.log_clock.begin(wall_ms);
+        // Record the lag that the margin has added, ahead of the clients' writes. It would otherwise use up the margin of
+        // the next restart, if that comes before the offset can be measured.
+        let ahead_ms = context.log_clock.now_ms() as i64 - (wall_ms as i64 + margin_ms);
+        if ahead_ms < context.log_clock.ahead_ms() - OFFSET_TOLERANCE_MS {
+            propose_once(context, raft, Operation::ClockAhead { ms: ahead_ms }).await;
+        }
     }
 }
 
