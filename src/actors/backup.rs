@@ -15,6 +15,8 @@
 //! report         describes and verifies a whole location
 //!
 //! uploader       the actor that follows this node's role and reports the status
+//! probe          tells a location that denies all downloads from one that withholds an object
+//! standby        checks that a follower could take over
 //! session        a leader's timeline
 //! ownership      decides whether a store may write to a location
 //! shipping       uploads and merges log entries
@@ -35,6 +37,7 @@ mod log_reader;
 mod names;
 mod ownership;
 mod plan;
+mod probe;
 mod report;
 mod restore;
 mod restorer;
@@ -43,6 +46,7 @@ mod session;
 mod shipping;
 mod snapshots;
 mod spans;
+mod standby;
 mod uploader;
 mod verification;
 

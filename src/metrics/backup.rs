@@ -24,6 +24,7 @@ pub(crate) struct BackupStatus {
     pub revision: u64,
     pub lag_ms: u64,
     pub error: Option<String>,
+    pub retention_error: Option<String>,
     pub verified_revision: Option<u64>,
     pub verified_at_ms: Option<u64>,
 }

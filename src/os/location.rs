@@ -2,6 +2,7 @@
 
 mod bucket;
 mod directory;
+mod fallback;
 
 use std::sync::{Arc, LazyLock};
 

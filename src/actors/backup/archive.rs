@@ -109,7 +109,7 @@ pub(super) async fn with_retries<T, E, F: Future<Output = Result<T, E>>>(
 }
 
 fn is_retryable(error: &LocationError) -> bool {
-    !matches!(error, LocationError::Permanent(_))
+    !matches!(error, LocationError::Permanent(_) | LocationError::Denied(_))
 }
 
 impl Archive {
@@ -162,7 +162,7 @@ impl Archive {
         };
         // The object is at fault only if the location works otherwise.
         let probe = Listing { only_folders: true, ..Listing::default() };
-        if matches!(error, LocationError::Unreachable(_) | LocationError::Throttled(_))
+        if !matches!(error, LocationError::Permanent(_) | LocationError::Transient(_))
             || within(TIMEOUT, self.location.page(&probe)).await.is_err()
         {
             return Err(self.unavailable("read from", error));

@@ -81,6 +81,9 @@ pub enum LocationError {
     /// The location rejected the request, and would do so again.
     #[error("{0}")]
     Permanent(String),
+    /// It rejects all downloads, as at a provider's daily cap or after a change of permissions.
+    #[error("it denies all downloads: {0}")]
+    Denied(String),
 }
 
 #[derive(Clone, Debug, Default)]

@@ -13,13 +13,14 @@ use super::archive::{Archive, ArchiveError};
 use super::catalog::{Catalog, Timeline};
 use super::names::TimelineId;
 use super::session::Session;
+use super::uploader::Shared;
 use crate::eventual::Vector;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::encryption::KeyId;
 use crate::storage::log::Log;
 use crate::types::ClusterId;
 
-const COMPARED_OBJECTS: usize = 4;
+pub(super) const COMPARED_OBJECTS: usize = 4;
 /// The number of timelines that are searched for a key or a claim.
 const MAX_HEADERS: usize = 16;
 /// The time before a failed restore of a predecessor is repeated.
@@ -125,9 +126,11 @@ impl Session<'_> {
         self.predecessor.set(Some(predecessor));
         Err(ArchiveError::Refused(format!("{problem}, or move it away")))
     }
+}
 
+impl Shared {
     /// Refuses a node that has none of the recent keys. Its retention would delete all that the operator's key opens.
-    async fn check_keys(
+    pub async fn check_keys(
         &self,
         related: &[TimelineId],
         claim: Option<u64>,

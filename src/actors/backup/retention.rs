@@ -24,9 +24,24 @@ impl Session<'_> {
         if !self.may_delete() {
             return Ok(());
         }
-        self.archive.delete(&names).await.inspect_err(|_| {
+        let result = self.archive.delete(&names).await;
+        if let Err(error) = &result {
             self.context.metrics.backup_failed_deletes.inc();
-        })
+            self.progress.borrow_mut().delete_error = Some(error.to_string());
+            // A lock protects the newest object longest.
+            self.undeleted.set(names.into_iter().last());
+        }
+        result
+    }
+
+    /// Repeats a delete that failed, which costs less than a run of the retention. Returns whether deletes work again.
+    pub async fn retry_delete(&self) -> bool {
+        let Some(name) = self.undeleted.take() else { return false };
+        let works = self.delete(vec![name]).await.is_ok();
+        if works {
+            self.progress.borrow_mut().delete_error = None;
+        }
+        works
     }
 
     /// `corrupt` collects the snapshots that could not be read back.

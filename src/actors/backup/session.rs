@@ -13,6 +13,7 @@ use tokio::sync::{Notify, mpsc};
 use super::archive::ArchiveError;
 use super::catalog::Timeline;
 use super::names::{Begin, DataLabel, Name, SnapshotEnd, TimelineId};
+use super::ownership::COMPARED_OBJECTS;
 use super::shipping::last_command;
 use super::uploader::{Activity, Shared};
 use crate::actors::raft::archive::Leadership;
@@ -48,6 +49,8 @@ pub(super) struct Session<'a> {
     label: RefCell<String>,
     pub audit_due: Notify,
     pub damaged: Notify,
+    /// An object that could not be deleted.
+    pub undeleted: Cell<Option<String>>,
 }
 
 impl Deref for Session<'_> {
@@ -91,6 +94,7 @@ impl<'a> Session<'a> {
             label: RefCell::default(),
             audit_due: Notify::new(),
             damaged: Notify::new(),
+            undeleted: Cell::new(None),
         };
         // Confirmed after the listing, so that every later leader sees those timelines too, and sorts above this one.
         session.confirm_leadership().await?;
@@ -144,15 +148,9 @@ impl<'a> Session<'a> {
                 newest => newest,
             };
             let Some(timeline) = timeline else { continue };
-            let Some((range, _)) = timeline.logs().next_back() else { continue };
-            has_gap = true;
-            let is_applied = range.last < *self.context.applied.borrow();
-            let is_kept = self.log.state().purged.is_none_or(|purged| purged.index < range.last);
-            if is_applied
-                && is_kept
-                && self.archive.matches_log(&timeline, &self.log).await? == Some(true)
-            {
-                return Ok(Some((id.to_string(), range.last)));
+            has_gap |= timeline.logs().next().is_some();
+            if let Some(fork) = self.find_fork(timeline).await? {
+                return Ok(Some((id.to_string(), fork)));
             }
         }
         if has_gap {
@@ -165,6 +163,26 @@ impl<'a> Session<'a> {
         Ok(None)
     }
 
+    /// Returns the entry from which this node's log continues a timeline. Damaged objects at its end are left out, so
+    /// that their entries are uploaded again.
+    async fn find_fork(&self, mut timeline: Timeline) -> Result<Option<u64>, ArchiveError> {
+        let is_in_log = |index: &u64| {
+            *index < *self.context.applied.borrow()
+                && self.log.state().purged.is_none_or(|purged| purged.index < *index)
+        };
+        timeline.objects.retain(|(name, _)| matches!(name, Name::Log(_)));
+        let end = timeline.last_index().filter(is_in_log);
+        for _ in 0..=COMPARED_OBJECTS {
+            let Some(last) = timeline.last_index().filter(is_in_log) else { break };
+            match self.archive.matches_log(&timeline, &self.log).await? {
+                Some(is_equal) => return Ok(is_equal.then_some(last)),
+                None => timeline.objects.pop(),
+            };
+        }
+        // What this process has uploaded needs no comparison. The objects may become readable again.
+        Ok(end.filter(|_| self.last_shipped.get() == Some(timeline.id)))
+    }
+
     /// Backs up until a new timeline is needed. Returns this one if another writer is the reason.
     pub async fn run(self) -> Option<TimelineId> {
         {
@@ -172,6 +190,7 @@ impl<'a> Session<'a> {
             (progress.base, progress.log_revision) = (None, 0);
             progress.is_shared = self.begin.shared_at_ms.is_some();
             progress.errors.clear();
+            progress.delete_error = None;
         }
         tokio::select! {
             biased;

@@ -11,13 +11,15 @@ use std::time::Duration;
 use actix::{
     Actor, ActorContext, ActorFutureExt, AsyncContext, Handler, ResponseActFuture, WrapFuture,
 };
+use futures_util::future::join;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::archive::{Archive, ArchiveError};
 use super::audit::Damage;
-use super::names::{Name, Point, SnapshotId};
+use super::names::{Name, Point, SnapshotId, TimelineId};
 use super::ownership::{Admission, Predecessor};
+use super::probe::ProbedLocation;
 use super::restorer::Restorer;
 use super::session::Session;
 use super::{BackupOptions, shipping};
@@ -40,6 +42,8 @@ pub(crate) struct Uploader(Rc<Shared>);
 pub(super) struct Shared {
     pub context: Arc<Context>,
     pub archive: Archive,
+    /// The location of `archive`.
+    pub probed: ProbedLocation,
     pub options: BackupOptions,
     pub progress: RefCell<Progress>,
     pub restorer: Restorer,
@@ -47,21 +51,24 @@ pub(super) struct Shared {
     pub admission: Cell<Admission>,
     /// The number of the last timeline of this process. Its late uploads may reach a location that was emptied.
     pub last_number: Cell<u64>,
+    /// The last timeline to which this process has uploaded entries.
+    pub last_shipped: Cell<Option<TimelineId>>,
     /// The time at which the retention first listed each snapshot.
     pub snapshots_seen_at: RefCell<BTreeMap<SnapshotId, Instant>>,
     is_closing: watch::Sender<bool>,
 }
 
-/// The activities of a leader, which fail independently.
+/// The activities of a node, which fail independently.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Activity {
     Log,
     Snapshot,
     Audit,
     Verification,
+    Standby,
 }
 
-/// The progress of one leadership.
+/// The progress since this node last gained or lost the leadership.
 #[derive(Default)]
 pub(super) struct Progress {
     /// The revision of the snapshot from which the uploaded log continues, if there is one.
@@ -76,6 +83,8 @@ pub(super) struct Progress {
     pub verified: Option<Point>,
     pub damage: Option<Damage>,
     pub errors: BTreeMap<Activity, ArchiveError>,
+    /// The reason why the last delete failed.
+    pub delete_error: Option<String>,
     warned_at: Option<Instant>,
 }
 
@@ -88,15 +97,18 @@ impl Uploader {
     ) -> Uploader {
         let (progress, predecessor, admission, last_number, snapshots_seen_at, is_closing) =
             Default::default();
+        let probed = ProbedLocation::new(context.clone(), &options);
         Uploader(Rc::new(Shared {
             context,
-            archive,
+            archive: Archive { location: Arc::new(probed.clone()), ..archive },
+            probed,
             options,
             progress,
             restorer,
             predecessor,
             admission,
             last_number,
+            last_shipped: Cell::new(None),
             snapshots_seen_at,
             is_closing,
         }))
@@ -139,17 +151,24 @@ impl Shared {
     }
 
     async fn work(&self, leadership: Option<Leadership>) {
-        let (mut overtaken, mut seen) = (None, None);
+        let Some(leadership) = leadership else {
+            join(self.keep_following(), self.stand_by()).await;
+            return;
+        };
+        let mut overtaken = None;
         loop {
-            let Some(leadership) = leadership else {
-                sleep(FOLLOW_INTERVAL).await;
-                if let Err(error) = self.follow(&mut seen).await {
-                    self.warn(&error);
-                }
-                continue;
-            };
             let begin = async || Session::begin(self, leadership, overtaken).await;
             overtaken = self.retry(Activity::Log, begin).await.run().await;
+        }
+    }
+
+    async fn keep_following(&self) {
+        let mut seen = None;
+        loop {
+            sleep(FOLLOW_INTERVAL).await;
+            if let Err(error) = self.follow(&mut seen).await {
+                self.warn(&error);
+            }
         }
     }
 
@@ -224,14 +243,16 @@ impl Shared {
                     self.progress.borrow_mut().errors.remove(&activity);
                     return result;
                 }
-                Err(error) => {
-                    self.warn(&error);
-                    self.progress.borrow_mut().errors.insert(activity, error);
-                }
+                Err(error) => self.note_failure(activity, error),
             }
             self.pause(delay).await;
             delay = MAX_RETRY_DELAY.min(delay * 2);
         }
+    }
+
+    pub fn note_failure(&self, activity: Activity, error: ArchiveError) {
+        self.warn(&error);
+        self.progress.borrow_mut().errors.insert(activity, error);
     }
 
     pub fn warn(&self, error: &ArchiveError) {
@@ -245,10 +266,14 @@ impl Shared {
 
     pub fn publish(&self) {
         let metrics = &self.context.metrics;
-        if self.context.leadership().is_none() {
-            return self.context.set_backup(BackupStatus::default());
-        }
         let mut progress = self.progress.borrow_mut();
+        if self.context.leadership().is_none() {
+            return self.context.set_backup(BackupStatus {
+                error: progress.errors.get(&Activity::Standby).map(ToString::to_string),
+                retention_error: progress.delete_error.clone(),
+                ..BackupStatus::default()
+            });
+        }
         let newest = progress.log_revision.max(progress.base.unwrap_or(0));
         let since = progress.pending_since.unwrap_or_else(Instant::now);
         progress.pending_since = (metrics.revision.get() > newest).then_some(since);
@@ -270,6 +295,7 @@ impl Shared {
             error: error
                 .map(ToString::to_string)
                 .or(progress.damage.as_ref().map(|it| it.problem.clone())),
+            retention_error: progress.delete_error.clone(),
             verified_revision: progress.verified.map(|it| it.revision),
             verified_at_ms: progress.verified.map(|it| it.time.ms),
         });

@@ -20,6 +20,7 @@ impl Session<'_> {
     pub async fn verify_and_expire(&self) {
         let (mut verified_base, mut corrupt) = (None, Vec::new());
         let (mut next_verification, mut next_retention) = (Instant::now(), Instant::now());
+        let mut next_delete = Instant::now();
         loop {
             self.context.next_tick(CHECK_INTERVAL).await;
             let base = self.base.get();
@@ -31,6 +32,12 @@ impl Session<'_> {
                 verified_base = base;
                 next_verification =
                     Instant::now() + self.within_retention(self.options.settings.verify_interval);
+            }
+            if Instant::now() >= next_delete {
+                if self.retry_delete().await {
+                    next_retention = Instant::now();
+                }
+                next_delete = Instant::now() + self.within_retention(self.options.rival_interval);
             }
             if Instant::now() >= next_retention {
                 if let Err(error) = self.apply_retention(&mut corrupt).await {

@@ -19,6 +19,7 @@ use object_store::{
 };
 use url::Url;
 
+use super::fallback::Feature;
 use super::with_text_error;
 use crate::actors::backup::{Listed, Listing, Location, LocationError, Page, Pending, Request};
 use crate::os::tls::read_certificates;
@@ -35,6 +36,11 @@ pub struct Bucket {
     /// Empty, or ends with a slash.
     prefix: String,
     name: String,
+    /// The same store without the optional features of S3. Other providers have no such variant.
+    basic: Option<Arc<dyn ObjectStore>>,
+    checksums: Feature,
+    bulk_deletes: Feature,
+    list_offsets: Feature,
 }
 
 /// Certificates that are trusted in addition to the system's.
@@ -109,19 +115,14 @@ impl Bucket {
         let (bucket, timeout) = (url.host_str().unwrap_or_default(), ClientConfigKey::Timeout);
         // The default retries for three minutes, which would hide an outage.
         let retry = RetryConfig { max_retries: 1, ..RetryConfig::default() };
+        let mut basic = None;
         let store: Arc<dyn Store> = match url.scheme() {
             "s3" => {
                 let mut builder = AmazonS3Builder::from_env()
                     .with_bucket_name(bucket)
                     .with_retry(retry)
+                    .with_config(AmazonS3ConfigKey::Client(timeout), TIMEOUT)
                     .with_http_connector(CaBundle::from_env()?);
-                // Object Lock requires a checksum. The signature needs this one anyway.
-                if builder.get_config_value(&AmazonS3ConfigKey::Checksum).is_none()
-                    && !std::env::var("AWS_REQUEST_CHECKSUM_CALCULATION")
-                        .is_ok_and(|it| it.eq_ignore_ascii_case("when_required"))
-                {
-                    builder = builder.with_checksum_algorithm(Checksum::SHA256);
-                }
                 if let Some(endpoint) = option("endpoint") {
                     builder = builder
                         .with_allow_http(true)
@@ -130,7 +131,15 @@ impl Bucket {
                 if let Some(region) = option("region") {
                     builder = builder.with_region(region);
                 }
-                Arc::new(builder.with_config(AmazonS3ConfigKey::Client(timeout), TIMEOUT).build()?)
+                basic = Some(builder.clone().with_disable_bulk_delete(true).build()?);
+                // Object Lock requires a checksum. The signature needs this one anyway.
+                if builder.get_config_value(&AmazonS3ConfigKey::Checksum).is_none()
+                    && !std::env::var("AWS_REQUEST_CHECKSUM_CALCULATION")
+                        .is_ok_and(|it| it.eq_ignore_ascii_case("when_required"))
+                {
+                    builder = builder.with_checksum_algorithm(Checksum::SHA256);
+                }
+                Arc::new(builder.build()?)
             }
             "gs" => {
                 let builder = GoogleCloudStorageBuilder::from_env()
@@ -154,8 +163,12 @@ impl Bucket {
         Ok(Bucket {
             pages: store.clone(),
             prefix: prefix.parts().map(|part| format!("{}/", part.as_ref())).collect(),
+            basic: basic.map(|basic| Arc::new(PrefixStore::new(basic, prefix.clone())) as _),
             store: Arc::new(PrefixStore::new(store as Arc<dyn ObjectStore>, prefix)),
             name,
+            checksums: Feature::new("checksum headers"),
+            bulk_deletes: Feature::new("bulk deletes"),
+            list_offsets: Feature::new("listings that start in the middle of a folder"),
         })
     }
 }
@@ -172,10 +185,46 @@ fn spawn<T: Send + 'static>(
     with_text_error(super::spawn(request.map_err(classify)))
 }
 
+async fn put(store: Arc<dyn ObjectStore>, path: Path, bytes: Bytes) -> Result<(), LocationError> {
+    store.put(&path, bytes.into()).await.map(drop).map_err(classify)
+}
+
+/// Deletes objects. A bulk request to S3 reports no missing objects, so there 404 means that it is unsupported.
+async fn delete(
+    store: Arc<dyn ObjectStore>,
+    names: Vec<String>,
+    is_s3_bulk: bool,
+) -> Result<(), LocationError> {
+    let paths = stream::iter(names).map(|name| Ok(Path::from(name)));
+    let results = store.delete_stream(paths.boxed()).map(|result| match result {
+        Err(Error::NotFound { .. }) if !is_s3_bulk => Ok(()),
+        result => result.map(drop),
+    });
+    results.try_collect().await.map_err(classify)
+}
+
+/// Names the variables that prevent the fallback, if the provider objects to a checksum or to its absence.
+fn with_checksum_remedy(error: LocationError) -> String {
+    match error {
+        LocationError::Permanent(reason) if reason.to_lowercase().contains("checksum") => format!(
+            "{reason}; unset AWS_CHECKSUM_ALGORITHM and AWS_REQUEST_CHECKSUM_CALCULATION, so that the node can choose \
+             whether to send checksums"
+        ),
+        error => error.to_string(),
+    }
+}
+
 impl Location for Bucket {
     fn put(&self, name: &str, bytes: Bytes) -> Pending<()> {
         let (store, path) = (self.store.clone(), Path::from(name));
-        spawn(async move { store.put(&path, bytes.into()).await.map(drop) })
+        let Some(basic) = self.basic.clone() else {
+            return with_text_error(super::spawn(put(store, path, bytes)));
+        };
+        // An upload is safe without the header: the signature covers the body, and each object has its own checksum.
+        let request = self.checksums.clone().send(move |has_checksum| {
+            put(if has_checksum { &store } else { &basic }.clone(), path.clone(), bytes.clone())
+        });
+        Box::pin(super::spawn(request).map_err(with_checksum_remedy))
     }
 
     fn get(&self, name: &str) -> Pending<Option<Bytes>> {
@@ -208,11 +257,20 @@ impl Location for Bucket {
             page_token: listing.token.clone(),
             ..PaginatedListOptions::default()
         };
+        let list_offsets = self.list_offsets.clone();
         super::spawn(async move {
-            let page = pages
-                .list_paginated(Some(&*folder).filter(|it| !it.is_empty()), options)
-                .await
-                .map_err(classify)?;
+            let list = |has_offset: bool| {
+                let offset = options.offset.clone().filter(|_| has_offset);
+                let options = PaginatedListOptions { offset, ..options.clone() };
+                pages
+                    .list_paginated(Some(&*folder).filter(|it| !it.is_empty()), options)
+                    .map_err(classify)
+            };
+            // The offset only saves requests, since the caller filters the names too.
+            let page = match options.offset {
+                Some(_) => list_offsets.send(list).await?,
+                None => list(false).await?,
+            };
             let objects = page.result.objects.iter().filter_map(|it| {
                 Some(Listed {
                     name: it.location.as_ref().strip_prefix(&prefix)?.into(),
@@ -253,12 +311,12 @@ impl Location for Bucket {
     }
 
     fn delete(&self, names: &[String]) -> Pending<()> {
-        let paths = Vec::from_iter(names.iter().map(|name| Ok(Path::from(name.as_str()))));
-        let results =
-            self.store.delete_stream(stream::iter(paths).boxed()).map(|result| match result {
-                Err(Error::NotFound { .. }) => Ok(()),
-                result => result.map(drop),
-            });
-        spawn(results.try_collect())
+        let (store, names) = (self.store.clone(), names.to_vec());
+        let Some(basic) = self.basic.clone() else {
+            return with_text_error(super::spawn(delete(store, names, false)));
+        };
+        with_text_error(super::spawn(self.bulk_deletes.clone().send(move |is_bulk| {
+            delete(if is_bulk { &store } else { &basic }.clone(), names.clone(), is_bulk)
+        })))
     }
 }

@@ -1,10 +1,10 @@
 //! An S3 server with the habits that local ones lack: it requires checksums, forbids overwriting, loses the response to each
-//! upload, throttles, returns short pages, and archives objects.
+//! upload, throttles, returns short pages, and archives objects. Its minimal variant rejects the optional features of S3.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
-use actix_web::http::Method;
+use actix_web::http::{Method, StatusCode};
 use actix_web::web::{self, Bytes, Data, Query};
 use actix_web::{App, HttpRequest, HttpResponse, HttpServer};
 use rustls::pki_types::pem::PemObject;
@@ -19,6 +19,9 @@ struct Server {
     objects: BTreeMap<String, Bytes>,
     archived: BTreeSet<String>,
     throttled: u32,
+    /// The status with which the minimal variant rejects a request.
+    rejection: Option<StatusCode>,
+    deleted: Vec<String>,
 }
 
 type Parameters = Query<BTreeMap<String, String>>;
@@ -34,6 +37,20 @@ async fn serve(
     if server.throttled > 0 {
         server.throttled -= 1;
         return HttpResponse::ServiceUnavailable().finish();
+    }
+    if let Some(status) = server.rejection {
+        if request.method() == Method::POST || query.contains_key("start-after") {
+            return HttpResponse::new(status);
+        } else if request.headers().contains_key("x-amz-checksum-sha256") {
+            return HttpResponse::build(status).body("x-amz-checksum-sha256 is not implemented");
+        } else if request.method() == Method::PUT {
+            server.objects.insert(name.into(), body);
+            return HttpResponse::Ok().insert_header(("etag", "1")).finish();
+        } else if request.method() == Method::DELETE {
+            server.objects.remove(name);
+            server.deleted.push(name.into());
+            return HttpResponse::NoContent().finish();
+        }
     }
     match (request.method() == Method::PUT, server.objects.get(name)) {
         (true, _) if !request.headers().contains_key("x-amz-checksum-sha256") => {
@@ -130,6 +147,35 @@ async fn locked_bucket_backs_up_and_restores_around_archived_objects() {
     assert_exit(bucket.tool(&["verify-backup"]).await, 1, "cannot be read");
     server.lock().unwrap().archived = names("/snapshot/").into_iter().collect();
     assert_exit(bucket.restore(&[]).await, 2, "no earlier snapshot");
+}
+
+#[tokio::test]
+async fn provider_without_the_optional_features_backs_up_expires_and_restores() {
+    let scenario = async |status| {
+        let ((server, port), mut bucket) = (start(None), Bucket::directory());
+        server.lock().unwrap().rejection = Some(status);
+        bucket.url = format!("s3://bucket/a?endpoint=http://127.0.0.1:{port}");
+        let flags = ["--set=backup.retention=2s", "--set=backup.snapshot_interval=1s"];
+        let mut nodes = [bucket.node("node1", &flags).await];
+        // A listing has an offset only if the snapshot is far enough into the log.
+        for _ in 0..70 {
+            nodes[0].put("/kv/k", "v").await.assert_ok();
+        }
+        let revision = until("a fallback for each feature", async || {
+            let revision = write_backed_up(&nodes, "k").await;
+            (nodes[0].log_lines("the backup continues without").len() == 3).then_some(revision)
+        })
+        .await;
+        nodes[0].terminate().await;
+        assert!(!server.lock().unwrap().deleted.is_empty());
+        assert_exit(bucket.restore(&[]).await, 0, &format!("restored  revision {revision} "));
+
+        nodes[0].set_environment("AWS_CHECKSUM_ALGORITHM", "sha256");
+        nodes[0].restart().await;
+        until("the remedy", async || nodes[0].log_lines("unset AWS_CHECKSUM_ALGORITHM").pop())
+            .await;
+    };
+    tokio::join!(scenario(StatusCode::NOT_IMPLEMENTED), scenario(StatusCode::NOT_FOUND));
 }
 
 #[tokio::test]

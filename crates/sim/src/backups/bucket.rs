@@ -17,6 +17,8 @@ pub type Objects = BTreeMap<String, Bytes>;
 pub struct Bucket {
     state: Arc<Mutex<State>>,
     random: Arc<dyn Random>,
+    /// Whether the credentials of this client allow no uploads.
+    pub is_read_only: bool,
 }
 
 #[derive(Default)]
@@ -29,6 +31,7 @@ pub struct State {
     /// The number of requests that are still to be throttled.
     pub throttled: u64,
     pub is_write_once: bool,
+    pub denies_reads: bool,
     pub unreadable: BTreeSet<String>,
     /// The number of names in a page; 0 for no limit.
     pub page_names: usize,
@@ -36,7 +39,7 @@ pub struct State {
 
 impl Bucket {
     pub fn new(random: Arc<dyn Random>) -> Bucket {
-        Bucket { state: Arc::default(), random }
+        Bucket { state: Arc::default(), random, is_read_only: false }
     }
 
     pub fn state(&self) -> MutexGuard<'_, State> {
@@ -113,8 +116,11 @@ fn page(objects: &Objects, listing: &Listing, max_names: usize) -> Page {
 
 impl Location for Bucket {
     fn put(&self, name: &str, bytes: Bytes) -> Pending<()> {
-        let name = name.to_owned();
-        with_text_error(self.request(|state| {
+        let (name, is_read_only) = (name.to_owned(), self.is_read_only);
+        with_text_error(self.request(move |state| {
+            if is_read_only {
+                return Err("access denied");
+            }
             if state.is_write_once && state.objects.contains_key(&name) {
                 return Err("the object is locked");
             }
@@ -130,6 +136,7 @@ impl Location for Bucket {
     fn read(&self, name: &str) -> Request<Option<Bytes>> {
         let name = name.to_owned();
         self.request(move |state| match state.objects.get(&name) {
+            Some(_) if state.denies_reads => Err("the daily cap is reached"),
             Some(_) if state.unreadable.contains(&name) => Err("the object is archived"),
             found => Ok(found.cloned()),
         })

@@ -43,7 +43,7 @@ impl Run {
     async fn inject_fault(&self) -> Result<&'static str, String> {
         let (world, leader) = (&self.world, &*client::leader(&self.world, &self.names).await);
         let duration = sleep(Duration::from_millis(self.below(4_000)));
-        Ok(match self.below(13) {
+        Ok(match self.below(14) {
             0 | 1 => {
                 world.crash(leader);
                 if self.key.get() > 0 && self.below(2) == 0 {
@@ -105,6 +105,12 @@ impl Run {
             10 => {
                 self.bucket.state().throttled = self.below(12);
                 "throttled_location"
+            }
+            11 => {
+                self.bucket.state().denies_reads = true;
+                duration.await;
+                self.bucket.state().denies_reads = false;
+                "denied_downloads"
             }
             _ => {
                 self.bucket.state().is_flaky ^= true;

@@ -1,5 +1,7 @@
 //! Scripted runs. Times are simulated, so they do not depend on the machine.
 
+mod repairs;
+
 use conuredb::actors::backup::Archive;
 use conuredb::actors::messages::archive::Target;
 use conuredb::types::Operation;
@@ -50,7 +52,7 @@ fn lag_is_a_second_and_three_across_a_failover() {
 }
 
 #[test]
-fn idle_cluster_with_a_lease_sends_five_requests_per_audit() {
+fn idle_cluster_with_a_lease_sends_five_requests_per_audit_and_two_per_follower() {
     script(
         |_| {},
         async |run| {
@@ -60,7 +62,7 @@ fn idle_cluster_with_a_lease_sends_five_requests_per_audit() {
             sleep(Duration::from_secs(60)).await;
             run.bucket.state().requests = 0;
             sleep(Duration::from_secs(90)).await;
-            assert_eq!(run.bucket.state().requests, 10);
+            assert_eq!(run.bucket.state().requests, 2 * (5 + 2 + 2));
         },
     );
 }
@@ -195,6 +197,7 @@ fn idle_cluster_repairs_corrupt_and_unreadable_objects() {
 fn verification_keeps_its_rate() {
     script(
         |run| {
+            one_node(run);
             (run.options.settings.verify_interval, run.options.settings.verify_bytes_per_second) =
                 (Duration::from_secs(1), 64 << 10)
         },

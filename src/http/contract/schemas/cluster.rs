@@ -18,7 +18,7 @@ pub fn add_to(schemas: &mut Map<String, Value>) {
         encryption?: object(fields! { key_id: text() }),
         backup?: object(fields! {
             state: one_of(&["standby", "starting", "ok", "behind", "refused", "shared"]),
-            revision: number(), lag_ms: number(), error: or_null(text()),
+            revision: number(), lag_ms: number(), error: or_null(text()), retention_error: or_null(text()),
             verified_revision: or_null(number()), verified_at_ms: or_null(number()),
         }),
     };

@@ -1,0 +1,133 @@
+//! The probe: a small object that a node writes and reads back, to test its access to a location.
+//!
+//! A location that denies all downloads looks like one whose objects were all archived. The first is an outage, and the
+//! second is damage that a new snapshot repairs. Only a new object tells them apart.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use super::BackupOptions;
+use super::location::{Listed, Listing, Location, LocationError, Page, Pending, Request};
+use crate::actors::raft::context::Context;
+
+const CONTENT: &[u8] =
+    b"A ConureDB node wrote this object to test its access. It may be deleted.\n";
+const DAY_MS: u64 = 86_400_000;
+
+/// The time for which the failed downloads of a node share the result of one probe.
+const RESULT_LIFETIME: Duration = Duration::from_secs(1);
+
+/// A location that blames an object for a failed download only if the probe can be read.
+#[derive(Clone)]
+pub(super) struct ProbedLocation {
+    location: Arc<dyn Location>,
+    context: Arc<Context>,
+    may_delete: bool,
+    /// The time of the last probe that failed. Locked while the probe exists.
+    failed_at: Arc<Mutex<Option<Instant>>>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ProbeError {
+    #[error("{0}")]
+    Write(String),
+    #[error(transparent)]
+    Read(LocationError),
+    #[error("{0}")]
+    Delete(String),
+}
+
+impl ProbedLocation {
+    pub fn new(context: Arc<Context>, options: &BackupOptions) -> ProbedLocation {
+        ProbedLocation {
+            location: options.location.clone(),
+            context,
+            may_delete: !options.settings.retention.is_zero(),
+            failed_at: Arc::default(),
+        }
+    }
+
+    /// Writes the probe, reads it, and deletes it if there is a retention.
+    pub async fn probe(&self) -> Result<(), ProbeError> {
+        let _turn = self.failed_at.lock().await;
+        self.probe_in_turn().await
+    }
+
+    async fn probe_in_turn(&self) -> Result<(), ProbeError> {
+        // The name changes daily, because a probe that stays in a write-once bucket may be archived too.
+        let day = self.context.clock.unix_ms() / DAY_MS;
+        let name = format!("probe-{:016x}-{day}", self.context.own_id());
+        let written = self.location.put(&name, CONTENT.into()).await;
+        let read = self.location.read(&name).await;
+        let deleted = if self.may_delete { self.location.delete(&[name]).await } else { Ok(()) };
+        match (written, read) {
+            // A write-once bucket refuses the second probe of a day, but has the first.
+            (_, Ok(Some(_))) => deleted.map_err(ProbeError::Delete),
+            (Err(error), _) => Err(ProbeError::Write(error)),
+            (Ok(()), Ok(None)) => Err(ProbeError::Write("a new object has disappeared".into())),
+            (Ok(()), Err(error)) => Err(ProbeError::Read(error)),
+        }
+    }
+
+    async fn serves_new_objects(&self) -> bool {
+        let mut failed_at = self.failed_at.lock().await;
+        if failed_at.is_none_or(|at| at.elapsed() >= RESULT_LIFETIME) {
+            let was_read =
+                matches!(self.probe_in_turn().await, Ok(()) | Err(ProbeError::Delete(_)));
+            *failed_at = (!was_read).then(Instant::now);
+        }
+        failed_at.is_none()
+    }
+}
+
+impl fmt::Display for ProbedLocation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.location.fmt(f)
+    }
+}
+
+impl Location for ProbedLocation {
+    fn read(&self, name: &str) -> Request<Option<Bytes>> {
+        let (request, this, name) = (self.location.read(name), self.clone(), name.to_owned());
+        Box::pin(async move {
+            let reason = match request.await {
+                Err(LocationError::Permanent(reason) | LocationError::Transient(reason)) => reason,
+                result => return result,
+            };
+            if !this.serves_new_objects().await {
+                return Err(LocationError::Denied(reason));
+            }
+            // A denial may have ended just before the probe.
+            this.location.read(&name).await
+        })
+    }
+
+    fn put(&self, name: &str, bytes: Bytes) -> Pending<()> {
+        self.location.put(name, bytes)
+    }
+
+    fn get(&self, name: &str) -> Pending<Option<Bytes>> {
+        self.location.get(name)
+    }
+
+    fn folders(&self) -> Pending<Vec<String>> {
+        self.location.folders()
+    }
+
+    fn list(&self, folder: &str, after: Option<&str>) -> Pending<Vec<Listed>> {
+        self.location.list(folder, after)
+    }
+
+    fn page(&self, listing: &Listing) -> Request<Page> {
+        self.location.page(listing)
+    }
+
+    fn delete(&self, names: &[String]) -> Pending<()> {
+        self.location.delete(names)
+    }
+}
