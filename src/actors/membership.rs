@@ -9,6 +9,7 @@
 //! * A member that has had no contact with a leader for a while checks whether it has been removed.
 //! * The leader admits members that were added before they started (`reservations.rs`).
 //! * A node refuses requests if nodes that belong with it serve another cluster (`split_cluster.rs`).
+//! * A recovered cluster replaces the old one, whose members stop (`succession.rs`).
 //! * The voters change only after a quorum check (`quorum.rs`).
 //!
 //! The leader handles a join as follows:
@@ -39,6 +40,7 @@ mod replacement;
 mod reservations;
 pub mod seeds;
 mod split_cluster;
+mod succession;
 
 // Module names of release 0.2.
 #[doc(hidden)]
@@ -61,6 +63,8 @@ use self::join_requests::contact_seeds;
 use self::rejoin::Rejoin;
 #[doc(hidden)] // Its path in release 0.1.
 pub use self::seeds::Seeds;
+use self::succession::Succession;
+pub(crate) use self::succession::refuse_if_superseded;
 use super::messages::internal::Close;
 use super::messages::{Join, Member, Remove, RequestError, Transfer};
 use super::peer::handshake::PeerInfo;
@@ -69,6 +73,7 @@ use super::raft::members::bootstrap::BootstrapCluster;
 use super::raft::members::removal::NoteRemoval;
 use super::raft::rpc::MemberStanding;
 use crate::env::Random;
+use crate::storage::disk::Disk;
 use crate::types::NodeId;
 
 /// The interval of the actor's periodic checks.
@@ -112,6 +117,7 @@ pub struct MembershipActor {
     is_probing_reservations: bool,
     /// The last member of another cluster that dialed this node.
     foreign_caller: watch::Sender<Option<PeerInfo>>,
+    succession: Option<Succession>,
     seed_backoff: Duration,
     next_seed_round: Instant,
 }
@@ -187,9 +193,19 @@ impl MembershipActor {
             is_contacting_seeds: false,
             is_probing_reservations: false,
             foreign_caller: watch::Sender::new(None),
+            succession: None,
             seed_backoff: MIN_SEED_BACKOFF,
             next_seed_round: Instant::now(),
         }
+    }
+
+    /// Enables the checks after a recovery, which record their results on `disk`.
+    pub(crate) fn with_succession(mut self, disk: Arc<dyn Disk>) -> MembershipActor {
+        let Shared { admin, targets, .. } = &self.shared;
+        if !admin.is_eventually_consistent() {
+            self.succession = Some(Succession::new(admin.clone(), disk, targets.cluster.clone()));
+        }
+        self
     }
 
     fn schedule_tick(&self, ctx: &mut Context<Self>) {
@@ -283,7 +299,10 @@ impl Actor for MembershipActor {
     fn started(&mut self, ctx: &mut Self::Context) {
         self.schedule_tick(ctx);
         let check = self.shared.clone().watch_for_split(self.foreign_caller.subscribe());
-        ctx.spawn(check.into_actor(self));
+        match self.succession.take() {
+            Some(succession) => ctx.spawn(succession.run(check).into_actor(self)),
+            None => ctx.spawn(check.into_actor(self)),
+        };
     }
 }
 

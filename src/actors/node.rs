@@ -15,6 +15,7 @@
 mod arbiters;
 mod backup;
 mod environment;
+mod gateway;
 mod maintenance;
 mod open;
 mod replica;

@@ -29,6 +29,7 @@ mod history;
 mod log_hold;
 mod peer_disks;
 mod quota;
+mod store_disk;
 #[cfg(test)]
 mod tests;
 
@@ -65,7 +66,7 @@ pub use self::SpaceState as Room;
 
 /// The free space tracker, shared by the actors of a node.
 pub struct Space {
-    disk: Arc<dyn Disk>,
+    pub(crate) disk: Arc<dyn Disk>,
     /// Locked while files are created or removed, by actors that block on the disk anyway.
     reserve: Mutex<Reserve>,
     reserve_bytes: u64,
@@ -88,6 +89,7 @@ pub struct Space {
     pub(crate) log_hold: log_hold::LogHold,
     /// The average duration of the log's recent fsyncs, published after each.
     pub(crate) log_fsyncs: watch::Sender<Duration>,
+    pub(crate) store_disk: store_disk::StoreDisk,
     metrics: Arc<Metrics>,
 }
 
@@ -121,6 +123,7 @@ impl Space {
             is_full: Arc::default(),
             changed: Notify::new(),
             log_hold: Default::default(),
+            store_disk: Default::default(),
             log_fsyncs: Default::default(),
             metrics,
         };

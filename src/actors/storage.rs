@@ -24,6 +24,7 @@
 //! Reads bypass this actor: [`crate::storage::kv::KvReader`] pins states from any thread.
 
 mod apply;
+mod checkpoint_writer;
 mod compaction;
 mod hiding;
 mod keys;
@@ -48,7 +49,10 @@ use tokio::time::Instant;
 
 #[doc(hidden)]
 pub use self::ClockOffset as Ahead;
-pub(crate) use self::apply::LocalLog;
+pub(crate) use self::apply::{LocalLog, Suspend};
+pub use self::checkpoint_writer::CheckpointActor;
+pub(crate) use self::checkpoint_writer::ProbeStoreDisk;
+use self::checkpoint_writer::WriteCheckpoint;
 #[doc(hidden)]
 pub use self::hiding::HidingView;
 pub use self::published::Published;
@@ -61,40 +65,13 @@ use super::space::Space;
 use crate::metrics::Metrics;
 use crate::storage::TxnId;
 use crate::storage::backup::Import;
-use crate::storage::engine::{Checkpoint, CheckpointDone};
+use crate::storage::engine::CheckpointDone;
 use crate::storage::error::StorageError;
 use crate::storage::kv::{Kv, KvSnapshot};
 use crate::types::FIRST_LEVEL;
 
 /// The delay before retrying a checkpoint that found the disk full.
 const CHECKPOINT_RETRY_DELAY: Duration = Duration::from_secs(1);
-
-/// The actor that writes checkpoints, one at a time.
-pub struct CheckpointActor;
-
-#[derive(Message)]
-#[rtype(result = "Result<CheckpointDone, StorageError>")]
-struct WriteCheckpoint(Checkpoint);
-
-impl Actor for CheckpointActor {
-    type Context = Context<Self>;
-}
-
-impl Handler<WriteCheckpoint> for CheckpointActor {
-    type Result = Result<CheckpointDone, StorageError>;
-
-    fn handle(&mut self, message: WriteCheckpoint, _: &mut Self::Context) -> Self::Result {
-        message.0.write()
-    }
-}
-
-impl Handler<Close> for CheckpointActor {
-    type Result = ();
-
-    fn handle(&mut self, _: Close, ctx: &mut Self::Context) {
-        ctx.stop();
-    }
-}
 
 /// The reply channel of a caller that waits for a checkpoint.
 type CheckpointReply = oneshot::Sender<Result<KvSnapshot, io::Error>>;
@@ -227,11 +204,14 @@ impl StorageActor {
     /// Starts a checkpoint unless one is in progress. If there is nothing new to write, waiting callers get the durable
     /// state, or the current one if nothing was ever written.
     fn checkpoint(&mut self, ctx: &mut Context<Self>) {
+        let dirty_bytes = self.kv.dirty_bytes();
         match self.kv.begin_checkpoint() {
             Ok(Some(checkpoint)) => {
                 let (started, file_generation) = (Instant::now(), self.file_generation);
                 self.last_checkpoint_at = started;
-                let writing = self.writer.send(WriteCheckpoint(checkpoint)).into_actor(self);
+                let message =
+                    WriteCheckpoint { checkpoint, dirty_bytes, space: self.space.clone() };
+                let writing = self.writer.send(message).into_actor(self);
                 ctx.spawn(writing.map(move |written, actor, ctx| {
                     actor.metrics.checkpoint.observe(started.elapsed());
                     actor.held_batches.clear(); // releases the waiting batches

@@ -46,6 +46,11 @@ pub trait Disk: Send + Sync + 'static {
     /// Makes creations, renames and removals durable.
     fn sync_dir(&self) -> io::Result<()>;
 
+    /// Waits for an fsync on the device of the store, if that may differ from the device of the log.
+    fn probe_store_disk(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Returns the free space. This is only a hint: other processes may use the space first, or a quota may apply.
     fn free_bytes(&self) -> io::Result<u64>;
 

@@ -87,7 +87,7 @@ use bytes::Bytes;
 #[doc(hidden)]
 pub use self::HistoryError as PastError;
 pub(in crate::storage) use self::access::store_access;
-pub(in crate::storage) use self::ancestors::add_ancestor;
+pub(in crate::storage) use self::ancestors::{PREDECESSORS, add_ancestor};
 pub use self::change::{ChangeId, ChangeKind};
 pub use self::changes::{Change, ChangeStep, Changes};
 pub(in crate::storage) use self::clock_offset::pause_log_clock;

@@ -58,6 +58,7 @@
 //! encryption      encryption of data files and backups
 //! bolt            etcd's database file format
 //! identity        the file that names the node and its cluster
+//! marker          the files that record the outcome of a recovery
 //! reserve         disk space set aside for when the disk is full
 //! inspect         offline inspection of a data directory
 //! versions        version numbers of all stored formats
@@ -82,6 +83,8 @@ pub mod inspect;
 pub mod kv;
 #[doc(hidden)]
 pub mod log;
+#[doc(hidden)]
+pub mod marker;
 mod pages;
 mod platform;
 mod record_head;

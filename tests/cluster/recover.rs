@@ -1,10 +1,13 @@
 //! Recovery from permanent quorum loss: the data of a surviving node becomes a new cluster.
 
+use std::fs;
+use std::path::Path;
+
 use conuredb::types::Condition;
 
-use crate::cluster::Cluster;
-use crate::harness::{Node, until};
-use crate::tools::{files_in, tool};
+use crate::cluster::{Cluster, RELAXED_TIMEOUTS, client};
+use crate::harness::{Node, conuresh, until};
+use crate::tools::{Scratch, assert_exit, files_in, outcome, tool};
 
 async fn recover(arguments: &[&str]) -> (Option<i32>, String) {
     tool(&[&["recover"], arguments].concat()).await
@@ -42,7 +45,7 @@ async fn survivor_becomes_new_cluster_with_all_received_writes() {
     assert_eq!(code, Some(1), "{output}");
     assert!(output.contains("nothing was written; pass --quorum-is-lost"), "{output}");
     assert!(output.contains("node1 (voter), node2 (voter), node3 (voter)"), "{output}");
-    assert!(!std::path::Path::new(into).exists());
+    assert!(!Path::new(into).exists());
 
     let arguments = ["--data-dir", from, "--into", into, "--quorum-is-lost"];
     let (code, output) = recover(&arguments).await;
@@ -74,4 +77,53 @@ async fn survivor_becomes_new_cluster_with_all_received_writes() {
     cluster.nodes[other].restart().await;
     let reply = cluster.nodes[other].get("/kv/k000").await;
     assert_eq!(reply.status, 503, "{}", reply.text());
+}
+
+/// Follows each remedy that a superseded node names.
+#[tokio::test]
+async fn superseded_members_export_their_writes_rejoin_or_are_reinstated() {
+    let (mut cluster, scratch) = (Cluster::start(3, RELAXED_TIMEOUTS).await, Scratch::new());
+    let [survivor, second, third] = &mut cluster.nodes[..] else { unreachable!() };
+    let put = async |node: &Node, value: &'static str| {
+        client(vec![node.url()]).put("owner".as_bytes(), value, Condition::None).await.unwrap()
+    };
+    let owner = async |node: &Node| node.records("owner").await.pop_first().unwrap().1.value;
+    let recover_into = async |from: &Path, into: &Path| {
+        let [from, into] = [from, into].map(|path| path.to_str().unwrap());
+        let outcome = recover(&["--data-dir", from, "--into", into, "--quorum-is-lost"]).await;
+        assert_exit(outcome, 0, "recovered revision");
+    };
+    put(survivor, "old").await;
+    survivor.kill();
+    put(second, "later").await;
+    second.kill();
+    third.kill();
+    fs::rename(survivor.data_dir(), scratch.path("original")).unwrap();
+    recover_into(scratch.path("original").as_ref(), survivor.data_dir()).await;
+    survivor.restart().await;
+    put(survivor, "new").await;
+    for node in [&mut *second, &mut *third] {
+        assert_exit(outcome(node.command()).await, 1, "was superseded");
+    }
+    assert_eq!(owner(survivor).await, b"new");
+
+    recover_into(second.data_dir(), scratch.path("copy").as_ref()).await;
+    let mut copy = Node::start_at("node2", &[], scratch.path("copy").as_ref()).await;
+    copy.wait_until_ready().await;
+    assert_exit(outcome(conuresh(&copy, &["export", "-"])).await, 0, "later");
+    copy.kill();
+
+    third.wipe();
+    third.restart().await;
+    assert_eq!(owner(third).await, b"new");
+
+    third.kill();
+    survivor.kill();
+    assert_exit(outcome(second.command()).await, 1, "To reverse the recovery");
+    assert_exit(tool(&["check", "--data-dir", second.data_dir().to_str().unwrap()]).await, 0, "");
+    fs::remove_file(second.data_dir().join("superseded")).unwrap();
+    survivor.wipe();
+    fs::rename(scratch.path("original"), survivor.data_dir()).unwrap();
+    tokio::join!(survivor.restart(), second.restart());
+    assert_eq!(owner(survivor).await, b"later");
 }

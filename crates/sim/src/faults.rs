@@ -231,6 +231,10 @@ impl<'a> Faults<'a> {
                 self.world().set_paused(&target, true);
                 self.schedule_repair(self.random_duration(5, 400), Repair::SlowDisk(target));
             }
+            Kind::StalledStore => {
+                let until = self.deadline.min(Instant::now() + self.random_duration(1_000, 8_000));
+                self.world().stall_store(&target, until);
+            }
             Kind::SlowReads => {
                 self.world().slow_down_reads(&target, self.random_duration(200, 2_000));
             }

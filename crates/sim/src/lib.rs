@@ -30,6 +30,7 @@
 //! operator           restarts and replaces machines
 //! checkpoints        postponed checkpoints, and those that are synced in chunks
 //! restores           restores a backup, and checks that earlier revisions are not mistaken for new ones
+//! recovery           recovers from one survivor, and brings the lost machines back
 //! rules              checks the replication rules of the eventually consistent store (KVS) on model nodes
 //! backups            runs a cluster with a continuous backup under faults, and restores it
 //! replicas           runs real KVS nodes under faults
@@ -60,6 +61,7 @@ pub mod net;
 mod operator;
 pub mod plans;
 pub mod recorder;
+pub mod recovery;
 pub mod replicas;
 pub mod report;
 mod restores;

@@ -22,13 +22,13 @@ use super::faults::{Faults, Plan};
 use super::invariants::Invariants;
 use super::operator::Operator;
 use super::report::{Findings, SeedReport};
-use super::restores;
 use super::slow_links::{self, adjust_deadline};
 use super::timeline::Timeline;
 use super::timeline_recorder::{MIN_RETENTION_BYTES, TimelineRecorder};
 use super::watchers::Watchers;
 use super::workload::{MAX_TTL, Workload, WorkloadOptions};
 use super::world::{TraceListener, World};
+use super::{recovery, restores};
 use conuredb::actors::messages::Consistency;
 use conuredb::env::Random;
 use conuredb::knobs::{self, Knobs};
@@ -127,6 +127,8 @@ async fn scenario(world: &World, findings: &Findings) {
         checkpoints::check_postponed(&operator, &timeline).await;
         if let Some(backup) = backup {
             restores::restore_twice(&operator, &backup, &timeline).await;
+        } else if let Err(message) = recovery::recover_and_return(&operator).await {
+            findings.violation(world, message);
         }
     }
 }

@@ -279,10 +279,12 @@ impl Shared {
         progress.pending_since = (metrics.revision.get() > newest).then_some(since);
         let lag = progress.pending_since.map_or(Duration::ZERO, |since| since.elapsed());
         let error = progress.errors.values().next();
+        let stall =
+            self.context.peers.stalls.own().map(|why| format!("the leader has stalled: {why}"));
         let state = match error {
             Some(ArchiveError::Refused(_)) => BackupState::Refused,
             Some(_) => BackupState::Behind,
-            None if progress.damage.is_some() => BackupState::Behind,
+            None if progress.damage.is_some() || stall.is_some() => BackupState::Behind,
             None if lag > self.options.settings.interval + MAX_LAG => BackupState::Behind,
             None if progress.is_shared => BackupState::Shared,
             None if progress.base.is_none() => BackupState::Starting,
@@ -294,7 +296,8 @@ impl Shared {
             lag_ms: lag.as_millis() as u64,
             error: error
                 .map(ToString::to_string)
-                .or(progress.damage.as_ref().map(|it| it.problem.clone())),
+                .or(progress.damage.as_ref().map(|it| it.problem.clone()))
+                .or(stall),
             retention_error: progress.delete_error.clone(),
             verified_revision: progress.verified.map(|it| it.revision),
             verified_at_ms: progress.verified.map(|it| it.time.ms),

@@ -23,6 +23,15 @@ pub fn judge(name: &str, survey: &Survey) -> ClusterHealth {
     let members = survey.members.iter().map(|it| judge_member(it, survey, &mut problems)).collect();
     add_leader_problems(survey, &mut problems);
     add_differences(survey, &mut problems);
+    if let Some((_, report)) = survey.reports().find(|(_, it)| !it.old_members.is_empty()) {
+        let detail = format!(
+            "The cluster from which this one was recovered still runs: {}",
+            report.old_members.join(", ")
+        );
+        let remedy =
+            "Unless this is a rehearsal, stop those nodes, because their clients see other data.";
+        problems.add("old_cluster_running", Warning, detail, remedy);
+    }
     let voters = survey.voters().len();
     if voters > 0 && voters.is_multiple_of(2) {
         let detail = format!("{voters} voters survive no more failures than {}", voters - 1);
@@ -189,7 +198,10 @@ fn add_member_problems(member: &Member, report: &Report, survey: &Survey, proble
 
 fn add_leader_problems(survey: &Survey, problems: &mut Problems) {
     let Some((Member { name, .. }, report, leadership)) = survey.leader() else { return };
-    problems.add_of_leader(name, leadership);
+    let is_busy =
+        |it: &Report| it.is_behind && it.store_error.is_none() && it.store_disk_error.is_none();
+    let are_all_busy = survey.reports().count() > 1 && survey.reports().all(|(_, it)| is_busy(it));
+    problems.add_of_leader(name, leadership, are_all_busy);
     problems.add_of_quota(name, report, Critical);
     for (member, other) in survey.reports().filter(|(_, it)| it.quota_bytes != report.quota_bytes) {
         problems.add_of_quota(&member.name, other, Warning);

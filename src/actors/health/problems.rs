@@ -13,6 +13,10 @@ const SLOW_FSYNC_MS: u64 = 100;
 
 const DISK_REMEDY: &str =
     "Enlarge the volume, or delete keys. Reads and deletes continue on reserved space.";
+const LOG_DISK_REMEDY: &str =
+    "Check the disk of its log. Do not restart or remove another voter meanwhile.";
+const STORE_DISK_REMEDY: &str =
+    "Check the disk of its data directory. Do not restart or remove another voter meanwhile.";
 pub const LAG_REMEDY: &str = "If it does not catch up, check its disk and its network.";
 
 /// The problems found so far.
@@ -55,13 +59,19 @@ impl Problems {
     pub fn add_of_member(&mut self, name: &str, report: &Report, if_full: Severity) {
         let mut add = self.of(name);
         if let Some(error) = &report.store_error {
-            let remedy =
-                "Check the disk of its log. Do not restart or remove another voter meanwhile.";
+            let remedy = if report.is_stalled { STORE_DISK_REMEDY } else { LOG_DISK_REMEDY };
             add(
                 "member_not_storing",
                 Warning,
                 format!("{name} is not storing entries: {error}"),
                 remedy,
+            );
+        } else if let Some(error) = &report.store_disk_error {
+            add(
+                "store_disk_failing",
+                Warning,
+                format!("The disk of the store on {name} is failing: {error}"),
+                STORE_DISK_REMEDY,
             );
         } else if report.fsync_ms > SLOW_FSYNC_MS {
             let detail = format!("An fsync on {name} takes {} ms", report.fsync_ms);
@@ -121,12 +131,17 @@ impl Problems {
         }
     }
 
-    /// Adds the problems of the node that accepts the writes and runs the backup.
-    pub fn add_of_leader(&mut self, name: &str, leadership: &Leadership) {
+    /// Adds the problems of the node that accepts the writes and runs the backup. `are_all_busy` is whether the other
+    /// members have not applied the committed entries either.
+    pub fn add_of_leader(&mut self, name: &str, leadership: &Leadership, are_all_busy: bool) {
+        if !leadership.completes_writes && are_all_busy {
+            let detail = "All members are still applying an earlier write".to_owned();
+            let remedy = "Wait for it. Delete large ranges in batches.";
+            self.add("members_busy", Critical, detail, remedy);
+        }
         let mut add = self.of(name);
-        if !leadership.completes_writes {
-            let remedy =
-                "Check the disk of its store, and move leadership away with `conuresh transfer`.";
+        if !leadership.completes_writes && !are_all_busy {
+            let remedy = "Check the disk of its store. If it does not hand over within seconds, run `conuresh transfer`.";
             add(
                 "leader_stalled",
                 Critical,

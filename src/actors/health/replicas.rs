@@ -19,7 +19,7 @@ pub fn judge(name: &str, report: &Report, mode: &Mode) -> ClusterHealth {
     problems.add_of_member(name, report, Critical);
     problems.add_of_quota(name, report, Critical);
     if let Some(leadership) = &report.leadership {
-        problems.add_of_leader(name, leadership);
+        problems.add_of_leader(name, leadership, false);
     }
     let syncing = mode.is_syncing().then_some("it is syncing with its peers");
     let obstacle =

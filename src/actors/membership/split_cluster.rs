@@ -10,6 +10,8 @@
 //! This node refuses requests while the other cluster can serve, because only an operator can choose. One that cannot may
 //! be the remains of a lost cluster. If it lists this node, and this node has no data, this node joins it instead.
 //!
+//! If one cluster was recovered from the other, the operator has chosen already ([`super::succession`]).
+//!
 //! A restored node also refuses requests until its first check has ended. It accepts connections before that, so of two
 //! nodes that start together at least one finds the other. Unreachable nodes are not waited for, since a restore often
 //! follows their loss. Two clusters that cannot reach each other therefore both serve until they can.
@@ -23,8 +25,9 @@ use tokio::time::{sleep, timeout};
 use super::Shared;
 use super::contact::Contact;
 use super::seeds::{Cluster, ClusterMember};
+use crate::actors::messages::Member;
 use crate::actors::peer::handshake::PeerInfo;
-use crate::types::AskedBy;
+use crate::types::{AskedBy, ClusterId};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -110,6 +113,9 @@ impl Shared {
         // A cluster that lists this node may elect a leader at any moment, so only its member list ends the refusal.
         let claimed_by = previous.filter(|rival| is_alone && rival.own_entry.is_some());
         for node in caller.iter().filter(|_| is_alone).chain(&listed) {
+            if self.is_decided_by_recovery(&node.raft_addr, Some(node.cluster_id)).await {
+                continue;
+            }
             let is_listed = listed.contains(node);
             let cluster = match self.cluster_at(&node.raft_addr).await {
                 Ok(cluster) => cluster,
@@ -136,6 +142,25 @@ impl Shared {
         seed
     }
 
+    /// Returns whether a recovery rules out the node at `address` as a rival: one cluster was recovered from the other, or
+    /// this one was recovered and has served, and the other has not. `cluster_id` is that node's, if it is known.
+    async fn is_decided_by_recovery(&self, address: &str, cluster_id: Option<ClusterId>) -> bool {
+        let context = self.admin.context();
+        let predecessors = context.predecessors();
+        let is_predecessor = |id| predecessors.iter().any(|it| it.cluster_id == id);
+        if cluster_id.is_some_and(is_predecessor) {
+            return true;
+        }
+        let Ok(node) = context.find_node(address).await else { return false };
+        // A recovered or restored node records its address as soon as it serves.
+        let has_served = |members: &[Member]| members.iter().any(|it| !it.raft_addr.is_empty());
+        is_predecessor(node.info.cluster_id)
+            || node.predecessor(self.admin.cluster_id()).is_some()
+            || !predecessors.is_empty()
+                && has_served(&self.members())
+                && node.lineage.is_some_and(|it| !has_served(&it.members))
+    }
+
     /// Returns the nodes of other clusters at the expected Raft addresses.
     async fn foreign_nodes(&self, own: &PeerInfo, expected: &[Contact]) -> Vec<PeerInfo> {
         let queries = expected.iter().map(async |contact| {
@@ -160,11 +185,10 @@ impl Shared {
                 cluster.members.iter().all(|it| ours.iter().all(|our| our.name != it.name));
             let can_serve = cluster.leader.is_some() || cluster.members.len() == 1;
             let description = format!("the seed {address} belongs to another");
-            (is_foreign && can_serve).then(|| Rival {
-                contact: contact.clone(),
-                description,
-                own_entry: None,
-            })
+            let raft_addr = cluster.leader.as_ref().unwrap_or(&cluster.members.first()?.raft_addr);
+            let is_rival =
+                is_foreign && can_serve && !self.is_decided_by_recovery(raft_addr, None).await;
+            is_rival.then(|| Rival { contact: contact.clone(), description, own_entry: None })
         });
         join_all(queries).await.into_iter().flatten().next()
     }
@@ -184,8 +208,9 @@ impl Shared {
             ),
             (_, None) => format!(
                 "{claim}: this node has data of its own, so an operator must choose. To join the other cluster, stop \
-                 this node, move its data directory away and restart it. To keep this node's cluster, run `conuresh \
-                 remove {name}` or `etcdctl member remove` on the other one, or stop that and restart this node"
+                 this node, move its data directory away and restart it. To keep this node's cluster, stop the other one \
+                 and restart this node. To keep both, run `conuresh remove {name}` or `etcdctl member remove` on the \
+                 other one, and restart this node without it in `cluster` or `seeds`"
             ),
             (_, Some(_)) => format!(
                 "{claim}: its own cluster is empty, so this node is joining the other one. If the other cluster is \

@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::Node;
 use super::arbiters::start_actor;
 use crate::actors::membership::{AdmitWithoutSecret, ListAs};
 use crate::actors::scrub::ScrubActor;
+use crate::actors::storage::Suspend;
 use crate::actors::storage::quota::SetQuota;
 
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
@@ -45,6 +48,12 @@ impl Node {
     #[doc(hidden)]
     pub fn list_as(&self, name: String) {
         self.membership.do_send(ListAs(name));
+    }
+
+    /// Stops the store for a while, as a simulated fault.
+    #[doc(hidden)]
+    pub fn suspend_store(&self, until: Instant) {
+        self.storage.do_send(Suspend(until));
     }
 
     /// Starts the scrub, which verifies data on disk in the background at up to `bytes_per_second`. Does nothing if

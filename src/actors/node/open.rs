@@ -12,6 +12,7 @@ use arc_swap::ArcSwapOption;
 use super::{Environment, NodeError, NodeOptions};
 use crate::actors::OnFatal;
 use crate::actors::identity_store::IdentityStore;
+use crate::actors::membership::refuse_if_superseded;
 use crate::actors::raft::state_machine::stored_members;
 use crate::actors::raft::types::has_quorum_without;
 use crate::storage::disk::MemDisk;
@@ -94,6 +95,8 @@ fn open(options: &NodeOptions, env: &Environment) -> Result<Opened, NodeError> {
 /// Loads this node's identity, or generates one for an empty data directory. Completes a reset that a crash
 /// interrupted.
 fn load_identity(options: &NodeOptions, env: &Environment) -> Result<Identity, IdentityError> {
+    refuse_if_superseded(&*env.disk)
+        .map_err(|source| IdentityError::Io { file: env.disk.locate(""), source })?;
     let stored = Identity::load(&env.disk)?;
     log_directory(&env.disk.locate(""), stored.as_ref());
     let mut identity = match stored.clone() {

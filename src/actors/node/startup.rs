@@ -9,15 +9,15 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::arbiters::start_actor;
+use super::gateway::{Actors, Subscriptions, gateway};
 use super::open::{self, Opened};
 use super::{Environment, Node, NodeError, NodeOptions, Protection, Threads};
 use crate::actors::OnFatal;
-use crate::actors::health::NodeDiagnostics;
 use crate::actors::identity_store::IdentityStore;
 use crate::actors::log::LogActor;
 use crate::actors::membership::discovery::DiscoveryTargets;
 use crate::actors::membership::{ForeignPeer, MembershipActor, MembershipOptions};
-use crate::actors::messages::{Backups, Gateway, Security};
+use crate::actors::messages::{Backups, Gateway};
 use crate::actors::peer::dial::Dialer;
 use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::peer::listener::PeerServer;
@@ -35,14 +35,13 @@ use crate::actors::raft::replication::peers::Peers;
 use crate::actors::raft::replication::reachability::Reachability;
 use crate::actors::raft::serve::{JoinRecipients, PeerService};
 use crate::actors::raft::timing::clock::LogClock;
-use crate::actors::raft::{relay, replay, services};
+use crate::actors::raft::{relay, replay};
 use crate::actors::space::Space;
 use crate::actors::storage::{CheckpointActor, LocalLog, Published, StorageActor};
 use crate::actors::watch::WatchActor;
 use crate::storage::identity::Identity;
 use crate::storage::kv::{Kv, KvReader};
 use crate::storage::log::{Log, LogWriter};
-use crate::types::{Access, EtcdState, Level};
 
 /// The size of the full-disk reserve, in log segments: one for deletes to fill, and one for either the next segment or
 /// the checkpoint that allows segments to be purged.
@@ -76,10 +75,12 @@ impl Node {
 
         let mut startup = Startup::new(options, env, identity, info, log, kv.reader(), space);
         let log = startup.start_log(log_writer);
-        let (storage, subscriptions) = startup.start_storage(kv, log.clone());
+        let checkpoints = startup.start_checkpoint_writer();
+        let (storage, subscriptions) = startup.start_storage(kv, log.clone(), checkpoints.clone());
         let watch = startup.start_watch(&subscriptions);
         let context = startup.start_raft_context(&storage, &subscriptions);
         let sources = &context.peers.sources;
+        sources.store_disk.get_or_init(|| checkpoints.recipient());
         sources.log.get_or_init(|| log.clone().recipient());
         if let Some(id) = protection.keys.current_id() {
             sources.key_id.get_or_init(|| id.to_string());
@@ -119,24 +120,6 @@ pub(super) struct Startup {
     spawner: Spawner,
     /// The threads that have been started so far.
     pub arbiters: Vec<Arbiter>,
-}
-
-/// The actors that every node has.
-struct Actors {
-    log: Addr<LogActor>,
-    storage: Addr<StorageActor>,
-    watch: Addr<WatchActor>,
-    raft: Addr<RaftActor>,
-    membership: Addr<MembershipActor>,
-}
-
-/// The receiving ends of the storage actor's [`Published`] channels.
-struct Subscriptions {
-    is_access_delayed: watch::Receiver<bool>,
-    applied: watch::Receiver<u64>,
-    level: watch::Receiver<Level>,
-    access: watch::Receiver<Arc<Access>>,
-    etcd: watch::Receiver<Arc<EtcdState>>,
 }
 
 /// Binds the port for peers. Returns the listener, and the `PeerInfo` that this node presents in handshakes.
@@ -219,11 +202,15 @@ impl Startup {
         })
     }
 
-    /// Starts the storage actor and its checkpoint writer.
+    fn start_checkpoint_writer(&mut self) -> Addr<CheckpointActor> {
+        start_actor(&self.options.threads, &mut self.arbiters, c"checkpoint", |_| CheckpointActor)
+    }
+
     fn start_storage(
         &mut self,
         kv: Kv,
         log: Addr<LogActor>,
+        checkpoints: Addr<CheckpointActor>,
     ) -> (Addr<StorageActor>, Subscriptions) {
         let published = Published::of(&kv);
         let log = LocalLog { actor: log, delays_access_change: watch::Sender::new(false) };
@@ -237,7 +224,6 @@ impl Startup {
         let (space, metrics) = (self.space.clone(), self.env.metrics.clone());
         let on_fatal = self.on_fatal.clone();
         let (threads, arbiters) = (&self.options.threads, &mut self.arbiters);
-        let checkpoints = start_actor(threads, arbiters, c"checkpoint", |_| CheckpointActor);
         let storage = start_actor(threads, arbiters, c"storage", move |_| {
             StorageActor::new(kv, checkpoints, published, space, metrics, on_fatal).with_log(log)
         });
@@ -338,6 +324,7 @@ impl Startup {
             self.env.seeds.clone(),
             self.env.random.clone(),
         )
+        .with_succession(self.env.disk.clone())
         .start()
     }
 
@@ -412,36 +399,4 @@ impl Startup {
             threads: self.options.threads,
         }
     }
-}
-
-/// Creates the entry point for client requests.
-fn gateway(context: &Arc<Context>, actors: &Actors, subscriptions: Subscriptions) -> Gateway {
-    let Actors { storage, watch, raft, membership, .. } = actors;
-    let (clock_context, state_context) = (context.clone(), context.clone());
-    Gateway {
-        write: services::writes(context, raft),
-        read: services::reads(context, raft),
-        status: raft.clone().recipient(),
-        members: raft.clone().recipient(),
-        join: membership.clone().recipient(),
-        remove: membership.clone().recipient(),
-        transfer: membership.clone().recipient(),
-        watch: watch.clone().recipient(),
-        backup: raft.clone().recipient(),
-        etcd_file: raft.clone().recipient(),
-        compact: storage.clone().recipient(),
-        replica: None,
-        etcd: subscriptions.etcd,
-        security: Security {
-            access: subscriptions.access,
-            log_ms: Arc::new(move || clock_context.log_ms()),
-            wall: context.clock.clone(),
-            random: context.random.clone(),
-        },
-        state: Arc::new(move || state_context.node_state()),
-    }
-    .with_diagnostics(Arc::new(NodeDiagnostics::new(
-        context.clone(),
-        subscriptions.is_access_delayed,
-    )))
 }

@@ -48,6 +48,14 @@ pub enum DialError {
     Handshake(#[from] HandshakeError),
 }
 
+impl DialError {
+    /// Returns whether the address leads to another incarnation or cluster than the expected one.
+    pub(crate) fn is_misdirected(&self) -> bool {
+        let DialError::Handshake(HandshakeError::Rejected(reject)) = self else { return false };
+        matches!(reject, Reject::WrongNode { .. } | Reject::WrongCluster { .. })
+    }
+}
+
 impl Dialer {
     /// Connects to `address` and performs the handshake. If the peer rejects the version, retries with the one that it
     /// offers.

@@ -137,14 +137,21 @@ impl PendingRequests {
     }
 }
 
+#[derive(Default)]
+pub(crate) struct ConnectionState {
+    /// The protocol version of the connection; 0 while disconnected.
+    version: AtomicU16,
+    /// Whether an attempt has reached another incarnation or cluster. The reader resets it.
+    pub was_misdirected: AtomicBool,
+}
+
 /// A persistent connection to one peer. Cheap to clone.
 #[derive(Clone)]
 pub struct Link {
     address: Arc<str>,
     calls: mpsc::Sender<Call>,
     stalled: Arc<Notify>,
-    /// The protocol version of the connection; 0 while disconnected.
-    version: Arc<AtomicU16>,
+    pub(crate) state: Arc<ConnectionState>,
     metrics: Arc<Metrics>,
     pub(crate) traffic: Arc<PeerTraffic>,
 }
@@ -155,7 +162,7 @@ impl Link {
         let (calls, queue) = mpsc::channel(QUEUE_REQUESTS);
         let stalled = Arc::new(Notify::new());
         let address: Arc<str> = address.into();
-        let (version, metrics) = (Arc::<AtomicU16>::default(), dialer.metrics.clone());
+        let (state, metrics) = (Arc::<ConnectionState>::default(), dialer.metrics.clone());
         let traffic = match purpose {
             Purpose::Member { expect } => metrics.traffic.with_peer(expect),
             Purpose::Introduction => Arc::default(),
@@ -166,12 +173,12 @@ impl Link {
             purpose,
             queue,
             stalled: stalled.clone(),
-            version: version.clone(),
+            state: state.clone(),
             outage: None,
             traffic: traffic.clone(),
         };
         dialer.spawner.spawn(task.run());
-        Link { address, calls, stalled, version, metrics, traffic }
+        Link { address, calls, stalled, state, metrics, traffic }
     }
 
     /// Sends `payload` and waits for the response until `deadline`.
@@ -234,7 +241,7 @@ impl Link {
 
     /// Returns the negotiated protocol version, or `None` while disconnected.
     pub fn version(&self) -> Option<Level> {
-        Some(self.version.load(Ordering::Relaxed)).filter(|version| *version != 0)
+        Some(self.state.version.load(Ordering::Relaxed)).filter(|version| *version != 0)
     }
 }
 
@@ -244,7 +251,7 @@ struct LinkTask {
     purpose: Purpose,
     queue: mpsc::Receiver<Call>,
     stalled: Arc<Notify>,
-    version: Arc<AtomicU16>,
+    state: Arc<ConnectionState>,
     /// Set while connection attempts fail, so that only changes are logged.
     outage: Option<Outage>,
     traffic: Arc<PeerTraffic>,
@@ -267,11 +274,14 @@ impl LinkTask {
                     self.log_connect_result(None);
                     let _connection = InFlight::new(&self.dialer.metrics.peer_connections);
                     self.dialer.versions.note(&self.address, dialed.version);
-                    self.version.store(dialed.version, Ordering::Relaxed);
+                    self.state.version.store(dialed.version, Ordering::Relaxed);
                     self.run_connection(dialed.stream, first, renewals).await;
-                    self.version.store(0, Ordering::Relaxed);
+                    self.state.version.store(0, Ordering::Relaxed);
                 }
-                Err(error) => self.fail_queued(first, error.to_string()),
+                Err(error) => {
+                    self.state.was_misdirected.fetch_or(error.is_misdirected(), Ordering::Relaxed);
+                    self.fail_queued(first, error.to_string());
+                }
             }
             self.dialer.versions.forget(&self.address);
         }

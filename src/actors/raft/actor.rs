@@ -34,7 +34,7 @@ use super::batching::propose::{BatchSequence, RaftHandle};
 use super::check_in;
 use super::context::Context;
 use super::leadership;
-use super::leadership::{heartbeats, stall, takeover};
+use super::leadership::{apply_stall, heartbeats, stall, takeover};
 use super::log_store::LogStore;
 use super::members::admin::Admin;
 use super::members::{level, removal};
@@ -212,6 +212,7 @@ impl Shared {
         self.spawner.spawn(level::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(heartbeats::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(stall::run(self.context.clone(), raft.clone()));
+        self.spawner.spawn(apply_stall::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(takeover::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(monitor::checkpoints(self.context.clone(), raft));
         Ok(())

@@ -3,6 +3,7 @@
 //! Handlers run concurrently, so they hold an `Arc<Context>` rather than a reference to the actor. There is no Raft
 //! instance while the node is starting, being reset or closed, and requests then fail with the reason.
 
+mod readiness;
 mod timing;
 
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use super::leadership::failure_tracker::FailureTracker;
 use super::members::not_ready::NotReadyReason;
 use super::read::rounds::Rounds;
 use super::replication::peers::Peers;
-use super::replication::reachability::{MOVED_TO, Reachability};
+use super::replication::reachability::Reachability;
 use super::timing::clock::LogClock;
 use super::types::{Metrics, PeerNode, Raft, RaftLogId, Vote, has_one_voter, members};
 use crate::actors::messages::{Member, Members, PeerProgress, RequestError, Role, Status};
@@ -331,7 +332,7 @@ impl Context {
             last_contact: self.last_contact(&metrics),
             peers: peer_progress(&metrics, &members),
             member_count: members.len(),
-            not_ready: self.not_ready(&identity, &metrics, applied, leader.as_ref()),
+            not_ready: readiness::reasons(self, &identity, &metrics, applied, leader.as_ref()),
             leader,
             node_name: identity.name,
             node_id: identity.node_id,
@@ -344,62 +345,6 @@ impl Context {
             oldest_revision: state.oldest_revision(),
             level: state.level(),
         }
-    }
-
-    fn not_ready(
-        &self,
-        identity: &Identity,
-        metrics: &Metrics,
-        applied: u64,
-        leader: Option<&Member>,
-    ) -> Vec<String> {
-        let mut reasons = Vec::new();
-        reasons.extend(non_participation_reason(identity.standing).map(str::to_owned));
-        reasons.extend(self.hindrance.get(identity.cluster_id));
-        if let Err(fatal) = &metrics.running_state {
-            reasons.push(format!("Raft stopped: {fatal}"));
-        }
-        if self.raft.load().is_none() && identity.standing.takes_part() {
-            reasons.push("this node is starting or shutting down".to_string());
-        }
-        if !identity.cluster_id.is_some() {
-            reasons.extend(self.reach.refusal());
-        }
-        match leader {
-            None => {
-                reasons.push("no leader is known".to_string());
-                let address = (self.peers.dialer().info)().raft_addr;
-                let recorded = metrics.membership_config.get_node(&identity.node_id);
-                if recorded.is_some_and(|node| node.raft_addr != address) {
-                    reasons.push(format!("{MOVED_TO}{address}"));
-                }
-            }
-            Some(leader) if leader.node_id == identity.node_id => {}
-            Some(leader) => reasons.extend(self.reach.not_ready_reason(leader.node_id)),
-        }
-        // A new node whose snapshot predates its join has an outdated membership. If it reported ready, an operator
-        // might consider the cluster healthy and take the next node down.
-        let participates = identity.standing.takes_part() && self.raft.load().is_some();
-        if participates && metrics.membership_config.get_node(&identity.node_id).is_none() {
-            reasons
-                .push("this node has not yet received a membership that includes it".to_string());
-        }
-        let is_too_long = |time: Duration| time > self.timing.contact_timeout();
-        match self.last_contact(metrics) {
-            Some(since_contact) if is_too_long(since_contact) => {
-                reasons
-                    .push(format!("no contact with a leader for {} ms", since_contact.as_millis()));
-            }
-            Some(_) if self.staleness_from(metrics).is_none_or(is_too_long) => {
-                reasons.push(describe_lag(metrics, applied));
-            }
-            Some(_) => {}
-            None => reasons.push("no contact with a leader since this node started".to_string()),
-        }
-        if !reasons.is_empty() {
-            reasons.extend(self.full_disk_reason().map(str::to_owned));
-        }
-        reasons
     }
 }
 
@@ -435,13 +380,4 @@ pub fn peer_progress(
             Some((member.name.clone(), progress))
         })
         .collect()
-}
-
-/// Describes why a node that has applied `applied` entries is still stale.
-fn describe_lag(metrics: &Metrics, applied: u64) -> String {
-    let committed_end = metrics.cluster_committed.map_or(0, |id| id.index + 1);
-    match committed_end.saturating_sub(applied) {
-        0 => "the commit index is not known yet".into(),
-        remaining => format!("{remaining} committed entries are not applied yet"),
-    }
 }

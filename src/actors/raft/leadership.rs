@@ -4,6 +4,7 @@
 //! The target must therefore have responded recently. If it still fails to take over, a normal election follows, which
 //! any voter may win.
 
+pub mod apply_stall;
 pub mod detector;
 pub mod failure_tracker;
 pub(crate) mod heartbeats;
@@ -55,6 +56,13 @@ pub async fn transfer_leadership(
         );
         return Err(RequestError::NotReady { reason });
     }
+    if context.peers.stalls.includes(to.node_id) {
+        let detail = format!(
+            "the store of {} has stalled, so leadership was not transferred; check its disk, or choose another node",
+            to.name
+        );
+        return Err(RequestError::Refused { detail });
+    }
     let stopped =
         |error: &dyn std::fmt::Display| RequestError::NotReady { reason: error.to_string() };
     raft.trigger().transfer_leader(to.node_id).await.map_err(|error| stopped(&error))?;
@@ -76,8 +84,8 @@ pub async fn transfer_leadership(
     }
 }
 
-/// Returns the best successor among the other voters that responded recently: one with free disk space if possible, and
-/// then the most up-to-date. `None` if there is none or this node is not the leader.
+/// Returns the best successor among the other voters that responded recently: one that is not stalled and has free disk
+/// space if possible, and then the most up-to-date. `None` if there is none or this node is not the leader.
 fn best_successor(context: &Context, raft: &Raft) -> Option<Member> {
     let full_members = context.full_members();
     let metrics = raft.metrics();
@@ -90,7 +98,13 @@ fn best_successor(context: &Context, raft: &Raft) -> Option<Member> {
         .filter(|(silent_for, _)| *silent_for <= context.timing.transfer_target_timeout())
         .max_by_key(|(silent_for, Member { node_id, .. })| {
             let matched = replication.get(node_id).and_then(|matched| matched.as_ref());
-            (!full_members.contains(node_id), matched.map(|id| id.index), Reverse(*silent_for))
+            let applies = !context.peers.stalls.includes(*node_id);
+            (
+                applies,
+                !full_members.contains(node_id),
+                matched.map(|id| id.index),
+                Reverse(*silent_for),
+            )
         })
         .map(|(_, member)| member)
 }

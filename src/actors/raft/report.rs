@@ -12,9 +12,11 @@ use tokio::time::{Instant, timeout};
 
 use super::context::Context;
 use super::members::admin::{Admin, Peer};
+use super::members::lineage::Findings;
 use super::read::wait_applied;
 use crate::actors::messages::diagnostics::StorageState;
 use crate::actors::messages::internal::ProbeDisk;
+use crate::actors::storage::ProbeStoreDisk;
 use crate::metrics::BackupStatus;
 use crate::types::{AlarmKind, NodeId};
 
@@ -41,6 +43,10 @@ pub(crate) struct Report {
     pub is_behind: bool,
     /// The reason why it cannot store an entry now.
     pub store_error: Option<String>,
+    /// Whether that reason is that it does not apply entries.
+    pub is_stalled: bool,
+    /// The failure of its store's disk. It may still apply entries in memory.
+    pub store_disk_error: Option<String>,
     pub fsync_ms: u64,
     pub is_full: bool,
     pub free_bytes: Option<u64>,
@@ -50,6 +56,8 @@ pub(crate) struct Report {
     pub is_quota_near: bool,
     /// The reason why it yields to another cluster.
     pub split: Option<String>,
+    /// The running members of a cluster from which its own was recovered.
+    pub old_members: Vec<String>,
     pub is_corrupt: bool,
     pub backup_location: Option<String>,
     pub key_id: Option<String>,
@@ -76,10 +84,13 @@ pub(crate) struct Leadership {
 #[derive(Default)]
 pub(crate) struct Sources {
     pub log: OnceLock<Recipient<ProbeDisk>>,
+    pub store_disk: OnceLock<Recipient<ProbeStoreDisk>>,
     pub backup_location: OnceLock<String>,
     pub key_id: OnceLock<String>,
+    pub recovery: watch::Sender<Findings>,
     backup: ArcSwapOption<BackupStatus>,
     probe_turn: Arc<tokio::sync::Mutex<()>>,
+    store_probe_turn: Arc<tokio::sync::Mutex<()>>,
     /// Newest first.
     elections: Mutex<VecDeque<Instant>>,
 }
@@ -134,12 +145,30 @@ impl Context {
         }
     }
 
-    /// Tests this node's disk, and describes the node. Takes at most [`PROBE_TIMEOUT`].
+    /// Returns why the disk of the store does not work. A checkpoint in progress stands in for the probe.
+    async fn probe_store_disk(&self) -> Option<String> {
+        let (sources, disk) = (&self.peers.sources, &self.space.store_disk);
+        let probe = async {
+            let _turn = sources.store_probe_turn.clone().lock_owned().await;
+            // The limit is shorter than the wait, so that a probe that hangs is overdue by the end of that.
+            let message =
+                ProbeStoreDisk { space: self.space.clone(), limit: PROBE_TIMEOUT * 9 / 10, _turn };
+            sources.store_disk.get().filter(|_| !disk.is_busy())?.send(message).await.ok()?.err()
+        };
+        let error =
+            timeout(PROBE_TIMEOUT, probe).await.ok().flatten().map(|error| error.to_string());
+        error.or_else(|| {
+            disk.is_overdue().then(|| "an fsync or a checkpoint does not complete".into())
+        })
+    }
+
+    /// Tests this node's disks, and describes the node. Takes at most [`PROBE_TIMEOUT`].
     pub(crate) async fn report(self: &Arc<Self>) -> Report {
         let sources = &self.peers.sources;
         let probe = sources.probe_disk(self.space.log_fsyncs.subscribe());
-        let (probe, leadership) = tokio::join!(biased; probe, self.report_as_leader());
-        let status = self.status();
+        let (probe, store_disk_error, leadership) =
+            tokio::join!(biased; probe, self.probe_store_disk(), self.report_as_leader());
+        let (status, stall) = (self.status(), self.peers.stalls.own());
         let (quota, cluster_id) = (&self.space.quota, self.identity.borrow().cluster_id);
         let expiry = Some(self.metrics.tls_expires_seconds.get()).filter(|seconds| *seconds > 0);
         Report {
@@ -151,7 +180,9 @@ impl Context {
             is_behind: status.applied_index < status.commit_index,
             not_ready: status.not_ready,
             fsync_ms: probe.as_ref().map_or(0, |usual| usual.as_millis() as u64),
-            store_error: probe.err(),
+            is_stalled: probe.is_ok() && stall.is_some(),
+            store_error: probe.err().or(stall.map(String::from)),
+            store_disk_error,
             is_full: self.is_full(),
             free_bytes: Some(self.space.free_bytes()),
             quota_bytes: quota.limit_bytes(),
@@ -159,6 +190,7 @@ impl Context {
             is_quota_reached: quota.is_reached(),
             is_quota_near: quota.is_near(),
             split: self.hindrance.get(cluster_id).filter(|_| cluster_id.is_some()),
+            old_members: sources.recovery.borrow().running.clone(),
             is_corrupt: self.is_damaged(),
             backup_location: sources.backup_location.get().cloned(),
             key_id: sources.key_id.get().cloned(),

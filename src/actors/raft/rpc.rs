@@ -130,6 +130,12 @@ pub enum Request {
     Members,
     /// Requests the node's report on itself. From protocol version 10 on, at any level.
     Report,
+    /// Requests the clusters from which the node's cluster was recovered. From protocol version 11 on, at any level.
+    Lineage,
+    /// Asks how far the node has applied its log, and says whether the sender's store is stalled. From protocol version 11 on.
+    AskApplied {
+        is_stalled: bool,
+    },
 }
 
 /// The response to the corresponding [`Request`].
@@ -180,7 +186,7 @@ pub enum Response {
         index: u64,
         full_members: Vec<NodeId>,
     },
-    /// Like `Gone`, from a node whose disk is full. From protocol level 9 on.
+    /// Like `Gone`, from a node whose disk is full or whose store is stalled. From protocol level 9 on.
     GoneAndFull {
         last: Option<LogId>,
     },
@@ -190,6 +196,12 @@ pub enum Response {
     Members(Option<Members>),
     /// The node's report, in JSON.
     Report(String),
+    /// The node's lineage, in JSON.
+    Lineage(String),
+    /// The index after the last entry that the responder has applied.
+    Applied {
+        end: u64,
+    },
 }
 
 /// The result of a membership query.
@@ -245,6 +257,7 @@ impl Request {
                 | Request::AssignId { .. }
                 | Request::SelfJoin { .. }
                 | Request::Members
+                | Request::Lineage
         )
     }
 

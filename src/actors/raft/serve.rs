@@ -11,7 +11,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::time::timeout;
 
 use super::context::Context;
-use super::leadership::takeover;
+use super::leadership::{apply_stall, takeover};
 use super::members::assigned_id::AssignId;
 use super::members::callers;
 use super::members::removal::{NoteLogRegression, NoteRemoval};
@@ -179,9 +179,8 @@ impl PeerService {
                 check_in::serve(&self.context, report, is_full).await
             }
             Request::Relayed(request) => relay::serve(&self.context, request).await,
-            Request::Report => {
-                Ok(Response::Report(serde_json::json!(self.context.report().await).to_string()))
-            }
+            Request::Report => to_json(&self.context.report().await).map(Response::Report),
+            Request::Lineage => to_json(&self.context.lineage()).map(Response::Lineage),
             Request::Join(join) => {
                 let timeout = join.timeout.min(MAX_REQUEST_TIMEOUT);
                 send_to_actor(&self.join, Join { timeout, ..join }).await
@@ -231,6 +230,9 @@ impl PeerService {
             }),
             Request::AskLease => {
                 Ok(Response::Lease { reads: self.context.timing.lease_clock_drift.is_some() })
+            }
+            Request::AskApplied { is_stalled } => {
+                apply_stall::serve(&self.context, info.node_id, is_stalled)
             }
             Request::AskTerm => quorum::handle_term_query(&self.context),
             Request::AskGone { leader } => {
@@ -350,6 +352,11 @@ pub(crate) fn encode_response(response: &Response) -> Bytes {
         })
         .map(Bytes::from)
         .unwrap_or_default()
+}
+
+fn to_json(document: &impl serde::Serialize) -> Result<String, RequestError> {
+    serde_json::to_string(document)
+        .map_err(|error| RequestError::Refused { detail: error.to_string() })
 }
 
 async fn send_to_actor<M>(recipient: &Recipient<M>, message: M) -> Result<Response, RequestError>

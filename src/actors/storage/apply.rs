@@ -101,6 +101,19 @@ impl Handler<Apply> for StorageActor {
     }
 }
 
+/// A request to handle no message for a while. A simulated disk cannot block, so this stands in for one that hangs.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct Suspend(pub Instant);
+
+impl Handler<Suspend> for StorageActor {
+    type Result = ();
+
+    fn handle(&mut self, Suspend(until): Suspend, ctx: &mut Self::Context) {
+        ctx.wait(tokio::time::sleep_until(until).into_actor(self));
+    }
+}
+
 impl Handler<ReadAhead> for StorageActor {
     type Result = ();
 

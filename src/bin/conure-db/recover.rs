@@ -5,11 +5,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use conuredb::actors::raft::members::recover::Survivor;
-use conuredb::env::Clock;
-use conuredb::os::OsClock;
-use conuredb::storage::backup::restore::{NewNode, Restored, restore};
+use conuredb::storage::backup::restore::{NewNode, Restored};
 use conuredb::storage::disk::{Disk, OverlayDisk};
-use conuredb::storage::store::StoreOptions;
 
 use crate::backup::{describe_cluster, new_node, next_revision_line, start_instructions};
 use crate::keys::KeySource;
@@ -24,7 +21,8 @@ use crate::offline::{
 /// entries. The survivor's directory is not modified, and may be a copy on a read-only disk.
 ///
 /// Writes that the old cluster acknowledged but this node had not received are lost. Writes that this node received but
-/// that were never acknowledged may be present. Nodes of the old and the new cluster reject each other.
+/// that were never acknowledged may be present. Start the new node at the survivor's Raft address: members of the old
+/// cluster that return find it there, and stop.
 ///
 /// Exit codes: 0 on success, 1 after a dry run (without --quorum-is-lost), 2 on an error.
 #[derive(clap::Args)]
@@ -63,9 +61,7 @@ pub fn run(args: &Args) -> ExitCode {
         let node = new_node(&survivor.identity.name)?;
         let into = open_target(&args.into, &keys)?;
         let last = survivor.last;
-        let backup = survivor.into_backup(OsClock.unix_ms());
-        let outcome =
-            restore(&into, StoreOptions::default(), &node, backup).map_err(Failure::cannot_open)?;
+        let outcome = survivor.recover(&into, &node).map_err(Failure::cannot_open)?;
         out.write_all(describe_recovery(args, &node, &outcome).as_bytes())?;
         writeln!(
             out,

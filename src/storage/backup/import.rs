@@ -132,10 +132,18 @@ impl Import {
         txn.put(kv::SYSTEM, kv::MEMBERSHIP, &[&encode_log_id(id)[..], membership].concat())?;
         txn.delete(kv::SYSTEM, kv::incarnations::INCARNATIONS)?;
         txn.delete(kv::SYSTEM, kv::incarnations::RETIRED_NAMES)?;
+        txn.delete(kv::SYSTEM, kv::PREDECESSORS)?;
         kv::add_ancestor(&mut txn, origin)?;
         metadata.put(&mut txn);
         txn.commit()?;
         Ok(metadata.revision)
+    }
+
+    /// Records the clusters that the new one replaces. Call it after [`Import::start_new_log`].
+    pub(super) fn set_predecessors(&mut self, encoded: &[u8]) -> Result<(), StorageError> {
+        let mut txn = self.staging.store.begin();
+        txn.put(kv::SYSTEM, kv::PREDECESSORS, encoded)?;
+        txn.commit().map(drop)
     }
 
     /// Makes the imported state durable, and returns its last applied entry and membership.

@@ -85,10 +85,22 @@ pub fn restore(
     node: &NewNode,
     backup: impl Read,
 ) -> Result<Restored, RestoreError> {
+    restore_as_successor(disk, options, node, backup, None)
+}
+
+/// Like [`restore`], and records the encoded list of the clusters that the new one replaces.
+#[doc(hidden)]
+pub fn restore_as_successor(
+    disk: &Arc<dyn Disk>,
+    options: StoreOptions,
+    node: &NewNode,
+    backup: impl Read,
+    predecessors: Option<&[u8]>,
+) -> Result<Restored, RestoreError> {
     prepare_directory(disk)?;
     let mut reader = BackupReader::open(backup).map_err(RestoreError::Backup)?;
     initialize_directory(disk, node, || {
-        let (revision, is_eventual) = build(disk, options, node, &mut reader)?;
+        let (revision, is_eventual) = build(disk, options, node, &mut reader, predecessors)?;
         Ok((Restored { about: *reader.header(), revision, is_eventual }, is_eventual))
     })
 }
@@ -187,11 +199,15 @@ fn build(
     options: StoreOptions,
     node: &NewNode,
     reader: &mut BackupReader<impl Read>,
+    predecessors: Option<&[u8]>,
 ) -> Result<(Revision, bool), RestoreError> {
     let mut import = Import::for_restore(disk, options)?;
     reader.for_each_chunk(|number, chunk| import.apply_chunk(number, chunk))?;
     let revision =
         import.start_new_log(reader.header().cluster_id, &node.membership, node.now_ms)?;
+    if let Some(predecessors) = predecessors {
+        import.set_predecessors(predecessors)?;
+    }
     import.finish().map_err(|error| match error {
         ImportError::Storage(error) => RestoreError::Storage(error),
         error => {

@@ -78,6 +78,10 @@ impl Disk for SplitDisk {
         self.log.sync_dir()
     }
 
+    fn probe_store_disk(&self) -> io::Result<()> {
+        self.state.sync_dir()
+    }
+
     /// Returns the free space of the fuller disk, since writes stop when either is full.
     fn free_bytes(&self) -> io::Result<u64> {
         Ok(self.state.free_bytes()?.min(self.log.free_bytes()?))

@@ -137,6 +137,10 @@ impl Disk for EncryptedDisk {
         self.disk.sync_dir()
     }
 
+    fn probe_store_disk(&self) -> io::Result<()> {
+        self.disk.probe_store_disk()
+    }
+
     fn free_bytes(&self) -> io::Result<u64> {
         self.disk.free_bytes()
     }

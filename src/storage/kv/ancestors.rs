@@ -1,5 +1,7 @@
 //! The clusters from which a store was restored or recovered. It may continue their backups.
 
+use bytes::Bytes;
+
 use super::{KvSnapshot, SYSTEM};
 use crate::storage::engine::WriteTxn;
 use crate::storage::error::StorageError;
@@ -9,7 +11,15 @@ use crate::types::ClusterId;
 const KEY: &[u8] = b"restored-from";
 const MAX_BYTES: usize = 16 * size_of::<ClusterId>();
 
+/// The key for the clusters that a recovered store replaces. A restore replaces none. The value is opaque here.
+pub(in crate::storage) const PREDECESSORS: &[u8] = b"recovered-from";
+
 impl KvSnapshot {
+    #[doc(hidden)]
+    pub fn predecessors(&self) -> Result<Option<Bytes>, StorageError> {
+        self.snapshot.get(SYSTEM, PREDECESSORS)
+    }
+
     pub fn ancestors(&self) -> Result<Vec<ClusterId>, StorageError> {
         let stored = self.snapshot.get(SYSTEM, KEY)?.unwrap_or_default();
         Ok(stored.as_chunks().0.iter().map(|id| ClusterId(u128::from_le_bytes(*id))).collect())

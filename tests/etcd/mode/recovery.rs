@@ -234,4 +234,14 @@ async fn forced_cluster_keeps_the_data_and_is_formed_once() {
     assert!(
         all[1].data().join(format!("replaced-{:016x}/conure.db", headers[1].member_id)).exists()
     );
+    // The other member stops, and then refuses to start even without the evidence.
+    for is_successor_running in [true, false] {
+        if !is_successor_running {
+            all[1].kill().await;
+        }
+        let flags = format!("{} --wal-dir=wal", initial_cluster(&all));
+        all[0].spawn(&flags);
+        assert_eq!(all[0].exit_code().await, Some(1));
+        all[0].wait_for_log("was superseded").await;
+    }
 }

@@ -26,6 +26,8 @@ pub enum Kind {
     /// All machines are cut off from each other.
     QuorumLoss,
     SlowDisk,
+    /// A node applies nothing for seconds, while its log works.
+    StalledStore,
     /// Every fsync of all followers is slow, for seconds.
     SlowFollowerDisks,
     /// Reads of clients wait for the disk while the node continues.
@@ -48,7 +50,7 @@ pub enum Kind {
     RemoveAfterFailure,
 }
 
-const KINDS: [(Kind, &str); 32] = [
+const KINDS: [(Kind, &str); 33] = [
     (Kind::Crash, "power_cut"),
     (Kind::CrashAll, "power_cut_of_all"),
     (Kind::CrashInRecovery, "power_cut_in_recovery"),
@@ -65,6 +67,7 @@ const KINDS: [(Kind, &str); 32] = [
     (Kind::LongPause, "leader_hung"),
     (Kind::QuorumLoss, "quorum_lost"),
     (Kind::SlowDisk, "slow_disk"),
+    (Kind::StalledStore, "stalled_store"),
     (Kind::SlowReads, "slow_reads"),
     (Kind::ClockJump, "clock_jump"),
     (Kind::ClockDrift, "clock_drift"),

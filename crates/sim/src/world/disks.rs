@@ -22,6 +22,13 @@ impl World {
         }
     }
 
+    /// Keeps a running node from applying entries for a while. Its log continues, as on a disk of its own.
+    pub fn stall_store(&self, name: &str, until: Instant) {
+        if let Some(running) = self.machines.borrow().get(name).and_then(|it| it.running.as_ref()) {
+            running.node.suspend_store(until);
+        }
+    }
+
     /// Sets the size quota of a running node.
     pub fn set_quota(&self, name: &str, quota_bytes: u64) {
         if let Some(running) = self.machines.borrow().get(name).and_then(|it| it.running.as_ref()) {

@@ -34,6 +34,7 @@ mod snapshot_space;
 mod snapshot_transfer;
 mod stale_reads;
 mod stall;
+mod succession;
 
 use conure_simulation::client as clients;
 use conure_simulation::environment::{options, raft_addr, with_default_timeouts};

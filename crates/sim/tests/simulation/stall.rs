@@ -1,4 +1,4 @@
-//! A leader whose disk stalls transfers leadership.
+//! A leader whose log or store stalls transfers leadership.
 
 use std::time::Duration;
 
@@ -6,7 +6,10 @@ use conure_simulation::client as clients;
 use conure_simulation::world::World;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{NAMES, other_nodes, start_three_nodes};
+use super::{
+    FIVE_NAMES, NAMES, isolate, other_nodes, put_eventually, set_hung, start_three_nodes,
+    start_with_default_timeouts,
+};
 
 /// Twice the longest election timeout, plus an election and one or two check intervals.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(2_500);
@@ -54,4 +57,74 @@ fn leader_with_stalled_disk_transfers_leadership() {
             assert_eq!(value.as_deref(), Some(&b"after"[..]), "seed {seed}");
         });
     }
+}
+
+fn in_seconds(seconds: u64) -> Instant {
+    Instant::now() + Duration::from_secs(seconds)
+}
+
+/// Stalls the store of the leader `n1` for a minute, and returns its successor.
+async fn stall_the_leader(world: &World, names: &[&str]) -> String {
+    start_with_default_timeouts(world, names).await;
+    world.stall_store("n1", in_seconds(60));
+    let _ = tokio::join!(clients::put(world, "n2", "k", b"v", None), sleep(Duration::from_secs(5)));
+    let successor = clients::leader(world, names).await;
+    assert_ne!(successor, "n1");
+    successor
+}
+
+#[test]
+fn leader_with_stalled_store_hands_over_and_does_not_lead_again() {
+    for seed in 0..conure_harness::test_size(4, 16) {
+        World::run(seed, |world| async move {
+            let mut leader = stall_the_leader(&world, &FIVE_NAMES).await;
+            assert!(clients::status(&world, "n1").await.unwrap().not_ready[0].contains("stalled"));
+            let refusal = clients::transfer(&world, &leader, "n1").await.unwrap_err();
+            assert!(refusal.to_string().contains("has stalled"), "{refusal}");
+            for _ in 0..4 {
+                let term = clients::status(&world, "n1").await.unwrap().term;
+                set_hung(&world, &leader, true);
+                sleep(Duration::from_secs(3)).await;
+                set_hung(&world, &leader, false);
+                sleep(Duration::from_secs(2)).await;
+                leader = clients::leader(&world, &FIVE_NAMES).await;
+                assert_ne!(leader, "n1");
+                assert_eq!(clients::status(&world, "n1").await.unwrap().term, term + 1);
+            }
+            sleep(Duration::from_secs(40)).await;
+            clients::transfer(&world, &leader, "n1").await.unwrap();
+            clients::put(&world, "n1", "k", b"v", None).await.unwrap();
+        });
+    }
+}
+
+#[test]
+fn stalled_node_passes_on_entries_that_no_other_survivor_has() {
+    World::run(1, |world| async move {
+        let leader = stall_the_leader(&world, &NAMES).await;
+        let third = other_nodes(&leader)[1];
+        isolate(&world, third, &NAMES);
+        clients::put(&world, &leader, "k", b"last", None).await.unwrap();
+        world.kill(&leader);
+        sleep(Duration::from_secs(3)).await;
+        world.network.heal();
+        put_eventually(&world, third, "other", b"").await;
+        assert_eq!(clients::get(&world, third, "k").await.unwrap().unwrap(), "last");
+        assert!(world.elapsed() < Duration::from_secs(30));
+    });
+}
+
+#[test]
+fn long_entry_on_all_members_is_no_stall() {
+    World::run(1, |world| async move {
+        start_with_default_timeouts(&world, &NAMES).await;
+        let term = clients::status(&world, "n1").await.unwrap().term;
+        for (name, seconds) in [("n1", 30), ("n2", 20), ("n3", 25)] {
+            world.stall_store(name, in_seconds(seconds));
+        }
+        clients::put(&world, "n1", "k", b"v", None).await.unwrap_err();
+        assert_eq!(world.gateway("n2").unwrap().health().await.problems[0].code, "members_busy");
+        sleep(Duration::from_secs(40)).await;
+        assert_eq!(clients::status(&world, "n1").await.unwrap().term, term);
+    });
 }

@@ -8,6 +8,8 @@
 //! A leader whose disk is full refuses puts for the whole cluster ([`crate::actors::space`]). It transfers leadership
 //! only to a voter that has space and has caught up, so leadership does not circulate if all disks are full.
 //!
+//! A store that hangs while the log works is handled by [`super::apply_stall`].
+//!
 //! A disk that is merely slow is not handled, because only an operator knows how slow is too slow. The metrics show it,
 //! and `POST /transfer` moves leadership.
 

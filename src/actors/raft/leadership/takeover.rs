@@ -3,7 +3,7 @@
 //! ```text
 //! 1. Each surviving voter detects that the leader has exited, hangs or is unreachable.
 //! 2. It queries the other voters for whether they see the failure too, and for their last log id.
-//! 3. If a majority agrees, the one with the most up-to-date log campaigns. Free disk space, then the lowest id,
+//! 3. If a majority agrees, the one with the most up-to-date log campaigns. A working disk with space, then the lowest id,
 //!    breaks ties.
 //! 4. A voter grants its vote only if it has detected the failure too.
 //! ```
@@ -198,7 +198,7 @@ async fn choose_successor(
         }
     });
     let mut agreeing: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
-    agreeing.push((last_log_id(context), !reports_full(context), Reverse(metrics_before.id)));
+    agreeing.push((last_log_id(context), !prefers_another(context), Reverse(metrics_before.id)));
     let is_majority = |voters: &std::collections::BTreeSet<NodeId>| {
         agreeing.iter().filter(|(.., Reverse(id))| voters.contains(id)).count() > voters.len() / 2
     };
@@ -206,9 +206,9 @@ async fn choose_successor(
     agreeing.iter().max().filter(|_| is_agreed).map(|(.., Reverse(id))| *id)
 }
 
-/// Returns whether this node's disk is full and the protocol level lets it tell the other voters.
-fn reports_full(context: &Context) -> bool {
-    context.is_full() && context.level() >= CHECK_IN_LEVEL
+/// Returns whether this node's disk is full or its store is stalled, and the protocol level lets it tell the other voters.
+fn prefers_another(context: &Context) -> bool {
+    (context.is_full() || context.peers.stalls.own().is_some()) && context.level() >= CHECK_IN_LEVEL
 }
 
 fn last_log_id(context: &Context) -> Option<LogId> {
@@ -255,7 +255,9 @@ pub async fn handle_failure_query(
     leader: NodeId,
 ) -> Result<Response, RequestError> {
     match context.departures.wait_until_failed(leader, detection_timeout(context)).await {
-        true if reports_full(context) => Ok(Response::GoneAndFull { last: last_log_id(context) }),
+        true if prefers_another(context) => {
+            Ok(Response::GoneAndFull { last: last_log_id(context) })
+        }
         true => Ok(Response::Gone { last: last_log_id(context) }),
         false => Err(leader_not_failed()),
     }

@@ -7,7 +7,8 @@
 //! * [`callers`]: authorization of peer requests;
 //! * [`not_ready`]: reasons outside Raft for which a node does not serve;
 //! * [`removal`]: nodes that must stop participating;
-//! * [`recover`]: recovery from one survivor after a permanent loss of quorum.
+//! * [`recover`]: recovery from one survivor after a permanent loss of quorum;
+//! * `lineage`: the clusters from which this one was recovered.
 
 pub mod admin;
 pub(crate) mod assigned_id;
@@ -15,6 +16,7 @@ pub mod bootstrap;
 pub mod callers;
 pub mod etcd;
 pub mod level;
+pub(crate) mod lineage;
 pub mod not_ready;
 pub mod recover;
 pub mod removal;

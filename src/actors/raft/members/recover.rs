@@ -9,19 +9,21 @@
 //!
 //! The directory is opened as at a normal start, which includes crash recovery. To leave it unmodified, open it through
 //! an [`OverlayDisk`](crate::storage::disk::OverlayDisk). The entries are applied in memory. The state is then restored
-//! like a backup ([`crate::storage::backup::restore`]), into another directory and as a new cluster. If the lost nodes
-//! ever return, they and the recovered node reject each other.
+//! like a backup ([`crate::storage::backup::restore`]), into another directory and as a new cluster. It records the
+//! old cluster as its predecessor, so that the lost nodes stop if they ever return (`membership::succession`).
 
 use std::io::{self, Read};
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 
+use super::lineage::{MAX_PREDECESSORS, Predecessor, stored_predecessors};
 use crate::actors::messages::Member;
 use crate::actors::raft::replay::decode_into;
 use crate::actors::raft::state_machine::stored_membership;
 use crate::actors::raft::types::members;
 use crate::storage::backup::file::Backup;
+use crate::storage::backup::restore::{NewNode, RestoreError, Restored, restore_as_successor};
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
 use crate::storage::identity::{self, Identity, IdentityError, Standing};
@@ -83,6 +85,8 @@ pub struct Survivor {
     /// The members of the lost cluster, as far as this node knows.
     pub members: Vec<Member>,
     state: KvSnapshot,
+    /// The lost cluster, followed by its own predecessors.
+    predecessors: Vec<Predecessor>,
 }
 
 impl Survivor {
@@ -114,7 +118,29 @@ impl Survivor {
             state.applied().ok_or_else(|| RecoverError::Empty { directory: disk.locate("") })?;
         let membership = stored_membership(state.applied_state()?.membership);
         let members = members(&membership.map_err(RecoverError::Entry)?);
-        Ok(Survivor { identity, checkpoint, replayed, last, members, state })
+        let addresses = members.iter().map(|member| member.raft_addr.clone());
+        let mut predecessors = vec![Predecessor {
+            cluster_id: identity.cluster_id,
+            survivor: identity.node_id,
+            revision: state.revision(),
+            addresses: addresses.filter(|address| !address.is_empty()).collect(),
+        }];
+        predecessors.extend(stored_predecessors(&state).map_err(RecoverError::Entry)?);
+        predecessors.truncate(MAX_PREDECESSORS);
+        Ok(Survivor { identity, checkpoint, replayed, last, members, state, predecessors })
+    }
+
+    /// Creates `node` in an empty directory, as the only member of the lost cluster's successor.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`crate::storage::backup::restore::restore`].
+    pub fn recover(self, disk: &Arc<dyn Disk>, node: &NewNode) -> Result<Restored, RestoreError> {
+        // A KVS node has no Raft peers.
+        let predecessors =
+            serde_json::to_vec(&self.predecessors).ok().filter(|_| !self.identity.is_eventual);
+        let backup = self.into_backup(node.now_ms);
+        restore_as_successor(disk, StoreOptions::default(), node, backup, predecessors.as_deref())
     }
 
     /// Returns the recovered state as the bytes of a backup.

@@ -6,7 +6,8 @@
 //! Addresses come from the current membership ([`Peers::remember`]) and from the handshakes of members that have moved
 //! (`addresses.rs`). They are looked up here because openraft keeps a member's client even when its address changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use crate::actors::peer::dial::Dialer;
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
 use crate::actors::peer::link::{Link, LinkError};
 use crate::actors::raft::context::RaftTiming;
+use crate::actors::raft::leadership::apply_stall::Stalls;
 use crate::actors::raft::read::lease::Promises;
 use crate::actors::raft::report::Sources;
 use crate::actors::raft::rpc::{Request, Response};
@@ -59,6 +61,7 @@ pub struct Peers {
     round_trips: Arc<Mutex<RoundTrips>>,
     promises: Arc<Mutex<Promises>>,
     pub(crate) relay_handler: HandlerSlot,
+    pub(crate) stalls: Arc<Stalls>,
     pub(crate) sources: Arc<Sources>,
 }
 
@@ -93,6 +96,7 @@ impl Peers {
             round_trips: Arc::default(),
             promises: Arc::default(),
             relay_handler: Arc::default(),
+            stalls: Arc::default(),
             sources: Arc::default(),
             monitoring_links: Arc::default(),
         }
@@ -135,6 +139,16 @@ impl Peers {
 
     fn monitoring_links(&self) -> MutexGuard<'_, BTreeMap<NodeId, Link>> {
         self.monitoring_links.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the members at whose address a link has found another node since the last call.
+    pub(crate) fn take_misdirected(&self) -> BTreeSet<NodeId> {
+        let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let monitoring_links = self.monitoring_links();
+        let all = links.iter().map(|((id, _), link)| (id, link)).chain(&*monitoring_links);
+        all.filter(|(_, link)| link.state.was_misdirected.swap(false, Ordering::Relaxed))
+            .map(|(id, _)| *id)
+            .collect()
     }
 
     /// Returns the protocol version of the heartbeat connection to a member, or `None` if there is none.

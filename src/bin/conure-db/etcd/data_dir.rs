@@ -26,7 +26,7 @@ use crate::from_etcd::holds_node;
 
 /// Patterns for the names of a node's own files.
 const NODE_FILES: &str = "identity identity.new conure.db conure.db.new incoming-*.db log-*.seg log-*.spare log.part commit \
-    reserve rocks rocks-[0-9]*";
+    reserve recovered superseded rocks rocks-[0-9]*";
 
 /// The directories of a member.
 #[derive(Clone)]

@@ -12,7 +12,7 @@ use conuredb::config::Config;
 use conuredb::env::{Clock, Random};
 use conuredb::os::{OsClock, OsRandom};
 use conuredb::storage::backup::etcd::{fingerprint, import_etcd_for};
-use conuredb::storage::backup::restore::{NewNode, restore};
+use conuredb::storage::backup::restore::NewNode;
 use conuredb::storage::disk::{self, Disk, OverlayDisk};
 use conuredb::storage::encryption::{Keyring, Rekey};
 use conuredb::storage::identity::{Identity, Standing};
@@ -89,10 +89,9 @@ impl Recovery {
             (OsRandom.next_u64(), ClusterId(OsRandom.next_u128()), OsClock.unix_ms());
         let membership = membership_of_one(node_id, &old.name).map_err(Error::other)?;
         let node = NewNode { name: old.name, node_id, cluster_id, membership, now_ms };
-        let restored = self.directory.replace_node(&self.keys, |disk| {
-            restore(disk, StoreOptions::default(), &node, survivor.into_backup(now_ms))
-                .map_err(Error::other)
-        })?;
+        let restored = self
+            .directory
+            .replace_node(&self.keys, |disk| survivor.recover(disk, &node).map_err(Error::other))?;
         log::warn!(
             "left cluster {} for the new cluster {cluster_id}, which begins at revision {}. Writes that the old cluster \
              acknowledged after entry {last} are missing. The old files are in replaced-{node_id:016x}",

@@ -15,6 +15,10 @@ impl Admin {
         self.context.own_id()
     }
 
+    pub(crate) fn cluster_id(&self) -> ClusterId {
+        self.context.identity.borrow().cluster_id
+    }
+
     /// Returns the members according to Raft, or none if it is not running.
     pub(crate) fn members(&self) -> Vec<Member> {
         self.context.members().members

@@ -1,0 +1,54 @@
+//! Succession: a recovered cluster replaces the cluster from which it was recovered, its *predecessor*.
+//!
+//! ```text
+//! confirmation   a recovered node checks once that the predecessor was lost, so that a rehearsal replaces nothing
+//! old_member     a node stops for good when it finds a confirmed successor at the address of one of its members
+//! ```
+//!
+//! No node can tell another to stop. An old member dials the address itself, with the usual handshake, so a copy that
+//! merely advertises a member's address has no effect. docs/design/recovery.md, "Succession", has the reasons.
+
+mod confirmation;
+mod old_member;
+
+use std::sync::Arc;
+
+use futures_util::future::join;
+
+use self::confirmation::Confirmation;
+use self::old_member::SuccessorWatch;
+pub(crate) use self::old_member::refuse_if_superseded;
+use crate::actors::raft::members::admin::Admin;
+use crate::storage::disk::Disk;
+
+/// Both sides of a succession. A node may be on either, or on both after two recoveries.
+pub(super) struct Succession {
+    confirmation: Confirmation,
+    successor_watch: SuccessorWatch,
+}
+
+impl Succession {
+    /// Makes the node refuse requests if it must ask other nodes first. `listed` is its `cluster` setting.
+    pub fn new(admin: Admin, disk: Arc<dyn Disk>, listed: Vec<String>) -> Succession {
+        Succession {
+            confirmation: Confirmation::new(admin.clone(), disk.clone(), listed),
+            successor_watch: SuccessorWatch::new(admin, disk),
+        }
+    }
+
+    /// Runs the checks, and `serve` for as long as they allow. `serve` must end the refusal of requests.
+    pub async fn run(self, serve: impl Future<Output = ()>) {
+        let Succession { mut confirmation, successor_watch } = self;
+        let serving = async {
+            successor_watch.until_checked().await;
+            if confirmation.may_serve().await {
+                join(serve, confirmation.watch()).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = successor_watch.until_superseded() => {}
+            () = serving => {}
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! The recovered node's side of a succession: it confirms that the predecessor was lost, and reports members that still run.
+//!
+//! | At its first start on an address, the predecessor | The node |
+//! |---|---|
+//! | is unreachable, has no quorum, or has restarted without the survivor | is confirmed for good, and serves |
+//! | has kept running | is a rehearsal: it serves, and replaces nothing |
+//! | has kept running, and has a member at this node's address | refuses requests, because they are meant for that cluster |
+//!
+//! A rehearsal remains one until it restarts, even if the predecessor fails meanwhile.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{sleep, timeout};
+
+use crate::actors::membership::TICK;
+use crate::actors::peer::handshake::PeerInfo;
+use crate::actors::raft::members::admin::Admin;
+use crate::actors::raft::members::lineage::{Findings, FoundNode, NotFound, Predecessor};
+use crate::storage::disk::Disk;
+use crate::storage::marker::Marker;
+use crate::types::ClusterId;
+
+/// The longest time for which a newly confirmed node waits for old members to stop, before it serves.
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The interval between searches for old members is this fraction of the uptime, because their addresses may be reused.
+const UPTIME_DIVISOR: u32 = 60;
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_INTERVAL: Duration = Duration::from_secs(600);
+
+pub(super) struct Confirmation {
+    admin: Admin,
+    disk: Arc<dyn Disk>,
+    listed: Vec<String>,
+    /// The cluster whose predecessors are known.
+    cluster_id: ClusterId,
+    predecessors: Vec<Predecessor>,
+    /// Whether requests wait for the confirmation. A node that has joined the recovered cluster always serves.
+    holds_requests: bool,
+}
+
+/// The result of asking the addresses of the old members.
+struct Search {
+    old_members: Vec<FoundNode>,
+    /// The addresses that lead to this node.
+    own_addresses: Vec<String>,
+    was_rejected: bool,
+}
+
+impl Confirmation {
+    pub fn new(admin: Admin, disk: Arc<dyn Disk>, listed: Vec<String>) -> Confirmation {
+        let mut this = Confirmation {
+            admin,
+            disk,
+            listed,
+            cluster_id: ClusterId::NONE,
+            predecessors: Vec::new(),
+            holds_requests: false,
+        };
+        if this.admin.known_members().len() == 1 && this.load() {
+            let reason = "this node was recovered, and is checking that the old cluster is lost";
+            this.admin.refuse_requests(this.cluster_id, reason.into());
+            this.holds_requests = true;
+        }
+        this
+    }
+
+    /// Decides whether a node that was just recovered may serve.
+    pub async fn may_serve(&self) -> bool {
+        if !self.holds_requests {
+            return true;
+        }
+        let search = self.search().await;
+        if self.confirm(&search) {
+            let _ = timeout(
+                STOP_TIMEOUT,
+                join_all(search.old_members.iter().map(|it| self.until_stopped(it))),
+            )
+            .await;
+            return true;
+        }
+        let running = search.describe().join(", ");
+        if !search.has_member_at(&self.own().raft_addr, &self.predecessors) {
+            log::warn!(
+                "this node was recovered from a cluster that has kept running ({running}), so it serves as a rehearsal \
+                 and does not replace that cluster"
+            );
+            return true;
+        }
+        let reason = format!(
+            "this node was recovered from a cluster that has kept its quorum ({running}), and has the address of one \
+             of its members. For a rehearsal, restart this node with other addresses. To replace that cluster, stop \
+             its members and restart this node"
+        );
+        log::error!("refusing all requests: {reason}");
+        self.admin.refuse_requests(self.cluster_id, reason);
+        false
+    }
+
+    /// Confirms the recovery on a node that has joined, and keeps the list of running old members current.
+    pub async fn watch(&mut self) {
+        loop {
+            let has_state = self.admin.context().reader.snapshot().applied().is_some();
+            let is_settled = has_state && !self.admin.members().is_empty();
+            let must_confirm =
+                is_settled && self.cluster_id != self.admin.cluster_id() && self.load();
+            let mut interval = MIN_INTERVAL;
+            if !self.predecessors.is_empty() {
+                let search = self.search().await;
+                if must_confirm {
+                    self.confirm(&search);
+                }
+                if search.old_members.is_empty() {
+                    interval =
+                        (self.admin.uptime() / UPTIME_DIVISOR).clamp(MIN_INTERVAL, MAX_INTERVAL);
+                }
+                self.publish(|findings| findings.running = search.describe());
+            }
+            sleep(interval).await;
+        }
+    }
+
+    /// Reads the predecessors and any earlier confirmation. Returns whether one is still needed.
+    fn load(&mut self) -> bool {
+        (self.cluster_id, self.predecessors) =
+            (self.admin.cluster_id(), self.admin.context().predecessors());
+        self.publish(|findings| *findings = Findings::default());
+        if self.predecessors.is_empty() {
+            return false;
+        }
+        let is_confirmed =
+            Marker::RECOVERED.read(&*self.disk).ok().flatten() == Some(self.marker_text());
+        self.publish(|findings| findings.confirmed_for = is_confirmed.then_some(self.cluster_id));
+        !is_confirmed
+    }
+
+    /// Records that the predecessors were lost, unless the search shows otherwise. Returns whether they were.
+    fn confirm(&self, search: &Search) -> bool {
+        if self.predecessors.iter().any(|predecessor| search.has_kept_running(predecessor)) {
+            return false;
+        }
+        // A node that rejects this one cannot ask it either. With other credentials, the next start must search again.
+        if !search.was_rejected
+            && let Err(error) = Marker::RECOVERED.write(&*self.disk, &self.marker_text())
+        {
+            log::warn!(
+                "failed to record the recovery; the next start will check it again: {error}"
+            );
+        }
+        self.publish(|findings| findings.confirmed_for = Some(self.cluster_id));
+        true
+    }
+
+    async fn search(&self) -> Search {
+        let recorded = self.predecessors.iter().flat_map(|it| &it.addresses);
+        let mut addresses = BTreeSet::from_iter(recorded.chain(&self.listed));
+        for member in self.admin.members().iter().filter(|it| it.node_id != self.admin.own_id()) {
+            addresses.remove(&member.raft_addr);
+        }
+        let results = join_all(addresses.iter().map(|it| self.admin.context().find_node(it))).await;
+        let was_rejected = results.iter().any(|it| matches!(it, Err(NotFound::Rejected)));
+        let mut search =
+            Search { old_members: Vec::new(), own_addresses: Vec::new(), was_rejected };
+        for node in results.into_iter().flatten() {
+            let is_old = self.predecessors.iter().any(|it| it.cluster_id == node.info.cluster_id);
+            let runs_raft = node.lineage.as_ref().is_none_or(|it| !it.members.is_empty());
+            if node.info.node_id == self.admin.own_id() {
+                search.own_addresses.push(node.address);
+            } else if is_old && runs_raft {
+                search.old_members.push(node);
+            }
+        }
+        search
+    }
+
+    async fn until_stopped(&self, old_member: &FoundNode) {
+        while self.admin.fetch_peer_info(&old_member.address).await.is_ok() {
+            sleep(TICK).await;
+        }
+    }
+
+    fn own(&self) -> PeerInfo {
+        (self.admin.context().peers.dialer().info)()
+    }
+
+    fn marker_text(&self) -> String {
+        format!("{} {}", self.cluster_id, self.own().raft_addr)
+    }
+
+    fn publish(&self, change: impl FnOnce(&mut Findings)) {
+        self.admin.context().peers.sources.recovery.send_modify(change);
+    }
+}
+
+impl Search {
+    /// Returns whether the cluster has a quorum, and a member that has run together with the survivor or has outlived
+    /// its membership. A member that gives no lineage is assumed to have done so.
+    fn has_kept_running(&self, predecessor: &Predecessor) -> bool {
+        let nodes =
+            || self.old_members.iter().filter(|it| it.info.cluster_id == predecessor.cluster_id);
+        let running = BTreeSet::from_iter(nodes().map(|node| node.info.node_id));
+        let has_quorum = |node: &FoundNode| {
+            let Some(lineage) = &node.lineage else {
+                return running.len() > predecessor.addresses.len() / 2;
+            };
+            let voters = || lineage.members.iter().filter(|member| member.voter);
+            lineage.has_leader
+                || voters().filter(|it| running.contains(&it.node_id)).count()
+                    > voters().count() / 2
+        };
+        let has_seen_survivor = |node: &FoundNode| {
+            node.lineage.as_ref().is_none_or(|it| !it.unseen.contains(&predecessor.survivor))
+        };
+        nodes().any(has_quorum) && nodes().any(has_seen_survivor)
+    }
+
+    /// Returns whether an old cluster expects a member where this node is. A node may be unable to dial itself, so its
+    /// `advertised` address counts unless an old member responds there.
+    fn has_member_at(&self, advertised: &String, predecessors: &[Predecessor]) -> bool {
+        let is_vacant = self.old_members.iter().all(|node| node.address != *advertised);
+        let is_own = |address: &String| {
+            self.own_addresses.contains(address) || is_vacant && address == advertised
+        };
+        self.old_members.iter().any(|node| match &node.lineage {
+            Some(lineage) => lineage.members.iter().any(|member| is_own(&member.raft_addr)),
+            None => predecessors.iter().flat_map(|it| &it.addresses).any(is_own),
+        })
+    }
+
+    fn describe(&self) -> Vec<String> {
+        self.old_members.iter().map(|it| format!("{} at {}", it.info.name, it.address)).collect()
+    }
+}

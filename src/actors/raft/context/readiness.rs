@@ -1,0 +1,74 @@
+//! The conditions under which a node is ready for clients.
+
+use std::time::Duration;
+
+use super::{Context, non_participation_reason};
+use crate::actors::messages::Member;
+use crate::actors::raft::replication::reachability::MOVED_TO;
+use crate::actors::raft::types::Metrics;
+use crate::storage::identity::Identity;
+
+/// Returns the reasons why this node is not ready, or none.
+pub(super) fn reasons(
+    context: &Context,
+    identity: &Identity,
+    metrics: &Metrics,
+    applied: u64,
+    leader: Option<&Member>,
+) -> Vec<String> {
+    let mut reasons = Vec::new();
+    reasons.extend(non_participation_reason(identity.standing).map(str::to_owned));
+    reasons.extend(context.hindrance.get(identity.cluster_id));
+    reasons.extend(context.peers.stalls.own().map(|why| format!("this node has stalled: {why}")));
+    if let Err(fatal) = &metrics.running_state {
+        reasons.push(format!("Raft stopped: {fatal}"));
+    }
+    if context.raft.load().is_none() && identity.standing.takes_part() {
+        reasons.push("this node is starting or shutting down".to_string());
+    }
+    if !identity.cluster_id.is_some() {
+        reasons.extend(context.reach.refusal());
+    }
+    match leader {
+        None => {
+            reasons.push("no leader is known".to_string());
+            let address = (context.peers.dialer().info)().raft_addr;
+            let recorded = metrics.membership_config.get_node(&identity.node_id);
+            if recorded.is_some_and(|node| node.raft_addr != address) {
+                reasons.push(format!("{MOVED_TO}{address}"));
+            }
+        }
+        Some(leader) if leader.node_id == identity.node_id => {}
+        Some(leader) => reasons.extend(context.reach.not_ready_reason(leader.node_id)),
+    }
+    // A new node whose snapshot predates its join has an outdated membership. If it reported ready, an operator
+    // might consider the cluster healthy and take the next node down.
+    let participates = identity.standing.takes_part() && context.raft.load().is_some();
+    if participates && metrics.membership_config.get_node(&identity.node_id).is_none() {
+        reasons.push("this node has not yet received a membership that includes it".to_string());
+    }
+    let is_too_long = |time: Duration| time > context.timing.contact_timeout();
+    match context.last_contact(metrics) {
+        Some(since_contact) if is_too_long(since_contact) => {
+            reasons.push(format!("no contact with a leader for {} ms", since_contact.as_millis()));
+        }
+        Some(_) if context.staleness_from(metrics).is_none_or(is_too_long) => {
+            reasons.push(describe_lag(metrics, applied));
+        }
+        Some(_) => {}
+        None => reasons.push("no contact with a leader since this node started".to_string()),
+    }
+    if !reasons.is_empty() {
+        reasons.extend(context.full_disk_reason().map(str::to_owned));
+    }
+    reasons
+}
+
+/// Describes why a node that has applied `applied` entries is still stale.
+fn describe_lag(metrics: &Metrics, applied: u64) -> String {
+    let committed_end = metrics.cluster_committed.map_or(0, |id| id.index + 1);
+    match committed_end.saturating_sub(applied) {
+        0 => "the commit index is not known yet".into(),
+        remaining => format!("{remaining} committed entries are not applied yet"),
+    }
+}

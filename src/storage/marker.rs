@@ -1,0 +1,43 @@
+//! Marker files: short texts beside `identity` that record the outcome of a recovery. See docs/FORMAT.md, "Recovery".
+
+use std::io;
+
+use super::disk::Disk;
+
+/// The most that is read of a marker.
+const MAX_BYTES: u64 = 4_096;
+
+/// A marker file.
+#[derive(Clone, Copy)]
+pub struct Marker(&'static str);
+
+impl Marker {
+    /// A recovered cluster has replaced this node's cluster, so the node must not start.
+    pub const SUPERSEDED: Marker = Marker("superseded");
+    /// This node of a recovered cluster has confirmed that the old cluster was lost.
+    pub const RECOVERED: Marker = Marker("recovered");
+
+    pub fn name(self) -> &'static str {
+        self.0
+    }
+
+    /// Returns the text, or `None` if there is no such file.
+    pub fn read(self, disk: &dyn Disk) -> io::Result<Option<String>> {
+        if !disk.list()?.iter().any(|name| name == self.0) {
+            return Ok(None);
+        }
+        let file = disk.open(self.0)?;
+        let mut bytes = vec![0; file.len()?.min(MAX_BYTES) as usize];
+        file.read_at(0, &mut bytes)?;
+        Ok(Some(String::from_utf8_lossy(&bytes).trim_matches(['\n', '\0']).to_owned()))
+    }
+
+    /// Writes the file durably. Its existence is made durable first, since a full disk may have no space for the text.
+    pub fn write(self, disk: &dyn Disk, text: &str) -> io::Result<()> {
+        let file = disk.open(self.0)?;
+        disk.sync_dir()?;
+        file.set_len(0)?;
+        file.write_at(0, format!("{text}\n").as_bytes())?;
+        file.sync_data()
+    }
+}
