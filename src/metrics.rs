@@ -189,6 +189,10 @@ metrics! {
         "tls_expires_seconds",
         "Earliest expiry in this node's certificate chain, in Unix seconds; 0 without TLS"
     ),
+    tls_renew_by_seconds: gauge(
+        "tls_renew_by_seconds",
+        "Time from which the renewal of a certificate in that chain is overdue, in Unix seconds; 0 without TLS"
+    ),
     tls_reload_failures: counter("tls_reload_failures", "Failed TLS certificate reloads"),
     quota_exempt_bytes: gauge_bytes("quota_exempt", "Live bytes that hold idempotency keys, and do not count toward the quota; 0 without a quota"),
     quota_bytes: gauge_bytes("quota", "Limit on conuredb_db_live_bytes minus the exempt bytes; 0 without a quota"),

@@ -233,10 +233,10 @@ groups:
           description: "Slow watchers are disconnected and resume from history. A client that is disconnected repeatedly should read faster or watch fewer keys."
 
       - alert: ConureCertificateEnds
-        expr: conuredb_tls_expires_seconds > 0 and conuredb_tls_expires_seconds - time() < 30 * 86400
+        expr: conuredb_tls_renew_by_seconds > 0 and conuredb_tls_renew_by_seconds - time() < 0
         labels: { severity: warning }
         annotations:
-          summary: "The certificate of {{ $labels.instance }} expires within 30 days"
+          summary: "The certificate of {{ $labels.instance }} is near the end of its lifetime"
           description: "Create a new certificate with `conure-db cert node NAME HOST --force` and put it into tls_dir. The node reloads it without a restart."
 
       - alert: ConureCertificateRefused

@@ -2,11 +2,15 @@
 //!
 //! ```text
 //! cluster    the verdict on a Raft cluster, from a survey of its members (`raft::survey`)
+//! prediction what that cluster would do after a failure (`raft::outlook`)
+//! outsider   the verdict of a node that is no member
 //! replicas   the verdict on an eventually consistent store
 //! problems   the problems that a member's report shows, with their remedies
 //! ```
 
 mod cluster;
+mod outsider;
+mod prediction;
 mod problems;
 mod replicas;
 
@@ -18,9 +22,12 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use super::messages::diagnostics::{Backlog, Diagnostics, StorageState};
+use self::prediction::Prediction;
+use super::messages::diagnostics::{Backlog, Depth, Diagnostics, StorageState};
 use super::messages::replica::Replicas;
 use super::raft::context::Context;
+use super::raft::members::admin::Admin;
+use super::raft::outlook;
 use super::raft::survey::Survey;
 use crate::actors::messages::RequestError;
 use crate::api::health::{ClusterHealth, Verdict};
@@ -31,17 +38,17 @@ use crate::types::{MEMBER_ATTRIBUTES_LEVEL, MemberAttributes, NodeId};
 pub(super) struct NodeDiagnostics {
     context: Arc<Context>,
     is_access_delayed: watch::Receiver<bool>,
-    /// The last result and the time of its completion. Concurrent callers share one survey.
-    last: Mutex<Option<(Instant, ClusterHealth)>>,
+    /// The last result for each [`Depth`], and the time of its completion. Concurrent callers share one survey.
+    last: [Mutex<Option<(Instant, ClusterHealth)>>; 3],
 }
 
 impl NodeDiagnostics {
     pub fn new(context: Arc<Context>, is_access_delayed: watch::Receiver<bool>) -> NodeDiagnostics {
         context.metrics.cluster_health.set(Verdict::Unknown as u64);
-        NodeDiagnostics { context, is_access_delayed, last: Mutex::default() }
+        NodeDiagnostics { context, is_access_delayed, last: Default::default() }
     }
 
-    async fn judge(&self, replicas: Option<Replicas>) -> ClusterHealth {
+    async fn judge(&self, replicas: Option<Replicas>, depth: Depth) -> ClusterHealth {
         let context = &self.context;
         let identity = context.identity.borrow().clone();
         if let Some(replicas) = replicas {
@@ -51,12 +58,16 @@ impl NodeDiagnostics {
             identity.standing == Standing::Removed
                 || survey.members.iter().all(|it| it.node_id != survey.own_id)
         });
-        match survey.await {
-            survey if survey.answers.is_empty() => {
-                cluster::judge_outsider(&identity.name, &context.report().await)
-            }
-            survey => cluster::judge(&identity.name, &survey),
+        let (survey, outlooks) = tokio::join!(biased; survey, outlook::of_members(context, depth));
+        if survey.answers.is_empty() {
+            return outsider::judge(
+                &identity.name,
+                &context.report().await,
+                &Admin::new(context.clone()),
+            )
+            .await;
         }
+        cluster::judge(&identity.name, &survey, &Prediction::new(&survey, outlooks))
     }
 }
 
@@ -87,14 +98,18 @@ impl Diagnostics for NodeDiagnostics {
         self.context.storage_state()
     }
 
-    fn health(self: Arc<Self>, replicas: Option<Replicas>) -> BoxFuture<'static, ClusterHealth> {
+    fn health(
+        self: Arc<Self>,
+        replicas: Option<Replicas>,
+        depth: Depth,
+    ) -> BoxFuture<'static, ClusterHealth> {
         Box::pin(async move {
             let arrived = Instant::now();
-            let mut last = self.last.lock().await;
+            let mut last = self.last[depth as usize].lock().await;
             if let Some((_, health)) = last.as_ref().filter(|(completed, _)| *completed > arrived) {
                 return health.clone();
             }
-            let health = self.judge(replicas).await;
+            let health = self.judge(replicas, depth).await;
             self.context.metrics.cluster_health.set(health.verdict as u64);
             *last = Some((Instant::now(), health.clone()));
             health

@@ -349,6 +349,8 @@ impl Handler<ForeignPeer> for MembershipActor {
             own.is_some() && caller.cluster_id.is_some() && own != caller.cluster_id;
         if is_other_cluster {
             self.foreign_caller.send_replace(Some(caller));
+        } else if !own.is_some() {
+            self.shared.admin.context().peers.sources.foreign_caller.store(Some(Arc::new(caller)));
         }
     }
 }

@@ -37,6 +37,7 @@ use super::messages::{Backups, Gateway};
 use super::peer::{Spawner, TaskOwner};
 use super::raft::actor::RaftActor;
 use super::raft::members::recover::describe_gap;
+use super::raft::report::Sources;
 use super::replica::ReplicaActor;
 use super::scrub::{CurrentLog, ScrubActor};
 use super::space::Space;
@@ -55,6 +56,8 @@ pub use super::membership::autopilot::Rules;
 pub use super::membership::seeds::Seeds;
 pub use super::peer::handshake::Secret;
 pub use super::raft::context::{RaftTiming, USUAL_CHECKPOINT_ENTRIES};
+#[doc(hidden)]
+pub use super::raft::outlook::{NextStart, StartCheck};
 pub use crate::storage::log::LogOptions;
 pub use crate::storage::store::StoreOptions;
 
@@ -165,6 +168,7 @@ pub struct Node {
     replica: Option<Addr<ReplicaActor>>,
     applied: watch::Receiver<u64>,
     current_log: CurrentLog,
+    sources: Arc<Sources>,
     space: Arc<Space>,
     metrics: Arc<Metrics>,
     threads: Threads,

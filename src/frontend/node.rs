@@ -18,6 +18,7 @@ use super::access_control::{self, AuthorizedWrite};
 use super::admission::{MemoryHold, Permit};
 use super::refusal::Refusal;
 use super::{Frontend, trace};
+use crate::actors::messages::diagnostics::Depth;
 use crate::actors::messages::replica::{GetLives, OriginHistory};
 use crate::actors::messages::{
     Backup, Consistency, EtcdFile, GetMembers, GetStatus, Members, Read, ReadView, RequestError,
@@ -208,7 +209,11 @@ pub async fn status(state: &Frontend) -> Result<Status, RequestError> {
 
 /// Returns the health of the cluster, with the notices that only the front end knows.
 pub async fn cluster_health(state: &Frontend) -> ClusterHealth {
-    let mut health = trace::time_node_call(state.gateway.health()).await;
+    cluster_health_at(state, Depth::Current).await
+}
+
+pub(crate) async fn cluster_health_at(state: &Frontend, depth: Depth) -> ClusterHealth {
+    let mut health = trace::time_node_call(state.gateway.health_at(depth)).await;
     let name = &state.options.node_name;
     let mut add_notice = |code, detail, remedy| {
         let mut notice = HealthProblem::new(code, Severity::Notice, detail, remedy);

@@ -34,7 +34,7 @@ use tokio::time::sleep;
 pub use self::configs::no_tls;
 pub use self::files::TlsError;
 pub(crate) use self::files::read_certificates;
-use self::files::{Files, Names};
+use self::files::{Files, Lifetime, Names};
 pub use self::net::TlsNetwork;
 pub use self::socket::Socket;
 #[doc(hidden)]
@@ -50,10 +50,7 @@ use crate::os::OsClock;
 /// The interval at which the files are checked for changes. Certificates are renewed weeks before they expire.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
-const DAY_MS: u64 = 24 * 3_600 * 1_000;
-
-/// The number of days before a certificate's expiry from which a warning is logged daily.
-const EXPIRY_WARNING_DAYS: u64 = 14;
+const DAY_SECONDS: u64 = 86_400;
 
 /// The policy for node certificates that are presented on client ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,20 +128,20 @@ impl Tls {
         // Files are replaced one at a time, so they may be inconsistent for a moment. A single failed check is not
         // reported.
         let mut failures = 0;
-        let mut warned_days = None;
+        let mut last_warning = None;
+        let earliest = |time: fn(&Lifetime) -> u64| {
+            all.iter()
+                .filter_map(|tls| tls.files.load().lifetimes.iter().map(time).min())
+                .min()
+                .unwrap_or(0)
+        };
         loop {
-            let expires_at = self.files.load().expires_at;
-            let expiries = all.iter().map(|tls| tls.files.load().expires_at);
-            metrics.tls_expires_seconds.set(expiries.fold(expires_at, u64::min));
-            let days_left = (expires_at * 1_000).saturating_sub(OsClock.unix_ms()) / DAY_MS;
-            if days_left < EXPIRY_WARNING_DAYS && warned_days != Some(days_left) {
-                warned_days = Some(days_left);
-                log::warn!(
-                    "the certificate chain in {} expires in {days_left} days: renew the certificate of {}, or clients and \
-                     nodes will reject this node",
-                    self.source.display(),
-                    self.files.load().first_to_expire
-                );
+            metrics.tls_renew_by_seconds.set(earliest(|it| it.renew_by));
+            metrics.tls_expires_seconds.set(earliest(|it| it.expires_at));
+            let warning = self.expiry_warning();
+            if warning != last_warning {
+                warning.iter().for_each(|warning| log::warn!("{warning}"));
+                last_warning = warning;
             }
             sleep(RELOAD_INTERVAL).await;
             match self.reload() {
@@ -167,6 +164,24 @@ impl Tls {
                 }
             }
         }
+    }
+
+    /// Returns a warning, which changes daily, if the renewal of a certificate is overdue.
+    fn expiry_warning(&self) -> Option<String> {
+        let (files, now) = (self.files.load(), OsClock.unix_ms() / 1_000);
+        let first =
+            files.lifetimes.iter().filter(|it| it.renew_by < now).min_by_key(|it| it.expires_at)?;
+        let state = match first.expires_at.checked_sub(now).map(|left| left / DAY_SECONDS) {
+            None => "has expired".to_owned(),
+            Some(0) => "expires within a day".to_owned(),
+            Some(1) => "expires in 1 day".to_owned(),
+            Some(days) => format!("expires in {days} days"),
+        };
+        Some(format!(
+            "the certificate chain in {} {state}: renew the certificate of {}, or clients and nodes will reject this node",
+            self.source.display(),
+            first.subject
+        ))
     }
 
     /// Reloads the files if they have changed, and returns whether they had. A new revocation list takes effect even if

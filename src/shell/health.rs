@@ -166,6 +166,18 @@ pub(super) async fn fetch_patiently(client: &Client) -> Result<Option<ClusterHea
     fetch(client).await
 }
 
+/// Like [`fetch_patiently`], with all checks of a restart. Release 0.5 refuses the parameter for those.
+pub(super) async fn fetch_before_restart(
+    client: &Client,
+) -> Result<Option<ClusterHealth>, ClientError> {
+    match client.health_before_restart(client.timeout().max(VERDICT_TIMEOUT)).await {
+        Err(error) if error.problem().is_some_and(|it| matches!(it.status, 400 | 404)) => {
+            fetch_patiently(client).await
+        }
+        result => Ok(Some(result?).filter(|health| !health.summary.is_empty())),
+    }
+}
+
 /// Formats the summary and the problems that are more than notices, as rows of `status`.
 pub(super) fn rows(health: Option<&ClusterHealth>) -> String {
     let Some(health) = health else { return String::new() };
@@ -196,7 +208,9 @@ fn with_health(mut document: Value, health: Option<&ClusterHealth>) -> Value {
 fn absence(health: &ClusterHealth, name: &str) -> Option<String> {
     health.problems_of(name).find_map(|problem| match problem.code.as_str() {
         "member_down" => Some("not reachable".to_owned()),
-        "member_unreachable" => Some(for_terminal_or_script("no response", "no answer").to_owned()),
+        "member_unreachable" | "member_empty" => {
+            Some(for_terminal_or_script("no response", "no answer").to_owned())
+        }
         _ => None,
     })
 }

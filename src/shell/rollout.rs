@@ -1,7 +1,6 @@
 //! Commands for automated rolling changes such as upgrades: removing members, and checking that a sequence of restarts
 //! keeps the quorum.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -14,7 +13,8 @@ use super::output::for_terminal_or_script;
 use super::run::{MEMBER_TIMEOUT, Session};
 use super::top::short_reason;
 use super::{health, print};
-use crate::client::{ClientError, ClusterHealth, Member, Verdict};
+use crate::api::health::{HealthProblem, MemberHealth, UnsafeRestart};
+use crate::client::{ClientError, ClusterHealth, Member, Severity, Verdict};
 
 /// Interval between readiness checks of the voters.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -63,26 +63,20 @@ impl Session {
                     "--order names no member; the members are {names}"
                 )));
             }
-            let health = health::fetch_patiently(&self.client).await?;
-            let voters = members.iter().filter(|member| member.suffrage == "voter");
-            let checks =
-                voters.map(async |it| (it.id.as_str(), self.obstacle(it, health.as_ref()).await));
-            let voters: BTreeMap<&str, Option<String>> =
-                join_all(checks).await.into_iter().collect();
-            match check_order(voters.clone(), health.as_ref(), order) {
-                Ok(()) => {
-                    for name in order.iter().filter(|name| !voters.contains_key(name.as_str())) {
-                        print::note(&format!(
-                            "{name} is not a voter, so restarting it does not affect the quorum"
-                        ));
-                    }
-                    let known = health.iter().flat_map(|it| &it.members);
-                    for member in known.filter(|it| it.voter && it.in_service.is_none()) {
-                        print::note(&format!(
-                            "the disk of {} was not checked, because it runs a release before 0.5",
-                            member.id
-                        ));
-                    }
+            let result = match health::fetch_before_restart(&self.client).await {
+                Ok(health) => {
+                    let health = health.unwrap_or_default();
+                    check_order(&self.complete(health.clone(), &members).await, order)
+                        .map(|()| health)
+                }
+                Err(error) if error.problem().is_some_and(|it| !it.retryable) => {
+                    return Err(error.into());
+                }
+                Err(error) => Err(error.into()),
+            };
+            match result {
+                Ok(health) => {
+                    note_limits(&health, &members, order);
                     return self.print_message(for_terminal_or_script(
                         "OK a rolling restart in this order keeps the quorum",
                         "OK in this order a quorum goes on",
@@ -94,15 +88,32 @@ impl Session {
         }
     }
 
-    /// Returns why a voter is out of service, according to the server's quorum check. A voter of a release before 0.5 is
-    /// asked whether it is ready instead.
-    async fn obstacle(&self, voter: &Member, health: Option<&ClusterHealth>) -> Option<String> {
-        let member = health.iter().flat_map(|it| &it.members).find(|it| it.id == voter.id);
-        if let Some((health, is_in_service)) = health.zip(member.and_then(|it| it.in_service)) {
-            let problem = health.problems_of(&voter.id).next();
-            return (!is_in_service)
-                .then(|| problem.map_or("out of service".into(), |it| it.detail.clone()));
+    /// Asks the voters whether they are ready, as far as the server has not judged them. That is so before release 0.5.
+    async fn complete(&self, mut health: ClusterHealth, members: &[Member]) -> ClusterHealth {
+        health.members.retain(|member| member.in_service.is_some());
+        let is_missing = |it: &&Member| {
+            it.suffrage == "voter" && health.members.iter().all(|known| known.id != it.id)
+        };
+        let checks =
+            members.iter().filter(is_missing).map(async |it| (it, self.obstacle(it).await));
+        for (voter, obstacle) in join_all(checks).await {
+            health.members.push(MemberHealth::new(
+                voter.id.clone(),
+                true,
+                true,
+                Some(obstacle.is_none()),
+            ));
+            if let Some(reason) = obstacle {
+                let mut problem =
+                    HealthProblem::new("member_not_ready", Severity::Warning, reason, "");
+                problem.member = Some(voter.id.clone());
+                health.problems.insert(0, problem);
+            }
         }
+        health
+    }
+
+    async fn obstacle(&self, voter: &Member) -> Option<String> {
         let describe = |error: ClientError| Some(short_reason(&error));
         if voter.http_address.is_empty() {
             let reasons = self.client.not_ready_reasons(&voter.id, MEMBER_TIMEOUT).await;
@@ -112,87 +123,62 @@ impl Session {
     }
 }
 
-/// Checks that each restart leaves a quorum, and then that it leaves one with space for puts.
-fn check_order(
-    mut voters: BTreeMap<&str, Option<String>>,
-    health: Option<&ClusterHealth>,
-    order: &[String],
-) -> Result<(), Failure> {
-    let check = |voters: &BTreeMap<&str, Option<String>>| {
-        let Some(next) = first_unsafe_restart(voters, order) else { return Ok(()) };
-        let down = voters
-            .iter()
-            .filter_map(|(name, why)| Some(format!("{name} is not ready ({})", why.as_ref()?)));
-        Err(Failure::Missed { next: next.to_owned(), down: Vec::from_iter(down).join(", ") })
-    };
-    check(&voters)?;
-    let Some(health) = health else { return Ok(()) };
+fn check_order(health: &ClusterHealth, order: &[String]) -> Result<(), Failure> {
     // Voters that the server cannot see may be the quorum.
-    let is_blind =
-        health.problems.iter().any(|it| it.code == "cut_off" || it.code == "not_a_member");
-    if health.verdict == Verdict::Unknown && is_blind {
-        return Err(Failure::Extra(format!(
+    let is_blind = health.verdict == Verdict::Unknown
+        && health.problems.iter().any(|it| it.code == "cut_off" || it.code == "not_a_member");
+    match health.check_restarts(order) {
+        Err(UnsafeRestart { member, problem: Some(problem), .. }) => Err(Failure::Extra(format!(
+            "restarting {member} is not safe: {}. {}",
+            print::sanitize(&problem.detail),
+            problem.remedy
+        ))),
+        Err(UnsafeRestart { member, .. }) => {
+            let voters = health.members.iter().filter(|it| it.voter);
+            let down = Vec::from_iter(voters.filter_map(|voter| describe_weakness(health, voter)));
+            Err(Failure::Missed { next: member.to_owned(), down: down.join(", ") })
+        }
+        Ok(()) if is_blind => Err(Failure::Extra(format!(
             "cannot check the restarts; ask another member. {}",
             health.summary
-        )));
+        ))),
+        Ok(()) => Ok(()),
     }
-    for (name, why) in &mut voters {
-        if health.problems_of(name).any(|problem| problem.code == "disk_full") {
-            *why = Some(print::DISK_FULL.to_owned());
+}
+
+/// Returns why a voter may not count while another restarts.
+fn describe_weakness(health: &ClusterHealth, voter: &MemberHealth) -> Option<String> {
+    let (name, problems) = (&voter.id, || health.problems_of(&voter.id));
+    let reason = if problems().any(|problem| problem.code == "disk_full") {
+        print::DISK_FULL
+    } else if voter.in_service == Some(false) || voter.dependable == Some(false) {
+        problems().next().map_or("out of service", |problem| &problem.detail)
+    } else {
+        return voter
+            .cannot_reach
+            .first()
+            .map(|other| format!("{name} could not hold an election with {other}"));
+    };
+    Some(format!("{name} is not ready ({reason})"))
+}
+
+/// Says what an approval does not cover.
+fn note_limits(health: &ClusterHealth, members: &[Member], order: &[String]) {
+    for name in order {
+        if !members.iter().any(|it| it.id == *name && it.suffrage == "voter") {
+            print::note(&format!(
+                "{name} is not a voter, so restarting it does not affect the quorum"
+            ));
+        } else if health.members.iter().any(|it| it.id == *name && !it.reachable) {
+            print::note(&format!(
+                "{name} does not respond, so whether it can start was not checked"
+            ));
         }
     }
-    check(&voters)
-}
-
-/// Returns the first node in `order` whose restart would lose the quorum. `voters` maps each voter to the reason why it
-/// is not ready, or to `None` if it is ready. A node that is down counts as ready from its own restart on, since each
-/// restart is assumed to complete before the next one begins.
-fn first_unsafe_restart<'a>(
-    voters: &BTreeMap<&str, Option<String>>,
-    order: &'a [String],
-) -> Option<&'a str> {
-    let healthy = voters.iter().filter(|(_, why)| why.is_none());
-    let mut ready: BTreeSet<&str> = healthy.map(|(name, _)| *name).collect();
-    let mut restarted_voters =
-        order.iter().map(String::as_str).filter(|name| voters.contains_key(name));
-    restarted_voters.find(|name| {
-        let was_down = ready.insert(name);
-        !was_down && ready.len() - 1 <= voters.len() / 2
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::first_unsafe_restart;
-
-    /// The voters are `a`, `b`, … up to `last`; those in `down` are not ready. `order` has one letter per restart.
-    fn unsafe_restart(last: char, down: &str, order: &str) -> Option<String> {
-        let names: Vec<String> = ('a'..=last).map(String::from).collect();
-        let why = |name: &str| down.contains(name).then(|| "refused".to_owned());
-        let voters = names.iter().map(|name| (name.as_str(), why(name))).collect();
-        let order: Vec<String> = order.chars().map(String::from).collect();
-        first_unsafe_restart(&voters, &order).map(str::to_owned)
-    }
-
-    #[test]
-    fn restart_is_safe_while_others_form_quorum() {
-        assert_eq!(unsafe_restart('c', "", "cba"), None);
-        assert_eq!(unsafe_restart('c', "a", "cba").as_deref(), Some("c"));
-        assert_eq!(unsafe_restart('e', "a", "edcba"), None);
-        assert_eq!(unsafe_restart('e', "ab", "edcba").as_deref(), Some("e"));
-        assert_eq!(unsafe_restart('a', "", "a").as_deref(), Some("a"), "it is the only voter");
-    }
-
-    #[test]
-    fn down_node_counts_as_ready_after_its_restart() {
-        assert_eq!(unsafe_restart('c', "c", "cba"), None);
-        assert_eq!(unsafe_restart('c', "bc", "cba"), None);
-        assert_eq!(unsafe_restart('c', "b", "cba").as_deref(), Some("c"));
-    }
-
-    #[test]
-    fn nonvoters_do_not_affect_quorum() {
-        assert_eq!(unsafe_restart('c', "", "edcba"), None);
-        assert_eq!(unsafe_restart('c', "a", "edcba").as_deref(), Some("c"));
+    for member in health.members.iter().filter(|it| it.voter && it.in_service.is_none()) {
+        print::note(&format!(
+            "the disk of {} was not checked, because it runs a release before 0.5",
+            member.id
+        ));
     }
 }

@@ -54,7 +54,8 @@ class Node {
     this.process = spawn("conure-db", this.args, { cwd: this.dir, env: ENV, stdio: ["ignore", log, log] });
     this.exited = once(this.process, "exit");
     fs.closeSync(log);
-    return until(() => this.call("GET", "/livez"));
+    // A node that is still starting says "ok".
+    return until(async () => String(await this.call("GET", "/livez")) === "OK\n");
   }
 
   kill() {

@@ -141,6 +141,15 @@ impl Client {
         self.get_once(server, "/cluster/health", timeout).await?.json()
     }
 
+    /// Like [`Client::cluster_health_of`] for the current server, with all checks of whether members could start again.
+    #[doc(hidden)]
+    pub async fn health_before_restart(
+        &self,
+        timeout: Duration,
+    ) -> Result<ClusterHealth, ClientError> {
+        self.get_once(&self.current_server(), "/cluster/health?restart=true", timeout).await?.json()
+    }
+
     /// Checks that `server` is ready to serve requests. Makes one attempt, which fails after `timeout`.
     ///
     /// # Errors

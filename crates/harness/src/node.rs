@@ -393,14 +393,15 @@ fn supports_flag(path: &Path, flag: &str) -> bool {
     help.contains(flag)
 }
 
-/// Returns whether `/livez` responds with 200 at this HTTP address.
+/// Returns whether `/livez` responds with 200 at this HTTP address. A node that is still starting says `ok`, not `OK`.
 async fn is_live(address: &str) -> bool {
     let probe = async {
         let mut stream = TcpStream::connect(address).await?;
         stream.write_all(b"GET /livez HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").await?;
-        let mut status_line = [0; b"HTTP/1.1 200".len()];
-        stream.read_exact(&mut status_line).await?;
-        io::Result::Ok(&status_line == b"HTTP/1.1 200")
+        let mut response = Vec::new();
+        // The node may reset the connection after its response.
+        let _ = stream.read_to_end(&mut response).await;
+        io::Result::Ok(response.starts_with(b"HTTP/1.1 200") && !response.ends_with(b"ok\n"))
     };
     matches!(tokio::time::timeout(PROBE_TIMEOUT, probe).await, Ok(Ok(true)))
 }

@@ -182,6 +182,11 @@ impl SimNetwork {
     /// Closes all connections between two hosts, and refuses new ones until the links heal.
     pub fn refuse(&self, one: &str, other: &str) {
         self.reset(one, other);
+        self.refuse_new(one, other);
+    }
+
+    /// Like [`Self::refuse`], but keeps the open connections, as a stateful firewall does.
+    pub fn refuse_new(&self, one: &str, other: &str) {
         self.change(|state| {
             state.refused.extend([(one.into(), other.into()), (other.into(), one.into())]);
         });

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::prediction::Prediction;
 use super::problems::{LAG_REMEDY, Problems, Writes, absence_remedy, count};
 use crate::actors::messages::Member;
 use crate::actors::raft::report::Report;
@@ -16,11 +17,18 @@ const MAX_RECENT_ELECTIONS: usize = 5;
 const NOT_ACKNOWLEDGING: &str = "it does not acknowledge the leader";
 
 /// Returns the verdict of the member `name`, which took the survey.
-pub fn judge(name: &str, survey: &Survey) -> ClusterHealth {
-    let mut problems = Problems::default();
-    let writes = judge_split(name, survey, &mut problems)
-        .unwrap_or_else(|| judge_writes(name, survey, &mut problems));
-    let members = survey.members.iter().map(|it| judge_member(it, survey, &mut problems)).collect();
+pub fn judge(name: &str, survey: &Survey, prediction: &Prediction<'_>) -> ClusterHealth {
+    let (mut problems, mut of_members, mut members) =
+        (Problems::default(), Problems::default(), Vec::new());
+    for member in &survey.members {
+        let mut health = judge_member(member, survey, &mut of_members);
+        prediction.judge_member(member, &mut health, &mut of_members);
+        members.push(health);
+    }
+    let writes = judge_split(name, survey, &mut problems).unwrap_or_else(|| {
+        judge_writes(name, survey, prediction.failures_tolerated(&members), &mut problems)
+    });
+    problems.append(of_members);
     add_leader_problems(survey, &mut problems);
     add_differences(survey, &mut problems);
     if let Some((_, report)) = survey.reports().find(|(_, it)| !it.old_members.is_empty()) {
@@ -40,17 +48,6 @@ pub fn judge(name: &str, survey: &Survey) -> ClusterHealth {
     problems.conclude(name, writes, members)
 }
 
-/// Returns the verdict of a node that was removed, has not joined yet, or has lost its member list.
-pub fn judge_outsider(name: &str, report: &Report) -> ClusterHealth {
-    let mut problems = Problems::default();
-    let reason = report.not_ready.first().map_or("it is joining", String::as_str);
-    let remedy = "Ask a member of the cluster. To add this node, run `conuresh join` there.";
-    problems.of(name)("not_a_member", Warning, format!("{name} is not a member: {reason}"), remedy);
-    problems.add_of_member(name, report, Warning);
-    let summary = format!("State unknown: {name} is not a member of a cluster.");
-    problems.conclude(name, Writes::Unknown { summary }, Vec::new())
-}
-
 fn judge_split(name: &str, survey: &Survey, problems: &mut Problems) -> Option<Writes> {
     let reason = survey.report(survey.own_id)?.split.as_ref()?;
     let remedy = "Two clusters cannot be merged. Keep one, and let the nodes of the other join it with empty directories.";
@@ -63,7 +60,12 @@ fn judge_split(name: &str, survey: &Survey, problems: &mut Problems) -> Option<W
     Some(Writes::Fail { summary: format!("Split cluster: {name} refuses all requests.") })
 }
 
-fn judge_writes(name: &str, survey: &Survey, problems: &mut Problems) -> Writes {
+fn judge_writes(
+    name: &str,
+    survey: &Survey,
+    failures_tolerated: usize,
+    problems: &mut Problems,
+) -> Writes {
     let voters = survey.voters();
     let count_of =
         |counts: &dyn Fn(NodeId) -> bool| voters.iter().filter(|id| counts(**id)).count();
@@ -79,16 +81,24 @@ fn judge_writes(name: &str, survey: &Survey, problems: &mut Problems) -> Writes 
     }
     if leader.is_some() && storing >= needed {
         let spacious = count_of(&|id| survey.has_space(id));
-        let failures_tolerated = spacious.saturating_sub(needed);
-        let outlook = match failures_tolerated {
-            0 => "one more failure stops writes".to_owned(),
-            failures => format!("the cluster survives {}", count(failures, "failure")),
+        let is_reduced = failures_tolerated < spacious.saturating_sub(needed);
+        let outlook = match (failures_tolerated, is_reduced) {
+            (0, false) => "so one more failure stops writes".to_owned(),
+            (0, true) => "but one failure can stop writes".to_owned(),
+            (failures, false) => format!("so the cluster survives {}", count(failures, "failure")),
+            (failures, true) => {
+                format!("but the cluster survives only {}", count(failures, "failure"))
+            }
         };
         let space =
             if spacious < storing { format!(", {spacious} with space") } else { String::new() };
         let reason =
-            format!("{storing} of {} in service{space}, so {outlook}.", count(total, "voter"));
+            format!("{storing} of {} in service{space}, {outlook}.", count(total, "voter"));
         return Writes::Commit { failures_tolerated, reason };
+    }
+    let empty = count_of(&|id| matches!(survey.answers.get(&id), Some(Answer::Empty)));
+    if let Some(writes) = problems.add_if_quorum_is_lost(empty, total) {
+        return writes;
     }
     let followed = followed_leader(survey);
     if followed.is_some_and(|leader| survey.has_responded(leader)) {
@@ -124,7 +134,9 @@ fn judge_writes(name: &str, survey: &Survey, problems: &mut Problems) -> Writes 
 /// Returns a leader that a member follows, and that may be running although it gave no report.
 fn followed_leader(survey: &Survey) -> Option<NodeId> {
     let mut leaders = survey.reports().filter_map(|(_, report)| report.leader);
-    leaders.find(|id| !matches!(survey.answers.get(id), Some(Answer::Report(_) | Answer::Down)))
+    leaders.find(|id| {
+        !matches!(survey.answers.get(id), Some(Answer::Report(_) | Answer::Down | Answer::Empty))
+    })
 }
 
 /// Returns whether the voters that gave no report may be part of a working quorum.
@@ -155,6 +167,7 @@ fn judge_member(member: &Member, survey: &Survey, problems: &mut Problems) -> Me
         None => add_absence("member_unstarted", "it was added, but has not started yet"),
         Some(Answer::Down) => add_absence("member_down", "its port refuses connections"),
         Some(Answer::Unreachable(reason)) => add_absence("member_unreachable", reason),
+        Some(Answer::Empty) => problems.add_empty(name),
         // Without a report, only the leader's doubts are certain.
         Some(Answer::OlderRelease) => {
             in_service = in_service.filter(|it| !it && survey.leader().is_some());
@@ -228,6 +241,14 @@ fn add_leader_problems(survey: &Survey, problems: &mut Problems) {
             detail,
             "Set `backup_to` on it, and restart it.",
         );
+    }
+    if let Some(of_leader) = &leadership.backup {
+        for (member, other) in survey.reports() {
+            other
+                .standby_backup
+                .iter()
+                .for_each(|it| problems.add_of_standby(&member.name, it, of_leader));
+        }
     }
     if leadership.recent_elections > MAX_RECENT_ELECTIONS {
         let detail = format!("There were {} elections in ten minutes", leadership.recent_elections);

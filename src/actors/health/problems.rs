@@ -3,11 +3,15 @@
 use crate::actors::raft::report::{Leadership, Report};
 use crate::api::health::Severity::{Critical, Notice, Warning};
 use crate::api::health::{ClusterHealth, HealthProblem, MemberHealth, Severity, Verdict};
-use crate::metrics::BackupState;
+use crate::metrics::{BackupState, BackupStatus};
+
+const HOUR_SECONDS: i64 = 3_600;
+const DAY_SECONDS: i64 = 24 * HOUR_SECONDS;
+
+/// The time before its expiry from which a member of release 0.5 wants a certificate renewed.
+const FIXED_RENEWAL_SECONDS: i64 = 30 * DAY_SECONDS;
 
 // The thresholds that deploy/prometheus/alerts.yml also has are equal.
-const DAY_SECONDS: i64 = 86_400;
-const CERTIFICATE_WARNING_SECONDS: i64 = 30 * DAY_SECONDS;
 const LOW_DISK_BYTES: u64 = 1 << 30;
 const SLOW_FSYNC_MS: u64 = 100;
 
@@ -17,6 +21,8 @@ const LOG_DISK_REMEDY: &str =
     "Check the disk of its log. Do not restart or remove another voter meanwhile.";
 const STORE_DISK_REMEDY: &str =
     "Check the disk of its data directory. Do not restart or remove another voter meanwhile.";
+const RETENTION_REMEDY: &str =
+    "Allow its credentials to delete objects. For a locked bucket, set `backup.retention` to `0s`.";
 pub const LAG_REMEDY: &str = "If it does not catch up, check its disk and its network.";
 
 /// The problems found so far.
@@ -43,6 +49,29 @@ impl Problems {
             problem.member = Some(member.to_owned());
             self.0.push(problem);
         }
+    }
+
+    pub fn append(&mut self, other: Problems) {
+        self.0.extend(other.0);
+    }
+
+    pub fn add_empty(&mut self, name: &str) {
+        let detail = format!("{name} runs with an empty or another data directory");
+        let remedy = "If its volume is not mounted, mount it and restart it. Otherwise it must rejoin, which needs a quorum.";
+        self.of(name)("member_empty", Warning, detail, remedy);
+    }
+
+    /// Adds the loss of the quorum, if the voters that are not empty are no majority.
+    pub fn add_if_quorum_is_lost(&mut self, empty: usize, voters: usize) -> Option<Writes> {
+        if empty == 0 || voters - empty > voters / 2 {
+            return None;
+        }
+        let detail = format!("{empty} of {voters} voters run without their data");
+        let remedy = "If that data is lost for certain, stop the other members, run `conure-db recover` on the most recent \
+            one, and start it on the new directory. In etcd mode, start it once with `--force-new-cluster` instead.";
+        let summary = format!("No quorum: {detail}, and cannot rejoin.");
+        self.add("no_quorum", Critical, detail, remedy);
+        Some(Writes::Fail { summary })
     }
 
     pub fn add_not_ready(&mut self, name: &str, severity: Severity, reason: &str) {
@@ -88,7 +117,7 @@ impl Problems {
                 data directory away and let it rejoin. Otherwise restore a backup.";
             add("corruption", Warning, format!("{name} has corrupt data"), remedy);
         }
-        let remedy = "Renew it, for example with `conure-db cert`, and replace the files. The node reloads them.";
+        let remedy = "Renew it, for example with `conure-db cert node NAME HOST --force`, and replace the files. The node reloads them.";
         match report.certificate_seconds {
             Some(..=0) => add(
                 "certificate_expired",
@@ -96,12 +125,19 @@ impl Problems {
                 format!("A certificate of {name} has expired"),
                 remedy,
             ),
-            Some(seconds @ ..CERTIFICATE_WARNING_SECONDS) => {
-                let days = count(((seconds - 1) / DAY_SECONDS + 1) as usize, "day");
+            Some(seconds)
+                if report.renewal_seconds.unwrap_or(seconds - FIXED_RENEWAL_SECONDS) < 0 =>
+            {
+                let (unit, noun) = if seconds > DAY_SECONDS {
+                    (DAY_SECONDS, "day")
+                } else {
+                    (HOUR_SECONDS, "hour")
+                };
+                let time = count(((seconds - 1) / unit + 1) as usize, noun);
                 add(
                     "certificate_expiring",
                     Warning,
-                    format!("A certificate of {name} expires within {days}"),
+                    format!("A certificate of {name} expires within {time}"),
                     remedy,
                 );
             }
@@ -150,6 +186,14 @@ impl Problems {
             );
         }
         let Some(backup) = &leadership.backup else { return };
+        if let Some(error) = &backup.retention_error {
+            add(
+                "backup_retention_failing",
+                Warning,
+                format!("The backup keeps growing: {error}"),
+                RETENTION_REMEDY,
+            );
+        }
         let cause = match backup.state {
             BackupState::Standby | BackupState::Starting | BackupState::Ok => return,
             BackupState::Shared => "another cluster writes to its location".to_owned(),
@@ -159,6 +203,26 @@ impl Problems {
         };
         let remedy = "Check `backup_to`, its credentials and keys, and that only this cluster uses it; see BACKUP.md.";
         add("backup_failing", Warning, format!("The backup is failing: {cause}"), remedy);
+    }
+
+    /// Adds what would keep a follower from running the backup, unless the leader has the same trouble.
+    pub fn add_of_standby(&mut self, name: &str, backup: &BackupStatus, of_leader: &BackupStatus) {
+        let mut add = self.of(name);
+        if !matches!(of_leader.state, BackupState::Ok) {
+            return;
+        }
+        if let Some(error) = &backup.error {
+            let remedy = "Give it the leader's credentials, keys and mounts, since any voter may become the leader.";
+            add(
+                "backup_standby_failing",
+                Warning,
+                format!("{name} could not run the backup: {error}"),
+                remedy,
+            );
+        } else if let (Some(error), None) = (&backup.retention_error, &of_leader.retention_error) {
+            let detail = format!("{name} could not apply the retention of the backup: {error}");
+            add("backup_retention_failing", Warning, detail, RETENTION_REMEDY);
+        }
     }
 
     /// Derives the verdict. Even if writes commit, a critical problem means that puts are refused.

@@ -21,13 +21,17 @@ const RECENT_SYNC: Duration = Duration::from_millis(50);
 /// The window of the moving average of fsync durations.
 const AVERAGED_SYNCS: u32 = 8;
 
+/// A longer fsync was a stall, and must not dominate the average once that has ended.
+const MAX_SAMPLE: Duration = Duration::from_millis(1_500);
+
 impl LogActor {
     /// Records an fsync that has just completed.
     pub(super) fn note_sync(&mut self, started: Instant) {
         let now = Instant::now();
         self.synced_at = Some(now);
         self.space.log_fsyncs.send_modify(|average| {
-            *average = (*average * (AVERAGED_SYNCS - 1) + (now - started)) / AVERAGED_SYNCS;
+            *average = (*average * (AVERAGED_SYNCS - 1) + (now - started).min(MAX_SAMPLE))
+                / AVERAGED_SYNCS;
         });
     }
 
@@ -61,12 +65,12 @@ impl Handler<SaveCommitted> for LogActor {
 impl Handler<ProbeDisk> for LogActor {
     type Result = io::Result<Duration>;
 
-    fn handle(&mut self, _probe: ProbeDisk, _: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, probe: ProbeDisk, _: &mut Self::Context) -> Self::Result {
         if self.space.state() == SpaceState::Exhausted {
             return Err(io::Error::other("its disk is full, and the reserve is exhausted"));
         }
         if self.synced_at.is_none_or(|at| at.elapsed() > RECENT_SYNC) {
-            let started = Instant::now();
+            let started = self.synced_at.map_or(probe.sent_at, |at| at.max(probe.sent_at));
             match self.writer.sync_committed() {
                 // The log has preallocated space, which this file may lack.
                 Err(error) if is_full(&error) => {}

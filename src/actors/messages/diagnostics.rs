@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use serde::{Deserialize, Serialize};
 
 use super::replica::Replicas;
 use super::{Gateway, RequestError};
@@ -23,6 +24,17 @@ pub(crate) enum Backlog {
     AccessChange,
     /// The node is joining or its data is corrupt, so it does not know whether the cluster has access rules.
     Everything,
+}
+
+/// How much a health check may cost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Depth {
+    /// Members may reuse recent tests of their links and files.
+    Periodic,
+    Current,
+    /// Members also run their key command, and connect with the credentials on their disk.
+    Restart,
 }
 
 /// The state of a node's storage.
@@ -46,14 +58,22 @@ pub(crate) trait Diagnostics: Send + Sync {
     fn election_timeout(&self) -> Duration;
     fn member_attributes(&self)
     -> Option<Result<BTreeMap<NodeId, MemberAttributes>, RequestError>>;
-    fn health(self: Arc<Self>, replicas: Option<Replicas>) -> BoxFuture<'static, ClusterHealth>;
+    fn health(
+        self: Arc<Self>,
+        replicas: Option<Replicas>,
+        depth: Depth,
+    ) -> BoxFuture<'static, ClusterHealth>;
 }
 
 impl Gateway {
     /// Asks all members for their state, and returns the verdict on the cluster.
     pub async fn health(&self) -> ClusterHealth {
+        self.health_at(Depth::Current).await
+    }
+
+    pub(crate) async fn health_at(&self, depth: Depth) -> ClusterHealth {
         match self.read.diagnostics.clone() {
-            Some(node) => node.health(self.replica.clone()).await,
+            Some(node) => node.health(self.replica.clone(), depth).await,
             None => ClusterHealth::default(),
         }
     }

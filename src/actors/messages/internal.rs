@@ -37,6 +37,8 @@ pub(crate) struct SaveCommitted;
 pub(crate) struct ProbeDisk {
     /// Held until the probe ends, so that probes do not accumulate in the mailbox while the disk stalls.
     pub _turn: OwnedMutexGuard<()>,
+    /// The wait for the actor counts too, as it does for a vote.
+    pub sent_at: tokio::time::Instant,
 }
 
 /// To the log actor: discard the log and create an empty one, for a new incarnation of the node.

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::Node;
 use super::arbiters::start_actor;
+use super::{Node, StartCheck};
 use crate::actors::membership::{AdmitWithoutSecret, ListAs};
+use crate::actors::messages::diagnostics::Depth;
 use crate::actors::scrub::ScrubActor;
 use crate::actors::storage::Suspend;
 use crate::actors::storage::quota::SetQuota;
@@ -22,7 +23,7 @@ impl Node {
             while gateway.status.connected() {
                 // No other part of a node notices this problem, so none logs it.
                 let problem = gateway
-                    .health()
+                    .health_at(Depth::Periodic)
                     .await
                     .problems
                     .into_iter()
@@ -35,6 +36,12 @@ impl Node {
                 tokio::time::sleep(HEALTH_INTERVAL).await;
             }
         });
+    }
+
+    /// Sets the check with which the health of the cluster predicts whether this node could start again.
+    #[doc(hidden)]
+    pub fn set_start_check(&self, check: StartCheck) {
+        self.sources.start_check.get_or_init(|| check);
     }
 
     /// Declares that this node's settings demand no credentials of clients. While the cluster has no users either, anyone

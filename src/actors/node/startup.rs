@@ -392,6 +392,7 @@ impl Startup {
             scrub: None,
             replica: None,
             applied: context.applied.clone(),
+            sources: context.peers.sources.clone(),
             current_log: Arc::new(move || context.log.load_full()),
             space: self.space,
             metrics: self.env.metrics,

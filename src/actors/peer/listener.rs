@@ -2,8 +2,8 @@
 //!
 //! The listener holds at most [`MAX_CONNECTIONS`] connections, and limits the duration and size of a handshake. Each
 //! connection may have [`MAX_IN_FLIGHT`] requests and [`MAX_IN_FLIGHT_BYTES`] of payload in progress; at either limit
-//! it is no longer read, and TCP applies backpressure. An unauthenticated connection causes one log line, and a member
-//! that keeps dialing the wrong node one warning per [`REPEAT_AFTER`]. A connection that is idle for [`IDLE_TIMEOUT`]
+//! it is no longer read, and TCP applies backpressure. A host whose connections are refused causes one log line
+//! per reason and [`REPEAT_AFTER`]. A connection that is idle for [`IDLE_TIMEOUT`]
 //! is considered dead, since callers close idle connections much earlier.
 //!
 //! Connections that have not yet proven the secret use a separate pool of [`MAX_HANDSHAKES`] slots. When it is full, a
@@ -15,15 +15,14 @@
 //! delivered.
 
 use std::collections::VecDeque;
-use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::io::BufReader;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::Spawner;
 use super::frame::{self, Frame, FrameError, Kind, Outgoing};
@@ -31,6 +30,8 @@ use super::handshake::{
     self, Caller, HANDSHAKE_TIMEOUT, HandshakeError, PeerInfo, Purpose, Secret,
 };
 use super::net::{Incoming, Listener, Stream, renewed};
+pub use super::refusals::REPEAT_AFTER;
+use super::refusals::Refusals;
 use super::versions::Versions;
 use crate::env::Random;
 use crate::metrics::{InFlight, Metrics};
@@ -58,29 +59,6 @@ pub use self::IDLE_TIMEOUT as SILENCE_LIMIT;
 /// The time that a caller has to replace its connection after a certificate renewal. The connection is then closed,
 /// because the certificate that authenticated it may have been revoked.
 pub const REPLACED_WITHIN: Duration = Duration::from_secs(60);
-
-/// The minimum interval between identical warnings about members that expect a different node. They retry ten times a
-/// second.
-pub const REPEAT_AFTER: Duration = Duration::from_secs(60);
-
-/// The last refusal of a connection that was logged as a warning, and its time.
-#[derive(Default)]
-struct LastRefusal(Mutex<Option<(String, Instant)>>);
-
-impl LastRefusal {
-    /// Returns the log level for a refusal: debug for a recent repeat, otherwise warning.
-    fn level(&self, reason: String) -> log::Level {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_repeat = last
-            .as_ref()
-            .is_some_and(|(logged, at)| *logged == reason && at.elapsed() < REPEAT_AFTER);
-        if is_repeat {
-            return log::Level::Debug;
-        }
-        *last = Some((reason, Instant::now()));
-        log::Level::Warn
-    }
-}
 
 /// A request handler. It receives the caller's identity, the connection's purpose, which restricts the allowed
 /// requests, and the payload.
@@ -114,7 +92,7 @@ impl PeerServer {
         // Handshakes in progress, oldest first. Dropping a sender aborts its handshake.
         let mut handshakes: VecDeque<oneshot::Sender<()>> = VecDeque::new();
         let mut is_full = false;
-        let last_refusal = Arc::new(LastRefusal::default());
+        let refusals = Arc::new(Refusals::default());
         loop {
             let incoming = match listener.accept().await {
                 Ok(accepted) => accepted,
@@ -142,8 +120,8 @@ impl PeerServer {
             let (evict, evicted) = oneshot::channel();
             handshakes.push_back(evict);
             let (server, permits) = (self.clone(), permits.clone());
-            let last_refusal = last_refusal.clone();
-            self.spawner.spawn(server.serve_connection(incoming, evicted, permits, last_refusal));
+            let refusals = refusals.clone();
+            self.spawner.spawn(server.serve_connection(incoming, evicted, permits, refusals));
         }
     }
 
@@ -152,7 +130,7 @@ impl PeerServer {
         Incoming { from, opening }: Incoming,
         evicted: oneshot::Receiver<()>,
         permits: Arc<Semaphore>,
-        last_refusal: Arc<LastRefusal>,
+        refusals: Arc<Refusals>,
     ) {
         let own = self.info.borrow_and_update().clone();
         // Read the incarnation before the handshake, so that a reset during it closes the connection.
@@ -180,25 +158,16 @@ impl PeerServer {
             Err(error) => {
                 let level = match error {
                     // A member that was added before it started is dialed under an id that it does not have yet.
-                    HandshakeError::Astray { .. } if !has_cluster => {
-                        last_refusal.level(error.to_string()).max(log::Level::Info)
-                    }
-                    HandshakeError::Astray { .. } => last_refusal.level(error.to_string()),
+                    HandshakeError::Astray { .. } if !has_cluster => log::Level::Info,
                     // Closed without data: a port probe by a follower or a monitoring system.
                     HandshakeError::Frame(FrameError::Closed) => log::Level::Debug,
                     // Callers give up while this node hangs. One whose secret differs reports that itself.
                     HandshakeError::LeftBeforeProof if self.secret.present().is_empty() => {
                         log::Level::Debug
                     }
-                    // A caller that does not trust this node's certificate retries continuously.
-                    HandshakeError::Frame(FrameError::Io(ref io_error))
-                        if io_error.kind() == io::ErrorKind::UnexpectedEof =>
-                    {
-                        last_refusal.level(error.to_string())
-                    }
                     _ => log::Level::Warn,
                 };
-                log::log!(level, "refused peer connection from {from}: {error}");
+                refusals.log(level, &from, &error.to_string());
                 if let HandshakeError::Astray { caller, .. } = error {
                     (self.astray)(*caller);
                 }
@@ -206,9 +175,8 @@ impl PeerServer {
             }
         };
         let Ok(_permit) = permits.try_acquire_owned() else {
-            log::warn!(
-                "refused peer connection from {from}: the limit of {MAX_CONNECTIONS} connections is reached"
-            );
+            let reason = format!("the limit of {MAX_CONNECTIONS} connections is reached");
+            refusals.log(log::Level::Warn, &from, &reason);
             return;
         };
         if purpose != Purpose::Introduction {
@@ -322,18 +290,3 @@ impl PeerServer {
 // An alias for compatibility with release 0.1.
 #[doc(hidden)]
 pub use PeerServer as Answerer;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn repeated_refusal_warns_once_a_minute() {
-        let last = LastRefusal::default();
-        let level = |reason: &str| last.level(reason.to_owned());
-        assert_eq!([level("one"), level("one")], [log::Level::Warn, log::Level::Debug]);
-        assert_eq!([level("other"), level("other")], [log::Level::Warn, log::Level::Debug]);
-        tokio::time::advance(REPEAT_AFTER).await;
-        assert_eq!([level("other"), level("other")], [log::Level::Warn, log::Level::Debug]);
-    }
-}

@@ -25,6 +25,7 @@ pub mod link;
 #[doc(hidden)]
 pub mod listener;
 pub mod net;
+mod refusals;
 mod secret;
 #[doc(hidden)]
 pub mod versions;

@@ -17,6 +17,7 @@
 //! * [`replication`]: the links that carry those RPCs;
 //! * `relay`: requests about one node that another member passes on;
 //! * `report` and `survey`: each member's report on itself, and the quorum check;
+//! * `outlook`: whether a member could open new connections, and start again;
 //! * [`monitor`]: metrics and checkpoint scheduling;
 //! * [`timing`]: the log clock, expiry and history retention;
 //! * `leadership`: leadership transfer and failover;
@@ -38,6 +39,7 @@ mod leadership;
 pub mod log_store;
 pub mod members;
 pub mod monitor;
+pub(super) mod outlook;
 mod pinned;
 #[cfg(feature = "planted-bugs")]
 mod planted;

@@ -6,7 +6,11 @@
 
 use std::io;
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
 
 use super::batching::propose::RaftHandle;
 use super::context::Context;
@@ -22,6 +26,10 @@ use crate::storage::log::{Log, LogEntry};
 
 /// The bytes of entries that are applied in one commit.
 const BATCH_BYTES: u64 = 1 << 20;
+
+/// The interval between log lines about the progress. It doubles up to the maximum.
+const FIRST_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Applies the entries that are known to be committed, and records what remains. A failure stops the node, as it would
 /// under Raft.
@@ -65,10 +73,8 @@ async fn replay(context: &Context, log: &Log) -> io::Result<Backlog> {
         return Ok(Backlog::Everything);
     }
     let start = context.reader.snapshot().applied().map_or(0, |id| id.index + 1);
-    let mut known = start..committed_end(log).unwrap_or(0).max(start);
-    while let Some(entries) = next_batch(log, &mut known)? {
-        context.storage.send(Apply { life: 0, entries }).await.map_err(io::Error::other)??;
-    }
+    let known = start..committed_end(log).unwrap_or(0).max(start);
+    apply(context, log, known.clone()).await?;
     let mut rest = known.end..log.state().next_index().unwrap_or(0);
     let is_complete = rest.is_empty() && log.committed().is_none_or(|id| id.index < known.end);
     let (state, own) = (context.reader.snapshot(), context.own_id());
@@ -88,6 +94,32 @@ async fn replay(context: &Context, log: &Log) -> io::Result<Backlog> {
         (true, false) => Backlog::Entries,
         (true, true) => Backlog::Nothing,
     })
+}
+
+/// Applies a range of entries, and logs the progress.
+async fn apply(context: &Context, log: &Log, mut range: Range<u64>) -> io::Result<()> {
+    let (first, total, started) = (range.start, range.end - range.start, Instant::now());
+    if total == 0 {
+        return Ok(());
+    }
+    log::info!("replaying {total} log entries");
+    let applying = async {
+        while let Some(entries) = next_batch(log, &mut range)? {
+            context.storage.send(Apply { life: 0, entries }).await.map_err(io::Error::other)??;
+        }
+        io::Result::Ok(())
+    };
+    let (mut applying, mut interval) = (pin!(applying), FIRST_PROGRESS_INTERVAL);
+    loop {
+        if let Ok(result) = timeout(interval, &mut applying).await {
+            return result.inspect(|()| {
+                log::info!("replayed {total} log entries in {:.1?}", started.elapsed())
+            });
+        }
+        let done = context.applied.borrow().saturating_sub(first);
+        log::info!("replaying the log: {done} of {total} entries are applied");
+        interval = MAX_PROGRESS_INTERVAL.min(2 * interval);
+    }
 }
 
 /// Returns the index after the last entry of the log that is known to be committed.

@@ -13,11 +13,13 @@ use tokio::time::{Instant, timeout};
 use super::context::Context;
 use super::members::admin::{Admin, Peer};
 use super::members::lineage::Findings;
+use super::outlook::{Outlook, StartCheck};
 use super::read::wait_applied;
 use crate::actors::messages::diagnostics::StorageState;
 use crate::actors::messages::internal::ProbeDisk;
+use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::storage::ProbeStoreDisk;
-use crate::metrics::BackupStatus;
+use crate::metrics::{BackupState, BackupStatus};
 use crate::types::{AlarmKind, NodeId};
 
 /// The time within which a disk must complete an fsync, and a leader must apply what is committed.
@@ -60,9 +62,13 @@ pub(crate) struct Report {
     pub old_members: Vec<String>,
     pub is_corrupt: bool,
     pub backup_location: Option<String>,
+    /// The state of its backup while it does not lead.
+    pub standby_backup: Option<BackupStatus>,
     pub key_id: Option<String>,
     /// The time left by its own clock. Negative once a certificate has expired.
     pub certificate_seconds: Option<i64>,
+    /// The same until a renewal is overdue. Release 0.5 does not report it.
+    pub renewal_seconds: Option<i64>,
 }
 
 /// The part of a report that only a leader knows, or that matters only there.
@@ -70,6 +76,8 @@ pub(crate) struct Report {
 #[serde(default)]
 pub(crate) struct Leadership {
     pub voters: BTreeSet<NodeId>,
+    /// Whether the voters are being changed, so that two majorities are needed.
+    pub is_joint: bool,
     /// The members that have acknowledged it recently, each with the number of committed entries that it lacks.
     pub lags: BTreeMap<NodeId, Option<u64>>,
     /// Whether it applies what is committed.
@@ -88,6 +96,11 @@ pub(crate) struct Sources {
     pub backup_location: OnceLock<String>,
     pub key_id: OnceLock<String>,
     pub recovery: watch::Sender<Findings>,
+    pub start_check: OnceLock<StartCheck>,
+    /// The last member of a cluster that dialed this node while it belonged to none.
+    pub foreign_caller: ArcSwapOption<PeerInfo>,
+    /// The last outlook, and the time of its completion.
+    pub(super) outlook: tokio::sync::Mutex<Option<(Instant, Outlook)>>,
     backup: ArcSwapOption<BackupStatus>,
     probe_turn: Arc<tokio::sync::Mutex<()>>,
     store_probe_turn: Arc<tokio::sync::Mutex<()>>,
@@ -110,7 +123,7 @@ impl Sources {
     async fn probe_disk(&self, mut fsyncs: watch::Receiver<Duration>) -> Result<Duration, String> {
         let requested = async {
             let _turn = self.probe_turn.clone().lock_owned().await;
-            self.log.get()?.send(ProbeDisk { _turn }).await.ok()
+            self.log.get()?.send(ProbeDisk { _turn, sent_at: Instant::now() }).await.ok()
         };
         let probe = async {
             tokio::select! {
@@ -170,7 +183,8 @@ impl Context {
             tokio::join!(biased; probe, self.probe_store_disk(), self.report_as_leader());
         let (status, stall) = (self.status(), self.peers.stalls.own());
         let (quota, cluster_id) = (&self.space.quota, self.identity.borrow().cluster_id);
-        let expiry = Some(self.metrics.tls_expires_seconds.get()).filter(|seconds| *seconds > 0);
+        let seconds_until =
+            |at: u64| (at > 0).then(|| at as i64 - (self.clock.unix_ms() / 1_000) as i64);
         Report {
             release: env!("CARGO_PKG_VERSION").into(),
             participates: self.raft().is_ok(),
@@ -193,8 +207,15 @@ impl Context {
             old_members: sources.recovery.borrow().running.clone(),
             is_corrupt: self.is_damaged(),
             backup_location: sources.backup_location.get().cloned(),
+            standby_backup: sources
+                .backup
+                .load()
+                .as_deref()
+                .filter(|it| matches!(it.state, BackupState::Standby))
+                .cloned(),
             key_id: sources.key_id.get().cloned(),
-            certificate_seconds: expiry.map(|at| at as i64 - (self.clock.unix_ms() / 1_000) as i64),
+            certificate_seconds: seconds_until(self.metrics.tls_expires_seconds.get()),
+            renewal_seconds: seconds_until(self.metrics.tls_renew_by_seconds.get()),
         }
     }
 
@@ -208,6 +229,7 @@ impl Context {
         let sources = &self.peers.sources;
         let leadership = Leadership {
             voters: peers.iter().filter(|it| it.member.voter).map(|it| it.member.node_id).collect(),
+            is_joint: admin.is_joint(),
             lags: peers.iter().filter(acknowledges).map(|it| (it.member.node_id, it.lag)).collect(),
             completes_writes: applied.is_ok(),
             quorum_lacks_space: self.space.peer_disks.quorum_lacks_space(),

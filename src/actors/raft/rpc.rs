@@ -14,6 +14,7 @@ use openraft::raft::{
 use serde::{Deserialize, Serialize};
 
 use super::types::{ENVELOPE_BYTES, SnapshotMeta, TypeConfig, Vote, expected_bytes};
+use crate::actors::messages::diagnostics::Depth;
 use crate::actors::messages::entry::ProposalId;
 use crate::actors::messages::relay::NodeRequest;
 use crate::actors::messages::{Join, Members, Remove, RequestError, Trace, Transfer};
@@ -136,6 +137,8 @@ pub enum Request {
     AskApplied {
         is_stalled: bool,
     },
+    /// Asks whether the node could connect to the voters, and start again. From protocol version 11 on.
+    Outlook(Depth),
 }
 
 /// The response to the corresponding [`Request`].
@@ -202,6 +205,8 @@ pub enum Response {
     Applied {
         end: u64,
     },
+    /// The node's outlook, in JSON.
+    Outlook(String),
 }
 
 /// The result of a membership query.

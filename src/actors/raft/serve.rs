@@ -22,7 +22,7 @@ use super::replication::transfer;
 use super::rpc::{MemberStanding, Request, Response};
 use super::tracker::ProposalTag;
 use super::types::TypeConfig;
-use super::{check_in, relay, write};
+use super::{check_in, outlook, relay, write};
 use crate::actors::messages::{Join, Remove, RequestError, Transfer, Write};
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
 use crate::actors::peer::listener::Serve;
@@ -180,6 +180,9 @@ impl PeerService {
             }
             Request::Relayed(request) => relay::serve(&self.context, request).await,
             Request::Report => to_json(&self.context.report().await).map(Response::Report),
+            Request::Outlook(depth) => {
+                to_json(&outlook::own(&self.context, depth).await).map(Response::Outlook)
+            }
             Request::Lineage => to_json(&self.context.lineage()).map(Response::Lineage),
             Request::Join(join) => {
                 let timeout = join.timeout.min(MAX_REQUEST_TIMEOUT);

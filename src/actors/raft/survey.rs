@@ -19,7 +19,7 @@ use super::report::{Leadership, PROBE_TIMEOUT, Report};
 use super::rpc::{Request, Response};
 use crate::actors::messages::Member;
 use crate::actors::peer::dial::DialError;
-use crate::actors::peer::handshake::Purpose;
+use crate::actors::peer::handshake::{PeerInfo, Purpose};
 use crate::types::{Level, NodeId};
 
 /// The protocol version that introduced [`Request::Report`].
@@ -27,7 +27,7 @@ const REPORT_VERSION: Level = 10;
 
 /// The timeout of a survey, in addition to the round trips of a new TLS connection and one request.
 pub(crate) const TIMEOUT: Duration = PROBE_TIMEOUT.saturating_add(Duration::from_millis(500));
-const ROUND_TRIPS: u32 = 5;
+pub(super) const ROUND_TRIPS: u32 = 5;
 
 /// The lag, in entries, up to which a member has caught up. Replicating that many takes only a moment.
 pub(crate) const MAX_LAG: u64 = 64;
@@ -39,6 +39,8 @@ pub(crate) enum Answer {
     OlderRelease,
     /// Its port refuses connections.
     Down,
+    /// It runs at its address, but without its data.
+    Empty,
     /// It hangs, is cut off from this node, or rejects it, for this reason.
     Unreachable(String),
 }
@@ -119,6 +121,12 @@ pub(crate) fn is_majority(voters: &BTreeSet<NodeId>, counts: impl Fn(NodeId) -> 
     voters.iter().filter(|voter| counts(**voter)).count() > voters.len() / 2
 }
 
+/// Returns whether the node at the address of `member` is a new incarnation of it. With another name, it may merely have
+/// taken the address of a member that has moved.
+pub(crate) fn has_lost_its_data(member: &Member, found: &PeerInfo) -> bool {
+    found.node_id != member.node_id && found.name == member.name
+}
+
 async fn ask_member(context: &Arc<Context>, member: Member) -> (NodeId, Answer) {
     let node_id = member.node_id;
     if node_id == context.own_id() {
@@ -149,6 +157,7 @@ async fn ask_peer(context: &Context, member: &Member, limit: Duration) -> Answer
     }
     // A new connection shows the member's version, or why it cannot be reached.
     match context.peers.dialer().dial(link.address(), Purpose::Introduction).await {
+        Ok(dialed) if has_lost_its_data(member, &dialed.info) => Answer::Empty,
         Ok(dialed) if dialed.info.node_id != member.node_id => {
             Answer::Unreachable("the node at its address has another data directory".into())
         }

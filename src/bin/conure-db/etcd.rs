@@ -37,11 +37,11 @@ mod wal;
 
 use std::ffi::OsString;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use conuredb::actors::node::Protection;
+use conuredb::actors::node::{NextStart, Protection, StartCheck};
 use conuredb::actors::peer::net::Network;
 use conuredb::config::Config;
 use conuredb::etcd::{Policy, VERSION};
@@ -58,9 +58,11 @@ use self::stamp::Stamp;
 use self::topology::Topology;
 use self::values::Values;
 use crate::listen::Listeners;
+use crate::options::peer_secret;
 use crate::preparation::answering_probes;
 use crate::running::{NodeSetup, RunningNode};
 use crate::serve::{self, Directories};
+use crate::start_check;
 
 /// The binary name that implies the subcommand.
 const NAME: &str = "etcd";
@@ -101,15 +103,37 @@ pub fn run(args: &Args) -> ExitCode {
         let own = env!("CARGO_PKG_VERSION");
         return service::print(&format!("etcd Version: {VERSION}\nConureDB Version: {own}\n"));
     }
-    match Member::configure(&args.words) {
+    let configured = read_values(&args.words).and_then(|values| {
+        let (mut config, member) = Member::configure(&values)?;
+        service::redirect_log(&values, &mut config.warnings)?;
+        Ok((config, member))
+    });
+    match configured {
         Ok((config, member)) => serve::run_with_logger(config, async |config, log, protection| {
-            member.serve(config, log, protection).await
+            let (words, file) = (args.words.clone(), member.config_file.as_deref());
+            let check =
+                start_check::new(&config, file, &protection.keys, move || next_start(&words));
+            member.serve(config, log, protection, check).await
         }),
         Err(reason) => {
             eprintln!("{NAME}: {reason}");
             ExitCode::from(2)
         }
     }
+}
+
+fn read_values(words: &[String]) -> Result<Values, String> {
+    let lossy = |text: OsString| text.to_string_lossy().into_owned();
+    Values::read(words, std::env::vars_os().map(|(name, value)| (lossy(name), lossy(value))))
+}
+
+fn next_start(words: &[String]) -> Result<(Config, NextStart), String> {
+    let (config, member) = Member::configure(&read_values(words)?)?;
+    let Certificates { peer, is_mixed, .. } = member.certificates;
+    let mut next =
+        NextStart::new(peer_secret(&config), serve::peer_network(peer.as_ref(), is_mixed));
+    next.drops_other_members = member.forces_new_cluster;
+    Ok((config, next))
 }
 
 /// The part of the configuration that a node's settings cannot express.
@@ -123,15 +147,13 @@ struct Member {
     policy: Policy,
     kept_revisions: Option<u64>,
     ineffective_flags: Vec<String>,
+    config_file: Option<PathBuf>,
 }
 
 impl Member {
-    fn configure(words: &[String]) -> Result<(Config, Member), String> {
-        let lossy = |text: OsString| text.to_string_lossy().into_owned();
-        let environment = std::env::vars_os().map(|(name, value)| (lossy(name), lossy(value)));
-        let values = Values::read(words, environment)?;
-        let mut config = settings::config(&values)?;
-        let policy = settings::policy(&values, &mut config)?;
+    fn configure(values: &Values) -> Result<(Config, Member), String> {
+        let mut config = settings::config(values)?;
+        let policy = settings::policy(values, &mut config)?;
         let (directory, is_forced) = (DataDir::of(&config), values.is_on("force-new-cluster"));
         let mut restored = Restored::find(&directory, &config.node_id)?;
         let identity = directory.identity();
@@ -146,7 +168,7 @@ impl Member {
             Some(_) => {}
         }
         let has_cluster = identity.as_ref().is_some_and(|it| it.cluster_id.is_some());
-        let topology = Topology::read(&values, &config, has_cluster, restored.as_ref())?;
+        let topology = Topology::read(values, &config, has_cluster, restored.as_ref())?;
         let known_name =
             identity.map(|it| it.name).or(restored.as_ref().map(|it| it.own().name.clone()));
         config.node_id = known_name.unwrap_or(config.node_id);
@@ -154,8 +176,9 @@ impl Member {
             config.warnings.push("--force-new-cluster drops all other members at every start; remove it before you add any".into());
         }
         let member = Member {
-            kept_revisions: settings::kept_revisions(&values)?,
-            certificates: Certificates::load(&values, &topology, &mut config)?,
+            kept_revisions: settings::kept_revisions(values)?,
+            certificates: Certificates::load(values, &topology, &mut config)?,
+            config_file: values.config_file.clone(),
             ineffective_flags: values.ineffective(),
             restored: restored.filter(|_| !directory.holds_node()),
             forces_new_cluster: is_forced && has_cluster,
@@ -164,7 +187,6 @@ impl Member {
             topology,
         };
         member.topology.apply(&mut config);
-        service::redirect_log(&values, &mut config.warnings)?;
         Ok((config, member))
     }
 
@@ -173,6 +195,7 @@ impl Member {
         mut config: Config,
         log: LogSwitch,
         protection: Protection,
+        start_check: Option<StartCheck>,
     ) -> Result<(), String> {
         if !self.ineffective_flags.is_empty() {
             log::info!(
@@ -196,6 +219,7 @@ impl Member {
             disk: Directories::check(&config, false)?.open()?,
             log,
             protection,
+            start_check,
             tls: None,
             eventual: None,
             companion_disk: None,
@@ -238,12 +262,12 @@ impl Member {
                 only.url = self.topology.peer_url.clone();
             }
             let work = recovery.restore(restored, config, network);
-            answering_probes(&ports::for_probes(listeners)?, reason, work)
+            answering_probes(&listeners.for_probes()?, reason, work)
                 .await?
                 .map_err(|error| context("cannot start on the restored snapshot", error))?;
         } else if self.forces_new_cluster {
             let work = tokio::task::spawn_blocking(|| recovery.force_new_cluster());
-            answering_probes(&ports::for_probes(listeners)?, reason, work)
+            answering_probes(&listeners.for_probes()?, reason, work)
                 .await??
                 .map_err(|error| context("--force-new-cluster failed", error))?;
         }

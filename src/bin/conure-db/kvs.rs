@@ -19,7 +19,7 @@ use crate::{directory_checks, serve};
 const NAME: &str = "kvs";
 
 /// The log filter for the level `info`. It hides the fact that the node is internally a single-node Raft cluster.
-const INFO_FILTER: &str = "info,conuredb::actors::raft=warn,conuredb::actors::node=warn,conuredb::actors::node::open=info";
+const INFO_FILTER: &str = "info,conuredb::actors::raft=warn,conuredb::actors::raft::replay=info,conuredb::actors::node=warn,conuredb::actors::node::open=info";
 
 /// Run an eventually consistent node compatible with KVS, another key-value store: same configuration file and API
 ///

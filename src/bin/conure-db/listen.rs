@@ -1,5 +1,6 @@
 //! The client listeners of a node: their sockets, their certificates, and warnings about their exposure.
 
+use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +38,17 @@ pub struct EtcdApi {
 }
 
 impl Listeners {
+    /// Returns copies of all client sockets, for the time before the node starts.
+    pub fn for_probes(&self) -> io::Result<Vec<Socket>> {
+        let etcd = self.etcd.iter().flat_map(|(sockets, api)| {
+            sockets.iter().map(|(socket, port)| {
+                (socket, api.tls.clone().filter(|_| port.is_tls == Some(true)))
+            })
+        });
+        let all = self.http.iter().map(|it| (&it.listener, it.tls.clone())).chain(etcd);
+        all.map(|(socket, tls)| Ok(Socket { listener: socket.try_clone()?, tls })).collect()
+    }
+
     /// Serves the whole HTTP API on a single socket.
     pub fn only(listener: TcpListener, tls: Option<&Arc<Tls>>) -> Listeners {
         Listeners {

@@ -5,6 +5,7 @@
 //! running           starts and stops a node and its servers
 //! keys              loads the encryption keys
 //! preparation       answers probes during long work before a node starts
+//! start_check       checks that a running node could start again
 //! listen            binds the client ports of a node
 //! etcd_port         keeps the etcd port open only while the node is a cluster member
 //! directory_checks  refuses to start a node on the wrong kind of data directory
@@ -54,6 +55,7 @@ mod recover;
 mod replica_restore;
 mod running;
 mod serve;
+mod start_check;
 mod workers;
 
 use std::process::ExitCode;

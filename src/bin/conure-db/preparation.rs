@@ -2,7 +2,8 @@
 //! restart the process.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use actix_web::dev::Server;
 use actix_web::{App, HttpResponse, HttpServer, web};
@@ -10,9 +11,45 @@ use conuredb::http::Socket;
 use conuredb::storage::disk::Disk;
 use conuredb::storage::encryption::{Keyring, Rekey};
 use serde_json::json;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use crate::offline::format_size;
+
+/// The time for which connections wait for a starting node. Most starts are shorter, and then refuse no request.
+const QUICK_START: Duration = Duration::from_millis(750);
+
+/// Answers probes while a node verifies and replays its log. It has its own thread, because that work blocks the main one.
+pub struct ReplayProbes {
+    /// Dropped to stop the thread.
+    running: mpsc::Sender<()>,
+    stopped: oneshot::Receiver<()>,
+}
+
+impl ReplayProbes {
+    pub fn start(sockets: Vec<Socket>) -> ReplayProbes {
+        let ((running, stop), (has_stopped, stopped)) = (mpsc::channel(), oneshot::channel());
+        std::thread::spawn(move || {
+            if stop.recv_timeout(QUICK_START) == Err(mpsc::RecvTimeoutError::Timeout) {
+                let reason = watch::channel("replaying its log".to_owned()).1;
+                let until_stop = async { tokio::task::spawn_blocking(move || stop.recv()).await };
+                if let Err(error) =
+                    actix::System::new().block_on(answering_probes(&sockets, reason, until_stop))
+                {
+                    log::warn!("failed to answer probes during the replay: {error}");
+                }
+            }
+            drop(sockets);
+            let _ = has_stopped.send(());
+        });
+        ReplayProbes { running, stopped }
+    }
+
+    /// Returns once the sockets are free for the node's own servers.
+    pub async fn stop(self) {
+        drop(self.running);
+        let _ = self.stopped.await;
+    }
+}
 
 /// Brings a directory under the current key, and returns the disk on which its node runs.
 pub async fn rekey(rekey: Rekey, keys: &Keyring, sockets: &[Socket]) -> io::Result<Arc<dyn Disk>> {
@@ -68,4 +105,30 @@ fn probe_server(sockets: &[Socket], reason: watch::Receiver<String>) -> io::Resu
         };
     }
     Ok(server.run())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn probes_are_answered_while_the_starting_thread_blocks() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let probes = ReplayProbes::start(vec![Socket {
+            listener: listener.try_clone().unwrap(),
+            tls: None,
+        }]);
+        for (path, expected) in [("/livez", "200 OK"), ("/readyz", "replaying its log")] {
+            let (mut stream, mut response) =
+                (TcpStream::connect(listener.local_addr().unwrap()).unwrap(), String::new());
+            stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+            stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).unwrap();
+            stream.read_to_string(&mut response).unwrap();
+            assert!(response.contains(expected), "{response}");
+        }
+        probes.stop().await;
+    }
 }

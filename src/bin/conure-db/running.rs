@@ -12,7 +12,7 @@ use actix_web::dev::{Server, ServerHandle};
 use conuredb::actors::OnFatal;
 use conuredb::actors::http::HttpActor;
 use conuredb::actors::messages::internal::Close;
-use conuredb::actors::node::{Environment, Node, Protection};
+use conuredb::actors::node::{Environment, Node, Protection, StartCheck};
 use conuredb::actors::peer::net::Network;
 use conuredb::config::Config;
 use conuredb::frontend::Frontend;
@@ -32,6 +32,7 @@ use crate::etcd_port::EtcdPort;
 use crate::eventual::{CompanionStore, EventualSettings, single_node_options, start_replication};
 use crate::listen::Listeners;
 use crate::options::{apply_size_limits, http_options, node_options};
+use crate::preparation::ReplayProbes;
 use crate::{preparation, replica_restore};
 
 /// The resources of a node on this machine, and its handler for fatal errors.
@@ -47,16 +48,22 @@ pub struct NodeSetup {
     pub companion_disk: Option<Arc<dyn Disk>>,
     pub on_fatal: OnFatal,
     pub protection: Protection,
+    pub start_check: Option<StartCheck>,
 }
 
 impl NodeSetup {
+    /// Returns the sockets on which to answer probes during the replay. A new node has nothing to replay.
+    fn replay_sockets(&self) -> io::Result<Vec<http::Socket>> {
+        if self.disk.list()?.is_empty() { Ok(Vec::new()) } else { self.listeners.for_probes() }
+    }
+
     /// Brings both disks under the current key. Neither changes unless the keys open both.
     async fn rekey(&mut self) -> io::Result<()> {
         let keys = &self.protection.keys;
         let disks = [&mut self.disk].into_iter().chain(&mut self.companion_disk);
         let plans = disks.map(|disk| Ok((Rekey::plan(disk.clone(), keys)?, disk)));
         for (plan, disk) in plans.collect::<io::Result<Vec<_>>>()? {
-            *disk = preparation::rekey(plan, keys, &self.listeners.http).await?;
+            *disk = preparation::rekey(plan, keys, &self.listeners.for_probes()?).await?;
         }
         Ok(())
     }
@@ -106,9 +113,12 @@ impl RunningNode {
             options.seeds = config.seeds.iter().map(|seed| seed.at.to_string()).collect();
         }
         let is_read_only = setup.eventual.as_ref().is_some_and(|settings| settings.is_read_only);
+        let probes =
+            ReplayProbes::start(setup.replay_sockets().map_err(|error| to_message(&error))?);
         let started =
             Node::start_protected(options.clone(), env.clone(), setup.protection.clone()).await;
         let mut node = started.map_err(|error| to_message(&error))?;
+        setup.start_check.into_iter().for_each(|check| node.set_start_check(check));
         apply_size_limits(&node, config);
         node.start_scrub(config.storage.scrub_bytes_per_second);
         if let Some(settings) = setup.eventual {
@@ -130,6 +140,7 @@ impl RunningNode {
             ),
             None => None,
         };
+        probes.stop().await;
 
         if let Some(tls) = &setup.tls {
             actix::spawn(tls.clone().follow(metrics.clone()));

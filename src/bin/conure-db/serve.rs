@@ -6,12 +6,12 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use actix::System;
-use conuredb::actors::node::Protection;
-use conuredb::actors::peer::net::NoNetwork;
+use conuredb::actors::node::{NextStart, Protection, StartCheck};
+use conuredb::actors::peer::net::{Network, NoNetwork};
 use conuredb::config::{Cli, Config};
 use conuredb::logs::LogSwitch;
 use conuredb::os::net::TcpNetwork;
-use conuredb::os::tls::TlsNetwork;
+use conuredb::os::tls::{Tls, TlsNetwork};
 use conuredb::os::{files, heap, log_output};
 use conuredb::storage::disk::{self, Disk};
 use conuredb::storage::engine::IS_ROCKSDB;
@@ -22,9 +22,9 @@ use crate::eventual::EventualSettings;
 use crate::from_etcd::is_etcd_directory;
 use crate::keys::{KeyError, KeySource};
 use crate::listen::{etcd_connections, listen, open_tls, warn_about_exposure};
-use crate::options::backup_options;
+use crate::options::{backup_options, peer_secret};
 use crate::running::{NodeSetup, RunningNode};
-use crate::workers;
+use crate::{start_check, workers};
 
 /// The subdirectory of a data directory that holds the eventually consistent store.
 pub const EVENTUAL_DIR: &str = "eventual";
@@ -54,7 +54,7 @@ pub fn run_with_mode(cli: &Cli, eventual: Option<EventualSettings>) -> ExitCode 
         return ExitCode::SUCCESS;
     }
     run_with_logger(config, async |config, log, protection| {
-        serve(config, log, protection, eventual).await
+        serve(cli, config, log, protection, eventual).await
     })
 }
 
@@ -136,6 +136,7 @@ impl Directories {
 }
 
 async fn serve(
+    cli: &Cli,
     config: Config,
     log: LogSwitch,
     mut protection: Protection,
@@ -158,14 +159,15 @@ async fn serve(
     let companion = Directories { data: directories.data.join(EVENTUAL_DIR), log: None };
     let tls = open_tls(&config, is_eventual)?;
     let setup = NodeSetup {
+        start_check: start_check(cli, &config, &protection).filter(|_| !is_eventual),
         disk: directories.open()?,
         listeners: listen(&config, tls.as_ref(), is_eventual)?,
         log,
         protection,
-        network: match (&eventual, &tls) {
-            (Some(_), _) => Arc::new(NoNetwork),
-            (None, Some(tls)) => Arc::new(TlsNetwork::new(tls, config.tls_mixed)),
-            (None, None) => Arc::new(TcpNetwork),
+        network: if is_eventual {
+            Arc::new(NoNetwork)
+        } else {
+            peer_network(tls.as_ref(), config.tls_mixed)
         },
         tls,
         eventual,
@@ -193,6 +195,23 @@ async fn serve(
         }
     }
     serve_until_shutdown(running, &config, hangup).await
+}
+
+pub fn peer_network(tls: Option<&Arc<Tls>>, is_mixed: bool) -> Arc<dyn Network> {
+    match tls {
+        Some(tls) => Arc::new(TlsNetwork::new(tls, is_mixed)),
+        None => Arc::new(TcpNetwork),
+    }
+}
+
+fn start_check(cli: &Cli, config: &Config, protection: &Protection) -> Option<StartCheck> {
+    let (file, cli) = (cli.config.as_ref().map(Path::new), cli.clone());
+    start_check::new(config, file, &protection.keys, move || {
+        let config = Config::load(&cli).map_err(|errors| errors.to_string())?;
+        let network = peer_network(open_tls(&config, false)?.as_ref(), config.tls_mixed);
+        let next = NextStart::new(peer_secret(&config), network);
+        Ok((config, next))
+    })
 }
 
 pub fn exit_after_fatal_error(reason: String) {

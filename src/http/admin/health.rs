@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::relay;
 use crate::actors::messages::RequestError;
+use crate::actors::messages::diagnostics::Depth;
 use crate::actors::messages::relay::NodeRequest;
 use crate::api::cluster::Health;
 use crate::frontend::Frontend;
@@ -62,8 +63,9 @@ pub async fn health(state: &Frontend) -> Result<Value, RequestError> {
 }
 
 /// `GET /cluster/health`: succeeds whatever the verdict is, so that no proxy replaces or retries the response.
-pub async fn cluster(state: &State) -> HandlerResult {
-    Ok(Reply::json(&node::cluster_health(state).await))
+pub async fn cluster(params: Params, state: &State) -> HandlerResult {
+    let depth = if params.flag("restart")? { Depth::Restart } else { Depth::Current };
+    Ok(Reply::json(&node::cluster_health_at(state, depth).await))
 }
 
 /// `GET /metrics`

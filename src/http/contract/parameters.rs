@@ -253,6 +253,12 @@ pub const NODE: &[Parameter] = &[parameter(
 pub const PERMISSIONS: &[Parameter] =
     &[parameter("user", Kind::Bytes, "Another user, if the caller is an admin.")];
 
+pub(crate) const CLUSTER_HEALTH: &[Parameter] = &[parameter(
+    "restart",
+    Kind::Flag,
+    "Adds the costly checks of whether each member could start again, such as its key command.",
+)];
+
 pub const READYZ: &[Parameter] = &[parameter("verbose", Kind::Flag, "Returns details as JSON.")];
 
 /// A request or response header.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
+use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
@@ -56,10 +57,35 @@ pub struct Files {
     texts: [String; 4],
     pub certified_key: Arc<CertifiedKey>,
     pub trust: Trust,
-    /// The earliest expiry among the certificate, its issuers and the CA, in seconds since 1970.
+    /// The certificate, its issuers and the CA.
+    pub lifetimes: Vec<Lifetime>,
+}
+
+/// A renewal is overdue in the last fifth of a lifetime. Automatic issuers renew when a third or a fifth is left.
+const RENEWAL_DIVISOR: u64 = 5;
+const MAX_RENEWAL_SECONDS: u64 = 30 * 86_400;
+
+/// The end of one certificate's lifetime, in seconds since 1970.
+pub struct Lifetime {
+    pub subject: String,
     pub expires_at: u64,
-    /// The subject of the certificate that expires then.
-    pub first_to_expire: String,
+    /// The time from which the log, the health of the cluster and the alert rule warn.
+    pub renew_by: u64,
+}
+
+impl Lifetime {
+    fn of(certificate: &X509Certificate<'_>) -> Lifetime {
+        let validity = certificate.validity();
+        let [begins_at, expires_at] = [validity.not_before, validity.not_after]
+            .map(|it| it.timestamp().max(0).cast_unsigned());
+        let margin =
+            MAX_RENEWAL_SECONDS.min(expires_at.saturating_sub(begins_at) / RENEWAL_DIVISOR);
+        Lifetime {
+            subject: certificate.subject().to_string(),
+            expires_at,
+            renew_by: expires_at - margin,
+        }
+    }
 }
 
 impl Files {
@@ -95,8 +121,7 @@ impl Files {
         let trust =
             trust.with_revocation_lists(&crls).map_err(|why| bad(&source.crl, why.to_string()))?;
         let (_, certified_key) = parse_key_pair((&source.certificate, chain), (&source.key, key))?;
-        let (expires_at, first_to_expire) =
-            first_expiry(&certified_key.cert, &trusted).unwrap_or_default();
+        let lifetimes = lifetimes(&certified_key.cert, &trusted).unwrap_or_default();
         let trust = match (&source.dir, &source.ca) {
             (Some(_), _) => trust,
             (None, Some(_)) => trust.with_pinned(trusted),
@@ -107,8 +132,7 @@ impl Files {
             texts,
             certified_key: Arc::new(certified_key),
             trust,
-            expires_at,
-            first_to_expire,
+            lifetimes,
         })
     }
 
@@ -184,26 +208,25 @@ pub(super) fn leaf_expiry(certified_key: &CertifiedKey) -> u64 {
         .map_or(0, |(_, it)| it.validity().not_after.timestamp().cast_unsigned())
 }
 
-/// Follows the issuers of a chain's leaf up to the root, and returns the earliest expiry with its subject. Of several
+/// Follows the issuers of a chain's leaf up to the root, and returns their lifetimes. Of several
 /// certificates for one issuer, as after a renewal of the CA, the one that expires last is followed.
-fn first_expiry(
+fn lifetimes(
     chain: &[CertificateDer<'_>],
     trusted: &[CertificateDer<'_>],
-) -> Option<(u64, String)> {
+) -> Option<Vec<Lifetime>> {
     let (_, mut current) = parse_x509_certificate(chain.first()?).ok()?;
     let issuers = chain[1..].iter().chain(trusted);
     let mut issuers: Vec<_> =
         issuers.filter_map(|der| Some(parse_x509_certificate(der).ok()?.1)).collect();
     issuers.sort_by_key(|issuer| issuer.validity().not_after.timestamp());
-    let mut expiries = Vec::new();
+    let mut lifetimes = Vec::new();
     loop {
-        let expires_at = current.validity().not_after.timestamp().cast_unsigned();
-        expiries.push((expires_at, current.subject().to_string()));
+        lifetimes.push(Lifetime::of(&current));
         let issuer = current.issuer().as_raw();
         let next = issuers.iter().rposition(|it| it.subject().as_raw() == issuer);
         match next.filter(|_| current.subject().as_raw() != issuer) {
             Some(next) => current = issuers.remove(next),
-            None => return expiries.into_iter().min(),
+            None => return Some(lifetimes),
         }
     }
 }

@@ -53,7 +53,7 @@ pub const SPARE: Spec = Spec {
     name: "spare",
     aliases: &[],
     usage: "spare --order ID,ID,…",
-    about: "check that a rolling restart keeps quorum; assumes that each node is ready again before the next one restarts",
+    about: "check that a rolling restart keeps quorum and that each node can start; assumes that each is ready again before the next one restarts",
     options: &[option(
         "--order",
         "ID,ID,…",

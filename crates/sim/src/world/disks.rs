@@ -1,7 +1,9 @@
 //! Lasting conditions of a node's storage.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use conuredb::actors::node::NextStart;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::World;
@@ -26,6 +28,15 @@ impl World {
     pub fn stall_store(&self, name: &str, until: Instant) {
         if let Some(running) = self.machines.borrow().get(name).and_then(|it| it.running.as_ref()) {
             running.node.suspend_store(until);
+        }
+    }
+
+    /// Sets what a running node finds when it reads its settings again.
+    pub fn set_next_start(&self, name: &str, next: Result<NextStart, String>) {
+        if let Some(running) = self.machines.borrow().get(name).and_then(|it| it.running.as_ref()) {
+            running
+                .node
+                .set_start_check(Arc::new(move |_| Box::pin(std::future::ready(next.clone()))));
         }
     }
 

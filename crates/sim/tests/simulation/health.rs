@@ -1,55 +1,22 @@
-//! The verdict on a cluster in each condition, compared with what a write does.
+//! The verdict on a cluster in each condition, compared with what a write, a failure and a restart do.
 
-use std::sync::Arc;
+mod conditions;
+
 use std::time::Duration;
 
-use conure_simulation::backups::bucket::Bucket;
 use conure_simulation::client as clients;
 use conure_simulation::world::World;
-use conuredb::actors::backup::BackupOptions;
-use conuredb::actors::node::Protection;
 use conuredb::api::health::Verdict::{self, Degraded, Healthy, Unavailable, Unknown};
 use conuredb::api::health::{ClusterHealth, Severity};
-use conuredb::config::Config;
-use conuredb::env::Clock;
-use conuredb::storage::encryption::Keyring;
-use conuredb::storage::kv;
-use conuredb::types::{Alarm, AlarmKind, Operation};
-use tokio::time::{Instant, sleep};
+use conuredb::types::AlarmKind;
+use tokio::time::{Instant, sleep, timeout};
 
-use self::Condition::*;
-use super::corruption::{corrupt_marks, put_marked};
-use super::full_leader::fill_disks;
-use super::{NAMES, isolate, listed_options, set_hung};
+use self::conditions::Condition::{self, *};
+use self::conditions::Site;
+use super::{NAMES, other_nodes};
 
-type Names = &'static [&'static str];
-
-/// A condition of a cluster that `n1` leads.
-#[derive(Debug, Clone, Copy)]
-enum Condition {
-    Intact,
-    Down(Names),
-    Hung(Names),
-    Stalled(Names),
-    Full(Names),
-    /// `n2` is cut off from these.
-    CutOff(Names),
-    Lagging,
-    Removed,
-    QuotaUsed {
-        percent: u64,
-    },
-    SmallQuotaOnFollower,
-    Alarmed(AlarmKind),
-    Corrupt,
-    BackupOn(Names),
-    BucketDown,
-    CertificateLeft {
-        days: i64,
-    },
-    OlderRelease(&'static str),
-    OtherKey,
-}
+/// The time within which puts must resume after a failure, and a restarted member must be ready.
+const RECOVERY_TIME: Duration = Duration::from_secs(10);
 
 /// The condition; then the verdict of `n2`, the failures tolerated, and the problems that are more than notices.
 #[rustfmt::skip]
@@ -66,18 +33,34 @@ const TABLE: &[(Condition, Verdict, Option<u64>, &str)] = &[
     (Full(&["n2", "n3"]), Unavailable, Some(0), "disk_full n2, disk_full n3"),
     (CutOff(&["n1"]), Unknown, None, "cut_off n2, member_unreachable n1, member_not_ready n2"),
     (CutOff(&["n3"]), Degraded, Some(0), "member_unreachable n3"),
+    (OneWayCut("n3", "n2"), Degraded, Some(0), "member_unreachable n3"),
+    (NoNewConnections("n2", "n3"), Degraded, Some(0), "link_down n2, link_down n3"),
+    (NoNewConnections("n1", "n3"), Degraded, Some(0), "link_down n1, cannot_restart n1, link_down n3, cannot_restart n3"),
+    (SlowLink { ms: 200 }, Healthy, Some(1), ""),
+    (SlowLink { ms: 250 }, Degraded, Some(0), "election_too_slow n2, election_too_slow n3"),
+    (SlowDisks { ms: 200 }, Healthy, Some(1), ""),
+    (SlowDisks { ms: 700 }, Degraded, Some(0), "election_too_slow n2, election_too_slow n3"),
+    (StoreStalled("n1"), Degraded, Some(0), "member_not_storing n1"),
+    (StoreStalled("n3"), Degraded, Some(0), "member_not_storing n3"),
+    (Empty(&["n1", "n3"]), Unavailable, Some(0), "no_quorum, member_empty n1, member_not_ready n2, member_empty n3"),
+    (Empty(&["n2", "n3"]), Unavailable, Some(0), "no_quorum, member_empty n2, member_empty n3"),
+    (SecretChanged, Degraded, Some(1), "cannot_restart n3"),
     (Lagging, Degraded, Some(0), "member_lagging n3"),
     (Removed, Unknown, None, "not_a_member n2"),
     (QuotaUsed { percent: 90 }, Degraded, Some(1), "quota_near n1"),
     (QuotaUsed { percent: 150 }, Unavailable, Some(0), "quota_reached n1"),
-    (SmallQuotaOnFollower, Degraded, Some(1), "quota_reached n3"),
+    (SmallQuotaOnFollower, Degraded, Some(0), "quota_reached n3"),
     (Alarmed(AlarmKind::NoSpace), Unavailable, Some(0), "alarm"),
     (Alarmed(AlarmKind::Corrupt), Degraded, Some(1), "alarm"),
-    (Corrupt, Degraded, Some(1), "corruption n3"),
+    (Corrupt, Degraded, Some(0), "corruption n3"),
     (BackupOn(&NAMES), Healthy, Some(1), ""),
     (BackupOn(&["n1", "n2"]), Degraded, Some(1), "backup_location_mismatch n3"),
     (BackupOn(&["n2", "n3"]), Degraded, Some(1), "backup_not_running n1, backup_location_mismatch n1"),
     (BucketDown, Degraded, Some(1), "backup_failing n1"),
+    (BucketLocked, Degraded, Some(1), "backup_retention_failing n1"),
+    (FollowerCannotUpload, Degraded, Some(1), "backup_standby_failing n3"),
+    (FollowerHasOtherDirectory, Degraded, Some(1), "backup_standby_failing n3"),
+    (FollowerLacksBackupKey, Degraded, Some(1), "backup_standby_failing n3, encryption_key_mismatch n3"),
     (CertificateLeft { days: 90 }, Healthy, Some(1), ""),
     (CertificateLeft { days: 5 }, Degraded, Some(1), "certificate_expiring n3"),
     (CertificateLeft { days: -1 }, Degraded, Some(1), "certificate_expired n3"),
@@ -87,16 +70,29 @@ const TABLE: &[(Condition, Verdict, Option<u64>, &str)] = &[
 ];
 
 #[test]
-fn verdict_matches_what_a_write_does() {
-    for is_etcd_mode in [false, true] {
-        for &(condition, verdict, tolerated, problems) in TABLE {
-            World::run(1, |world| async move {
-                condition.create(&world, is_etcd_mode).await;
+fn verdict_and_predictions_hold() {
+    check_table(false, true);
+}
+
+#[test]
+fn verdict_and_predictions_hold_in_etcd_mode() {
+    check_table(true, conure_harness::test_size(false, true));
+}
+
+fn check_table(is_etcd_mode: bool, tries_predictions: bool) {
+    for &(condition, verdict, tolerated, problems) in TABLE {
+        World::run(1, async |world| {
+            let site = Site::create(world.clone(), condition, is_etcd_mode).await;
+            let check = async {
                 sleep(Duration::from_secs(3)).await;
                 let asked_at = Instant::now();
                 let health = world.gateway("n2").unwrap().health().await;
-                let context = format!("{condition:?} (etcd mode: {is_etcd_mode}): {health:#?}");
-                assert!(asked_at.elapsed() < Duration::from_millis(2_200), "{context}");
+                let context = format!("{condition:?}: {health:?}");
+                assert!(
+                    asked_at.elapsed()
+                        < Duration::from_millis(2_200) + 5 * world.network.longest_round_trip(),
+                    "{context}"
+                );
                 let found = (health.verdict, health.failures_tolerated, list(&health));
                 assert_eq!(found, (verdict, tolerated, problems.to_owned()), "{context}");
                 assert_eq!(world.metrics("n2").unwrap().cluster_health.get(), verdict as u64);
@@ -104,8 +100,48 @@ fn verdict_matches_what_a_write_does() {
                 let succeeds =
                     matches!(verdict, Healthy | Degraded) || matches!(condition, OlderRelease(_));
                 assert_eq!(put.is_ok(), succeeds, "{put:?} under {context}");
-            });
+                for name in NAMES.into_iter().filter(|_| tries_predictions) {
+                    try_predictions(&site, name, condition).await;
+                }
+            };
+            tokio::select! { () = check => {}, () = site.maintain() => {} }
+        });
+    }
+}
+
+/// Stops and restarts a member if any node predicts that this is harmless.
+async fn try_predictions(site: &Site, name: &str, condition: Condition) {
+    let (world, mut may_fail, mut may_restart) = (&site.world, false, false);
+    for gateway in NAMES.into_iter().filter_map(|it| world.gateway(it)) {
+        let health = gateway.health().await;
+        if matches!(health.verdict, Healthy | Degraded) {
+            let is_approved = health.check_restarts(&[name.into()]).is_ok();
+            assert!(
+                is_approved || health.verdict == Degraded || health.failures_tolerated == Some(0),
+                "{condition:?}: {health:?}"
+            );
+            may_fail |= health.failures_tolerated > Some(0);
+            may_restart |= is_approved;
         }
+    }
+    if !may_fail && !may_restart {
+        return;
+    }
+    world.crash(name);
+    world.network.set_paused(name, false);
+    let put =
+        async |world: &World| clients::put(world, other_nodes(name)[0], "k", b"v", None).await.ok();
+    let resumed = timeout(RECOVERY_TIME, clients::wait_for(world, "a put", put)).await;
+    assert!(resumed.is_ok(), "{condition:?}: puts fail without {name}");
+    site.start(name).await;
+    // These start, and still have to catch up or to be added.
+    if may_restart && !matches!(condition, Lagging | Removed) {
+        let is_ready = async |world: &World| {
+            clients::status(world, name).await?.not_ready.is_empty().then_some(())
+        };
+        let returned =
+            timeout(RECOVERY_TIME, clients::wait_for(world, "readiness", is_ready)).await;
+        assert!(returned.is_ok(), "{condition:?}: {name} does not return");
     }
 }
 
@@ -114,94 +150,4 @@ fn list(health: &ClusterHealth) -> String {
     let problems = problems
         .map(|it| it.member.as_ref().map_or(it.code.clone(), |name| format!("{} {name}", it.code)));
     Vec::from_iter(problems).join(", ")
-}
-
-impl Condition {
-    async fn create(self, world: &World, is_etcd_mode: bool) {
-        let bucket = Bucket::new(world.random.clone());
-        let start = async |name: &str| {
-            let mut options = listed_options(name, is_etcd_mode);
-            options.rules.replace_damaged = false;
-            options.timing.snapshot_bytes_per_second = 1_000;
-            // The first node sets the cluster's level.
-            if matches!(self, OlderRelease(older) if older == name || world.start_count("n1") == 0)
-            {
-                options.newest_level = 9;
-            }
-            world.protect(name, self.protection(name, &bucket));
-            world.try_start(name, options).await.unwrap();
-        };
-        for name in NAMES {
-            start(name).await;
-        }
-        clients::wait_for_voters(world, &NAMES, 3).await;
-        sleep(Duration::from_secs(1)).await;
-        match self {
-            Down(names) => names.iter().for_each(|name| world.kill(name)),
-            Hung(names) => names.iter().for_each(|name| set_hung(world, name, true)),
-            Stalled(names) => names.iter().for_each(|name| world.set_paused(name, true)),
-            Full(names) => fill_disks(world, names).await,
-            CutOff(names) => isolate(world, "n2", names),
-            Removed => clients::remove(world, "n1", "n2").await.unwrap(),
-            Lagging => {
-                world.kill("n3");
-                sleep(Duration::from_secs(5)).await;
-                put_marked(world, "n1", 300).await;
-                sleep(Duration::from_secs(1)).await;
-                start("n3").await;
-            }
-            QuotaUsed { percent } => {
-                let used_bytes = world.metrics("n1").unwrap().db_live_bytes.get();
-                world.set_quota("n1", used_bytes * 100 / percent);
-            }
-            SmallQuotaOnFollower => world.set_quota("n3", 1),
-            Alarmed(kind) => {
-                let alarm = Operation::SetAlarm { alarm: Alarm { kind, node_id: 0 }, is_on: true };
-                clients::write(world, "n1", alarm, None).await.unwrap();
-            }
-            Corrupt => {
-                put_marked(world, "n3", 60).await;
-                world.kill("n3");
-                corrupt_marks(&world.disk("n3").unwrap(), kv::FILE);
-                start("n3").await;
-                clients::wait_for_voters(world, &NAMES, 3).await;
-                clients::get(world, "n3", "marked").await.unwrap_err();
-            }
-            BucketDown => {
-                bucket.state().is_down = true;
-                clients::put(world, "n1", "k", b"v", None).await.unwrap();
-            }
-            CertificateLeft { days } => {
-                let now = world.clock("n3").unwrap().unix_ms() / 1_000;
-                world
-                    .metrics("n3")
-                    .unwrap()
-                    .tls_expires_seconds
-                    .set(now.saturating_add_signed(days * 86_400));
-            }
-            OlderRelease("n3") => {
-                clients::transfer(world, "n1", "n2").await.unwrap();
-                world.kill("n1");
-                start("n1").await;
-            }
-            Intact | BackupOn(_) | OlderRelease(_) | OtherKey => {}
-        }
-    }
-
-    fn protection(self, name: &str, bucket: &Bucket) -> Protection {
-        let backup =
-            BackupOptions::new(Arc::new(bucket.clone()), Config::default().backup, Duration::ZERO);
-        let key = format!("{:064}", 1 + u8::from(name == "n3"));
-        match self {
-            BackupOn(names) if !names.contains(&name) => Protection::default(),
-            BackupOn(_) | BucketDown => {
-                Protection { backup: Some(backup), ..Protection::default() }
-            }
-            OtherKey => Protection {
-                keys: Keyring::parse(key.as_bytes(), || [7; 32]).unwrap(),
-                backup: None,
-            },
-            _ => Protection::default(),
-        }
-    }
 }

@@ -1,6 +1,11 @@
 //! The health of a cluster, as one of its nodes judges it.
 
+mod restarts;
+
 use serde::{Deserialize, Serialize};
+
+#[doc(hidden)]
+pub use self::restarts::UnsafeRestart;
 
 /// The response of `GET /cluster/health`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +88,11 @@ pub struct MemberHealth {
     pub reachable: bool,
     /// Whether it can store the next entry. `None` if its release is too old to tell.
     pub in_service: Option<bool>,
+    /// Whether it is in service, has space and has sound storage, so that it counts after a failure. `None` if that is
+    /// not known.
+    pub dependable: Option<bool>,
+    /// The running voters to which it cannot open a connection, or deliver a vote in time.
+    pub cannot_reach: Vec<String>,
 }
 
 impl ClusterHealth {
@@ -102,6 +112,6 @@ impl HealthProblem {
 #[doc(hidden)]
 impl MemberHealth {
     pub fn new(id: String, voter: bool, reachable: bool, in_service: Option<bool>) -> MemberHealth {
-        MemberHealth { id, voter, reachable, in_service }
+        MemberHealth { id, voter, reachable, in_service, ..MemberHealth::default() }
     }
 }

@@ -81,6 +81,11 @@ impl RaftTiming {
         Some(self.election_timeout_min.saturating_sub(self.lease_clock_drift?))
     }
 
+    /// Returns how long a candidate waits for a vote, which takes a round trip and an fsync. openraft fixes the fraction.
+    pub(crate) fn vote_timeout(&self) -> Duration {
+        self.election_timeout_min * 3 / 4
+    }
+
     /// Returns how long after a heartbeat this node promises its leader to help elect no other.
     pub(crate) fn vote_promise(&self) -> Duration {
         self.election_timeout_min.min(MAX_VOTE_PROMISE)

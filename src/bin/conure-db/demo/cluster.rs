@@ -209,6 +209,7 @@ impl Cluster {
             tls,
             eventual: None,
             protection: Protection::default(),
+            start_check: None,
             companion_disk: None,
             on_fatal: Arc::new(move |reason| {
                 journal::report_error(&format!("{name} stopped after a fatal error: {reason}"));

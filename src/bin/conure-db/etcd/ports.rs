@@ -8,14 +8,13 @@ use conuredb::config::{HostPort, HttpAddr};
 use conuredb::etcd::{Policy, PortPolicy};
 use conuredb::frontend::tls::ClientTls;
 use conuredb::http::Socket;
-use conuredb::os::net::TcpNetwork;
-use conuredb::os::tls::TlsNetwork;
 use futures_util::future::{BoxFuture, select_all};
 use tokio::sync::{Mutex, watch};
 
 use super::security::Certificates;
 use super::topology::Topology;
 use crate::listen::{EtcdApi, Listeners, bind, client_tls};
+use crate::serve::peer_network;
 
 /// Binds the ports for clients and for monitoring. An advertised port 0 becomes the bound one.
 pub fn for_clients(
@@ -62,26 +61,12 @@ pub fn for_clients(
     Ok(Listeners { http, bare_addr: None, advertises_http: false, etcd: Some((sockets, api)) })
 }
 
-/// Returns copies of all client sockets, for the time before the node starts.
-pub fn for_probes(listeners: &Listeners) -> io::Result<Vec<Socket>> {
-    let etcd = listeners.etcd.iter().flat_map(|(sockets, api)| {
-        sockets
-            .iter()
-            .map(|(socket, port)| (socket, api.tls.clone().filter(|_| port.is_tls == Some(true))))
-    });
-    let all = listeners.http.iter().map(|it| (&it.listener, it.tls.clone())).chain(etcd);
-    all.map(|(socket, tls)| Ok(Socket { listener: socket.try_clone()?, tls })).collect()
-}
-
 /// Binds the ports for peers, and returns a network whose listener accepts on all of them.
 pub async fn for_peers(
     topology: &mut Topology,
     certificates: &Certificates,
 ) -> Result<Arc<dyn Network>, String> {
-    let network: Box<dyn Network> = match &certificates.peer {
-        Some(tls) => Box::new(TlsNetwork::new(tls, certificates.is_mixed)),
-        None => Box::new(TcpNetwork),
-    };
+    let network = peer_network(certificates.peer.as_ref(), certificates.is_mixed);
     let mut listeners = Vec::new();
     for url in &topology.peer_listeners {
         let bound = network.listen(&listen_address(url).to_string()).await;
@@ -113,7 +98,7 @@ fn listen_address(url: &HttpAddr) -> HostPort {
 
 /// A network whose only listener is bound already. It stays bound from the rendezvous of a restore to the node.
 struct BoundNetwork {
-    network: Box<dyn Network>,
+    network: Arc<dyn Network>,
     listener: MergedListener,
 }
 

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use config::ValueKind;
@@ -27,6 +28,7 @@ pub struct Values {
     by_name: BTreeMap<&'static str, Value>,
     /// The arguments of `--set`.
     pub settings: Vec<(String, String)>,
+    pub config_file: Option<PathBuf>,
     pub warnings: Vec<String>,
 }
 
@@ -60,6 +62,7 @@ impl Values {
         values.read_command_line(words)?;
         if let Some(file) = values.by_name.remove("config-file") {
             values.replace_with_file(&file)?;
+            values.config_file = Some(file.text.into());
         }
         let refusals: Vec<String> = values.iter().filter_map(refusal).collect();
         if refusals.is_empty() { Ok(values) } else { Err(refusals.join("\n")) }

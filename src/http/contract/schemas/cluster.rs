@@ -56,8 +56,10 @@ pub fn add_to(schemas: &mut Map<String, Value>) {
         code: example("member_down"), severity: one_of(&["critical", "warning", "notice"]),
         member: or_null(text()), detail: text(), remedy: text(),
     };
-    let member =
-        fields! { id: text(), voter: flag(), reachable: flag(), in_service: or_null(flag()) };
+    let member = fields! {
+        id: text(), voter: flag(), reachable: flag(), in_service: or_null(flag()), dependable: or_null(flag()),
+        cannot_reach: list(text()),
+    };
     let cluster_health = fields! {
         node_id: text(), verdict: one_of(&["healthy", "degraded", "unavailable", "unknown"]), summary: text(),
         failures_tolerated: or_null(number()), problems: list(object(problem)), members: list(object(member)),

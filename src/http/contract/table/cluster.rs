@@ -6,7 +6,7 @@ use super::{
 };
 use crate::http::access_control::RequiredPermission;
 use crate::http::admin::{cluster, health};
-use crate::http::contract::{Endpoint, Operation, Path, Resource, Success, Verb};
+use crate::http::contract::{Endpoint, Operation, Path, Resource, Success, Verb, parameters};
 use crate::http::error::Code;
 
 /// The errors of a cluster change that failed or has an unknown outcome.
@@ -48,15 +48,21 @@ pub static RESOURCES: &[Resource] = &[
     Resource {
         path: Path::Exact("/cluster/health"),
         label: "cluster_health",
-        operations: &[get_operation(
-            Endpoint::Plain(RequiredPermission::Monitor, |_, _, state| {
-                Box::pin(health::cluster(state))
-            }),
-            "clusterHealth",
-            "Ask all members for their state, and get the verdict on the cluster with its problems",
-            &[document("The result, whatever the verdict is.", &[content(JSON, "ClusterHealth")])],
-            &[COMMON_ERRORS],
-        )],
+        operations: &[Operation {
+            parameters: &[parameters::CLUSTER_HEALTH],
+            ..get_operation(
+                Endpoint::Plain(RequiredPermission::Monitor, |params, _, state| {
+                    Box::pin(health::cluster(params, state))
+                }),
+                "clusterHealth",
+                "Ask all members for their state, and get the verdict on the cluster with its problems",
+                &[document(
+                    "The result, whatever the verdict is.",
+                    &[content(JSON, "ClusterHealth")],
+                )],
+                &[COMMON_ERRORS],
+            )
+        }],
     },
     Resource {
         path: Path::Exact("/raft/config"),
