@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use glob::Pattern;
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 
 use super::exit::Failure;
 use super::output::for_terminal_or_script;
@@ -16,8 +16,9 @@ use super::{health, print};
 use crate::api::health::{HealthProblem, MemberHealth, UnsafeRestart};
 use crate::client::{ClientError, ClusterHealth, Member, Severity, Verdict};
 
-/// Interval between readiness checks of the voters.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The limits of the backoff between checks, each of which runs the key commands of the members.
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(250);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(4);
 
 impl Session {
     /// Removes the members whose names match, one at a time. The leader is removed last, so that leadership is
@@ -54,6 +55,7 @@ impl Session {
     /// failed check is retried until the command's timeout.
     pub(super) async fn check_restart_order(&self, order: &[String]) -> Result<(), Failure> {
         let deadline = Instant::now() + self.client.timeout();
+        let mut delay = MIN_RETRY_DELAY;
         loop {
             let members = self.client.members().await?.servers;
             if !members.iter().any(|member| order.contains(&member.id)) {
@@ -83,8 +85,9 @@ impl Session {
                     ));
                 }
                 Err(failure) if Instant::now() >= deadline => return Err(failure),
-                Err(_) => sleep(POLL_INTERVAL).await,
+                Err(_) => sleep_until(deadline.min(Instant::now() + delay)).await,
             }
+            delay = MAX_RETRY_DELAY.min(2 * delay);
         }
     }
 

@@ -215,9 +215,13 @@ async fn record_handshake(node: &Node) -> Vec<u8> {
 
 #[tokio::test]
 async fn replayed_handshake_is_rejected() {
-    let node = start_single_node().await;
+    let node =
+        start_node(&[SECRET, "--log-level=info,conuredb::actors::peer::listener=debug"]).await;
     let recorded = record_handshake(&node).await;
-    assert!(node.log_lines("refused").is_empty(), "the original handshake should be accepted");
+    assert!(
+        node.log_lines("secrets differ").is_empty(),
+        "the original handshake should be accepted"
+    );
     for _ in 0..20 {
         assert!(
             exchange(&node.raft_addr(), &recorded).await.is_some(),
@@ -230,6 +234,7 @@ async fn replayed_handshake_is_rejected() {
     })
     .await;
     assert_eq!(refusals.len(), 20);
+    assert_eq!(refusals.iter().filter(|line| line.contains("WARN")).count(), 1);
 }
 
 #[tokio::test]

@@ -11,7 +11,9 @@ use conuredb::types::ClusterId;
 use tokio::time::{Duration, sleep};
 
 use crate::client;
+use crate::environment::options;
 use crate::operator::Operator;
+use crate::slow_links::adjust_timing;
 use crate::world::World;
 
 /// One in this many runs without restores ends with a recovery.
@@ -58,7 +60,9 @@ pub(crate) async fn recover_and_return(operator: &Operator) -> Result<(), String
     client::wait_for(world, "the recovered node", async |world| put(world).await.ok()).await;
     for name in &lost {
         sleep(Duration::from_millis(world.random.below(300))).await;
-        let _ = world.try_start(name, crate::environment::options(name, &[])).await;
+        let mut options = options(name, &[]);
+        options.timing = adjust_timing(world, options.timing);
+        let _ = world.try_start(name, options).await;
     }
     for name in &lost {
         if let Ok(value) = client::get(world, name, "owner").await {

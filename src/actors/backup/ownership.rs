@@ -51,6 +51,14 @@ impl Session<'_> {
             id.cluster == self.id.cluster || ancestors.contains(&ClusterId(id.cluster))
         };
         let (related, others): (Vec<_>, Vec<_>) = ids.iter().copied().partition(is_related);
+        let is_rehearsal = self.context.peers.sources.recovery.borrow().is_rehearsal;
+        if is_rehearsal && related.iter().any(|id| id.cluster != self.id.cluster) {
+            return Err(ArchiveError::Refused(format!(
+                "{} holds the backup of the cluster from which this one was recovered, and that cluster was not lost; give \
+                 a rehearsal another location, or stop the old members and restart this node",
+                self.archive.location
+            )));
+        }
         let mut claim = self.inherited_claim(&related).await?;
         if let Some(other) = self.archive.newest_of(&others).await?
             && claim.is_none_or(|own| other.header.claimed_at_ms.is_some_and(|ms| ms < own))

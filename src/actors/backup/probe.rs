@@ -17,6 +17,7 @@ use crate::actors::raft::context::Context;
 
 const CONTENT: &[u8] =
     b"A ConureDB node wrote this object to test its access. It may be deleted.\n";
+const MINUTE_MS: u64 = 60_000;
 const DAY_MS: u64 = 86_400_000;
 
 /// The time for which the failed downloads of a node share the result of one probe.
@@ -55,18 +56,18 @@ impl ProbedLocation {
     /// Writes the probe, reads it, and deletes it if there is a retention.
     pub async fn probe(&self) -> Result<(), ProbeError> {
         let _turn = self.failed_at.lock().await;
-        self.probe_in_turn().await
+        self.probe_in_turn(DAY_MS).await
     }
 
-    async fn probe_in_turn(&self) -> Result<(), ProbeError> {
-        // The name changes daily, because a probe that stays in a write-once bucket may be archived too.
-        let day = self.context.clock.unix_ms() / DAY_MS;
-        let name = format!("probe-{:016x}-{day}", self.context.own_id());
+    /// The name changes once per `period_ms`, because a probe that stays in a write-once bucket may be archived too.
+    async fn probe_in_turn(&self, period_ms: u64) -> Result<(), ProbeError> {
+        let period = self.context.clock.unix_ms() / period_ms;
+        let name = format!("probe-{:016x}-{period}", self.context.own_id());
         let written = self.location.put(&name, CONTENT.into()).await;
         let read = self.location.read(&name).await;
         let deleted = if self.may_delete { self.location.delete(&[name]).await } else { Ok(()) };
         match (written, read) {
-            // A write-once bucket refuses the second probe of a day, but has the first.
+            // A write-once bucket refuses the second probe of a period, but has the first.
             (_, Ok(Some(_))) => deleted.map_err(ProbeError::Delete),
             (Err(error), _) => Err(ProbeError::Write(error)),
             (Ok(()), Ok(None)) => Err(ProbeError::Write("a new object has disappeared".into())),
@@ -78,7 +79,7 @@ impl ProbedLocation {
         let mut failed_at = self.failed_at.lock().await;
         if failed_at.is_none_or(|at| at.elapsed() >= RESULT_LIFETIME) {
             let was_read =
-                matches!(self.probe_in_turn().await, Ok(()) | Err(ProbeError::Delete(_)));
+                matches!(self.probe_in_turn(MINUTE_MS).await, Ok(()) | Err(ProbeError::Delete(_)));
             *failed_at = (!was_read).then(Instant::now);
         }
         failed_at.is_none()

@@ -77,7 +77,7 @@ impl<'a> Session<'a> {
             number: ids.last().map_or(0, |newest| newest.number).max(shared.last_number.get()) + 1,
             term: if planted(PlantedBug::TimelineWithoutTerm) { 0 } else { leadership.term },
             cluster: leadership.cluster_id.0,
-            random: context.random.next_u64() as u32,
+            random: shared.writer,
         };
         let mut session = Session {
             shared,
@@ -179,8 +179,8 @@ impl<'a> Session<'a> {
                 None => timeline.objects.pop(),
             };
         }
-        // What this process has uploaded needs no comparison. The objects may become readable again.
-        Ok(end.filter(|_| self.last_shipped.get() == Some(timeline.id)))
+        // What a member has uploaded needs no comparison. The objects may become readable again.
+        Ok(end.filter(|_| self.context.peers.sources.knows_backup_writer(timeline.id.random)))
     }
 
     /// Backs up until a new timeline is needed. Returns this one if another writer is the reason.

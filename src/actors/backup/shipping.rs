@@ -129,7 +129,6 @@ impl Session<'_> {
         entries.into_iter().for_each(|entry| push_frame(&mut body, &entry.payload));
         self.put(Name::Log(range), &body).await?;
         self.next_index.set(range.last + 1);
-        self.last_shipped.set(Some(self.id));
         self.log_bytes.update(|bytes| bytes + body.len() as u64);
         self.log_objects.update(|count| count + 1);
         self.context.space.log_hold.keep_from(range.last);

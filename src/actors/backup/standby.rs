@@ -47,9 +47,10 @@ impl Shared {
         let cluster = self.context.identity.borrow().cluster_id.0;
         let mut own = self.archive.timelines().await?;
         own.retain(|id| id.cluster == cluster);
-        if own.is_empty() {
+        let term = self.context.node_state().term;
+        if own.iter().all(|id| id.term < term) {
             return Err(ArchiveError::Unavailable(format!(
-                "this node finds no backup of its cluster in {location}; a directory must be shared by all members"
+                "this node does not find the leader's backup in {location}; a directory must be shared by all members"
             )));
         }
         self.check_keys(&own, Some(u64::MAX)).await?;

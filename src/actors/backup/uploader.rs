@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::archive::{Archive, ArchiveError};
 use super::audit::Damage;
-use super::names::{Name, Point, SnapshotId, TimelineId};
+use super::names::{Name, Point, SnapshotId};
 use super::ownership::{Admission, Predecessor};
 use super::probe::ProbedLocation;
 use super::restorer::Restorer;
@@ -51,8 +51,8 @@ pub(super) struct Shared {
     pub admission: Cell<Admission>,
     /// The number of the last timeline of this process. Its late uploads may reach a location that was emptied.
     pub last_number: Cell<u64>,
-    /// The last timeline to which this process has uploaded entries.
-    pub last_shipped: Cell<Option<TimelineId>>,
+    /// The random number in the names of its timelines.
+    pub writer: u32,
     /// The time at which the retention first listed each snapshot.
     pub snapshots_seen_at: RefCell<BTreeMap<SnapshotId, Instant>>,
     is_closing: watch::Sender<bool>,
@@ -97,6 +97,8 @@ impl Uploader {
     ) -> Uploader {
         let (progress, predecessor, admission, last_number, snapshots_seen_at, is_closing) =
             Default::default();
+        let writer =
+            *context.peers.sources.backup_writer.get_or_init(|| context.random.next_u64() as u32);
         let probed = ProbedLocation::new(context.clone(), &options);
         Uploader(Rc::new(Shared {
             context,
@@ -108,7 +110,7 @@ impl Uploader {
             predecessor,
             admission,
             last_number,
-            last_shipped: Cell::new(None),
+            writer,
             snapshots_seen_at,
             is_closing,
         }))

@@ -79,7 +79,8 @@ fn judge_writes(
         );
         return Writes::Unknown { summary };
     }
-    if leader.is_some() && storing >= needed {
+    let acknowledging = count_of(&|id| survey.can_store(id) || survey.logs_despite_stall(id));
+    if leader.is_some() && acknowledging >= needed {
         let spacious = count_of(&|id| survey.has_space(id));
         let is_reduced = failures_tolerated < spacious.saturating_sub(needed);
         let outlook = match (failures_tolerated, is_reduced) {

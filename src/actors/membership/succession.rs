@@ -32,7 +32,7 @@ impl Succession {
     pub fn new(admin: Admin, disk: Arc<dyn Disk>, listed: Vec<String>) -> Succession {
         Succession {
             confirmation: Confirmation::new(admin.clone(), disk.clone(), listed),
-            successor_watch: SuccessorWatch::new(admin, disk),
+            successor_watch: SuccessorWatch { admin, disk },
         }
     }
 
@@ -40,7 +40,6 @@ impl Succession {
     pub async fn run(self, serve: impl Future<Output = ()>) {
         let Succession { mut confirmation, successor_watch } = self;
         let serving = async {
-            successor_watch.until_checked().await;
             if confirmation.may_serve().await {
                 join(serve, confirmation.watch()).await;
             }

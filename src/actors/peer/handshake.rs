@@ -103,8 +103,8 @@ pub enum Reject {
     WrongCluster { theirs: ClusterId, ours: ClusterId },
     #[error(
         "incarnation mismatch: node {name} at this address is incarnation {found:016x}, not {wanted:016x}; it \
-        was reset or now belongs to another cluster. After `recover`, clear the data directories of the old \
-        members so that they can rejoin"
+        was reset or now belongs to another cluster. After `recover`, the old members can rejoin once \
+        their data directories are moved away"
     )]
     WrongNode { name: String, found: NodeId, wanted: NodeId },
     #[error("the cluster secrets differ: set the same cluster_secret on all nodes")]

@@ -26,7 +26,7 @@ use actix::prelude::*;
 use openraft::{Config, SnapshotPolicy};
 use openraft_rt::deterministic_rng::DeterministicRng;
 use tokio::sync::{Mutex, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 #[doc(hidden)]
 pub use self::IdentityStore as Place;
@@ -34,7 +34,7 @@ use super::batching::propose::{BatchSequence, RaftHandle};
 use super::check_in;
 use super::context::Context;
 use super::leadership;
-use super::leadership::{apply_stall, heartbeats, stall, takeover};
+use super::leadership::{apply_stall, first_election, heartbeats, stall};
 use super::log_store::LogStore;
 use super::members::admin::Admin;
 use super::members::{level, removal};
@@ -197,8 +197,7 @@ impl Shared {
             &self.spawner,
         ));
         self.context.raft.store(Some(raft.clone()));
-        self.campaign_if_sole_voter(&raft).await;
-        self.spawner.spawn(allow_elections(self.context.clone(), raft.clone()));
+        self.spawner.spawn(first_election::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(replay::clear_backlog(self.context.clone(), raft.clone()));
         self.spawner.spawn(check_in::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(monitor::run(self.context.clone(), raft.clone()));
@@ -213,23 +212,8 @@ impl Shared {
         self.spawner.spawn(heartbeats::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(stall::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(apply_stall::run(self.context.clone(), raft.clone()));
-        self.spawner.spawn(takeover::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(monitor::checkpoints(self.context.clone(), raft));
         Ok(())
-    }
-
-    /// Starts an election immediately if this node is the only voter.
-    async fn campaign_if_sole_voter(&self, raft: &RaftHandle) {
-        if raft.voter_ids().eq([self.context.own_id()])
-            && raft.trigger().elect(false).await.is_err()
-        {
-            log::warn!("failed to start an election: Raft has stopped");
-        }
-    }
-
-    /// Returns whether the election timer could fire while a promise from before a restart still holds.
-    fn must_delay_elections(&self) -> bool {
-        self.context.remaining_restart_promise() > self.context.timing.election_timeout_min
     }
 
     fn config(&self) -> Config {
@@ -249,8 +233,8 @@ impl Shared {
             // A restarted leader must win an election before it serves: its applied state may be older than before.
             enable_leader_restore: Some(false),
             enable_pre_vote: Some(true),
-            // See `allow_elections`.
-            enable_elect: !self.must_delay_elections(),
+            // See `first_election`.
+            enable_elect: false,
             // Replicate entries in parallel with the leader's own fsync.
             broadcast_submitted_on_append: Some(true),
             backoff: "50ms 100ms ..500ms".into(),
@@ -387,12 +371,6 @@ impl Shared {
         self.start().await.map_err(storage_error)?;
         Ok(node_id)
     }
-}
-
-/// Lets this node campaign once any promise from before its restart has expired.
-async fn allow_elections(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    sleep(context.remaining_restart_promise()).await;
-    raft.runtime_config().elect(true);
 }
 
 impl Handler<GetStatus> for RaftActor {

@@ -7,6 +7,7 @@
 pub mod apply_stall;
 pub mod detector;
 pub mod failure_tracker;
+pub mod first_election;
 pub(crate) mod heartbeats;
 pub mod stall;
 mod standby;

@@ -29,6 +29,9 @@ pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 const ELECTION_WINDOW: Duration = Duration::from_secs(600);
 const MAX_ELECTIONS: usize = 100;
 
+/// The number of processes whose timelines are recognized.
+const MAX_BACKUP_WRITERS: usize = 256;
+
 /// The state of one member. It travels as JSON, so that a later release can add fields.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -62,6 +65,8 @@ pub(crate) struct Report {
     pub old_members: Vec<String>,
     pub is_corrupt: bool,
     pub backup_location: Option<String>,
+    /// The random number in the names of all timelines of its process.
+    pub backup_writer: Option<u32>,
     /// The state of its backup while it does not lead.
     pub standby_backup: Option<BackupStatus>,
     pub key_id: Option<String>,
@@ -94,8 +99,13 @@ pub(crate) struct Sources {
     pub log: OnceLock<Recipient<ProbeDisk>>,
     pub store_disk: OnceLock<Recipient<ProbeStoreDisk>>,
     pub backup_location: OnceLock<String>,
+    pub backup_writer: OnceLock<u32>,
+    /// Those of the members, newest first.
+    backup_writers: Mutex<VecDeque<u32>>,
     pub key_id: OnceLock<String>,
     pub recovery: watch::Sender<Findings>,
+    /// The description of the cluster that has superseded this one.
+    pub successor: watch::Sender<Option<String>>,
     pub start_check: OnceLock<StartCheck>,
     /// The last member of a cluster that dialed this node while it belonged to none.
     pub foreign_caller: ArcSwapOption<PeerInfo>,
@@ -113,6 +123,19 @@ impl Sources {
         let mut elections = self.elections();
         elections.push_front(Instant::now());
         elections.truncate(MAX_ELECTIONS);
+    }
+
+    pub(super) fn note_backup_writer(&self, writer: u32) {
+        let mut writers = self.backup_writers.lock().unwrap_or_else(PoisonError::into_inner);
+        writers.retain(|known| *known != writer);
+        writers.push_front(writer);
+        writers.truncate(MAX_BACKUP_WRITERS);
+    }
+
+    /// Returns whether a timeline with this random number is known to be of this cluster, and not of a copy.
+    pub fn knows_backup_writer(&self, writer: u32) -> bool {
+        let writers = self.backup_writers.lock().unwrap_or_else(PoisonError::into_inner);
+        self.backup_writer.get() == Some(&writer) || writers.contains(&writer)
     }
 
     fn elections(&self) -> MutexGuard<'_, VecDeque<Instant>> {
@@ -207,6 +230,7 @@ impl Context {
             old_members: sources.recovery.borrow().running.clone(),
             is_corrupt: self.is_damaged(),
             backup_location: sources.backup_location.get().cloned(),
+            backup_writer: sources.backup_writer.get().copied(),
             standby_backup: sources
                 .backup
                 .load()

@@ -63,6 +63,11 @@ impl Survey {
         while !suffices(&survey)
             && let Some((node_id, answer)) = pending.next().await
         {
+            if let Answer::Report(report) = &answer
+                && let Some(writer) = report.backup_writer
+            {
+                context.peers.sources.note_backup_writer(writer);
+            }
             survey.answers.insert(node_id, answer);
         }
         survey
@@ -92,6 +97,13 @@ impl Survey {
         let led = self.reports().filter(|(_, it)| it.leader.is_some() || it.leadership.is_some());
         let (member, report) = led.max_by_key(|(_, it)| (it.term, it.leadership.is_some()))?;
         Some((member, report, report.leadership.as_ref()?))
+    }
+
+    /// Returns whether a member's store has stalled, but its log still helps to commit. That ends when its queues are full.
+    pub fn logs_despite_stall(&self, node_id: NodeId) -> bool {
+        let lag = self.leader().and_then(|(_, _, leadership)| *leadership.lags.get(&node_id)?);
+        self.report(node_id).is_some_and(|it| it.is_stalled)
+            && lag.is_some_and(|lag| lag <= MAX_LAG)
     }
 
     /// Returns whether a member can store a put.

@@ -62,7 +62,7 @@ use crate::options::peer_secret;
 use crate::preparation::answering_probes;
 use crate::running::{NodeSetup, RunningNode};
 use crate::serve::{self, Directories};
-use crate::start_check;
+use crate::start_check::{self, Settings};
 
 /// The binary name that implies the subcommand.
 const NAME: &str = "etcd";
@@ -111,8 +111,12 @@ pub fn run(args: &Args) -> ExitCode {
     match configured {
         Ok((config, member)) => serve::run_with_logger(config, async |config, log, protection| {
             let (words, file) = (args.words.clone(), member.config_file.as_deref());
-            let check =
-                start_check::new(&config, file, &protection.keys, move || next_start(&words));
+            let check = start_check::new(
+                member.settings(config.clone()),
+                file,
+                &protection.keys,
+                move || next_start(&words),
+            );
             member.serve(config, log, protection, check).await
         }),
         Err(reason) => {
@@ -127,13 +131,16 @@ fn read_values(words: &[String]) -> Result<Values, String> {
     Values::read(words, std::env::vars_os().map(|(name, value)| (lossy(name), lossy(value))))
 }
 
-fn next_start(words: &[String]) -> Result<(Config, NextStart), String> {
-    let (config, member) = Member::configure(&read_values(words)?)?;
+fn next_start(words: &[String]) -> Result<(Settings, NextStart), String> {
+    let values = read_values(words)?;
+    let (config, member) = Member::configure(&values)?;
+    service::check_log_output(&values)?;
+    let secret = peer_secret(&config);
+    let settings = member.settings(config);
     let Certificates { peer, is_mixed, .. } = member.certificates;
-    let mut next =
-        NextStart::new(peer_secret(&config), serve::peer_network(peer.as_ref(), is_mixed));
+    let mut next = NextStart::new(secret, serve::peer_network(peer.as_ref(), is_mixed));
     next.drops_other_members = member.forces_new_cluster;
-    Ok((config, next))
+    Ok((settings, next))
 }
 
 /// The part of the configuration that a node's settings cannot express.
@@ -188,6 +195,10 @@ impl Member {
         };
         member.topology.apply(&mut config);
         Ok((config, member))
+    }
+
+    fn settings(&self, config: Config) -> Settings {
+        Settings { config, listeners: ports::listen_addresses(&self.topology) }
     }
 
     async fn serve(

@@ -101,7 +101,7 @@ fn describe_recovery(args: &Args, node: &NewNode, outcome: &Restored) -> String 
         }
     };
     format!(
-        "recovered revision {} into {directory}, as {} of {}\n{}          {}\n{join_hint}",
+        "recovered revision {} into {directory}, as {} of {}\n{}{}\n{join_hint}",
         outcome.about.revision,
         node.name,
         describe_cluster(node, outcome),

@@ -24,7 +24,8 @@ use crate::keys::{KeyError, KeySource};
 use crate::listen::{etcd_connections, listen, open_tls, warn_about_exposure};
 use crate::options::{backup_options, peer_secret};
 use crate::running::{NodeSetup, RunningNode};
-use crate::{start_check, workers};
+use crate::start_check::{self, Settings};
+use crate::workers;
 
 /// The subdirectory of a data directory that holds the eventually consistent store.
 pub const EVENTUAL_DIR: &str = "eventual";
@@ -206,11 +207,11 @@ pub fn peer_network(tls: Option<&Arc<Tls>>, is_mixed: bool) -> Arc<dyn Network> 
 
 fn start_check(cli: &Cli, config: &Config, protection: &Protection) -> Option<StartCheck> {
     let (file, cli) = (cli.config.as_ref().map(Path::new), cli.clone());
-    start_check::new(config, file, &protection.keys, move || {
+    start_check::new(Settings::of(config.clone()), file, &protection.keys, move || {
         let config = Config::load(&cli).map_err(|errors| errors.to_string())?;
         let network = peer_network(open_tls(&config, false)?.as_ref(), config.tls_mixed);
         let next = NextStart::new(peer_secret(&config), network);
-        Ok((config, next))
+        Ok((Settings::of(config), next))
     })
 }
 

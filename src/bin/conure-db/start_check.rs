@@ -22,7 +22,39 @@ use crate::options::backup_options;
 const LIFETIME_FACTOR: u32 = 3;
 
 /// Reads the settings and the certificates in the way of the node's mode.
-type Configure = dyn Fn() -> Result<(Config, NextStart), String> + Send + Sync;
+type Configure = dyn Fn() -> Result<(Settings, NextStart), String> + Send + Sync;
+
+/// The settings of a start.
+pub struct Settings {
+    pub config: Config,
+    /// The addresses to listen on, each with the name of its setting.
+    pub listeners: Vec<(&'static str, HostPort)>,
+}
+
+impl Settings {
+    pub fn of(config: Config) -> Settings {
+        let all = [
+            ("raft_addr", Some(&config.raft_addr)),
+            ("http_addr", Some(&config.http_addr)),
+            ("https_addr", config.https_addr.as_ref()),
+            ("bare_http_addr", config.bare_http_addr.as_ref()),
+            ("etcd_addr", config.etcd_addr.as_ref()),
+        ];
+        let listeners = all
+            .into_iter()
+            .filter_map(|(setting, address)| Some((setting, address?.clone())))
+            .collect();
+        Settings { config, listeners }
+    }
+
+    fn addresses(&self) -> impl Iterator<Item = &HostPort> {
+        self.listeners.iter().map(|(_, address)| address)
+    }
+
+    fn listens_on(&self, address: &HostPort) -> bool {
+        self.addresses().any(|own| own == address)
+    }
+}
 
 /// A check that runs or has finished.
 type Run = watch::Receiver<Option<Finished>>;
@@ -34,7 +66,7 @@ struct Finished {
 
 struct Checker {
     configure: Box<Configure>,
-    running: Config,
+    running: Settings,
     key_id: Option<KeyId>,
     /// The program, if it was started by its path.
     program: Option<PathBuf>,
@@ -42,26 +74,27 @@ struct Checker {
     thorough_run: Mutex<Option<Run>>,
 }
 
-/// Returns the check for a node that starts with `config`, unless it reads from a pipe, which cannot be read twice.
+/// Returns the check for a node that starts with `running`, unless it reads from a pipe, which cannot be read twice.
 pub fn new(
-    config: &Config,
+    running: Settings,
     config_file: Option<&Path>,
     keys: &Keyring,
-    configure: impl Fn() -> Result<(Config, NextStart), String> + Send + Sync + 'static,
+    configure: impl Fn() -> Result<(Settings, NextStart), String> + Send + Sync + 'static,
 ) -> Option<StartCheck> {
+    let config = &running.config;
     let secrets = [
         &config.cluster_secret_file,
         &config.former_cluster_secret_file,
         &config.admin_token_file,
         &config.encryption_key_file,
     ];
-    let mut files = secrets.into_iter().filter_map(Option::as_deref).chain(config_file);
-    if files.any(|path| path.exists() && !path.is_file()) {
+    let files = secrets.into_iter().filter_map(Option::as_deref).chain(config_file);
+    if files.filter(|path| path.exists()).any(|path| !path.is_file()) {
         return None;
     }
     let checker = Arc::new(Checker {
         configure: Box::new(configure),
-        running: config.clone(),
+        running,
         key_id: keys.current_id(),
         program: env::args_os().next().map(PathBuf::from).filter(|path| path.is_file()),
         quick_run: Mutex::default(),
@@ -101,21 +134,22 @@ impl Checker {
 
     fn check(&self, is_thorough: bool) -> Result<NextStart, String> {
         self.program.iter().try_for_each(|path| check_access(path, Access::EXEC_OK))?;
-        let (config, next) = (self.configure)()?;
+        let (settings, next) = (self.configure)()?;
+        self.check_addresses(&settings)?;
+        let config = settings.config;
         self.check_directories(&config)?;
-        self.check_addresses(&config)?;
         // A key service may bill or audit each call.
         if is_thorough || config.encryption_key_command.is_none() {
             self.check_keys(&config)?;
         }
-        if is_thorough || config.backup_to != self.running.backup_to {
+        if is_thorough || config.backup_to != self.running.config.backup_to {
             backup_options(&config, "")?;
         }
         Ok(next)
     }
 
     fn check_directories(&self, config: &Config) -> Result<(), String> {
-        let (running, log_dir) = (&self.running, config.storage.log_dir.as_deref());
+        let (running, log_dir) = (&self.running.config, config.storage.log_dir.as_deref());
         if config.node_id != running.node_id {
             return Err(format!(
                 "node_id is now {}, but its data belongs to {}",
@@ -143,14 +177,19 @@ impl Checker {
     }
 
     /// Binds the addresses that have changed.
-    fn check_addresses(&self, config: &Config) -> Result<(), String> {
-        let in_use = || listen_addresses(&self.running).map(|(_, address)| address);
-        for (setting, address) in listen_addresses(config) {
-            if in_use().all(|used| used != address) {
-                let port =
-                    if in_use().any(|used| used.port == address.port) { 0 } else { address.port };
-                bind(setting, &HostPort { port, ..address.clone() })?;
-            }
+    fn check_addresses(&self, next: &Settings) -> Result<(), String> {
+        let is_released =
+            |port| self.running.addresses().any(|old| old.port == port && !next.listens_on(old));
+        for (setting, address) in next.listeners.iter().filter(|it| !self.running.listens_on(&it.1))
+        {
+            let port = if is_released(address.port) { 0 } else { address.port };
+            bind(setting, &HostPort { port, ..address.clone() })?;
+        }
+        let advertised = next.config.raft_advertise();
+        if is_released(advertised.port) && next.addresses().all(|it| it.port != advertised.port) {
+            return Err(format!(
+                "it would still advertise {advertised} to its peers, but no longer listen on that port"
+            ));
         }
         Ok(())
     }
@@ -175,17 +214,43 @@ impl Checker {
     }
 }
 
-fn listen_addresses(config: &Config) -> impl Iterator<Item = (&'static str, &HostPort)> {
-    let all = [
-        ("raft_addr", Some(&config.raft_addr)),
-        ("http_addr", Some(&config.http_addr)),
-        ("https_addr", config.https_addr.as_ref()),
-        ("bare_http_addr", config.bare_http_addr.as_ref()),
-        ("etcd_addr", config.etcd_addr.as_ref()),
-    ];
-    all.into_iter().filter_map(|(setting, address)| Some((setting, address?)))
+pub fn check_access(path: &Path, mode: Access) -> Result<(), String> {
+    access(path, mode).map_err(|error| format!("cannot use {}: {error}", path.display()))
 }
 
-fn check_access(path: &Path, mode: Access) -> Result<(), String> {
-    access(path, mode).map_err(|error| format!("cannot use {}: {error}", path.display()))
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use conuredb::actors::node::Secret;
+    use conuredb::actors::peer::net::NoNetwork;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn port_in_use_is_available_only_if_the_node_gives_it_up() {
+        let (directory, socket) =
+            (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
+        let used: HostPort = socket.local_addr().unwrap().to_string().parse().unwrap();
+        let wildcard = HostPort { host: "0.0.0.0".into(), ..used.clone() };
+        let config = Config {
+            data_dir: directory.path().into(),
+            raft_addr: used.clone(),
+            ..Config::default()
+        };
+        let check = async |addresses: &[&HostPort]| {
+            let running =
+                Settings { config: config.clone(), listeners: vec![("old", used.clone())] };
+            let (config, listeners) =
+                (config.clone(), Vec::from_iter(addresses.iter().map(|it| ("new", (*it).clone()))));
+            let configure = move || {
+                let settings = Settings { config: config.clone(), listeners: listeners.clone() };
+                Ok((settings, NextStart::new(Secret::default(), Arc::new(NoNetwork))))
+            };
+            new(running, None, &Keyring::default(), configure).unwrap()(false).await.err()
+        };
+        assert_eq!(check(&[&wildcard]).await, None);
+        assert!(check(&[&used, &wildcard]).await.unwrap().contains("cannot listen"));
+        assert!(check(&[]).await.unwrap().contains("no longer listen"));
+    }
 }

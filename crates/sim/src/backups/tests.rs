@@ -75,7 +75,9 @@ fn followers_keep_the_log_through_an_outage_and_a_failover() {
             run.write_for(1).await;
             run.bucket.state().is_down = true;
             run.write_for(15).await;
-            assert!(run.puts.borrow().len() > 80, "the outage must not delay writes");
+            let puts = run.puts.borrow().len();
+            // About half of the 160 operations are puts.
+            assert!(puts > 55, "the outage must not delay writes, but only {puts} succeeded");
             run.world.kill("n1");
             run.bucket.state().is_down = false;
             run.write_for(15).await;

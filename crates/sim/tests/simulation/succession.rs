@@ -1,13 +1,16 @@
 //! A recovered cluster replaces the old one, and a rehearsal does not.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use conure_simulation::backups::bucket::Bucket;
 use conure_simulation::client::{self as clients, wait_for};
 use conure_simulation::environment::raft_addr;
 use conure_simulation::recovery::{is_superseded, recover};
 use conure_simulation::world::World;
+use conuredb::actors::backup::BackupOptions;
 use conuredb::actors::messages::Join;
-use conuredb::actors::node::{NodeOptions, Secret};
+use conuredb::actors::node::{NodeOptions, Protection, Secret};
 use conuredb::storage::disk::Disk;
 use conuredb::types::AskedBy;
 use tokio::time::sleep;
@@ -116,15 +119,72 @@ fn returning_members_stop_for_good_and_rejoin_empty() {
 }
 
 #[test]
-fn members_that_return_before_the_first_start_stop_before_it_serves() {
+fn quorum_that_is_back_before_the_first_start_is_not_replaced() {
     in_both_modes(async |site, world| {
         site.crash(&NAMES);
+        recover(world, "n1", "n1").unwrap();
         site.start(&LOST).await;
-        site.assert_serves(&LOST, "old").await;
+        put_eventually(world, "n2", "owner", b"later").await;
+        site.start(&["n1"]).await;
+        site.assert_serves(&LOST, "later").await;
+        site.assert_refuses("n1", "that still runs").await;
+    });
+}
+
+#[test]
+fn confirmation_lasts_although_a_stranger_has_an_old_address() {
+    in_both_modes(async |site, world| {
+        site.crash(&LOST);
+        let disk = world.disk("n3").unwrap();
+        world.lose_disk("n3");
+        world
+            .try_start("n3", NodeOptions { secret: Secret::new("other"), ..site.options("n3") })
+            .await
+            .unwrap();
         site.recover().await;
-        assert!(LOST.iter().any(|name| is_superseded(world, name)));
+        site.crash(&NAMES);
+        world.roll_back_disk("n3", disk);
+        site.start(&["n2", "n3", "n1"]).await;
         site.until_superseded(&LOST).await;
         site.assert_serves(&["n1"], "new").await;
+    });
+}
+
+#[test]
+fn old_members_elect_no_leader_before_a_distant_successor_answers() {
+    in_both_modes(async |site, world| {
+        site.crash(&LOST);
+        site.recover().await;
+        for name in LOST {
+            world.network.set_round_trip("n1", name, Duration::from_millis(250));
+            let mut options = site.options(name);
+            options.timing.election_timeout_max = Duration::from_secs(1);
+            world.try_start(name, options).await.unwrap();
+        }
+        site.assert_refuses("n2", "was superseded").await;
+    });
+}
+
+#[test]
+fn rehearsal_keeps_out_of_the_backup_of_the_running_cluster() {
+    in_both_modes(async |site, world| {
+        let bucket = Bucket::new(world.random.clone());
+        let backup =
+            BackupOptions::new(Arc::new(bucket.clone()), Default::default(), Duration::ZERO);
+        for name in ["n1", "n2", "n3", "copy"] {
+            world.protect(
+                name,
+                Protection { backup: Some(backup.clone()), ..Protection::default() },
+            );
+        }
+        site.crash(&NAMES);
+        site.start(&NAMES).await;
+        site.assert_serves(&NAMES, "old").await;
+        let objects = bucket.state().objects.clone();
+        recover(world, "n1", "copy").unwrap();
+        site.start_copy("copy", "copy").await;
+        site.assert_serves(&["copy"], "old").await;
+        assert!(!objects.is_empty() && bucket.state().objects == objects);
     });
 }
 
@@ -247,11 +307,14 @@ fn rehearsal_in_place_of_a_stopped_member_refuses_until_the_others_are_stopped()
         put_eventually(world, "copy", "owner", b"new").await;
         site.crash(&["n1", "copy"]);
         world.roll_back_disk("n1", world.disk("copy").unwrap());
-        for restarted in [&["n1"][..], &["n2"], &["n1"], &LOST] {
+        for restarted in [&["n1"][..], &LOST, &["n1"], &["n1", "n2"]] {
             site.crash(restarted);
-            site.start(restarted).await;
+            for name in restarted {
+                site.start(&[name]).await;
+                sleep(Duration::from_secs(4)).await;
+            }
             site.assert_serves(&LOST, "old").await;
-            site.assert_refuses("n1", "has kept its quorum").await;
+            site.assert_refuses("n1", "that still runs").await;
         }
         site.crash(&NAMES);
         site.start(&["n1"]).await;

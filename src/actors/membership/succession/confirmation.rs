@@ -2,20 +2,19 @@
 //!
 //! | At its first start on an address, the predecessor | The node |
 //! |---|---|
-//! | is unreachable, has no quorum, or has restarted without the survivor | is confirmed for good, and serves |
-//! | has kept running | is a rehearsal: it serves, and replaces nothing |
-//! | has kept running, and has a member at this node's address | refuses requests, because they are meant for that cluster |
+//! | is unreachable or has no quorum | is confirmed for good, and serves |
+//! | has a quorum | is a rehearsal: it serves, replaces nothing, and keeps out of the predecessor's backup |
+//! | has a quorum, and a member at this node's address | refuses requests, because they are meant for that cluster |
 //!
-//! A rehearsal remains one until it restarts, even if the predecessor fails meanwhile.
+//! A rehearsal remains one until it starts while no old member runs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use crate::actors::membership::TICK;
 use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::raft::members::admin::Admin;
 use crate::actors::raft::members::lineage::{Findings, FoundNode, NotFound, Predecessor};
@@ -23,13 +22,13 @@ use crate::storage::disk::Disk;
 use crate::storage::marker::Marker;
 use crate::types::ClusterId;
 
-/// The longest time for which a newly confirmed node waits for old members to stop, before it serves.
-const STOP_TIMEOUT: Duration = Duration::from_secs(3);
-
 /// The interval between searches for old members is this fraction of the uptime, because their addresses may be reused.
 const UPTIME_DIVISOR: u32 = 60;
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The text of [`Marker::RECOVERED`] on a node that has seen its predecessor with a quorum.
+const REHEARSAL: &str = "rehearsal";
 
 pub(super) struct Confirmation {
     admin: Admin,
@@ -47,7 +46,8 @@ struct Search {
     old_members: Vec<FoundNode>,
     /// The addresses that lead to this node.
     own_addresses: Vec<String>,
-    was_rejected: bool,
+    /// The number of addresses at which a node has other credentials.
+    rejections: usize,
 }
 
 impl Confirmation {
@@ -60,7 +60,7 @@ impl Confirmation {
             predecessors: Vec::new(),
             holds_requests: false,
         };
-        if this.admin.known_members().len() == 1 && this.load() {
+        if this.admin.applied_members().len() == 1 && this.load() {
             let reason = "this node was recovered, and is checking that the old cluster is lost";
             this.admin.refuse_requests(this.cluster_id, reason.into());
             this.holds_requests = true;
@@ -75,25 +75,20 @@ impl Confirmation {
         }
         let search = self.search().await;
         if self.confirm(&search) {
-            let _ = timeout(
-                STOP_TIMEOUT,
-                join_all(search.old_members.iter().map(|it| self.until_stopped(it))),
-            )
-            .await;
             return true;
         }
         let running = search.describe().join(", ");
         if !search.has_member_at(&self.own().raft_addr, &self.predecessors) {
             log::warn!(
-                "this node was recovered from a cluster that has kept running ({running}), so it serves as a rehearsal \
+                "this node was recovered from a cluster that still runs ({running}), so it serves as a rehearsal \
                  and does not replace that cluster"
             );
             return true;
         }
         let reason = format!(
-            "this node was recovered from a cluster that has kept its quorum ({running}), and has the address of one \
+            "this node was recovered from a cluster that still runs ({running}), and has the address of one \
              of its members. For a rehearsal, restart this node with other addresses. To replace that cluster, stop \
-             its members and restart this node"
+             all its members and restart this node"
         );
         log::error!("refusing all requests: {reason}");
         self.admin.refuse_requests(self.cluster_id, reason);
@@ -117,7 +112,11 @@ impl Confirmation {
                     interval =
                         (self.admin.uptime() / UPTIME_DIVISOR).clamp(MIN_INTERVAL, MAX_INTERVAL);
                 }
-                self.publish(|findings| findings.running = search.describe());
+                self.publish(|findings| {
+                    findings.running = search.describe();
+                    // A node may have joined a real successor while the old cluster was back.
+                    findings.is_rehearsal &= self.holds_requests || !findings.running.is_empty();
+                });
             }
             sleep(interval).await;
         }
@@ -131,27 +130,31 @@ impl Confirmation {
         if self.predecessors.is_empty() {
             return false;
         }
-        let is_confirmed =
-            Marker::RECOVERED.read(&*self.disk).ok().flatten() == Some(self.marker_text());
+        let is_confirmed = self.read_marker() == self.marker_text();
         self.publish(|findings| findings.confirmed_for = is_confirmed.then_some(self.cluster_id));
         !is_confirmed
     }
 
     /// Records that the predecessors were lost, unless the search shows otherwise. Returns whether they were.
     fn confirm(&self, search: &Search) -> bool {
-        if self.predecessors.iter().any(|predecessor| search.has_kept_running(predecessor)) {
-            return false;
-        }
-        // A node that rejects this one cannot ask it either. With other credentials, the next start must search again.
-        if !search.was_rejected
-            && let Err(error) = Marker::RECOVERED.write(&*self.disk, &self.marker_text())
+        let is_rehearsal = self.predecessors.iter().any(|it| search.has_quorum(it))
+            || self.read_marker() == REHEARSAL && !search.old_members.is_empty();
+        // Nodes that reject this one cannot ask it either. If they may be the quorum, the next start must search again.
+        let may_have_missed_quorum =
+            self.predecessors.iter().any(|it| search.rejections > it.addresses.len() / 2);
+        let text = if is_rehearsal { REHEARSAL.to_owned() } else { self.marker_text() };
+        if (is_rehearsal || !may_have_missed_quorum)
+            && let Err(error) = Marker::RECOVERED.write(&*self.disk, &text)
         {
             log::warn!(
                 "failed to record the recovery; the next start will check it again: {error}"
             );
         }
-        self.publish(|findings| findings.confirmed_for = Some(self.cluster_id));
-        true
+        self.publish(|findings| {
+            findings.confirmed_for = (!is_rehearsal).then_some(self.cluster_id);
+            findings.is_rehearsal = is_rehearsal;
+        });
+        !is_rehearsal
     }
 
     async fn search(&self) -> Search {
@@ -161,9 +164,8 @@ impl Confirmation {
             addresses.remove(&member.raft_addr);
         }
         let results = join_all(addresses.iter().map(|it| self.admin.context().find_node(it))).await;
-        let was_rejected = results.iter().any(|it| matches!(it, Err(NotFound::Rejected)));
-        let mut search =
-            Search { old_members: Vec::new(), own_addresses: Vec::new(), was_rejected };
+        let rejections = results.iter().filter(|it| matches!(it, Err(NotFound::Rejected))).count();
+        let mut search = Search { old_members: Vec::new(), own_addresses: Vec::new(), rejections };
         for node in results.into_iter().flatten() {
             let is_old = self.predecessors.iter().any(|it| it.cluster_id == node.info.cluster_id);
             let runs_raft = node.lineage.as_ref().is_none_or(|it| !it.members.is_empty());
@@ -176,14 +178,12 @@ impl Confirmation {
         search
     }
 
-    async fn until_stopped(&self, old_member: &FoundNode) {
-        while self.admin.fetch_peer_info(&old_member.address).await.is_ok() {
-            sleep(TICK).await;
-        }
-    }
-
     fn own(&self) -> PeerInfo {
         (self.admin.context().peers.dialer().info)()
+    }
+
+    fn read_marker(&self) -> String {
+        Marker::RECOVERED.read(&*self.disk).ok().flatten().unwrap_or_default()
     }
 
     fn marker_text(&self) -> String {
@@ -196,9 +196,8 @@ impl Confirmation {
 }
 
 impl Search {
-    /// Returns whether the cluster has a quorum, and a member that has run together with the survivor or has outlived
-    /// its membership. A member that gives no lineage is assumed to have done so.
-    fn has_kept_running(&self, predecessor: &Predecessor) -> bool {
+    /// Returns whether the cluster has a leader, or enough running voters to elect one.
+    fn has_quorum(&self, predecessor: &Predecessor) -> bool {
         let nodes =
             || self.old_members.iter().filter(|it| it.info.cluster_id == predecessor.cluster_id);
         let running = BTreeSet::from_iter(nodes().map(|node| node.info.node_id));
@@ -211,10 +210,7 @@ impl Search {
                 || voters().filter(|it| running.contains(&it.node_id)).count()
                     > voters().count() / 2
         };
-        let has_seen_survivor = |node: &FoundNode| {
-            node.lineage.as_ref().is_none_or(|it| !it.unseen.contains(&predecessor.survivor))
-        };
-        nodes().any(has_quorum) && nodes().any(has_seen_survivor)
+        nodes().any(has_quorum)
     }
 
     /// Returns whether an old cluster expects a member where this node is. A node may be unable to dial itself, so its

@@ -242,8 +242,13 @@ impl Admin {
     pub fn known_members(&self) -> Vec<Member> {
         match self.context.raft.load().is_some() {
             true => self.context.members().members,
-            false => stored_members(&self.context.reader.snapshot()).unwrap_or_default(),
+            false => self.applied_members(),
         }
+    }
+
+    /// Returns the members in the store. Unlike Raft, it knows them from the first moment of a start.
+    pub(crate) fn applied_members(&self) -> Vec<Member> {
+        stored_members(&self.context.reader.snapshot()).unwrap_or_default()
     }
 
     /// Returns whether this node was added as a learner that is not to be promoted. It reads the same record as

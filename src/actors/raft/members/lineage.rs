@@ -4,6 +4,7 @@
 use std::io;
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -17,7 +18,7 @@ use crate::actors::raft::context::Context;
 use crate::actors::raft::replication::peers::ask;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::storage::kv::KvSnapshot;
-use crate::types::{ClusterId, FIRST_LEVEL, Level, NodeId, Revision};
+use crate::types::{ClusterId, FIRST_LEVEL, Level, Revision};
 
 /// The protocol version that introduced [`Request::Lineage`].
 const LINEAGE_VERSION: Level = 11;
@@ -32,8 +33,6 @@ pub(super) const MAX_PREDECESSORS: usize = 16;
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Predecessor {
     pub cluster_id: ClusterId,
-    /// The member whose data was recovered.
-    pub survivor: NodeId,
     /// The last revision that both clusters have.
     pub revision: Revision,
     /// The Raft addresses of its members.
@@ -50,8 +49,6 @@ pub(crate) struct Lineage {
     pub has_leader: bool,
     /// Empty if Raft does not run.
     pub members: Vec<Member>,
-    /// The other members that have not connected to this node since it started.
-    pub unseen: Vec<NodeId>,
 }
 
 /// What this node has found out about the predecessors of its cluster.
@@ -59,6 +56,8 @@ pub(crate) struct Lineage {
 pub(crate) struct Findings {
     /// This node's cluster, once it has confirmed that the predecessors were lost.
     pub confirmed_for: Option<ClusterId>,
+    /// Whether it has found one of them with a quorum instead.
+    pub is_rehearsal: bool,
     /// The names and addresses of their members that still run.
     pub running: Vec<String>,
 }
@@ -103,15 +102,37 @@ impl Context {
         let cluster_id = self.identity.borrow().cluster_id;
         let is_confirmed = self.peers.sources.recovery.borrow().confirmed_for == Some(cluster_id);
         let members = self.members();
-        let is_unseen = |id: &NodeId| *id != self.own_id() && !self.reach.is_called_by(*id);
         Lineage {
             cluster_id,
             predecessors: self.predecessors(),
             is_confirmed,
             has_leader: members.leader.is_some(),
-            unseen: members.members.iter().map(|it| it.node_id).filter(is_unseen).collect(),
             members: members.members,
         }
+    }
+
+    /// Returns whether a successor responds at the address of one of these members, and publishes the first that does.
+    pub(crate) async fn find_successor(&self, mut members: Vec<Member>) -> bool {
+        let (own_id, cluster_id) = (self.own_id(), self.identity.borrow().cluster_id);
+        // A reserved address has never been that of a running member.
+        members.retain(|it| it.node_id != own_id && it.reservation().is_none());
+        let ask = async |Member { name, raft_addr, .. }| {
+            let node = self.find_node(&raft_addr).await.ok()?;
+            let (revision, successor) =
+                (node.predecessor(cluster_id)?.revision, node.info.cluster_id);
+            node.lineage?.is_confirmed.then(|| format!(
+                "cluster {successor} was recovered from revision {revision} of cluster {cluster_id}, and runs at \
+                 {raft_addr} in place of {name}"
+            ))
+        };
+        let mut queries: FuturesUnordered<_> = members.into_iter().map(ask).collect();
+        while let Some(evidence) = queries.next().await {
+            if evidence.is_some() && self.takes_part() && self.own_id() == own_id {
+                self.peers.sources.successor.send_replace(evidence);
+                return true;
+            }
+        }
+        false
     }
 
     /// Identifies the node at an address, and asks it for its lineage if it belongs to another cluster.

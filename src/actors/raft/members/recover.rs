@@ -121,7 +121,6 @@ impl Survivor {
         let addresses = members.iter().map(|member| member.raft_addr.clone());
         let mut predecessors = vec![Predecessor {
             cluster_id: identity.cluster_id,
-            survivor: identity.node_id,
             revision: state.revision(),
             addresses: addresses.filter(|address| !address.is_empty()).collect(),
         }];

@@ -61,6 +61,19 @@ pub fn for_clients(
     Ok(Listeners { http, bare_addr: None, advertises_http: false, etcd: Some((sockets, api)) })
 }
 
+/// Returns all addresses to listen on, each with its flag.
+pub fn listen_addresses(topology: &Topology) -> Vec<(&'static str, HostPort)> {
+    let lists = [
+        ("--listen-client-urls", &topology.client_listeners),
+        ("--listen-metrics-urls", &topology.metrics_listeners),
+        ("--listen-peer-urls", &topology.peer_listeners),
+    ];
+    let of_urls = lists
+        .into_iter()
+        .flat_map(|(flag, urls)| urls.iter().map(move |url| (flag, listen_address(url))));
+    of_urls.chain(topology.http_listener.clone().map(|address| ("--http-addr", address))).collect()
+}
+
 /// Binds the ports for peers, and returns a network whose listener accepts on all of them.
 pub async fn for_peers(
     topology: &mut Topology,

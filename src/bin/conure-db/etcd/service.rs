@@ -3,14 +3,17 @@
 use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use conuredb::actors::messages::Gateway;
 use conuredb::platform;
+use rustix::fs::Access;
 use rustix::stdio::dup2_stderr;
 
 use super::values::Values;
+use crate::start_check::check_access;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -26,7 +29,6 @@ pub fn print(text: &str) -> ExitCode {
 /// Redirects standard error to the configured output. Of several, a file is preferred.
 pub fn redirect_log(values: &Values, warnings: &mut Vec<String>) -> Result<(), String> {
     let Some(value) = values.get("log-outputs").or(values.get("log-output")) else { return Ok(()) };
-    let is_stream = |output: &&str| STDERR.contains(output) || *output == "stdout";
     let Some(output) = value.items().min_by_key(is_stream) else { return Ok(()) };
     if value.items().count() > 1 {
         warnings.push(format!("{}: the log is written only to {output}", value.origin));
@@ -39,6 +41,19 @@ pub fn redirect_log(values: &Values, warnings: &mut Vec<String>) -> Result<(), S
         }
     };
     redirect().map_err(|error| format!("{}: cannot write to {output}: {error}", value.origin))
+}
+
+/// Checks that [`redirect_log`] would succeed, without creating a file.
+pub fn check_log_output(values: &Values) -> Result<(), String> {
+    let Some(value) = values.get("log-outputs").or(values.get("log-output")) else { return Ok(()) };
+    let Some(output) = value.items().find(|output| !is_stream(output)) else { return Ok(()) };
+    let file = Path::new(".").join(output);
+    let target = file.parent().filter(|_| !file.exists()).unwrap_or(&file);
+    check_access(target, Access::WRITE_OK).map_err(|error| format!("{}: {error}", value.origin))
+}
+
+fn is_stream(output: &&str) -> bool {
+    STDERR.contains(output) || *output == "stdout"
 }
 
 /// Waits for a leader. Then logs the line that scripts wait for, and notifies systemd for units with `Type=notify`.

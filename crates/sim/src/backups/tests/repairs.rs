@@ -49,7 +49,12 @@ fn repairs_keep_the_log_contiguous() {
                 state.unreadable = logs.cloned().collect();
             }
         };
-        join(run.write_for(10), withhold_the_log).await;
+        let write_under_two_leaders = async {
+            run.world.gateway("n2").unwrap().health().await;
+            run.write_for(7).await;
+            join(client::transfer(&run.world, "n1", "n2"), run.write_for(3)).await.0.unwrap();
+        };
+        join(write_under_two_leaders, withhold_the_log).await;
         assert!(run.world.metrics("n1").unwrap().backup_snapshots.get() > 2);
         run.bucket.state().unreadable.clear();
         assert_restores_every_put(run).await;

@@ -44,10 +44,12 @@ pub enum Condition {
     SlowDisks {
         ms: u64,
     },
-    StoreStalled(&'static str),
+    StoreStalled(Names),
     Empty(Names),
     /// The next start of `n3` finds another cluster secret.
     SecretChanged,
+    /// `n3` still has `--force-new-cluster`.
+    Forced,
     Lagging,
     Removed,
     QuotaUsed {
@@ -139,10 +141,10 @@ impl Site {
                 world.network.reset("n2", "n3");
                 sleep(Duration::from_secs(10)).await;
             }
-            StoreStalled(name) => {
-                world.stall_store(name, in_an_hour());
+            StoreStalled(names) => {
+                names.iter().for_each(|name| world.stall_store(name, in_an_hour()));
                 let _ = clients::put(world, "n2", "k", b"v", None).await;
-                sleep(Duration::from_secs(3)).await;
+                sleep(Duration::from_secs(6)).await;
             }
             Empty(names) => {
                 names.iter().for_each(|name| world.kill(name));
@@ -155,6 +157,18 @@ impl Site {
                 "n3",
                 Ok(NextStart::new(Secret::new("other"), world.network.host("n3"))),
             ),
+            Forced => {
+                let mut next =
+                    NextStart::new(listed_options("n3", false).secret, world.network.host("n3"));
+                next.drops_other_members = true;
+                world.set_next_start("n3", Ok(next));
+            }
+            FollowerHasOtherDirectory => {
+                for leader in ["n3", "n1"] {
+                    clients::transfer(world, "n2", leader).await.unwrap();
+                    sleep(Duration::from_secs(8)).await;
+                }
+            }
             BucketLocked => {
                 bucket.state().is_write_once = true;
                 for _ in 0..10 {
@@ -162,10 +176,9 @@ impl Site {
                     sleep(Duration::from_secs(3)).await;
                 }
             }
-            FollowerCannotUpload
-            | FollowerHasOtherDirectory
-            | FollowerLacksBackupKey
-            | BackupOn(_) => sleep(Duration::from_secs(8)).await,
+            FollowerCannotUpload | FollowerLacksBackupKey | BackupOn(_) => {
+                sleep(Duration::from_secs(8)).await
+            }
             Removed => clients::remove(world, "n1", "n2").await.unwrap(),
             Lagging => {
                 world.kill("n3");

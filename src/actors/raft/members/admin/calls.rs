@@ -93,7 +93,8 @@ impl Admin {
         let (context, own) = (&self.context, self.context.own_id());
         let leader = context.raft().ok().and_then(|raft| context.leader(&raft));
         let Some((leader, node)) = leader.filter(|(leader, _)| *leader != own) else { return };
-        if !context.reach.is_check_due(leader) {
+        // The first snapshot of a restored cluster predates its leader's address.
+        if !context.reach.is_check_due(leader) || node.raft_addr.is_empty() {
             return;
         }
         let request = Request::Standing { node_id: own };
