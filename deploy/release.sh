@@ -96,7 +96,7 @@ build_archive() {
     cp -R "$PROGRAMS" "$dir/bin"
     mkdir "$dir/deploy" "$dir/.github"
     cp -RL docs charts LICENSE ./*.md Procfile deploy/conure-db.example.yml "$dir"
-    cp -R deploy/{conure-db.example.yml,grafana,prometheus,systemd} "$dir/deploy"
+    cp -R deploy/{conure-db.example.yml,grafana,kvs,prometheus,systemd} "$dir/deploy"
     cp .github/SECURITY.md "$dir/.github"
     [[ $SYSTEM != linux ]] || cp deploy/systemd/conure-db.service "$dir"
     COPYFILE_DISABLE=1 tar -czf "$STAGED/$name.tar.gz" "${options[@]}" -C "$WORK" "$name"

@@ -64,6 +64,7 @@ mod json;
 mod leases;
 mod lexer;
 mod locks;
+mod membership;
 mod modify;
 mod output;
 mod password;
@@ -96,6 +97,8 @@ use type_ahead::TypeAhead;
 pub use command_table::COMMANDS;
 pub use extra::{Done, Extra, Vocabulary};
 pub use output::{Output, for_terminal_or_script};
+#[doc(hidden)]
+pub use password::prompt_new_password;
 pub use process_tree::guard;
 pub use spec::{Opt, Spec};
 

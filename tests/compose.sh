@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks that the cluster of docker-compose.yml loses no acknowledged write when its leader is killed, or across `down`
-# and `up`.
+# and `up`. Then checks the same for the KVS store of deploy/kvs.
 #
 #   tests/compose.sh [DIR]     DIR contains prebuilt conure-db and conuresh (default target/release)
 #
@@ -212,7 +212,7 @@ leader() {
 
 has_leader() { leader; }
 
-# verify_writes NODE: checks with linearizable reads through NODE that every acknowledged key has its value.
+# verify_writes NODE: checks through NODE that every acknowledged key has its value.
 verify_writes() {
     local base count key
     base="http://127.0.0.1:$(port "$1")/kv?key="
@@ -320,6 +320,37 @@ check_single_node() {
     docker rm --force --volumes "$SINGLE" >/dev/null
 }
 
+has_three_replicas() { get "$1" /cluster/health | grep 'Healthy: 3 of 3'; }
+
+has_equal_data() {
+    local digest
+    digest=$(get "$1" /members/digest) && [[ $digest == "$(get "$2" /members/digest)" ]]
+}
+
+start_kvs_store() {
+    local node
+    compose up --detach --no-build >"$WORK/up.log" 2>&1 || fail "docker-compose up: $(cat "$WORK/up.log")"
+    for node in "${NODES[@]}"; do
+        until_true "$node sees three replicas" has_three_replicas "$node"
+        until_true "$node is healthy" is_healthy "$node"
+    done
+}
+
+check_kvs_store() {
+    local node
+    compose down --volumes >/dev/null 2>&1
+    export COMPOSE_FILE=deploy/kvs/docker-compose.yml
+    : >"$ACKNOWLEDGED"
+    start_kvs_store
+    write_through_each_node kvs
+    compose stop node1 node2 >/dev/null 2>&1
+    put node3 alone || fail "the last KVS node refused a write"
+    compose down >/dev/null 2>&1
+    start_kvs_store
+    for node in node1 node2; do until_true "$node has the data of node3" has_equal_data "$node" node3; done
+    for node in "${NODES[@]}"; do verify_writes "$node"; done
+}
+
 main() {
     local node
     for node in conure-db conuresh; do
@@ -350,6 +381,7 @@ main() {
     write_through_each_node second
     for node in "${NODES[@]}"; do verify_writes "$node"; done
     log "passed: $(wc -l <"$ACKNOWLEDGED") acknowledged writes, none lost"
+    check_kvs_store
 }
 
 main

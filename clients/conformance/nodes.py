@@ -49,12 +49,14 @@ class Node:
     def __init__(self, directory, name):
         self.directory, self.name = directory, name
         self.http, self.https, self.raft, self.etcd = (free_address() for _ in range(4))
-        self.url = f"http://{self.http}"
+        self.url, self.env = f"http://{self.http}", {}
         self.args = f"--node-id {name} --data-dir {name} --http-addr {self.http} --raft-addr {self.raft}".split()
 
     def start(self):
         with open(self.directory / f"{self.name}.log", "a") as log:
-            self.process = subprocess.Popen([BIN / "conure-db", *self.args], cwd=self.directory, env={}, stderr=log)
+            self.process = subprocess.Popen(
+                [BIN / "conure-db", *self.args], cwd=self.directory, env=self.env, stderr=log
+            )
 
     def kill(self):
         self.process.kill()
@@ -107,7 +109,7 @@ class Cluster(list):
 
 
 @contextlib.contextmanager
-def running(directory, size=3, secure=False, kvs=False, flags=()):
+def running(directory, size=3, secure=False, kvs=False, flags=(), env=()):
     nodes = Cluster(Node(directory, f"node{number + 1}") for number in range(size))
     if secure:
         for name in "secret", "token":
@@ -125,8 +127,10 @@ def running(directory, size=3, secure=False, kvs=False, flags=()):
                     "--admin-token-file=token",
                 ]
             if kvs:
-                (directory / "kvs.yaml").write_text(f"bind_address: {HOST}\nport: {node.http.split(':')[1]}\n")
-                node.args = ["kvs", "kvs.yaml"]
+                settings = f"node_id: {node.name}\nbind_address: {HOST}\nport: {node.http.split(':')[1]}\n"
+                (directory / f"{node.name}.yaml").write_text(settings)
+                node.args = ["kvs", f"{node.name}.yaml"]
+                node.env = {"CONURE_SEEDS": nodes[0].http, **dict(env)}
             node.start()
             stack.callback(node.kill)
         nodes.wait_until_ready()

@@ -2,6 +2,7 @@
 
 import json
 import random
+import subprocess
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -9,7 +10,7 @@ import pytest
 
 from conftest import fails
 from driver import Item
-from nodes import HTTP, running, until
+from nodes import BIN, HTTP, running, until
 
 ODD = [
     b" a+b%2F&c=d#?;",
@@ -116,6 +117,21 @@ def test_revision_keeps_all_bits(connect, library):
         db, revision = connect(library, [f"http://127.0.0.1:{server.server_port}"]), str(2**63 - 1)
         assert db.txn(b"k", revision=revision) == [False, [Item(b"k", b"", revision)]]
         server.shutdown()
+
+
+def test_kvs_login_survives_a_failover(connect, library, tmp_path):
+    env = {"CONURE_USERS_FILE": "users.yaml", "CONURE_CLUSTER_SECRET": "a secret"}
+    command = [BIN / "conure-db", "kvs", "add-user", "ada", "--admin", "--password-file", "-"]
+    subprocess.run(command, cwd=tmp_path, env=env, input=b"a-password", check=True)
+    with running(tmp_path, size=2, kvs=True, env=env) as nodes:
+        db = connect(library, nodes.urls, user="ada", password="a-password")
+        for node in nodes:
+            assert db.put(b"before")
+            node.kill()
+            assert db.put(b"after")
+            node.start()
+        with fails("unauthorized", "AccessDenied"):
+            connect(library, nodes.urls).put(b"k")
 
 
 def test_kvs_node(connect, library, tmp_path):

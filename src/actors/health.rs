@@ -24,15 +24,19 @@ use tokio::time::Instant;
 
 use self::prediction::Prediction;
 use super::messages::diagnostics::{Backlog, Depth, Diagnostics, StorageState};
-use super::messages::replica::Replicas;
+use super::messages::replica::{Mode, ReplicaReport, Replicas, SurveyReplicas};
 use super::raft::context::Context;
 use super::raft::members::admin::Admin;
 use super::raft::outlook;
+use super::raft::report::Report;
 use super::raft::survey::Survey;
 use crate::actors::messages::RequestError;
 use crate::api::health::{ClusterHealth, Verdict};
 use crate::storage::identity::Standing;
 use crate::types::{MEMBER_ATTRIBUTES_LEVEL, MemberAttributes, NodeId};
+
+/// The time for which the periodic checks of other replicas reuse this node's test of its disks.
+const REPORT_REUSE: Duration = Duration::from_secs(4);
 
 /// The diagnostics of a running node.
 pub(super) struct NodeDiagnostics {
@@ -40,19 +44,42 @@ pub(super) struct NodeDiagnostics {
     is_access_delayed: watch::Receiver<bool>,
     /// The last result for each [`Depth`], and the time of its completion. Concurrent callers share one survey.
     last: [Mutex<Option<(Instant, ClusterHealth)>>; 3],
+    /// The same for the report of a replica on its storage.
+    last_report: Mutex<Option<(Instant, Report)>>,
 }
 
 impl NodeDiagnostics {
     pub fn new(context: Arc<Context>, is_access_delayed: watch::Receiver<bool>) -> NodeDiagnostics {
         context.metrics.cluster_health.set(Verdict::Unknown as u64);
-        NodeDiagnostics { context, is_access_delayed, last: Default::default() }
+        NodeDiagnostics {
+            context,
+            is_access_delayed,
+            last: Default::default(),
+            last_report: Mutex::default(),
+        }
+    }
+
+    async fn judge_own_replica(&self, mode: &Mode, depth: Depth) -> ReplicaReport {
+        let arrived = Instant::now();
+        let reuse = if depth == Depth::Periodic { REPORT_REUSE } else { Duration::ZERO };
+        let mut last = self.last_report.lock().await;
+        let (_, report) = match last.take().filter(|(completed, _)| *completed + reuse > arrived) {
+            Some(recent) => last.insert(recent),
+            None => {
+                let report = self.context.report().await;
+                last.insert((Instant::now(), report))
+            }
+        };
+        replicas::report(&mode.name, report, mode)
     }
 
     async fn judge(&self, replicas: Option<Replicas>, depth: Depth) -> ClusterHealth {
         let context = &self.context;
         let identity = context.identity.borrow().clone();
-        if let Some(replicas) = replicas {
-            return replicas::judge(&identity.name, &context.report().await, &replicas.mode);
+        if let Some(Replicas { mode, .. }) = replicas {
+            let survey = async { mode.survey.get()?.send(SurveyReplicas(depth)).await.ok() };
+            let (own, peers) = tokio::join!(biased; self.judge_own_replica(&mode, depth), survey);
+            return replicas::judge(&mode.name, &own, &peers.unwrap_or_default());
         }
         let survey = Survey::take(context, |survey| {
             identity.standing == Standing::Removed
@@ -96,6 +123,14 @@ impl Diagnostics for NodeDiagnostics {
 
     fn storage(&self) -> StorageState {
         self.context.storage_state()
+    }
+
+    fn replica_report(
+        self: Arc<Self>,
+        mode: Arc<Mode>,
+        depth: Depth,
+    ) -> BoxFuture<'static, ReplicaReport> {
+        Box::pin(async move { self.judge_own_replica(&mode, depth).await })
     }
 
     fn health(

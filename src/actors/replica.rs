@@ -17,7 +17,9 @@
 //! | `seeds` | Discovering members through seed nodes |
 //! | `peers` | The last known state of each member |
 //! | `heartbeat` | Heartbeats, and gossip of the member list |
-//! | `membership` | Joining, leaving and eviction |
+//! | `membership` | Joining and eviction |
+//! | `leave` | Leaving after a handover, and removing other members |
+//! | `queries` | Health reports and relayed requests |
 //! | `sync` | The initial sync of a new node |
 //! | `stream` | Streaming local writes to the members |
 //! | `anti_entropy` | Anti-entropy scans and full resync |
@@ -37,11 +39,13 @@ mod gc;
 mod heartbeat;
 mod identity;
 mod incoming;
+mod leave;
 mod legacy;
 mod membership;
 mod observe;
 mod outgoing;
 mod peers;
+mod queries;
 mod seeds;
 mod serve;
 mod stream;
@@ -67,13 +71,15 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use self::peers::Peers;
 use self::transport::ReplicaTransport;
+use super::messages::diagnostics::Diagnostics;
+use super::messages::relay::HandlerSlot;
 use super::messages::replica::Mode;
 use super::messages::{RequestError, Service, Write};
 use super::next_tick_after;
 use super::peer::handshake::Secret;
 use crate::env::{Clock, Random};
 use crate::eventual::step::{Conflict, Coverage, ReplicatedRecord, Step, StepResult};
-use crate::eventual::{Members, Origin, StoreIds, SyncState};
+use crate::eventual::{Members, Origin, StoreIds, SyncState, Vector};
 use crate::metrics::Metrics;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::kv::replica::Replica;
@@ -133,6 +139,13 @@ pub struct ReplicaEnvironment {
     pub mode: Arc<Mode>,
 }
 
+/// The parts of the node that answer the queries of other members.
+#[derive(Default)]
+pub(crate) struct LocalNode {
+    pub diagnostics: Option<Arc<dyn Diagnostics>>,
+    pub relay_handler: HandlerSlot,
+}
+
 /// The actor that replicates an eventually consistent store between its members.
 pub struct ReplicaActor {
     core: Rc<Core>,
@@ -142,6 +155,7 @@ pub struct ReplicaActor {
 struct Core {
     options: ReplicaOptions,
     env: ReplicaEnvironment,
+    local: LocalNode,
     peers: RefCell<Peers>,
     /// The cached replication state, with the last applied log ID of the pinned state that it was read from.
     cached_state: RefCell<Option<(Option<LogId>, Rc<Replica>)>>,
@@ -151,6 +165,10 @@ struct Core {
     /// Signals that a member is new, has become unreachable, or differs from this node.
     peers_changed: watch::Sender<()>,
     is_leaving: Cell<bool>,
+    /// The writes that a member confirmed when this node left. They let a repeated leave succeed.
+    handed_over: RefCell<Vector>,
+    /// Whether this node started empty, and has not caught up with a member since.
+    is_new: Cell<bool>,
     /// Whether the node has started: its new origin is in the log, and it has either enabled writes or begun the
     /// initial sync.
     has_started: watch::Sender<bool>,
@@ -172,6 +190,14 @@ struct Core {
 
 impl ReplicaActor {
     pub fn new(options: ReplicaOptions, env: ReplicaEnvironment) -> ReplicaActor {
+        ReplicaActor::in_node(options, env, LocalNode::default())
+    }
+
+    pub(crate) fn in_node(
+        options: ReplicaOptions,
+        env: ReplicaEnvironment,
+        local: LocalNode,
+    ) -> ReplicaActor {
         let started_ms = env.clock.unix_ms();
         let core = Core {
             started_ms,
@@ -189,7 +215,10 @@ impl ReplicaActor {
             cached_batch: RefCell::default(),
             stream_wakeup: Notify::new(),
             peers_changed: watch::Sender::new(()),
+            local,
             is_leaving: Cell::new(false),
+            handed_over: RefCell::default(),
+            is_new: Cell::new(false),
             has_started: watch::Sender::new(false),
         };
         ReplicaActor { core: Rc::new(core) }
@@ -241,6 +270,7 @@ impl Core {
         }
         let keeps_origin = stored.is_some() && planted(PlantedBug::OriginKept);
         let is_new = stored.as_ref().is_none_or(|stored| stored.standing == Default::default());
+        self.is_new.set(is_new);
         if !keeps_origin {
             self.commit_with_retry(|| Step::Begin { origin: self.new_origin() }).await;
         }
@@ -305,6 +335,7 @@ impl Core {
         }
         match state.replica() {
             Ok(Some(replica)) => {
+                self.env.mode.set_left(replica.is_apart);
                 let replica = Rc::new(replica);
                 *self.cached_state.borrow_mut() = Some((applied, replica.clone()));
                 Ok((state, replica))

@@ -15,6 +15,13 @@ use crate::text;
 impl Config {
     /// Loads the configuration of this process. A secret given as a file is read into [`Config::cluster_secret`].
     pub fn load(cli: &Cli) -> Result<Config, ConfigErrors> {
+        Config::load_with(cli, variables())
+    }
+
+    pub(super) fn load_with(
+        cli: &Cli,
+        environment: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<Config, ConfigErrors> {
         let file = match &cli.config {
             Some(argument) if !is_empty_variable(FILE_VARIABLE, argument) => {
                 Some(settings_file(argument)?)
@@ -22,9 +29,6 @@ impl Config {
             _ => None,
         };
         let file = file.as_ref().map(|(path, text)| (path.as_str(), text.as_str()));
-        // A variable that is not UTF-8 gets replacement characters, which make it an invalid value of its setting.
-        let lossy = |text: OsString| text.to_string_lossy().into_owned();
-        let environment = std::env::vars_os().map(|(name, value)| (lossy(name), lossy(value)));
         let mut config = Config::from_layers(file, environment, cli)?;
         if let Some((path, text)) = file
             && text::trimmed(text).is_empty()
@@ -71,6 +75,13 @@ impl Config {
         stack.push(layers::flags(cli.settings(), &mut errors));
         layers::merge(stack, errors)
     }
+}
+
+/// Returns the environment variables of this process.
+pub(super) fn variables() -> impl Iterator<Item = (String, String)> {
+    // A variable that is not UTF-8 gets replacement characters, which make it an invalid value of its setting.
+    let lossy = |text: OsString| text.to_string_lossy().into_owned();
+    std::env::vars_os().map(move |(name, value)| (lossy(name), lossy(value)))
 }
 
 /// Reads the secret for `key` from `file`. Clears `file`, because `check` refuses a configuration that has both a

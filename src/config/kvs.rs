@@ -1,6 +1,12 @@
 //! The configuration file of an eventually consistent node (`conure-db kvs`). Its keys are those of KVS, the Go
 //! store with which this mode is compatible (docs/KVS.md).
 
+#[doc(hidden)]
+pub mod environment;
+#[doc(hidden)]
+pub mod users;
+
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use config::{Map, Value, ValueKind};
@@ -31,7 +37,7 @@ pub struct KvsConfig {
 }
 
 /// Each key with a description of its valid values, in file order.
-const KEYS: [(&str, &str); 14] = [
+const KEYS: [(&str, &str); 15] = [
     ("node_id", "1 to 64 characters from A-Z a-z 0-9 . _ -, such as \"node1\""),
     (
         "bind_address",
@@ -49,7 +55,11 @@ const KEYS: [(&str, &str); 14] = [
     ("bootstrap_max_age_hours", "hours from 1 to 876000"),
     ("throttle_delay_ms", "milliseconds up to 60000"),
     ("fetch_delay_ms", "milliseconds up to 60000"),
+    USERS_FILE,
 ];
+
+/// The only key that KVS does not have.
+const USERS_FILE: (&str, &str) = ("users_file", "the path of a users file, such as \"users.yaml\"");
 
 const DAY_SECONDS: u64 = 24 * 3_600;
 
@@ -87,6 +97,16 @@ impl KvsConfig {
 
     /// Parses the text of a file. Missing keys keep their defaults.
     pub fn parse(path: &str, text: &str, hostname: &str) -> Result<KvsConfig, ConfigErrors> {
+        Self::parse_with_users_file(path, text, hostname).map(|(config, _)| config)
+    }
+
+    /// Like [`KvsConfig::parse`], and also returns the value of `users_file`.
+    #[doc(hidden)]
+    pub fn parse_with_users_file(
+        path: &str,
+        text: &str,
+        hostname: &str,
+    ) -> Result<(KvsConfig, Option<String>), ConfigErrors> {
         let table = yaml::parse(text)
             .map_err(|source| ConfigError::NotYaml { path: path.to_owned(), source })?;
         let mut reader =
@@ -118,9 +138,11 @@ impl KvsConfig {
         reader.read("bootstrap_max_age_hours", &mut config.bootstrap_max_age, hours);
         reader.read("throttle_delay_ms", &mut config.throttle_delay, ms);
         reader.read("fetch_delay_ms", &mut config.fetch_delay, ms);
+        let mut users_file = None;
+        reader.read("users_file", &mut users_file, |raw| value::text(raw).map(Some));
         config.gossip_interval = (min, max.max(min));
         match reader.errors.is_empty() {
-            true => Ok(config),
+            true => Ok((config, users_file)),
             false => Err(ConfigErrors(reader.errors)),
         }
     }
@@ -193,6 +215,12 @@ impl KvsConfig {
         lines.map(|(key, value, comment)| format!("# {comment}.\n{key}: {value}\n")).concat()
     }
 
+    /// Returns the directory of the node's files.
+    #[doc(hidden)]
+    pub fn node_dir(&self) -> PathBuf {
+        Path::new(&self.data_dir).join(&self.node_id)
+    }
+
     /// Returns the listen address as `host:port`.
     pub fn address(&self) -> String {
         match self.bind_address.contains(':') {
@@ -251,8 +279,9 @@ impl KeyParser {
 fn unknown_key(key: &str, normalized_key: &str, origin: String) -> ConfigError {
     if let Some(Setting { key, expected, .. }) = settings::find(normalized_key) {
         let variable = key.to_ascii_uppercase().replace('.', "__");
-        let problem =
-            format!("cannot be set in this file; use the environment variable CONURE_{variable}");
+        let remedy = environment::objection_to(key)
+            .map_or(format!("use the environment variable CONURE_{variable}"), String::from);
+        let problem = format!("cannot be set in this file; {remedy}");
         return ConfigError::BadValue { key, origin, problem, good: expected };
     }
     let similarity = |known: &str| strsim::jaro_winkler(known, normalized_key);
@@ -309,7 +338,10 @@ fn seeds(raw: &ValueKind) -> Result<Vec<String>, String> {
         raw => value::text(raw)?.split(',').map(|seed| seed.trim().to_owned()).collect(),
     };
     let given = all.iter().filter(|seed| !seed.is_empty()).map(|seed| strip_url(seed));
-    let parse = |seed: String| seed.parse::<HostPort>().map(|it| it.to_string());
+    let parse = |seed: String| match seed.strip_prefix("https://") {
+        Some(address) => address.parse::<HostPort>().map(|it| format!("https://{it}")),
+        None => seed.parse::<HostPort>().map(|it| it.to_string()),
+    };
     given
         .map(|seed| {
             parse(seed.clone()).map_err(|why| format!("has the invalid address {seed:?}: {why}"))

@@ -15,6 +15,7 @@ mod attempts;
 mod caller;
 mod certificate;
 mod credentials;
+pub mod file_users;
 mod password_cache;
 pub mod passwords;
 mod permissions;
@@ -174,7 +175,12 @@ pub fn authorize(
         });
     };
     permissions.check(&operation)?;
-    let epoch = permissions.access().epoch;
+    // The state machine does not know the rules of a file. It accepts the epoch of its own, which cannot change.
+    let epoch = if state.has_users_file {
+        state.gateway.security.access.borrow().epoch
+    } else {
+        permissions.access().epoch
+    };
     let caller = Caller {
         user: permissions.caller().who.name().into(),
         is_admin: permissions.granted().is_admin,

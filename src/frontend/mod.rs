@@ -10,6 +10,7 @@
 //! | `responses` | the memory budget for responses that wait instead of being refused |
 //! | `json_shape` | measuring JSON before it is parsed |
 //! | `access_control` | all authentication and authorization |
+//! | `eventual` | what a node of an eventually consistent store can serve |
 //! | `origin`, `host` | protection against cross-site requests and DNS rebinding |
 //! | `write_summary` | the action and the keys of a write, for the logs |
 //! | `node` | calls to the node's actors, with timeouts |
@@ -21,6 +22,7 @@
 pub(crate) mod access_control;
 pub(crate) mod access_log;
 pub(crate) mod admission;
+pub(crate) mod eventual;
 pub(crate) mod host;
 pub(crate) mod json_shape;
 pub(crate) mod node;
@@ -42,7 +44,11 @@ use crate::actors::messages::{Gateway, Security};
 use crate::logs::RejectionLog;
 use crate::metrics::Metrics;
 pub use access_control::Permissions;
+#[doc(hidden)]
+pub use access_control::file_users::FileUsers;
 use access_control::passwords::Passwords;
+#[doc(hidden)]
+pub use access_control::passwords::{MIN_PASSWORD_CHARS, hash_password};
 use access_control::rates::RateLimiter;
 use access_control::tokens::SigningKeys;
 use access_log::LineLimiter;
@@ -68,7 +74,9 @@ pub struct Frontend {
     rate_limiter: Arc<RateLimiter>,
     /// The gateway of the cluster, if this front end serves an eventually consistent store that runs alongside one and
     /// has no users of its own.
-    cluster: Option<Gateway>,
+    pub(crate) cluster: Option<Gateway>,
+    /// Whether the rules in `security` are those of a users file, and not those of the store.
+    pub(crate) has_users_file: bool,
     /// Whether users and roles were confirmed to be current since startup ([`access_control::startup`]).
     has_caught_up: AtomicBool,
 }
@@ -82,6 +90,7 @@ impl Frontend {
             rate_limiter: Arc::default(),
             security,
             cluster: None,
+            has_users_file: false,
             has_caught_up: AtomicBool::new(false),
             admission: Admission::new(&options, metrics.clone()),
             reads: Reads::new(options.timeouts.request, None),

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::access_control::{self, AuthorizedWrite};
 use super::admission::{MemoryHold, Permit};
 use super::refusal::Refusal;
-use super::{Frontend, trace};
+use super::{Frontend, eventual, trace};
 use crate::actors::messages::diagnostics::Depth;
 use crate::actors::messages::replica::{GetLives, OriginHistory};
 use crate::actors::messages::{
@@ -97,6 +97,7 @@ pub async fn write(
     permit: Permit,
     hold: MemoryHold,
 ) -> Result<Outcome, RequestError> {
+    eventual::check_operation(&operation, state)?;
     let mut held = (permit, hold);
     loop {
         // The write is copied for a retry only if authentication is on.
@@ -225,7 +226,7 @@ pub(crate) async fn cluster_health_at(state: &Frontend, depth: Depth) -> Cluster
         && state.gateway.has_access_rules()
     {
         let remedy = if state.gateway.replica.is_some() && state.cluster.is_none() {
-            "Require client certificates, or listen on loopback."
+            "Set `users_file`, require client certificates, or listen on loopback."
         } else {
             "Add a user, or listen on loopback."
         };

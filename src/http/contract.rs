@@ -233,6 +233,11 @@ pub fn find(path: &str) -> Option<(&'static Resource, Option<&str>)> {
         .find_map(|resource| resource.path.matches(path).map(|path_param| (resource, path_param)))
 }
 
+#[cfg(test)]
+pub fn operations() -> impl Iterator<Item = &'static Operation> {
+    table::resources().flat_map(|resource| resource.operations)
+}
+
 impl Resource {
     pub fn operation(&self, method: &Method) -> Option<&'static Operation> {
         let verb = Verb::from_method(method)?;

@@ -18,6 +18,7 @@ use super::error::{Code, HandlerResult, Problem};
 use super::protocol::body::{RequestBody, SizeLimit};
 use super::protocol::headers::{self, DELETED, Representation};
 use crate::api::write::DeletedRange;
+use crate::frontend::eventual::Need;
 use crate::types::Record;
 
 use super::protocol::reply::Reply;
@@ -89,11 +90,8 @@ fn record_reply(
 
 /// Returns the error for a key that has no value at `revision`.
 pub fn not_found(revision: Revision, state: &State) -> Problem {
-    if state.gateway.replica.as_ref().is_some_and(|replicas| replicas.mode.is_syncing()) {
-        return Problem::new(
-            Code::NotReady,
-            "this node is still syncing and may not have this key yet",
-        );
+    if let Err(obstacle) = Need::Readiness.check(state) {
+        return obstacle.into();
     }
     Problem::new(Code::KeyNotFound, "key not found")
         .header(headers::REVISION, revision.into())

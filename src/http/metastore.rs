@@ -33,6 +33,7 @@ use super::protocol::target;
 use super::route::method_label;
 use super::{State, kv, node, trace};
 use crate::actors::messages::{Consistency, Join, Read, Remove, RequestError};
+use crate::frontend::eventual::{NO_LEADER, Need};
 use crate::text;
 use crate::types::{AskedBy, Condition, Key, Lifetime, Operation, Outcome};
 
@@ -58,6 +59,11 @@ pub fn required_permission(request: &HttpRequest) -> RequiredPermission {
 /// Handles a request.
 pub async fn handle(request: &HttpRequest, body: &mut RequestBody, state: &State) -> HandlerResult {
     let target = raw_target(request);
+    match *request.method() {
+        Method::PUT => Need::Write.check(state)?,
+        Method::POST | Method::DELETE => Need::Consensus(NO_LEADER).check(state)?,
+        _ => {}
+    }
     match *request.method() {
         Method::GET | Method::HEAD => get(target::key_from_path(target)?, request, state).await,
         Method::PUT => put(target::key_from_path(target)?, request, body, state).await,
@@ -95,7 +101,10 @@ async fn get(key: Key, request: &HttpRequest, state: &State) -> HandlerResult {
     let (view, _permit) = node::read(read, request, state).await?;
     let record = state.reads.get(&view.view, &key).await;
     let record = record.map_err(|error| Problem::from_node(error, request))?;
-    let Some(record) = record else { return Err(Problem::new(Code::KeyNotFound, "")) };
+    let Some(record) = record else {
+        Need::Readiness.check(state)?;
+        return Err(Problem::new(Code::KeyNotFound, ""));
+    };
     let mut hold = state.admission.hold();
     hold.grow(record.value.len())?;
     Ok(Reply::new(StatusCode::OK, "application/octet-stream", record.value).holding(hold))

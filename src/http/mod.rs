@@ -171,8 +171,14 @@ impl State {
     ///
     /// Panics outside of an actix system.
     pub fn with_relay(self, relay: Relay) -> State {
-        admin::relay::start_handler(&relay, &self.frontend);
+        admin::relay::start_handler(&relay, &self);
         State { relay: Some(relay), ..self }
+    }
+
+    /// Like [`State::with_relay`], for the store that [`State::with_eventual`] has added.
+    #[doc(hidden)]
+    pub fn with_eventual_relay(self, relay: Relay) -> State {
+        State { eventual: self.eventual.map(|state| Box::new(state.with_relay(relay))), ..self }
     }
 
     /// Returns the store that serves `path`, and the path relative to that store.

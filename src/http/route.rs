@@ -115,7 +115,7 @@ pub async fn serve(
         match is_metastore {
             // Boxed, so that it does not enlarge the future of every other request.
             true => Box::pin(metastore::handle(&request, &mut body, state)).await,
-            false => match try_kvs_api(path, &request, &mut body, state).await {
+            false => match try_kvs_api(path, matched, &request, &mut body, state).await {
                 Some(result) => result,
                 None => dispatch(&request, &mut body, state, matched).await,
             },
@@ -145,6 +145,9 @@ pub async fn serve(
     let id = HeaderValue::from_str(&context.id).expect("request IDs are visible ASCII");
     let id_headers = [(SERVED_BY, state.served_by.clone()), (REQUEST_ID, id)];
     let mut response = reply.finish(id_headers, body.into_unread());
+    if state.gateway.replica.is_some() && matched.is_some() {
+        kvs::support::filter_headers(response.headers_mut());
+    }
     // Close the connection before its client certificate expires, so that a client with a renewed certificate
     // reconnects without seeing an error.
     if certificate
@@ -232,11 +235,17 @@ fn required_permission(
 /// the KVS API does not apply.
 async fn try_kvs_api(
     path: &str,
+    matched: Option<(&'static Resource, Option<&str>)>,
     request: &HttpRequest,
     body: &mut RequestBody,
     state: &State,
 ) -> Option<HandlerResult> {
     let replicas = state.gateway.replica.as_ref()?;
+    if let Some(operation) = matched.and_then(|(resource, _)| resource.operation(request.method()))
+        && let Err(problem) = kvs::support::check(operation, request, state)
+    {
+        return Some(Err(problem));
+    }
     kvs::handle(path, replicas, request, body, state).await
 }
 

@@ -65,7 +65,7 @@ pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
             (read, plan, scan_fingerprint(&params), permit)
         }
         Some(token) => {
-            let cursor = parse_cursor(&token, &params)?;
+            let cursor = parse_cursor(without_node_tag(&token, state)?, &params)?;
             let (read, permit) = view_for_cursor(&cursor, &params, request, state).await?;
             (read, cursor.remaining, cursor.fingerprint, permit)
         }
@@ -103,7 +103,7 @@ pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
     let max_limit = state.options.limits.max_scan_results;
     let to_cursor = |remaining| {
         state.pinned_views.pin(read);
-        Cursor { revision, fingerprint, remaining }.encode()
+        Cursor { revision, fingerprint, remaining }.encode() + &node_tag(state)
     };
     let reply = if plan.usage {
         let limit = limit.unwrap_or(max_limit).min(max_limit);
@@ -249,6 +249,21 @@ fn scan_fingerprint(params: &Params) -> u32 {
         hasher.update(&value);
     }
     hasher.finalize()
+}
+
+/// Returns the end of this node's cursors. It is empty in a Raft cluster. A replica counts its own revisions, so on another
+/// one the cursor's revision is an unrelated state, which may lack keys.
+fn node_tag(state: &State) -> String {
+    let tag = |_| format!(".{:08x}", (state.gateway.state)().cluster_id.0 as u32);
+    state.gateway.replica.as_ref().map(tag).unwrap_or_default()
+}
+
+fn without_node_tag<'a>(token: &'a [u8], state: &State) -> Result<&'a [u8], Problem> {
+    token.strip_suffix(node_tag(state).as_bytes()).ok_or_else(|| {
+        let detail = "is not from this node, and each KVS node has its own revisions; restart the scan, or continue \
+            from the last key with start=";
+        Problem::parameter("cursor", detail)
+    })
 }
 
 /// Decodes a cursor and validates the accompanying scan parameters, which must be absent or equal to those of the first

@@ -1,5 +1,6 @@
 //! The HTTP transport between the nodes of an eventually consistent store.
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,9 @@ use crate::config::HttpAddr;
 
 /// The connect timeout. A running node accepts at once.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The time within which a machine refuses a connection to a closed port.
+const REFUSAL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The HTTP implementation of `ReplicaTransport`.
 pub struct HttpTransport {
@@ -73,6 +77,14 @@ impl ReplicaTransport for HttpTransport {
 
     fn resolve(&self, address: &str) -> BoxFuture<'static, Vec<SocketAddr>> {
         Box::pin(net::resolve(address.to_owned()))
+    }
+
+    fn is_down(&self, address: &str) -> BoxFuture<'static, bool> {
+        let address = address.trim_start_matches("https://").to_owned();
+        Box::pin(async move {
+            let connected = tokio::time::timeout(REFUSAL_TIMEOUT, net::connect(&address)).await;
+            matches!(connected, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
+        })
     }
 
     fn ask_via(

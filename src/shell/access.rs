@@ -10,9 +10,10 @@ use super::command::access::Access;
 use super::exit::Failure;
 use super::files::{FileArg, InFile};
 use super::lexer::quote;
+use super::membership::needs_raft;
 use super::output::for_terminal_or_script;
 use super::run::{Mode, Session};
-use super::{password, tokens};
+use super::{password, print, tokens};
 use crate::api::access::{Access as AccessRules, Change, RangePermission, Role, Token, User};
 use crate::client::Credentials;
 use crate::text;
@@ -159,7 +160,11 @@ impl Session {
             let remove = Change::RemoveToken { id: token_id(&hash_of(&token)) };
             let token_client = self.client.clone().with_credentials(&Credentials::Token(token));
             // The token may have expired already.
-            let _ = token_client.change_access(&remove).await;
+            if token_client.change_access(&remove).await.is_err_and(|error| needs_raft(&error)) {
+                print::note(
+                    "a KVS node cannot revoke one login: a copy of this token stays valid until it expires or the password changes",
+                );
+            }
         }
         tokens::save(&servers, None)?;
         self.client = self.client.clone().without_credentials();

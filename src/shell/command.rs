@@ -134,11 +134,13 @@ pub enum Command {
     Join(Join),
     Remove {
         id: String,
+        is_forced: bool,
     },
     /// Removes all members whose names match, except the listed ones.
     RemoveMatching {
         pattern: Pattern,
         except: Vec<String>,
+        is_forced: bool,
     },
     /// `spare`: checks that these nodes can be restarted in order without losing the quorum.
     CheckRestartOrder {

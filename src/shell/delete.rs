@@ -1,18 +1,21 @@
-//! `delete --prefix`: atomic, or in batches.
+//! `delete --prefix`: atomic, in batches or, in an eventually consistent store, key by key.
 
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use indicatif::HumanCount;
 use serde_json::json;
 use tokio::time::timeout;
 
 use super::exit::Failure;
 use super::lexer::quote;
+use super::membership::needs_raft;
 use super::progress::Progress;
 use super::run::{Mode, Session};
 use super::{editor, print};
-use crate::client::{Applied, Scan, Usage};
-use crate::types::Revision;
+use crate::api::cluster::REPLICA_ROLE;
+use crate::client::{Applied, ClientError, Scan, Usage};
+use crate::types::{Condition, Revision};
 
 /// The keys of one batch: a few milliseconds of the writer's time.
 const BATCH_KEYS: usize = 2_000;
@@ -22,6 +25,12 @@ const LARGE_PREFIX_KEYS: u64 = 100_000;
 
 /// The time for which a delete waits for a read that only informs the user.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The deletes of single keys that are in flight at once, and so share an fsync.
+const CONCURRENT_DELETES: usize = 32;
+
+/// The number of deleted keys, and the command's JSON document.
+type DeleteResult = Result<(u64, serde_json::Value), ClientError>;
 
 impl Session {
     pub(super) async fn delete_prefix(
@@ -37,29 +46,79 @@ impl Session {
             && (prefix.is_empty() || self.mode == Mode::Interactive);
         let before = if may_offer || is_batched { self.measure(prefix).await } else { None };
         let is_batched = match before.as_ref().map(|usage| usage.count) {
-            Some(keys @ LARGE_PREFIX_KEYS..) if may_offer => offer_batches(prefix, keys)?,
+            Some(keys @ LARGE_PREFIX_KEYS..) if may_offer && !self.is_replica().await => {
+                offer_batches(prefix, keys)?
+            }
             _ if prefix.is_empty() && !is_confirmed => {
                 self.confirm("This deletes all keys in the store.")?;
                 is_batched
             }
             _ => is_batched,
         };
-        let (deleted, document) = if is_batched {
-            self.delete_in_batches(prefix, before).await?
+        let result = if is_batched {
+            self.delete_in_batches(prefix, before).await
         } else {
-            let result = self.client.delete_prefix(prefix).await?;
-            if result.deleted > 0 && self.is_terminal {
-                self.print_undo_hint(prefix, result.revision.saturating_sub(1));
-                if result.deleted >= LARGE_PREFIX_KEYS && !may_offer {
-                    print::note("other requests had to wait for this delete; --batch avoids that");
-                }
-            }
-            (result.deleted, json!(result))
+            self.delete_atomically(prefix, may_offer).await
+        };
+        let (deleted, document) = match result {
+            Err(error) if needs_raft(&error) => self.delete_each(prefix).await?,
+            result => result?,
         };
         if deleted == 0 {
             print::note_wildcard(prefix);
         }
         self.print_result(|| format!("OK deleted {deleted}\n"), || document)
+    }
+
+    async fn is_replica(&self) -> bool {
+        matches!(timeout(READ_TIMEOUT, self.client.status()).await, Ok(Ok(it)) if it.role == REPLICA_ROLE)
+    }
+
+    async fn delete_atomically(&self, prefix: &[u8], were_batches_offered: bool) -> DeleteResult {
+        let result = self.client.delete_prefix(prefix).await?;
+        if result.deleted > 0 && self.is_terminal {
+            self.print_undo_hint(prefix, result.revision.saturating_sub(1));
+            if result.deleted >= LARGE_PREFIX_KEYS && !were_batches_offered {
+                print::note("other requests had to wait for this delete; --batch avoids that");
+            }
+        }
+        Ok((result.deleted, json!(result)))
+    }
+
+    async fn delete_each(&self, prefix: &[u8]) -> DeleteResult {
+        print::note(
+            "deleting key by key: on a KVS node this is not atomic, and keys that it has not received yet remain",
+        );
+        let progress =
+            Progress::of_keys("delete", self.measure(prefix).await.map(|usage| usage.count));
+        let mut scan = Scan {
+            prefix: prefix.to_vec().into(),
+            limit: Some(BATCH_KEYS),
+            keys_only: true,
+            ..Scan::default()
+        };
+        let mut deleted = 0;
+        let all_pages = async {
+            loop {
+                let page = self.client.scan(&scan).await?;
+                // Unlike a cursor, a key is valid on every node.
+                scan.start = page.items.last().map(|last| last.key.clone());
+                let deletes =
+                    page.items.iter().map(|item| self.client.delete(&item.key, Condition::None));
+                let mut results = stream::iter(deletes).buffer_unordered(CONCURRENT_DELETES);
+                while let Some(result) = results.next().await {
+                    deleted += u64::from(result?.existed);
+                    progress.set(deleted);
+                }
+                if page.next.is_none() {
+                    return Ok::<(), ClientError>(());
+                }
+            }
+        };
+        let result = all_pages.await;
+        drop(progress);
+        result.inspect_err(|_| note_stop(deleted))?;
+        Ok((deleted, json!({ "deleted": deleted, "atomic": false })))
     }
 
     /// Measures the keys, unless the user may not read them or the server cannot tell.
@@ -68,12 +127,7 @@ impl Session {
         timeout(READ_TIMEOUT, self.client.usage(&scan, None)).await.ok()?.ok()
     }
 
-    /// Returns the number of deleted keys, and the command's JSON document.
-    async fn delete_in_batches(
-        &self,
-        prefix: &[u8],
-        before: Option<Usage>,
-    ) -> Result<(u64, serde_json::Value), Failure> {
+    async fn delete_in_batches(&self, prefix: &[u8], before: Option<Usage>) -> DeleteResult {
         let mut batch =
             self.client.delete_batch(prefix, BATCH_KEYS).await.inspect_err(|error| {
                 if error.is_code("refused") || error.is_code("bad_parameter") {
@@ -99,10 +153,8 @@ impl Session {
                 Ok(batch) => batch,
                 Err(error) => {
                     drop(progress);
-                    print::note(&format!(
-                        "stopped after at least {deleted} keys; repeat the command to delete the rest"
-                    ));
-                    return Err(error.into());
+                    note_stop(deleted);
+                    return Err(error);
                 }
             };
             deleted += batch.deleted;
@@ -138,6 +190,12 @@ impl Session {
         scan.read.revision = Some(revision);
         matches!(timeout(READ_TIMEOUT, self.client.scan(&scan)).await, Ok(Err(error)) if error.is_code("revision_trimmed"))
     }
+}
+
+fn note_stop(deleted: u64) {
+    print::note(&format!(
+        "stopped after at least {deleted} keys; repeat the command to delete the rest"
+    ));
 }
 
 /// Asks for confirmation, and returns whether the user has chosen batches.

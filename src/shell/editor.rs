@@ -16,6 +16,7 @@ use super::highlight::SyntaxHighlighter;
 use super::lexer::spans;
 use super::type_ahead::{self, Line};
 use super::{files, print, script};
+use crate::api::cluster::REPLICA_ROLE;
 use crate::client::Status;
 
 const MENU: &str = "completion";
@@ -146,7 +147,7 @@ impl Prompt for StatusPrompt {
         };
         let (node, role) = (&status.node_id, &status.role);
         Cow::Owned(match StatusPrompt::leader(status) {
-            _ if status.is_leader => format!("{node} {role}"),
+            _ if status.is_leader || role == REPLICA_ROLE => format!("{node} {role}"),
             Some(leader) => format!("{node} {role} of {leader}"),
             None => format!("{node} {role}, no leader"),
         })
@@ -174,7 +175,7 @@ impl Prompt for StatusPrompt {
 
     fn get_prompt_color(&self) -> Color {
         match &self.status {
-            Ok(status) if status.is_leader => Color::Green,
+            Ok(status) if status.is_leader || status.role == REPLICA_ROLE => Color::Green,
             Ok(status) if StatusPrompt::leader(status).is_some() => Color::Cyan,
             Ok(_) => Color::Yellow,
             Err(_) => Color::Red,

@@ -9,7 +9,7 @@ use super::exit::Failure;
 use super::output::{Output, for_terminal_or_script};
 use super::run::{MEMBER_TIMEOUT, Mode, Session};
 use super::top::{reason_for_listing, serves_only_keys};
-use super::{json, print};
+use super::{json, membership, print};
 use crate::client::{Client, ClientError, ClusterHealth, Member, Members, Severity, Verdict};
 
 /// The time that a server may need for its verdict if a member hangs.
@@ -78,7 +78,7 @@ impl Session {
     }
 
     pub(super) async fn members(&self) -> Result<(), Failure> {
-        let members = self.client.members().await?;
+        let members = membership::list(&self.client).await?;
         let (health, full_members) =
             tokio::join!(self.optional_health(), self.client.full_members());
         let full_members = full_members.unwrap_or_default();

@@ -7,8 +7,10 @@ use reedline::Color;
 
 use super::exit::Failure;
 use super::lexer::{escape, is_safe};
+use super::membership::are_replicas;
 use super::output::Output;
 use super::{columns, json};
+use crate::api::cluster::REPLICA_ROLE;
 use crate::client::{Event, Item, LeaseInfo, Member, Members, Status, Version};
 
 /// Maximum bytes of a value that `get` shows on a terminal.
@@ -145,6 +147,11 @@ pub fn status(status: &Status) -> String {
         ("revision", status.revision.to_string()),
         ("oldest kept", status.oldest_revision.to_string()),
     ];
+    if status.role == REPLICA_ROLE {
+        rows.retain(|(name, _)| {
+            !["leader", "term", "commit index", "applied index"].contains(name)
+        });
+    }
     rows.extend(status.cluster_id.clone().map(|id| ("cluster", id)));
     rows.push(("version", status.version.clone()));
     let compacting = match (status.compacting, status.compactions) {
@@ -178,9 +185,15 @@ pub fn members(members: &Members, probe_errors: &[Option<String>]) -> String {
         let Member { id, address, http_address, suffrage } = member;
         let leader = members.is_led_by(member).then_some("leader");
         let state: Vec<&str> = leader.into_iter().chain(probe_error.as_deref()).collect();
+        if are_replicas(members) {
+            return vec![text(id), text(address), text(&state.join(", "))];
+        }
         vec![text(id), text(address), text(http_address), text(suffrage), text(&state.join(", "))]
     };
     let rows: Vec<Vec<String>> = members.servers.iter().zip(probe_errors).map(row).collect();
+    if are_replicas(members) {
+        return columns::table(&["NODE", "ADDRESS", ""], &rows);
+    }
     columns::table(&["NODE", "RAFT", "HTTP", "SUFFRAGE", ""], &rows)
 }
 

@@ -1,11 +1,8 @@
-//! Commands for automated rolling changes such as upgrades: removing members, and checking that a sequence of restarts
-//! keeps the quorum.
+//! `spare`: checks that a sequence of restarts, as in a rolling upgrade, keeps the quorum.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use glob::Pattern;
-use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
 use super::exit::Failure;
@@ -21,35 +18,6 @@ const MIN_RETRY_DELAY: Duration = Duration::from_millis(250);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(4);
 
 impl Session {
-    /// Removes the members whose names match, one at a time. The leader is removed last, so that leadership is
-    /// transferred only once.
-    pub(super) async fn remove_matching(
-        &self,
-        pattern: &Pattern,
-        except: &[String],
-    ) -> Result<(), Failure> {
-        let members = self.client.members().await?;
-        let should_remove =
-            |name: &str| pattern.matches(name) && !except.iter().any(|excepted| excepted == name);
-        let mut to_remove: Vec<_> =
-            members.servers.iter().filter(|member| should_remove(&member.id)).collect();
-        if to_remove.is_empty() {
-            return self.print_message("OK no member matches");
-        }
-        if to_remove.len() == members.servers.len() {
-            return Err(Failure::NobodyLeft);
-        }
-        to_remove.sort_by_key(|member| members.is_led_by(member));
-        for member in to_remove {
-            self.client.remove(&member.id).await?;
-            self.print_result(
-                || format!("OK removed {}\n", member.id),
-                || json!({ "removed": member.id }),
-            )?;
-        }
-        Ok(())
-    }
-
     /// Checks that the nodes can be restarted in this order without losing the quorum, assuming that each is ready
     /// again before the next one restarts. A node that is not ready may become ready soon, as after an election, so a
     /// failed check is retried until the command's timeout.

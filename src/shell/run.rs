@@ -246,16 +246,13 @@ impl Session {
             Command::Health { live } => self.health(live).await,
             Command::Doctor => self.doctor().await,
             Command::Members => self.members().await,
-            Command::Join(join) => {
-                self.client.join(&join).await?;
+            Command::Join(join) => self.join(&join).await,
+            Command::Remove { id, is_forced } => {
+                self.remove(&id, is_forced).await?;
                 self.print_message("OK")
             }
-            Command::Remove { id } => {
-                self.client.remove(&id).await?;
-                self.print_message("OK")
-            }
-            Command::RemoveMatching { pattern, except } => {
-                self.remove_matching(&pattern, &except).await
+            Command::RemoveMatching { pattern, except, is_forced } => {
+                self.remove_matching(&pattern, &except, is_forced).await
             }
             Command::CheckRestartOrder { order } => self.check_restart_order(&order).await,
             Command::Transfer { id } => {

@@ -30,7 +30,8 @@ use tokio::time::{Instant, sleep_until};
 use super::exit::Failure;
 use super::output::Output;
 use super::run::Session;
-use super::{columns, health};
+use super::{columns, health, membership};
+use crate::api::cluster::REPLICA_ROLE;
 use sample::{ClusterSample, Row};
 pub use sample::{reason_for_listing, serves_only_keys, short_reason};
 
@@ -49,7 +50,7 @@ impl Session {
     pub(super) async fn top(&self, once: bool, interval: Duration) -> Result<(), Failure> {
         if once {
             let timeout = self.client.timeout().min(RESPONSE_TIMEOUT);
-            let members = self.client.members().await?;
+            let members = membership::list(&self.client).await?;
             let samples = ClusterSample::collect_pair(&self.client, members, interval, timeout);
             let ((first, second), health) = tokio::join!(samples, health::fetch(&self.client));
             let rows = second.rows_since(&first);
@@ -89,7 +90,14 @@ impl Session {
 }
 
 fn table(rows: &[Row]) -> String {
-    columns::table(&HEADINGS, &rows.iter().map(Row::cells).collect::<Vec<_>>())
+    let are_replicas = rows.iter().any(|row| row.role == REPLICA_ROLE);
+    let is_shown = |heading: &&str| !are_replicas || !["TERM", "APPLIED"].contains(heading);
+    let cells = |row: &Row| {
+        let cells = HEADINGS.iter().zip(row.cells());
+        cells.filter_map(|(heading, cell)| is_shown(heading).then_some(cell)).collect()
+    };
+    let headings = Vec::from_iter(HEADINGS.into_iter().filter(is_shown));
+    columns::table(&headings, &rows.iter().map(cells).collect::<Vec<_>>())
 }
 
 /// The terminal's alternate screen, which is left on drop.

@@ -5,7 +5,10 @@ mod directories;
 mod identity;
 mod monitoring;
 pub mod nodes;
+mod refusals;
 mod requests;
+mod tools;
+mod users;
 
 use std::fs::{self, File};
 use std::process::Command;

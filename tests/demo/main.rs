@@ -277,3 +277,20 @@ fn clean_shutdown_checkpoints_and_kill_does_not() {
     // The acknowledged write is only in the Raft log, from which the next start replays it.
     assert!(revision_in_store("put a 1\nkill 1\n") < Some(2));
 }
+
+#[test]
+fn kvs_demo_converges_after_writes_on_both_sides_of_a_partition() {
+    for arguments in [&["--kvs"][..], &["--kvs", "--tls"]] {
+        let dir = DemoDir::empty();
+        let commands = "cut 1\nput-on 1 color red\nput-on 2 color blue\ncompare color\nkill 3\nstart 3\nheal\ncompare color\n";
+        let output = dir.run_with_input(arguments, commands);
+        let (before, after) =
+            text(&output.stdout).split_once("have converged").expect("no convergence");
+        assert!(
+            before.contains("node1  \"red\"\nnode2  \"blue\"") && before.contains("differ"),
+            "{output:?}"
+        );
+        assert!(output.status.success() && after.matches("blue").count() == 3, "{output:?}");
+        dir.assert_empty();
+    }
+}

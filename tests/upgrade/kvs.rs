@@ -123,6 +123,10 @@ async fn upgrade_under_load(old_program: &Path) {
             start(&mut nodes, id, Path::new(NEW_PROGRAM)).await;
             let before = written.each_ref().map(|it| it.borrow().len());
             assert_replicates(&nodes, &ids, &format!("after{id}")).await;
+            let verdict = if id == 3 { "Healthy: 3 of 3" } else { "Degraded: 3 of 3" };
+            nodes
+                .wait_for(2, "/cluster/health", |it| it["summary"].to_string().contains(verdict))
+                .await;
             until("more writes", async || {
                 let mut counts = written.iter().zip(before);
                 counts.all(|(it, len)| it.borrow().len() >= len + WRITES_PER_STEP).then_some(())

@@ -2,7 +2,7 @@
 
 import { utf8 } from "../lib/bytes.js";
 import { covers, grantedRanges, keyRange } from "../lib/ranges.js";
-import { BASE, attempt, credentials, hasCode, post, requestJson } from "./http.js";
+import { BASE, attempt, credentials, post, requestJson } from "./http.js";
 
 /** @import {Permissions, Range} from "../lib/ranges.js" */
 
@@ -23,21 +23,18 @@ export const session = Object.assign(new EventTarget(), {
 export const mayWrite = (key) => covers(session.writable, keyRange(key));
 
 export async function loadSession() {
-  /** @type {[Permissions, {user: string | null} | null]} */
+  // Only a KVS node reports a `mode`.
+  /** @type {[Permissions, {user: string | null, mode?: string}]} */
   const [permissions, identity] = await Promise.all([
     requestJson({ path: "permissions" }),
-    // A KVS node has no users.
-    requestJson({ path: `${USERS}whoami` }).catch((error) =>
-      hasCode(error, "not_found") ? null : Promise.reject(error),
-    ),
+    requestJson({ path: `${USERS}whoami` }),
   ]);
-  const isReadOnly = !identity && (await requestJson({ path: "health" })).mode === "read-only";
   const before = JSON.stringify(session);
-  session.user = identity?.user ?? "";
-  session.isKvs = !identity || Boolean(USERS);
+  session.user = identity.user ?? "";
+  session.isKvs = Boolean(identity.mode || USERS);
   session.permissions = permissions;
   session.readable = grantedRanges(permissions, "read");
-  session.writable = isReadOnly ? [] : grantedRanges(permissions, "write");
+  session.writable = identity.mode === "read-only" ? [] : grantedRanges(permissions, "write");
   if (JSON.stringify(session) !== before) session.dispatchEvent(new Event("change"));
 }
 
@@ -59,7 +56,7 @@ export async function useToken(token) {
 export async function logOut() {
   const [{ token }, id] = [credentials, sessionStorage.getItem("tokenId")];
   sessionStorage.clear();
-  // Without a quorum the token cannot be revoked, and expires instead.
+  // Without a quorum, or on a KVS node, the token cannot be revoked, and expires instead.
   if (id) await attempt(post(`${USERS}access`, { remove_token: { id } }), `Bearer ${token}`).catch(() => {});
   credentials.token = "";
 }

@@ -136,6 +136,19 @@ test("a KVS node shows its members, and edits keys", async (t) => {
   await tab.see("node2 is unreachable");
 });
 
+test("a user of a KVS node logs in, and stays logged in after a restart", async (t) => {
+  const [node] = await startCluster(t, { kvs: true, kvsUser: "bob" });
+  const tab = await openConsole(t, node, "", "bob");
+  await tab.seeAll("#nav a", ["Keys", "Watch"]);
+  await node.kill();
+  await node.start();
+  await until(() => node.call("GET", "/readyz"));
+  await tab.go("#/new/k");
+  await tab.type("Value", "1");
+  await tab.save();
+  await tab.seeValue("1");
+});
+
 test("the eventually consistent store of a cluster has its own console", async (t) => {
   const [node] = await startCluster(t, { secure: true, flags: ["--eventual"] });
   await until(() => node.call("PUT", "/eventual/kv/k", "eventual"));

@@ -95,7 +95,7 @@ class Node {
 /** Starts nodes that stop when `t` ends. A secure cluster has TLS, and the admin `ada`. `spares` do not join. */
 export async function startCluster(
   t,
-  { size = 1, spares = 0, secure = false, kvs = false, flags = [], host = HOST } = {},
+  { size = 1, spares = 0, secure = false, kvs = false, kvsUser = "", flags = [], host = HOST } = {},
 ) {
   const dir = fs.mkdtempSync(path.join(os.tmpdir(), "conure-console-"));
   const write = (name, text) => fs.writeFileSync(path.join(dir, name), text, { mode: 0o600 });
@@ -107,6 +107,12 @@ export async function startCluster(
   write("secret", "a cluster secret for the console tests");
   write("token", ADMIN_TOKEN);
   if (secure) await run("conure-db", ["cert", "ca"], { cwd: dir });
+  if (kvsUser) {
+    write("password", `${kvsUser}-password`);
+    write("users.yaml", 'roles: {app: {read: [""], write: [""]}}');
+    const options = ["--role=app", "--users-file=users.yaml", "--password-file=password"];
+    await run("conure-db", ["kvs", "add-user", kvsUser, ...options], { cwd: dir });
+  }
   for (let index = 0; index < size + spares; index++) {
     const [name, http, https, raft] = [
       `node${index + 1}`,
@@ -120,7 +126,8 @@ export async function startCluster(
     if (kvs)
       write(
         `${name}.yaml`,
-        `node_id: ${name}\nbind_address: ${host}\nport: ${http.split(":")[1]}\nseed_nodes: [${index ? `"${nodes[0].http}"` : ""}]\n`,
+        `node_id: ${name}\nbind_address: ${host}\nport: ${http.split(":")[1]}\nseed_nodes: [${index ? `"${nodes[0].http}"` : ""}]\n` +
+          (kvsUser && "users_file: users.yaml"),
       );
     else if (index > 0) args.push(index < size ? `--seeds=http://${nodes[0].http}` : "--join");
     if (secure) {

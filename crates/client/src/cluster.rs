@@ -211,7 +211,7 @@ impl Client {
         self.call(&call.header(CONTENT_TYPE, "text/plain")).await.map(LogLevel::from_reply)
     }
 
-    async fn post(
+    pub(super) async fn post(
         &self,
         path: &str,
         body: serde_json::Value,

@@ -111,6 +111,7 @@ mod modify;
 mod observe;
 mod past;
 mod queue;
+mod replicas;
 mod servers;
 mod sessions;
 mod stream;

@@ -101,7 +101,13 @@ impl Client {
     ) -> Result<Observation, ClientError> {
         let get = |path: &str| self.get_once(server, format!("{path}{query}"), timeout);
         let status = async { get("/status").await?.json() };
-        let stats = async { get("/raft/stats").await?.json() };
+        let stats = async {
+            match get("/raft/stats").await {
+                // A KVS node has no Raft statistics.
+                Err(error) if error.is_code("not_found") => Ok(Stats::default()),
+                reply => reply?.json(),
+            }
+        };
         let metrics = async {
             let reply = get("/metrics").await?;
             Ok(Samples::read(&String::from_utf8_lossy(&reply.body)))

@@ -303,8 +303,10 @@ impl Client {
 
     /// Builds the request to `server`, without a timeout.
     pub(super) fn request(&self, server: &str, call: &Call) -> RequestBuilder {
-        // Membership is served only by the Raft cluster, not by the eventually consistent store.
-        let is_eventual = self.is_eventual && !call.target.starts_with("/raft/");
+        // The eventually consistent store has the members and the users of its Raft cluster.
+        let is_for_cluster = |path: &&str| call.target.starts_with(path);
+        let is_eventual = self.is_eventual
+            && !["/raft/", "/login", "/whoami", "/access"].iter().any(is_for_cluster);
         let path = if is_eventual { "/eventual" } else { "" };
         let url = format!("{server}{path}{}", call.target);
         let mut request = self.shared.http.request(call.method.clone(), url);

@@ -222,7 +222,7 @@ impl SimNetwork {
     /// message was lost because a host died or the link was reset.
     pub async fn transmit(&self, from: &str, to: &str) -> bool {
         let direction = self.direction(from, to);
-        sleep(self.delay(&direction.link)).await;
+        sleep(self.delay(&direction.link) + self.latency(&direction.link)).await;
         self.wait_until_open(&direction).await
     }
 

@@ -10,12 +10,14 @@
 //!
 //! ```text
 //! load       clients, and the values that each key may have at the end
+//! leaves     the last phase, in which members leave and are discarded
 //! mirror     a watcher whose copy must match its node
 //! transport  the transport between replicas, over the simulated network
 //! addresses  IP addresses and DNS names
 //! ```
 
 pub mod addresses;
+mod leaves;
 mod load;
 mod mirror;
 pub mod transport;
@@ -175,14 +177,19 @@ impl<'a> Scenario<'a> {
         };
         let all = async {
             futures_util::future::join(faults, load.run()).await;
-            if self.converge().await {
+            let has_converged = self.converge().await;
+            if has_converged {
                 load.verify().await;
             }
+            has_converged
         };
-        tokio::select! {
+        let has_converged = tokio::select! {
             biased;
-            () = all => {}
-            () = mirror::follow(world, findings, names) => {}
+            has_converged = all => has_converged,
+            () = mirror::follow(world, findings, names) => false,
+        };
+        if has_converged {
+            leaves::run(&self).await;
         }
     }
 

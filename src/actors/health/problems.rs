@@ -55,6 +55,18 @@ impl Problems {
         self.0.extend(other.0);
     }
 
+    pub fn into_list(self) -> Vec<HealthProblem> {
+        self.0
+    }
+
+    /// Adds the problems that a member has found itself, as no more severe than `worst`.
+    pub fn add_reported(&mut self, problems: &[HealthProblem], worst: Severity) {
+        for mut problem in problems.iter().cloned() {
+            problem.severity = problem.severity.max(worst);
+            self.0.push(problem);
+        }
+    }
+
     pub fn add_empty(&mut self, name: &str) {
         let detail = format!("{name} runs with an empty or another data directory");
         let remedy = "If its volume is not mounted, mount it and restart it. Otherwise it must rejoin, which needs a quorum.";
@@ -86,6 +98,13 @@ impl Problems {
 
     /// Adds the problems of a member's disk and certificate. `if_full` is the severity of a full disk there.
     pub fn add_of_member(&mut self, name: &str, report: &Report, if_full: Severity) {
+        if let Some(backup) = &report.eventual_backup {
+            self.add_of_backup(
+                name,
+                &format!("The backup of the eventual store on {name}"),
+                backup,
+            );
+        }
         let mut add = self.of(name);
         if let Some(error) = &report.store_error {
             let remedy = if report.is_stalled { STORE_DISK_REMEDY } else { LOG_DISK_REMEDY };
@@ -175,22 +194,28 @@ impl Problems {
             let remedy = "Wait for it. Delete large ranges in batches.";
             self.add("members_busy", Critical, detail, remedy);
         }
-        let mut add = self.of(name);
         if !leadership.completes_writes && !are_all_busy {
             let remedy = "Check the disk of its store. If it does not hand over within seconds, run `conuresh transfer`.";
-            add(
+            self.of(name)(
                 "leader_stalled",
                 Critical,
                 format!("{name} is not applying committed writes"),
                 remedy,
             );
         }
-        let Some(backup) = &leadership.backup else { return };
+        if let Some(backup) = &leadership.backup {
+            self.add_of_backup(name, "The backup", backup);
+        }
+    }
+
+    /// Adds the problems of a running backup. `subject` names it at the start of a sentence.
+    pub fn add_of_backup(&mut self, name: &str, subject: &str, backup: &BackupStatus) {
+        let mut add = self.of(name);
         if let Some(error) = &backup.retention_error {
             add(
                 "backup_retention_failing",
                 Warning,
-                format!("The backup keeps growing: {error}"),
+                format!("{subject} keeps growing: {error}"),
                 RETENTION_REMEDY,
             );
         }
@@ -202,7 +227,7 @@ impl Problems {
             }
         };
         let remedy = "Check `backup_to`, its credentials and keys, and that only this cluster uses it; see BACKUP.md.";
-        add("backup_failing", Warning, format!("The backup is failing: {cause}"), remedy);
+        add("backup_failing", Warning, format!("{subject} is failing: {cause}"), remedy);
     }
 
     /// Adds what would keep a follower from running the backup, unless the leader has the same trouble.

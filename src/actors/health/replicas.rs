@@ -1,68 +1,152 @@
 //! The verdict on an eventually consistent store. A write needs only the node that receives it, so the verdict is on
-//! writes to this node. The other members are known from their replication messages.
+//! writes to this node. Each member judges itself, and the problems of the others are at most warnings.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 use super::problems::{LAG_REMEDY, Problems, Writes, absence_remedy, count};
-use crate::actors::messages::replica::{Mode, ObservedReplica};
+use crate::actors::messages::replica::{JoinFailure, Mode, ReplicaReport, SurveyedReplica};
 use crate::actors::raft::report::Report;
-use crate::api::health::Severity::{Critical, Warning};
+use crate::api::health::Severity::{Critical, Notice, Warning};
 use crate::api::health::{ClusterHealth, MemberHealth};
 
-/// Members exchange heartbeats at least every 6 s.
-const MAX_SILENCE: Duration = Duration::from_secs(10);
+const MAX_LAG_SECONDS: u64 = 60;
 
-const MAX_LAG: Duration = Duration::from_secs(60);
+const SEED_REMEDY: &str = "Start that node, and check the network, the cluster secret and the certificates. \
+    If it was retired, replace it in `seed_nodes`.";
+const LEFT_REMEDY: &str =
+    "Send clients to other nodes and stop it, or add it again with `conuresh join`.";
 
-pub fn judge(name: &str, report: &Report, mode: &Mode) -> ClusterHealth {
+/// Returns a node's judgement of itself.
+pub fn report(name: &str, storage: &Report, mode: &Mode) -> ReplicaReport {
     let mut problems = Problems::default();
-    problems.add_of_member(name, report, Critical);
-    problems.add_of_quota(name, report, Critical);
-    if let Some(leadership) = &report.leadership {
-        problems.add_of_leader(name, leadership, false);
+    problems.add_of_member(name, storage, Critical);
+    problems.add_of_quota(name, storage, Critical);
+    let leadership = storage.leadership.as_ref();
+    if let Some(backup) = leadership.and_then(|it| it.backup.as_ref()) {
+        problems.add_of_backup(name, &format!("The backup of {name}"), backup);
+    }
+    if leadership.is_some_and(|it| !it.completes_writes) {
+        let detail = format!("{name} is not applying its writes");
+        problems.of(name)("leader_stalled", Critical, detail, "Check the disk of its store.");
     }
     let syncing = mode.is_syncing().then_some("it is syncing with its peers");
     let obstacle =
-        report.not_ready.first().or(report.store_error.as_ref()).map(String::as_str).or(syncing);
+        storage.not_ready.first().or(storage.store_error.as_ref()).map(String::as_str).or(syncing);
     if let Some(reason) = obstacle {
         problems.add_not_ready(name, Critical, reason);
+    } else if mode.lacks_keys() {
+        problems.add_not_ready(name, Warning, "it has not fetched the keys of its peers yet");
     }
+    add_replication_problems(name, mode, &mut problems);
+    let users = mode.users_file.load();
+    if let Some(error) = &users.error {
+        let detail = format!("{name} keeps its earlier users: {error}");
+        problems.of(name)(
+            "users_file_invalid",
+            Warning,
+            detail,
+            "Correct the file. The node could not restart with it.",
+        );
+    }
+    ReplicaReport {
+        release: storage.release.clone(),
+        users_digest: users.digest.clone(),
+        problems: problems.into_list(),
+        lag_seconds: mode.observed.load().lag_seconds.clone(),
+        is_in_service: obstacle.is_none(),
+        is_corrupt: storage.is_corrupt,
+        is_leaving: false,
+    }
+}
+
+fn add_replication_problems(name: &str, mode: &Mode, problems: &mut Problems) {
+    let (observed, mut add) = (mode.observed.load(), problems.of(name));
     if mode.is_behind() {
         let detail = format!(
             "{name} is lagging: it skipped writes of other members while its disk was full"
         );
-        problems.of(name)("member_lagging", Warning, detail, LAG_REMEDY);
+        add("member_lagging", Warning, detail, LAG_REMEDY);
     }
-    let observed = mode.observed.load();
     if let Some(ms) = observed.clock_skew_ms {
         let remedy = "Synchronize the clocks: the one that is ahead wins conflicts.";
-        problems.of(name)(
-            "clock_skew",
-            Warning,
-            format!("The clock of {name} is off by {ms} ms"),
-            remedy,
-        );
+        add("clock_skew", Warning, format!("The clock of {name} is off by {ms} ms"), remedy);
     }
-    let mut members = vec![MemberHealth::new(name.into(), false, true, Some(obstacle.is_none()))];
-    members.extend(observed.peers.iter().map(|peer| judge_peer(peer, &mut problems)));
-    members.sort_by(|one, other| one.id.cmp(&other.id));
-    let reached = members.iter().filter(|member| member.reachable).count();
-    let reason = format!(
-        "{reached} of {} in contact, and a write needs only one.",
-        count(members.len(), "member")
-    );
-    problems.conclude(name, Writes::Commit { failures_tolerated: reached - 1, reason }, members)
+    if mode.has_left() {
+        let detail =
+            format!("{name} was removed from its store, so its writes reach no other node");
+        return add("not_a_member", Warning, detail, LEFT_REMEDY);
+    }
+    for JoinFailure { address, reason, is_harmless } in mode.join_failures.load().iter() {
+        let detail = format!("{name} cannot join the store of its seed {address}: {reason}");
+        add("seed_unreachable", if *is_harmless { Notice } else { Warning }, detail, SEED_REMEDY);
+    }
 }
 
-fn judge_peer(peer: &ObservedReplica, problems: &mut Problems) -> MemberHealth {
-    let ObservedReplica { name, address, last_seen_at, lag } = peer;
-    let is_reachable = last_seen_at.is_some_and(|at| at.elapsed() <= MAX_SILENCE);
-    if !is_reachable {
-        let detail = format!("{name} is unreachable: there has been no recent contact");
-        problems.of(name)("member_unreachable", Warning, detail, &absence_remedy(address));
-    } else if *lag > MAX_LAG {
-        let detail = format!("{name} is lagging: it is {} s behind", lag.as_secs());
-        problems.of(name)("member_lagging", Warning, detail, LAG_REMEDY);
+pub fn judge(
+    name: &str,
+    own: &ReplicaReport,
+    peers: &BTreeMap<String, SurveyedReplica>,
+) -> ClusterHealth {
+    let mut problems = Problems::default();
+    problems.add_reported(&own.problems, Critical);
+    let mut members = vec![MemberHealth::new(name.into(), false, true, Some(own.is_in_service))];
+    for (peer, SurveyedReplica { address, report }) in peers {
+        let is_in_service = match report {
+            Ok(report) => {
+                add_differences((name, own), (peer, report.as_ref()), &mut problems);
+                report.iter().for_each(|report| problems.add_reported(&report.problems, Warning));
+                report.as_ref().is_none_or(|report| report.is_in_service)
+            }
+            Err(reason) => {
+                let detail = format!("{peer} is unreachable: {reason}");
+                problems.of(peer)("member_unreachable", Warning, detail, &absence_remedy(address));
+                false
+            }
+        };
+        members.push(MemberHealth::new(peer.clone(), false, report.is_ok(), Some(is_in_service)));
     }
-    MemberHealth::new(name.clone(), false, is_reachable, Some(is_reachable))
+    members.sort_by(|one, other| one.id.cmp(&other.id));
+
+    let reports =
+        || peers.values().filter_map(|peer| peer.report.as_ref().ok()?.as_ref()).chain([own]);
+    let reached = || members.iter().filter(|member| member.reachable);
+    for MemberHealth { id, .. } in reached() {
+        let lag = reports().filter_map(|report| report.lag_seconds.get(id)).max();
+        if let Some(seconds) = lag.filter(|seconds| **seconds > MAX_LAG_SECONDS) {
+            let detail = format!("{id} is lagging: it is {seconds} s behind");
+            problems.of(id)("member_lagging", Warning, detail, LAG_REMEDY);
+        }
+    }
+    let reason = format!(
+        "{} of {} in contact, and a write needs only one.",
+        reached().count(),
+        count(members.len(), "member")
+    );
+    let takes_writes =
+        |report: &&ReplicaReport| report.problems.iter().all(|it| it.severity != Critical);
+    let refusing = reports().filter(|report| !takes_writes(report)).count();
+    let failures_tolerated = reached().count().saturating_sub(refusing + 1);
+    problems.conclude(name, Writes::Commit { failures_tolerated, reason }, members)
+}
+
+fn add_differences(
+    (name, own): (&str, &ReplicaReport),
+    (peer, report): (&str, Option<&ReplicaReport>),
+    problems: &mut Problems,
+) {
+    let mut add = problems.of(peer);
+    let release = report.map_or("0.5 or older", |report| &report.release);
+    if release != own.release {
+        let detail = format!("{peer} runs release {release}, but {name} runs {}", own.release);
+        add("release_mismatch", Warning, detail, "Finish the upgrade, one node at a time.");
+    }
+    let detail = match (&own.users_digest, report.and_then(|report| report.users_digest.as_ref())) {
+        (Some(own), Some(theirs)) if own != theirs => {
+            format!("{peer} has other users or roles than {name}")
+        }
+        (Some(_), None) => format!("{peer} has no users file, unlike {name}"),
+        (None, Some(_)) => format!("{name} has no users file, unlike {peer}"),
+        _ => return,
+    };
+    add("users_mismatch", Warning, detail, "Copy the same `users_file` to all members.");
 }

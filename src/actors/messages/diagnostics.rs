@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-use super::replica::Replicas;
+use super::replica::{Mode, ReplicaReport, Replicas};
 use super::{Gateway, RequestError};
 use crate::api::health::ClusterHealth;
 use crate::metrics::BackupStatus;
@@ -58,6 +58,11 @@ pub(crate) trait Diagnostics: Send + Sync {
     fn election_timeout(&self) -> Duration;
     fn member_attributes(&self)
     -> Option<Result<BTreeMap<NodeId, MemberAttributes>, RequestError>>;
+    fn replica_report(
+        self: Arc<Self>,
+        mode: Arc<Mode>,
+        depth: Depth,
+    ) -> BoxFuture<'static, ReplicaReport>;
     fn health(
         self: Arc<Self>,
         replicas: Option<Replicas>,
@@ -102,6 +107,10 @@ impl Gateway {
     /// Returns the longest election timeout, unless this is not the gateway of a node.
     pub(crate) fn election_timeout(&self) -> Option<Duration> {
         self.read.diagnostics.as_ref().map(|node| node.election_timeout())
+    }
+
+    pub(crate) fn diagnostics(&self) -> Option<Arc<dyn Diagnostics>> {
+        self.read.diagnostics.clone()
     }
 
     /// Attaches the node's diagnostics. They travel with the read service, because the gateway's fields are released and

@@ -24,6 +24,14 @@ pub enum NodeRequest {
     SetLogFilter(String),
 }
 
+impl NodeRequest {
+    /// Answers this request of another member.
+    pub(crate) async fn answer_with(self, handler: &HandlerSlot) -> Result<String, RequestError> {
+        let starting = || RequestError::NotReady { reason: "it does not serve clients yet".into() };
+        handler.get().ok_or_else(starting)?.send(self).await.map_err(|_| RequestError::closing())?
+    }
+}
+
 /// Sends `request` to the member named `node`. The sender has authorized it.
 #[derive(Debug, Message)]
 #[rtype(result = "Result<String, RelayError>")]

@@ -1,19 +1,23 @@
 //! Messages to the replica actor of an eventually consistent store: queries about the node and its peers, and
 //! membership changes.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use actix::prelude::*;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use tokio::time::Instant;
+use serde::{Deserialize, Serialize};
+use tokio::sync::RwLock;
 
 #[doc(hidden)]
 pub use self::OriginHistory as Lives;
 use super::RequestError;
+use super::diagnostics::Depth;
+use crate::api::health::HealthProblem;
 pub use crate::eventual::{Dot, Origin, OriginHistory, Stamp, StoreId};
 use crate::types::{ClusterId, Key};
 
@@ -38,13 +42,24 @@ pub struct ReplicaAdmin {
     pub store_id: Recipient<GetStoreId>,
     pub join: Recipient<JoinReplica>,
     pub follow: Recipient<FollowCluster>,
+    pub(crate) force_leave: Recipient<ForceLeave>,
 }
 
 /// Flags that show whether the node is ready to accept writes, and whether it is up to date.
 #[derive(Debug, Default)]
 pub struct Mode {
+    /// The name of this member.
+    pub(crate) name: String,
     state: AtomicU8,
     is_behind: AtomicBool,
+    lacks_keys: AtomicBool,
+    has_left: AtomicBool,
+    /// Each write of a client holds this lock shared. A leaving node takes it exclusively.
+    pub(crate) write_gate: Arc<RwLock<()>>,
+    pub(crate) join_failures: ArcSwap<Vec<JoinFailure>>,
+    pub(crate) users_file: ArcSwap<UsersFileStatus>,
+    /// It travels here, because the fields of [`Replicas`] are released and cannot change.
+    pub(crate) survey: OnceLock<Recipient<SurveyReplicas>>,
     pub(crate) is_disk_full: Arc<AtomicBool>,
     pub(crate) observed: ArcSwap<ObservedReplicas>,
 }
@@ -52,25 +67,59 @@ pub struct Mode {
 /// This node's latest observation of the other members.
 #[derive(Debug, Default)]
 pub(crate) struct ObservedReplicas {
-    pub peers: Vec<ObservedReplica>,
+    /// For each, the age of the oldest change that it lacks.
+    pub lag_seconds: BTreeMap<String, u64>,
     /// The offset of this node's clock from the members' median, if it is large and lasting.
     pub clock_skew_ms: Option<i64>,
 }
 
+/// A seed, or a member of the Raft cluster, with which this node does not share a store.
 #[derive(Debug)]
-pub(crate) struct ObservedReplica {
-    pub name: String,
+pub(crate) struct JoinFailure {
     pub address: String,
-    pub last_seen_at: Option<Instant>,
-    /// The age of the oldest change that it lacks.
-    pub lag: Duration,
+    pub reason: String,
+    /// Whether that node was removed, or is down while another seed leads to the store.
+    pub is_harmless: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct UsersFileStatus {
+    /// A hash of the rules in force. `None` if the node has no users file.
+    pub digest: Option<String>,
+    /// The reason why the file's current contents are not in force.
+    pub error: Option<String>,
+}
+
+/// A member's judgement of itself. It travels as JSON, so that a later release can add fields.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ReplicaReport {
+    pub release: String,
+    pub users_digest: Option<String>,
+    pub problems: Vec<HealthProblem>,
+    /// The lag of the other members behind this one.
+    pub lag_seconds: BTreeMap<String, u64>,
+    pub is_in_service: bool,
+    pub is_corrupt: bool,
+    pub is_leaving: bool,
+}
+
+/// Requests the reports of the other members, by name.
+#[derive(Message)]
+#[rtype(result = "BTreeMap<String, SurveyedReplica>")]
+pub(crate) struct SurveyReplicas(pub Depth);
+
+pub(crate) struct SurveyedReplica {
+    pub address: String,
+    /// `None` from a release before 0.6. The error is the reason why the member did not respond.
+    pub report: Result<Option<ReplicaReport>, String>,
 }
 
 impl Mode {
     const NORMAL: u8 = 1;
 
-    pub(crate) fn new(is_disk_full: Arc<AtomicBool>) -> Mode {
-        Mode { is_disk_full, ..Mode::default() }
+    pub(crate) fn new(name: String, is_disk_full: Arc<AtomicBool>) -> Mode {
+        Mode { name, is_disk_full, ..Mode::default() }
     }
 
     /// Returns whether the node is in its initial sync: it is new, and accepts no writes until it has fetched the data
@@ -81,6 +130,24 @@ impl Mode {
 
     pub fn set_normal(&self) {
         self.state.store(Mode::NORMAL, Ordering::Release);
+    }
+
+    /// Returns whether the node is new, and may lack keys that the store has had for long.
+    pub(crate) fn lacks_keys(&self) -> bool {
+        self.is_syncing() || self.lacks_keys.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_lacks_keys(&self, lacks_keys: bool) {
+        self.lacks_keys.store(lacks_keys, Ordering::Release);
+    }
+
+    /// Returns whether the node has left its store.
+    pub(crate) fn has_left(&self) -> bool {
+        self.has_left.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_left(&self, has_left: bool) {
+        self.has_left.store(has_left, Ordering::Release);
     }
 
     /// Returns whether the node has skipped writes of its peers because its disk was full, and has not caught up yet.
@@ -154,12 +221,18 @@ pub struct FollowCluster {
 #[rtype(result = "Option<StoreId>")]
 pub struct GetStoreId;
 
-/// Removes the named node from the store, or this node if `name` is `None`.
+/// Removes the named node from the store, or this node if `name` is `None`. Fails unless another member has its
+/// writes, or it is dead.
 #[derive(Debug, Clone, Message)]
 #[rtype(result = "Result<(), RequestError>")]
 pub struct Leave {
     pub name: Option<String>,
 }
+
+/// Like [`Leave`], even if writes exist only on that node.
+#[derive(Message)]
+#[rtype(result = "Result<(), RequestError>")]
+pub(crate) struct ForceLeave(pub Leave);
 
 /// Requests a digest with which the data of two nodes can be compared.
 #[derive(Debug, Clone, Copy, Message)]

@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use super::Node;
 use super::arbiters::start_actor;
+use crate::actors::messages::relay::Relay;
 use crate::actors::messages::replica::{Mode, ReplicaAdmin, Replicas};
+use crate::actors::messages::{RequestError, Service, Write};
 use crate::actors::replica::transport::ReplicaTransport;
-use crate::actors::replica::{ReplicaActor, ReplicaEnvironment, ReplicaOptions};
+use crate::actors::replica::{LocalNode, ReplicaActor, ReplicaEnvironment, ReplicaOptions};
 use crate::env::{Clock, Random};
 
 impl Node {
@@ -19,7 +21,7 @@ impl Node {
         clock: Arc<dyn Clock>,
         random: Arc<dyn Random>,
     ) {
-        let mode = Arc::new(Mode::new(self.space.is_full.clone()));
+        let mode = Arc::new(Mode::new(options.name.clone(), self.space.is_full.clone()));
         let env = ReplicaEnvironment {
             reader: self.reader.clone(),
             applied: self.applied.clone(),
@@ -30,9 +32,14 @@ impl Node {
             metrics: self.metrics.clone(),
             mode: mode.clone(),
         };
+        let local = LocalNode { diagnostics: self.gateway.diagnostics(), ..LocalNode::default() };
+        let relay_handler = local.relay_handler.clone();
         let replica = start_actor(&self.threads, &mut self.arbiters, c"replica", move |_| {
-            ReplicaActor::new(options, env)
+            ReplicaActor::in_node(options, env, local)
         });
+        mode.survey.get_or_init(|| replica.clone().recipient());
+        self.relay = Relay::new(replica.clone().recipient().into(), relay_handler);
+        self.gateway.write = through_gate(self.gateway.write.clone(), mode.clone());
         self.gateway.replica = Some(Replicas {
             exchange: replica.clone().recipient(),
             members: replica.clone().recipient(),
@@ -46,13 +53,35 @@ impl Node {
         self.replica = Some(replica);
     }
 
+    /// Includes the backup of an eventually consistent store in the health of this node's cluster.
+    #[doc(hidden)]
+    pub fn report_on_eventual_store(&self, store: &Node) {
+        self.sources.eventual.get_or_init(|| store.sources.clone());
+    }
+
     /// Returns the recipients of the replica actor that are not in the gateway, or `None` before
     /// [`Node::start_replica`].
     pub fn replica_admin(&self) -> Option<ReplicaAdmin> {
         self.replica.as_ref().map(|replica| ReplicaAdmin {
             store_id: replica.clone().recipient(),
             join: replica.clone().recipient(),
+            force_leave: replica.clone().recipient(),
             follow: replica.clone().recipient(),
         })
     }
+}
+
+/// Refuses the writes of clients while the node hands its data over.
+fn through_gate(writes: Service<Write>, mode: Arc<Mode>) -> Service<Write> {
+    Service::new(move |write| {
+        let admitted =
+            mode.write_gate.clone().try_read_owned().map(|pass| (pass, writes.send(write)));
+        Box::pin(async {
+            let Ok((_pass, response)) = admitted else {
+                let reason = "this node is leaving its store; write to another member".to_owned();
+                return Ok(Err(RequestError::NotReady { reason }));
+            };
+            response.await
+        })
+    })
 }

@@ -38,9 +38,7 @@ pub(super) async fn serve(
 ) -> Result<Response, RequestError> {
     // The caller's membership has been checked only if Raft is running.
     context.raft()?;
-    let starting = || RequestError::NotReady { reason: "it does not serve clients yet".into() };
-    let handler = context.peers.relay_handler.get().ok_or_else(starting)?;
-    handler.send(request).await.map_err(|_| RequestError::closing())?.map(Response::Relayed)
+    request.answer_with(&context.peers.relay_handler).await.map(Response::Relayed)
 }
 
 struct Sender {

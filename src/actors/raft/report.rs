@@ -69,6 +69,8 @@ pub(crate) struct Report {
     pub backup_writer: Option<u32>,
     /// The state of its backup while it does not lead.
     pub standby_backup: Option<BackupStatus>,
+    /// The state of the backup of the eventually consistent store that runs alongside it.
+    pub eventual_backup: Option<BackupStatus>,
     pub key_id: Option<String>,
     /// The time left by its own clock. Negative once a certificate has expired.
     pub certificate_seconds: Option<i64>,
@@ -106,6 +108,8 @@ pub(crate) struct Sources {
     pub recovery: watch::Sender<Findings>,
     /// The description of the cluster that has superseded this one.
     pub successor: watch::Sender<Option<String>>,
+    /// Those of the eventually consistent store that runs alongside this node.
+    pub eventual: OnceLock<Arc<Sources>>,
     pub start_check: OnceLock<StartCheck>,
     /// The last member of a cluster that dialed this node while it belonged to none.
     pub foreign_caller: ArcSwapOption<PeerInfo>,
@@ -238,6 +242,10 @@ impl Context {
                 .filter(|it| matches!(it.state, BackupState::Standby))
                 .cloned(),
             key_id: sources.key_id.get().cloned(),
+            eventual_backup: sources
+                .eventual
+                .get()
+                .and_then(|it| it.backup.load().as_deref().cloned()),
             certificate_seconds: seconds_until(self.metrics.tls_expires_seconds.get()),
             renewal_seconds: seconds_until(self.metrics.tls_renew_by_seconds.get()),
         }

@@ -88,7 +88,7 @@ impl Core {
                     );
                     self.try_commit_step(Step::GiveUp).await;
                 }
-                if !is_resyncing && missing.is_none() && !self.env.mode.is_syncing() {
+                if !is_resyncing && missing.is_none() && !self.env.mode.lacks_keys() {
                     next += IDLE_TICK;
                 }
                 continue;
@@ -157,7 +157,7 @@ impl Core {
             Some(missing) => missing,
             None => missing.insert((ahead?, Instant::now())),
         };
-        let is_urgent = self.env.mode.is_syncing()
+        let is_urgent = self.env.mode.lacks_keys()
             || wanted.beyond(vector).any(|origin| self.has_origin_stopped(replica, origin));
         if since.elapsed() < STREAM_GRACE_PERIOD && !is_urgent {
             return None;

@@ -89,6 +89,7 @@ impl Core {
         if !members.has(&header.from) {
             return Ok(false);
         }
+        self.note_missing_keys(&replica, header);
         self.peers.borrow_mut().note(header, self.now_ms());
         self.stream_wakeup.notify_one();
         if header.is_returning || replica.before.is_some() {
@@ -124,9 +125,10 @@ impl Core {
         let secret = &self.options.secret;
         if !wire::is_legacy(request) {
             let ((envelope, decoded), key) =
-                wire::open_current(secret, request).map_err(invalid)?;
+                wire::open_current::<(_, SyncRequest)>(secret, request).map_err(invalid)?;
+            let version = decoded.ask.version();
             let response = self.respond(envelope, decoded, from).await?;
-            return wire::seal_current(key, &response).map_err(invalid);
+            return wire::seal_in(version, key, &response).map_err(invalid);
         }
         let (decoded, key) = wire::open::<SyncRequest>(secret, request).map_err(invalid)?;
         match self.respond(implied_envelope(&decoded.head), decoded, from).await? {
@@ -159,6 +161,9 @@ impl Core {
         }
         let is_member = self.process_header(&header, from).await.map_err(not_ready)?;
         let body = if envelope.is_for(&self.options.name) { body } else { SyncRequestBody::Hello };
+        if is_member && matches!(body, SyncRequestBody::Leave | SyncRequestBody::ForcedLeave) {
+            self.leave(body == SyncRequestBody::ForcedLeave).await?;
+        }
         let (name, result) = (header.from.clone(), self.execute(header, body, is_member));
         let (replica, result) = result.await.map_err(|detail| RequestError::Storage { detail })?;
         let header = self.build_header(&replica, Some(&name), &SendOptions::default());
@@ -180,6 +185,7 @@ impl Core {
             self.try_commit_step(self.merge_step(peer_state, records, coverage))
         };
         match body {
+            SyncRequestBody::Stream { .. } if self.awaits_first_scan() => {}
             SyncRequestBody::Stream { origin, after, through, mut records } if is_member => {
                 if !self.skip_values_if_full(&mut records) {
                     let coverage = Coverage::Stream { origin, after, through };
@@ -196,8 +202,13 @@ impl Core {
                 let records = self.versions_between(&state, &replica, &after, &to)?;
                 return Ok((replica, SyncReplyBody::Piece { records, to }));
             }
-            SyncRequestBody::Leave if is_member => {
-                self.leave().await.map_err(|error| error.to_string())?;
+            SyncRequestBody::Report(depth) if is_member => {
+                let report = self.report(depth).await;
+                return Ok((self.state()?.1, SyncReplyBody::Document(Ok(report))));
+            }
+            SyncRequestBody::Relayed(request) if is_member => {
+                let document = self.serve_relayed(request).await;
+                return Ok((self.state()?.1, SyncReplyBody::Document(document)));
             }
             SyncRequestBody::Walk { after, before, most_bytes: max_bytes } if is_member => {
                 let (state, replica) = self.state()?;

@@ -1,26 +1,22 @@
-//! Membership operations: listing members for operators, joining, leaving, and evicting unreachable members.
+//! Membership operations: listing members for operators, joining, and evicting unreachable members.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep};
 
 use super::outgoing::{CallError, Destination, SendOptions};
 use super::wire::{Merge, SyncRequestBody};
-use super::{Core, RETRY_DELAY, not_ready};
+use super::{Core, not_ready};
 use crate::actors::messages::RequestError;
-use crate::actors::messages::replica::{FollowCluster, ReplicaMember};
+use crate::actors::messages::replica::{FollowCluster, JoinFailure, ReplicaMember};
 use crate::eventual::step::Step;
 
-/// A member that has been silent for this long is logged as unreachable.
-const FAILED_AFTER: Duration = Duration::from_secs(5 * 60);
+/// A member that has been silent for this long is logged as unreachable, and counts as dead.
+pub const FAILED_AFTER: Duration = Duration::from_secs(5 * 60);
 
 /// A member that has been silent for this long is marked as missing in the member listing.
 const MISSING_AFTER: Duration = Duration::from_secs(10 * 60);
-
-/// The maximum time that a leaving node waits for another member to receive all of its data.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Core {
     /// Returns all members, including this node.
@@ -50,9 +46,7 @@ impl Core {
         let mut members = replica.members.clone();
         for Destination { name, .. } in self.other_destinations(&replica) {
             let name = name.unwrap_or_default();
-            let since_contact =
-                self.peers.borrow().get(&name).map(|peer| peer.last_seen_at.elapsed());
-            let since_contact = since_contact.unwrap_or_else(|| self.started.elapsed());
+            let since_contact = self.time_since_contact(&name);
             if since_contact < FAILED_AFTER {
                 failed.remove(&name);
             } else if failed.insert(name.clone()) {
@@ -117,65 +111,32 @@ impl Core {
         self.raft_cluster_id.set(Some(cluster.0));
         let Ok((_, replica)) = self.state() else { return };
         let absent = members.into_iter().filter(|(name, _)| !self.is_reachable(&replica, name));
-        join_all(absent.map(async |(name, address)| {
-            if let Err(error) =
-                self.add_member(Some(name), &address, Merge::Cluster(cluster.0)).await
-            {
-                log::debug!("failed to add a member of the Raft cluster, will retry: {error}");
-            }
-        }))
-        .await;
+        let additions = absent.map(async |(name, address)| {
+            let is_member = replica.members.has(&name);
+            let error =
+                self.add_member(Some(name), &address, Merge::Cluster(cluster.0)).await.err()?;
+            log::debug!("failed to add a member of the Raft cluster, will retry: {error}");
+            (!is_member).then(|| JoinFailure {
+                address,
+                reason: error.to_string(),
+                is_harmless: false,
+            })
+        });
+        let failures = Vec::from_iter(join_all(additions).await.into_iter().flatten());
+        self.env.mode.join_failures.store(failures.into());
     }
 
-    /// Makes another node leave the store. If it does not respond, it is removed from the list at once.
-    pub async fn remove_member(&self, name: &str) -> Result<(), RequestError> {
+    /// Returns the destination of a current member.
+    pub fn find_member(&self, name: &str) -> Result<Destination, RequestError> {
         let (_, replica) = self.state().map_err(not_ready)?;
         let Some(entry) = replica.members.get(name).filter(|entry| entry.is_present) else {
             let names: Vec<&str> = replica.members.present().map(|(name, _)| &**name).collect();
             return Err(RequestError::UnknownNode { name: name.into(), members: names.join(", ") });
         };
-        let to = Destination::member(name, &entry.address);
-        if let Err(reason) = self.send_request(&to, SyncRequestBody::Leave).await {
-            log::info!("removing member {name} without notifying it: {reason}");
-        }
-        let (_, replica) = self.state().map_err(not_ready)?;
-        let mut members = replica.members.clone();
-        members.mark_removed(name);
-        self.commit_step(Step::Members(members)).await.map_err(not_ready)?;
-        self.peers.borrow_mut().retain(|peer| peer != name);
-        Ok(())
+        Ok(Destination::member(name, &entry.address))
     }
 
-    /// Leaves the store once another member has all of this node's data, or after `LEAVE_TIMEOUT`, and continues alone.
-    pub async fn leave(&self) -> Result<(), RequestError> {
-        let deadline = Instant::now() + LEAVE_TIMEOUT;
-        // Later writes belong to the standalone node, and need not be replicated.
-        let vector = self.state().map_err(not_ready)?.1.standing.vector.clone();
-        loop {
-            let (_, replica) = self.state().map_err(not_ready)?;
-            let others = self.other_destinations(&replica);
-            let is_replicated =
-                self.peers.borrow().ready().any(|(_, it)| it.sync_state.vector.covers_all(&vector));
-            if !is_replicated && !others.is_empty() && Instant::now() < deadline {
-                sleep(RETRY_DELAY).await;
-                continue;
-            }
-            self.is_leaving.set(true);
-            let mut remaining = replica.members.clone();
-            remaining.mark_removed(&self.options.name);
-            let options = SendOptions { list: Some(remaining), ..SendOptions::default() };
-            let notifications = others
-                .iter()
-                .map(|to| self.send_with_state(&replica, to, SyncRequestBody::Hello, &options));
-            join_all(notifications).await;
-            let members = replica.members.alone(&self.options.name);
-            let left = self.commit_step(Step::Leave { members, store: self.new_store_id() }).await;
-            self.peers.borrow_mut().retain(|_| false);
-            self.legacy_peers.borrow_mut().clear();
-            self.is_leaving.set(false);
-            left.map_err(not_ready)?;
-            log::info!("this node has left the store and continues as a standalone node");
-            return Ok(());
-        }
+    pub fn time_since_contact(&self, name: &str) -> Duration {
+        self.peers.borrow().get(name).map_or(self.started, |peer| peer.last_seen_at).elapsed()
     }
 }

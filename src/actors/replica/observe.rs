@@ -3,13 +3,13 @@
 //! Replication does not depend on any of this, and clocks are never corrected. The only effect of skew is that a fast
 //! clock wins conflicts.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::Core;
-use crate::actors::messages::replica::{ObservedReplica, ObservedReplicas};
+use crate::actors::messages::replica::ObservedReplicas;
 use crate::eventual::Vector;
 use crate::storage::kv::KvSnapshot;
 use crate::storage::kv::replica::Replica;
@@ -84,19 +84,19 @@ impl Core {
         metrics.replica_members.set(self.other_names(replica).count() as u64 + 1);
         metrics.replica_tombstones.set(state.tombstone_stamp_count());
         metrics.replica_origins.set(replica.standing.vector.origins() as u64);
-        let peers = self.observe_lag(observer, replica);
+        let lag_seconds = self.observe_lag(observer, replica);
         let offset_ms =
             offset_ms(self.peers.borrow().ready().map(|(_, peer)| peer.clock_ahead_ms()));
         self.observe_clock(observer, offset_ms);
         let clock_skew_ms = observer.has_warned.then_some(offset_ms);
-        self.env.mode.observed.store(ObservedReplicas { peers, clock_skew_ms }.into());
+        self.env.mode.observed.store(ObservedReplicas { lag_seconds, clock_skew_ms }.into());
     }
 
     fn observe_lag(
         &self,
         Observer { history, names, .. }: &mut Observer,
         replica: &Replica,
-    ) -> Vec<ObservedReplica> {
+    ) -> BTreeMap<String, u64> {
         let metrics = &self.env.metrics.peers;
         if !self.other_names(replica).eq(names.iter()) {
             *names = self.other_names(replica).cloned().collect();
@@ -107,17 +107,10 @@ impl Core {
         let vector_of = |name| peers.get(name).map_or(&empty, |peer| &peer.sync_state.vector);
         history.note(&replica.standing.vector);
         history.trim(names.iter().map(|name| vector_of(name)));
-        let others = replica.members.present().filter(|(name, _)| names.contains(name));
-        let observed = others.map(|(name, entry)| {
+        let observed = names.iter().map(|name| {
             let lag = history.lag_of(vector_of(name));
             metrics.set_replica_lag(name, lag);
-            let last_seen_at = peers.get(name).map(|peer| peer.last_seen_at);
-            ObservedReplica {
-                name: name.clone(),
-                address: entry.address.clone(),
-                last_seen_at,
-                lag,
-            }
+            (name.clone(), lag.as_secs())
         });
         observed.collect()
     }

@@ -18,6 +18,9 @@ use crate::storage::kv::replica::Replica;
 pub const DATA_TIMEOUT: Duration = Duration::from_secs(30);
 pub const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The timeout of a query about a member, which may test its disk.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// The destination of a request.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Destination {
@@ -77,6 +80,8 @@ pub enum CallError {
         "the node at that address runs release 0.2; the request must be repeated in message version 3"
     )]
     Downgraded,
+    #[error("it runs a release before 0.6")]
+    TooOld,
 }
 
 impl From<String> for CallError {
@@ -110,7 +115,11 @@ impl Core {
         body: SyncRequestBody,
         options: &SendOptions,
     ) -> Result<SyncReply, CallError> {
-        let limit = if body == SyncRequestBody::Hello { HELLO_TIMEOUT } else { DATA_TIMEOUT };
+        let limit = match body {
+            SyncRequestBody::Hello => HELLO_TIMEOUT,
+            SyncRequestBody::Report(_) | SyncRequestBody::Relayed(_) => QUERY_TIMEOUT,
+            _ => DATA_TIMEOUT,
+        };
         let encoded = self.encode_request(replica, to, body.clone(), options)?;
         match self.send_encoded(to, encoded, options, limit).await {
             Err(CallError::Downgraded) => {
@@ -141,12 +150,12 @@ impl Core {
             ask: body,
         };
         let secret = self.options.secret.present();
-        if self.is_legacy(to) {
+        if self.is_legacy(to) && !request.ask.needs_newest_version() {
             return Ok(wire::seal(secret, &request)?);
         }
         let to = options.addressed_name(to).filter(|_| !is_shared).cloned();
         let envelope = Envelope { ids: self.store_ids()?, to, merge: options.merge };
-        Ok(wire::seal_current(secret, &(envelope, request))?)
+        Ok(wire::seal_in(request.ask.version(), secret, &(envelope, request))?)
     }
 
     /// Sends an encoded request, and records whether a member was reached at its listed address.
@@ -166,7 +175,7 @@ impl Core {
                  stores, use POST /members/join"
             ));
         }
-        if !matches!(result, Err(CallError::Downgraded))
+        if !matches!(result, Err(CallError::Downgraded | CallError::TooOld))
             && let Some(peer) = self.peers.borrow_mut().get_mut(member)
         {
             peer.reached_address = result.is_ok().then(|| to.address.clone());
@@ -191,6 +200,9 @@ impl Core {
                 Err(reason) if wire::is_legacy_refusal(&reason) => {
                     self.probe_legacy(to, options).await?;
                     return Err(CallError::Downgraded);
+                }
+                Err(reason) if wire::is_refusal_of_newest_version(&reason) => {
+                    return Err(CallError::TooOld);
                 }
                 bytes => self.accept_response(&bytes?, options.merge).await?,
             }

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::outgoing::{CallError, Destination, SendOptions};
 use super::wire::{Merge, SyncRequestBody};
 use super::{Core, RETRY_DELAY};
+use crate::actors::messages::replica::JoinFailure;
 use crate::storage::kv::replica::Replica;
 
 /// The time for which a new node waits for its seeds before it serves as a standalone node.
@@ -35,6 +36,8 @@ struct Contact {
     at: Instant,
     /// The name of the node that responded.
     result: Result<String, String>,
+    /// Whether the call failed because nothing listens at the address.
+    is_down: bool,
 }
 
 impl Core {
@@ -46,12 +49,15 @@ impl Core {
             let targets = targets.concat();
             contacts.retain(|to, _| targets.contains(to));
             self.call_seeds(&targets, &mut contacts).await;
+            self.env.mode.join_failures.store(self.join_failures(&targets, &contacts).into());
 
             let mut next = Instant::now() + backoff;
             if self.env.mode.is_syncing() && self.peers.borrow().ready().next().is_none() {
                 let is_alone =
                     self.state().is_ok_and(|(_, it)| self.other_destinations(&it).is_empty());
-                if is_alone && self.is_only_seed(&contacts) {
+                if is_alone
+                    && self.options.seeds.iter().all(|seed| self.leads_here(seed, &contacts))
+                {
                     self.serve_standalone().await;
                 } else if Instant::now() >= deadline {
                     log::warn!(
@@ -95,8 +101,13 @@ impl Core {
             return;
         }
         let due = targets.iter().filter(|to| self.is_due(&replica, to, contacts.get(to)));
-        let calls = due.map(async |to| (to, self.call_seed(&replica, to).await));
-        for (to, result) in join_all(calls).await {
+        let calls = due.map(async |to| {
+            let result = self.call_seed(&replica, to).await;
+            let address = to.via.map_or(to.address.clone(), |via| via.to_string());
+            let is_down = result.is_err() && self.env.courier.is_down(&address).await;
+            (to, result, is_down)
+        });
+        for (to, result, is_down) in join_all(calls).await {
             if contacts.get(to).is_none_or(|last| last.result != result) {
                 match &result {
                     Ok(name) => log::info!("reached node {name} at seed {to}"),
@@ -105,25 +116,48 @@ impl Core {
                     }
                 }
             }
-            contacts.insert(to.clone(), Contact { at: Instant::now(), result });
+            contacts.insert(to.clone(), Contact { at: Instant::now(), result, is_down });
         }
+    }
+
+    /// Returns the seed addresses that do not lead to a member. The health of a listed member is reported by its name.
+    fn join_failures(
+        &self,
+        targets: &[Destination],
+        contacts: &BTreeMap<Destination, Contact>,
+    ) -> Vec<JoinFailure> {
+        let Ok((_, replica)) = self.state() else { return Vec::new() };
+        let leads_to_other_member = |to: &&Destination| {
+            let responder = contacts.get(to).and_then(|contact| contact.result.as_ref().ok());
+            self.member_listed_at(&replica, to).is_some()
+                || responder.is_some_and(|name| *name != self.options.name)
+        };
+        let joined = Vec::from_iter(targets.iter().filter(leads_to_other_member));
+        let failure = |(to, contact): (&Destination, &Contact)| {
+            let reason = contact.result.clone().err()?;
+            // A host name may have addresses on which its node does not listen.
+            let has_other_address = joined.iter().any(|it| it.address == to.address)
+                || self.leads_here(&to.address, contacts);
+            if joined.contains(&to) || contact.is_down && has_other_address {
+                return None;
+            }
+            let was_removed = replica.members.removed().any(|entry| is_at(&entry.address, to));
+            let is_harmless = was_removed || contact.is_down && !joined.is_empty();
+            Some(JoinFailure { address: to.to_string(), reason, is_harmless })
+        };
+        contacts.iter().filter_map(failure).collect()
     }
 
     /// Returns the other member that is listed at an address of a seed.
     fn member_listed_at(&self, replica: &Replica, to: &Destination) -> Option<String> {
-        let via = to.via.map(|via| via.to_string());
-        let is_at_seed = |member: &Destination| {
-            let listed = member.address.trim_start_matches("https://");
-            listed == to.address || Some(listed) == via.as_deref()
-        };
-        self.other_destinations(replica).into_iter().find(is_at_seed)?.name
+        self.other_destinations(replica).into_iter().find(|member| is_at(&member.address, to))?.name
     }
 
     fn is_due(&self, replica: &Replica, to: &Destination, last: Option<&Contact>) -> bool {
         if let Some(name) = self.member_listed_at(replica, to) {
             return !self.is_reachable(replica, &name);
         }
-        let Some(Contact { at, result: Ok(name) }) = last else { return true };
+        let Some(Contact { at, result: Ok(name), .. }) = last else { return true };
         let is_known = *name == self.options.name || self.is_reachable(replica, name);
         !is_known || at.elapsed() >= RECHECK_INTERVAL
     }
@@ -134,26 +168,34 @@ impl Core {
         match self.send_with_state(replica, to, SyncRequestBody::Hello, &options).await {
             Ok(reply) => Ok(reply.head.from),
             Err(CallError::Refused { name, .. }) if name == self.options.name => {
-                self.warn_throttled(format!(
+                let reason = format!(
                     "duplicate node name: the seed {to} is named {name} as well; give each node a unique node_id"
-                ));
-                Ok(name)
+                );
+                self.warn_throttled(reason.clone());
+                Err(reason)
             }
             Err(error) => Err(error.to_string()),
         }
     }
 
-    /// Returns whether every seed address leads back to this node. A node may listen on only one IP family (IPv4 or
+    /// Returns whether every address of a seed leads back to this node. A node may listen on only one IP family (IPv4 or
     /// IPv6) of a name such as `localhost`, so it suffices that all addresses of one family do.
-    fn is_only_seed(&self, contacts: &BTreeMap<Destination, Contact>) -> bool {
+    fn leads_here(&self, seed: &str, contacts: &BTreeMap<Destination, Contact>) -> bool {
         let is_own = |contact: &Contact| contact.result.as_ref() == Ok(&self.options.name);
-        let leads_here = |seed: &String, is_ipv6: bool| {
+        let leads_here = |is_ipv6: bool| {
             let in_family = |to: &Destination| to.via.is_none_or(|via| via.is_ipv6() == is_ipv6);
             let seed_contacts =
                 contacts.iter().filter(|(to, _)| to.address == *seed && in_family(to));
             let mut seed_contacts = seed_contacts.peekable();
             seed_contacts.peek().is_some() && seed_contacts.all(|(_, contact)| is_own(contact))
         };
-        self.options.seeds.iter().all(|seed| leads_here(seed, false) || leads_here(seed, true))
+        leads_here(false) || leads_here(true)
     }
+}
+
+/// Returns whether the address of a member is that of a seed.
+fn is_at(listed: &str, seed: &Destination) -> bool {
+    let listed = listed.trim_start_matches("https://");
+    listed == seed.address.trim_start_matches("https://")
+        || seed.via.is_some_and(|via| via.to_string() == listed)
 }

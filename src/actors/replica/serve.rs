@@ -9,9 +9,10 @@ use super::wire::Merge;
 use super::{Core, ReplicaActor, VERSIONS_PER_YIELD, not_ready};
 use crate::actors::messages::RequestError;
 use crate::actors::messages::internal::Close;
+use crate::actors::messages::relay::{RelayError, RelayRequest};
 use crate::actors::messages::replica::{
-    AddReplica, AwaitVersion, DataDigest, Exchange, FollowCluster, GetDigest, GetLives,
-    GetReplicas, GetStoreId, JoinReplica, Leave,
+    AddReplica, AwaitVersion, DataDigest, Exchange, FollowCluster, ForceLeave, GetDigest, GetLives,
+    GetReplicas, GetStoreId, JoinReplica, Leave, SurveyReplicas,
 };
 use crate::eventual::{OriginHistory, StoreId};
 use crate::storage::kv::replica::Digest;
@@ -82,12 +83,38 @@ impl Handler<Leave> for ReplicaActor {
 
     fn handle(&mut self, Leave { name }: Leave, _: &mut Self::Context) -> Self::Result {
         let core = self.core.clone();
-        Box::pin(async move {
-            match name {
-                Some(name) if name != core.options.name => core.remove_member(&name).await,
-                _ => core.leave().await,
-            }
-        })
+        Box::pin(async move { core.remove(name, false).await })
+    }
+}
+
+impl Handler<ForceLeave> for ReplicaActor {
+    type Result = ResponseFuture<Result<(), RequestError>>;
+
+    fn handle(&mut self, ForceLeave(leave): ForceLeave, _: &mut Self::Context) -> Self::Result {
+        let core = self.core.clone();
+        Box::pin(async move { core.remove(leave.name, true).await })
+    }
+}
+
+impl Handler<SurveyReplicas> for ReplicaActor {
+    type Result = ResponseFuture<<SurveyReplicas as Message>::Result>;
+
+    fn handle(
+        &mut self,
+        SurveyReplicas(depth): SurveyReplicas,
+        _: &mut Self::Context,
+    ) -> Self::Result {
+        let core = self.core.clone();
+        Box::pin(async move { core.survey(depth).await })
+    }
+}
+
+impl Handler<RelayRequest> for ReplicaActor {
+    type Result = ResponseFuture<Result<String, RelayError>>;
+
+    fn handle(&mut self, request: RelayRequest, _: &mut Self::Context) -> Self::Result {
+        let core = self.core.clone();
+        Box::pin(async move { core.relay(request).await })
     }
 }
 

@@ -1,10 +1,14 @@
-//! Initial sync. A new node takes the version vector of the first member that responds as its *target*, and accepts
+//! Initial sync. A new node takes the version vector of a member that responds as its *target*, and accepts
 //! writes once it has all the writes in that vector.
+//!
+//! A new node without seeds, or whose seeds do not respond, accepts writes earlier. It pursues a target all the same, and
+//! *lacks keys* until then, so that no export or backup of it passes for complete.
 
 use std::time::Duration;
 
 use super::Core;
 use super::peers::{Peer, Peers};
+use super::wire::MessageHeader;
 use crate::eventual::Vector;
 use crate::storage::kv::replica::Replica;
 
@@ -20,7 +24,8 @@ pub struct Target {
 
 impl Target {
     fn choose(peers: &Peers) -> Option<Target> {
-        let (name, peer) = peers.ready().next()?;
+        let (name, peer) =
+            peers.ready().max_by_key(|(_, peer)| peer.sync_state.vector.origins())?;
         Some(Target { name: name.clone(), vector: peer.sync_state.vector.clone() })
     }
 
@@ -35,10 +40,32 @@ impl Target {
 }
 
 impl Core {
+    /// Notes whether the first message of a member shows that this node is new to a store with data.
+    pub fn note_missing_keys(&self, replica: &Replica, header: &MessageHeader) {
+        let vector = &replica.standing.vector;
+        if self.peers.borrow().get(&header.from).is_none()
+            && (self.is_new.get() || replica.standing == Default::default())
+            && !vector.covers_all(&header.standing.vector)
+        {
+            self.is_new.set(true);
+            self.env.mode.set_lacks_keys(true);
+        }
+    }
+
+    /// Returns whether streamed writes must be ignored. The version vector of a syncing node stays empty until a scan is
+    /// complete, so that the node is still new if it restarts before that.
+    pub fn awaits_first_scan(&self) -> bool {
+        self.env.mode.is_syncing()
+            && self.state().is_ok_and(|(_, replica)| replica.standing.vector.origins() == 0)
+    }
+
     /// Completes the initial sync and enables writes if the target has been reached.
     pub fn finish_sync_if_done(&self, replica: &Replica, target: &mut Option<Target>) {
-        if !self.env.mode.is_syncing() {
+        if !self.is_new.get() {
             return;
+        }
+        if self.other_names(replica).next().is_none() {
+            self.env.mode.set_lacks_keys(false);
         }
         {
             let peers = self.peers.borrow();
@@ -51,6 +78,9 @@ impl Core {
         let has_reached_target = target.as_ref().is_some_and(|it| vector.covers_all(&it.vector));
         if has_reached_target && replica.before.is_none() {
             log::info!("initial sync finished; accepting writes");
+            *target = None;
+            self.is_new.set(false);
+            self.env.mode.set_lacks_keys(false);
             self.env.mode.set_normal();
         }
     }
@@ -61,7 +91,6 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
-    use crate::actors::replica::wire::MessageHeader;
     use crate::eventual::{Origin, SyncState};
 
     /// Records a member that has one origin's writes up to `revision`.

@@ -17,6 +17,11 @@ pub trait ReplicaTransport: Send + Sync + 'static {
         Box::pin(ready(Vec::new()))
     }
 
+    /// Returns whether it is certain that no process listens at `address`, as opposed to one that hangs or is cut off.
+    fn is_down(&self, _address: &str) -> BoxFuture<'static, bool> {
+        Box::pin(ready(false))
+    }
+
     /// Sends the request over a new connection to `via`, which [`ReplicaTransport::resolve`] has returned
     /// for `address`. HTTP and TLS still use the host name.
     fn ask_via(

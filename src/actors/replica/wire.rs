@@ -8,6 +8,7 @@
 //! |---|---|---|---|
 //! | 3 | 0.2 | [`SyncRequest`] | [`SyncReply`] |
 //! | 4 | 0.3 | `Envelope`, [`SyncRequest`] | `Response`, which contains the [`SyncReply`] |
+//! | 5 | 0.6 | the same, with a body that version 4 lacks | the same |
 //!
 //! A response has the version of its request. Both carry the sender's version vector, taken from the
 //! same state as their data.
@@ -21,6 +22,9 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+use crate::actors::messages::RequestError;
+use crate::actors::messages::diagnostics::Depth;
+use crate::actors::messages::relay::NodeRequest;
 use crate::actors::peer::handshake::Secret;
 use crate::codec::{self, CodecError};
 use crate::eventual::step::ReplicatedRecord;
@@ -28,8 +32,11 @@ use crate::eventual::{Members, Origin, StoreId, StoreIds, SyncState, Vector};
 use crate::storage::kv::replica::RangeChecksum;
 use crate::types::{Key, NEWEST_LEVEL, Revision};
 
-/// The message version. It must be incremented when a message changes.
+/// The version of all messages that release 0.3 understands.
 const VERSION: u8 = 4;
+
+/// The version of the requests that release 0.6 has added.
+const NEWEST_VERSION: u8 = 5;
 
 /// The version of release 0.2.
 const LEGACY_VERSION: u8 = 3;
@@ -80,6 +87,23 @@ pub enum SyncRequestBody {
     Mend { after: Option<Key>, to: Option<Key>, records: Vec<ReplicatedRecord> },
     /// Makes the receiver leave the store, at an operator's request.
     Leave,
+    /// The same, even if the handover of its writes fails.
+    ForcedLeave,
+    /// Requests the receiver's health report.
+    Report(Depth),
+    /// A client's request about the receiver. The sender has authorized it.
+    Relayed(NodeRequest),
+}
+
+impl SyncRequestBody {
+    /// Returns whether releases before 0.6 lack this request.
+    pub(super) fn needs_newest_version(&self) -> bool {
+        matches!(self, Self::ForcedLeave | Self::Report(_) | Self::Relayed(_))
+    }
+
+    pub(super) fn version(&self) -> u8 {
+        if self.needs_newest_version() { NEWEST_VERSION } else { VERSION }
+    }
 }
 #[doc(hidden)]
 pub use self::SyncRequestBody as Ask;
@@ -92,6 +116,8 @@ pub enum SyncReplyBody {
     Piece { records: Vec<ReplicatedRecord>, to: Option<Key> },
     /// The indexes of the ranges whose checksums differ.
     Differ(Vec<u32>),
+    /// A health report as JSON, or the response to a relayed request.
+    Document(Result<String, RequestError>),
 }
 #[doc(hidden)]
 pub use self::SyncReplyBody as Told;
@@ -168,7 +194,7 @@ pub enum WireError {
     #[error("invalid message: too short")]
     Short,
     #[error(
-        "message version mismatch: the other node speaks version {0}, this one {VERSION}: run the same release on both"
+        "message version mismatch: the other node speaks version {0}, this one {NEWEST_VERSION}: run the same release on both"
     )]
     Version(u8),
     #[error(
@@ -198,15 +224,12 @@ pub fn open<'s, T: DeserializeOwned>(
     open_in(LEGACY_VERSION, secret, bytes)
 }
 
-pub(super) fn seal_current<T: Serialize>(secret: &[u8], message: &T) -> Result<Bytes, WireError> {
-    seal_in(VERSION, secret, message)
-}
-
 pub(super) fn open_current<'s, T: DeserializeOwned>(
     secret: &'s Secret,
     bytes: &Bytes,
 ) -> Result<(T, &'s [u8]), WireError> {
-    open_in(VERSION, secret, bytes)
+    let version = if bytes.first() == Some(&NEWEST_VERSION) { NEWEST_VERSION } else { VERSION };
+    open_in(version, secret, bytes)
 }
 
 /// Returns whether a sealed message has version 3.
@@ -220,7 +243,16 @@ pub(super) fn is_legacy_refusal(error: &str) -> bool {
     error.contains(&format!("speaks version {VERSION}, this one {LEGACY_VERSION}:"))
 }
 
-fn seal_in<T: Serialize>(version: u8, secret: &[u8], message: &T) -> Result<Bytes, WireError> {
+/// Returns whether an error is the one with which the releases before 0.6 refuse version 5.
+pub(super) fn is_refusal_of_newest_version(error: &str) -> bool {
+    error.contains(&format!("speaks version {NEWEST_VERSION}, this one "))
+}
+
+pub(super) fn seal_in<T: Serialize>(
+    version: u8,
+    secret: &[u8],
+    message: &T,
+) -> Result<Bytes, WireError> {
     let mut bytes = vec![version];
     codec::encode_append(message, &mut bytes)?;
     let mac = compute_mac(secret, &bytes);

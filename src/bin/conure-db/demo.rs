@@ -4,6 +4,7 @@
 //! cluster    the nodes, each on its own thread with its own actix system; kill and start
 //! links      the network between them, which can be partitioned pair by pair
 //! commands   additional shell commands: nodes, kill, start, partition, heal
+//! replicas   those of `--kvs`: put-on, compare
 //! forwarder  the port of the web console, which outlives any node
 //! journal    the log file of all nodes
 //! ```
@@ -17,6 +18,7 @@ mod commands;
 mod forwarder;
 mod journal;
 mod links;
+mod replicas;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -63,6 +65,10 @@ pub struct Args {
     #[arg(long)]
     tls: bool,
 
+    /// Run an eventually consistent store, in which both sides of a partition accept writes
+    #[arg(long)]
+    kvs: bool,
+
     /// Do not open a shell; run until Ctrl-C or SIGTERM
     #[arg(long)]
     no_shell: bool,
@@ -97,7 +103,7 @@ fn demo(args: &Args) -> Result<ExitCode, String> {
         Cluster::new(args.nodes.into(), temp_dir.path(), log).map_err(failed("no free port"))?;
     let cluster =
         if args.tls { cluster.with_tls(&temp_dir.path().join("certs"))? } else { cluster };
-    let cluster = Arc::new(cluster);
+    let cluster = Arc::new(if args.kvs { cluster.into_replicas() } else { cluster });
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let runtime = runtime.map_err(failed("cannot start threads"))?;
@@ -127,6 +133,9 @@ fn demo(args: &Args) -> Result<ExitCode, String> {
                 eprintln!(
                     "{summary}\nDemo commands: nodes, kill ID, start ID, partition ID [ID], heal."
                 );
+                if args.kvs {
+                    eprintln!("{}", replicas::TOUR);
+                }
                 is_interactive.store(shell::is_interactive(), Ordering::Relaxed);
                 open_shell(&runtime, &cluster)
             }

@@ -14,6 +14,7 @@ use conuredb::actors::node::{Environment, Node, NodeOptions, Protection, Threads
 use conuredb::actors::peer::handshake::Secret;
 use conuredb::actors::peer::net::NoNetwork;
 use conuredb::actors::replica::ReplicaOptions;
+use conuredb::actors::replica::transport::ReplicaTransport;
 use conuredb::config::kvs::KvsConfig;
 use conuredb::config::{Config, HttpAddr};
 use conuredb::metrics::Metrics;
@@ -24,8 +25,12 @@ use conuredb::storage::disk::Disk;
 use conuredb::storage::store::StoreOptions;
 use tokio::time::{sleep, timeout};
 
+use crate::kvs::users_file::UsersFile;
 use crate::options::{apply_size_limits, backup_options, node_options};
 use crate::running::runtime_of;
+
+/// The URL path at which a KVS node serves its peers.
+pub const SYNC_PATH: &str = "/members/sync";
 
 /// Size limit for the keys and values in one message to another node.
 const MAX_CHUNK_BYTES: usize = 4 << 20;
@@ -48,8 +53,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct EventualSettings {
     pub replica: ReplicaOptions,
     pub is_read_only: bool,
-    /// Warnings to log once logging is set up.
-    pub warnings: Vec<String>,
+    pub users: Option<UsersFile>,
+    /// A replacement for the usual transport.
+    pub transport: Option<Arc<dyn ReplicaTransport>>,
 }
 
 impl EventualSettings {
@@ -67,7 +73,7 @@ impl EventualSettings {
             piece_bytes: MAX_CHUNK_BYTES,
             piece_pause: (config.throttle_delay, config.fetch_delay),
         };
-        EventualSettings { replica, is_read_only: config.read_only, warnings: Vec::new() }
+        EventualSettings { replica, is_read_only: config.read_only, users: None, transport: None }
     }
 
     /// Returns the replica's options, with the advertised address if one is set.
@@ -88,23 +94,19 @@ pub fn single_node_options(mut options: NodeOptions) -> NodeOptions {
     options
 }
 
-/// Starts replication, which sends its requests to the URL path `path` of other nodes. Waits until the node accepts
-/// writes, or knows that it must fetch the data of its seeds first.
+/// Starts replication. Waits until the node accepts writes, or knows that it must fetch the data of its seeds first.
 pub async fn start_replication(
     node: &mut Node,
     options: &NodeOptions,
     replica: ReplicaOptions,
-    path: &'static str,
-    tls: Option<&Arc<Tls>>,
-) -> Result<(), String> {
+    transport: Arc<dyn ReplicaTransport>,
+) {
     let replica = ReplicaOptions { secret: options.secret.clone(), ..replica };
-    let transport = Arc::new(HttpTransport::new(path, tls)?);
     node.start_replica(replica, transport, Arc::new(OsClock), Arc::new(OsRandom));
     if let Some(replicas) = node.gateway().replica {
         // `GetLives` is answered only once replication has started. Its result is not needed.
         let _ = timeout(START_TIMEOUT, replicas.lives.send(GetLives)).await;
     }
-    Ok(())
 }
 
 /// The eventually consistent store that runs alongside a Raft node.
@@ -151,7 +153,8 @@ impl CompanionStore {
             EventualSettings::from_config(KvsConfig::for_host(&config.node_id));
         let replica =
             ReplicaOptions { address: replica_address(&config.http_advertise()), ..replica };
-        start_replication(&mut node, &options, replica, "/eventual/members/sync", tls).await?;
+        let transport = Arc::new(HttpTransport::new("/eventual/members/sync", tls)?);
+        start_replication(&mut node, &options, replica, transport).await;
         if let Some((replicas, admin)) = node.gateway().replica.zip(node.replica_admin()) {
             actix::spawn(follow_membership(cluster, replicas, admin, config.node_id.clone()));
         }
@@ -165,7 +168,7 @@ impl CompanionStore {
 }
 
 /// Formats an address as replicas refer to each other: `host:port`, or an HTTPS URL.
-fn replica_address(address: &HttpAddr) -> String {
+pub fn replica_address(address: &HttpAddr) -> String {
     if address.is_https { address.to_string() } else { address.at.to_string() }
 }
 

@@ -1,19 +1,31 @@
 //! KVS mode: translates a KVS configuration file into node and replication settings.
 
+mod add_user;
+mod directory;
+pub mod users_file;
+
 use std::ffi::OsString;
 use std::fs;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::Arc;
 
-use conuredb::config::Cli;
+use bytes::Bytes;
+use conuredb::actors::replica::transport::ReplicaTransport;
+use conuredb::config::kvs::environment::{self, Environment};
 use conuredb::config::kvs::{FILE, KvsConfig};
 use conuredb::os::process;
-use conuredb::storage::disk::FileDisk;
-use conuredb::text;
-use conuredb::threads;
+use conuredb::{text, threads};
+use futures_util::future::BoxFuture;
 
+use self::users_file::UsersFile;
 use crate::eventual::EventualSettings;
-use crate::{directory_checks, serve};
+use crate::listen::open_tls;
+use crate::serve;
+
+const NEEDS_NODE_CREDENTIALS: &str = "with users_file, nodes must authenticate each other; set the same \
+    CONURE_CLUSTER_SECRET_FILE on all, or CONURE_TLS_DIR and CONURE_CLIENT_CERT_AUTH=true";
 
 /// The binary name that implies the subcommand.
 const NAME: &str = "kvs";
@@ -28,10 +40,23 @@ const INFO_FILTER: &str = "info,conuredb::actors::raft=warn,conuredb::actors::ra
 /// CONURE_STORAGE__CACHE_BYTES. If the binary is named kvs, for example through a symbolic link, this subcommand is
 /// implied.
 #[derive(clap::Args)]
+#[command(args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
 pub struct Args {
     /// Configuration file
     #[arg(value_name = "FILE", default_value = FILE)]
     file: String,
+
+    /// Check the file, the variables and the users file, print the effective settings, and exit
+    #[arg(long)]
+    check_config: bool,
+
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    AddUser(add_user::Args),
 }
 
 /// Returns the process arguments, with the subcommand inserted if the binary is named `kvs`.
@@ -47,109 +72,92 @@ pub fn insert_subcommand(args: Vec<OsString>) -> Vec<OsString> {
 }
 
 pub fn run(args: &Args) -> ExitCode {
-    // Lets `pkill kvs` find the process whatever the binary is named.
-    threads::name(c"kvs");
-    match read(&args.file) {
-        Ok((config, warnings)) => {
-            let settings = settings(&config);
-            serve::run_with_mode(
-                &settings,
-                Some(EventualSettings { warnings, ..EventualSettings::from_config(config) }),
-            )
-        }
-        Err(reason) => {
-            eprintln!("{NAME}: {reason}");
-            ExitCode::from(2)
-        }
-    }
-}
-
-/// Reads the configuration file, or creates it. Returns the configuration and warnings about it.
-fn read(path: &str) -> Result<(KvsConfig, Vec<String>), String> {
-    let hostname = process::hostname();
-    let bytes = match fs::read(path) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            let (defaults, warnings) =
-                choose_name(&hostname, |name| Ok(KvsConfig::for_host(name)))?;
-            let written = Path::new(path).parent().map_or(Ok(()), fs::create_dir_all);
-            let written = written.and_then(|()| fs::write(path, defaults.to_yaml()));
-            written.map_err(|error| format!("cannot create {path}: {error}"))?;
-            return Ok((defaults, warnings));
-        }
-        Err(error) => return Err(format!("cannot read {path}: {error}")),
+    let result = match &args.command {
+        Some(Command::AddUser(args)) => add_user::run(args).map(|()| ExitCode::SUCCESS),
+        None => run_node(args),
     };
-    let text =
-        text::decode_saved(&bytes).map_err(|error| format!("cannot read {path}: {error}"))?;
-    choose_name(&hostname, |name| {
-        KvsConfig::parse(path, &text, name).map_err(|errors| errors.to_string())
+    result.unwrap_or_else(|reason| {
+        eprintln!("{NAME}: {reason}");
+        ExitCode::from(2)
     })
 }
 
-/// Chooses the default of `node_id`, so that the node still finds its data after the host name has changed.
-///
-/// The default is the host name. But if `data_dir` has no directory of that name and holds exactly one node, which is
-/// not running, the default is that node's name. `configure` builds the configuration for a given default.
-fn choose_name(
-    hostname: &str,
-    configure: impl Fn(&str) -> Result<KvsConfig, String>,
-) -> Result<(KvsConfig, Vec<String>), String> {
-    let config = configure(hostname)?;
-    let (host, data_dir) = (&config.node_id, Path::new(&config.data_dir));
-    let names = nodes_in(data_dir);
-    if *host != KvsConfig::for_host(hostname).node_id || names.is_empty() || names.contains(host) {
-        return Ok((config, Vec::new()));
-    }
-    if let [name] = &names[..] {
-        let renamed = configure(name)?;
-        if renamed.node_id == *name && FileDisk::open_read_only(data_dir.join(name)).is_ok() {
-            let warning = format!(
-                "the host name is {host}, but {} holds the data of node {name}: continuing as \
-                 {name}. Set node_id to make the name independent of the host",
-                data_dir.display()
-            );
-            return Ok((renamed, vec![warning]));
-        }
-    }
-    let warning = format!(
-        "starting the new, empty node {host}, although {} holds the data of {}. If the host name \
-         has changed, set node_id to the previous name and restart",
-        data_dir.display(),
-        names.join(", ")
-    );
-    Ok((config, vec![warning]))
-}
-
-/// Returns the names of the KVS nodes that have a directory in `data_dir`, in order.
-fn nodes_in(data_dir: &Path) -> Vec<String> {
-    let entries = fs::read_dir(data_dir).into_iter().flatten().flatten();
-    let name_of = |entry: fs::DirEntry| {
-        let identity = directory_checks::read_identity(&entry.path())?;
-        (identity.is_eventual && entry.file_name() == *identity.name).then_some(identity.name)
+fn run_node(args: &Args) -> Result<ExitCode, String> {
+    // Lets `pkill kvs` find the process whatever the binary is named.
+    threads::name(c"kvs");
+    let (path, hostname) = (&args.file, process::hostname());
+    let environment = Environment::of_process().map_err(|errors| errors.to_string())?;
+    let text = read(args)?;
+    let parse = |default_name: &str| {
+        let parsed = KvsConfig::parse_with_users_file(
+            path,
+            text.as_deref().unwrap_or_default(),
+            default_name,
+        );
+        parsed.map_err(|errors| errors.to_string())
     };
-    let mut names: Vec<String> = entries.filter_map(name_of).collect();
-    names.sort();
-    names
+    let (mut file, warnings) =
+        directory::locate(&hostname, &environment, |name| Ok(parse(name)?.0))?;
+    let mut config = environment.load(&file).map_err(|errors| errors.to_string())?;
+    config.warnings.extend(warnings);
+    if text.is_none() {
+        config.warnings.push(create(path, &file)?);
+    }
+    file.seed_nodes = environment.seed_nodes.unwrap_or(file.seed_nodes);
+    let users_path = environment.users_file.or(parse(&hostname)?.1);
+    let users = users_path.map(|path| UsersFile::load(Path::new(&path))).transpose()?;
+
+    let mut settings = EventualSettings { users, ..EventualSettings::from_config(file.clone()) };
+    if settings.users.is_some() && config.cluster_secret.is_none() && !config.client_cert_auth {
+        if !file.seed_nodes.is_empty() {
+            return Err(NEEDS_NODE_CREDENTIALS.into());
+        }
+        config.warnings.push(format!("this node does not replicate: {NEEDS_NODE_CREDENTIALS}"));
+        settings.transport = Some(Arc::new(NoReplication));
+    }
+    if args.check_config {
+        open_tls(&config, true)?;
+        let users = settings
+            .users
+            .map(|it| format!("users_file: {:?}  # users: {}\n", it.path, it.rules.users.len()));
+        let yaml = file.to_yaml() + &users.unwrap_or_default() + &environment::describe(&config);
+        return Ok(serve::print_checked(&config, &yaml));
+    }
+    if config.log_level == "info" {
+        config.log_level = INFO_FILTER.into();
+    }
+    Ok(serve::run_replica(config, settings))
 }
 
-fn settings(config: &KvsConfig) -> Cli {
-    let directory = Path::new(&config.data_dir).join(&config.node_id);
-    let mode_defaults = [
-        ("log_format", "json"),
-        // This port is never opened, but it must differ from the HTTP port.
-        ("raft_addr", if config.port == 7001 { "127.0.0.1:7002" } else { "127.0.0.1:7001" }),
-        ("etcd_addr", "none"),
-    ];
-    Cli {
-        node_id: Some(config.node_id.clone()),
-        http_addr: Some(config.address()),
-        data_dir: Some(directory.to_string_lossy().into_owned()),
-        log_level: Some(match config.log_level.as_str() {
-            "info" => INFO_FILTER.into(),
-            level => level.to_owned(),
-        }),
-        defaults: mode_defaults.into_iter().map(|(key, text)| (key.into(), text.into())).collect(),
-        ..Cli::default()
+/// Returns the text of the configuration file, or `None` if it is to be created.
+fn read(Args { file: path, check_config, .. }: &Args) -> Result<Option<String>, String> {
+    let bytes = match fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound && !check_config => return Ok(None),
+        result => result.map_err(|error| format!("cannot read {path}: {error}"))?,
+    };
+    let text =
+        text::decode_saved(&bytes).map_err(|error| format!("cannot read {path}: {error}"))?;
+    Ok(Some(text.into_owned()))
+}
+
+/// Writes a missing configuration file, and returns the warning about it.
+fn create(path: &str, config: &KvsConfig) -> Result<String, String> {
+    let written = Path::new(path).parent().map_or(Ok(()), fs::create_dir_all);
+    let written = written.and_then(|()| fs::write(path, config.to_yaml()));
+    written.map_err(|error| format!("cannot create {path}: {error}"))?;
+    let path = std::path::absolute(path).unwrap_or(path.into());
+    Ok(format!(
+        "the configuration file {} did not exist, and was created with the defaults",
+        path.display()
+    ))
+}
+
+/// The transport of a node that has users, but cannot tell its peers from other hosts.
+struct NoReplication;
+
+impl ReplicaTransport for NoReplication {
+    fn ask(&self, _: &str, _: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
+        Box::pin(async { Err(NEEDS_NODE_CREDENTIALS.into()) })
     }
 }
 

@@ -108,8 +108,8 @@ pub fn warn_about_exposure(config: &Config, is_eventual: bool, has_users: bool) 
             (true, Some(_)) => {}
         }
     }
-    if has_users && config.cluster_secret.is_none() {
-        let suffix = match config.eventual {
+    if has_users && config.cluster_secret.is_none() && !(is_eventual && config.client_cert_auth) {
+        let suffix = match config.eventual && !config.client_cert_auth {
             true => ", and the eventually consistent store rejects replication from other nodes",
             false => "",
         };

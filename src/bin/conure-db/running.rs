@@ -18,6 +18,7 @@ use conuredb::config::Config;
 use conuredb::frontend::Frontend;
 use conuredb::logs::LogSwitch;
 use conuredb::metrics::Metrics;
+use conuredb::os::replica_transport::HttpTransport;
 use conuredb::os::seeds::HttpSeeds;
 use conuredb::os::tls::Tls;
 use conuredb::os::{OsClock, OsRandom, process};
@@ -29,7 +30,9 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use crate::etcd_port::EtcdPort;
-use crate::eventual::{CompanionStore, EventualSettings, single_node_options, start_replication};
+use crate::eventual::{
+    CompanionStore, EventualSettings, SYNC_PATH, single_node_options, start_replication,
+};
 use crate::listen::Listeners;
 use crate::options::{apply_size_limits, http_options, node_options};
 use crate::preparation::ReplayProbes;
@@ -121,10 +124,19 @@ impl RunningNode {
         setup.start_check.into_iter().for_each(|check| node.set_start_check(check));
         apply_size_limits(&node, config);
         node.start_scrub(config.storage.scrub_bytes_per_second);
-        if let Some(settings) = setup.eventual {
-            let replica = settings.into_replica_options(config);
-            start_replication(&mut node, &options, replica, "/members/sync", setup.tls.as_ref())
-                .await?;
+        let users_file = setup.eventual.as_mut().and_then(|settings| settings.users.take());
+        if let Some(mut settings) = setup.eventual {
+            let transport = match settings.transport.take() {
+                Some(transport) => transport,
+                None => Arc::new(HttpTransport::new(SYNC_PATH, setup.tls.as_ref())?),
+            };
+            start_replication(
+                &mut node,
+                &options,
+                settings.into_replica_options(config),
+                transport,
+            )
+            .await;
         }
         let companion = match setup.companion_disk {
             Some(disk) => Some(
@@ -152,8 +164,13 @@ impl RunningNode {
             node.admit_nodes_without_secret();
         }
         node.start_health_checks();
-        companion.iter().for_each(|companion| companion.node.start_health_checks());
-        let frontend = Arc::new(Frontend::new(node.gateway(), metrics.clone(), options.clone()));
+        if let Some(companion) = &companion {
+            node.report_on_eventual_store(&companion.node);
+            companion.node.start_health_checks();
+        }
+        let mut frontend = Frontend::new(node.gateway(), metrics.clone(), options.clone());
+        users_file.map(|file| file.install(&mut frontend)).transpose()?;
+        let frontend = Arc::new(frontend);
         let etcd = setup.listeners.etcd.map(|(sockets, api)| {
             let (config, frontend) = (config.clone(), frontend.clone());
             EtcdPort::open(sockets, node.identity(), move |sockets| {
@@ -161,20 +178,7 @@ impl RunningNode {
             })
         });
         let etcd = etcd.transpose()?;
-        let mut state = http::State::from_frontend(frontend);
-        if node.replica_admin().is_none() {
-            state = state.with_relay(node.relay());
-        }
-        if let Some(companion) = &companion {
-            let options = http::HttpOptions { takes_any_bytes: true, bare_addr: None, ..options };
-            let (gateway, metrics) = (companion.node.gateway(), companion.metrics.clone());
-            state = state.with_eventual(Frontend::new(gateway, metrics, options));
-        }
-        let companion_admin =
-            companion.as_ref().and_then(|companion| companion.node.replica_admin());
-        let state = state.with_replica_admins(node.replica_admin(), companion_admin);
-        let state =
-            state.with_backups(node.backups(), companion.as_ref().map(|it| it.node.backups()));
+        let state = http_state(frontend, options, &node, companion.as_ref());
         let sockets = Some(setup.listeners.http).filter(|sockets| !sockets.is_empty());
         let server = sockets.map(|sockets| http::server(state, sockets, config.workers));
         let http = server.transpose().map_err(|error| to_message(&error))?.map(HttpServer::spawn);
@@ -225,6 +229,30 @@ impl RunningNode {
             let _ = thread.join();
         }
     }
+}
+
+/// Connects the HTTP API to a node, and to the store that runs alongside it.
+fn http_state(
+    frontend: Arc<Frontend>,
+    options: http::HttpOptions,
+    node: &Node,
+    companion: Option<&CompanionStore>,
+) -> http::State {
+    let state = http::State::from_frontend(frontend);
+    let state = match companion {
+        None => {
+            state.with_replica_admins(node.replica_admin(), None).with_backups(node.backups(), None)
+        }
+        Some(CompanionStore { node: second, metrics, .. }) => {
+            let options = http::HttpOptions { takes_any_bytes: true, bare_addr: None, ..options };
+            state
+                .with_eventual(Frontend::new(second.gateway(), metrics.clone(), options))
+                .with_replica_admins(node.replica_admin(), second.replica_admin())
+                .with_backups(node.backups(), Some(second.backups()))
+                .with_eventual_relay(second.relay())
+        }
+    };
+    state.with_relay(node.relay())
 }
 
 struct HttpServer {

@@ -32,11 +32,6 @@ pub const EVENTUAL_DIR: &str = "eventual";
 
 /// Runs a node with the settings from the flags, the environment and the configuration file.
 pub fn run(cli: &Cli) -> ExitCode {
-    run_with_mode(cli, None)
-}
-
-/// Like `run`, but as a node of an eventually consistent store if `eventual` is given.
-pub fn run_with_mode(cli: &Cli, eventual: Option<EventualSettings>) -> ExitCode {
     let config = match Config::load(cli) {
         Ok(config) => config,
         Err(errors) => {
@@ -45,18 +40,31 @@ pub fn run_with_mode(cli: &Cli, eventual: Option<EventualSettings>) -> ExitCode 
         }
     };
     if cli.check_config {
-        for warning in &config.warnings {
-            eprintln!("conure-db: warning: {warning}");
-        }
-        if let Err(code) = load_protection(&config) {
-            return code;
-        }
-        print!("{}", config.to_yaml());
-        return ExitCode::SUCCESS;
+        return print_checked(&config, &config.to_yaml());
     }
     run_with_logger(config, async |config, log, protection| {
-        serve(cli, config, log, protection, eventual).await
+        let check = start_check(cli, &config, &protection);
+        serve(config, log, protection, check, None).await
     })
+}
+
+/// Runs a node of an eventually consistent store.
+pub fn run_replica(config: Config, settings: EventualSettings) -> ExitCode {
+    run_with_logger(config, async |config, log, protection| {
+        serve(config, log, protection, None, Some(settings)).await
+    })
+}
+
+/// Completes `--check-config`: checks the keys and the backup location, and prints the warnings and `yaml`.
+pub fn print_checked(config: &Config, yaml: &str) -> ExitCode {
+    for warning in &config.warnings {
+        eprintln!("conure-db: warning: {warning}");
+    }
+    if let Err(code) = load_protection(config) {
+        return code;
+    }
+    print!("{yaml}");
+    ExitCode::SUCCESS
 }
 
 /// Installs the logger, adapts the settings to the process's limits, and runs `serve` in an actix system.
@@ -137,15 +145,13 @@ impl Directories {
 }
 
 async fn serve(
-    cli: &Cli,
     config: Config,
     log: LogSwitch,
     mut protection: Protection,
+    start_check: Option<StartCheck>,
     eventual: Option<EventualSettings>,
 ) -> Result<(), String> {
-    for warning in eventual.iter().flat_map(|it| &it.warnings) {
-        log::warn!("{warning}");
-    }
+    let has_users_file = eventual.as_ref().is_some_and(|it| it.users.is_some());
     let is_eventual = eventual.is_some();
     if is_eventual {
         protection.backup = backup_options(&config, &config.node_id)?;
@@ -160,7 +166,7 @@ async fn serve(
     let companion = Directories { data: directories.data.join(EVENTUAL_DIR), log: None };
     let tls = open_tls(&config, is_eventual)?;
     let setup = NodeSetup {
-        start_check: start_check(cli, &config, &protection).filter(|_| !is_eventual),
+        start_check,
         disk: directories.open()?,
         listeners: listen(&config, tls.as_ref(), is_eventual)?,
         log,
@@ -177,7 +183,8 @@ async fn serve(
     };
     let hangup = catch_hangup()?;
     let running = RunningNode::start(&config, setup).await?;
-    warn_about_exposure(&config, is_eventual, running.has_users() || config.admin_token.is_some());
+    let has_users = has_users_file || running.has_users() || config.admin_token.is_some();
+    warn_about_exposure(&config, is_eventual, has_users);
     if let Some(bare) = &config.bare_http_addr {
         log::info!("{} serves the bare-key API on {bare}", config.node_id);
     }

@@ -17,6 +17,7 @@ use crate::etcd::Etcd;
 use crate::etcd::error::{self, EtcdError};
 use crate::etcd::proto::ResponseHeader;
 use crate::frontend::admission::{MemoryHold, Permit, UNCOUNTED_BYTES};
+use crate::frontend::eventual::Need;
 use crate::frontend::responses::Reservation;
 use crate::frontend::{Frontend, node};
 use crate::metrics::GrpcCall;
@@ -243,6 +244,8 @@ impl Call {
 
     /// Returns a view that includes every write acknowledged by any member before `arrived`.
     pub async fn read_linearizable(&self, arrived: Instant) -> Result<(ReadView, Permit), Status> {
+        // This also fails the readiness probes of a KVS node that is syncing.
+        Need::Readiness.check(self.frontend()).map_err(|it| Status::unavailable(it.to_string()))?;
         self.read_with(Consistency::AsOf { arrived }).await
     }
 

@@ -7,6 +7,7 @@ use http::Version;
 use super::gateway;
 use crate::etcd::Policy;
 use crate::frontend::access_control::{RequiredPermission, passwords};
+use crate::frontend::eventual::{NO_LEADER, NO_TXNS_OR_LEASES, Need};
 use crate::frontend::options::Options;
 use crate::metrics::MethodKind;
 
@@ -154,6 +155,30 @@ pub fn grpc_methods() -> impl Iterator<Item = (&'static str, MethodKind)> {
 }
 
 impl Endpoint {
+    /// Returns what the call needs of a KVS node. The match has no `_` arm, so that a new endpoint must be decided.
+    pub(crate) fn need(self) -> Need {
+        use Endpoint::*;
+        match self {
+            Range | RangeStream | Txn | Snapshot | Hash | HashKv => Need::AllKeys,
+            Put | DeleteRange => Need::Write,
+            LeaseGrant | LeaseRevoke | LeaseKeepAlive | LeaseTimeToLive | LeaseLeases | Lock
+            | Unlock | Campaign | Proclaim | Leader | Observe | Resign => {
+                Need::Consensus(NO_TXNS_OR_LEASES)
+            }
+            MemberAdd | MemberRemove | MemberPromote | MemberUpdate | MoveLeader => {
+                Need::Consensus(NO_LEADER)
+            }
+            // The front end decides on each change of the access rules.
+            Authenticate | AuthEnable | AuthDisable | AuthStatus | UserAdd | UserGet | UserList
+            | UserDelete | UserChangePassword | UserGrantRole | UserRevokeRole | RoleAdd
+            | RoleGet | RoleList | RoleDelete | RoleGrantPermission | RoleRevokePermission => {
+                Need::Nothing
+            }
+            Watch | Compact | MemberList | Status | Alarm | Defragment | Health | HealthWatch
+            | Metrics | ClusterHealth | Plain | Unknown => Need::Nothing,
+        }
+    }
+
     pub fn from_path(version: Version, path: &str) -> Endpoint {
         let or_unknown = |row: Option<&Row>| row.map_or(Endpoint::Unknown, |row| row.0);
         if let Some(subpath) = gateway::strip_path_prefix(path) {

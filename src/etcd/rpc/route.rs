@@ -30,6 +30,7 @@ use crate::etcd::transport::body::RequestBody;
 use crate::etcd::{Etcd, concurrency, watch};
 use crate::frontend::access_control::{self, CertificateRefusal, ClientCertificate, Credentials};
 use crate::frontend::access_log::{LogField, RequestInfo, RequestTracker};
+use crate::frontend::eventual::Obstacle;
 use crate::frontend::refusal::Refusal;
 use crate::frontend::trace::RequestContext;
 use crate::frontend::{host, origin};
@@ -295,6 +296,10 @@ async fn admit(
     }
     let authorized = access_control::authenticate(credentials, required, call.frontend()).await;
     authorized.map_err(|refusal| error::from_auth_failure(refusal, credential.as_deref()))?;
+    endpoint.need().check(call.frontend()).map_err(|obstacle| match obstacle {
+        Obstacle::Syncing => Status::unavailable(obstacle.to_string()),
+        _ => Status::failed_precondition(obstacle.to_string()),
+    })?;
     let needs_missing_leader = requires_leader(headers) && !call.state().has_leader;
     match needs_missing_leader && !Box::pin(wait_for_leader(call)).await {
         true => Err(EtcdError::NoLeader.into()),

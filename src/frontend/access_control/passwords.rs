@@ -25,6 +25,9 @@ use super::attempts::{FailedAttempts, address_keys};
 use super::password_cache::PasswordCache;
 use crate::knobs;
 
+/// The minimum password length. A shorter password can be guessed in days, even though each attempt is expensive.
+pub const MIN_PASSWORD_CHARS: usize = 8;
+
 /// The delay of a refusal that needs no hashing.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
@@ -156,10 +159,9 @@ impl Passwords {
     pub async fn hash(&self, password: String, salt: u128) -> Result<String, Refusal> {
         let guard = self.lock_hashing().await?;
         let hash = move || {
-            let hashed =
-                Argon2::default().hash_password_with_salt(password.as_bytes(), &salt.to_be_bytes());
+            let hashed = hash_password(&password, salt);
             drop(guard);
-            hashed.map(|hash| hash.to_string()).map_err(|error| error.to_string())
+            hashed
         };
         compute(hash).await?.map_err(Refusal::Internal)
     }
@@ -177,7 +179,14 @@ impl Passwords {
     }
 }
 
-/// Verifies a password. Only users that were imported from etcd have a bcrypt hash.
+/// Hashes a password on the calling thread.
+pub fn hash_password(password: &str, salt: u128) -> Result<String, String> {
+    let hashed =
+        Argon2::default().hash_password_with_salt(password.as_bytes(), &salt.to_be_bytes());
+    hashed.map(|hash| hash.to_string()).map_err(|error| error.to_string())
+}
+
+/// Verifies a password. Only users from etcd or from a users file may have a bcrypt hash.
 fn is_match(password: &str, hash: &str) -> bool {
     if hash.starts_with("$2") {
         return bcrypt::verify(password, hash).unwrap_or(false);

@@ -9,7 +9,7 @@
 //!
 //! A node keeps one private key per user, in memory only, and registers the public key in the replicated state before
 //! it signs with it. Every node can therefore verify the token, and nothing on disk or in a backup can be used to forge
-//! one.
+//! one. A KVS node derives its keys instead (`file_users`).
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,8 +23,8 @@ use tokio::time::Instant;
 
 use super::super::refusal::Refusal;
 use super::super::{Frontend, node, trace};
-use super::Permissions;
 use super::caller::Credential;
+use super::{Permissions, file_users};
 use crate::actors::messages::RequestError;
 use crate::types::{
     Access, AccessChange, AccessRefusal, Operation, Outcome, SIGNED_TOKEN_LEVEL, Token, TokenHash,
@@ -88,6 +88,16 @@ pub async fn sign(
         };
         permissions.check_change(&add_token_change(TokenHash::default(), user, ttl_ms))?;
         let expires_at_ms = (state.security.log_ms)().saturating_add(ttl_ms);
+        if state.has_users_file {
+            let key = file_users::signing_key(user, permissions.access(), state).ok_or_else(|| {
+                let detail = format!(
+                    "{user} has no password, so a login needs a cluster secret; set one, or send the token or certificate with each request"
+                );
+                RequestError::Refused { detail }
+            })?;
+            let token = encode(&key, expires_at_ms, state.security.random.next_u128())?;
+            return Ok(Ok(Some(IssuedToken { token, expires_at_ms })));
+        }
         if let Some(key) = key.as_ref()
             && let Some(entry) = permissions.access().tokens.get(&table_key(key))
             && entry.expires_at_ms >= expires_at_ms
@@ -98,8 +108,7 @@ pub async fn sign(
         if node::status(state).await?.level < SIGNED_TOKEN_LEVEL {
             return Ok(Ok(None));
         }
-        let pkcs8 = [PKCS8_HEADER, &random_bytes(state)].concat();
-        let hash = table_key(key.insert(KeyPair::try_from(pkcs8).map_err(cannot_sign)?));
+        let hash = table_key(key.insert(key_from_seed(&random_bytes(state))?));
         let change = add_token_change(hash, user, ttl_ms.saturating_add(KEY_ROTATION_MS));
         if let Outcome::AccessRefused(refusal) = register(change, state).await? {
             return Ok(Err(refusal));
@@ -133,7 +142,12 @@ pub fn revocation_for(id: &str, state: &Frontend) -> AccessChange {
 
 /// Returns the entries that an admin sees and can remove: stored tokens and signing keys.
 pub fn listed_entries(access: &Access) -> impl Iterator<Item = (&TokenHash, &Token)> {
-    access.tokens.iter().filter(|(hash, _)| TokenKind::from_key(hash) != TokenKind::Revocation)
+    access.tokens.iter().filter(|(hash, entry)| match TokenKind::from_key(hash) {
+        TokenKind::Stored => true,
+        // A key that never expires is derived from a users file.
+        TokenKind::SigningKey => entry.expires_at_ms != 0,
+        TokenKind::Revocation => false,
+    })
 }
 
 /// The private keys of this node, by user.
@@ -245,7 +259,11 @@ async fn register(change: AccessChange, state: &Frontend) -> Result<Outcome, Ref
     Ok(outcome.unstamped())
 }
 
-fn table_key(key: &KeyPair) -> TokenHash {
+pub(super) fn key_from_seed(seed: &[u8]) -> Result<KeyPair, Refusal> {
+    KeyPair::try_from([PKCS8_HEADER, seed].concat()).map_err(cannot_sign)
+}
+
+pub(super) fn table_key(key: &KeyPair) -> TokenHash {
     TokenKind::SigningKey.key(key.public_key_raw())
 }
 

@@ -12,7 +12,9 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::actors::messages::replica::{GetStoreId, ReplicaAdmin};
-use crate::actors::messages::{Join, Member, PeerProgress, Remove, RequestError, Role, Transfer};
+use crate::actors::messages::{
+    Join, Member, PeerProgress, Remove, RequestError, Role, Status, Transfer,
+};
 use crate::api::cluster as api;
 use crate::frontend::Frontend;
 use crate::http::error::{Code, HandlerResult, Problem};
@@ -34,27 +36,25 @@ pub async fn status(
     replica_admin: Option<&ReplicaAdmin>,
 ) -> Result<Value, RequestError> {
     let status = node::status(state).await?;
-    let leader_field = |field: fn(&Member) -> &String| status.leader.as_ref().map(field).cloned();
+    let (role, leader) = role_and_leader(&status, state);
+    let leader_field = |field: fn(&Member) -> &String| leader.as_ref().map(field).cloned();
     let cluster_id = match replica_admin {
         Some(admin) => {
             admin.store_id.send(GetStoreId).await.ok().flatten().map(|id| id.to_string())
         }
         None => status.cluster_id.is_some().then(|| status.cluster_id.to_string()),
     };
-    // An eventually consistent store opens no Raft port.
-    let leader =
-        leader_field(|leader| &leader.raft_addr).filter(|_| state.gateway.replica.is_none());
     let storage = state.gateway.storage();
     let mut full_members = Vec::from_iter(storage.full_peers.into_values());
     full_members.extend(storage.is_full.then(|| status.node_name.clone()));
     full_members.sort();
     let mut document = json!(api::Status {
-        is_leader: status.role == Role::Leader,
-        leader: leader.unwrap_or_default(),
+        is_leader: role == Role::Leader.name(),
+        leader: leader_field(|leader| &leader.raft_addr).unwrap_or_default(),
         leader_id: Some(leader_field(|leader| &leader.name).unwrap_or_default()),
         leader_http: Some(leader_field(|leader| &leader.http_addr).unwrap_or_default()),
         node_id: status.node_name,
-        role: status.role.name().to_owned(),
+        role: role.to_owned(),
         term: status.term,
         commit_index: status.commit_index,
         applied_index: status.applied_index,
@@ -79,6 +79,14 @@ pub async fn status(
         document["encryption"] = json!({ "key_id": key_id });
     }
     Ok(document)
+}
+
+/// Returns the role and the leader that clients see. That a replica leads a Raft cluster of one is internal.
+pub fn role_and_leader(status: &Status, state: &Frontend) -> (&'static str, Option<Member>) {
+    match state.gateway.replica {
+        Some(_) => (api::REPLICA_ROLE, None),
+        None => (status.role.name(), status.leader.clone()),
+    }
 }
 
 /// `GET /raft/config`

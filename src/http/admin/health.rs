@@ -7,6 +7,7 @@ use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use serde_json::{Value, json};
 
+use super::cluster::role_and_leader;
 use super::relay;
 use crate::actors::messages::RequestError;
 use crate::actors::messages::diagnostics::Depth;
@@ -36,10 +37,11 @@ pub async fn readyz(params: Params, request: &HttpRequest, state: &State) -> Han
     if !verbose {
         return Ok(Reply::ok());
     }
+    let (role, leader) = role_and_leader(&status, state);
     Ok(Reply::json(&json!({
         "status": "ready",
-        "role": status.role,
-        "leader_id": status.leader.map_or(String::new(), |leader| leader.name),
+        "role": role,
+        "leader_id": leader.map_or(String::new(), |leader| leader.name),
         "term": status.term,
         "commit_index": status.commit_index,
         "applied_index": status.applied_index,

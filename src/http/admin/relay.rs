@@ -15,7 +15,7 @@ use crate::frontend::Frontend;
 use crate::http::error::{Code, HandlerResult, Problem};
 use crate::http::protocol::reply::Reply;
 use crate::http::protocol::target::Params;
-use crate::http::{State, trace};
+use crate::http::{State, kvs, trace};
 
 /// Executes `request` on the node that `params` name, by default this one, and returns its document.
 pub async fn execute(
@@ -29,7 +29,7 @@ pub async fn execute(
     };
     let name = String::from_utf8_lossy(&name);
     let Some(relay) = &state.relay else {
-        let detail = "only the members of a Raft cluster relay requests; ask that node directly";
+        let detail = "this server does not relay requests; ask that node directly";
         return Err(Problem::parameter("node", detail));
     };
     trace::record_subject(&name);
@@ -50,8 +50,12 @@ pub async fn json(request: NodeRequest, params: Params, state: &State) -> Handle
 }
 
 /// Starts the actor that answers other members, in the current actix system.
-pub fn start_handler(relay: &Relay, frontend: &Arc<Frontend>) {
-    relay.set_handler(RelayActor(Arc::downgrade(frontend)).start().recipient().into());
+pub fn start_handler(relay: &Relay, state: &State) {
+    let actor = RelayActor {
+        frontend: Arc::downgrade(&state.frontend),
+        replica_admin: state.replica_admin.clone(),
+    };
+    relay.set_handler(actor.start().recipient().into());
 }
 
 async fn execute_here(
@@ -62,7 +66,10 @@ async fn execute_here(
     Ok(match request {
         NodeRequest::Status => cluster::status(state, replica_admin).await?.to_string(),
         NodeRequest::Stats => cluster::stats(state).await?.to_string(),
-        NodeRequest::Health => health::health(state).await?.to_string(),
+        NodeRequest::Health => match &state.gateway.replica {
+            Some(replicas) => kvs::health(replicas, state).await?,
+            None => health::health(state).await?.to_string(),
+        },
         // Writing to a string cannot fail.
         NodeRequest::Metrics => state.metrics.encode().unwrap_or_default(),
         NodeRequest::Compact => compact::start(state).await?.to_string(),
@@ -73,7 +80,10 @@ async fn execute_here(
 
 /// Keeps the rendering of documents off the consensus thread. The reference is weak because the front end owns the node,
 /// which owns this actor's address.
-struct RelayActor(Weak<Frontend>);
+struct RelayActor {
+    frontend: Weak<Frontend>,
+    replica_admin: Option<ReplicaAdmin>,
+}
 
 impl Actor for RelayActor {
     type Context = Context<Self>;
@@ -83,7 +93,8 @@ impl Handler<NodeRequest> for RelayActor {
     type Result = ResponseFuture<Result<String, RequestError>>;
 
     fn handle(&mut self, request: NodeRequest, _: &mut Self::Context) -> Self::Result {
-        let frontend = self.0.upgrade().ok_or_else(RequestError::closing);
-        Box::pin(async move { execute_here(request, &*frontend?, None).await })
+        let replica_admin = self.replica_admin.clone();
+        let frontend = self.frontend.upgrade().ok_or_else(RequestError::closing);
+        Box::pin(async move { execute_here(request, &*frontend?, replica_admin.as_ref()).await })
     }
 }

@@ -9,12 +9,13 @@ use serde::de::DeserializeOwned;
 
 use crate::api::access as api;
 use crate::api::item::text_or_base64;
+use crate::frontend::MIN_PASSWORD_CHARS;
 use crate::http::access_control::tokens::{self, IssuedToken};
 use crate::http::access_control::{self, Principal};
 use crate::http::error::{Code, HandlerResult, Problem};
 use crate::http::protocol::body::{RequestBody, SizeLimit};
 use crate::http::protocol::reply::Reply;
-use crate::http::{State, client_certificate, kv, node, trace};
+use crate::http::{State, client_certificate, kv, kvs, node, trace};
 use crate::text;
 use crate::types::{
     ADMIN, Access, AccessChange, AccessRefusal, MAX_PERMANENT_TOKENS, MAX_PREFIX_BYTES,
@@ -23,9 +24,6 @@ use crate::types::{
 
 /// The maximum body size. It fits a role with the maximum number of prefixes of maximum length.
 const MAX_BODY_BYTES: usize = 1024 * 1024;
-
-/// The minimum password length. A shorter password can be guessed in days, even though each attempt is expensive.
-const MIN_PASSWORD_CHARS: usize = 8;
 
 /// `POST /login`: exchanges a password or certificate for a token.
 pub async fn login(request: &HttpRequest, body: &mut RequestBody, state: &State) -> HandlerResult {
@@ -76,7 +74,7 @@ async fn issue_token(
     let now_ms = (state.security.log_ms)();
     // A TTL of 0 means that the token never expires. Such a token is always stored.
     if ttl_ms != 0
-        && !state.security.access().has_token_quota(user, now_ms)
+        && (state.has_users_file || !state.security.access().has_token_quota(user, now_ms))
         && let Some(issued) = sign().await?
     {
         return Ok(issued);
@@ -120,7 +118,11 @@ pub fn who_am_i(state: &State) -> Reply {
     let access = state.security.access();
     let account = user.as_ref().and_then(|user| access.users.get(user));
     let roles = account.map(|user| user.roles.clone()).unwrap_or_default();
-    Reply::sorted_json(&api::WhoAmI { user, roles })
+    let mut document = serde_json::json!(api::WhoAmI { user, roles });
+    if let Some(replicas) = &state.gateway.replica {
+        document["mode"] = kvs::mode_name(replicas, state).into();
+    }
+    Reply::json(&document)
 }
 
 /// `GET /access`: returns all users, roles and tokens, as applied on this node.

@@ -151,6 +151,9 @@ pub const KVS_GET: &[Parameter] =
 pub const KVS_PUT: &[Parameter] = &[KEY_TTL];
 pub const KVS_DELETE: &[Parameter] = &[];
 
+pub const KVS_LEAVE: &[Parameter] =
+    &[parameter("force", Kind::Flag, "Removes the node even if writes exist only there.")];
+
 /// The parameters that make a request a range request, unless it also has `key`.
 pub const RANGE: &[Parameter] = &[
     PREFIX,

@@ -1,21 +1,25 @@
 //! The OpenAPI document of a KVS node. It is derived from the contract: routes that the KVS API overrides are replaced,
-//! and routes that it refuses are removed.
+//! and what `support` refuses is removed.
 
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
 
-use super::{Resource, find};
+use super::support::{self, Store, Support};
+use crate::api::cluster::REPLICA_ROLE;
 use crate::http::contract::openapi;
-use crate::http::contract::parameters::{KVS_DELETE, KVS_GET, KVS_PUT};
-
-/// The encoded document, built on first use.
-pub static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| openapi::encode(&document()));
+use crate::http::contract::parameters::{KVS_DELETE, KVS_GET, KVS_LEAVE, KVS_PUT, NODE};
 
 const KEY_PATH: &str = "/kv/{key}";
 
-fn document() -> Value {
+/// Returns the encoded document, which is built on first use.
+pub fn encoded(store: Store) -> Bytes {
+    static DOCUMENTS: [OnceLock<Bytes>; 2] = [const { OnceLock::new() }; 2];
+    DOCUMENTS[store as usize].get_or_init(|| openapi::encode(&document(store))).clone()
+}
+
+fn document(store: Store) -> Value {
     let mut document = openapi::document();
     document["info"]["title"] = "KVS, by ConureDB".into();
     document["info"]["summary"] = "An eventually consistent key-value store.".into();
@@ -24,12 +28,20 @@ fn document() -> Value {
     if let Some(tags) = document["tags"].as_array_mut() {
         tags.push(json!({ "name": "members", "description": "Membership of the store." }));
     }
+    let schemas = &mut document["components"]["schemas"];
+    schemas["WhoAmI"]["properties"]["mode"] = json!({ "type": "string" });
+    for name in ["Status", "Ready"] {
+        schemas[name]["properties"]["role"]["enum"] = json!([REPLICA_ROLE]);
+    }
     let Some(paths) = document["paths"].as_object_mut() else { return document };
     let raft_key_path = paths.get(KEY_PATH).cloned().unwrap_or_default();
-    // A ready node serves `/readyz` as the contract describes.
-    paths.retain(|path, _| matches!(find(path), None | Some(Resource::OpenApi | Resource::Ready)));
+    paths.retain(|_, item| item.as_object_mut().is_some_and(|item| keep_supported(item, store)));
     paths.extend(kvs_paths());
-    paths["/kv"].as_object_mut().and_then(|operations| operations.remove("post"));
+    for (path, verb, parameters) in
+        [("/members/leave", "post", KVS_LEAVE), ("/health", "get", NODE)]
+    {
+        paths[path][verb]["parameters"] = parameters.iter().map(openapi::query_parameter).collect();
+    }
     // The key parameter and the headers are those of the contract.
     paths[KEY_PATH]["parameters"] = raft_key_path["parameters"].clone();
     for (verb, queries) in [("get", KVS_GET), ("put", KVS_PUT), ("delete", KVS_DELETE)] {
@@ -39,6 +51,30 @@ fn document() -> Value {
             queries.iter().map(openapi::query_parameter).chain(headers).collect();
     }
     document
+}
+
+/// Removes the refused operations, parameters and headers of a path. Returns whether an operation remains.
+fn keep_supported(item: &mut Map<String, Value>, store: Store) -> bool {
+    let is_refused = |decision| matches!(decision, Some(Support::Refused(..)));
+    let id_of_get = item.get("get").map(|get| get["operationId"].clone()).unwrap_or_default();
+    item.retain(|verb, operation| {
+        let id = if verb == "head" { &id_of_get } else { &operation["operationId"] };
+        let Some(id) = id.as_str().map(String::from) else { return true };
+        if let Some(Value::Array(parameters)) = operation.get_mut("parameters") {
+            parameters.retain(|it| {
+                !is_refused(support::of_parameter(it["name"].as_str().unwrap_or_default(), &id))
+            });
+        }
+        for response in operation["responses"].as_object_mut().into_iter().flat_map(Map::values_mut)
+        {
+            if let Some(Value::Object(headers)) = response.get_mut("headers") {
+                headers
+                    .retain(|name, _| support::keeps_header(&name.to_lowercase()) != Some(false));
+            }
+        }
+        !is_refused(support::of_operation(&id, store))
+    });
+    item.keys().any(|key| key != "parameters")
 }
 
 /// Returns the operations that the KVS API handles itself, by path.
@@ -131,10 +167,13 @@ mod tests {
 
     #[test]
     fn document_lists_only_supported_routes() {
-        let document = document();
+        assert!(document(Store::AlongsideCluster)["paths"]["/login"].is_null());
+        let document = document(Store::Standalone);
         let paths = document["paths"].as_object().unwrap();
-        for path in paths.keys() {
-            assert!(!matches!(find(path), Some(Resource::Unsupported(_))), "{path}");
+        for refused in
+            ["\"/txn", "\"/leases", "\"/raft", "\"max_stale", "\"copy_to", "X-Conure-Stale-Ms"]
+        {
+            assert!(!document["paths"].to_string().contains(refused), "{refused}");
         }
         for path in ["/kv", KEY_PATH, "/watch", "/backup", "/members/", "/health", "/status"] {
             assert!(paths.contains_key(path), "{path}");

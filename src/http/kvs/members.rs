@@ -7,20 +7,25 @@ use actix_web::http::{Method, StatusCode};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-use crate::actors::messages::RequestError;
+use crate::actors::messages::relay::NodeRequest;
 use crate::actors::messages::replica::{
-    AddReplica, Exchange, GetDigest, GetReplicas, JoinReplica, Leave, ReplicaMember, Replicas,
+    AddReplica, Exchange, ForceLeave, GetDigest, GetReplicas, JoinReplica, Leave, ReplicaMember,
+    Replicas,
 };
+use crate::actors::messages::{GetMembers, RequestError};
 use crate::codec::MAX_ENCODED_BYTES;
+use crate::frontend::Frontend;
 use crate::frontend::access_control::{RequiredPermission, startup};
 use crate::http::admin::cluster::{parse_address, parse_json, read_body, read_json};
+use crate::http::admin::relay;
+use crate::http::contract::parameters::{KVS_LEAVE, NODE};
 use crate::http::error::{Code, HandlerResult, Problem};
 use crate::http::node::{self, outcome_unknown};
 use crate::http::protocol::body::{RequestBody, SizeLimit};
 use crate::http::protocol::reply::Reply;
 use crate::http::protocol::target::Params;
 use crate::http::route::method_not_allowed;
-use crate::http::{State, access_control};
+use crate::http::{State, access_control, client_certificate};
 use crate::text;
 
 /// A member, in the JSON format of KVS, the Go store whose HTTP API this mode implements (docs/KVS.md).
@@ -83,7 +88,8 @@ pub async fn handle(
     body: &mut RequestBody,
     state: &State,
 ) -> HandlerResult {
-    Params::parse(request.uri().query(), &[])?;
+    let allowed = if subpath == "leave" { KVS_LEAVE } else { &[] };
+    let params = Params::parse(request.uri().query(), &[allowed])?;
     let is_get = [Method::GET, Method::HEAD].contains(request.method());
     match (subpath, is_get, request.method() == Method::POST) {
         ("", true, _) => list_members(replicas).await,
@@ -94,7 +100,7 @@ pub async fn handle(
             add(&member, true, replicas, request, state).await?;
             list_members(replicas).await
         }
-        ("leave", _, true) => leave(replicas, request, body, state).await,
+        ("leave", _, true) => leave(params.flag("force")?, replicas, request, body, state).await,
         ("gossip", _, true) => {
             let gossiped: Vec<Member> =
                 read_json(body, state, r#"[{"id":"node2","address":"127.0.0.1:8082"}]"#).await?;
@@ -136,19 +142,31 @@ async fn list_members(replicas: &Replicas) -> HandlerResult {
     Ok(Reply::json(&members.collect::<Vec<_>>()))
 }
 
-pub async fn health(replicas: &Replicas, state: &State) -> HandlerResult {
-    let mode = match (replicas.mode.is_syncing(), state.options.is_read_only) {
+pub fn mode_name(replicas: &Replicas, state: &Frontend) -> &'static str {
+    match (replicas.mode.is_syncing(), state.options.is_read_only) {
         (true, _) => "syncing",
         (false, true) => "read-only",
         (false, false) => "normal",
-    };
-    let member_count = members(replicas).await?.len().max(1);
+    }
+}
+
+/// `GET /health`. As in KVS, unknown parameters are ignored.
+pub async fn get_health(request: &HttpRequest, state: &State) -> HandlerResult {
+    let node = request.query_string().split('&').find(|pair| pair.starts_with("node="));
+    relay::json(NodeRequest::Health, Params::parse(node, &[NODE])?, state).await
+}
+
+/// Returns the document of `GET /health`.
+pub async fn health(replicas: &Replicas, state: &Frontend) -> Result<String, RequestError> {
+    let mode = mode_name(replicas, state);
+    let member_count = members(replicas).await.map_err(|_| RequestError::closing())?.len().max(1);
     let node_id = &state.options.node_name;
     let reason = replicas.mode.is_behind().then_some(
         "this node is missing writes of other members because its disk was full; it catches up once it has space",
     );
     let status = if reason.is_some() { "behind" } else { "ok" };
-    Ok(Reply::json(&Health { status, mode, member_count, node_id, reason }))
+    Ok(serde_json::to_string(&Health { status, mode, member_count, node_id, reason })
+        .unwrap_or_default())
 }
 
 async fn add(
@@ -158,7 +176,10 @@ async fn add(
     request: &HttpRequest,
     state: &State,
 ) -> Result<(), Problem> {
-    let address = parse_address("address", &member.address)?;
+    let address = match member.address.strip_prefix("https://") {
+        Some(address) => format!("https://{}", parse_address("address", address)?),
+        None => parse_address("address", &member.address)?,
+    };
     let (timeout, permit) = (state.options.join_timeout, state.admission.admin()?);
     let added = match &state.replica_admin {
         Some(admin) => {
@@ -174,6 +195,7 @@ async fn add(
 }
 
 async fn leave(
+    is_forced: bool,
     replicas: &Replicas,
     request: &HttpRequest,
     body: &mut RequestBody,
@@ -185,12 +207,31 @@ async fn leave(
         bytes => parse_json::<Option<LeaveRequest>>(bytes, LEAVE_EXAMPLE)?
             .map_or(Ok(None), LeaveRequest::name)?,
     };
-    // Double the timeout: a leaving node may first wait 30 s (`LEAVE_TIMEOUT`) for another member to receive all of its
-    // data.
+    check_not_in_cluster(name.as_ref().unwrap_or(&state.options.node_name), state).await?;
+    // The request to another member alone may take as long as a join.
     let (timeout, permit) = (2 * state.options.join_timeout, state.admission.admin()?);
-    let result =
-        node::call(&replicas.leave, Leave { name }, timeout, permit, outcome_unknown).await;
+    let leave = Leave { name };
+    let result = match state.replica_admin.as_ref().filter(|_| is_forced) {
+        Some(admin) => {
+            node::call(&admin.force_leave, ForceLeave(leave), timeout, permit, outcome_unknown)
+                .await
+        }
+        None => node::call(&replicas.leave, leave, timeout, permit, outcome_unknown).await,
+    };
     result.map(|_| Reply::no_content()).map_err(|error| Problem::from_node(error, request))
+}
+
+/// Refuses the leave of a member of the Raft cluster, which would be added again at once.
+async fn check_not_in_cluster(name: &str, state: &State) -> Result<(), Problem> {
+    let Some(cluster) = &state.cluster else { return Ok(()) };
+    let members = cluster.members.send(GetMembers).await.map_err(|_| shutting_down())?.members;
+    if members.iter().any(|member| member.name == name) {
+        let detail = format!(
+            "this store has the members of its Raft cluster; remove {name} from that first"
+        );
+        return Err(Problem::new(Code::Refused, detail));
+    }
+    Ok(())
 }
 
 async fn digest(replicas: &Replicas, request: &HttpRequest, state: &State) -> HandlerResult {
@@ -214,7 +255,10 @@ async fn handle_sync(
         caught_up.map_err(Problem::without_request)?;
     }
     // These messages are authenticated with the cluster secret. Without one, any client could forge them.
-    if state.options.node_secrets.is_empty() && !access_control::is_auth_disabled(state) {
+    let is_node =
+        state.options.client_cert_auth && client_certificate(request).is_some_and(|it| it.is_node);
+    if state.options.node_secrets.is_empty() && !is_node && !access_control::is_auth_disabled(state)
+    {
         return Err(Problem::new(
             Code::Forbidden,
             "replication refused: authentication is enabled, but this node has no cluster secret; set the \

@@ -11,8 +11,9 @@ use super::position::Position;
 use super::stream::EventStream;
 use super::{cluster_id, ended_stream, is_in_local_history, parse_range, stream_reply};
 use crate::actors::messages::{Consistency, Read, RequestError, View, Watch, Watching};
+use crate::frontend::eventual::Need;
 use crate::http::admission::Permit;
-use crate::http::error::{Code, HandlerResult, Problem};
+use crate::http::error::{HandlerResult, Problem};
 use crate::http::protocol::target::Params;
 use crate::http::scan::cursor::ScanPlan;
 use crate::http::scan::ndjson::NdjsonStream;
@@ -52,9 +53,7 @@ async fn open(
     request: &HttpRequest,
     state: &State,
 ) -> HandlerResult {
-    if state.gateway.replica.as_ref().is_some_and(|replicas| replicas.mode.is_syncing()) {
-        return Err(Problem::new(Code::NotReady, "this node is still syncing, and may lack keys"));
-    }
+    Need::AllKeys.check(state)?;
     let permit = state.admission.watcher()?;
     // This feed begins before the read, so the changes after the read need no history.
     let live = node::watch(watch.clone(), state).await.map_err(Problem::without_request)?;

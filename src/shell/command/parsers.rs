@@ -221,13 +221,13 @@ pub fn join(args: &mut CommandArgs) -> ParseResult {
 }
 
 pub fn remove(args: &mut CommandArgs) -> ParseResult {
-    let except = args.names("--except");
+    let (except, is_forced) = (args.names("--except"), args.flag("--force"));
     match (args.value("--match"), args.arguments.is_empty()) {
         (None, true) => Err(args.usage_error("an ID or --match is missing".to_owned())),
         (None, false) if except.is_some() => {
             Err(args.usage_error("--except requires --match".to_owned()))
         }
-        (None, false) => Ok(Command::Remove { id: args.pop_text()? }),
+        (None, false) => Ok(Command::Remove { id: args.pop_text()?, is_forced }),
         (Some(_), false) => {
             Err(args.usage_error("an ID and --match are mutually exclusive".to_owned()))
         }
@@ -236,7 +236,7 @@ pub fn remove(args: &mut CommandArgs) -> ParseResult {
             let pattern = Pattern::new(&text).map_err(|why| {
                 args.usage_error(format!("invalid pattern {text:?} for --match: {why}"))
             })?;
-            Ok(Command::RemoveMatching { pattern, except: except.unwrap_or_default() })
+            Ok(Command::RemoveMatching { pattern, except: except.unwrap_or_default(), is_forced })
         }
     }
 }

@@ -27,7 +27,7 @@ pub const JOIN: Spec = Spec {
     name: "join",
     aliases: &[],
     usage: "join ID RAFT_ADDR",
-    about: "add a node to the cluster; it becomes a voter once it has caught up",
+    about: "add a node to the cluster; it becomes a voter once it has caught up. In a KVS store, give its HTTP address",
     options: &[
         option("--http-addr", "URL", "the node's HTTP address for clients"),
         flag("--nonvoter", "add it as a non-voting replica"),
@@ -44,6 +44,7 @@ pub const REMOVE: Spec = Spec {
     options: &[
         option("--match", "GLOB", "remove all nodes whose names match this glob pattern"),
         option("--except", "ID,ID,…", "keep these nodes even if they match"),
+        flag("--force", "in a KVS store, remove a node even if writes exist only there"),
     ],
     arguments: 0..=1,
     examples: &["remove node2", "remove --match 'db-*' --except db-0,db-1,db-2"],

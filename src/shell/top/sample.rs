@@ -9,12 +9,14 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::client::{Client, ClientError, Member, Members, Observation, Problem, Samples};
+use crate::shell::membership;
 use crate::shell::output::for_terminal_or_script;
 use crate::shell::print::DISK_FULL;
 
 const REQUESTS: &str = "conuredb_http_requests_total";
 const LATENCY: &str = "conuredb_http_request_duration_seconds_bucket";
 
+const REPLICA_LAG: &str = "conuredb_replica_lag_seconds";
 const STORAGE_FULL: &str = "conuredb_storage_full";
 const PEER_STORAGE_FULL: &str = "conuredb_peer_storage_full";
 
@@ -40,6 +42,8 @@ pub struct Row {
     pub term: u64,
     /// Number of entries by which the member lags, according to the leader.
     pub lag: Option<u64>,
+    /// The longest lag of a replica, according to the others.
+    pub lag_seconds: Option<u64>,
     pub applied_index: u64,
     pub revision: u64,
     pub reads_per_second: Option<f64>,
@@ -55,7 +59,7 @@ pub struct Row {
 impl ClusterSample {
     /// Fetches the member list from any server, then queries all members concurrently.
     pub async fn collect(client: &Client, timeout: Duration) -> Result<ClusterSample, ClientError> {
-        let members = client.members().await?;
+        let members = membership::list(client).await?;
         let requests = members.servers.into_iter().map(async |member| {
             let response = observe(client, &member, timeout).await;
             (member, response)
@@ -83,6 +87,13 @@ impl ClusterSample {
         (ClusterSample { members: first }, ClusterSample { members: second })
     }
 
+    fn lag_of_replica(&self, name: &str) -> Option<u64> {
+        let label = format!("peer=\"{name}\"");
+        let observations = self.members.iter().filter_map(|(_, response)| response.as_ref().ok());
+        let lags = observations.flat_map(|it| it.metrics.series(REPLICA_LAG));
+        lags.filter(|(labels, _)| *labels == [&label]).map(|(_, seconds)| seconds as u64).max()
+    }
+
     /// Returns a row for each member, with rates and latencies since the sample `before`.
     pub fn rows_since(&self, before: &ClusterSample) -> Vec<Row> {
         let observation = self.members.iter().filter_map(|(_, response)| response.as_ref().ok());
@@ -105,6 +116,7 @@ impl ClusterSample {
                 node: member.id.clone(),
                 http: member.http_address.clone(),
                 lag: lag_of(&member.id),
+                lag_seconds: self.lag_of_replica(&member.id),
                 is_full: is_full_for_leader(&member.id),
                 ..Row::default()
             };
@@ -280,6 +292,7 @@ impl Row {
     pub fn cells(&self) -> Vec<String> {
         let dash = || "-".to_owned();
         let lag = self.lag.map_or_else(dash, |lag| lag.to_string());
+        let lag = self.lag_seconds.map_or(lag, |seconds| format!("{seconds}s"));
         if let Some(why) = &self.error {
             let nothing = || dash();
             return vec![
@@ -318,7 +331,7 @@ impl Row {
     pub fn json(&self) -> Value {
         let Row { node, http, error, role, term, lag, applied_index, revision, .. } = self;
         let seconds = |time: Option<Duration>| time.map(|time| time.as_secs_f64());
-        match error {
+        let mut document = match error {
             Some(why) => {
                 json!({ "id": node, "http_address": http, "reachable": why == KEY_API_ONLY, "error": why, "lag": lag })
             }
@@ -329,7 +342,11 @@ impl Row {
                 "p50_seconds": seconds(self.p50), "p99_seconds": seconds(self.p99),
                 "disk_bytes": self.disk_bytes, "disk_full": self.is_full,
             }),
+        };
+        if let Some(seconds) = self.lag_seconds {
+            document["lag_seconds"] = seconds.into();
         }
+        document
     }
 }
 

@@ -14,7 +14,7 @@ use super::nodes::KvsNodes;
 use crate::harness::{Node, conuresh_at, run};
 
 /// Runs `conure-db` in the nodes' directory, and returns whether it succeeded and its output.
-async fn conure_db(nodes: &KvsNodes, arguments: &str) -> (bool, String) {
+pub async fn conure_db(nodes: &KvsNodes, arguments: &str) -> (bool, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_conure-db"));
     command.env_clear().current_dir(nodes.work_dir.path()).args(arguments.split(' '));
     let output = run(command).await;

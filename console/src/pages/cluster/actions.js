@@ -100,12 +100,10 @@ function promote(member) {
 /** @param {Member} member */
 function remove(member) {
   const { name } = member;
-  const call = cluster.isKvs
-    ? post("members/leave", { id: name })
-    : { ...post("remove", { ID: name }), words: ["remove", name] };
+  const call = cluster.isKvs ? post("members/leave", { id: name }) : post("remove", { ID: name });
   const warning = name === cluster.self ? " This node serves the console, so continue on another member." : "";
   return confirm(
-    { title: `Remove ${name}`, ...call },
+    { title: `Remove ${name}`, ...call, words: ["remove", name] },
     "Remove",
     consequenceOfRemoval(cluster, member) + warning,
     `Removed ${name}`,

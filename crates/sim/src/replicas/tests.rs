@@ -10,6 +10,7 @@ use conuredb::types::{Condition, Key, Lifetime, Operation};
 
 use super::*;
 
+mod completeness;
 mod identity;
 
 const MINUTE: Duration = Duration::from_secs(60);

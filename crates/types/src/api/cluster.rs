@@ -65,6 +65,9 @@ pub struct Compacting {
     pub db_bytes_free: u64,
 }
 
+/// The `role` in the status of a node of an eventually consistent store.
+pub const REPLICA_ROLE: &str = "replica";
+
 /// The response of `GET /raft/config`: the members of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]

@@ -10,12 +10,15 @@ use std::time::Duration;
 
 use actix::System;
 use conuredb::actors::node::Protection;
+use conuredb::actors::peer::net::NoNetwork;
 use conuredb::client::{Client, ClientOptions, Credentials};
+use conuredb::config::kvs::KvsConfig;
 use conuredb::config::{Config, HostPort, Secret};
 use conuredb::env::Clock;
 use conuredb::logs::LogSwitch;
 use conuredb::os::OsClock;
-use conuredb::os::tls::read_ca;
+use conuredb::os::replica_transport::HttpTransport;
+use conuredb::os::tls::{Tls, read_ca};
 use conuredb::proof;
 use conuredb::storage::disk::FileDisk;
 use tokio::sync::{mpsc, oneshot};
@@ -24,6 +27,7 @@ use tokio::time::{Instant, sleep};
 use super::journal;
 use super::links::Links;
 use crate::cert;
+use crate::eventual::{EventualSettings, SYNC_PATH, replica_address};
 use crate::listen::{Listeners, open_tls};
 use crate::running::{NodeSetup, RunningNode};
 
@@ -51,6 +55,8 @@ enum StopMode {
 pub struct Cluster {
     nodes: Vec<Member>,
     pub links: Links,
+    /// Whether the nodes form an eventually consistent store.
+    pub is_kvs: bool,
     log: LogSwitch,
     secret: String,
     /// The CA certificate file, if the nodes use TLS.
@@ -107,7 +113,7 @@ impl Cluster {
         }
         let addresses = nodes.iter().map(|node| node.config.raft_addr.to_string());
         let links = Links::new(addresses.collect::<Vec<_>>().into_iter());
-        Ok(Cluster { nodes, links, log, secret, ca: None })
+        Ok(Cluster { nodes, links, log, secret, ca: None, is_kvs: false })
     }
 
     /// Creates certificates in `dir` and configures the nodes to use only TLS.
@@ -122,14 +128,47 @@ impl Cluster {
         Ok(Cluster { ca: Some(dir.join("ca.crt")), ..self })
     }
 
+    /// Makes the nodes replicas, which reach each other at their HTTP addresses.
+    pub fn into_replicas(mut self) -> Cluster {
+        self.nodes.iter_mut().for_each(|node| node.config.seeds.clear());
+        let links = Links::new((0..self.count()).map(|number| self.replica_address(number)));
+        Cluster { links, is_kvs: true, ..self }
+    }
+
+    fn replica_address(&self, number: usize) -> String {
+        replica_address(&self.nodes[number].config.http_advertise())
+    }
+
+    fn replica_settings(
+        &self,
+        number: usize,
+        tls: Option<&Arc<Tls>>,
+    ) -> Result<EventualSettings, String> {
+        let mut settings = EventualSettings::from_config(KvsConfig::for_host(self.name(number)));
+        settings.replica.address = self.replica_address(number);
+        settings.replica.seeds = vec![self.replica_address(0)];
+        settings.transport =
+            Some(self.links.transport_for(number, HttpTransport::new(SYNC_PATH, tls)?));
+        Ok(settings)
+    }
+
     pub fn ca(&self) -> Option<&Path> {
         self.ca.as_deref()
     }
 
     /// Returns a client for all nodes.
-    pub fn client(&self, mut options: ClientOptions) -> Result<Client, String> {
+    pub fn client(&self, options: ClientOptions) -> Result<Client, String> {
+        self.client_for(self.urls(), options)
+    }
+
+    /// Returns a client for one replica.
+    pub fn client_of(&self, number: usize) -> Result<Client, String> {
+        self.client_for(vec![self.url(number)], ClientOptions::new(rand::random()))
+    }
+
+    fn client_for(&self, urls: Vec<String>, mut options: ClientOptions) -> Result<Client, String> {
         options.tls.ca = self.ca().map(read_ca).transpose().map_err(|error| error.to_string())?;
-        Client::new(self.urls(), options).map_err(|error| error.to_string())
+        Client::new(urls, options).map_err(|error| error.to_string())
     }
 
     /// Returns credentials derived from the cluster secret. They grant access to a node's status for a few minutes,
@@ -200,14 +239,21 @@ impl Cluster {
         };
         let (stop_sender, stop_requests) = mpsc::unbounded_channel();
         let (name, fatal) = (node.config.node_id.clone(), stop_sender.clone());
-        let tls = open_tls(&node.config, false)?;
+        let tls = open_tls(&node.config, self.is_kvs)?;
         let setup = NodeSetup {
             disk: Arc::new(disk),
             listeners: Listeners::only(http, tls.as_ref()),
             log: self.log.clone(),
-            network: self.links.network_for(number, raft, tls.as_ref()),
+            network: if self.is_kvs {
+                Arc::new(NoNetwork)
+            } else {
+                self.links.network_for(number, raft, tls.as_ref())
+            },
+            eventual: self
+                .is_kvs
+                .then(|| self.replica_settings(number, tls.as_ref()))
+                .transpose()?,
             tls,
-            eventual: None,
             protection: Protection::default(),
             start_check: None,
             companion_disk: None,
@@ -265,11 +311,11 @@ impl Cluster {
         let client = self.client(ClientOptions::new(rand::random()))?;
         let deadline = Instant::now() + STARTUP_TIMEOUT;
         for number in 0..self.count() {
-            while !self.sees_all_voters(&client, number).await {
+            while !self.sees_all_members(&client, number).await {
                 if Instant::now() > deadline {
                     let name = self.name(number);
                     return Err(format!(
-                        "timed out after {STARTUP_TIMEOUT:?} waiting for {name} to see all nodes as voters; see the log"
+                        "timed out after {STARTUP_TIMEOUT:?} waiting for {name} to see all nodes as full members; see the log"
                     ));
                 }
                 sleep(POLL_INTERVAL).await;
@@ -278,7 +324,12 @@ impl Cluster {
         Ok(())
     }
 
-    async fn sees_all_voters(&self, client: &Client, number: usize) -> bool {
+    async fn sees_all_members(&self, client: &Client, number: usize) -> bool {
+        if self.is_kvs {
+            let health = client.cluster_health_of(&self.url(number), STARTUP_TIMEOUT).await;
+            let members = health.unwrap_or_default().members;
+            return members.iter().filter(|it| it.in_service == Some(true)).count() == self.count();
+        }
         let Ok(members) = client.members_of(&self.url(number), STARTUP_TIMEOUT).await else {
             return false;
         };

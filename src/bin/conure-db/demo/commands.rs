@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use super::cluster::{Cluster, POLL_INTERVAL};
+use super::replicas;
 
 /// Timeout for a node's status response.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -67,7 +68,28 @@ static COMMANDS: &[Spec] = &[
         arguments: 0..=0,
         examples: &["heal"],
     },
+    Spec {
+        name: "put-on",
+        aliases: &[],
+        usage: "put-on ID KEY VALUE",
+        about: "write a key on one node",
+        options: &[],
+        arguments: 3..=3,
+        examples: &["put-on 2 color blue"],
+    },
+    Spec {
+        name: "compare",
+        aliases: &[],
+        usage: "compare KEY",
+        about: "show the value of a key on each running node",
+        options: &[],
+        arguments: 1..=1,
+        examples: &["compare color"],
+    },
 ];
+
+/// The number of commands, at the end of the list, that only `--kvs` has.
+const KVS_COMMANDS: usize = 2;
 
 impl Commands {
     pub fn new(cluster: Arc<Cluster>, client: Client) -> Commands {
@@ -124,7 +146,7 @@ impl Commands {
             // A partition may prevent the election.
             let _ = timeout(STATUS_TIMEOUT, self.wait_for_successor(name)).await;
         }
-        let quorum_note = match has_majority {
+        let quorum_note = match has_majority || self.cluster.is_kvs {
             true => format!("{remaining} of {total} nodes are still running"),
             false => format!(
                 "{remaining} of {total} nodes are not a majority, so writes fail until another node starts"
@@ -167,8 +189,15 @@ impl Commands {
         Ok(Done { text, json: json!({ "node": name, "cut_from": names }) })
     }
 
-    fn heal(&self) -> Done {
+    async fn heal(&self) -> Done {
         self.cluster.links.heal();
+        if self.cluster.is_kvs {
+            let has_converged = replicas::converge(&self.cluster).await;
+            let state =
+                if has_converged { "have converged" } else { "are still exchanging writes" };
+            let text = format!("removed all partitions; the nodes {state}");
+            return Done { text, json: json!({ "healed": true, "converged": has_converged }) };
+        }
         Done { text: "removed all partitions".to_owned(), json: json!({ "healed": true }) }
     }
 
@@ -207,7 +236,7 @@ impl Commands {
 
 impl Extra for Commands {
     fn commands(&self) -> &'static [Spec] {
-        COMMANDS
+        if self.cluster.is_kvs { COMMANDS } else { &COMMANDS[..COMMANDS.len() - KVS_COMMANDS] }
     }
 
     fn run(
@@ -221,7 +250,11 @@ impl Extra for Commands {
                 ("kill", [id]) => self.kill(id).await,
                 ("start", [id]) => self.start(id).await,
                 ("partition", ids) => self.partition(ids),
-                ("heal", []) => Ok(self.heal()),
+                ("heal", []) => Ok(self.heal().await),
+                ("put-on", [id, key, value]) => {
+                    replicas::put_on(&self.cluster, self.node_index(id)?, key, value).await
+                }
+                ("compare", [key]) => replicas::compare(&self.cluster, key).await,
                 _ => unreachable!("no handler for the command {command} with {arguments:?}"),
             }
         })

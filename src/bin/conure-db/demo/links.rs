@@ -10,8 +10,11 @@ use std::io;
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use bytes::Bytes;
 use conuredb::actors::peer::net::{Listener, Network, Stream};
+use conuredb::actors::replica::transport::ReplicaTransport;
 use conuredb::os::net::{TcpNetwork, listen_on};
+use conuredb::os::replica_transport::HttpTransport;
 use conuredb::os::tls::{Tls, TlsNetwork};
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -56,6 +59,17 @@ impl Links {
         self.partitions.borrow().iter().copied().collect()
     }
 
+    /// Returns the transport of the replica `number`.
+    pub fn transport_for(&self, number: usize, inner: HttpTransport) -> Arc<dyn ReplicaTransport> {
+        Arc::new(NodeTransport { links: self.clone(), number, inner })
+    }
+
+    /// Returns the gate between a node and the one at `address`, if that is a node of the demo.
+    fn gate(&self, number: usize, address: &str) -> Option<Gate> {
+        let pair = pair(number, *self.nodes.get(address)?);
+        Some(Gate { pair, partitions: self.partitions.subscribe() })
+    }
+
     /// Returns the network as node `number` sees it, using its pre-bound socket if there is one.
     pub fn network_for(
         &self,
@@ -84,9 +98,7 @@ impl NodeNetwork {
 impl Network for NodeNetwork {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let connecting = self.inner().connect(address);
-        let Some(&other) = self.links.nodes.get(address) else { return connecting };
-        let gate =
-            Gate { pair: pair(self.number, other), partitions: self.links.partitions.subscribe() };
+        let Some(gate) = self.links.gate(self.number, address) else { return connecting };
         Box::pin(async move {
             gate.clone().wait_until_open().await;
             Ok(gated(connecting.await?, gate))
@@ -100,6 +112,27 @@ impl Network for NodeNetwork {
             (Some(socket), None) => Box::pin(async move { listen_on(socket) }),
             (None, _) => self.inner().listen(address),
         }
+    }
+}
+
+struct NodeTransport {
+    links: Links,
+    number: usize,
+    inner: HttpTransport,
+}
+
+impl ReplicaTransport for NodeTransport {
+    fn ask(&self, address: &str, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
+        let response = self.inner.ask(address, request);
+        let Some(mut gate) = self.links.gate(self.number, address) else { return response };
+        Box::pin(async move {
+            gate.wait_until_open().await;
+            response.await
+        })
+    }
+
+    fn is_down(&self, address: &str) -> BoxFuture<'static, bool> {
+        self.inner.is_down(address)
     }
 }
 

@@ -41,6 +41,12 @@ impl Members {
         self.0.iter().filter(|(_, entry)| entry.is_present)
     }
 
+    /// Returns the entries of the former members.
+    #[doc(hidden)]
+    pub fn removed(&self) -> impl Iterator<Item = &Entry> {
+        self.0.values().filter(|entry| !entry.is_present)
+    }
+
     pub fn has(&self, name: &str) -> bool {
         self.get(name).is_some_and(|entry| entry.is_present)
     }

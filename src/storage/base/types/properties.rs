@@ -68,7 +68,8 @@ impl Operation {
 
     /// Returns whether an eventually consistent store ignores this operation. It replicates keys independently, which
     /// rules out transactions, leases and range deletes.
-    pub(crate) fn needs_consensus(&self) -> bool {
+    #[doc(hidden)]
+    pub fn needs_consensus(&self) -> bool {
         matches!(self.properties().class, Class::Keys | Class::LeaseGrant)
     }
 

@@ -83,9 +83,10 @@ fn node_that_has_left_does_not_merge_two_stores() {
         }
         assert_one_store(&world, &["a1", "a2", "x"]).await;
         // a2 does not learn that x has left, and keeps contacting it.
-        ["a1", "a2"].into_iter().for_each(|name| world.crash(name));
+        world.crash("a2");
         let left = replicas(&world, "x").leave.send(Leave { name: None }).await;
         assert_eq!(left.expect("the node is not running"), Ok(()));
+        world.crash("a1");
         join(&world, "b1", "x").await;
         start_with_seeds(&world, "a2", &[]).await;
         assert_one_store(&world, &["b1", "x"]).await;

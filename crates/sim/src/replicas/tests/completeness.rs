@@ -1,0 +1,99 @@
+//! A node neither leaves with writes that only it has, nor passes for complete without the writes of the others.
+
+use conuredb::actors::messages::replica::{AddReplica, Leave};
+
+use super::*;
+
+async fn leave(world: &World, via: &str, name: &str) -> Result<(), String> {
+    let result = replicas(world, via).leave.send(Leave { name: Some(name.into()) }).await;
+    result.unwrap().map_err(|error| error.to_string())
+}
+
+async fn problems(world: &World, name: &str) -> Vec<String> {
+    let problems = world.gateway(name).unwrap().health().await.problems;
+    problems
+        .into_iter()
+        .map(|it| format!("{} {}", it.code, it.member.unwrap_or_default()))
+        .collect()
+}
+
+/// Starts `n1` with more keys than one message carries, and slows its link to `n2`.
+async fn start_with_keys(world: &World) {
+    let alone = || options("n1", &[], LONG_EVICTION_TIMEOUT);
+    world.start_replica("n1", alone()).await;
+    sleep(Duration::from_secs(1)).await;
+    for number in 0..100 {
+        put(world, "n1", &format!("{number:0200}")).await;
+    }
+    world.crash("n1");
+    world.start_replica("n1", alone()).await;
+    sleep(Duration::from_secs(1)).await;
+    put(world, "n1", "streamed").await;
+    world.network.set_round_trip("n1", "n2", Duration::from_millis(300));
+}
+
+#[test]
+fn cut_off_node_stays_a_member_until_its_writes_have_arrived() {
+    World::run(1, async |world| {
+        start_both(&world, LONG_EVICTION_TIMEOUT).await;
+        world.network.cut("n2", "n1");
+        put(&world, "n2", "k").await;
+        for via in ["n1", "n2"] {
+            assert!(leave(&world, via, "n2").await.unwrap_err().contains("stays a member"));
+        }
+        put(&world, "n2", "later").await;
+        world.network.heal();
+        for _repeated in 0..2 {
+            leave(&world, "n2", "n2").await.unwrap();
+        }
+        assert!(has_key(&world, "n1", "k") && has_key(&world, "n1", "later"));
+        put(&world, "n2", "standalone").await;
+        assert!(leave(&world, "n2", "n2").await.unwrap_err().contains("already left"));
+    });
+}
+
+#[test]
+fn two_nodes_do_not_hand_over_to_each_other() {
+    World::run(1, async |world| {
+        start_both(&world, LONG_EVICTION_TIMEOUT).await;
+        put(&world, "n1", "k").await;
+        world.network.set_round_trip("n1", "n2", Duration::from_millis(100));
+        sleep(CONVERGENCE_TIMEOUT).await;
+        let results = join_all(["n1", "n2"].map(|name| leave(&world, name, name))).await;
+        assert_eq!(results.iter().flatten().count(), 1, "{results:?}");
+    });
+}
+
+#[test]
+fn restart_does_not_end_the_initial_sync() {
+    World::run(1, async |world| {
+        start_with_keys(&world).await;
+        for _ in 0..2 {
+            world.crash("n2");
+            start(&world, "n2", LONG_EVICTION_TIMEOUT).await;
+            sleep(Duration::from_secs(4)).await;
+            assert!(replicas(&world, "n2").mode.is_syncing());
+        }
+        sleep(MINUTE).await;
+        assert!(!replicas(&world, "n2").mode.is_syncing() && has_key(&world, "n2", "streamed"));
+    });
+}
+
+#[test]
+fn health_shows_another_member_that_lacks_keys_or_has_a_wrong_clock() {
+    World::run(1, async |world| {
+        start_with_keys(&world).await;
+        world.start_replica("n2", options("n2", &[], LONG_EVICTION_TIMEOUT)).await;
+        sleep(Duration::from_secs(1)).await;
+        replicas(&world, "n1")
+            .add
+            .send(AddReplica { address: format!("n2:{PORT}") })
+            .await
+            .unwrap()
+            .unwrap();
+        assert_eq!(problems(&world, "n1").await, ["member_not_ready n2"]);
+        world.clock("n2").unwrap().jump(5_000);
+        sleep(MINUTE).await;
+        assert_eq!(problems(&world, "n1").await, ["clock_skew n1", "clock_skew n2"]);
+    });
+}

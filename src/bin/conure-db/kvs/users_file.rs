@@ -1,0 +1,84 @@
+//! Reads the users file of a KVS node, at the start and whenever it changes.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::Duration;
+
+use conuredb::config::kvs::users;
+use conuredb::frontend::{FileUsers, Frontend};
+use conuredb::text;
+use conuredb::types::Access;
+
+/// A change is applied once two consecutive reads agree, so that a half-written file is not.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+const MAX_FILE_MIB: u64 = 16;
+
+/// A users file, as it was at the start.
+pub struct UsersFile {
+    pub path: PathBuf,
+    pub rules: Access,
+    text: String,
+}
+
+impl UsersFile {
+    pub fn load(path: &Path) -> Result<UsersFile, String> {
+        let text = read(path)?;
+        Ok(UsersFile { path: path.to_owned(), rules: parse(path, &text)?, text })
+    }
+
+    /// Puts the rules in force, and follows the file for as long as the process runs.
+    pub fn install(self, frontend: &mut Frontend) -> Result<(), String> {
+        let UsersFile { path, rules, text } = self;
+        let users = frontend.use_file_users(rules);
+        let thread = thread::Builder::new()
+            .name("users-file".into())
+            .spawn(move || follow(&path, text, &users));
+        thread.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
+    }
+}
+
+fn follow(path: &Path, text: String, users: &FileUsers) {
+    let (mut handled, mut previous) = (Ok(text.clone()), Ok(text));
+    loop {
+        thread::sleep(POLL_INTERVAL);
+        let current = read(path);
+        if current == previous && current != handled {
+            handled = current.clone();
+            match current.clone().and_then(|text| parse(path, &text)) {
+                Ok(rules) => {
+                    let count = rules.users.len();
+                    users.apply(rules);
+                    log::info!("reread the users file {}: {count} users", path.display());
+                }
+                Err(error) => {
+                    log::error!("keeping the earlier users: {error}");
+                    users.report_error(error);
+                }
+            }
+        }
+        previous = current;
+    }
+}
+
+pub fn read(path: &Path) -> Result<String, String> {
+    let failed = |cause: &dyn std::fmt::Display| {
+        format!("cannot read the users file {}: {cause}", path.display())
+    };
+    let (mut bytes, limit) = (Vec::new(), MAX_FILE_MIB << 20);
+    let len = File::open(path).and_then(|file| file.take(limit + 1).read_to_end(&mut bytes));
+    if len.map_err(|error| failed(&error))? as u64 > limit {
+        return Err(failed(&format_args!("it is larger than {MAX_FILE_MIB} MiB")));
+    }
+    text::decode_saved(&bytes).map(String::from).map_err(|error| failed(&error))
+}
+
+fn parse(path: &Path, text: &str) -> Result<Access, String> {
+    users::parse(text).map_err(|problem| invalid(path, &problem))
+}
+
+pub fn invalid(path: &Path, problem: &str) -> String {
+    format!("invalid users file {}: {problem}", path.display())
+}

@@ -1,0 +1,101 @@
+//! Access rules that come from a file instead of the log, for a KVS node.
+//!
+//! Nothing about a login is stored or replicated. Each node derives the same signing key for a user from the cluster
+//! secret and that user's password hash and token hashes. A [signed token](super::tokens) is therefore valid on every node
+//! with the same file, and any change of the user's credentials revokes it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rcgen::KeyPair;
+use tokio::sync::watch;
+
+use super::tokens::{key_from_seed, table_key};
+use crate::actors::messages::replica::{Mode, UsersFileStatus};
+use crate::frontend::Frontend;
+use crate::types::{Access, Token, TokenHash, TokenKind, User};
+
+const KEY_CONTEXT: &str = "ConureDB login key of a users file 1";
+
+/// The handle through which the reader of a users file changes the rules of a front end.
+pub struct FileUsers {
+    rules: watch::Sender<Arc<Access>>,
+    /// The current cluster secret, and the previous one during a rotation.
+    secrets: Vec<Bytes>,
+    mode: Arc<Mode>,
+}
+
+impl Frontend {
+    /// Replaces the access rules of the store with those of a file.
+    #[doc(hidden)]
+    pub fn use_file_users(&mut self, rules: Access) -> FileUsers {
+        let mut secrets = self.options.node_secrets.clone();
+        if secrets.is_empty() {
+            secrets.push(Bytes::new());
+        }
+        let mode = self.gateway.replica.as_ref().map(|it| it.mode.clone()).unwrap_or_default();
+        let users = FileUsers { rules: watch::Sender::default(), secrets, mode };
+        users.apply(rules);
+        (self.security.access, self.has_users_file) = (users.rules.subscribe(), true);
+        users
+    }
+}
+
+impl FileUsers {
+    /// Puts new rules in force.
+    pub fn apply(&self, mut rules: Access) {
+        let hashes = token_hashes(&rules);
+        let canonical = serde_json::json!([rules.users, rules.roles, hashes]).to_string();
+        let digest = Some(blake3::hash(canonical.as_bytes()).to_string());
+        for (name, user) in &rules.users {
+            for key in
+                self.secrets.iter().filter_map(|it| derive_key(it, name, user, hashes.get(name)))
+            {
+                let entry = Token { user: name.clone(), expires_at_ms: 0, number: 0 };
+                rules.tokens.insert(table_key(&key), entry);
+            }
+        }
+        rules.epoch = self.rules.borrow().epoch + 1;
+        self.rules.send_replace(Arc::new(rules));
+        self.mode.users_file.store(UsersFileStatus { digest, error: None }.into());
+    }
+
+    /// Keeps the rules, and reports in the node's health that the file is invalid.
+    pub fn report_error(&self, error: String) {
+        let digest = self.mode.users_file.load().digest.clone();
+        self.mode.users_file.store(UsersFileStatus { digest, error: Some(error) }.into());
+    }
+}
+
+/// Returns the key that signs the logins of a user.
+pub(super) fn signing_key(name: &str, rules: &Access, state: &Frontend) -> Option<KeyPair> {
+    let secret = state.options.node_secrets.first().map_or(&[][..], |secret| secret);
+    derive_key(secret, name, rules.users.get(name)?, token_hashes(rules).get(name))
+}
+
+/// Returns the hashes of the file's tokens, by user.
+fn token_hashes(rules: &Access) -> BTreeMap<String, Vec<TokenHash>> {
+    let mut hashes = BTreeMap::<_, Vec<_>>::new();
+    for (hash, token) in &rules.tokens {
+        if TokenKind::from_key(hash) == TokenKind::Stored {
+            hashes.entry(token.user.clone()).or_default().push(*hash);
+        }
+    }
+    hashes
+}
+
+/// Returns `None` if nothing secret would enter the key. Token hashes alone do not count, because the holder of a token
+/// can compute them.
+fn derive_key(
+    secret: &[u8],
+    name: &str,
+    user: &User,
+    token_hashes: Option<&Vec<TokenHash>>,
+) -> Option<KeyPair> {
+    if secret.is_empty() && user.password.is_none() {
+        return None;
+    }
+    let material = serde_json::json!([secret, name, user.password, token_hashes]).to_string();
+    key_from_seed(&blake3::derive_key(KEY_CONTEXT, material.as_bytes())).ok()
+}
