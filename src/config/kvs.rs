@@ -249,14 +249,18 @@ impl KeyParser {
         }
     }
 
-    /// Parses the value of `key` into `to`. A key without a value counts as absent.
+    /// Parses the value of `key` into `to`. A key without a value counts as absent, unless that would open the store.
     fn read<T>(
         &mut self,
         key: &'static str,
         to: &mut T,
         read: impl FnOnce(&ValueKind) -> Result<T, String>,
     ) {
-        let Some(raw) = self.values.get(key).filter(|raw| **raw != ValueKind::Nil) else { return };
+        let Some(raw) =
+            self.values.get(key).filter(|raw| **raw != ValueKind::Nil || key == USERS_FILE.0)
+        else {
+            return;
+        };
         match read(raw) {
             Ok(value) => *to = value,
             Err(problem) => {

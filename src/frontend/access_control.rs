@@ -145,9 +145,10 @@ fn check_rate(permissions: &Permissions, state: &Frontend) -> Result<(), Refusal
         return Ok(());
     }
     state.metrics.observe_rejected("rate");
+    let how = if state.has_users_file { "in the users file" } else { "with `user rate`" };
     Err(Refusal::Overloaded(format!(
         "user {user} exceeded the rate limit of {rate} requests per second per node; try again later, or ask \
-         an admin to raise it with `user rate`"
+         an admin to raise it {how}"
     )))
 }
 

@@ -5,6 +5,7 @@
 
 use super::Frontend;
 use crate::actors::messages::RequestError;
+use crate::actors::messages::replica::Replicas;
 use crate::types::Operation;
 
 pub(crate) const NO_LEADER: &str = "a KVS node has no leader and no Raft members; see /members/";
@@ -12,13 +13,20 @@ pub(crate) const NO_TXNS_OR_LEASES: &str = "a KVS node does not support transact
 pub(crate) const USERS_ARE_IN_FILE: &str = "a KVS node reads its users, roles and permanent tokens from its \
     `users_file`; edit that file or run `conure-db kvs add-user`, and copy it to all members";
 
+const SYNCING: &str = "this node is starting or syncing data from the other members; retry later, or use another node";
+const MISSES_SEED: &str = "this node is new, and a seed that it has not reached may have keys that it lacks; use another \
+    node, or see `conuresh doctor`";
+const HAS_LEFT: &str = "this node has left its store; use another node";
+
 /// What a request needs in order to keep its promise.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Need {
     /// The node's own state, whatever that is.
     Nothing,
-    /// A node that has started and joined its store.
+    /// A node that has finished its initial sync.
     Readiness,
+    /// Such a node, to which a load balancer should send the clients of the store.
+    Membership,
     /// All keys of the store, because the response implies that others do not exist.
     AllKeys,
     /// The right to change one key.
@@ -30,10 +38,9 @@ pub(crate) enum Need {
 /// The reason why a node cannot provide a [`Need`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Obstacle {
-    #[error(
-        "this node is starting or syncing data from the other members; retry later, or use another node"
-    )]
-    Syncing,
+    /// The client may retry, here or at another node.
+    #[error("{0}")]
+    NotReady(&'static str),
     #[error(
         "this node is read-only (`read_only` is set in its configuration); send writes to another node"
     )]
@@ -45,12 +52,19 @@ pub(crate) enum Obstacle {
 impl Need {
     /// Checks that this node can provide the need. A node of a Raft cluster always can.
     pub fn check(self, state: &Frontend) -> Result<(), Obstacle> {
-        let Some(replicas) = &state.gateway.replica else { return Ok(()) };
+        let Some(Replicas { mode, .. }) = &state.gateway.replica else { return Ok(()) };
         match self {
+            Need::Nothing => Ok(()),
             Need::Consensus(reason) => Err(Obstacle::Unsupported(reason)),
             Need::Write if state.options.is_read_only => Err(Obstacle::ReadOnly),
-            Need::Write | Need::Readiness if replicas.mode.is_syncing() => Err(Obstacle::Syncing),
-            Need::AllKeys if replicas.mode.lacks_keys() => Err(Obstacle::Syncing),
+            _ if mode.is_syncing() => Err(Obstacle::NotReady(SYNCING)),
+            Need::AllKeys if mode.is_fetching() => Err(Obstacle::NotReady(SYNCING)),
+            Need::AllKeys if mode.misses_seed() => Err(Obstacle::NotReady(MISSES_SEED)),
+            Need::Membership if mode.has_just_left() => Err(Obstacle::NotReady(HAS_LEFT)),
+            // Only a KVS node continues as a store of its own.
+            Need::Write if mode.has_just_left() && state.cluster.is_some() => {
+                Err(Obstacle::NotReady(HAS_LEFT))
+            }
             _ => Ok(()),
         }
     }
@@ -61,21 +75,22 @@ pub(super) fn check_operation(operation: &Operation, state: &Frontend) -> Result
     if state.gateway.replica.is_none() {
         return Ok(());
     }
-    let need = match operation {
-        // Earlier releases stored users that were created through the etcd port. They must remain manageable.
-        Operation::Access(_)
-            if state.has_users_file || state.security.access().users.is_empty() =>
-        {
-            Need::Consensus(USERS_ARE_IN_FILE)
-        }
-        _ if operation.needs_consensus() => Need::Consensus(NO_TXNS_OR_LEASES),
-        Operation::Access(_) | Operation::Compact { .. } | Operation::SetAlarm { .. } => {
-            Need::Nothing
-        }
-        _ => Need::Write,
+    // Earlier releases stored users that were created through the etcd port. They must remain manageable.
+    let has_stored_users = || !state.has_users_file && !state.security.access().users.is_empty();
+    let need = if operation.needs_consensus() {
+        Need::Consensus(NO_TXNS_OR_LEASES)
+    } else if matches!(operation, Operation::Access(_)) && !has_stored_users() {
+        Need::Consensus(USERS_ARE_IN_FILE)
+    } else if matches!(
+        operation,
+        Operation::Access(_) | Operation::Compact { .. } | Operation::SetAlarm { .. }
+    ) {
+        Need::Nothing
+    } else {
+        Need::Write
     };
     need.check(state).map_err(|obstacle| match obstacle {
-        Obstacle::Syncing => RequestError::NotReady { reason: obstacle.to_string() },
+        Obstacle::NotReady(_) => RequestError::NotReady { reason: obstacle.to_string() },
         _ => RequestError::Refused { detail: obstacle.to_string() },
     })
 }

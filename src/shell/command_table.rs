@@ -101,7 +101,11 @@ commands![
             usage: "delete KEY | delete --prefix PREFIX",
             about: "delete a key, or all keys with a prefix",
             options: &[
-                option("--prefix", "PREFIX", "atomically delete all keys with this prefix"),
+                option(
+                    "--prefix",
+                    "PREFIX",
+                    "delete all keys with this prefix; atomic except in a KVS store"
+                ),
                 IF_REVISION,
                 flag(
                     "--batch",

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
+use futures_util::future::join_all;
 use indicatif::HumanCount;
 use serde_json::json;
 use tokio::time::timeout;
@@ -14,7 +14,7 @@ use super::progress::Progress;
 use super::run::{Mode, Session};
 use super::{editor, print};
 use crate::api::cluster::REPLICA_ROLE;
-use crate::client::{Applied, ClientError, Scan, Usage};
+use crate::client::{Applied, ClientError, Item, Scan, Usage};
 use crate::types::{Condition, Revision};
 
 /// The keys of one batch: a few milliseconds of the writer's time.
@@ -97,19 +97,29 @@ impl Session {
             keys_only: true,
             ..Scan::default()
         };
-        let mut deleted = 0;
+        let (mut deleted, mut concurrency) = (0, CONCURRENT_DELETES);
         let all_pages = async {
             loop {
                 let page = self.client.scan(&scan).await?;
-                // Unlike a cursor, a key is valid on every node.
-                scan.start = page.items.last().map(|last| last.key.clone());
-                let deletes =
-                    page.items.iter().map(|item| self.client.delete(&item.key, Condition::None));
-                let mut results = stream::iter(deletes).buffer_unordered(CONCURRENT_DELETES);
-                while let Some(result) = results.next().await {
-                    deleted += u64::from(result?.existed);
+                let mut remaining = &page.items[..];
+                while let Some(group) =
+                    remaining.split_off(..concurrency.min(remaining.len()).max(1))
+                {
+                    let delete =
+                        async |item: &Item| self.client.delete(&item.key, Condition::None).await;
+                    for (item, mut result) in
+                        group.iter().zip(join_all(group.iter().map(delete)).await)
+                    {
+                        // Under a low rate limit, concurrent requests starve each other.
+                        if result.as_ref().is_err_and(|error| error.is_code("overloaded")) {
+                            (concurrency, result) = (1, delete(item).await);
+                        }
+                        deleted += u64::from(result?.existed);
+                    }
                     progress.set(deleted);
                 }
+                // Unlike a cursor, a key is valid on every node.
+                scan.start = page.items.last().map(|last| last.key.clone());
                 if page.next.is_none() {
                     return Ok::<(), ClientError>(());
                 }

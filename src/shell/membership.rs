@@ -6,8 +6,8 @@ use glob::Pattern;
 use serde_json::json;
 
 use super::exit::Failure;
+use super::health;
 use super::run::Session;
-use super::{health, print};
 use crate::api::cluster::{Join, REPLICA_ROLE};
 use crate::client::{Client, ClientError, Member, Members};
 
@@ -61,14 +61,23 @@ impl Session {
             Err(error) if needs_raft(&error) => {}
             result => return Ok(result?),
         }
-        let health = health::fetch(&self.client).await.ok().flatten().unwrap_or_default();
-        self.client.remove_replica(id, is_forced).await?;
-        if health.members.iter().any(|member| member.id == id && !member.reachable) {
-            print::note(&format!(
-                "{id} was unreachable, so it could not hand over its last writes; it rejoins if it returns with its data"
-            ));
+        // The server itself removes a dead member, and an older release any member, without a handover.
+        let is_old_release = self.client.status().await?.role != REPLICA_ROLE;
+        let health = health::fetch(&self.client).await?.unwrap_or_default();
+        let obstacle = if health.members.iter().any(|member| member.id == id && !member.reachable) {
+            Some(format!(
+                "{id} is unreachable, so it cannot hand over its writes; make it reachable"
+            ))
+        } else {
+            is_old_release
+                .then(|| "a release before 0.6 does not confirm a handover; upgrade it".to_owned())
+        };
+        if let Some(obstacle) = obstacle.filter(|_| !is_forced) {
+            return Err(Failure::Extra(format!(
+                "{obstacle}, or give up the writes that only {id} has with --force"
+            )));
         }
-        Ok(())
+        Ok(self.client.remove_replica(id, is_forced && !is_old_release).await?)
     }
 
     /// Removes the members whose names match, one at a time. The leader is removed last, so that leadership is

@@ -9,7 +9,7 @@ use crate::actors::raft::report::Report;
 use crate::actors::raft::survey::{Answer, MAX_LAG, Survey, is_majority};
 use crate::api::health::Severity::{Critical, Notice, Warning};
 use crate::api::health::{ClusterHealth, MemberHealth};
-use crate::types::{AlarmKind, NodeId};
+use crate::types::NodeId;
 
 /// The most elections in ten minutes that are normal. A rolling restart of five voters causes that many.
 const MAX_RECENT_ELECTIONS: usize = 5;
@@ -221,16 +221,8 @@ fn add_leader_problems(survey: &Survey, problems: &mut Problems) {
         problems.add_of_quota(&member.name, other, Warning);
     }
     for (kind, node_id) in &leadership.alarms {
-        let (alarm, severity) = match kind {
-            AlarmKind::NoSpace => ("NOSPACE", Critical),
-            AlarmKind::Corrupt => ("CORRUPT", Warning),
-        };
-        let detail = format!("The alarm {alarm} is active");
-        let remedy = "Remove its cause, then run `etcdctl alarm disarm`.";
-        match survey.members.iter().find(|member| member.node_id == *node_id) {
-            Some(member) => problems.of(&member.name)("alarm", severity, detail, remedy),
-            None => problems.add("alarm", severity, detail, remedy),
-        }
+        let member = survey.members.iter().find(|member| member.node_id == *node_id);
+        problems.add_alarm(member.map(|it| &*it.name), *kind);
     }
     if report.backup_location.is_none()
         && survey.reports().any(|(_, it)| it.backup_location.is_some())

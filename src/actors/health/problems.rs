@@ -4,6 +4,7 @@ use crate::actors::raft::report::{Leadership, Report};
 use crate::api::health::Severity::{Critical, Notice, Warning};
 use crate::api::health::{ClusterHealth, HealthProblem, MemberHealth, Severity, Verdict};
 use crate::metrics::{BackupState, BackupStatus};
+use crate::types::AlarmKind;
 
 const HOUR_SECONDS: i64 = 3_600;
 const DAY_SECONDS: i64 = 24 * HOUR_SECONDS;
@@ -64,6 +65,19 @@ impl Problems {
         for mut problem in problems.iter().cloned() {
             problem.severity = problem.severity.max(worst);
             self.0.push(problem);
+        }
+    }
+
+    pub fn add_alarm(&mut self, member: Option<&str>, kind: AlarmKind) {
+        let (alarm, severity) = match kind {
+            AlarmKind::NoSpace => ("NOSPACE", Critical),
+            AlarmKind::Corrupt => ("CORRUPT", Warning),
+        };
+        let detail = format!("The alarm {alarm} is active");
+        let remedy = "Remove its cause, then run `etcdctl alarm disarm`.";
+        match member {
+            Some(member) => self.of(member)("alarm", severity, detail, remedy),
+            None => self.add("alarm", severity, detail, remedy),
         }
     }
 

@@ -29,12 +29,15 @@ pub fn report(name: &str, storage: &Report, mode: &Mode) -> ReplicaReport {
         let detail = format!("{name} is not applying its writes");
         problems.of(name)("leader_stalled", Critical, detail, "Check the disk of its store.");
     }
+    for (kind, _) in leadership.iter().flat_map(|it| &it.alarms) {
+        problems.add_alarm(Some(name), *kind);
+    }
     let syncing = mode.is_syncing().then_some("it is syncing with its peers");
     let obstacle =
         storage.not_ready.first().or(storage.store_error.as_ref()).map(String::as_str).or(syncing);
     if let Some(reason) = obstacle {
         problems.add_not_ready(name, Critical, reason);
-    } else if mode.lacks_keys() {
+    } else if mode.is_fetching() {
         problems.add_not_ready(name, Warning, "it has not fetched the keys of its peers yet");
     }
     add_replication_problems(name, mode, &mut problems);
@@ -76,9 +79,14 @@ fn add_replication_problems(name: &str, mode: &Mode, problems: &mut Problems) {
             format!("{name} was removed from its store, so its writes reach no other node");
         return add("not_a_member", Warning, detail, LEFT_REMEDY);
     }
-    for JoinFailure { address, reason, is_harmless } in mode.join_failures.load().iter() {
+    for JoinFailure { address, reason, was_removed } in mode.join_failures.load().iter() {
         let detail = format!("{name} cannot join the store of its seed {address}: {reason}");
-        add("seed_unreachable", if *is_harmless { Notice } else { Warning }, detail, SEED_REMEDY);
+        let (severity, remedy) = if *was_removed {
+            (Notice, "That node was removed; replace it in `seed_nodes`.")
+        } else {
+            (Warning, SEED_REMEDY)
+        };
+        add("seed_unreachable", severity, detail, remedy);
     }
 }
 

@@ -52,8 +52,11 @@ pub struct Mode {
     pub(crate) name: String,
     state: AtomicU8,
     is_behind: AtomicBool,
-    lacks_keys: AtomicBool,
+    is_fetching: AtomicBool,
+    misses_seed: AtomicBool,
     has_left: AtomicBool,
+    /// Whether it has left since it started. A restart shows that the operator wants it as a store of its own.
+    has_just_left: AtomicBool,
     /// Each write of a client holds this lock shared. A leaving node takes it exclusively.
     pub(crate) write_gate: Arc<RwLock<()>>,
     pub(crate) join_failures: ArcSwap<Vec<JoinFailure>>,
@@ -78,8 +81,8 @@ pub(crate) struct ObservedReplicas {
 pub(crate) struct JoinFailure {
     pub address: String,
     pub reason: String,
-    /// Whether that node was removed, or is down while another seed leads to the store.
-    pub is_harmless: bool,
+    /// Whether that node is a former member.
+    pub was_removed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -132,13 +135,33 @@ impl Mode {
         self.state.store(Mode::NORMAL, Ordering::Release);
     }
 
-    /// Returns whether the node is new, and may lack keys that the store has had for long.
-    pub(crate) fn lacks_keys(&self) -> bool {
-        self.is_syncing() || self.lacks_keys.load(Ordering::Acquire)
+    /// Returns whether the node is new, and has yet to fetch keys that a member has.
+    pub(crate) fn is_fetching(&self) -> bool {
+        self.is_syncing() || self.is_fetching.load(Ordering::Acquire)
     }
 
-    pub(crate) fn set_lacks_keys(&self, lacks_keys: bool) {
-        self.lacks_keys.store(lacks_keys, Ordering::Release);
+    pub(crate) fn set_fetching(&self, is_fetching: bool) {
+        self.is_fetching.store(is_fetching, Ordering::Release);
+    }
+
+    /// Returns whether the node is new, and a seed that it has not reached may have the store's keys.
+    pub(crate) fn misses_seed(&self) -> bool {
+        self.misses_seed.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_join_failures(&self, failures: Vec<JoinFailure>, is_new: bool) {
+        let misses_seed = is_new && failures.iter().any(|failure| !failure.was_removed);
+        self.misses_seed.store(misses_seed, Ordering::Release);
+        self.join_failures.store(failures.into());
+    }
+
+    pub(crate) fn has_just_left(&self) -> bool {
+        self.has_left() && self.has_just_left.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn note_leave(&self) {
+        self.has_just_left.store(true, Ordering::Release);
+        self.set_left(true);
     }
 
     /// Returns whether the node has left its store.

@@ -88,7 +88,7 @@ impl Core {
                     );
                     self.try_commit_step(Step::GiveUp).await;
                 }
-                if !is_resyncing && missing.is_none() && !self.env.mode.lacks_keys() {
+                if !is_resyncing && missing.is_none() && !self.env.mode.is_fetching() {
                     next += IDLE_TICK;
                 }
                 continue;
@@ -157,7 +157,7 @@ impl Core {
             Some(missing) => missing,
             None => missing.insert((ahead?, Instant::now())),
         };
-        let is_urgent = self.env.mode.lacks_keys()
+        let is_urgent = self.env.mode.is_fetching()
             || wanted.beyond(vector).any(|origin| self.has_origin_stopped(replica, origin));
         if since.elapsed() < STREAM_GRACE_PERIOD && !is_urgent {
             return None;

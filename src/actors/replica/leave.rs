@@ -54,10 +54,10 @@ impl Core {
 
     /// Hands this node's writes over, and continues alone.
     pub async fn leave(&self, is_forced: bool) -> Result<(), RequestError> {
-        let (name, (_, replica)) = (&self.options.name, self.state().map_err(not_ready)?);
         let limit = if is_forced { FORCED_HANDOVER_TIMEOUT } else { HANDOVER_TIMEOUT };
         let gate = timeout(limit, self.hand_over()).await.ok().flatten();
         if gate.is_none() && !is_forced {
+            let (name, (_, replica)) = (&self.options.name, self.state().map_err(not_ready)?);
             let cause = if replica.is_apart {
                 format!("{name} has already left its store, and no other node receives its writes")
             } else if self.other_names(&replica).next().is_none() {
@@ -147,7 +147,7 @@ impl Core {
         self.legacy_peers.borrow_mut().clear();
         self.is_leaving.set(false);
         left?;
-        self.env.mode.set_left(true);
+        self.env.mode.note_leave();
         log::info!("this node has left the store and continues as a standalone node");
         Ok(())
     }

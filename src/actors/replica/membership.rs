@@ -119,11 +119,11 @@ impl Core {
             (!is_member).then(|| JoinFailure {
                 address,
                 reason: error.to_string(),
-                is_harmless: false,
+                was_removed: false,
             })
         });
         let failures = Vec::from_iter(join_all(additions).await.into_iter().flatten());
-        self.env.mode.join_failures.store(failures.into());
+        self.publish_join_failures(failures);
     }
 
     /// Returns the destination of a current member.

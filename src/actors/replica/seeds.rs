@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::outgoing::{CallError, Destination, SendOptions};
 use super::wire::{Merge, SyncRequestBody};
@@ -44,12 +44,22 @@ impl Core {
     pub async fn run_seed_discovery(self: Rc<Self>) {
         let (mut contacts, mut backoff) = (BTreeMap::new(), RETRY_DELAY);
         let deadline = self.started + SEED_TIMEOUT;
+        // Another new node may end the initial sync before the first round is complete.
+        let untried = |seed: &String| JoinFailure {
+            address: seed.clone(),
+            reason: "it has not responded yet".into(),
+            was_removed: false,
+        };
+        if self.env.mode.is_syncing() {
+            self.publish_join_failures(self.options.seeds.iter().map(untried).collect());
+        }
+        let mut peers_changed = self.peers_changed.subscribe();
         while !self.options.seeds.is_empty() {
             let targets = join_all(self.options.seeds.iter().map(|seed| self.resolve(seed))).await;
             let targets = targets.concat();
             contacts.retain(|to, _| targets.contains(to));
             self.call_seeds(&targets, &mut contacts).await;
-            self.env.mode.join_failures.store(self.join_failures(&targets, &contacts).into());
+            self.publish_join_failures(self.join_failures(&targets, &contacts));
 
             let mut next = Instant::now() + backoff;
             if self.env.mode.is_syncing() && self.peers.borrow().ready().next().is_none() {
@@ -69,7 +79,12 @@ impl Core {
                     next = next.min(deadline);
                 }
             }
-            sleep_until(next).await;
+            tokio::select! {
+                biased;
+                () = sleep_until(next) => {}
+                // The missing seed may have called this node.
+                _ = peers_changed.changed(), if self.env.mode.misses_seed() => sleep(RETRY_DELAY).await,
+            }
             backoff = (2 * backoff).min(MAX_BACKOFF);
         }
     }
@@ -142,8 +157,7 @@ impl Core {
                 return None;
             }
             let was_removed = replica.members.removed().any(|entry| is_at(&entry.address, to));
-            let is_harmless = was_removed || contact.is_down && !joined.is_empty();
-            Some(JoinFailure { address: to.to_string(), reason, is_harmless })
+            Some(JoinFailure { address: to.to_string(), reason, was_removed })
         };
         contacts.iter().filter_map(failure).collect()
     }

@@ -2,14 +2,15 @@
 //! writes once it has all the writes in that vector.
 //!
 //! A new node without seeds, or whose seeds do not respond, accepts writes earlier. It pursues a target all the same, and
-//! *lacks keys* until then, so that no export or backup of it passes for complete.
+//! is *fetching* until then, so that no export or backup of it passes for complete.
 
 use std::time::Duration;
 
 use super::Core;
 use super::peers::{Peer, Peers};
 use super::wire::MessageHeader;
-use crate::eventual::Vector;
+use crate::actors::messages::replica::JoinFailure;
+use crate::eventual::{Origin, Vector};
 use crate::storage::kv::replica::Replica;
 
 /// The time to wait for the target's member, if it is unreachable, before choosing another target. The wait is needed
@@ -44,19 +45,27 @@ impl Core {
     pub fn note_missing_keys(&self, replica: &Replica, header: &MessageHeader) {
         let vector = &replica.standing.vector;
         if self.peers.borrow().get(&header.from).is_none()
-            && (self.is_new.get() || replica.standing == Default::default())
+            && (self.is_new.get() || has_only_own_writes(replica))
             && !vector.covers_all(&header.standing.vector)
         {
             self.is_new.set(true);
-            self.env.mode.set_lacks_keys(true);
+            self.env.mode.set_fetching(true);
         }
     }
 
-    /// Returns whether streamed writes must be ignored. The version vector of a syncing node stays empty until a scan is
-    /// complete, so that the node is still new if it restarts before that.
+    /// Returns whether streamed writes must be ignored. The version vector of a new node covers no other node until a scan
+    /// is complete, so that the node is still new if it restarts before that.
     pub fn awaits_first_scan(&self) -> bool {
-        self.env.mode.is_syncing()
-            && self.state().is_ok_and(|(_, replica)| replica.standing.vector.origins() == 0)
+        self.env.mode.is_fetching()
+            && self.state().is_ok_and(|(_, replica)| has_only_own_writes(&replica))
+    }
+
+    /// Publishes the nodes that this one should share a store with, but does not.
+    pub fn publish_join_failures(&self, failures: Vec<JoinFailure>) {
+        let Ok((_, replica)) = self.state() else { return };
+        // Two empty nodes complete each other's sync, although a third may have the data.
+        let is_new = self.is_new.get() || replica.standing == Default::default();
+        self.env.mode.set_join_failures(failures, is_new && !replica.is_apart);
     }
 
     /// Completes the initial sync and enables writes if the target has been reached.
@@ -65,7 +74,7 @@ impl Core {
             return;
         }
         if self.other_names(replica).next().is_none() {
-            self.env.mode.set_lacks_keys(false);
+            self.env.mode.set_fetching(false);
         }
         {
             let peers = self.peers.borrow();
@@ -80,10 +89,16 @@ impl Core {
             log::info!("initial sync finished; accepting writes");
             *target = None;
             self.is_new.set(false);
-            self.env.mode.set_lacks_keys(false);
+            self.env.mode.set_fetching(false);
             self.env.mode.set_normal();
         }
     }
+}
+
+/// Returns whether all writes of the node come from its own directory, whose creation time is part of their origins.
+fn has_only_own_writes(replica: &Replica) -> bool {
+    let is_own = |origin: Origin| origin.joined_ms() == replica.origin.joined_ms();
+    replica.before.is_none() && replica.standing.vector.beyond(&Vector::default()).all(is_own)
 }
 
 #[cfg(test)]
@@ -91,7 +106,7 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
-    use crate::eventual::{Origin, SyncState};
+    use crate::eventual::SyncState;
 
     /// Records a member that has one origin's writes up to `revision`.
     fn note(peers: &mut Peers, name: &str, revision: u64) {

@@ -123,6 +123,9 @@ fn run_node(args: &Args) -> Result<ExitCode, String> {
         let yaml = file.to_yaml() + &users.unwrap_or_default() + &environment::describe(&config);
         return Ok(serve::print_checked(&config, &yaml));
     }
+    if environment.node_id.as_ref() == Some(&file.node_id) {
+        directory::claim_name(&file);
+    }
     if config.log_level == "info" {
         config.log_level = INFO_FILTER.into();
     }

@@ -2,7 +2,7 @@
 
 use config::ValueKind;
 
-use super::{KvsConfig, node_id, seeds};
+use super::{KEYS, KvsConfig, node_id, seeds};
 use crate::config::error::{ConfigError, ConfigErrors};
 use crate::config::{Cli, Config, files, paths, settings, variables};
 use crate::text;
@@ -96,9 +96,20 @@ impl Environment {
             );
         }
         for (name, key, text) in variables::settings(files::variables()) {
-            // An unknown key is passed on, and reported there.
+            if effect_of(&key).is_none()
+                && is_set(&text)
+                && let Some((key, good)) = KEYS.into_iter().find(|(it, _)| *it == key)
+            {
+                let (origin, problem) = (
+                    format!("environment variable {name}"),
+                    "can be set only in the configuration file".into(),
+                );
+                errors.push(ConfigError::BadValue { key, origin, problem, good });
+            }
+            // Any other unknown key is passed on, and reported there.
             let effect = effect_of(&key).unwrap_or(Effect::Applies);
             match effect {
+                _ if !is_set(&text) && key == "users_file" => environment.warnings.push(format!("{name} is empty: unless the configuration file sets users_file, this node has no users")),
                 _ if !is_set(&text) => {}
                 Effect::Applies => {}
                 Effect::OverridesFile => errors.extend(environment.set(&name, &key, &text).err()),
@@ -148,6 +159,12 @@ impl Environment {
         };
         let mut config = Config::load_with(&cli, self.applied.clone())?;
         config.warnings.extend(self.warnings.iter().cloned());
+        if config.serves_only_bare() {
+            config.warnings.push(
+                "CONURE_BARE_HTTP_ADDR takes over the node's port, so peers cannot reach it there"
+                    .into(),
+            );
+        }
         Ok(config)
     }
 }

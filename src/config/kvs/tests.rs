@@ -50,6 +50,7 @@ fn errors_include_remedy() {
         ("My first node\nport: 1", "line 1 has no key: remove it, or comment it out with #"),
         ("port:\t1\nseed_nodes:\n\t- a:1", "line 3"),
         ("node_id: 007", "is 7 without quotes"),
+        ("users_file:", "the path of a users file"),
         ("node_id: ..", "not a valid directory name"),
         ("gossip_interval_min: 9\ngossip_interval_max: 5", "is 5s; expected seconds from 1"),
         ("http_hosts: [a.example]", "use the environment variable CONURE_HTTP_HOSTS"),

@@ -297,7 +297,7 @@ async fn admit(
     let authorized = access_control::authenticate(credentials, required, call.frontend()).await;
     authorized.map_err(|refusal| error::from_auth_failure(refusal, credential.as_deref()))?;
     endpoint.need().check(call.frontend()).map_err(|obstacle| match obstacle {
-        Obstacle::Syncing => Status::unavailable(obstacle.to_string()),
+        Obstacle::NotReady(_) => Status::unavailable(obstacle.to_string()),
         _ => Status::failed_precondition(obstacle.to_string()),
     })?;
     let needs_missing_leader = requires_leader(headers) && !call.state().has_leader;

@@ -52,7 +52,7 @@ pub fn of_operation(id: &str, store: Store) -> Option<Support> {
         "read" | "readKey" | "watch" => ALWAYS,
         "put" | "putKey" | "delete" | "deleteKey" => Support::Needs(Need::Write),
         "backup" | "pastKeys" => Support::Needs(Need::AllKeys),
-        "readyz" => Support::Needs(Need::Readiness),
+        "readyz" => Support::Needs(Need::Membership),
         "modify" | "modifyKey" => Support::Refused(Code::Refused, NO_MODIFICATIONS),
         "txn" | "leases" | "grantLease" | "lease" | "revokeLease" | "keepLeaseAlive" => {
             Support::Refused(Code::NotFound, NO_TXNS_OR_LEASES)
@@ -138,7 +138,7 @@ pub fn filter_headers(headers: &mut HeaderMap) {
 impl From<Obstacle> for Problem {
     fn from(obstacle: Obstacle) -> Problem {
         let code = match obstacle {
-            Obstacle::Syncing => Code::NotReady,
+            Obstacle::NotReady(_) => Code::NotReady,
             Obstacle::ReadOnly => Code::ReadOnly,
             Obstacle::Unsupported(_) => Code::NotFound,
         };

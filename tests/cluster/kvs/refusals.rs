@@ -82,6 +82,16 @@ async fn read_only_and_missing_consensus_hold_on_every_port() {
         .await
         .unwrap();
     assert!(stale.status() == 200 && !stale.headers().contains_key("x-conure-stale-ms"));
+
+    nodes
+        .request(
+            ETCD,
+            Method::POST,
+            "/v3/maintenance/alarm",
+            r#"{"action":"ACTIVATE","alarm":"NOSPACE"}"#,
+        )
+        .await;
+    assert_eq!(nodes.get(HTTP, "/cluster/health").await["problems"][0]["code"], "alarm");
 }
 
 #[tokio::test]
@@ -90,8 +100,24 @@ async fn cursor_is_valid_only_on_its_node() {
     for key in ["a", "b"] {
         nodes.put(2, key, &json!(1)).await;
     }
+    nodes.wait_for(2, "/kv?prefix=", |page| page["items"].is_array()).await;
     let page = nodes.get(2, "/kv?prefix=&limit=1").await;
     let next = format!("/kv?cursor={}", page["next"].as_str().unwrap());
     assert_eq!(nodes.request(2, Method::GET, &next, "").await.0, 200);
     nodes.wait_for(1, &next, |problem| problem["code"] == "bad_parameter").await;
+}
+
+#[tokio::test]
+async fn empty_nodes_export_nothing_until_they_have_reached_all_seeds() {
+    let mut nodes = KvsNodes::new(3);
+    nodes.configure(1, 0, "");
+    for id in [2, 3] {
+        nodes.configure(id, 3, "");
+        nodes.start(id);
+    }
+    nodes.wait_for(2, "/health", |health| health["mode"] == "normal").await;
+    assert_refused(&nodes, "a seed", &[(2, "GET /backup", ""), (2, "GET /kv?prefix=", "")]).await;
+    assert_eq!(nodes.get(2, "/cluster/health").await["verdict"], "degraded");
+    nodes.start(1);
+    nodes.wait_for(2, "/kv?prefix=", |page| page["items"] == json!([])).await;
 }

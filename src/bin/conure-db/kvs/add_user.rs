@@ -171,7 +171,8 @@ fn without(mut rules: Access, name: &str) -> Access {
 
 /// Returns the text with this entry in place of the user's, or at the start of the section `users`.
 fn with_entry(text: &str, name: &str, fields: &[String]) -> String {
-    let mut lines: Vec<String> = text.lines().map(String::from).collect();
+    let mut lines: Vec<String> =
+        text.replace("\r\n", "\n").replace('\r', "\n").lines().map(String::from).collect();
     let section =
         lines.iter().position(|line| starts_entry(line, 0, "users")).unwrap_or_else(|| {
             lines.push("users:".into());

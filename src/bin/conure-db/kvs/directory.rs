@@ -1,7 +1,7 @@
 //! Finds the directory of a KVS node, so that a changed host name or a variable does not make it start empty.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use conuredb::config::kvs::KvsConfig;
 use conuredb::config::kvs::environment::Environment;
@@ -30,7 +30,13 @@ pub fn locate(
     for (data_dir, node_id) in [(&None, &None), (data_dir, &None), (&None, node_id)] {
         let (existing, _) = with_overrides(data_dir, node_id)?;
         let from = existing.node_dir();
-        if !holds_node(&from) || fs::canonicalize(&from).ok() == fs::canonicalize(&to).ok() {
+        let is_other_node = environment.node_id.is_some()
+            && existing.node_id != wanted.node_id
+            && name_marker(&existing).exists();
+        if is_other_node
+            || !holds_node(&from)
+            || fs::canonicalize(&from).ok() == fs::canonicalize(&to).ok()
+        {
             continue;
         }
         if holds_node(&to) {
@@ -47,6 +53,17 @@ pub fn locate(
     Ok((wanted, warnings))
 }
 
+/// Records that `CONURE_NODE_ID` names this node, so that a process with another name does not take it for its own.
+pub fn claim_name(config: &KvsConfig) {
+    // If the directory is unusable, the start fails next and says why.
+    let _ = fs::create_dir_all(&config.data_dir).and_then(|()| fs::write(name_marker(config), ""));
+}
+
+/// Returns the path of the record, which no node can have as its name.
+fn name_marker(config: &KvsConfig) -> PathBuf {
+    Path::new(&config.data_dir).join(format!(".named@{}", config.node_id))
+}
+
 fn explain(existing: &KvsConfig, wanted: &KvsConfig) -> Vec<String> {
     let (name, directory) = (&existing.node_id, existing.node_dir().display().to_string());
     let mut warnings = Vec::new();
@@ -60,7 +77,7 @@ fn explain(existing: &KvsConfig, wanted: &KvsConfig) -> Vec<String> {
     if *name != wanted.node_id {
         warnings.push(format!(
             "continuing as {name} and not as {}, because {directory} holds that node. Set CONURE_NODE_ID={name}; or, for \
-             a new node, set node_id in the configuration file",
+             a new node, put its name in the configuration file as node_id",
             wanted.node_id
         ));
     }

@@ -91,6 +91,11 @@ fn health_shows_another_member_that_lacks_keys_or_has_a_wrong_clock() {
             .await
             .unwrap()
             .unwrap();
+        put(&world, "n2", "own").await;
+        sleep(Duration::from_secs(3)).await;
+        world.crash("n2");
+        world.start_replica("n2", options("n2", &[], LONG_EVICTION_TIMEOUT)).await;
+        sleep(Duration::from_secs(2)).await;
         assert_eq!(problems(&world, "n1").await, ["member_not_ready n2"]);
         world.clock("n2").unwrap().jump(5_000);
         sleep(MINUTE).await;
