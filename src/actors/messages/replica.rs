@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -58,11 +59,11 @@ pub struct Mode {
     /// Whether it has left since it started. A restart shows that the operator wants it as a store of its own.
     has_just_left: AtomicBool,
     /// Each write of a client holds this lock shared. A leaving node takes it exclusively.
-    pub(crate) write_gate: Arc<RwLock<()>>,
+    pub(crate) write_gate: AssertUnwindSafe<Arc<RwLock<()>>>,
     pub(crate) join_failures: ArcSwap<Vec<JoinFailure>>,
     pub(crate) users_file: ArcSwap<UsersFileStatus>,
     /// It travels here, because the fields of [`Replicas`] are released and cannot change.
-    pub(crate) survey: OnceLock<Recipient<SurveyReplicas>>,
+    pub(crate) survey: AssertUnwindSafe<OnceLock<Recipient<SurveyReplicas>>>,
     pub(crate) is_disk_full: Arc<AtomicBool>,
     pub(crate) observed: ArcSwap<ObservedReplicas>,
 }
