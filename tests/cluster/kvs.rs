@@ -210,7 +210,7 @@ async fn missed_deletions_are_repaired_by_anti_entropy() {
     nodes.wait_for(2, "/kv/since", |value| *value == true).await;
     nodes.wait_until_equal(&[1, 2]).await;
     for id in 1..=2 {
-        assert_eq!(nodes.get(id, "/kv?prefix=gone/").await["items"], json!([]), "at node {id}");
+        nodes.wait_for(id, "/kv?prefix=gone/", |page| page["items"] == json!([])).await;
     }
 }
 

@@ -108,6 +108,9 @@ impl Core {
                 }
                 Ok(()) => {
                     self.note_caught_up();
+                    if let Ok((_, replica)) = self.state() {
+                        self.finish_sync_if_done(&replica, &mut target);
+                    }
                     let (count, elapsed) = (current_scan.count, started.elapsed());
                     log::info!(
                         "anti-entropy scan of {} finished: fetched {count} versions",

@@ -110,6 +110,7 @@ impl Core {
             merged = self.new_store_id().into();
         }
         if replica.is_apart {
+            self.handed_over.take();
             self.commit_step(Step::SetApart { is_apart: false, members: replica.members.clone() })
                 .await?;
         } else if merged == ours || is_same_store && state.level() < STORE_ID_LEVEL {

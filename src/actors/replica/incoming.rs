@@ -161,7 +161,14 @@ impl Core {
         }
         let is_member = self.process_header(&header, from).await.map_err(not_ready)?;
         let body = if envelope.is_for(&self.options.name) { body } else { SyncRequestBody::Hello };
-        if is_member && matches!(body, SyncRequestBody::Leave | SyncRequestBody::ForcedLeave) {
+        if matches!(body, SyncRequestBody::Leave | SyncRequestBody::ForcedLeave) {
+            // The sender takes any reply for a confirmation.
+            if !is_member {
+                return Err(not_ready(format!(
+                    "this node no longer shares a store with {}",
+                    header.from
+                )));
+            }
             self.leave(body == SyncRequestBody::ForcedLeave).await?;
         }
         let (name, result) = (header.from.clone(), self.execute(header, body, is_member));

@@ -183,7 +183,7 @@ impl Core {
             Err(CallError::TooOld) => self.send_request(member, SyncRequestBody::Leave).await,
             reply => reply,
         };
-        // A node that has left lists only itself.
+        // A node that has left lists only itself. Releases before 0.6 also reply if they have ignored the request.
         let detail = match reply.map(|reply| reply.head.members) {
             Ok(Some(members)) if members.present().count() == 1 => return Ok(()),
             Ok(_) => format!("{name} has not confirmed its leave; try again"),

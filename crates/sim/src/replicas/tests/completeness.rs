@@ -102,3 +102,34 @@ fn health_shows_another_member_that_lacks_keys_or_has_a_wrong_clock() {
         assert_eq!(problems(&world, "n1").await, ["clock_skew n1", "clock_skew n2"]);
     });
 }
+
+#[test]
+fn leaving_node_does_not_report_the_leave_of_the_last_member() {
+    for seed in 0..12 {
+        World::run(seed, async |world| {
+            start_both(&world, LONG_EVICTION_TIMEOUT).await;
+            put(&world, "n1", "k").await;
+            sleep(CONVERGENCE_TIMEOUT).await;
+            let results = join_all(["n2", "n1"].map(|name| leave(&world, "n2", name))).await;
+            assert!(results.iter().any(Result::is_err), "seed {seed}");
+        });
+    }
+}
+
+#[test]
+fn earlier_handover_does_not_count_after_a_rejoin() {
+    World::run(1, async |world| {
+        start_both(&world, LONG_EVICTION_TIMEOUT).await;
+        put(&world, "n1", "k").await;
+        leave(&world, "n1", "n1").await.unwrap();
+        replicas(&world, "n2")
+            .add
+            .send(AddReplica { address: format!("n1:{PORT}") })
+            .await
+            .unwrap()
+            .unwrap();
+        sleep(CONVERGENCE_TIMEOUT).await;
+        leave(&world, "n2", "n2").await.unwrap();
+        assert!(leave(&world, "n1", "n1").await.unwrap_err().contains("only member"));
+    });
+}
