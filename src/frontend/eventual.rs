@@ -18,7 +18,7 @@ const MISSES_SEED: &str = "this node is new, and a seed that it has not reached 
     node, or see `conuresh doctor`";
 const HAS_LEFT: &str = "this node has left its store; use another node";
 
-/// What a request needs in order to keep its promise.
+/// The precondition for serving a request with its documented guarantees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Need {
     /// The node's own state, whatever that is.

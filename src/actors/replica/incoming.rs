@@ -162,7 +162,7 @@ impl Core {
         let is_member = self.process_header(&header, from).await.map_err(not_ready)?;
         let body = if envelope.is_for(&self.options.name) { body } else { SyncRequestBody::Hello };
         if matches!(body, SyncRequestBody::Leave | SyncRequestBody::ForcedLeave) {
-            // The sender takes any reply for a confirmation.
+            // If this node is the last member, its normal reply would look like that of a node that has left.
             if !is_member {
                 return Err(not_ready(format!(
                     "this node no longer shares a store with {}",

@@ -2,7 +2,7 @@
 //!
 //! | At its first start on an address, the predecessor | The node |
 //! |---|---|
-//! | is unreachable or has no quorum | is confirmed for good, and serves |
+//! | is unreachable or has no quorum | records the recovery as final, and serves |
 //! | has a quorum | is a rehearsal: it serves, replaces nothing, and keeps out of the predecessor's backup |
 //! | has a quorum, and a member at this node's address | refuses requests, because they are meant for that cluster |
 //!
