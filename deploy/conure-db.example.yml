@@ -143,7 +143,8 @@ limits:
   # Maximum number of reads in flight. Further reads get 429.
   #max_inflight_reads: 4096
 
-  # Maximum number of open HTTP connections, if the open file limit allows it. Further clients wait.
+  # Maximum number of open connections of each API, if the open file limit allows it. Further clients wait. Unless it is
+  # set, it grows with the memory.
   #max_connections: 10000
 
   # Maximum size of the request line and headers, 16KiB to 128KiB. Larger requests get 431.
@@ -163,6 +164,7 @@ limits:
   #max_txn_bytes: 4MiB
 
   # Maximum number of open watches. Further watches get 429.
+  # Unless it is set, it grows with the memory.
   #max_watchers: 65536
 
 # ── Timeouts ────────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -8,7 +8,7 @@
 //! route, never its path. The only exception is peer names, which an operator chooses and which are cleared when the
 //! membership changes.
 //!
-//! This module reads no clock and no file. Callers measure durations with tokio's clock, so a simulated node measures
+//! This module reads no file. All durations are measured with tokio's clock, so a simulated node measures
 //! simulated time, and process statistics come from the sampler set with [`Metrics::sample_by`].
 //!
 //! The format is OpenMetrics 1.0 ([`CONTENT_TYPE`]), which `format` converts on request. Following its naming rules,
@@ -21,6 +21,7 @@ mod format;
 mod grpc;
 mod http;
 mod kinds;
+mod limits;
 mod peers;
 mod process;
 mod traffic;
@@ -37,6 +38,8 @@ pub(crate) use self::format::Format;
 pub(crate) use self::grpc::{GrpcCall, GrpcMetrics, MethodKind};
 use self::http::HttpMetrics;
 pub use self::kinds::InFlight;
+use self::limits::LimitEvents;
+pub(crate) use self::limits::{Limit, ReachedLimit};
 pub use self::peers::Peers;
 use self::process::ProcessMetrics;
 pub use self::process::Sample;
@@ -61,6 +64,7 @@ macro_rules! metrics {
             process: ProcessMetrics,
             sampler: OnceLock<Sampler>,
             http: HttpMetrics,
+            limit_events: LimitEvents,
             pub peers: Peers,
             pub(crate) traffic: Traffic,
             /// The terms in which a leader became known.
@@ -77,6 +81,7 @@ macro_rules! metrics {
                 add.register("build", "Build information, by version", Info::new([("version", version)]));
                 Metrics {
                     http: HttpMetrics::new(add),
+                    limit_events: LimitEvents::default(),
                     peers: Peers::new(add),
                     traffic: Traffic::default(),
                     leaders_seen: kinds::Counter::default(),

@@ -223,7 +223,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} is rejecting requests: the {{ $labels.limit }} limit is reached"
-          description: "Clients get 429. Spread them over the nodes, or raise the limit."
+          description: "Clients are refused or wait. `conuresh doctor` names the setting and the remedy."
 
       - alert: ConureWatchersCut
         expr: increase(conuredb_watchers_cut_total[15m]) > 10

@@ -54,7 +54,7 @@ use self::position::Position;
 use super::messages::internal::Close;
 use super::messages::{RequestError, Watch, Watching};
 use super::raft::context::DAMAGED;
-use crate::metrics::Metrics;
+use crate::metrics::{Limit, Metrics};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::kv::{HistoryError, KvReader, KvSnapshot};
 use crate::types::{KeyRange, Revision};
@@ -175,7 +175,7 @@ impl WatchActor {
             let missed = u64::from(planted(PlantedBug::WatchMissesBatchBoundary));
             match self.fanout.deliver(state, position + 1 + missed) {
                 Ok(stats) => {
-                    self.metrics.watchers_cut.inc_by(stats.disconnected);
+                    report_disconnected(&self.metrics, stats.disconnected);
                     deliveries = stats.deliveries;
                 }
                 // An installed snapshot moved the node far ahead, or the backlog reached its limit. Each watcher learns
@@ -230,7 +230,7 @@ impl WatchActor {
         }
         ctx.run_later(STALL_TIMEOUT / 4, |actor, ctx| {
             actor.is_stall_check_scheduled = false;
-            actor.metrics.watchers_cut.inc_by(actor.fanout.disconnect_stalled());
+            report_disconnected(&actor.metrics, actor.fanout.disconnect_stalled());
             actor.release_pinned_states();
             actor.schedule_stall_check(ctx);
         });
@@ -240,6 +240,14 @@ impl WatchActor {
         self.watchers.values().for_each(|watcher| watcher.mailbox.end(reason.clone()));
         self.fanout.end_all(&reason);
         self.release_pinned_states();
+    }
+}
+
+/// Reports watchers that were disconnected because they did not consume their events.
+fn report_disconnected(metrics: &Metrics, count: u64) {
+    if count > 0 {
+        metrics.watchers_cut.inc_by(count);
+        metrics.limit_reached(Limit::WatchQueue);
     }
 }
 

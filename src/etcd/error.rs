@@ -1,10 +1,14 @@
 //! The errors of the etcd API. Clients compare code and text byte for byte, so etcd's texts are reproduced without
 //! additions.
 
+use std::error::Error;
+use std::sync::Arc;
+
 use tonic::{Code, Status};
 
 use crate::actors::messages::{NotKept, RequestError};
 use crate::frontend::refusal::Refusal;
+use crate::metrics::{Limit, Metrics};
 use crate::types::{AccessRefusal, Outcome, PartRefusal};
 
 /// The errors for which etcd defines a text.
@@ -156,14 +160,33 @@ pub fn failed_precondition(message: impl std::fmt::Display) -> Status {
 
 /// Reports a response that exceeds `max_bytes`. Repeating the request cannot help.
 pub fn response_too_large(max_bytes: usize) -> Status {
-    prefixed_status(
+    let status = prefixed_status(
         Code::ResourceExhausted,
         format_args!(
             "the response is too large: this node sends at most {} MiB (2 GiB, or a quarter of its memory); \
              request fewer keys at a time",
             max_bytes >> 20
         ),
-    )
+    );
+    caused_by(Limit::ResponseSize, status)
+}
+
+/// Reports a gRPC message that exceeds the limit.
+pub fn message_too_large(text: String) -> Status {
+    caused_by(Limit::RequestSize, Status::resource_exhausted(text))
+}
+
+/// Marks an error for [`report_limit`].
+pub fn caused_by(limit: Limit, mut status: Status) -> Status {
+    status.set_source(Arc::new(limit));
+    status
+}
+
+/// Reports the limit that caused the final error of a call, if one did.
+pub fn report_limit(status: &Status, metrics: &Metrics) {
+    if let Some(limit) = status.source().and_then(|source| source.downcast_ref()) {
+        metrics.limit_reached(*limit);
+    }
 }
 
 /// Converts an error that occurred while building the response to a write that was already applied. The returned status
@@ -182,7 +205,12 @@ pub fn from_error_after_write(error: &Status) -> Status {
 impl From<EtcdError> for Status {
     fn from(error: EtcdError) -> Status {
         let (code, text) = error.code_and_text();
-        prefixed_status(code, text)
+        let status = prefixed_status(code, text);
+        match error {
+            EtcdError::TooLarge => caused_by(Limit::RequestSize, status),
+            EtcdError::TooManyOps => caused_by(Limit::TxnOps, status),
+            _ => status,
+        }
     }
 }
 

@@ -64,9 +64,9 @@ pub use cluster::members::VERSION;
 pub use policy::{Policy, PortPolicy};
 pub use transport::server::Server;
 
-/// The maximum number of concurrent calls, including queued ones. Clients open a thousand at once and expect them to be
-/// queued; etcd refuses beyond 5,000.
-const MAX_CALLS: usize = 8_192;
+/// The concurrent calls, including queued ones, that are allowed beyond one for each permitted connection. Clients open a
+/// thousand at once and expect them to be queued; etcd refuses beyond 5,000 writes.
+const EXTRA_CALLS: usize = 8_192;
 
 /// The options of the etcd API, in addition to those shared with the other protocols.
 #[derive(Debug, Clone)]
@@ -86,6 +86,7 @@ pub struct Etcd {
     options: EtcdOptions,
     policy: Policy,
     call_permits: Semaphore,
+    waiter_permits: Semaphore,
     page_counts: PageCounts,
     grpc_metrics: GrpcMetrics,
     acknowledged_revision: AcknowledgedRevision,
@@ -104,14 +105,19 @@ impl Etcd {
             (TlsAcceptor::from(Arc::new(config)), verifier)
         });
         let [closing, is_leaderless] = [(); 2].map(|()| sync::watch::Sender::new(false));
-        let (call_permits, page_counts) = (Semaphore::new(MAX_CALLS), PageCounts::default());
+        let permits = |count: usize| {
+            Semaphore::new(count.saturating_add(EXTRA_CALLS).min(Semaphore::MAX_PERMITS))
+        };
+        let call_permits = permits(options.max_connections);
+        let waiter_permits = permits(frontend.options.limits.max_watchers);
         let acknowledged = AcknowledgedRevision::default();
         Etcd {
             frontend,
             options,
             policy: Policy::default(),
             call_permits,
-            page_counts,
+            waiter_permits,
+            page_counts: PageCounts::default(),
             grpc_metrics: GrpcMetrics::new(rpc::endpoint::grpc_methods()),
             acknowledged_revision: acknowledged,
             closing,

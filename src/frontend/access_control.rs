@@ -30,6 +30,7 @@ use std::sync::Arc;
 use super::refusal::Refusal;
 use super::{Frontend, trace};
 use crate::actors::messages::{ReadView, RequestError};
+use crate::metrics::Limit;
 use crate::types::{
     Access, AccessChange, AuthorizedOperation, Caller, KeyRange, Operation, RequestId, TxnPart,
 };
@@ -144,7 +145,7 @@ fn check_rate(permissions: &Permissions, state: &Frontend) -> Result<(), Refusal
     if state.rate_limiter.admit(user, rate) {
         return Ok(());
     }
-    state.metrics.observe_rejected("rate");
+    state.metrics.limit_reached(Limit::Rate);
     let how = if state.has_users_file { "in the users file" } else { "with `user rate`" };
     Err(Refusal::Overloaded(format!(
         "user {user} exceeded the rate limit of {rate} requests per second per node; try again later, or ask \

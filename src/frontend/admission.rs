@@ -25,7 +25,7 @@ use super::options::Options;
 use super::refusal::Refusal;
 use super::responses::{Reservation, ResponseBudget};
 use crate::codec::MAX_ENCODED_BYTES;
-use crate::metrics::Metrics;
+use crate::metrics::{Limit, Metrics};
 
 /// Bodies up to this size are not charged to the byte budget, so most requests never touch the shared counter.
 pub const UNCOUNTED_BYTES: usize = 16 * 1024;
@@ -84,50 +84,50 @@ impl Admission {
     }
 
     pub fn write(&self) -> Result<Permit, Refusal> {
-        self.permit(&self.writes, "writes")
+        self.permit(&self.writes, Limit::Writes)
     }
 
     pub fn read(&self) -> Result<Permit, Refusal> {
-        self.permit(&self.reads, "reads")
+        self.permit(&self.reads, Limit::Reads)
     }
 
     /// Waits in FIFO order for a write permit, at most until `deadline`. The caller must limit the number of waiters.
     pub async fn queue_write(&self, deadline: Instant) -> Result<Permit, Refusal> {
-        self.queue(&self.writes, "writes", deadline).await
+        self.queue(&self.writes, Limit::Writes, deadline).await
     }
 
     /// Waits in FIFO order for a read permit, at most until `deadline`.
     pub async fn queue_read(&self, deadline: Instant) -> Result<Permit, Refusal> {
-        self.queue(&self.reads, "reads", deadline).await
+        self.queue(&self.reads, Limit::Reads, deadline).await
     }
 
     /// Waits in FIFO order for a permit for an authentication read, at most until `deadline`.
     pub async fn queue_auth_read(&self, deadline: Instant) -> Result<Permit, Refusal> {
-        self.queue(&self.auth_reads, "sign_ins", deadline).await
+        self.queue(&self.auth_reads, Limit::Logins, deadline).await
     }
 
     pub fn admin(&self) -> Result<Permit, Refusal> {
-        self.permit(&self.admin, "admin")
+        self.permit(&self.admin, Limit::Admin)
     }
 
     /// Acquires a permit for the lifetime of a watch.
     pub fn watcher(&self) -> Result<Permit, Refusal> {
-        self.permit(&self.watchers, "watchers")
+        self.permit(&self.watchers, Limit::Watchers)
     }
 
     /// Acquires a permit for the duration of a backup transfer.
     pub fn backup(&self) -> Result<Permit, Refusal> {
-        self.permit(&self.backups, "backups")
+        self.permit(&self.backups, Limit::Backups)
     }
 
-    fn permit(&self, semaphore: &Arc<Semaphore>, limit: &'static str) -> Result<Permit, Refusal> {
+    fn permit(&self, semaphore: &Arc<Semaphore>, limit: Limit) -> Result<Permit, Refusal> {
         semaphore.clone().try_acquire_owned().map_err(|_| self.overloaded(limit))
     }
 
     async fn queue(
         &self,
         semaphore: &Arc<Semaphore>,
-        limit: &'static str,
+        limit: Limit,
         deadline: Instant,
     ) -> Result<Permit, Refusal> {
         // Released permits go to waiters first, so this fast path cannot jump the queue.
@@ -140,10 +140,11 @@ impl Admission {
         }
     }
 
-    fn overloaded(&self, limit: &'static str) -> Refusal {
-        self.metrics.observe_rejected(limit);
+    fn overloaded(&self, limit: Limit) -> Refusal {
+        self.metrics.limit_reached(limit);
         Refusal::Overloaded(format!(
-            "this node has reached its limit on concurrent requests ({limit}); try again later"
+            "this node has reached its limit on concurrent requests ({}); try again later",
+            limit.label()
         ))
     }
 
@@ -206,7 +207,7 @@ impl MemoryHold {
         if self.try_grow(len_bytes) {
             return Ok(());
         }
-        self.metrics.observe_rejected("body_bytes");
+        self.metrics.limit_reached(Limit::BodyBytes);
         let detail = "this node has reached its memory limit for request and response bodies; try again later";
         Err(Refusal::Overloaded(detail.to_owned()))
     }

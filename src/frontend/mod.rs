@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `options` | limits, timeouts and names from the node's settings |
 //! | `admission` | admission control: limits on requests and bytes in flight |
+//! | `connections` | the limits on connections, and their shared budget of file descriptors |
 //! | `responses` | the memory budget for responses that wait instead of being refused |
 //! | `json_shape` | measuring JSON before it is parsed |
 //! | `access_control` | all authentication and authorization |
@@ -22,6 +23,7 @@
 pub(crate) mod access_control;
 pub(crate) mod access_log;
 pub(crate) mod admission;
+pub(crate) mod connections;
 pub(crate) mod eventual;
 pub(crate) mod host;
 pub(crate) mod json_shape;
@@ -53,6 +55,7 @@ use access_control::rates::RateLimiter;
 use access_control::tokens::SigningKeys;
 use access_log::LineLimiter;
 use admission::Admission;
+use connections::DescriptorBudget;
 use options::Options;
 use reads::{ReadDelay, Reads};
 use trace::RequestIds;
@@ -63,6 +66,7 @@ pub struct Frontend {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) options: Options,
     pub(crate) admission: Admission,
+    descriptors: DescriptorBudget,
     pub(crate) reads: Reads,
     pub(crate) request_ids: RequestIds,
     pub(crate) slow_log_limiter: LineLimiter,
@@ -93,6 +97,7 @@ impl Frontend {
             has_users_file: false,
             has_caught_up: AtomicBool::new(false),
             admission: Admission::new(&options, metrics.clone()),
+            descriptors: DescriptorBudget::new(usize::MAX, false),
             reads: Reads::new(options.timeouts.request, None),
             request_ids: RequestIds::new(options.request_id_base),
             slow_log_limiter: LineLimiter::default(),
@@ -109,6 +114,12 @@ impl Frontend {
     pub fn sharing_users_with(self, cluster: &Frontend) -> Frontend {
         let (security, rates) = (cluster.security.clone(), cluster.rate_limiter.clone());
         Frontend { security, rate_limiter: rates, cluster: Some(cluster.gateway.clone()), ..self }
+    }
+
+    /// Limits the client connections of all servers together to `descriptors`.
+    #[doc(hidden)]
+    pub fn with_descriptor_budget(self, descriptors: usize, serves_both_apis: bool) -> Frontend {
+        Frontend { descriptors: DescriptorBudget::new(descriptors, serves_both_apis), ..self }
     }
 
     /// Makes reads wait for a simulated disk instead of a thread.

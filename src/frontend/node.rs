@@ -25,7 +25,8 @@ use crate::actors::messages::{
     Status, TakeBackup, TakeEtcdFile, Watch, Watching, Write,
 };
 use crate::api::health::{ClusterHealth, HealthProblem, Severity};
-use crate::types::{Operation, Outcome, RequestId};
+use crate::metrics::Limit;
+use crate::types::{AccessRefusal, LeaseLimit, Operation, Outcome, RequestId};
 
 /// The extra time that the node gets to respond after a message's timeout.
 const RESPONSE_GRACE_PERIOD: Duration = Duration::from_secs(1);
@@ -115,6 +116,9 @@ pub async fn write(
         let (outcome, returned) =
             wait(state.gateway.write.send(message), timeout, held, outcome_unknown).await?;
         held = returned;
+        if let Some(limit) = exceeded_limit(&outcome) {
+            state.metrics.limit_reached(limit);
+        }
         if outcome != Outcome::Outdated {
             return Ok(outcome);
         }
@@ -134,6 +138,18 @@ pub async fn write(
                 return Err(RequestError::NotReady { reason });
             }
         }
+    }
+}
+
+/// Returns the limit because of which the state machine refused a write.
+fn exceeded_limit(outcome: &Outcome) -> Option<Limit> {
+    match outcome {
+        Outcome::LeaseLimit(LeaseLimit::Leases) => Some(Limit::Leases),
+        Outcome::LeaseLimit(LeaseLimit::Keys(_)) => Some(Limit::LeaseKeys),
+        Outcome::AccessRefused(
+            AccessRefusal::TooMany | AccessRefusal::TooManyRanges | AccessRefusal::TooLarge,
+        ) => Some(Limit::Accounts),
+        _ => None,
     }
 }
 

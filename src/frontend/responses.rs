@@ -17,7 +17,7 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::admission::{STEP_BYTES, UNCOUNTED_BYTES};
-use crate::metrics::Metrics;
+use crate::metrics::{Limit, Metrics};
 
 /// The pool for small responses is this many times smaller than the general one.
 const SMALL_POOL_DIVISOR: usize = 4;
@@ -109,6 +109,7 @@ impl Reservation {
         if self.try_grow(len_bytes) {
             return;
         }
+        self.budget.metrics.limit_reached(Limit::BodyBytes);
         let share = tokio::select! {
             biased;
             share = self.budget.acquire(Tier::Small, len_bytes) => share,

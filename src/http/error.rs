@@ -26,6 +26,7 @@ use super::protocol::reply::Reply;
 use crate::actors::messages::RequestError;
 use crate::api::problem::{self as api, Applied};
 use crate::frontend::refusal::Refusal;
+use crate::metrics::Limit;
 use crate::types::{KeyError, Revision};
 
 /// The `Retry-After` of a 429, 503 or 507. An election takes about this long, and a full disk is checked at this
@@ -74,6 +75,16 @@ impl Problem {
 
     pub fn is(&self, code: Code) -> bool {
         self.code == code
+    }
+
+    /// Returns the limit that the request's own size exceeds, if that is the problem.
+    pub fn exceeded_limit(&self) -> Option<Limit> {
+        match self.code {
+            Code::ValueTooLarge | Code::KeyTooLong => Some(Limit::RequestSize),
+            Code::HeadTooLarge => Some(Limit::HeaderSize),
+            Code::TooManyOps => Some(Limit::TxnOps),
+            _ => None,
+        }
     }
 
     pub fn is_retryable(&self) -> bool {

@@ -9,6 +9,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `contract` | the API as data: routes, parameters and responses; `/openapi.json` |
+//! | `listener` | sockets, workers and the connection limit |
 //! | `route` | routing, and the processing common to all requests |
 //! | `protocol` | request targets, headers, bodies with bounded memory, responses and CORS |
 //! | `node`, `replay` | reads and writes through the gateway; repeated writes with an `Idempotency-Key` |
@@ -45,6 +46,7 @@ mod error;
 mod kv;
 mod kvs;
 mod leases;
+mod listener;
 mod metastore;
 mod node;
 mod protocol;
@@ -55,37 +57,26 @@ mod txn;
 mod watch;
 mod wrong_port;
 
-use std::any::Any;
-use std::io;
-use std::net::TcpListener;
 use std::ops::Deref;
 use std::sync::Arc;
-use std::time::Duration;
 
-use actix_tls::accept::rustls_0_23::TlsStream;
-use actix_web::dev::Server;
 use actix_web::http::header::HeaderValue;
-use actix_web::rt::net::TcpStream;
-use actix_web::{App, HttpRequest, HttpServer, web};
+use actix_web::{HttpRequest, web};
 use bytes::Bytes;
 
 use super::frontend::access_control::ClientCertificate;
 use crate::actors::messages::relay::Relay;
 use crate::actors::messages::replica::ReplicaAdmin;
 use crate::actors::messages::{Backups, Gateway};
-use crate::frontend::tls::{self, ClientTls, ClientVerifier};
 use crate::frontend::{Frontend, access_control, access_log, admission, host, options, trace};
-use crate::metrics::{InFlight, Metrics};
-use crate::platform;
-use crate::threads;
+use crate::metrics::Metrics;
 use metastore::PendingJoins;
 use scan::pins::Pins;
 
+#[doc(hidden)]
+pub use listener::CONNECTIONS_PER_SLOT;
+pub use listener::{Socket, server};
 pub use options::{FollowerMode, Options as HttpOptions};
-
-/// The time for which an unread request body is drained after the response, so that the client can read the response. A
-/// client that is still sending after that sees a reset.
-const LINGER: Duration = Duration::from_secs(5);
 
 /// The state shared by all requests and workers of a server.
 pub struct State {
@@ -220,81 +211,4 @@ pub fn configure(state: web::Data<State>) -> impl Fn(&mut web::ServiceConfig) {
 /// Returns the client certificate of a request's connection.
 fn client_certificate(request: &HttpRequest) -> Option<Arc<ClientCertificate>> {
     request.conn_data::<Arc<ClientCertificate>>().cloned()
-}
-
-/// Returns the certificate that an HTTPS client has presented. The handshake has already verified it.
-fn peer_certificate(
-    stream: &dyn Any,
-    verifier: &Arc<ClientVerifier>,
-) -> Option<Arc<ClientCertificate>> {
-    let stream = stream.downcast_ref::<TlsStream<TcpStream>>()?;
-    tls::certificate_of(stream.get_ref().1.peer_certificates(), verifier)
-}
-
-/// A bound listening socket.
-pub struct Socket {
-    pub listener: TcpListener,
-    /// The TLS configuration, if the socket serves HTTPS.
-    pub tls: Option<ClientTls>,
-}
-
-/// Creates a server on these sockets.
-///
-/// The server runs in an actix system while the returned future is polled, and handles no signals. Stop it through its
-/// handle (`Server::handle`, then `stop(true)`): it stops accepting, closes idle connections, gives requests in flight
-/// `timeouts.shutdown` to finish, and exits. Those requests need the node, so stop the server before the node.
-pub fn server(state: State, sockets: Vec<Socket>, workers: usize) -> io::Result<Server> {
-    let options = state.options.clone();
-    let workers = workers_for_connection_limit(workers, options.limits.max_connections);
-    let state = web::Data::new(state);
-    let metrics = state.metrics.clone();
-    // Each worker builds its own application.
-    let app = move || {
-        threads::name(c"http");
-        App::new().configure(configure(state.clone()))
-    };
-    let verifier = sockets.iter().find_map(|socket| Some(socket.tls.as_ref()?.judge.clone()));
-    let wrong_port = wrong_port::Detector::default();
-    let mut server = HttpServer::new(app)
-        // The guard counts this connection in the metrics until the connection is dropped.
-        .on_connect(move |stream, extensions| {
-            extensions.insert(InFlight::new(&metrics.http_connections));
-            wrong_port.check(stream);
-            if let Some(certificate) =
-                verifier.as_ref().and_then(|verifier| peer_certificate(stream, verifier))
-            {
-                extensions.insert(certificate);
-            }
-        })
-        .workers(workers)
-        .max_connections((options.limits.max_connections / workers).max(1))
-        .client_request_timeout(options.timeouts.request)
-        .client_disconnect_timeout(LINGER)
-        // Treat a half-closed connection as closed. Only a write could distinguish a client that has disconnected from
-        // one that is still reading, so a disconnected watcher would otherwise hold its permit until the second
-        // heartbeat.
-        .h1_allow_half_closed(false)
-        .keep_alive(options.keep_alive)
-        .shutdown_timeout(options.timeouts.shutdown.as_secs().max(1))
-        .tcp_nodelay(true)
-        .tls_handshake_timeout(tls::HANDSHAKE_TIMEOUT)
-        .disable_signals();
-    for Socket { listener, tls } in sockets {
-        platform::set_stall_timeout(&listener, options.stall_timeout)?;
-        server = match tls {
-            Some(tls) => server.listen_rustls_0_23(listener, tls.config)?,
-            None => server.listen(listener)?,
-        };
-    }
-    Ok(server.run())
-}
-
-/// Returns the largest number of workers, up to `workers`, that can share the connection limit equally.
-///
-/// actix enforces one limit per worker, so the remainder of the division is lost. A worker count is accepted only if
-/// that remainder is at most one percent of the limit, or one connection.
-fn workers_for_connection_limit(workers: usize, max_connections: usize) -> usize {
-    let max_remainder = (max_connections / 100).max(1);
-    let mut counts = 1..=workers.min(max_connections);
-    counts.rfind(|count| max_connections % count <= max_remainder).unwrap_or(1)
 }

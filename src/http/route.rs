@@ -25,7 +25,8 @@ use super::protocol::headers::{REQUEST_ID, SERVED_BY};
 use super::protocol::target::{self, Params};
 use super::trace::RequestContext;
 use super::{
-    State, client_certificate, console, host, kv, kvs, leases, metastore, replay, scan, txn, watch,
+    State, client_certificate, console, host, kv, kvs, leases, listener, metastore, replay, scan,
+    txn, watch,
 };
 use crate::frontend::refusal::Refusal;
 use crate::frontend::trace;
@@ -43,7 +44,7 @@ pub async fn serve(
     let started = Instant::now();
     let client_request_id = request.headers().get(REQUEST_ID).and_then(|id| id.to_str().ok());
     let context = RequestContext::new(client_request_id, &state.request_ids);
-    let is_metastore = state.options.bare_addr == Some(request.app_config().local_addr());
+    let is_metastore = state.options.bare_addr == Some(listener::listen_address(&request));
     let matched = if is_metastore { None } else { contract::find(path) };
     let is_console = !is_metastore && matched.is_none() && console::is_requested(path, &request);
     let mut body = RequestBody::new(&request, payload);
@@ -124,6 +125,9 @@ pub async fn serve(
     let reply = match context.clone().scope(handling).await {
         Ok(reply) => reply,
         Err(problem) => {
+            if let Some(limit) = problem.exceeded_limit() {
+                state.metrics.limit_reached(limit);
+            }
             let refusal = async {
                 let problem = explain_forbidden(problem, required, &request, state);
                 if is_metastore {

@@ -2,7 +2,6 @@
 //!
 //! This port does not speak HTTP/2, so such a client cannot be sent an explanation; it only reports a timeout.
 
-use std::any::Any;
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -11,7 +10,7 @@ use actix_web::rt::net::TcpStream;
 /// The first bytes of an HTTP/2 connection.
 const PREFACE: [u8; 14] = *b"PRI * HTTP/2.0";
 
-/// Logs the first HTTP/2 connection of a server.
+/// Logs the first HTTP/2 connection of a socket.
 #[derive(Default)]
 pub struct Detector {
     has_logged: AtomicBool,
@@ -20,8 +19,7 @@ pub struct Detector {
 impl Detector {
     /// Checks whether a new connection starts with the HTTP/2 preface. It sees only the bytes that have already
     /// arrived, so it may miss a connection, but gRPC clients reconnect.
-    pub fn check(&self, stream: &dyn Any) {
-        let Some(stream) = stream.downcast_ref::<TcpStream>() else { return };
+    pub fn check(&self, stream: &TcpStream) {
         if self.has_logged.load(Ordering::Relaxed) || !starts_with_preface(stream) {
             return;
         }

@@ -8,6 +8,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
 
+use super::Limit;
 use super::kinds::{Counter, buckets};
 
 /// The labels of a completed request. All three come from fixed sets that clients cannot extend.
@@ -43,11 +44,6 @@ struct LimitLabels {
     limit: &'static str,
 }
 
-/// The limits whose rejections are counted. Their series exist from the start, so that their rate is 0 rather than
-/// absent.
-const LIMITS: [&str; 8] =
-    ["writes", "reads", "admin", "watchers", "backups", "sign_ins", "body_bytes", "rate"];
-
 pub struct HttpMetrics {
     requests: Family<RequestLabels, Counter>,
     seconds: Family<RouteLabels, Histogram, fn() -> Histogram>,
@@ -69,9 +65,10 @@ impl HttpMetrics {
             Unit::Seconds,
             http.seconds.clone(),
         );
-        let help = "Requests refused because a limit was reached, by limit";
+        let help = "Requests and connections that a limit refused or held up, by limit";
         registry.register("http_rejected", help, http.rejected.clone());
-        for limit in LIMITS {
+        // The series exist from the start, so that their rate is 0 rather than absent.
+        for limit in Limit::ALL.iter().map(|limit| limit.label()) {
             drop(http.rejected.get_or_create(&LimitLabels { limit }));
         }
         http

@@ -89,8 +89,9 @@ async fn connection_limit_is_not_rounded_down_to_a_multiple_of_the_workers() {
 #[cfg_attr(any(not(target_os = "linux"), feature = "portable"), ignore = "needs Linux")]
 async fn workers_and_connections_fit_within_the_open_file_limit() {
     let node = Node::start_with_fd_limit("node1", &["--workers=16"], 256).await;
-    // Four additional workers take 32 descriptors, the node reserves 80, and peers get a quarter of the rest.
-    for expected in ["allows only 6 workers", "allows only 108 connections"] {
+    // Four additional workers take 32 descriptors, the node reserves 80, and peers get a quarter of the rest. One is
+    // kept for a waiting connection.
+    for expected in ["allows only 6 workers", "allows only 107 connections"] {
         assert_eq!(node.log_lines(expected).len(), 1, "{}", node.log());
     }
     until("six workers", async || (thread_count(&node, "http") == 6).then_some(())).await;

@@ -179,8 +179,6 @@ async fn cross_origin_requests_are_refused() {
         ("origin", "http://evil.example.com"),
         ("origin", "null"),
         ("sec-fetch-site", "cross-site"),
-        // DNS rebinding: the page's own host name resolves to this node.
-        ("host", "evil.example.com"),
     ] {
         gateway.headers = vec![(name, value.to_owned())];
         let (status, text) = gateway.post_text("/v3/kv/put", put.to_string()).await;
@@ -194,6 +192,26 @@ async fn cross_origin_requests_are_refused() {
     assert_eq!(client.get("a").await, None, "nothing was written");
     gateway.headers = vec![("host", "localhost:2379".to_owned())];
     gateway.post_json("/v3/kv/put", put).await;
+}
+
+#[tokio::test]
+async fn programs_may_name_any_host_but_rebinding_pages_may_not() {
+    let node = start_node("node1", &[]).await;
+    let http = conure_harness::http().build().unwrap();
+    let url = |path| format!("http://{}{path}", node.etcd_addr().unwrap());
+    let put = || http.post(url("/v3/kv/put")).body(r#"{"key":"YQ=="}"#);
+    for (request, status) in [
+        (put(), 200),
+        (http.get(url("/version")), 200),
+        (http.get(url("/health")), 200),
+        (put().header("origin", "http://etcd.example.com"), 403),
+        (http.get(url("/v3/kv/range")), 403),
+        (http.get(url("/metrics")), 403),
+        (http.get(url("/cluster/health")), 403),
+    ] {
+        let response = request.header("host", "etcd.example.com").send().await.unwrap();
+        assert_eq!(response.status(), status, "{}", response.url());
+    }
 }
 
 #[tokio::test]

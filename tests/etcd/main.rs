@@ -52,6 +52,7 @@
 #![allow(clippy::disallowed_methods)] // these tests need real files, processes and sockets
 
 mod accounts;
+mod capacity;
 mod certificates;
 mod client;
 mod cold_data;

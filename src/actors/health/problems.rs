@@ -3,7 +3,7 @@
 use crate::actors::raft::report::{Leadership, Report};
 use crate::api::health::Severity::{Critical, Notice, Warning};
 use crate::api::health::{ClusterHealth, HealthProblem, MemberHealth, Severity, Verdict};
-use crate::metrics::{BackupState, BackupStatus};
+use crate::metrics::{BackupState, BackupStatus, ReachedLimit};
 use crate::types::AlarmKind;
 
 const HOUR_SECONDS: i64 = 3_600;
@@ -110,7 +110,7 @@ impl Problems {
         );
     }
 
-    /// Adds the problems of a member's disk and certificate. `if_full` is the severity of a full disk there.
+    /// Adds the problems of a member's limits, disk and certificate. `if_full` is the severity of a full disk there.
     pub fn add_of_member(&mut self, name: &str, report: &Report, if_full: Severity) {
         if let Some(backup) = &report.eventual_backup {
             self.add_of_backup(
@@ -120,6 +120,11 @@ impl Problems {
             );
         }
         let mut add = self.of(name);
+        for ReachedLimit { description, remedy, seconds_ago, is_blocking } in &report.reached_limits
+        {
+            let detail = format!("{name} reached its limit on {description} {seconds_ago} s ago");
+            add("limit_reached", if *is_blocking { Warning } else { Notice }, detail, remedy);
+        }
         if let Some(error) = &report.store_error {
             let remedy = if report.is_stalled { STORE_DISK_REMEDY } else { LOG_DISK_REMEDY };
             add(

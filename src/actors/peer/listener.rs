@@ -34,7 +34,7 @@ pub use super::refusals::REPEAT_AFTER;
 use super::refusals::Refusals;
 use super::versions::Versions;
 use crate::env::Random;
-use crate::metrics::{InFlight, Metrics};
+use crate::metrics::{InFlight, Limit, Metrics};
 use crate::types::NodeId;
 
 /// The maximum number of authenticated connections: four for each of 64 peers, since a peer opens one per lane (kind of
@@ -110,6 +110,7 @@ impl PeerServer {
             let was_full = std::mem::replace(&mut is_full, handshakes.len() >= MAX_HANDSHAKES);
             if is_full {
                 handshakes.pop_front();
+                self.metrics.limit_reached(Limit::PeerConnections);
             }
             if is_full && !was_full {
                 log::warn!(
@@ -175,8 +176,7 @@ impl PeerServer {
             }
         };
         let Ok(_permit) = permits.try_acquire_owned() else {
-            let reason = format!("the limit of {MAX_CONNECTIONS} connections is reached");
-            refusals.log(log::Level::Warn, &from, &reason);
+            self.metrics.limit_reached(Limit::PeerConnections);
             return;
         };
         if purpose != Purpose::Introduction {

@@ -19,7 +19,7 @@ use crate::actors::messages::diagnostics::StorageState;
 use crate::actors::messages::internal::ProbeDisk;
 use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::storage::ProbeStoreDisk;
-use crate::metrics::{BackupState, BackupStatus};
+use crate::metrics::{BackupState, BackupStatus, ReachedLimit};
 use crate::types::{AlarmKind, NodeId};
 
 /// The time within which a disk must complete an fsync, and a leader must apply what is committed.
@@ -76,6 +76,7 @@ pub(crate) struct Report {
     pub certificate_seconds: Option<i64>,
     /// The same until a renewal is overdue. Release 0.5 does not report it.
     pub renewal_seconds: Option<i64>,
+    pub reached_limits: Vec<ReachedLimit>,
 }
 
 /// The part of a report that only a leader knows, or that matters only there.
@@ -247,6 +248,7 @@ impl Context {
                 .get()
                 .and_then(|it| it.backup.load().as_deref().cloned()),
             certificate_seconds: seconds_until(self.metrics.tls_expires_seconds.get()),
+            reached_limits: self.metrics.reached_limits(),
             renewal_seconds: seconds_until(self.metrics.tls_renew_by_seconds.get()),
         }
     }

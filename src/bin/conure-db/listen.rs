@@ -10,10 +10,8 @@ use conuredb::etcd::{Etcd, EtcdOptions, Policy, PortPolicy, Server};
 use conuredb::frontend::Frontend;
 use conuredb::frontend::tls::ClientTls;
 use conuredb::http::Socket;
+use conuredb::os::net;
 use conuredb::os::tls::{NodeCertificates, Tls};
-use conuredb::os::{files, net};
-
-use crate::workers;
 
 /// The sockets on which a node serves clients.
 pub struct Listeners {
@@ -226,13 +224,6 @@ fn listen_for_etcd(config: &Config) -> Result<Option<TcpListener>, String> {
     }
 }
 
-/// Returns the connection limit of etcd's API: at most a quarter of the file descriptors available for clients. HTTP
-/// gets the rest.
-pub fn etcd_connections(config: &Config) -> usize {
-    let descriptor_share = workers::connections(config.workers, files::raise()) / 4;
-    config.etcd_addr.as_ref().map_or(0, |_| config.limits.max_connections.min(descriptor_share))
-}
-
 impl EtcdApi {
     pub fn serve(
         &self,
@@ -246,7 +237,7 @@ impl EtcdApi {
         let (addr, url) = (addrs.collect::<Vec<_>>().join(", "), &self.urls);
         let options = EtcdOptions {
             url: url.clone(),
-            max_connections: etcd_connections(config),
+            max_connections: config.limits.max_connections,
             peers_have_tls: self.peers_have_tls,
             // Clients expect the waits that follow from etcd's default of one second.
             election_timeout: Duration::from_secs(1)

@@ -34,6 +34,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod backup;
+mod capacity;
 mod cert;
 mod check;
 mod demo;

@@ -21,7 +21,7 @@ use conuredb::metrics::Metrics;
 use conuredb::os::replica_transport::HttpTransport;
 use conuredb::os::seeds::HttpSeeds;
 use conuredb::os::tls::Tls;
-use conuredb::os::{OsClock, OsRandom, process};
+use conuredb::os::{OsClock, OsRandom, files, process};
 use conuredb::storage::disk::Disk;
 use conuredb::storage::encryption::Rekey;
 use conuredb::{http, threads};
@@ -36,7 +36,7 @@ use crate::eventual::{
 use crate::listen::Listeners;
 use crate::options::{apply_size_limits, http_options, node_options};
 use crate::preparation::ReplayProbes;
-use crate::{preparation, replica_restore};
+use crate::{preparation, replica_restore, workers};
 
 /// The resources of a node on this machine, and its handler for fatal errors.
 pub struct NodeSetup {
@@ -168,7 +168,10 @@ impl RunningNode {
             node.report_on_eventual_store(&companion.node);
             companion.node.start_health_checks();
         }
-        let mut frontend = Frontend::new(node.gateway(), metrics.clone(), options.clone());
+        let serves_both_apis = setup.listeners.etcd.is_some() && !setup.listeners.http.is_empty();
+        let descriptors = workers::connections(config.workers, files::raise());
+        let mut frontend = Frontend::new(node.gateway(), metrics.clone(), options.clone())
+            .with_descriptor_budget(descriptors, serves_both_apis);
         users_file.map(|file| file.install(&mut frontend)).transpose()?;
         let frontend = Arc::new(frontend);
         let etcd = setup.listeners.etcd.map(|(sockets, api)| {

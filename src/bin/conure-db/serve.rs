@@ -12,7 +12,7 @@ use conuredb::config::{Cli, Config};
 use conuredb::logs::LogSwitch;
 use conuredb::os::net::TcpNetwork;
 use conuredb::os::tls::{Tls, TlsNetwork};
-use conuredb::os::{files, heap, log_output};
+use conuredb::os::{files, heap, log_output, process};
 use conuredb::storage::disk::{self, Disk};
 use conuredb::storage::engine::IS_ROCKSDB;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -21,11 +21,11 @@ use crate::directory_checks::{check_not_etcd, check_not_other_kind};
 use crate::eventual::EventualSettings;
 use crate::from_etcd::is_etcd_directory;
 use crate::keys::{KeyError, KeySource};
-use crate::listen::{etcd_connections, listen, open_tls, warn_about_exposure};
+use crate::listen::{listen, open_tls, warn_about_exposure};
 use crate::options::{backup_options, peer_secret};
 use crate::running::{NodeSetup, RunningNode};
 use crate::start_check::{self, Settings};
-use crate::workers;
+use crate::{capacity, workers};
 
 /// The subdirectory of a data directory that holds the eventually consistent store.
 pub const EVENTUAL_DIR: &str = "eventual";
@@ -96,7 +96,7 @@ pub fn run_with_logger(
     for warning in &config.warnings {
         log::warn!("{warning}");
     }
-    fit_to_file_limit(&mut config, files::raise());
+    capacity::fit(&mut config, files::raise(), process::memory_bytes());
     heap::extend_small_pages(workers::thread_count(config.workers));
     let code = match System::new().block_on(serve(config, log, protection)) {
         Ok(()) => ExitCode::SUCCESS,
@@ -253,25 +253,6 @@ pub async fn serve_until_shutdown(
     running.close().await;
     log::info!("shutdown complete");
     Ok(())
-}
-
-/// Chooses the number of workers, and lowers it and the connection limit to what the open file limit allows.
-fn fit_to_file_limit(config: &mut Config, file_limit: u64) {
-    let warn_if_lowered = |key: &str, configured: usize, allowed: usize, what: &str| {
-        if allowed < configured {
-            log::warn!(
-                "{key} is {configured}, but the open file limit of {file_limit} allows only {allowed} {what}; \
-                 raise the limit (LimitNOFILE= in systemd, ulimit -Hn) or lower the setting"
-            );
-        }
-    };
-    let count = workers::count(config.workers, file_limit);
-    warn_if_lowered("workers", config.workers, count, "workers");
-    config.workers = count;
-    let allowed = workers::connections(count, file_limit) - etcd_connections(config);
-    let configured = config.limits.max_connections;
-    warn_if_lowered("limits.max_connections", configured, allowed, "connections");
-    config.limits.max_connections = configured.min(allowed);
 }
 
 /// Waits for a shutdown signal. If the node runs on a terminal, SIGHUP means that the terminal is gone, and shuts the

@@ -4,6 +4,7 @@
 
 use std::thread::available_parallelism;
 
+use conuredb::http::CONNECTIONS_PER_SLOT;
 use conuredb::os::files;
 
 /// The lower bound of the default, so that one slow request does not hold up all connections.
@@ -35,7 +36,8 @@ pub fn count(configured: usize, file_limit: u64) -> usize {
 pub fn connections(workers: usize, file_limit: u64) -> usize {
     // The descriptors that `files::connections` reserves include those of `MIN_DEFAULT` workers.
     let worker_files = workers.saturating_sub(MIN_DEFAULT) as u64 * FILES_PER_WORKER;
-    files::connections(file_limit.saturating_sub(worker_files))
+    let descriptors = files::connections(file_limit.saturating_sub(worker_files));
+    descriptors - descriptors / CONNECTIONS_PER_SLOT
 }
 
 /// Returns the expected number of threads of a node with `workers` workers for each port.

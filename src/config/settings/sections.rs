@@ -69,7 +69,7 @@ pub static SETTINGS: &[Setting] = &[
     setting!(
         "limits.max_watchers",
         limits.max_watchers,
-        |raw| value::size(raw, 1..=MIB),
+        |raw| value::size(raw, 1..=GIB),
         "a positive integer, such as 4096"
     ),
     setting!(

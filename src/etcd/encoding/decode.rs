@@ -271,7 +271,7 @@ impl Decoder {
                 return Ok(());
             }
             if self.buffer.len() + len_bytes > self.limit {
-                return Err(Status::resource_exhausted(format!(
+                return Err(error::message_too_large(format!(
                     "grpc: received message after decompression larger than max {}",
                     self.limit
                 )));
@@ -314,7 +314,7 @@ fn parse_prefix(
             "the request is compressed, but grpc-encoding is not gzip, the only supported encoding",
         )),
         // This is the error text of grpc-go, which client programs match on.
-        _ if len_bytes > limit => Err(Status::resource_exhausted(format!(
+        _ if len_bytes > limit => Err(error::message_too_large(format!(
             "grpc: received message larger than max ({len_bytes} vs. {limit})"
         ))),
         _ => Ok((flag == 1, len_bytes)),

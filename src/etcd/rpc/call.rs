@@ -20,7 +20,7 @@ use crate::frontend::admission::{MemoryHold, Permit, UNCOUNTED_BYTES};
 use crate::frontend::eventual::Need;
 use crate::frontend::responses::Reservation;
 use crate::frontend::{Frontend, node};
-use crate::metrics::GrpcCall;
+use crate::metrics::{GrpcCall, Limit};
 use crate::types::{ClusterId, Operation, Outcome, Revision};
 
 /// The largest message that gRPC clients accept.
@@ -149,7 +149,7 @@ impl Call {
             return Ok(());
         }
         self.shortfall_bytes.store(peak_bytes(len_bytes), Ordering::Relaxed);
-        Err(EtcdError::TooManyRequests.into())
+        Err(error::caused_by(Limit::BodyBytes, EtcdError::TooManyRequests.into()))
     }
 
     /// Returns the size of the reservation that failed because the memory was in use, if one did.

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
+use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue, ORIGIN};
 use http::uri::Authority;
 use http::{Method, Request, Response};
 use tokio::sync::Notify;
@@ -18,7 +18,7 @@ use super::call::Call;
 use super::endpoint::Endpoint;
 use super::gateway;
 use super::stream::{requires_leader, streaming, wait_for_leader};
-use super::unary::unary;
+use super::unary::{unary, waiting};
 use crate::actors::messages::diagnostics::Backlog;
 use crate::etcd::auth::{self, accounts};
 use crate::etcd::cluster::{members, membership};
@@ -92,7 +92,9 @@ pub async fn serve(
         response = handling => response,
         error = wait_for_abort(endpoint, &call) => Status::from(error).into_http(),
     };
-    let error_code = response.extensions().get::<Status>().map(|status| status.code() as usize);
+    let failure = response.extensions().get::<Status>();
+    failure.inspect(|status| error::report_limit(status, &frontend.metrics));
+    let error_code = failure.map(|status| status.code() as usize);
     if !is_grpc && let Some(status) = response.extensions().get::<Status>().cloned() {
         response = gateway::error_response(status);
     }
@@ -191,9 +193,9 @@ fn dispatch(
         Endpoint::LeaseKeepAlive => streaming(request, call, keep_alive::keep_alive),
         Endpoint::LeaseTimeToLive => unary(request, call, lease::time_to_live),
         Endpoint::LeaseLeases => unary(request, call, lease::leases),
-        Endpoint::Lock => unary(request, call, concurrency::lock),
+        Endpoint::Lock => waiting(request, call, concurrency::lock),
         Endpoint::Unlock => unary(request, call, concurrency::unlock),
-        Endpoint::Campaign => unary(request, call, concurrency::campaign),
+        Endpoint::Campaign => waiting(request, call, concurrency::campaign),
         Endpoint::Proclaim => unary(request, call, concurrency::proclaim),
         Endpoint::Leader => unary(request, call, concurrency::leader),
         Endpoint::Observe => streaming(request, call, concurrency::observe),
@@ -328,10 +330,21 @@ async fn check_browser_request(
         _ => headers.get(name).map(|value| value.to_str().unwrap_or(host::NON_ASCII_HOST)),
     };
     origin::check([Method::GET, Method::HEAD].contains(request.method()), header_value)?;
-    // The host check is skipped for gRPC, whose clients send arbitrary authorities. That is safe because a browser
-    // speaks HTTP/2 only over TLS, and this node's certificate is not valid for the host name of a DNS rebinding page.
-    let checked_host = header_value("host").filter(|_| !is_grpc(request, endpoint));
+    let checked_host = header_value("host").filter(|_| may_be_rebinding(request, endpoint));
     host::check(Some(client.address.ip()), checked_host, call.frontend()).await
+}
+
+/// Returns whether a DNS rebinding page could send this request and gain from it. Other requests may name any host, as
+/// those from a local proxy do.
+fn may_be_rebinding(request: &Request<RequestBody>, endpoint: Endpoint) -> bool {
+    // A browser speaks HTTP/2 only over TLS, and this node's certificate is not valid for the host name of such a page.
+    if is_grpc(request, endpoint) {
+        return false;
+    }
+    let first_segment = request.uri().path().split('/').nth(1);
+    let is_public = matches!(first_segment, Some("version" | "health" | "livez" | "readyz"));
+    // A browser sends `Origin` with every POST, but not with a GET to the page's own origin.
+    request.headers().contains_key(ORIGIN) || request.method() != Method::POST && !is_public
 }
 
 /// Returns the credentials in the form of an `Authorization` header. etcd clients send a bare token, which gets the

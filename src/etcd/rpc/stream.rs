@@ -27,7 +27,7 @@ use crate::etcd::Etcd;
 use crate::etcd::encoding::decode::{Decoder, Reader};
 use crate::etcd::encoding::encode::{self, Format};
 use crate::etcd::encoding::json::Json;
-use crate::etcd::error::EtcdError;
+use crate::etcd::error::{self, EtcdError};
 use crate::etcd::transport::body::RequestBody;
 use crate::frontend::trace;
 
@@ -176,6 +176,9 @@ where
             };
             if let Some(observation) = call.observation.get().filter(|_| !sender.is_closed()) {
                 observation.finish(result.as_ref().err().map_or(Code::Ok, Status::code) as usize);
+            }
+            if let Err(failure) = &result {
+                error::report_limit(failure, &call.frontend().metrics);
             }
             drop(call);
             if let Err(failure) = result {

@@ -19,10 +19,11 @@ use super::gateway;
 use crate::etcd::encoding::decode::{Decoder, Framing, Reader};
 use crate::etcd::encoding::encode::{self, Format};
 use crate::etcd::encoding::json::Json;
-use crate::etcd::error::EtcdError;
+use crate::etcd::error::{EtcdError, caused_by};
 use crate::etcd::maintenance::http_endpoints;
 use crate::etcd::transport::body::{RequestBody, Slices};
 use crate::frontend::trace;
+use crate::metrics::Limit;
 
 /// The allowance in a message beyond the largest value, for keys, numbers and framing.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
@@ -38,12 +39,47 @@ where
     A: Message + Json + 'static,
     F: Future<Output = Result<A, Status>> + Send + 'static,
 {
+    serve(request, call, Queue::Node, handler)
+}
+
+/// Like [`unary`], for a call that waits for other clients.
+pub fn waiting<Q, A, F>(
+    request: Request<RequestBody>,
+    call: Arc<Call>,
+    handler: fn(Q, Arc<Call>) -> F,
+) -> BoxFuture<'static, Response<Body>>
+where
+    Q: Message + Json + Default + 'static,
+    A: Message + Json + 'static,
+    F: Future<Output = Result<A, Status>> + Send + 'static,
+{
+    serve(request, call, Queue::OtherClients, handler)
+}
+
+/// What a call waits for. Lock waiters have slots of their own, or they could keep out the call that releases the lock.
+#[derive(Clone, Copy)]
+enum Queue {
+    Node,
+    OtherClients,
+}
+
+fn serve<Q, A, F>(
+    request: Request<RequestBody>,
+    call: Arc<Call>,
+    queue: Queue,
+    handler: fn(Q, Arc<Call>) -> F,
+) -> BoxFuture<'static, Response<Body>>
+where
+    Q: Message + Json + Default + 'static,
+    A: Message + Json + 'static,
+    F: Future<Output = Result<A, Status>> + Send + 'static,
+{
     // A future keeps space for its arguments until it completes, so `serve_grpc` gets only the body and not the whole
     // request.
     if gateway::is_gateway_request(&request) {
-        return respond(serve_json(request, call, handler));
+        return respond(serve_json(request, call, queue, handler));
     }
-    respond(serve_grpc(Framing::grpc(request.headers()), request.into_body(), call, handler))
+    respond(serve_grpc(Framing::grpc(request.headers()), request.into_body(), call, queue, handler))
 }
 
 fn respond(
@@ -53,8 +89,12 @@ fn respond(
 }
 
 /// Takes a slot among the calls in flight.
-fn admit(call: &Call) -> Result<SemaphorePermit<'_>, Status> {
-    call.etcd.call_permits.try_acquire().map_err(|_| EtcdError::TooManyRequests.into())
+fn admit(call: &Call, queue: Queue) -> Result<SemaphorePermit<'_>, Status> {
+    let (permits, limit) = match queue {
+        Queue::Node => (&call.etcd.call_permits, Limit::Calls),
+        Queue::OtherClients => (&call.etcd.waiter_permits, Limit::Watchers),
+    };
+    permits.try_acquire().map_err(|_| caused_by(limit, EtcdError::TooManyRequests.into()))
 }
 
 fn reader(framing: Framing, body: RequestBody, call: &Call) -> Reader {
@@ -66,6 +106,7 @@ async fn serve_grpc<Q, A, F>(
     framing: Framing,
     body: RequestBody,
     call: Arc<Call>,
+    queue: Queue,
     handler: fn(Q, Arc<Call>) -> F,
 ) -> Result<Response<Body>, Status>
 where
@@ -73,7 +114,7 @@ where
     A: Message + Json + 'static,
     F: Future<Output = Result<A, Status>>,
 {
-    let _slot = admit(&call)?;
+    let _slot = admit(&call, queue)?;
     let (message, hold) = reader(framing, body, &call).read_unary().await?;
     call.keep_request_hold(hold);
     let response = handler(message, call.clone()).await?;
@@ -84,6 +125,7 @@ where
 async fn serve_json<Q, A, F>(
     request: Request<RequestBody>,
     call: Arc<Call>,
+    queue: Queue,
     handler: fn(Q, Arc<Call>) -> F,
 ) -> Result<Response<Body>, Status>
 where
@@ -91,7 +133,7 @@ where
     A: Message + Json + 'static,
     F: Future<Output = Result<A, Status>>,
 {
-    let _slot = admit(&call)?;
+    let _slot = admit(&call, queue)?;
     gateway::check_method(&request)?;
     let mut reader = reader(Framing::JsonDocument, request.into_body(), &call);
     let (message, hold) = match trace::time_body_read(reader.read_unary()).await {

@@ -38,11 +38,11 @@ use crate::etcd::Etcd;
 use crate::etcd::coalescing::CoalescingWriter;
 use crate::etcd::rpc::route::{self, Client};
 use crate::frontend::options::Options;
-use crate::metrics::GrpcMetrics;
+use crate::metrics::{GrpcMetrics, Limit};
 
 /// The maximum number of concurrent streams of a connection. A Go client puts all its calls and watches on one
-/// connection.
-const MAX_STREAMS: u32 = 10_000;
+/// connection, and other clients open a stream for each watch or lease.
+const MAX_STREAMS: u32 = 100_000;
 
 /// The maximum number of streams that a client may open and reset before they are accepted. It is large because
 /// clients may cancel many calls at a time.
@@ -100,6 +100,9 @@ pub async fn serve<S>(
             // `unconstrained` keeps the requests from using up tokio's cooperative budget, which is needed for reading
             // the connection. With many requests, the budget would run out before all of them were polled.
             in_flight.push(unconstrained(serve_request(handler, forwarder, reply, metrics)));
+            if in_flight.len() >= MAX_STREAMS as usize {
+                etcd.frontend.metrics.limit_reached(Limit::Streams);
+            }
         }
         // If a request sends data here, h2 wakes this task, and the next poll writes the data.
         while let Poll::Ready(Some(())) = in_flight.poll_next_unpin(cx) {}

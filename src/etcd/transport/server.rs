@@ -10,8 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::select_all;
-use futures_util::stream::FuturesUnordered;
+use futures_util::stream::{self, BoxStream, FuturesUnordered};
 use http::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -20,7 +19,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::body::RequestBody;
@@ -31,6 +30,7 @@ use crate::etcd::coalescing::CoalescingWriter;
 use crate::etcd::rpc::route::{self, Client};
 use crate::etcd::rpc::stream::monitor_leader;
 use crate::etcd::{Etcd, PortPolicy};
+use crate::frontend::connections::{ConnectionLimit, ConnectionPermit};
 use crate::frontend::tls::{HANDSHAKE_TIMEOUT, certificate_of};
 use crate::metrics::InFlight;
 use crate::platform;
@@ -65,17 +65,18 @@ impl Server {
         threads: usize,
     ) -> io::Result<Server> {
         let workers = Workers::start(threads)?;
-        let max_connections = etcd.options.max_connections.clamp(1, Semaphore::MAX_PERMITS);
-        let [for_clients, for_monitoring] = [max_connections, MAX_MONITORING_CONNECTIONS]
-            .map(|count| Arc::new(Semaphore::new(count)));
+        let for_clients =
+            Arc::new(ConnectionLimit::of_api(&etcd.frontend, etcd.options.max_connections));
+        let for_monitoring =
+            Arc::new(ConnectionLimit::for_monitoring(&etcd.frontend, MAX_MONITORING_CONNECTIONS));
         let mut ports = Vec::new();
         for (socket, policy) in sockets {
             platform::set_stall_timeout(&socket, etcd.frontend.options.stall_timeout)?;
             socket.set_nonblocking(true)?;
             let _runtime_guard = workers.first().enter();
-            let permits =
+            let limit =
                 if policy.is_for_monitoring { &for_monitoring } else { &for_clients }.clone();
-            ports.push(Port { listener: TcpListener::from_std(socket)?, policy, permits });
+            ports.push(Port { listener: TcpListener::from_std(socket)?, policy, limit });
         }
         let (stop, stopped) = oneshot::channel();
         let (finished_sender, finished) = oneshot::channel();
@@ -118,23 +119,39 @@ impl Etcd {
 struct Port {
     listener: TcpListener,
     policy: PortPolicy,
-    permits: Arc<Semaphore>,
+    limit: Arc<ConnectionLimit>,
+}
+
+/// A connection within the limit.
+struct Accepted {
+    stream: TcpStream,
+    from: SocketAddr,
+    policy: PortPolicy,
+    permit: ConnectionPermit,
 }
 
 impl Port {
-    async fn accept(&self) -> io::Result<(TcpStream, SocketAddr, OwnedSemaphorePermit)> {
-        // An idle port must not keep a permit from the others. Only one task takes permits, and it starts over after each
-        // connection, so the permit is still free afterwards.
-        drop(self.permits.acquire().await);
-        let (stream, from) = self.listener.accept().await?;
-        // No await may follow: even a free semaphore yields under load, and cancellation would then drop the connection.
-        Ok((stream, from, self.permits.clone().try_acquire_owned().map_err(io::Error::other)?))
+    /// Returns the port's connections. The stream keeps the one that waits for a permit, so polling it can be cancelled.
+    fn into_connections(self) -> BoxStream<'static, Accepted> {
+        stream::unfold(self, async |port| Some((port.accept().await, port))).boxed()
+    }
+
+    async fn accept(&self) -> Accepted {
+        loop {
+            match self.listener.accept().await {
+                Ok((stream, from)) => {
+                    let permit = self.limit.acquire().await;
+                    return Accepted { stream, from, policy: self.policy, permit };
+                }
+                Err(_) => sleep(ACCEPT_BACKOFF).await,
+            }
+        }
     }
 }
 
 async fn run(
     etcd: Arc<Etcd>,
-    mut ports: Vec<Port>,
+    ports: Vec<Port>,
     dispatcher: Dispatcher,
     mut stopped: oneshot::Receiver<()>,
 ) {
@@ -143,25 +160,18 @@ async fn run(
     // Connections that have not sent anything yet.
     let mut awaiting_first_byte = FuturesUnordered::new();
     let mut leader_monitor = pin!(monitor_leader(&etcd));
+    let mut accepted = stream::select_all(ports.into_iter().map(Port::into_connections));
     loop {
-        // The ports take turns at being polled first.
-        ports.rotate_left(1);
-        let accepted = async {
-            let (accepted, index, _) =
-                select_all(ports.iter().map(|it| Box::pin(it.accept()))).await;
-            (accepted, ports[index].policy)
-        };
         tokio::select! {
             _ = &mut stopped => break,
             () = &mut leader_monitor => {}
-            (accepted, policy) = accepted => match accepted {
-                Ok((stream, from, permit)) => awaiting_first_byte.push(timeout(timeouts.request, async move {
+            Some(Accepted { stream, from, policy, permit }) = accepted.next() => {
+                awaiting_first_byte.push(timeout(timeouts.request, async move {
                     stream.readable().await?;
                     // Deregister the socket, so that the worker's own runtime polls it.
                     stream.into_std().map(|stream| (stream, from, policy, permit))
-                })),
-                Err(_) => sleep(ACCEPT_BACKOFF).await,
-            },
+                }));
+            }
             Some(readable) = awaiting_first_byte.next() => if let Ok(Ok((stream, from, policy, permit))) = readable {
                 let serving = serve(etcd.clone(), stream, from, policy, connections.watcher());
                 dispatcher.spawn(async move {
@@ -171,7 +181,7 @@ async fn run(
             },
         }
     }
-    drop((ports, awaiting_first_byte));
+    drop((accepted, awaiting_first_byte));
     etcd.closing.send_replace(true);
     let _ = timeout(timeouts.shutdown, connections.shutdown()).await;
 }
@@ -286,34 +296,5 @@ async fn drain_requested(client: &Client, etcd: &Etcd) {
     tokio::select! {
         _ = closing.wait_for(|is_closing| *is_closing) => {}
         () = invalidated => {}
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use futures_util::FutureExt;
-    use tokio::task::coop::consume_budget;
-    use tokio::task::yield_now;
-
-    use super::*;
-
-    #[tokio::test]
-    #[allow(clippy::disallowed_methods)] // A port is a real socket.
-    async fn cancelled_accept_loses_no_connection() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        let port =
-            Port { listener, policy: PortPolicy::default(), permits: Arc::new(Semaphore::new(1)) };
-        // A task has a budget of 128 operations. This exhausts it at every point of the call.
-        for spent in 120..=128 {
-            let _client = TcpStream::connect(address).await.unwrap();
-            yield_now().await;
-            for _ in 0..spent {
-                consume_budget().await;
-            }
-            if port.accept().now_or_never().is_none() {
-                drop(timeout(Duration::from_secs(30), port.accept()).await.unwrap().unwrap());
-            }
-        }
     }
 }

@@ -42,7 +42,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The maximum number of queued logins. It is large because all clients of a failed node log in again at the same
 /// moment.
-const MAX_WAITING: usize = 4_096;
+const MAX_WAITING: usize = 16_384;
 
 /// The timeout for a queued login: enough for 3,000 different users ahead of it.
 pub const MAX_WAIT: Duration = Duration::from_secs(60);

@@ -21,7 +21,7 @@ use actix_web::rt;
 use tokio::time::{Instant, sleep_until};
 
 use crate::actors::messages::ReadView;
-use crate::metrics::Metrics;
+use crate::metrics::{Limit, Metrics};
 use crate::types::Revision;
 
 /// The time for which an unused state stays pinned.
@@ -60,6 +60,7 @@ impl Pins {
         while table.pins.len() > table.max_pins {
             let Some(oldest) = table.least_recently_used() else { break };
             table.pins.remove(&oldest);
+            table.metrics.limit_reached(Limit::PinnedScans);
         }
         table.update_metric();
         if !table.has_sweeper {

@@ -1,0 +1,108 @@
+//! The limits on client connections.
+//!
+//! Each API has its own limit, `limits.max_connections`, and both draw on one budget of file descriptors. An API may use
+//! nearly all of that budget. It leaves the other a few, so that an operator can still reach the node.
+//!
+//! A server accepts a connection first and then waits for its permit, so that a client who waits is noticed. The server
+//! must bound the number of these connections, and leave further ones in the kernel's backlog.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+
+use super::Frontend;
+use crate::metrics::{Limit, Metrics};
+
+/// The descriptors that each API leaves to the other, but at most a quarter of the budget.
+const LEFT_TO_OTHER_API: usize = 64;
+
+/// The interval at which a waiting connection reports the limit again.
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The file descriptors that a node's client connections may use.
+pub(crate) struct DescriptorBudget {
+    shared: Pool,
+    max_per_api: usize,
+}
+
+impl DescriptorBudget {
+    pub fn new(descriptors: usize, serves_both_apis: bool) -> DescriptorBudget {
+        let left = if serves_both_apis { LEFT_TO_OTHER_API.min(descriptors / 4) } else { 0 };
+        DescriptorBudget {
+            shared: Pool::new(descriptors, Limit::OpenFiles),
+            max_per_api: descriptors - left,
+        }
+    }
+}
+
+/// The connection limit of one API.
+pub(crate) struct ConnectionLimit {
+    /// A connection needs a permit of each, in this order.
+    pools: Vec<Pool>,
+    metrics: Arc<Metrics>,
+}
+
+/// The right to keep one connection open.
+pub(crate) type ConnectionPermit = Vec<OwnedSemaphorePermit>;
+
+impl ConnectionLimit {
+    pub fn of_api(frontend: &Frontend, max_connections: usize) -> ConnectionLimit {
+        let DescriptorBudget { shared, max_per_api } = &frontend.descriptors;
+        let own = if max_connections < *max_per_api {
+            Pool::new(max_connections, Limit::Connections)
+        } else {
+            Pool::new(*max_per_api, Limit::OpenFiles)
+        };
+        ConnectionLimit { pools: vec![own, shared.clone()], metrics: frontend.metrics.clone() }
+    }
+
+    /// Creates a limit outside the budget, so that probes pass when clients have used that up.
+    pub fn for_monitoring(frontend: &Frontend, max_connections: usize) -> ConnectionLimit {
+        let pools = vec![Pool::new(max_connections, Limit::MonitoringConnections)];
+        ConnectionLimit { pools, metrics: frontend.metrics.clone() }
+    }
+
+    /// Returns the most connections that can be open.
+    pub fn capacity(&self) -> usize {
+        self.pools[0].capacity
+    }
+
+    /// Waits until one more connection may be served.
+    pub async fn acquire(&self) -> ConnectionPermit {
+        let mut permits = Vec::with_capacity(self.pools.len());
+        for pool in &self.pools {
+            permits.push(pool.acquire(&self.metrics).await);
+        }
+        permits
+    }
+}
+
+#[derive(Clone)]
+struct Pool {
+    permits: Arc<Semaphore>,
+    capacity: usize,
+    limit: Limit,
+}
+
+impl Pool {
+    fn new(capacity: usize, limit: Limit) -> Pool {
+        let capacity = capacity.clamp(1, Semaphore::MAX_PERMITS);
+        Pool { permits: Arc::new(Semaphore::new(capacity)), capacity, limit }
+    }
+
+    async fn acquire(&self, metrics: &Metrics) -> OwnedSemaphorePermit {
+        if let Ok(permit) = self.permits.clone().try_acquire_owned() {
+            return permit;
+        }
+        let mut waiting = pin!(self.permits.clone().acquire_owned());
+        loop {
+            metrics.limit_reached(self.limit);
+            if let Ok(permit) = timeout(REPORT_INTERVAL, &mut waiting).await {
+                return permit.expect("the semaphore is never closed");
+            }
+        }
+    }
+}
