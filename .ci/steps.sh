@@ -325,6 +325,13 @@ step_apiserver() {
     tests/conformance/run.sh apiserver "$RELEASE"
 }
 
+step_applications() {
+    needs go
+    conda_packages applications vault vault=2.0 coredns=1.8 traefik=3.7
+    build_debug
+    tests/conformance/run.sh applications "$DEBUG"
+}
+
 test_clients() {
     needs python3 node npm go etcdctl chromium tmux curl
     build_debug

@@ -99,6 +99,9 @@
 # A file with a token that grants full access to this node, even before any user exists. Default: none.
 #admin_token_file: /etc/conuredb/admin-token
 
+# A file with the password of the admin root, whom a new cluster creates before it serves any client.
+#root_password_file: /etc/conuredb/root-password
+
 # How a follower handles a request that needs the leader: forward it, or redirect the client (307).
 #follower_mode: forward
 

@@ -47,6 +47,7 @@ mod layers;
 mod origin;
 mod paths;
 mod print;
+mod root_password;
 mod settings;
 mod value;
 mod variables;
@@ -123,6 +124,9 @@ pub struct Config {
     /// The file with a token that grants all permissions; [`Config::load`] reads it into `admin_token`.
     pub admin_token_file: Option<PathBuf>,
     pub admin_token: Option<Secret>,
+    /// The file with the password of `root` in a new cluster; [`Config::load`] reads it into `root_password`.
+    pub root_password_file: Option<PathBuf>,
+    pub root_password: Option<Secret>,
     pub follower_mode: FollowerMode,
     /// The timeout of a linearizable read, which waits for the read index (the "barrier").
     pub barrier_timeout: Duration,
@@ -314,6 +318,8 @@ impl Default for Config {
             former_cluster_secret_file: None,
             admin_token_file: None,
             admin_token: None,
+            root_password_file: None,
+            root_password: None,
             follower_mode: FollowerMode::Forward,
             barrier_timeout: Duration::from_secs(3),
             log_level: "info".to_owned(),
@@ -381,7 +387,7 @@ impl Config {
     }
 }
 
-/// A cluster secret or the admin token. Only [`Secret::expose`] shows it; `Debug` does not.
+/// A cluster secret, a token or a password. Only [`Secret::expose`] shows it; `Debug` does not.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 

@@ -49,6 +49,10 @@ tls:
 # Jobs use this token.
 auth:
   adminTokenSecret: ""
+  # A Secret, and its key, with the password of the admin `root`, whom a new cluster creates. Without an admin token, the
+  # chart's Jobs log in with it.
+  rootPasswordSecret: ""
+  rootPasswordKey: password
 
 security:
   runAsNonRoot: true

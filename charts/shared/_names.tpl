@@ -20,6 +20,8 @@
 {{ .Values.clusterSecret.existingSecret | default (printf "%s-cluster-secret" (include "conuredb.fullname" .)) }}
 {{- end }}
 
+{{- define "conuredb.rootPasswordKey" }}{{ .Values.auth.rootPasswordKey | default "password" | quote }}{{ end }}
+
 {{- /* The Secret with ca.crt, tls.crt and tls.key; empty without TLS. */}}
 {{- define "conuredb.tlsSecret" -}}
 {{- if .Values.tls.existingSecret }}{{ .Values.tls.existingSecret }}

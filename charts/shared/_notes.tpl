@@ -22,7 +22,11 @@ The web console is at /ui/ on that port. To open a shell:
 
   kubectl -n {{ .Release.Namespace }} exec -it {{ $name }}-0 -- conuresh
 
-{{ if .Values.auth.adminTokenSecret -}}
+{{ if .Values.auth.rootPasswordSecret -}}
+A new cluster requires authentication. Log in as root, with the password in the Secret {{ .Values.auth.rootPasswordSecret }}:
+
+  kubectl -n {{ .Release.Namespace }} exec -it {{ $name }}-0 -- sh -c 'CONURE_USER=root CONURE_PASSWORD=$(cat /etc/conuredb/root/password) conuresh'
+{{- else if .Values.auth.adminTokenSecret -}}
 Authentication is required. Create the first user with the token in the Secret {{ .Values.auth.adminTokenSecret }}:
 
   kubectl -n {{ .Release.Namespace }} exec -it {{ $name }}-0 -- conuresh --token-file /etc/conuredb/admin/token user add ada --admin
@@ -30,8 +34,8 @@ Authentication is required. Create the first user with the token in the Secret {
 Until there are users, any client that reaches that port has full access. Set auth.adminTokenSecret to require authentication{{ if not .Values.networkPolicy.enabled }}, and networkPolicy to restrict who can connect{{ end }}.
 {{- end }}
 
-To expand the volumes, upgrade with a larger {{ ternary "pvc.size" "voters.pvc.size" (eq .Chart.Name "conuredb-single") }}. That upgrade changes nothing, but prints the required steps.
+To expand the volumes, upgrade with a larger {{ ternary "pvc.size" "voters.pvc.size" (not .Values.voters) }}. That upgrade changes nothing, but prints the required steps.
 `helm uninstall` keeps the volumes{{ if .Values.backup.schedule }}, the backups{{ end }} and the cluster secret, so that reinstalling recovers the data. To delete them:
 
-  kubectl -n {{ .Release.Namespace }} delete pvc,secret -l app.kubernetes.io/instance={{ .Release.Name }}
+  kubectl -n {{ .Release.Namespace }} delete pvc,secret -l app.kubernetes.io/name=conuredb,app.kubernetes.io/instance={{ .Release.Name }}
 {{- end }}

@@ -43,6 +43,12 @@ env:
   - name: CONURE_TOKEN
     valueFrom: { secretKeyRef: { name: {{ . }}, key: token } }
   {{- end }}
+  {{- with .Values.auth.rootPasswordSecret }}
+  - { name: CONURE_USER, value: root }
+  # Optional, because a parent chart creates its Secret only after the pre-update check.
+  - name: CONURE_PASSWORD
+    valueFrom: { secretKeyRef: { name: {{ quote . }}, key: {{ include "conuredb.rootPasswordKey" $ }}, optional: true } }
+  {{- end }}
 resources:
   requests: { cpu: 10m, memory: 32Mi }
 {{- end }}

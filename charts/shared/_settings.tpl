@@ -33,6 +33,9 @@
 {{- if .Values.auth.adminTokenSecret }}
   {{- $env = append $env (dict "name" "CONURE_ADMIN_TOKEN_FILE" "value" "/etc/conuredb/admin/token") }}
 {{- end }}
+{{- if .Values.auth.rootPasswordSecret }}
+  {{- $env = append $env (dict "name" "CONURE_ROOT_PASSWORD_FILE" "value" "/etc/conuredb/root/password") }}
+{{- end }}
 {{- with (.Values.continuousBackup).location }}
   {{- $env = append $env (dict "name" "CONURE_BACKUP_TO" "value" .) }}
 {{- end }}

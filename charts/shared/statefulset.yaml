@@ -91,6 +91,9 @@ spec:
             {{- if .Values.auth.adminTokenSecret }}
             - { name: admin, mountPath: /etc/conuredb/admin, readOnly: true }
             {{- end }}
+            {{- if .Values.auth.rootPasswordSecret }}
+            - { name: root, mountPath: /etc/conuredb/root, readOnly: true }
+            {{- end }}
             {{- if (.Values.encryption).keySecret }}
             - { name: encryption, mountPath: /etc/conuredb/encryption, readOnly: true }
             {{- end }}
@@ -104,6 +107,10 @@ spec:
         {{- with .Values.auth.adminTokenSecret }}
         - name: admin
           secret: { secretName: {{ . }}, defaultMode: 0440 }
+        {{- end }}
+        {{- with .Values.auth.rootPasswordSecret }}
+        - name: root
+          secret: { secretName: {{ quote . }}, defaultMode: 0440, items: [{ key: {{ include "conuredb.rootPasswordKey" $ }}, path: password }] }
         {{- end }}
         {{- with (.Values.encryption).keySecret }}
         - name: encryption

@@ -100,8 +100,12 @@ impl NodeDiagnostics {
 
 impl Diagnostics for NodeDiagnostics {
     fn backlog(&self) -> Backlog {
+        // A node without a cluster has nothing to hide, unless its operator wants it closed from the start.
+        let is_closed = || self.context.peers.sources.root_password.get().is_some();
         match self.context.hindrance.backlog() {
-            Backlog::Everything if !self.context.identity.borrow().cluster_id.is_some() => {
+            Backlog::Everything
+                if !self.context.identity.borrow().cluster_id.is_some() && !is_closed() =>
+            {
                 Backlog::Nothing
             }
             Backlog::Nothing | Backlog::Entries if *self.is_access_delayed.borrow() => {

@@ -40,6 +40,8 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 
+#[doc(hidden)]
+pub use self::quota::is_near_quota;
 use super::messages::RequestError;
 use crate::metrics::Metrics;
 use crate::storage::disk::Disk;

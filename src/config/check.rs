@@ -80,6 +80,17 @@ pub fn check(config: &Config, errors: &mut Vec<ConfigError>) {
             "give the host of each seed, such as http://node1:8081",
         );
     }
+    let has_secret = config.cluster_secret.is_some() || config.cluster_secret_file.is_some();
+    if config.root_password_file.is_some()
+        && !has_secret
+        && (config.cluster.len() > 1 || !config.seeds.is_empty())
+    {
+        conflict(
+            &["root_password_file"],
+            "nodes cannot join a cluster with users unless they have a cluster secret".to_owned(),
+            "set the same cluster_secret_file on all nodes",
+        );
+    }
     let dead_after = config.membership.remove_dead_after;
     if !dead_after.is_zero() && dead_after < MIN_REMOVE_DEAD_AFTER {
         conflict(

@@ -131,6 +131,10 @@ pub struct Cli {
     #[arg(long, value_name = "PATH")]
     pub admin_token_file: Option<String>,
 
+    /// File that contains the password of the admin root, whom a new cluster creates before it serves any client
+    #[arg(long, value_name = "PATH")]
+    pub root_password_file: Option<String>,
+
     /// Handling of writes at a follower: forward them to the leader, or redirect the client [default: forward]
     #[arg(long, value_name = "MODE")]
     pub follower_mode: Option<String>,
@@ -221,6 +225,7 @@ impl Cli {
             ("former_cluster_secret", &self.former_cluster_secret),
             ("former_cluster_secret_file", &self.former_cluster_secret_file),
             ("admin_token_file", &self.admin_token_file),
+            ("root_password_file", &self.root_password_file),
             ("follower_mode", &self.follower_mode),
             ("barrier_timeout", &self.barrier_timeout),
             ("log_level", &self.log_level),

@@ -57,6 +57,7 @@ impl Config {
             }
             config.admin_token = Some(token);
         }
+        config.read_root_password()?;
         Ok(config)
     }
 
@@ -158,7 +159,7 @@ fn settings_file(argument: &str) -> Result<(String, String), ConfigError> {
 }
 
 #[allow(clippy::disallowed_methods, reason = "read once by the binary, before there is a Disk")]
-fn read(path: &str, origin: &str, hint: &'static str) -> Result<String, ConfigError> {
+pub(super) fn read(path: &str, origin: &str, hint: &'static str) -> Result<String, ConfigError> {
     let (path, origin) = (path.to_owned(), origin.to_owned());
     let bytes = match std::fs::read(&path) {
         Ok(bytes) => bytes,

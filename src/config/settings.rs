@@ -226,6 +226,13 @@ static TOP_LEVEL: &[Setting] = &[
         "the path of a file that contains a token of at least 16 characters",
         |config| config.admin_token_file.as_ref().map(Yaml::yaml)
     ),
+    optional!(
+        "root_password_file",
+        root_password_file,
+        |raw| paths::file(value::literal(raw)?),
+        "the path of a file that contains a password",
+        |config| config.root_password_file.as_ref().map(Yaml::yaml)
+    ),
     setting!("follower_mode", follower_mode, value::follower_mode, "forward or redirect"),
     setting!(
         "barrier_timeout",

@@ -17,8 +17,16 @@ use std::collections::BTreeSet;
 const PREFIX: &str = "CONURE_";
 
 /// Variables with the prefix that are not node settings: the path of the settings file, and the options of `conuresh`.
-const OTHER_VARIABLES: &[&str] =
-    &["CONURE_CONFIG", "CONURE_SERVER", "CONURE_CA", "CONURE_CERT", "CONURE_KEY", "CONURE_TOKEN"];
+const OTHER_VARIABLES: &[&str] = &[
+    "CONURE_CONFIG",
+    "CONURE_SERVER",
+    "CONURE_CA",
+    "CONURE_CERT",
+    "CONURE_KEY",
+    "CONURE_TOKEN",
+    "CONURE_USER",
+    "CONURE_PASSWORD",
+];
 
 /// Returns the name, key and text of each variable that is a setting, including misspelt ones.
 pub fn settings(

@@ -4,14 +4,13 @@ pub(crate) mod accounts;
 
 use std::sync::Arc;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use tonic::{Code, Status};
 
 use super::error::{self, EtcdError, from_rejected_write};
 use super::proto::{AuthenticateRequest, AuthenticateResponse};
 use super::rpc::call::Call;
-use crate::frontend::access_control::{self, Credentials, RequiredPermission, tokens};
+use crate::frontend::access_control::tokens::Lifetime;
+use crate::frontend::access_control::{self, tokens};
 use crate::frontend::refusal::Refusal;
 use crate::frontend::{node, trace};
 use crate::types::{AccessChange, AccessRefusal, Operation, Outcome, hash_of};
@@ -41,14 +40,7 @@ async fn log_in(request: AuthenticateRequest, call: &Call) -> Result<String, Sta
         return Err(EtcdError::AuthNotEnabled.into());
     }
     let AuthenticateRequest { name: user, password } = request;
-    let authorization = format!("Basic {}", STANDARD.encode(format!("{user}:{password}")));
-    let credentials = || Credentials {
-        authorization: Some(authorization.as_bytes()),
-        certificate: None,
-        peer: Some(call.client_ip),
-        arrived: call.arrived,
-    };
-    access_control::authenticate(credentials, RequiredPermission::Login, frontend)
+    access_control::log_in(&user, &password, call.client_ip, frontend)
         .await
         .map_err(login_error)?;
     trace::record_subject(&user);
@@ -56,7 +48,12 @@ async fn log_in(request: AuthenticateRequest, call: &Call) -> Result<String, Sta
     let ttl_ms = call.etcd.policy.token_ttl.as_millis() as u64;
     let add_token = AccessChange::AddToken { hash: hash_of(&token), user: user.clone(), ttl_ms };
     access_control::check_change(frontend, &add_token).map_err(login_error)?;
-    match tokens::sign(frontend, &user, ttl_ms).await.map_err(login_error)? {
+    let lifetime = if call.etcd.policy.extends_tokens {
+        Lifetime::Sliding { idle_ms: ttl_ms }
+    } else {
+        Lifetime::Fixed { ttl_ms }
+    };
+    match tokens::sign(frontend, &user, lifetime).await.map_err(login_error)? {
         Ok(Some(issued)) => return Ok(issued.token),
         // Some member is too old to verify signed tokens, so fall back to a stored token.
         Ok(None) => {}

@@ -16,6 +16,8 @@ pub struct Policy {
     /// The interval of progress notifications on an idle watch. The default is the one that Kubernetes' installers set.
     pub progress_interval: Duration,
     pub token_ttl: Duration,
+    /// Whether `token_ttl`, in whole seconds, counts from the last use of a token instead of from the login.
+    pub extends_tokens: bool,
     /// Whether `/metrics` needs no login.
     pub has_open_metrics: bool,
     pub has_json_gateway: bool,
@@ -34,6 +36,7 @@ impl Default for Policy {
             max_write_bytes: usize::MAX,
             progress_interval: Duration::from_secs(5),
             token_ttl: tokens::DEFAULT_TTL,
+            extends_tokens: false,
             has_open_metrics: false,
             has_json_gateway: true,
             certificates_name_users: true,

@@ -15,6 +15,7 @@ mod attempts;
 mod caller;
 mod certificate;
 mod credentials;
+pub(crate) mod extensions;
 pub mod file_users;
 mod password_cache;
 pub mod passwords;
@@ -39,7 +40,7 @@ pub use self::caller::{
     AuthenticatedCaller, StreamAuth, backup_revocation, credential_revocation, revocation,
 };
 pub use self::certificate::{CertificateRefusal, ClientCertificate, check_certificate};
-pub use self::credentials::{Credentials, refresh_rules};
+pub use self::credentials::{Credentials, log_in, refresh_rules};
 pub use self::permissions::Permissions;
 pub(crate) use self::view::lease_filter;
 
@@ -126,6 +127,7 @@ pub async fn authenticate<'a>(
         RequiredPermission::Keys => check_rate(&permissions, state),
         _ => permissions.check_required(required).map_err(Refusal::from),
     };
+    extensions::record_use(permissions.caller(), state);
     trace::record_caller(permissions);
     allowed
 }

@@ -24,6 +24,7 @@ use super::access_control::{Principal, RequiredPermission};
 use super::trace::RequestContext;
 use crate::logs::{AUDIT, Audit};
 use crate::metrics::InFlight;
+use crate::types::MAX_ACCOUNT_NAME_BYTES;
 
 /// The maximum number of slow-request lines per second.
 const MAX_SLOW_LINES: u32 = 20;
@@ -36,6 +37,9 @@ const CLIENT_CLOSED_REQUEST: u16 = 499;
 
 /// The number of characters of a key that are logged, in the request's own encoding.
 const MAX_KEY_CHARS: usize = 64;
+
+/// The number of bytes of other text that are logged. They hold any user name with the kind of its change.
+const MAX_TEXT_BYTES: usize = MAX_ACCOUNT_NAME_BYTES + 64;
 
 const ACCESS_TARGET: &str = "conuredb::http::access";
 const SLOW_TARGET: &str = "conuredb::http::slow";
@@ -185,7 +189,7 @@ impl<K: Fn() -> LogField> FinishedRequest<'_, K> {
             ms(self.request.context.body_time()),
             ms(self.request.context.node_time()),
             state.options.node_name,
-            self.request.context.caller().who.name(),
+            LogField::sanitize(self.request.context.caller().who.name()),
             about.unwrap_or_default(),
             tried.unwrap_or_default(),
             // The keys come last, because log collectors truncate long lines.
@@ -204,8 +208,12 @@ pub struct LogField {
 impl LogField {
     /// Formats a raw key.
     pub fn from_bytes(key: &[u8]) -> LogField {
-        let ellipsis = if key.len() > MAX_KEY_CHARS { "…" } else { "" };
-        let text = format!("{}{ellipsis}", key[..key.len().min(MAX_KEY_CHARS)].escape_ascii());
+        LogField::truncated(key, MAX_KEY_CHARS)
+    }
+
+    fn truncated(key: &[u8], max_bytes: usize) -> LogField {
+        let ellipsis = if key.len() > max_bytes { "…" } else { "" };
+        let text = format!("{}{ellipsis}", key[..key.len().min(max_bytes)].escape_ascii());
         // A space would start another field of the line.
         LogField { text: text.replace(' ', r"\x20"), len_bytes: key.len() }
     }
@@ -216,7 +224,7 @@ impl LogField {
 
     /// Truncates and escapes client-supplied text so that it is a single field value.
     pub fn sanitize(text: &str) -> Box<str> {
-        LogField::from_bytes(text.as_bytes()).text.into()
+        LogField::truncated(text.as_bytes(), MAX_TEXT_BYTES).text.into()
     }
 
     /// Formats the key in the request's path or query string.
@@ -287,7 +295,7 @@ mod tests {
     #[test]
     fn clients_cannot_inject_log_fields_or_lines() {
         assert_eq!(&*LogField::sanitize("a user=ada\n"), r"a\x20user=ada\n");
-        assert_eq!(LogField::sanitize(&"n".repeat(1 << 20)).chars().count(), MAX_KEY_CHARS + 1);
+        assert_eq!(LogField::sanitize(&"n".repeat(1 << 20)).chars().count(), MAX_TEXT_BYTES + 1);
     }
 
     #[test]

@@ -46,6 +46,7 @@ use crate::actors::messages::{Gateway, Security};
 use crate::logs::RejectionLog;
 use crate::metrics::Metrics;
 pub use access_control::Permissions;
+use access_control::extensions::ExtensionQueue;
 #[doc(hidden)]
 pub use access_control::file_users::FileUsers;
 use access_control::passwords::Passwords;
@@ -75,6 +76,7 @@ pub struct Frontend {
     pub(crate) security: Security,
     pub(crate) passwords: Passwords,
     signing_keys: SigningKeys,
+    token_extensions: Arc<ExtensionQueue>,
     rate_limiter: Arc<RateLimiter>,
     /// The gateway of the cluster, if this front end serves an eventually consistent store that runs alongside one and
     /// has no users of its own.
@@ -91,6 +93,7 @@ impl Frontend {
         Frontend {
             passwords: Passwords::new(security.random.next_u128()),
             signing_keys: SigningKeys::default(),
+            token_extensions: Arc::default(),
             rate_limiter: Arc::default(),
             security,
             cluster: None,

@@ -41,8 +41,8 @@ pub fn certificate_of(
         .map(|issuer| issuer.validity().not_after.timestamp())
         .fold(leaf.validity().not_after.timestamp(), i64::min);
     let expires_at_ms = (u64::try_from(last_second).ok()? + 1) * 1_000;
-    // Replace control characters, because the name appears in log lines.
-    let name = name.unwrap_or_default().replace(char::is_control, "?");
+    // Replace control characters, because the name appears in log lines. No user has a name with the replacement.
+    let name = name.unwrap_or_default().replace(char::is_control, "\u{fffd}");
     let (verifier, chain) = (verifier.clone(), chain.to_vec());
     Some(ClientCertificate::new(name, is_node, expires_at_ms, move || verifier(&chain)))
 }

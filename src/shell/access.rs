@@ -67,7 +67,9 @@ impl Session {
                 let users = self.client.access().await?.users;
                 let row = |user: &User| {
                     let rate = user.rate.map(|rate| format!("{rate}/s")).unwrap_or_default();
-                    vec![user.name.clone(), user.roles.join(","), rate]
+                    let roles =
+                        Vec::from_iter(user.roles.iter().map(|role| role.replace(',', "\\,")));
+                    vec![user.name.clone(), roles.join(","), rate]
                 };
                 let rows: Vec<Vec<String>> = users.iter().map(row).collect();
                 self.print_result(|| table(&["USER", "ROLES", "RATE"], &rows), || json!(users))
@@ -128,7 +130,8 @@ impl Session {
                 Ok(()) => format!("Authentication enabled. Logged in as \"{name}\"."),
                 Err(why) => {
                     format!(
-                        "Authentication enabled, but logging in failed: {why}. Run `login {name}`."
+                        "Authentication enabled, but logging in failed: {why}. Run `login {}`.",
+                        quote(name.as_bytes())
                     )
                 }
             }),

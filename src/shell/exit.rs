@@ -281,7 +281,7 @@ impl Failure {
                     && problem.status == 401
                     && problem.title.contains("etcdserver") =>
             {
-                "the etcd port needs a client certificate, or a token from POST /v3/auth/authenticate in CONURE_TOKEN"
+                "the etcd port needs CONURE_USER and CONURE_PASSWORD, a client certificate, or a token from POST /v3/auth/authenticate in CONURE_TOKEN"
             }
             Failure::Client(ClientError::Refused { problem, .. })
                 if problem.code.is_empty() && problem.status < 500 =>

@@ -288,11 +288,9 @@ pub fn escape(bytes: &[u8]) -> String {
     text
 }
 
-/// Returns whether a terminal merely displays the character. This excludes control characters and bidirectional
-/// controls, which can disguise text.
+/// Returns whether a terminal merely displays the character.
 pub fn is_safe(character: char) -> bool {
-    let is_bidi_control = matches!(character, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    !character.is_control() && !is_bidi_control
+    crate::text::is_displayable(character)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use crate::fixture::{Fixture, MAX_TXN_OPS, MAX_VALUE_BYTES};
 use crate::watch::watcher_count_is_limited;
 
 /// The maximum number of keys attached to one lease.
-const MAX_LEASE_KEYS: usize = 4_096;
+const MAX_LEASE_KEYS: usize = 250_000;
 
 // Each case pairs a quotation from the documentation, usually the start of a table row, with the check for it.
 cases! {
@@ -136,7 +136,7 @@ async fn keys_per_lease_are_limited(fixture: &Fixture) {
     let put =
         |n: usize| json!({ "op": "put", "key": format!("full/{n}"), "value": "", "lease": id });
     let numbers: Vec<usize> = (0..MAX_LEASE_KEYS).collect();
-    for batch in numbers.chunks(MAX_TXN_OPS / 4) {
+    for batch in numbers.chunks(MAX_TXN_OPS / 2) {
         let puts: Vec<Value> = batch.iter().copied().map(put).collect();
         let reply = fixture.post("/txn", &json!({ "success": puts }).to_string()).await;
         assert_eq!(reply.status, 200, "{reply:?}");

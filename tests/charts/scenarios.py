@@ -222,6 +222,15 @@ def test_admin_token_requires_authentication_from_the_start(release: Release) ->
     assert release.shell(0, f"{credentials} members").count(NAME) >= 5
 
 
+def test_root_password_closes_a_new_cluster_and_serves_the_jobs(release: Release) -> None:
+    release.run("kubectl create secret generic root --from-literal=password=first-password")
+    auth = "--set auth.rootPasswordSecret=root"
+    release.run(f"helm install mydb conuredb-ha {auth} --wait")
+    assert not release.shell(0, "put greeting hello"), "an unauthenticated write must fail"
+    release.run(f"helm upgrade mydb conuredb-ha {auth} --wait")
+    release.run("helm test mydb")
+
+
 def test_upgrade_enables_authentication(release: Release) -> None:
     release.run("helm install mydb conuredb-ha --wait")
     release.await_voters(3)

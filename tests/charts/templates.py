@@ -28,7 +28,7 @@ ALL_FEATURES = [
     "--set=serviceMonitor.enabled=true",
     "--set=prometheusRule.enabled=true",
     "--set=tls.issuerRef.name=my-ca",
-    "--set=auth.adminTokenSecret=admin",
+    "--set=auth.adminTokenSecret=admin,auth.rootPasswordSecret=root",
     "--set=etcd.enabled=true",
     "--set=continuousBackup.location=s3://acme/prod,continuousBackup.credentialsSecret=aws",
     "--set=continuousBackup.restoreIfEmpty=true,encryption.keySecret=my-key",
@@ -337,3 +337,16 @@ def test_only_nodes_and_the_restore_job_get_the_encryption_key(chart: str) -> No
     node, restore = [spec for spec in pods(manifests) if "my-key" in json.dumps(spec.get("volumes"))]
     assert node["containers"][0]["envFrom"] == [{"secretRef": {"name": "aws"}}]
     assert f"-0 --encryption-key-file {settings['CONURE_ENCRYPTION_KEY_FILE']}\n" in script(restore)
+
+
+@pytest.mark.parametrize("chart", [HA, SINGLE])
+def test_parent_chart_enables_it_and_supplies_the_root_password(chart: str, tmp_path: Path) -> None:
+    dependency = {"name": chart, "version": ">=0.0.0", "alias": "store", "condition": "store.enabled"}
+    parent = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": [dependency]}
+    (tmp_path / "Chart.yaml").write_text(json.dumps(parent))
+    assert helm("package", chart, f"--destination={tmp_path}/charts").returncode == 0
+    assert render(str(tmp_path), "--set=store.enabled=false") == []
+    values = "store: {enabled: true, auth: {rootPasswordSecret: shop, rootPasswordKey: etcd-root-password}}"
+    [pod] = pods([one(render(str(tmp_path), values=values), "StatefulSet")])
+    [secret] = [volume["secret"] for volume in pod["volumes"] if volume["name"] == "root"]
+    assert (secret["secretName"], secret["items"]) == ("shop", [{"key": "etcd-root-password", "path": "password"}])

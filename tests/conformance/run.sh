@@ -5,6 +5,8 @@
 #   run.sh full BINDIR [FLAG...]        the same in full size, with a random seed, and against etcd as a reference
 #   run.sh apiserver BINDIR [FLAG...]   restarts kube-apiserver with 300 Secrets of 1 MB; use a release build
 #   run.sh upstream BINDIR [FLAG...]    etcd's own suites and linearizability validator; use a release build
+#   run.sh applications BINDIR [FLAG...]  Vault, CoreDNS and Traefik from the PATH, through a leader kill
+#   run.sh capacity BINDIR [FLAG...]    measures a large fleet of clients and the space of values; use a release build
 #   run.sh lint                         gofmt and go vet
 #
 # BINDIR holds conure-db. The flags are passed to `go test`, such as `-v -run TestMutex`.
@@ -18,7 +20,7 @@ fail() {
 }
 
 usage() {
-    echo "usage: $0 short|full|apiserver|upstream BINDIR [GO TEST FLAG...], or $0 lint" >&2
+    echo "usage: $0 short|full|apiserver|upstream|applications|capacity BINDIR [GO TEST FLAG...], or $0 lint" >&2
     exit 2
 }
 
@@ -44,7 +46,7 @@ kube_apiserver() {
 mode=${1:-}
 case $mode in
     lint) (($# == 1)) || usage ;;
-    short | full | apiserver | upstream)
+    short | full | apiserver | upstream | applications | capacity)
         (($# >= 2)) || usage
         [[ -x $2/conure-db ]] || fail "$2/conure-db is missing. Build it with cargo build, and pass its directory as BINDIR."
         CONFORMANCE_CONURE_DB=$(cd "$2" && pwd)/conure-db
@@ -81,9 +83,9 @@ case $mode in
         flags+=(-v)
         packages=(./apiserver)
         ;;
-    upstream)
+    upstream | applications | capacity)
         flags+=(-v)
-        packages=(./upstream)
+        packages=("./$mode")
         ;;
 esac
 exec go test "${flags[@]}" "${packages[@]}" "$@"

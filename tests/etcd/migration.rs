@@ -172,6 +172,39 @@ async fn corrupt_snapshot_is_refused_and_leaves_no_files() {
 }
 
 #[tokio::test]
+async fn dry_run_judges_the_intended_flags_and_leaves_no_files() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    write_file(&temp_dir, "saved.db", &snapshot_bytes());
+    // Without its checksum, the file can be given a user whose name is invalid.
+    let mut renamed = snapshot_bytes();
+    renamed.truncate(renamed.len() - 32);
+    for (old, new) in
+        [(&b"root\n\x04root\x12"[..], &b"ro\tt"[..]), (b"authEnabled\x01", b"authEnabled\0")]
+    {
+        while let Some(at) = renamed.windows(old.len()).position(|it| it == old) {
+            renamed[at..][..new.len()].copy_from_slice(new);
+        }
+    }
+    write_file(&temp_dir, "renamed.db", &renamed);
+    let occupied = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let listen = format!("--listen-client-urls=https://{}", occupied.local_addr().unwrap());
+    for (flag, status, expected) in [
+        ("--name=a", 0, "84 keys and 1 lease at revision 98"),
+        ("--quota-backend-bytes=20000", 1, "would refuse puts; raise --quota-backend-bytes"),
+        ("--max-request-bytes=2000", 1, "\"long\" could not be written again"),
+        ("--dry-run=renamed.db", 1, r#"PROBLEM   user "ro\tt" was not imported"#),
+        ("--initial-cluster=other=http://127.0.0.1:1", 2, "--initial-cluster"),
+        ("--dry-run=missing.db", 2, "missing.db"),
+        ("--dry-run=", 2, "--dry-run SNAPSHOT"),
+    ] {
+        let (actual, output) =
+            run(&temp_dir, &["etcd", "--dry-run", "saved.db", "--auto-tls", &listen, flag]).await;
+        assert!(actual == status && output.contains(expected), "{flag}: {actual}: {output}");
+        assert_eq!(fs::read_dir(&temp_dir).unwrap().count(), 2, "{flag}");
+    }
+}
+
+#[tokio::test]
 async fn wrong_file_type_error_names_the_right_flag() {
     let temp_dir = tempfile::tempdir().unwrap();
     write_file(&temp_dir, "etcd.db", &snapshot_bytes());

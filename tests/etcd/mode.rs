@@ -1,5 +1,6 @@
 //! etcd mode: the binary under the name `etcd`, with etcd's flags.
 
+mod accounts;
 mod recovery;
 mod security;
 mod settings;
@@ -26,6 +27,7 @@ struct Process {
     home: TempDir,
     client: String,
     peer: String,
+    variables: Vec<(&'static str, String)>,
     child: Option<Child>,
 }
 
@@ -38,7 +40,7 @@ impl Process {
         let home = tempfile::tempdir().unwrap();
         symlink(env!("CARGO_BIN_EXE_conure-db"), home.path().join("etcd")).unwrap();
         let peer = format!("http://{}", free_address());
-        Process { name, home, client: free_address(), peer, child: None }
+        Process { name, home, client: free_address(), peer, variables: Vec::new(), child: None }
     }
 
     /// Starts the process with its name and URLs in variables, which `flags` override.
@@ -53,6 +55,7 @@ impl Process {
             // The container image sets this.
             ("CONURE_HTTP_ADDR", &free_address()),
         ]);
+        command.envs(self.variables.clone());
         command.args(flags.split_whitespace()).current_dir(&self.home).kill_on_drop(true);
         self.child = Some(command.stderr(File::create(path("log")).unwrap()).spawn().unwrap());
     }

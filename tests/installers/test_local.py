@@ -59,9 +59,9 @@ def test_alert_fires_only_when_the_quorum_is_lost(servers):
 
 def test_runbook_moves_a_cluster_from_etcd_and_back(servers, monkeypatch):
     page = (Path(__file__).parents[2] / "docs/ETCD.md").read_text()
-    save, restore, compare, restore_back = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
+    rehearse, verify, save, restore, compare, restore_back = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
     # The operator's shell keeps its functions and variables.
-    save, compare = f"{save}\n{{ declare -f; declare -p REV; }} >shell", f". ./shell\n{compare}"
+    save, compare = f"{save}\n{{ declare -f; declare -p REV KEYS; }} >shell", f". ./shell\n{compare}"
 
     start_cluster(servers, os.environ["REAL_ETCD"])
     sh(r"""
@@ -74,6 +74,9 @@ def test_runbook_moves_a_cluster_from_etcd_and_back(servers, monkeypatch):
         etcdctl user add root:secret; etcdctl auth enable
     """)
     monkeypatch.setenv("ETCDCTL_USER", "root:secret")
+    assert "\nready to migrate" in sh(f"FLAGS=--name=infra2\n{rehearse}")
+    sh("etcdctl put later 1")
+    assert sh(verify) == "equal\n"
     sh(save)
     servers.kill(*PORTS)
     assert "is now named etcd-admin" in sh(f"NAME=infra2 NEW_DIR=infra2.new\n{restore}")
@@ -83,7 +86,6 @@ def test_runbook_moves_a_cluster_from_etcd_and_back(servers, monkeypatch):
     assert "permission denied" in sh("! ETCDCTL_USER=app:pässword etcdctl put app/0 1 2>&1")
 
     sh("etcdctl put app/0 changed")
-    assert "differ" in sh('. ./shell; ! listing "$(revision)" | cmp - etcd.txt')
     sh(save)
     servers.kill(*PORTS)
     monkeypatch.delenv("ETCDCTL_USER")

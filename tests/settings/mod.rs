@@ -1,7 +1,7 @@
 //! Data shared by the tests of the documentation and of the example configuration file.
 
 /// Settings that have no default value. They are documented in words or by an example.
-pub const WITHOUT_DEFAULT: [&str; 20] = [
+pub const WITHOUT_DEFAULT: [&str; 21] = [
     "admin_token_file",
     "backup_to",
     "bare_http_addr",
@@ -19,6 +19,7 @@ pub const WITHOUT_DEFAULT: [&str; 20] = [
     "http_origins",
     "https_addr",
     "raft_advertise_addr",
+    "root_password_file",
     "seeds",
     "storage.log_dir",
     "tls_dir",

@@ -31,7 +31,7 @@ import {
 
 const POLL_MS = 2000;
 const PAGE_LEASES = 25;
-const MAX_LEASE_KEYS = 4096;
+const MAX_LISTED_KEYS = 4096;
 const MAX_QUEUE_KEYS = 500;
 const MAX_QUEUE_PREFIXES = 10;
 const SHOWN_KEYS = 3;
@@ -159,12 +159,12 @@ function queueOf(key, lease) {
 
 /** @param {string} id @param {AbortSignal} signal */
 async function leaseCard(id, signal) {
-  const lease = await getLease(id, MAX_LEASE_KEYS, signal);
+  const lease = await getLease(id, MAX_LISTED_KEYS, signal);
   if (!lease) return card(`Lease ${id}`, null, empty("This lease does not exist", "It has expired or was revoked."));
   const summary = facts({ "Time left": timeLeft(lease), Keys: number(lease.keys) });
   return card(
     `Lease ${id}`,
-    revokeButton(lease, MAX_LEASE_KEYS),
+    revokeButton(lease, MAX_LISTED_KEYS),
     summary,
     lease.keys > 0 && someOf(lease.names.map(keyLink), lease.keys),
   );

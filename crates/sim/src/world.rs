@@ -8,7 +8,7 @@
 //! Disk calls are synchronous, so a slow disk is modelled by not polling the actors that use it.
 
 mod disks;
-mod etcd;
+pub(crate) mod etcd;
 mod inspect;
 mod slow_reads;
 

@@ -40,6 +40,15 @@ pub fn judge(name: &str, survey: &Survey, prediction: &Prediction<'_>) -> Cluste
             "Unless this is a rehearsal, stop those nodes, because their clients see other data.";
         problems.add("old_cluster_running", Warning, detail, remedy);
     }
+    if let Some((member, _)) = survey.reports().find(|(_, it)| it.is_open_despite_password) {
+        let detail = format!(
+            "Authentication is off, although {} is given a root password, which applies only when a cluster is founded",
+            member.name
+        );
+        let remedy = "Run `etcdctl user add root` and `etcdctl auth enable`, or `conuresh user add root --admin`. To stay open, \
+            remove `root_password_file` or `ETCD_ROOT_PASSWORD`.";
+        problems.add("root_password_unused", Warning, detail, remedy);
+    }
     let voters = survey.voters().len();
     if voters > 0 && voters.is_multiple_of(2) {
         let detail = format!("{voters} voters survive no more failures than {}", voters - 1);

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, CodecError, decode_next};
 use crate::storage::kv::{Entry, Payload};
-use crate::types::{Command, LogId, Outcome, shared};
+use crate::types::{AccessChange, Command, LogId, Operation, Outcome, shared};
 
 /// The concatenated commands of one log entry. They are encoded once, when proposed, and the log, the peers and the
 /// state machine all receive these bytes. openraft treats them as opaque; they are decoded when applied.
@@ -116,7 +116,8 @@ impl Committed {
 pub(crate) fn changes_access(entry: &Entry) -> bool {
     match &entry.payload {
         Payload::Command(command) | Payload::Judged { command, .. } => {
-            matches!(command.operation, crate::types::Operation::Access(_))
+            // An extension takes nothing away, so a node that lacks it admits nobody wrongly.
+            matches!(&command.operation, Operation::Access(change) if !matches!(**change, AccessChange::ExtendTokens(_)))
         }
         Payload::Blank | Payload::Membership { .. } => false,
     }

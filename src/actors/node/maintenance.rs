@@ -14,25 +14,22 @@ use crate::actors::storage::quota::SetQuota;
 
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The problems that no other part of a node notices and logs.
+const LOGGED_PROBLEMS: [&str; 2] = ["backup_not_running", "root_password_unused"];
+
 impl Node {
     /// Keeps the metric `conuredb_cluster_health` current. Call it after [`Node::start_replica`].
     pub fn start_health_checks(&self) {
         let gateway = self.gateway();
         self.spawner.spawn(async move {
-            let mut lacked_backup = false;
+            let mut logged = Vec::new();
             while gateway.status.connected() {
-                // No other part of a node notices this problem, so none logs it.
-                let problem = gateway
-                    .health_at(Depth::Periodic)
-                    .await
-                    .problems
-                    .into_iter()
-                    .find(|it| it.code == "backup_not_running");
-                if !std::mem::replace(&mut lacked_backup, problem.is_some())
-                    && let Some(problem) = problem
-                {
+                let mut problems = gateway.health_at(Depth::Periodic).await.problems;
+                problems.retain(|it| LOGGED_PROBLEMS.contains(&&*it.code));
+                for problem in problems.iter().filter(|it| !logged.contains(&it.code)) {
                     log::warn!("{}. {}", problem.detail, problem.remedy);
                 }
+                logged = problems.into_iter().map(|it| it.code).collect();
                 tokio::time::sleep(HEALTH_INTERVAL).await;
             }
         });

@@ -28,7 +28,7 @@ use crate::actors::raft::actor::RaftActor;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::freshness::Freshness;
 use crate::actors::raft::members::admin::Admin;
-use crate::actors::raft::members::bootstrap::BootstrapCluster;
+use crate::actors::raft::members::bootstrap::{BootstrapCluster, RootPassword};
 use crate::actors::raft::members::not_ready::NotReadyReason;
 use crate::actors::raft::read::rounds::Rounds;
 use crate::actors::raft::replication::peers::Peers;
@@ -59,6 +59,17 @@ impl Node {
         env: Environment,
         protection: Protection,
     ) -> Result<Node, NodeError> {
+        Node::start_with_root(options, env, protection, None).await
+    }
+
+    /// Starts a node that, if it founds a cluster, creates the admin `root` with this password hash.
+    #[doc(hidden)]
+    pub async fn start_with_root(
+        options: NodeOptions,
+        env: Environment,
+        protection: Protection,
+        password_hash: Option<String>,
+    ) -> Result<Node, NodeError> {
         if let Some(id) = protection.keys.current_id() {
             log::info!("data files and backups are encrypted with key {id}");
         }
@@ -84,6 +95,11 @@ impl Node {
         sources.log.get_or_init(|| log.clone().recipient());
         if let Some(id) = protection.keys.current_id() {
             sources.key_id.get_or_init(|| id.to_string());
+        }
+        if let Some(hash) = password_hash {
+            sources
+                .root_password
+                .get_or_init(|| RootPassword { hash, access: subscriptions.access.clone() });
         }
         replay::run(&context).await;
         let raft = startup.start_raft(&context, &log);

@@ -78,7 +78,10 @@ async fn replay(context: &Context, log: &Log) -> io::Result<Backlog> {
     let mut rest = known.end..log.state().next_index().unwrap_or(0);
     let is_complete = rest.is_empty() && log.committed().is_none_or(|id| id.index < known.end);
     let (state, own) = (context.reader.snapshot(), context.own_id());
-    let mut has_joined = standing == Standing::Founder
+    // A founder has no rules until it has applied the entry that creates root.
+    let awaits_root =
+        state.applied().is_none() && context.peers.sources.root_password.get().is_some();
+    let mut has_joined = standing == Standing::Founder && !awaits_root
         || stored_members(&state)?.iter().any(|member| member.node_id == own)
         || state.was_removed(own).map_err(io::Error::other)?;
     while let Some(entries) = next_batch(log, &mut rest)? {

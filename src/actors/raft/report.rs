@@ -12,10 +12,11 @@ use tokio::time::{Instant, timeout};
 
 use super::context::Context;
 use super::members::admin::{Admin, Peer};
+use super::members::bootstrap::RootPassword;
 use super::members::lineage::Findings;
 use super::outlook::{Outlook, StartCheck};
 use super::read::wait_applied;
-use crate::actors::messages::diagnostics::StorageState;
+use crate::actors::messages::diagnostics::{Backlog, StorageState};
 use crate::actors::messages::internal::ProbeDisk;
 use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::storage::ProbeStoreDisk;
@@ -76,6 +77,8 @@ pub(crate) struct Report {
     pub certificate_seconds: Option<i64>,
     /// The same until a renewal is overdue. Release 0.5 does not report it.
     pub renewal_seconds: Option<i64>,
+    /// Whether it was given a root password, but its cluster requires no login.
+    pub is_open_despite_password: bool,
     pub reached_limits: Vec<ReachedLimit>,
 }
 
@@ -106,6 +109,7 @@ pub(crate) struct Sources {
     /// Those of the members, newest first.
     backup_writers: Mutex<VecDeque<u32>>,
     pub key_id: OnceLock<String>,
+    pub root_password: OnceLock<RootPassword>,
     pub recovery: watch::Sender<Findings>,
     /// The description of the cluster that has superseded this one.
     pub successor: watch::Sender<Option<String>>,
@@ -248,6 +252,8 @@ impl Context {
                 .get()
                 .and_then(|it| it.backup.load().as_deref().cloned()),
             certificate_seconds: seconds_until(self.metrics.tls_expires_seconds.get()),
+            is_open_despite_password: self.hindrance.backlog() == Backlog::Nothing
+                && sources.root_password.get().is_some_and(|it| it.access.borrow().is_open()),
             reached_limits: self.metrics.reached_limits(),
             renewal_seconds: seconds_until(self.metrics.tls_renew_by_seconds.get()),
         }

@@ -19,6 +19,12 @@ const NEARLY_FULL_HISTORY_DIVISOR: u64 = 64;
 const NEARLY_FULL_FROM_EIGHTHS: u64 = 7;
 const NEARLY_FULL_UNTIL_EIGHTHS: u64 = 6;
 
+/// Returns whether a store of this size is nearly full. A quota of 0 means no limit.
+#[doc(hidden)]
+pub fn is_near_quota(used_bytes: u64, quota_bytes: u64) -> bool {
+    quota_bytes > 0 && used_bytes >= quota_bytes / 8 * NEARLY_FULL_FROM_EIGHTHS
+}
+
 /// The quota of a store, and its use.
 #[derive(Default)]
 pub(crate) struct Quota {
@@ -52,7 +58,7 @@ impl Quota {
     }
 
     pub fn is_near(&self) -> bool {
-        (1..=self.used_bytes()).contains(&(self.limit_bytes() / 8 * NEARLY_FULL_FROM_EIGHTHS))
+        is_near_quota(self.used_bytes(), self.limit_bytes())
     }
 
     /// Returns whether history has the limit of a nearly full store.

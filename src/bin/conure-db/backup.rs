@@ -62,7 +62,7 @@ pub struct VerifyArgs {
 ///
 /// With --from-etcd, the source is an etcd snapshot. Keys keep their revisions, and leases restart with their full TTL
 /// when the node starts. Revisions continue from etcd's last one, and earlier revisions count as compacted. Users
-/// keep their roles and passwords. Members are not imported.
+/// keep their roles and passwords. Members are not imported. `conure-db etcd --dry-run FILE` rehearses the import.
 ///
 /// Exit codes: 0 on success, 1 if the file is corrupt, incomplete or in another format, 2 for any other error.
 #[derive(clap::Args)]

@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use conuredb::types::{ACCOUNT_NAME_RULE, is_account_name, is_node_name};
 use rustls::pki_types::ServerName;
 
 use self::authority::{Authority, IssuedCertificate, Subject};
@@ -104,8 +105,10 @@ pub enum CertError {
          `conure-db cert ca --add`, and reissue all certificates", .path.display()
     )]
     AuthorityExpired { path: PathBuf, date: String },
-    #[error("invalid node or user name {0:?}: expected 1 to 64 characters from A-Z a-z 0-9 . _ -")]
+    #[error("invalid node name {0:?}: expected 1 to 64 characters from A-Z a-z 0-9 . _ -")]
     InvalidName(String),
+    #[error("invalid user name {0:?}: expected {ACCOUNT_NAME_RULE}")]
+    InvalidUserName(String),
     #[error(
         "invalid host {0:?}: expected a host name or IP address without a port, such as node1.example or 10.0.0.1"
     )]
@@ -188,8 +191,14 @@ fn issue(
     subject: Subject,
     hosts: &[String],
 ) -> Result<String, CertError> {
-    if !conuredb::types::is_node_name(name) {
-        return Err(CertError::InvalidName(name.to_owned()));
+    match subject {
+        Subject::User if !is_account_name(name) => {
+            return Err(CertError::InvalidUserName(name.to_owned()));
+        }
+        Subject::Node | Subject::SharedByNodes if !is_node_name(name) => {
+            return Err(CertError::InvalidName(name.to_owned()));
+        }
+        _ => {}
     }
     let is_host = |host: &&String| {
         let host = host.strip_prefix("*.").unwrap_or(host);
@@ -204,7 +213,8 @@ fn issue(
     if let Some(host) = hosts.iter().find(is_short) {
         return Err(CertError::ShortWildcard(host.clone()));
     }
-    let (dir, cert_dir) = (&target.dir, target.dir.join(name));
+    let (dir, cert_dir) =
+        (&target.dir, target.dir.join(name.replace('%', "%25").replace('/', "%2F")));
     let crt = cert_dir.join("tls.crt");
     if crt.exists() && !target.force {
         return Err(CertError::Exists(crt));

@@ -11,6 +11,7 @@
 //! restored    the folder that `etcdutl snapshot restore` creates; `wal` reads its log, and `stamp` recognizes it
 //! recovery    imports that folder, or forces a new cluster
 //! data_dir    replaces the node in a data directory; `files` makes each step durable
+//! dry_run     rehearses a migration
 //! liveness    the health check of the container image
 //! compaction  automatic compaction by revision
 //! service     the destination of the log, and readiness for systemd
@@ -20,6 +21,7 @@
 
 mod compaction;
 mod data_dir;
+mod dry_run;
 mod files;
 mod flags;
 mod liveness;
@@ -103,7 +105,14 @@ pub fn run(args: &Args) -> ExitCode {
         let own = env!("CARGO_PKG_VERSION");
         return service::print(&format!("etcd Version: {VERSION}\nConureDB Version: {own}\n"));
     }
-    let configured = read_values(&args.words).and_then(|values| {
+    let values = match read_values(&args.words) {
+        Ok(values) if has("dry-run") => {
+            let snapshot = values.text("dry-run").unwrap_or_default().into();
+            return dry_run::run(values, snapshot);
+        }
+        values => values,
+    };
+    let configured = values.and_then(|values| {
         let (mut config, member) = Member::configure(&values)?;
         service::redirect_log(&values, &mut config.warnings)?;
         Ok((config, member))

@@ -9,6 +9,7 @@ use conuredb::storage::backup::restore::{NewNode, RestoreError};
 use conuredb::storage::bolt::read::BoltError;
 use conuredb::storage::store::StoreOptions;
 use conuredb::storage::{identity, kv};
+use conuredb::types::Access;
 
 use crate::backup::{
     RestoreArgs, format_finding, new_node, read_error, report_bad_input, shell_quote,
@@ -72,7 +73,7 @@ pub fn holds_node(directory: &Path) -> bool {
 }
 
 /// Returns `source`, or the database in it if it is a directory.
-fn find_database(source: &Path) -> Result<PathBuf, String> {
+pub fn find_database(source: &Path) -> Result<PathBuf, String> {
     if !source.is_dir() {
         return Ok(source.to_owned());
     }
@@ -138,13 +139,17 @@ fn describe_restore(
 }
 
 fn describe_accounts(Accounts { access, notes, .. }: &Accounts) -> String {
-    let summary = format!(
-        "with {} and {}; authentication is {}",
-        format_count(access.users.len(), "user"),
-        format_count(access.roles.len(), "role"),
-        if access.is_open() { "disabled" } else { "enabled" }
-    );
+    let summary = format!("with {}", summarize_accounts(access));
     let summary = Some(summary).filter(|_| access.users.len() + access.roles.len() > 0);
     let warnings = notes.iter().map(|note| format!("WARNING: {note}"));
     summary.into_iter().chain(warnings).map(|line| format!("          {line}\n")).collect()
+}
+
+pub fn summarize_accounts(access: &Access) -> String {
+    format!(
+        "{} and {}; authentication is {}",
+        format_count(access.users.len(), "user"),
+        format_count(access.roles.len(), "role"),
+        if access.is_open() { "disabled" } else { "enabled" }
+    )
 }

@@ -76,8 +76,8 @@ pub fn data_dir() -> impl TypedValueParser<Value = PathBuf> {
     })
 }
 
-/// The outcome of a subcommand: exit status 0 for `Intact`, and 1 for `Corrupt`. A dry run of `recover` also returns
-/// `Corrupt`, only to exit with status 1.
+/// The outcome of a subcommand: exit status 0 for `Intact`, and 1 for `Corrupt`. A dry run also returns `Corrupt`,
+/// only to exit with status 1.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     Intact,

@@ -9,6 +9,7 @@ use conuredb::actors::node::{
 use conuredb::codec::MAX_ENCODED_BYTES;
 use conuredb::config::{self, Config};
 use conuredb::env::Random;
+use conuredb::frontend::hash_password;
 use conuredb::http;
 use conuredb::logs::LogSwitch;
 use conuredb::os::{OsRandom, process};
@@ -112,6 +113,12 @@ pub fn apply_size_limits(node: &Node, config: &Config) {
         is_set("storage.history_max_changes"),
         is_set("storage.history_max_bytes"),
     );
+}
+
+pub fn root_password_hash(config: &Config) -> Result<Option<String>, String> {
+    let password =
+        config.root_password.as_ref().map(|it| String::from_utf8_lossy(it.expose_literal()));
+    password.map(|password| hash_password(&password, OsRandom.next_u128())).transpose()
 }
 
 pub fn peer_secret(config: &Config) -> Secret {

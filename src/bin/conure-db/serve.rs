@@ -183,7 +183,10 @@ async fn serve(
     };
     let hangup = catch_hangup()?;
     let running = RunningNode::start(&config, setup).await?;
-    let has_users = has_users_file || running.has_users() || config.admin_token.is_some();
+    let has_users = has_users_file
+        || running.has_users()
+        || config.admin_token.is_some()
+        || config.root_password.is_some();
     warn_about_exposure(&config, is_eventual, has_users);
     if let Some(bare) = &config.bare_http_addr {
         log::info!("{} serves the bare-key API on {bare}", config.node_id);

@@ -86,6 +86,7 @@ pub fn new(
         &config.cluster_secret_file,
         &config.former_cluster_secret_file,
         &config.admin_token_file,
+        &config.root_password_file,
         &config.encryption_key_file,
     ];
     let files = secrets.into_iter().filter_map(Option::as_deref).chain(config_file);

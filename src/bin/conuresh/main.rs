@@ -72,7 +72,7 @@ struct Cli {
     #[arg(long, value_name = "FILE", env = "CONURE_KEY", requires = "cert")]
     key: Option<PathBuf>,
 
-    /// File with the token to authenticate with [default: CONURE_TOKEN, or else the token saved by `login`]
+    /// File with the token to authenticate with [default: CONURE_TOKEN, CONURE_USER with CONURE_PASSWORD, or else the token saved by `login`]
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
 
@@ -114,14 +114,16 @@ fn tls(cli: &Cli) -> Result<Tls, TlsError> {
     Ok(Tls { ca: ca.map(read_ca).transpose()?, identity: identity.transpose()? })
 }
 
-/// Returns the token to authenticate with, if any. With a client certificate, the token stored by `login` is ignored,
+/// Returns the credentials to send, if any. With a client certificate, the token stored by `login` is ignored,
 /// so that requests run as the certificate's user.
-fn token(
+fn credentials(
     file: Option<&Path>,
     has_certificate: bool,
     client: &Client,
-) -> Result<Option<String>, Failure> {
-    let token_in = |text: &str| Some(text::unquoted(text).to_owned()).filter(|it| !it.is_empty());
+) -> Result<Option<Credentials>, Failure> {
+    let token_in = |text: &str| {
+        Some(text::unquoted(text).to_owned()).filter(|it| !it.is_empty()).map(Credentials::Token)
+    };
     if let Some(path) = file {
         let read = std::fs::read_to_string(path);
         let path = path.to_owned();
@@ -131,7 +133,16 @@ fn token(
     }
     let from_env = std::env::var("CONURE_TOKEN").ok().and_then(|text| token_in(&text));
     let saved = || if has_certificate { None } else { tokens::load(&client.servers()) };
-    Ok(from_env.or_else(saved))
+    Ok(from_env.or_else(password_from_env).or_else(|| saved().map(Credentials::Token)))
+}
+
+fn password_from_env() -> Option<Credentials> {
+    // A variable that is filled from a file keeps its line break.
+    let read = |name| {
+        Some(std::env::var(name).ok()?.trim_matches(['\r', '\n', '\u{feff}']).to_owned())
+            .filter(|it| !it.is_empty())
+    };
+    Some(Credentials::Password { user: read("CONURE_USER")?, password: read("CONURE_PASSWORD")? })
 }
 
 fn main() -> ExitCode {
@@ -168,8 +179,8 @@ fn main() -> ExitCode {
         Ok(client) => client,
         Err(error) => return shell::fail(error.into()),
     };
-    let client = match token(cli.token_file.as_deref(), has_certificate, &client) {
-        Ok(Some(token)) => client.with_credentials(&Credentials::Token(token)),
+    let client = match credentials(cli.token_file.as_deref(), has_certificate, &client) {
+        Ok(Some(credentials)) => client.with_credentials(&credentials),
         Ok(None) => client,
         Err(failure) => return shell::fail(failure),
     };

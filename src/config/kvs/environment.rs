@@ -22,11 +22,13 @@ enum Effect {
     /// It does not do what it promises, and causes this warning. It is passed on, because existing nodes may depend on a
     /// side effect: the default of an advertised host, a limit, or a directory with data.
     Unsuited(&'static str),
+    /// It would restrict access, so it stops the node. The text names what to use instead.
+    Refused { key: &'static str, instead: &'static str },
 }
 
 /// Returns `None` for a key that nobody has decided on, which fails the test below.
 fn effect_of(key: &str) -> Option<Effect> {
-    use Effect::{Applies, Ignored, OverridesFile, Unsuited};
+    use Effect::{Applies, Ignored, OverridesFile, Refused, Unsuited};
     Some(match key {
         "node_id" | "data_dir" | "seeds" | "users_file" => OverridesFile,
         // The container image sets it. Obeying it would move the port of existing nodes, and expose them.
@@ -38,6 +40,10 @@ fn effect_of(key: &str) -> Option<Effect> {
         "exit_when_removed" => Ignored("a KVS node that has left continues standalone"),
         "membership.remove_dead_after" | "membership.odd_voters" => Ignored(EVICTION),
         "membership.replace_damaged" | "membership.rejoin" => Ignored(EVICTION),
+        "root_password_file" => Refused {
+            key: "root_password_file",
+            instead: "users_file in its place, which `kvs add-user` creates",
+        },
         "limits.max_txn_ops" => Ignored(NO_TXNS),
         "limits.max_txn_bytes" => Unsuited(NO_TXNS),
         "raft_addr" | "raft_advertise_addr" => Unsuited(NO_RAFT),
@@ -68,6 +74,7 @@ fn effect_of(key: &str) -> Option<Effect> {
 pub(super) fn objection_to(key: &str) -> Option<&'static str> {
     match effect_of(key)? {
         Effect::Ignored(reason) | Effect::Unsuited(reason) => Some(reason),
+        Effect::Refused { .. } => Some("a KVS node takes its users from users_file"),
         Effect::Applies | Effect::OverridesFile => None,
     }
 }
@@ -113,6 +120,12 @@ impl Environment {
                 _ if !is_set(&text) => {}
                 Effect::Applies => {}
                 Effect::OverridesFile => errors.extend(environment.set(&name, &key, &text).err()),
+                Effect::Refused { key, instead } => errors.push(ConfigError::BadValue {
+                    key,
+                    origin: format!("environment variable {name}"),
+                    problem: "does not apply in KVS mode".into(),
+                    good: instead,
+                }),
                 Effect::Ignored(reason) => {
                     environment.warnings.push(format!("{name} is ignored: {reason}"))
                 }

@@ -22,8 +22,8 @@ use config::ValueKind;
 use crate::api::access::Role;
 use crate::config::{value, yaml};
 use crate::types::{
-    ADMIN, Access, MAX_PREFIX_BYTES, MAX_PREFIXES, MAX_ROLES, MAX_USERS, ROOT, Token, TokenHash,
-    User, is_node_name,
+    ACCOUNT_NAME_RULE, ADMIN, Access, MAX_PREFIX_BYTES, MAX_PREFIXES, MAX_ROLES, MAX_USERS, ROOT,
+    Token, TokenHash, User, is_account_name,
 };
 
 /// Parses the file. It must have a user, so that a truncated file does not open the store.
@@ -75,10 +75,8 @@ fn fields(raw: ValueKind) -> Result<Fields, String> {
 }
 
 fn check_names(entries: Fields, limit: usize) -> Result<Fields, String> {
-    if let Some(name) = entries.keys().find(|name| !is_node_name(name)) {
-        return Err(format!(
-            "has the name {name:?}; use 1 to 64 characters from A-Z a-z 0-9 . _ -"
-        ));
+    if let Some(name) = entries.keys().find(|name| !is_account_name(name)) {
+        return Err(format!("has the name {name:?}; use {ACCOUNT_NAME_RULE}"));
     }
     if entries.len() > limit {
         return Err(format!("has more than {limit} entries"));

@@ -18,8 +18,8 @@ use crate::etcd::rpc::call::Call;
 use crate::frontend::access_control::{self, Principal};
 use crate::frontend::trace;
 use crate::types::{
-    ADMIN, ANONYMOUS, Access, AccessChange, AccessRefusal, AccountChange, KeyRange,
-    MAX_PREFIX_BYTES, Operation, Outcome, ROOT, RangePermission, is_node_name,
+    ACCOUNT_NAME_RULE, ADMIN, ANONYMOUS, Access, AccessChange, AccessRefusal, AccountChange,
+    KeyRange, MAX_PREFIX_BYTES, Operation, Outcome, ROOT, RangePermission, is_account_name,
 };
 
 /// The permission types.
@@ -234,9 +234,9 @@ async fn hash_password(password: String, call: &Call) -> Result<String, Status> 
 }
 
 fn check_name(name: &str) -> Result<(), Status> {
-    match is_node_name(name) {
+    match is_account_name(name) {
         true => Ok(()),
-        false => Err(invalid("invalid name: must be 1 to 64 characters from A-Z a-z 0-9 . _ -")),
+        false => Err(invalid(format_args!("invalid name: must be {ACCOUNT_NAME_RULE}"))),
     }
 }
 

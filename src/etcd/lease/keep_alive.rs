@@ -59,6 +59,7 @@ async fn serve_batches(
 ) -> Result<(), Status> {
     let mut renewer = Renewer { call, can_batch: false };
     while let Some(batch) = backlog.next_batch().await? {
+        access_control::extensions::record_stream_use(call.frontend());
         tokio::select! {
             biased;
             served = renewer.serve(&batch, responses) => served?,

@@ -26,7 +26,7 @@ use super::watcher::{Response, Watcher, Window};
 use crate::etcd::error::{EtcdError, from_node_error, from_refusal};
 use crate::etcd::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::etcd::rpc::call::Call;
-use crate::frontend::access_control::StreamAuth;
+use crate::frontend::access_control::{StreamAuth, extensions};
 use crate::frontend::admission::MemoryHold;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{KeyRange, MAX_KEY_BYTES, Revision};
@@ -367,6 +367,7 @@ impl Watches {
         let with_code =
             |it: Status| format!("rpc error: code = {:?} desc = {}", it.code(), it.message());
         auth.check_read(&range).map_err(|error| with_code(from_node_error(error)))?;
+        extensions::record_stream_use(self.call.frontend());
         let admission = &self.call.frontend().admission;
         let permit = admission.watcher().map_err(|refusal| text(from_refusal(refusal)))?;
         let id = if request.watch_id == 0 { self.allocate_id() } else { request.watch_id };

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::time::Instant;
 
-use crate::types::MAX_NODE_NAME_BYTES;
+use crate::types::MAX_ACCOUNT_NAME_BYTES;
 
 /// The permitted burst of failed attempts.
 const MAX_BURST: f64 = 5.0;
@@ -14,8 +14,8 @@ const MAX_BURST: f64 = 5.0;
 /// The maximum number of names and addresses tracked. An entry can be evicted once its count has decayed to zero.
 const MAX_TRACKED: usize = 16_384;
 
-/// The length to which a name is truncated: longer than any user name, which has the syntax of a node name.
-const MAX_NAME_CHARS: usize = MAX_NODE_NAME_BYTES + 1;
+/// The length to which a name is truncated: longer than any user name.
+const MAX_NAME_CHARS: usize = MAX_ACCOUNT_NAME_BYTES + 1;
 
 /// A decaying count of failed attempts, and the time of its last update.
 #[derive(Clone, Copy)]

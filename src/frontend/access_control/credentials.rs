@@ -15,8 +15,9 @@ use super::super::{Frontend, node, trace};
 use super::caller::{AuthenticatedCaller, Credential};
 use super::passwords::attempt_keys;
 use super::{ClientCertificate, Permissions, Principal, RequiredPermission};
+use crate::metrics::Limit;
 use crate::proof;
-use crate::types::{ANONYMOUS, hash_of};
+use crate::types::{ANONYMOUS, Access, MAX_ACCOUNT_NAME_BYTES, hash_of};
 
 const WRONG_PASSWORD: &str = "invalid user name or password";
 
@@ -86,11 +87,7 @@ pub async fn authenticate_caller(
     if scheme.eq_ignore_ascii_case("bearer") {
         authenticate_token(parameters, state).await
     } else if scheme.eq_ignore_ascii_case("basic") {
-        // The password may have been changed while it was being verified.
-        let permissions =
-            resolve(authenticate_password(parameters, credentials.peer, state).await?);
-        permissions.check_not_revoked().map_err(|_| unauthorized(WRONG_PASSWORD))?;
-        Ok(permissions)
+        authenticate_basic(parameters, credentials.peer, state).await
     } else if scheme == proof::SCHEME {
         match is_node(parameters, state) {
             true => Ok(resolve(Principal::Node.into())),
@@ -152,28 +149,90 @@ async fn authenticate_token(token: &str, state: &Frontend) -> Result<Permissions
         .ok_or_else(|| unauthorized("invalid or expired token: log in again with `conuresh login`"))
 }
 
-async fn authenticate_password(
+/// Authenticates the current request by a name and a password from its body. The node must have caught up.
+pub async fn log_in(
+    name: &str,
+    password: &str,
+    peer: IpAddr,
+    state: &Frontend,
+) -> Result<(), Refusal> {
+    trace::record_login_user(name);
+    let login = Login::new(name, password, &state.security.access());
+    let permissions = login.verify(Some(peer), state).await?;
+    permissions.map(trace::record_caller).ok_or_else(|| unauthorized(WRONG_PASSWORD))
+}
+
+async fn authenticate_basic(
     encoded: &str,
     peer: Option<IpAddr>,
     state: &Frontend,
-) -> Result<AuthenticatedCaller, Refusal> {
+) -> Result<Permissions, Refusal> {
     let decoded = STANDARD.decode(encoded).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-    let Some((name, password)) = decoded.as_deref().and_then(|text| text.split_once(':')) else {
+    let Some(text) = decoded.filter(|text| text.contains(':')) else {
         return Err(unauthorized("invalid Basic credentials: expected USER:PASSWORD in base64"));
     };
-    trace::record_login_user(name);
-    let current_hash = || state.security.access().users.get(name)?.password.clone();
-    let (keys, mut hash) = (attempt_keys(name, peer), current_hash());
-    if !state.passwords.check(hash.as_deref(), password, &keys).await? {
-        // The user or the password may be newer than this node's state.
-        refresh_rules(state).await;
-        let rejected = std::mem::replace(&mut hash, current_hash());
-        if hash == rejected || !state.passwords.check(hash.as_deref(), password, &keys).await? {
-            return Err(unauthorized(WRONG_PASSWORD));
+    let mut rejected = Vec::new();
+    for is_retry in [false, true] {
+        if is_retry {
+            // The user or the password may be newer than this node's state.
+            refresh_rules(state).await;
+        }
+        for login in Login::readings_of(&text, &state.security.access()) {
+            trace::record_login_user(login.name);
+            if !rejected.contains(&login)
+                && let Some(permissions) = login.verify(peer, state).await?
+            {
+                return Ok(permissions);
+            }
+            rejected.push(login);
         }
     }
-    Ok(AuthenticatedCaller {
-        who: Principal::User(name.to_owned()),
-        by: Credential::Password(hash.unwrap_or_default()),
-    })
+    Err(unauthorized(WRONG_PASSWORD))
+}
+
+/// A name and a password, with the hash that the password must match.
+#[derive(PartialEq)]
+struct Login<'a> {
+    name: &'a str,
+    password: &'a str,
+    hash: Option<String>,
+}
+
+impl<'a> Login<'a> {
+    fn new(name: &'a str, password: &'a str, access: &Access) -> Login<'a> {
+        Login {
+            name,
+            password,
+            hash: access.users.get(name).and_then(|user| user.password.clone()),
+        }
+    }
+
+    /// Returns the ways to read `USER:PASSWORD`, both of which may contain colons: one for each user that it begins with,
+    /// the longest name first. If there is none, the name ends at the first colon, so that no password is logged.
+    fn readings_of(text: &'a str, access: &Access) -> Vec<Login<'a>> {
+        let split = |at: usize| Login::new(&text[..at], &text[at + 1..], access);
+        let colons =
+            text.rmatch_indices(':').map(|(at, _)| at).filter(|at| *at <= MAX_ACCOUNT_NAME_BYTES);
+        let of_users = Vec::from_iter(colons.map(split).filter(|login| login.hash.is_some()));
+        if of_users.is_empty() { Vec::from_iter(text.find(':').map(split)) } else { of_users }
+    }
+
+    /// Returns the user's permissions if the password is correct.
+    async fn verify(
+        &self,
+        peer: Option<IpAddr>,
+        state: &Frontend,
+    ) -> Result<Option<Permissions>, Refusal> {
+        let keys = attempt_keys(self.name, peer);
+        let checked = state.passwords.check(self.hash.as_deref(), self.password, &keys).await;
+        if !checked.inspect_err(|_| state.metrics.limit_reached(Limit::Logins))? {
+            return Ok(None);
+        }
+        let caller = AuthenticatedCaller {
+            who: Principal::User(self.name.to_owned()),
+            by: Credential::Password(self.hash.clone().unwrap_or_default()),
+        };
+        // The password may have been changed while it was being verified.
+        Ok(Some(resolve_permissions(caller, state)).filter(|it| it.check_not_revoked().is_ok()))
+    }
 }

@@ -10,6 +10,8 @@
 //! A node keeps one private key per user, in memory only, and registers the public key in the replicated state before
 //! it signs with it. Every node can therefore verify the token, and nothing on disk or in a backup can be used to forge
 //! one. A KVS node derives its keys instead (`file_users`).
+//!
+//! The nonce of a *sliding* token begins with [`SLIDING_TAG`] and its idle time in seconds (`extensions`).
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,11 +26,12 @@ use tokio::time::Instant;
 use super::super::refusal::Refusal;
 use super::super::{Frontend, node, trace};
 use super::caller::Credential;
+use super::extensions::expiry_after_use;
 use super::{Permissions, file_users};
-use crate::actors::messages::RequestError;
+use crate::actors::messages::{RequestError, Security};
 use crate::types::{
-    Access, AccessChange, AccessRefusal, Operation, Outcome, SIGNED_TOKEN_LEVEL, Token, TokenHash,
-    TokenKind, User, hash_of, token_id,
+    Access, AccessChange, AccessRefusal, Operation, Outcome, SIGNED_TOKEN_LEVEL, Token,
+    TokenExtension, TokenHash, TokenKind, User, hash_of, token_id,
 };
 
 /// The default TTL of a token.
@@ -49,11 +52,40 @@ const MAX_REGISTRATIONS: usize = 3;
 const PREFIX: &str = "conure_";
 
 const PUBLIC_KEY_BYTES: usize = 32;
-const CLAIMS_BYTES: usize = PUBLIC_KEY_BYTES + 8 + 16;
+const NONCE_OFFSET: usize = PUBLIC_KEY_BYTES + 8;
+const CLAIMS_BYTES: usize = NONCE_OFFSET + 16;
 const SIGNED_BYTES: usize = CLAIMS_BYTES + 64;
 
 /// The bytes that precede the 32-byte seed in the PKCS#8 encoding of an Ed25519 key (RFC 8410, section 7).
 const PKCS8_HEADER: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+
+const SLIDING_TAG: &[u8] = b"slide";
+
+/// The lifetime of a signed token.
+#[derive(Clone, Copy)]
+pub enum Lifetime {
+    Fixed { ttl_ms: u64 },
+    Sliding { idle_ms: u64 },
+}
+
+impl Lifetime {
+    fn expiry(self, now_ms: u64) -> u64 {
+        match self {
+            Lifetime::Fixed { ttl_ms } => now_ms.saturating_add(ttl_ms),
+            Lifetime::Sliding { idle_ms } => expiry_after_use(now_ms, idle_ms),
+        }
+    }
+
+    fn nonce(self, state: &Frontend) -> [u8; 16] {
+        let mut nonce = state.security.random.next_u128().to_be_bytes();
+        if let Lifetime::Sliding { idle_ms } = self {
+            let seconds = u32::try_from(idle_ms / 1_000).unwrap_or(u32::MAX);
+            let prefix = [SLIDING_TAG, &seconds.to_be_bytes()].concat();
+            nonce[..prefix.len()].copy_from_slice(&prefix);
+        }
+        nonce
+    }
+}
 
 /// A token for a client.
 pub struct IssuedToken {
@@ -72,7 +104,7 @@ pub fn generate(state: &Frontend) -> String {
 pub async fn sign(
     state: &Frontend,
     user: &str,
-    ttl_ms: u64,
+    lifetime: Lifetime,
 ) -> Result<Result<Option<IssuedToken>, AccessRefusal>, Refusal> {
     if !state.security.access().users.contains_key(user) {
         return Ok(Err(AccessRefusal::NoUser(user.to_owned())));
@@ -86,8 +118,10 @@ pub async fn sign(
         let Some(permissions) = Permissions::current(state) else {
             return Ok(Err(AccessRefusal::Disabled));
         };
+        let now_ms = (state.security.log_ms)();
+        let expires_at_ms = lifetime.expiry(now_ms);
+        let ttl_ms = expires_at_ms - now_ms;
         permissions.check_change(&add_token_change(TokenHash::default(), user, ttl_ms))?;
-        let expires_at_ms = (state.security.log_ms)().saturating_add(ttl_ms);
         if state.has_users_file {
             let key = file_users::signing_key(user, permissions.access(), state).ok_or_else(|| {
                 let detail = format!(
@@ -95,14 +129,14 @@ pub async fn sign(
                 );
                 RequestError::Refused { detail }
             })?;
-            let token = encode(&key, expires_at_ms, state.security.random.next_u128())?;
+            let token = encode(&key, expires_at_ms, lifetime.nonce(state))?;
             return Ok(Ok(Some(IssuedToken { token, expires_at_ms })));
         }
         if let Some(key) = key.as_ref()
             && let Some(entry) = permissions.access().tokens.get(&table_key(key))
             && entry.expires_at_ms >= expires_at_ms
         {
-            let token = encode(key, expires_at_ms, state.security.random.next_u128())?;
+            let token = encode(key, expires_at_ms, lifetime.nonce(state))?;
             return Ok(Ok(Some(IssuedToken { token, expires_at_ms })));
         }
         if node::status(state).await?.level < SIGNED_TOKEN_LEVEL {
@@ -122,28 +156,35 @@ pub async fn sign(
 /// Returns the change that revokes the token with this id. The id must be that of one of the [`listed_entries`], or
 /// that of the signed token which the current request presented.
 pub fn revocation_for(id: &str, state: &Frontend) -> AccessChange {
+    let access = state.security.access();
+    let revoke = |key: TokenHash, entry: &Token| {
+        // The revocation must outlast the token's extension, and the signing key from which it could be extended again.
+        let related = access.tokens.values().filter(|it| it.number == entry.number);
+        let until_ms = related.map(|it| it.expires_at_ms).fold(entry.expires_at_ms, u64::max);
+        let remaining_ms = until_ms.saturating_sub((state.security.log_ms)());
+        add_token_change(key, &entry.user, remaining_ms.saturating_add(REVOCATION_MARGIN_MS))
+    };
     if let Credential::Token(presented) = &trace::caller().by
         && let Some(revocation) = presented.revocation_key
         && token_id(&presented.hash) == id
     {
-        let remaining_ms = presented.entry.expires_at_ms.saturating_sub((state.security.log_ms)());
-        return add_token_change(
-            revocation,
-            &presented.entry.user,
-            remaining_ms.saturating_add(REVOCATION_MARGIN_MS),
-        );
+        return revoke(revocation, &presented.entry);
     }
-    let access = state.security.access();
     let found = listed_entries(&access).find(|(hash, _)| token_id(hash) == id);
+    if let Some((key, entry)) =
+        found.filter(|(key, _)| TokenKind::from_key(key) == TokenKind::Extended)
+    {
+        return revoke(TokenKind::Revocation.tag(*key), entry);
+    }
     // An unknown id becomes the zero hash, which no token has. A user who is not an admin is then refused as for
     // another user's token, so only admins learn that the id is unknown.
     AccessChange::RemoveToken { hash: found.map(|(hash, _)| *hash).unwrap_or_default() }
 }
 
-/// Returns the entries that an admin sees and can remove: stored tokens and signing keys.
+/// Returns the entries that an admin sees and can remove: stored and extended tokens, and signing keys.
 pub fn listed_entries(access: &Access) -> impl Iterator<Item = (&TokenHash, &Token)> {
     access.tokens.iter().filter(|(hash, entry)| match TokenKind::from_key(hash) {
-        TokenKind::Stored => true,
+        TokenKind::Stored | TokenKind::Extended => true,
         // A key that never expires is derived from a users file.
         TokenKind::SigningKey => entry.expires_at_ms != 0,
         TokenKind::Revocation => false,
@@ -182,6 +223,31 @@ pub struct PresentedToken {
     password_hash: Option<String>,
     /// The newest auth epoch in which `entry` was seen in the table, or [`PURGED`].
     seen_in_epoch: AtomicU64,
+    sliding: Option<Sliding>,
+}
+
+/// The part of a sliding token that its extension needs.
+#[derive(Debug)]
+struct Sliding {
+    idle_ms: u64,
+    key: TokenHash,
+    signing_key: TokenHash,
+    /// The latest expiry that was requested for it.
+    requested_ms: AtomicU64,
+}
+
+impl Sliding {
+    fn of(token: &[u8; SIGNED_BYTES], signing_key: TokenHash) -> Option<Sliding> {
+        let seconds =
+            u32::from_be_bytes(*token[NONCE_OFFSET..].strip_prefix(SLIDING_TAG)?.first_chunk()?);
+        let key = TokenKind::Extended.key(&token[..CLAIMS_BYTES]);
+        Some(Sliding {
+            idle_ms: u64::from(seconds) * 1_000,
+            key,
+            signing_key,
+            requested_ms: AtomicU64::new(0),
+        })
+    }
 }
 
 /// The value of `seen_in_epoch` for an entry that was purged after its expiry, as opposed to being revoked.
@@ -200,6 +266,11 @@ impl PresentedToken {
                 u64::from_be_bytes(*bytes[PUBLIC_KEY_BYTES..].first_chunk()?),
             ),
         };
+        let sliding = signed.as_ref().and_then(|bytes| Sliding::of(bytes, key));
+        let (key, claimed_expiry_ms) = match &sliding {
+            Some(extended) if access.tokens.contains_key(&extended.key) => (extended.key, u64::MAX),
+            _ => (key, claimed_expiry_ms),
+        };
         let entry = access.tokens.get(&key)?.clone();
         let user = access.users.get(&entry.user)?;
         if let Some(bytes) = &signed {
@@ -216,8 +287,32 @@ impl PresentedToken {
             expires_at_ms: claimed_expiry_ms.min(entry_expiry_ms),
             password_hash: user.password.clone(),
             seen_in_epoch: AtomicU64::new(access.epoch),
+            sliding,
         };
         (!token.is_revoked(user, access)).then_some(token)
+    }
+
+    /// Returns the extension that a use of this token calls for now, if any, and the time until the token expires.
+    pub(super) fn due_extension(&self, security: &Security) -> Option<(TokenExtension, Duration)> {
+        let Sliding { idle_ms, key, signing_key, requested_ms } = self.sliding.as_ref()?;
+        let now_ms = (security.log_ms)();
+        let wanted_ms = expiry_after_use(now_ms, *idle_ms);
+        if requested_ms.fetch_max(wanted_ms, Ordering::Relaxed) >= wanted_ms {
+            return None;
+        }
+        // A stream keeps the token as it was at the stream's start. It may have been extended, or have expired, since.
+        let current_ms = security
+            .access
+            .borrow()
+            .tokens
+            .get(key)
+            .map_or(self.expires_at_ms, |it| it.expires_at_ms);
+        (now_ms < current_ms && current_ms < wanted_ms).then(|| {
+            (
+                TokenExtension::new(*key, *signing_key, wanted_ms),
+                Duration::from_millis(current_ms - now_ms),
+            )
+        })
     }
 
     /// Returns whether the token has been revoked, as opposed to having expired.
@@ -235,7 +330,7 @@ impl PresentedToken {
         match access.tokens.get(&self.entry_key) {
             Some(entry) => {
                 seen.fetch_max(access.epoch, relaxed);
-                *entry != self.entry
+                entry.user != self.entry.user || entry.number != self.entry.number
             }
             None if self.entry.expires_at_ms == 0 => true,
             None => seen
@@ -267,9 +362,8 @@ pub(super) fn table_key(key: &KeyPair) -> TokenHash {
     TokenKind::SigningKey.key(key.public_key_raw())
 }
 
-fn encode(key: &KeyPair, expires_at_ms: u64, nonce: u128) -> Result<String, Refusal> {
-    let mut bytes =
-        [key.public_key_raw(), &expires_at_ms.to_be_bytes(), &nonce.to_be_bytes()].concat();
+fn encode(key: &KeyPair, expires_at_ms: u64, nonce: [u8; 16]) -> Result<String, Refusal> {
+    let mut bytes = [key.public_key_raw(), &expires_at_ms.to_be_bytes(), &nonce].concat();
     let signature = key.sign(&bytes).map_err(cannot_sign)?;
     bytes.extend(signature);
     Ok(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes)))

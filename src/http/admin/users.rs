@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use crate::api::access as api;
 use crate::api::item::text_or_base64;
 use crate::frontend::MIN_PASSWORD_CHARS;
-use crate::http::access_control::tokens::{self, IssuedToken};
+use crate::http::access_control::tokens::{self, IssuedToken, Lifetime};
 use crate::http::access_control::{self, Principal};
 use crate::http::error::{Code, HandlerResult, Problem};
 use crate::http::protocol::body::{RequestBody, SizeLimit};
@@ -18,11 +18,11 @@ use crate::http::protocol::reply::Reply;
 use crate::http::{State, client_certificate, kv, kvs, node, trace};
 use crate::text;
 use crate::types::{
-    ADMIN, Access, AccessChange, AccessRefusal, MAX_PERMANENT_TOKENS, MAX_PREFIX_BYTES,
-    MAX_PREFIXES, Operation, Outcome, hash_of, is_node_name, token_id,
+    ACCOUNT_NAME_RULE, ADMIN, Access, AccessChange, AccessRefusal, MAX_PERMANENT_TOKENS,
+    MAX_PREFIX_BYTES, MAX_PREFIXES, Operation, Outcome, hash_of, is_account_name, token_id,
 };
 
-/// The maximum body size. It fits a role with the maximum number of prefixes of maximum length.
+/// The maximum body size. It fits a role with the maximum number of prefixes, of 60 bytes each.
 const MAX_BODY_BYTES: usize = 1024 * 1024;
 
 /// `POST /login`: exchanges a password or certificate for a token.
@@ -66,10 +66,12 @@ async fn issue_token(
     let sign = async || -> Result<Option<IssuedToken>, Problem> {
         // Catch up first: a lagging node could sign with a key that has been revoked.
         node::catch_up(state).await?;
-        tokens::sign(state, user, ttl_ms).await?.map_err(|refusal| match refusal {
-            AccessRefusal::TooMany => token_limit_problem(user, ttl_ms),
-            refusal => refusal_to_problem(&refusal),
-        })
+        tokens::sign(state, user, Lifetime::Fixed { ttl_ms }).await?.map_err(
+            |refusal| match refusal {
+                AccessRefusal::TooMany => token_limit_problem(user, ttl_ms),
+                refusal => refusal_to_problem(&refusal),
+            },
+        )
     };
     let now_ms = (state.security.log_ms)();
     // A TTL of 0 means that the token never expires. Such a token is always stored.
@@ -262,10 +264,10 @@ fn refusal_to_problem(refusal: &AccessRefusal) -> Problem {
 }
 
 fn check_name(name: &str) -> Result<(), Problem> {
-    match is_node_name(name) {
+    match is_account_name(name) {
         true => Ok(()),
         false => {
-            let detail = "must be 1 to 64 characters from A-Z a-z 0-9 . _ -";
+            let detail = format!("must be {ACCOUNT_NAME_RULE}");
             Err(Problem::new(Code::BadBody, detail).at("name"))
         }
     }

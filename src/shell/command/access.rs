@@ -6,6 +6,7 @@ use super::args::{CommandArgs, path_from_bytes};
 use super::{Command, UsageError};
 use crate::api::access::{Change, Role};
 use crate::shell::files::FileArg;
+use crate::shell::lexer::is_safe;
 
 type ParseResult = Result<Command, UsageError>;
 
@@ -27,7 +28,7 @@ pub enum Access {
 
 pub fn login(args: &mut CommandArgs) -> ParseResult {
     let password_file = args.password_file();
-    let user = if args.arguments.is_empty() { None } else { Some(args.pop_text()?) };
+    let user = if args.arguments.is_empty() { None } else { Some(args.pop_name()?) };
     Ok(Command::Access(Access::Login { user, password_file }))
 }
 
@@ -98,6 +99,14 @@ pub fn token(args: &mut CommandArgs) -> ParseResult {
     Ok(Command::Access(access))
 }
 
+/// Splits a list of roles at commas. `\,` is a comma within a name.
+fn split_roles(list: &str) -> Vec<String> {
+    // No name contains a line feed.
+    let protected = list.replace("\\,", "\n");
+    let roles = protected.split(',').map(|role| role.replace('\n', ",").trim().to_owned());
+    roles.filter(|role| !role.is_empty()).collect()
+}
+
 /// The subcommands, and the options that each accepts.
 const SUBCOMMANDS: [(&str, &[&str]); 8] = [
     ("add", &["--admin", "--role", "--password-file"]),
@@ -114,7 +123,7 @@ impl CommandArgs {
     /// Returns the subcommand and its argument, such as a user name. An option that belongs to another subcommand is an
     /// error: if it were ignored, the user might believe that a permission had been changed.
     fn subcommand(&mut self) -> Result<(&'static str, Option<String>), UsageError> {
-        let argument = if self.arguments.len() == 2 { Some(self.pop_text()?) } else { None };
+        let argument = if self.arguments.len() == 2 { Some(self.pop_name()?) } else { None };
         let subcommand_name = self.pop_text()?;
         let known = SUBCOMMANDS.into_iter().find(|(subcommand, _)| *subcommand == subcommand_name);
         let (subcommand, accepted) = known.ok_or_else(|| self.invalid_subcommand())?;
@@ -124,6 +133,12 @@ impl CommandArgs {
             }
             None => Ok((subcommand, argument)),
         }
+    }
+
+    /// Returns the name of a user or a role. Backslashes stay as they are.
+    fn pop_name(&mut self) -> Result<String, UsageError> {
+        self.pop_key()
+            .map(|bytes| String::from_utf8_lossy(&bytes).replace(|it| !is_safe(it), "\u{fffd}"))
     }
 
     fn invalid_subcommand(&self) -> UsageError {
@@ -140,8 +155,8 @@ impl CommandArgs {
     /// Returns the roles given by `--role` and `--admin`, or `None` if neither is given. `--role ""` yields an empty
     /// list.
     fn roles(&self) -> Result<Option<Vec<String>>, UsageError> {
-        let named = self.list("--role")?;
-        let named = named.map(|roles| roles.into_iter().filter(|role| !role.is_empty()).collect());
+        self.list("--role")?;
+        let named = self.value("--role").map(|list| split_roles(&String::from_utf8_lossy(&list)));
         let admin = self.flag("--admin").then(|| vec!["admin".to_owned()]);
         Ok(match (named, admin) {
             (Some(named), Some(admin)) => Some([named, admin].concat()),

@@ -44,16 +44,16 @@ use crate::storage::kv::{self, DEADLINES, KV, KvSnapshot, LEASE_KEYS, LEASES, pa
 use crate::storage::store::StoreOptions;
 use crate::storage::store::root::NEWEST_FORMAT;
 use crate::types::{
-    DEFAULT_MAX_VALUE_BYTES, ETCD_MAX_TTL_S, Expiry, FIRST_LEVEL, Lease, LeaseId, LogId,
-    MAX_KEY_BYTES, MAX_LEASE_KEYS, MAX_LEASES, NEWEST_LEVEL, NodeId, Record, Revision,
+    ETCD_MAX_TTL_S, Expiry, FIRST_LEVEL, Lease, LeaseId, LogId, MAX_KEY_BYTES, MAX_LEASE_KEYS,
+    MAX_LEASES, NEWEST_LEVEL, NodeId, Record, Revision,
 };
 
 /// Batch sizes: bytes of records per commit, and leases per commit.
 const COMMIT_BYTES: usize = 256 * 1024;
 const COMMIT_LEASES: usize = 4_096;
 
-/// The largest value that any node can have stored.
-const MAX_OWN_VALUE_BYTES: usize = 64 << 20;
+/// The largest value that a node can be configured to accept.
+const MAX_VALUE_BYTES: usize = 64 << 20;
 
 /// Maximum size of an encoded [`KeyValue`] without its value: the key, and the numbers with their tags.
 const MAX_RECORD_OVERHEAD_BYTES: usize = MAX_KEY_BYTES + 64;
@@ -141,7 +141,7 @@ pub fn import_etcd_for(
             is_auth_enabled(&mut file)? || own.as_ref().is_some_and(|own| !own.access.is_open());
         let accounts = match &own {
             _ if !with_accounts => Accounts::default(),
-            Some(own) => Accounts { access: own.access.clone(), notes: Vec::new() },
+            Some(own) => Accounts { access: own.access.clone(), ..Accounts::default() },
             None => Accounts::read(&mut file, had_users)?,
         };
         let clock_ms = own.as_ref().map_or(node.now_ms, |own| {
@@ -154,11 +154,6 @@ pub fn import_etcd_for(
             revision: sorted.revision,
             keys: 0,
             violations: sorted.violations,
-            max_value_bytes: if own.is_some() {
-                MAX_OWN_VALUE_BYTES
-            } else {
-                DEFAULT_MAX_VALUE_BYTES
-            },
         };
         importer.import_keys(sorted.keys)?;
         importer.import_leases(clock_ms)?;
@@ -173,6 +168,14 @@ pub fn import_etcd_for(
         let summary = FromEtcd { revision, keys, leases, had_users, has_sum: has_checksum };
         Ok(((summary, accounts), is_eventual))
     })
+}
+
+/// Converts only the users and roles of a snapshot that etcd has written.
+#[doc(hidden)]
+pub fn read_accounts(snapshot: impl Read + Seek) -> Result<Accounts, RestoreError> {
+    let mut file = BoltFile::open(snapshot)?;
+    let is_enabled = is_auth_enabled(&mut file)?;
+    Ok(Accounts::read(&mut file, is_enabled)?)
 }
 
 fn corrupt(span: Span, what: &'static str) -> BoltError {
@@ -288,7 +291,6 @@ struct Importer<F> {
     revision: Revision,
     keys: u64,
     leases: BTreeMap<LeaseId, Lease>,
-    max_value_bytes: usize,
     violations: LimitViolations,
 }
 
@@ -306,7 +308,7 @@ impl<F: Read + Seek> Importer<F> {
                 let Some((key, location)) = keys.next()? else { break };
                 bytes += key.len() + location.bytes as usize;
                 let span = Span { offset: location.offset, bytes: location.bytes };
-                if location.bytes as usize > self.max_value_bytes + MAX_RECORD_OVERHEAD_BYTES {
+                if location.bytes as usize > MAX_VALUE_BYTES + MAX_RECORD_OVERHEAD_BYTES {
                     self.violations.add(describe_large_value(&key, location.bytes as usize));
                     continue;
                 }
@@ -314,7 +316,7 @@ impl<F: Read + Seek> Importer<F> {
                 let record = decoded.filter(|decoded| decoded.key == key);
                 let record = record.and_then(|decoded| convert_record(&decoded, self.revision));
                 let mut record = record.ok_or(corrupt(span, "a record cannot be decoded"))?;
-                if record.value.len() > self.max_value_bytes {
+                if record.value.len() > MAX_VALUE_BYTES {
                     self.violations.add(describe_large_value(&key, record.value.len()));
                     continue;
                 }

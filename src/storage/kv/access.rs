@@ -3,6 +3,7 @@
 //! The access table is small and rarely changes, so it is cached in memory and written as a single entry of the system
 //! tree. The owner of a lease is a separate entry, written when an authenticated user is granted the lease.
 
+use std::ops::Bound;
 use std::sync::Arc;
 
 use super::batch::Batch;
@@ -113,9 +114,15 @@ impl Batch<'_> {
 
     fn may_write_keys(&self, user: &str, id: LeaseId) -> Result<bool, StorageError> {
         let Some(permissions) = self.access.permissions_of(user) else { return Ok(false) };
-        for entry in self.txn.range(LEASE_KEYS, leases::lease_key_bounds(id))?.keys() {
-            if !permissions.may_write_key(&leases::attached_key(&entry?)?) {
-                return Ok(false);
+        let mut bounds = leases::lease_key_bounds(id);
+        // Each step skips all keys that one permission covers, so the cost does not grow with the lease.
+        while let Some(entry) = self.txn.range(LEASE_KEYS, bounds.clone())?.keys().next() {
+            match permissions.writable_range_around(&leases::attached_key(&entry?)?) {
+                None => return Ok(false),
+                Some(KeyRange { end: None, .. }) => break,
+                Some(KeyRange { end: Some(end), .. }) => {
+                    bounds.start = Bound::Included(layout::lease_key(id, &end).into())
+                }
             }
         }
         Ok(true)

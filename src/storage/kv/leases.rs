@@ -43,6 +43,10 @@ const EXTENDED_LEASES_LEVEL: Level = 7;
 /// Maximum leases below [`EXTENDED_LEASES_LEVEL`].
 pub(super) const LEGACY_MAX_LEASES: u64 = 65_536;
 
+/// The protocol level that raises the limit to [`MAX_LEASE_KEYS`], and the limit below it.
+const LARGE_LEASES_LEVEL: Level = 11;
+pub(super) const LEGACY_MAX_LEASE_KEYS: u64 = 4_096;
+
 /// Keys that the removal of a lease holds in memory at a time: 1 MiB with the longest keys.
 const REMOVE_BATCH_KEYS: usize = 256;
 
@@ -285,7 +289,7 @@ impl Batch<'_> {
                 continue;
             }
             *keys += 1;
-            if *keys > MAX_LEASE_KEYS {
+            if *keys > max_lease_keys(self.metadata.level()) {
                 return Ok(Some(Outcome::LeaseLimit(LeaseLimit::Keys(id))));
             }
         }
@@ -311,6 +315,10 @@ impl Batch<'_> {
 
 fn max_leases(level: Level) -> u64 {
     if level >= EXTENDED_LEASES_LEVEL { MAX_LEASES } else { LEGACY_MAX_LEASES }
+}
+
+fn max_lease_keys(level: Level) -> u64 {
+    if level >= LARGE_LEASES_LEVEL { MAX_LEASE_KEYS } else { LEGACY_MAX_LEASE_KEYS }
 }
 
 /// Gives `number` the form of a generated id.

@@ -48,7 +48,8 @@ export function editUser(access, user) {
     const name = user?.name ?? nameInput.value.trim();
     const roles = choices.filter((it) => it.box.checked).map((it) => it.label);
     await checkUnchanged(({ users }) => users.find((it) => it.name === name), user);
-    const words = ["user", user ? "roles" : "add", name, ...(roles.length ? ["--role", roles.join(",")] : [])];
+    const list = roles.map((it) => it.replaceAll(",", "\\,")).join(",");
+    const words = ["user", user ? "roles" : "add", name, ...(roles.length ? ["--role", list] : [])];
     const save = (/** @type {string} */ secret) =>
       change(`Save user ${name}`, { set_user: { name, roles, password: password.value ? secret : undefined } }, words);
     // The placeholder is too short to be accepted as a password.

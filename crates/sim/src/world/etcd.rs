@@ -2,17 +2,21 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::io::{DuplexStream, duplex};
 
 use super::World;
 use crate::environment::options;
-use conuredb::etcd::{Etcd, EtcdOptions};
+use conuredb::etcd::{Etcd, EtcdOptions, Policy};
 use conuredb::frontend::Frontend;
 use conuredb::frontend::options::Options;
 
 /// Bytes that each direction of a connection buffers.
 const PIPE_BYTES: usize = 64 * 1024;
+
+/// It is short, so that extensions of tokens race with their revocation.
+pub(crate) const TOKEN_IDLE_TIME: Duration = Duration::from_secs(2);
 
 impl World {
     /// Opens a connection to the etcd API of a node, or returns `None` if the node is down. `from` is the client address that
@@ -33,7 +37,9 @@ impl World {
                 peers_have_tls: false,
                 election_timeout: options(name, &[]).timing.election_timeout_max,
             };
-            Arc::new(Etcd::new(Arc::new(frontend), options, None))
+            let mut policy = Policy::default();
+            (policy.extends_tokens, policy.token_ttl) = (true, TOKEN_IDLE_TIME);
+            Arc::new(Etcd::new(Arc::new(frontend), options, None).with_policy(policy))
         });
         let (client, server) = duplex(PIPE_BYTES);
         running.actors.spawn_local(etcd.clone().serve_connection(server, from));

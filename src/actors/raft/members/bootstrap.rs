@@ -10,14 +10,17 @@
 //! ```text
 //! 0   the membership: this node
 //! 1   the protocol level: the newest that this node supports, as there are no other members.
-//!     As a result, the first write gets revision 2 (see `level` in `storage::kv`)
+//!     As a result, the first write gets revision 2 (see `level` in `storage::kv`).
+//!     With a root password, also the user and the role `root`
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use actix::prelude::*;
 use bytes::Bytes;
 use openraft::EntryPayload;
+use tokio::sync::watch;
 
 use super::admin::peer_node;
 use crate::actors::messages::{Member, RequestError};
@@ -26,9 +29,31 @@ use crate::actors::raft::log_store::LogStore;
 use crate::actors::raft::types::{EncodedBatch, Entry, Membership, PeerNode, raft_log_id};
 use crate::codec::{self, CodecError};
 use crate::storage::identity::Standing;
-use crate::types::{ClusterId, Command, LogId, NodeId, Operation};
+use crate::types::{
+    Access, AccessChange, AccountChange, ClusterId, Command, LogId, NodeId, Operation, ROOT,
+};
 
 type Payload = EntryPayload<EncodedBatch, NodeId, PeerNode>;
+
+/// The password of `root` in a cluster that this node founds.
+pub(crate) struct RootPassword {
+    pub hash: String,
+    /// The rules that are in force. An existing cluster may be open despite the password.
+    pub access: watch::Receiver<Arc<Access>>,
+}
+
+impl RootPassword {
+    /// Returns the operations that create `root` and enable authentication.
+    fn operations(&self) -> [Operation; 2] {
+        let role = AccessChange::Account(AccountChange::AddRole { role: ROOT.into() });
+        let user = AccessChange::SetUser {
+            name: ROOT.into(),
+            roles: Some(vec![ROOT.into()]),
+            password: Some(self.hash.clone()),
+        };
+        [role, user].map(|change| Operation::Access(Box::new(change)))
+    }
+}
 
 /// A request to bootstrap a cluster, unless this node already belongs to one.
 #[derive(Message)]
@@ -91,12 +116,27 @@ impl Shared {
             wants_vote: true,
         };
         let level = self.context.peers.dialer().versions.newest();
-        // The time is 0 because the log clock starts only with the first leader.
-        let raise_level =
-            Command { time_ms: 0, request_id: None, operation: Operation::Raise { level } };
+        let mut operations = vec![Operation::Raise { level }];
+        operations.extend(
+            self.context
+                .peers
+                .sources
+                .root_password
+                .get()
+                .into_iter()
+                .flat_map(RootPassword::operations),
+        );
+        let mut commands = Vec::new();
+        for operation in operations {
+            // The time is 0 because the log clock starts only with the first leader.
+            codec::encode_append(
+                &Command { time_ms: 0, request_id: None, operation },
+                &mut commands,
+            )?;
+        }
         Ok([
             EntryPayload::Membership(single_voter(info.node_id, own)),
-            EntryPayload::Normal(EncodedBatch::new(codec::encode(&raise_level)?)),
+            EntryPayload::Normal(EncodedBatch::new(commands)),
         ])
     }
 }

@@ -39,6 +39,7 @@ const TABLE: &[(&str, Treatment)] = &[
     ("quota-backend-bytes", Setting("quota_bytes")),
     ("max-request-bytes", Setting("limits.max_value_bytes")),
     ("auto-compaction-retention", Setting("storage.history_max_age")),
+    ("root-password-file", Setting("root_password_file")),
     ("log-level", Setting("log_level")),
     ("log-format", Setting("log_format")),
     ("warning-unary-request-duration", Setting("log_slow_request")),
@@ -46,7 +47,7 @@ const TABLE: &[(&str, Treatment)] = &[
         "config-file listen-client-urls listen-client-http-urls advertise-client-urls listen-metrics-urls \
          listen-peer-urls initial-advertise-peer-urls initial-cluster initial-cluster-state auto-compaction-mode \
          max-txn-ops watch-progress-notify-interval log-outputs log-output debug? force-new-cluster? http-addr set \
-         peer-tls-mixed?",
+         peer-tls-mixed? dry-run",
         Applied,
     ),
     (
@@ -132,8 +133,10 @@ pub fn help() -> String {
     format!(
         "Run a ConureDB node in place of etcd.\n\n\
          Usage: conure-db etcd [FLAG]...\n\n\
-         The flags have etcd's meaning, and can be given as ETCD_* variables or in a --config-file. Four are additions:\n\
+         The flags have etcd's meaning, and can be given as ETCD_* variables or in a --config-file. These are additions:\n\
          --http-addr HOST:PORT serves the HTTP API and the web console, --set KEY=VALUE changes a node setting,\n\
+         --dry-run SNAPSHOT rehearses a migration with the other flags, while etcd still serves,\n\
+         --root-password-file PATH (or ETCD_ROOT_PASSWORD) makes a new cluster require a login,\n\
          --peer-tls-mixed also allows peers without TLS, and --probe checks that a member runs in this container.\n\
          docs/ETCD.md describes the differences.\n\n{}",
         all().map(line).collect::<String>()

@@ -60,6 +60,15 @@ pub fn config(values: &Values) -> Result<Config, String> {
         return Err(format!("{origin}: {key} cannot be set in etcd mode; use etcd's flags"));
     }
     config.warnings.extend(values.warnings.clone());
+    match &values.root_password {
+        Some(_) if config.root_password.is_some() => config
+            .warnings
+            .push("ETCD_ROOT_PASSWORD is ignored, because a file gives the password".into()),
+        Some(text) => config
+            .set_root_password(text)
+            .map_err(|problem| format!("ETCD_ROOT_PASSWORD {problem}; give one line of text"))?,
+        None => {}
+    }
     config.quota_bytes =
         values.get("quota-backend-bytes").and_then(small_quota).unwrap_or(config.quota_bytes);
     if let Some(value) = values.get("auto-compaction-retention")
@@ -92,6 +101,7 @@ pub fn policy(values: &Values, config: &mut Config) -> Result<Policy, String> {
     let longest = Duration::from_millis(MAX_TTL_MS);
     policy.token_ttl =
         tokens::ttl(values, &mut config.warnings)?.unwrap_or(policy.token_ttl).min(longest);
+    policy.extends_tokens = tokens::are_simple(values);
     let interval = values.get("watch-progress-notify-interval").map(Value::duration).transpose()?;
     if let Some(interval) = interval.filter(|interval| !interval.is_zero()) {
         policy.progress_interval = interval.clamp(MIN_PROGRESS_INTERVAL, longest);
@@ -177,6 +187,11 @@ fn name_etcd_flags(error: &mut ConfigError, values: &Values) {
     match error {
         ConfigError::BadValue { key, origin, .. } | ConfigError::Duplicate { key, origin } => {
             rename(key, origin)
+        }
+        ConfigError::Unreadable { origin, .. } | ConfigError::NotText { origin, .. }
+            if origin.starts_with("root_password_file") =>
+        {
+            rename("root_password_file", origin)
         }
         ConfigError::Conflict { keys, .. } => {
             keys.iter_mut().for_each(|(key, origin)| rename(key, origin))

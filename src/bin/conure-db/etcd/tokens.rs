@@ -13,6 +13,11 @@ const JWT_TTL: Duration = Duration::from_secs(300);
 
 const JWT_OPTIONS: [&str; 4] = ["priv-key", "pub-key", "sign-method", "ttl"];
 
+/// Returns whether tokens are of the kind that etcd extends with each use.
+pub fn are_simple(values: &Values) -> bool {
+    values.get("auth-token").is_none_or(|value| value.items().next() == Some("simple"))
+}
+
 /// Returns the lifetime of a token, if the flags set one.
 pub fn ttl(values: &Values, warnings: &mut Vec<String>) -> Result<Option<Duration>, String> {
     match values.get("auth-token") {

@@ -29,6 +29,8 @@ pub struct Values {
     /// The arguments of `--set`.
     pub settings: Vec<(String, String)>,
     pub config_file: Option<PathBuf>,
+    /// `ETCD_ROOT_PASSWORD`, as Bitnami's image takes it. It is no flag, because others can read a command line.
+    pub root_password: Option<String>,
     pub warnings: Vec<String>,
 }
 
@@ -93,6 +95,9 @@ impl Values {
 
     fn set(&mut self, flag: Flag, text: &str, origin: String) -> Result<(), String> {
         let mut value = Value { flag, text: text::unquoted(text).to_owned(), origin };
+        if flag.name == "dry-run" && (value.origin != "--dry-run" || value.text.is_empty()) {
+            return Err(value.invalid("--dry-run SNAPSHOT on the command line"));
+        }
         if value.text.is_empty() {
             self.by_name.remove(flag.name);
             return Ok(());
@@ -125,8 +130,15 @@ impl Values {
         let mut unknown = Vec::new();
         for (variable, text) in environment {
             let Some(name) = text::trimmed(&variable).strip_prefix("ETCD_") else { continue };
+            if matches!(name, "ROOT_PASSWORD" | "ROOT_PASSWORD_FILE")
+                && text::unquoted(&text).is_empty()
+            {
+                self.warnings.push(format!("{variable} is empty, and is ignored"));
+                continue;
+            }
             match flags::find(&name.to_ascii_lowercase().replace('_', "-")) {
                 Some(flag) => self.set(flag, &text, variable)?,
+                None if name == "ROOT_PASSWORD" => self.root_password = Some(text),
                 // Kubernetes sets such variables for every Service whose name begins with etcd.
                 None => unknown.push(variable),
             }
@@ -174,7 +186,11 @@ impl Values {
             self.warnings.push(format!("configuration file {path} is empty"));
         }
         let mut replaced = std::mem::take(&mut self.by_name);
-        self.by_name.extend(replaced.remove_entry("http-addr"));
+        self.by_name.extend(
+            ["http-addr", "dry-run", "root-password-file"]
+                .into_iter()
+                .filter_map(|name| replaced.remove_entry(name)),
+        );
         self.read_section("", table, path)?;
         for value in replaced.into_values() {
             if self.text(value.flag.name) == Some(&value.text) {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use conuredb::config::kvs::users;
 use conuredb::frontend::{MIN_PASSWORD_CHARS, hash_password};
-use conuredb::types::{ADMIN, Access, hash_of, is_node_name};
+use conuredb::types::{ACCOUNT_NAME_RULE, ADMIN, Access, hash_of, is_account_name};
 use conuredb::{shell, text};
 use serde_json::json;
 
@@ -57,10 +57,8 @@ struct Credential {
 
 pub fn run(args: &Args) -> Result<(), String> {
     let name = &args.name;
-    if !is_node_name(name) {
-        return Err(format!(
-            "invalid user name {name:?}: use 1 to 64 characters from A-Z a-z 0-9 . _ -"
-        ));
+    if !is_account_name(name) {
+        return Err(format!("invalid user name {name:?}: use {ACCOUNT_NAME_RULE}"));
     }
     let credential = credential(args)?;
     let failed = |error: io::Error| format!("cannot write {}: {error}", args.users_file.display());
@@ -185,7 +183,7 @@ fn with_entry(text: &str, name: &str, fields: &[String]) -> String {
         existing.map_or(users.start..users.start, |first| first..end_of_entry(&lines, first));
     let margin = " ".repeat(depth);
     let fields = fields.iter().map(|field| format!("{margin}{margin}{field}"));
-    lines.splice(replaced, [format!("{margin}{name:?}:")].into_iter().chain(fields));
+    lines.splice(replaced, [format!("{margin}{}:", json!(name))].into_iter().chain(fields));
     let newline = if text.contains("\r\n") { "\r\n" } else { "\n" };
     lines.join(newline) + newline
 }
@@ -198,7 +196,15 @@ fn indentation(line: &str) -> Option<usize> {
 
 fn starts_entry(line: &str, depth: usize, key: &str) -> bool {
     indentation(line) == Some(depth)
-        && line.split_once(':').is_some_and(|(it, _)| text::unquoted(it) == key)
+        && line.match_indices(':').any(|(at, _)| {
+            let (before, after) = (line[..at].trim(), &line[at + 1..]);
+            let ends_key = after.chars().next().is_none_or(char::is_whitespace);
+            ends_key
+                && serde_json::from_str::<String>(before)
+                    .as_deref()
+                    .unwrap_or(text::unquoted(before))
+                    == key
+        })
 }
 
 /// Returns the number of the line after the last one that is indented below line `first`.

@@ -10,8 +10,8 @@ use super::corrupt;
 use crate::storage::bolt::auth::{self, Permission, Role, User};
 use crate::storage::bolt::read::{BoltError, BoltFile};
 use crate::types::{
-    ADMIN, ANONYMOUS, Access, AccessChange, AccountChange, KeyRange, MAX_PREFIX_BYTES,
-    NEWEST_LEVEL, ROOT, RangePermission, is_node_name,
+    ACCOUNT_NAME_RULE, ADMIN, ANONYMOUS, Access, AccessBuilder, AccountChange, KeyRange,
+    MAX_PREFIX_BYTES, ROOT, RangePermission, is_account_name,
 };
 
 /// The highest bcrypt cost, which takes about a second. Logins are verified one at a time, and etcd's default is 10.
@@ -27,9 +27,16 @@ pub struct Accounts {
     pub access: Access,
     /// One line for everything that was renamed or left out.
     pub notes: Vec<String>,
+    /// The last of these lines, which are about what was left out.
+    pub omissions: Vec<String>,
 }
 
 impl Accounts {
+    /// Returns the notes about roles that keep their permissions under another name.
+    pub fn renamings(&self) -> impl Iterator<Item = &String> {
+        self.notes.iter().take(self.notes.len().saturating_sub(self.omissions.len()))
+    }
+
     pub(super) fn read<F: Read + Seek>(
         file: &mut BoltFile<F>,
         is_enabled: bool,
@@ -49,30 +56,51 @@ impl Accounts {
         roles: &BTreeMap<String, Role>,
         is_enabled: bool,
     ) -> Accounts {
-        let mut accounts = Accounts::default();
+        let mut accounts = Conversion::default();
         let mut new_names = BTreeMap::from([(ROOT, ROOT.to_owned())]);
+        // The administrator comes first, in case the others exceed a limit.
+        let root = users.remove(ROOT).filter(|root| accounts.add_user(ROOT, root));
+        root.iter().for_each(|root| accounts.grant_roles(ROOT, root, &new_names));
         for (name, role) in roles {
-            let is_taken =
-                |it: &String| roles.contains_key(it) || accounts.access.roles.contains_key(it);
+            let is_taken = |it: &String| {
+                roles.contains_key(it) || accounts.rules.access.roles.contains_key(it)
+            };
             let new_name = role_name(name, is_taken);
             accounts.add_role(name, &new_name, role);
             new_names.insert(name, new_name);
         }
-        // The administrator comes first, in case the others exceed a limit.
-        for (name, user) in users.remove_entry(ROOT).into_iter().chain(users) {
-            accounts.add_user(name, user, &new_names);
+        root.iter().for_each(|root| accounts.grant_roles(ROOT, root, &new_names));
+        for (name, user) in users {
+            if accounts.add_user(&name, &user) {
+                accounts.grant_roles(&name, &user, &new_names);
+            }
         }
-        accounts.access.is_disabled &= !is_enabled;
-        accounts
+        let mut access = accounts.rules.access;
+        access.is_disabled &= !is_enabled;
+        Accounts {
+            access,
+            notes: [&accounts.renamings[..], &accounts.omissions].concat(),
+            omissions: accounts.omissions,
+        }
     }
+}
 
+/// The accounts that have been converted so far.
+#[derive(Default)]
+struct Conversion {
+    rules: AccessBuilder,
+    renamings: Vec<String>,
+    omissions: Vec<String>,
+}
+
+impl Conversion {
     fn add_role(&mut self, name: &str, new_name: &str, role: &Role) {
         if !self.apply(AccountChange::AddRole { role: new_name.into() }, &format!("role {name:?}"))
         {
             return;
         }
         if name != new_name {
-            self.notes.push(format!("role {name:?} is now named {new_name}"));
+            self.renamings.push(format!("role {name:?} is now named {new_name}"));
         }
         for Permission { kind, key, range_end } in &role.permissions {
             let what = format!("the permission of role {name:?} on \"{}\"", key.escape_ascii());
@@ -95,43 +123,49 @@ impl Accounts {
         }
     }
 
-    fn add_user(&mut self, name: String, user: User, role_names: &BTreeMap<&str, String>) {
+    /// Adds a user without its roles, and returns whether it was accepted.
+    fn add_user(&mut self, name: &str, user: &User) -> bool {
         let what = format!("user {name:?}");
-        if name == ANONYMOUS || !is_node_name(&name) {
-            return self
-                .leave_out(&what, "the name is reserved, or is not 1 to 64 of A-Z a-z 0-9 . _ -");
+        if name == ANONYMOUS || !is_account_name(name) {
+            self.leave_out(
+                &what,
+                format_args!("the name is reserved, or is not {ACCOUNT_NAME_RULE}"),
+            );
+            return false;
         }
         let has_password =
-            !user.password.is_empty() && !user.options.is_some_and(|it| it.no_password);
-        let password =
-            String::from_utf8(user.password).ok().filter(|it| has_password && is_usable(it));
+            !user.password.is_empty() && !user.options.as_ref().is_some_and(|it| it.no_password);
+        let password = String::from_utf8(user.password.clone())
+            .ok()
+            .filter(|it| has_password && is_usable(it));
         if has_password && password.is_none() {
             let why = format!("it is not a bcrypt hash with a cost of at most {MAX_BCRYPT_COST}");
             self.leave_out(&format!("the password of {what}"), why);
         }
-        if !self.apply(AccountChange::AddUser { user: name.clone(), password }, &what) {
-            return;
-        }
+        self.apply(AccountChange::AddUser { user: name.into(), password }, &what)
+    }
+
+    fn grant_roles(&mut self, name: &str, user: &User, role_names: &BTreeMap<&str, String>) {
         for role in user.roles.iter().filter_map(|role| role_names.get(&**role)) {
-            let change = AccountChange::GrantRole { user: name.clone(), role: role.clone() };
-            self.apply(change, &format!("the role {role} of {what}"));
+            let change = AccountChange::GrantRole { user: name.into(), role: role.clone() };
+            self.apply(change, &format!("the role {role} of user {name:?}"));
         }
     }
 
     /// Applies a change, and returns whether it was accepted.
     fn apply(&mut self, change: AccountChange, what: &str) -> bool {
-        let result = self.access.change_at(&AccessChange::Account(change), 0, NEWEST_LEVEL);
+        let result = self.rules.add(&change);
         result.inspect_err(|refusal| self.leave_out(what, refusal)).is_ok()
     }
 
     fn leave_out(&mut self, what: &str, why: impl std::fmt::Display) {
-        self.notes.push(format!("{what} was not imported: {why}"));
+        self.omissions.push(format!("{what} was not imported: {why}"));
     }
 }
 
 /// Returns `name` if a role may have it, and otherwise a similar one that is free.
 fn role_name(name: &str, is_taken: impl Fn(&String) -> bool) -> String {
-    if name != ADMIN && is_node_name(name) {
+    if name != ADMIN && is_account_name(name) {
         return name.to_owned();
     }
     let stem = format!("etcd-{:.48}", name.replace(|it: char| !it.is_ascii_alphanumeric(), "-"));
@@ -179,6 +213,16 @@ mod tests {
     }
 
     #[test]
+    fn each_of_many_machines_keeps_its_user_and_role() {
+        let names = (0..5_000).map(|number| format!("system:node:{number} of example.com"));
+        let users = names.clone().map(|name| user(&name, 10, &name)).collect();
+        let roles = names.map(|name| role(&name, 2, "a", "b")).collect();
+        let Accounts { access, notes, .. } = Accounts::convert(users, &roles, false);
+        assert_eq!((access.users.len(), access.roles.len(), notes), (5_000, 5_000, Vec::new()));
+        assert!(access.permissions_of("system:node:4999 of example.com").unwrap().may_write_any());
+    }
+
+    #[test]
     fn reserved_names_grant_nothing() {
         let users = [
             user("root", 10, "root"),
@@ -187,7 +231,7 @@ mod tests {
             user("@node", 10, "root"),
         ];
         let roles = [role("admin", 0, "a", ""), role("etcd-admin", 2, "\0", "\0")].into();
-        let Accounts { access, notes } = Accounts::convert(users.clone().into(), &roles, true);
+        let Accounts { access, notes, .. } = Accounts::convert(users.clone().into(), &roles, true);
         assert_eq!(Vec::from_iter(access.users.keys()), ["ada", "root"]);
         assert!(access.users["ada"].password.is_none() && access.users["root"].password.is_some());
         let (ada, key) = (access.permissions_of("ada").unwrap(), |it| Key::new(it).unwrap());

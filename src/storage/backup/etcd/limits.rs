@@ -5,8 +5,8 @@ use std::fmt;
 
 use sha2::{Digest, Sha256};
 
-use super::EtcdError;
-use crate::types::{DEFAULT_MAX_VALUE_BYTES, MAX_KEY_BYTES};
+use super::{EtcdError, MAX_VALUE_BYTES};
+use crate::types::MAX_KEY_BYTES;
 
 /// Maximum number of items that the error lists, and of bytes that it shows of each key.
 const MAX_LISTED: usize = 8;
@@ -82,8 +82,5 @@ fn describe_key(key: &[u8]) -> String {
 }
 
 pub fn describe_large_value(key: &[u8], bytes: usize) -> String {
-    format!(
-        "{} with a value of {bytes} bytes (at most {DEFAULT_MAX_VALUE_BYTES})",
-        describe_key(key)
-    )
+    format!("{} with a value of {bytes} bytes (at most {MAX_VALUE_BYTES})", describe_key(key))
 }

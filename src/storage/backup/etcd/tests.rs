@@ -72,8 +72,8 @@ fn all_limit_violations_are_reported_together_and_no_file_remains() {
     let mut changes = vec![
         put(2, 0, &[b'k'; MAX_KEY_BYTES], b"just fits", 0),
         put(3, 0, &[b'l'; MAX_KEY_BYTES + 1], b"", 0),
-        put(4, 0, b"large", &vec![0; DEFAULT_MAX_VALUE_BYTES + 1], 0),
-        put(5, 0, b"was large", &vec![0; DEFAULT_MAX_VALUE_BYTES + 1], 0),
+        put(4, 0, b"large", &vec![0; MAX_VALUE_BYTES + 1], 0),
+        put(5, 0, b"was large", &vec![0; MAX_VALUE_BYTES + 1], 0),
         put(6, 0, b"was large", b"", 0),
     ];
     for number in 0..=MAX_LEASE_KEYS {
@@ -81,7 +81,8 @@ fn all_limit_violations_are_reported_together_and_no_file_remains() {
     }
     let (disk, refused) = import(&changes, 1);
     let refused = refused.expect_err("the snapshot exceeds several limits").to_string();
-    for part in ["lll…\" of 4097 bytes", "\"large\" with a value of 8388609", "with 4097 keys"] {
+    for part in ["lll…\" of 4097 bytes", "\"large\" with a value of 67108865", "with 250001 keys"]
+    {
         assert!(refused.contains(part), "{refused}");
     }
     assert!(!refused.contains("was large") && !refused.contains("kkk"), "{refused}");

@@ -19,6 +19,7 @@ use crate::api::access::Role;
 use crate::codec;
 
 mod accounts;
+mod names;
 mod permissions;
 mod tokens;
 
@@ -26,10 +27,15 @@ mod tokens;
 pub use self::RangePermission as RangeRight;
 #[doc(hidden)]
 pub use self::RolePermissions as Rights;
+pub(crate) use self::accounts::AccessBuilder;
 pub use self::accounts::{AccountChange, ROOT};
+#[doc(hidden)]
+pub use self::names::{ACCOUNT_NAME_RULE, MAX_ACCOUNT_NAME_BYTES, is_account_name};
 pub use self::permissions::{RangePermission, RolePermissions};
 #[doc(hidden)]
-pub use self::tokens::{MAX_PERMANENT_TOKENS, SIGNED_TOKEN_LEVEL, TokenKind};
+pub use self::tokens::{
+    MAX_EXTENDED_TOKENS, MAX_PERMANENT_TOKENS, SIGNED_TOKEN_LEVEL, TokenExtension, TokenKind,
+};
 
 /// The built-in admin role, which always exists and cannot be changed.
 pub const ADMIN: &str = "admin";
@@ -37,8 +43,29 @@ pub const ADMIN: &str = "admin";
 /// The user that unauthenticated clients act as, if a user with this name exists.
 pub const ANONYMOUS: &str = "anonymous";
 
-pub const MAX_USERS: usize = 4_096;
-pub const MAX_ROLES: usize = 1_024;
+pub const MAX_USERS: usize = 16_384;
+pub const MAX_ROLES: usize = 16_384;
+
+/// The protocol level from which a cluster can have a user and a role for each of its machines, with their names, and
+/// from which tokens can be extended.
+const LARGE_ACCESS_LEVEL: Level = 11;
+
+/// The limits that depend on the protocol level.
+struct AccountLimits {
+    users: usize,
+    roles: usize,
+    prefixes: usize,
+}
+
+impl AccountLimits {
+    fn at(level: Level) -> AccountLimits {
+        if level >= LARGE_ACCESS_LEVEL {
+            AccountLimits { users: MAX_USERS, roles: MAX_ROLES, prefixes: MAX_PREFIXES }
+        } else {
+            AccountLimits { users: 4_096, roles: 1_024, prefixes: 256 }
+        }
+    }
+}
 
 /// The maximum encoded size of all users and roles. Together with a full token table they must stay within the limit of
 /// `codec`; a larger table would stop every node that applies the entry.
@@ -50,7 +77,7 @@ pub const MAX_TOKENS_OF_USER: usize = 64;
 
 /// The maximum length and number of a role's prefixes. The same limits apply to its key ranges.
 pub const MAX_PREFIX_BYTES: usize = 1_024;
-pub const MAX_PREFIXES: usize = 256;
+pub const MAX_PREFIXES: usize = 8_192;
 
 /// The SHA-256 of a token. The token itself is never stored.
 pub type TokenHash = [u8; 32];
@@ -141,6 +168,8 @@ pub enum AccessChange {
         name: String,
         rate: Option<NonZeroU32>,
     },
+    /// Extends those of these tokens that have not been revoked. Proposed by the node at which they were used.
+    ExtendTokens(Vec<TokenExtension>),
 }
 
 /// The reason why a change was refused.
@@ -159,7 +188,7 @@ pub enum AccessRefusal {
     )]
     NoAdminLeft,
     #[error(
-        "the limit of {MAX_USERS} users, of {MAX_ROLES} roles or of stored tokens is reached; remove one that is no longer needed"
+        "the limit of {MAX_USERS} users, of {MAX_ROLES} roles or of stored tokens is reached (fewer until all members run release 0.6); remove one that is no longer needed"
     )]
     TooMany,
     #[error(
@@ -174,7 +203,9 @@ pub enum AccessRefusal {
     RoleNotGranted(String),
     #[error("role {0} has no permission on exactly this key range")]
     KeysNotGranted(String),
-    #[error("a role can have at most {MAX_PREFIXES} key ranges")]
+    #[error(
+        "a role can have at most {MAX_PREFIXES} key ranges (256 until all members run release 0.6)"
+    )]
     TooManyRanges,
     #[error("user root does not exist")]
     NoRootUser,
@@ -258,7 +289,8 @@ impl Access {
         if !next.is_manageable_after(self, change) {
             return Err(AccessRefusal::NoAdminLeft);
         }
-        if next.users.len() > MAX_USERS || next.roles.len() > MAX_ROLES {
+        let limits = AccountLimits::at(level);
+        if next.users.len() > limits.users || next.roles.len() > limits.roles {
             return Err(AccessRefusal::TooMany);
         }
         if change.may_revoke() {
@@ -340,10 +372,9 @@ impl Access {
                 }
                 self.add_token((hash, user, *ttl_ms), now_ms, level)?;
             }
-            AccessChange::RemoveToken { hash } => {
-                self.tokens.remove(hash).ok_or(AccessRefusal::NoToken)?;
-            }
-            AccessChange::Account(change) => self.change_account(change)?,
+            AccessChange::RemoveToken { hash } => self.remove_token(hash)?,
+            AccessChange::Account(change) => self.change_account(change, level)?,
+            AccessChange::ExtendTokens(extensions) => self.extend_tokens(extensions, now_ms),
             AccessChange::SetRate { name, rate } => {
                 let user = self.users.get_mut(name);
                 user.ok_or_else(|| AccessRefusal::NoUser(name.clone()))?.rate = *rate;

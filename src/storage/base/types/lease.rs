@@ -22,9 +22,9 @@ pub const LEASE_TICK_MS: u64 = 500;
 /// The maximum number of leases. That many take about 110 MB of the store's file, and no separate memory.
 pub const MAX_LEASES: u64 = 1_000_000;
 
-/// The maximum number of keys of one lease. One log entry deletes them all, so this bounds the work of an entry to some
-/// tens of milliseconds.
-pub const MAX_LEASE_KEYS: u64 = 4_096;
+/// The maximum number of keys of one lease. One log entry deletes them all, so this bounds the work of an entry to about
+/// a second.
+pub const MAX_LEASE_KEYS: u64 = 250_000;
 
 /// The minimum TTL of a lease. A shorter lease could expire during a single election.
 pub const MIN_LEASE_TTL_MS: u64 = 1_000;
@@ -84,7 +84,7 @@ impl fmt::Display for LeaseLimit {
             LeaseLimit::Keys(id) => {
                 write!(
                     f,
-                    "lease {id} would exceed the limit of {MAX_LEASE_KEYS} keys; grant another lease"
+                    "lease {id} would exceed the limit of {MAX_LEASE_KEYS} keys (4096 until all members run release 0.6); grant another lease"
                 )
             }
         }

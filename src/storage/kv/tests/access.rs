@@ -4,7 +4,7 @@ use super::*;
 use crate::api::access::Role;
 use crate::types::{
     ADMIN, AccessChange, AccessRefusal, AuthorizedOperation, Caller, LeaseId, MAX_PREFIX_BYTES,
-    MAX_PREFIXES, NotOwner, Operation,
+    NotOwner, Operation,
 };
 
 fn access(change: AccessChange) -> Operation {
@@ -124,7 +124,7 @@ fn users_survive_a_refused_change_and_a_restart() {
 fn role_that_exceeds_the_access_table_size_is_refused() {
     let mut driver = Driver::new();
     let set = |number: usize| {
-        let prefixes = vec!["p".repeat(MAX_PREFIX_BYTES); MAX_PREFIXES];
+        let prefixes = vec!["p".repeat(MAX_PREFIX_BYTES); 256];
         let role = Role { read: prefixes.clone(), write: prefixes, ..Role::default() };
         access(AccessChange::SetRole { name: format!("role{number}"), role })
     };

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::storage::kv::ChangeKind;
-use crate::storage::kv::leases::LEGACY_MAX_LEASES;
+use crate::storage::kv::leases::{LEGACY_MAX_LEASE_KEYS, LEGACY_MAX_LEASES};
 
 /// Returns a put that attaches its key to a lease.
 fn put_with_lease(text: &str, id: LeaseId) -> Operation {
@@ -157,10 +157,12 @@ fn transaction_with_a_missing_lease_writes_nothing() {
 #[test]
 fn lease_key_count_is_limited_and_all_keys_expire_at_once() {
     let mut driver = Driver::new();
+    driver.apply_at(0, Operation::Raise { level: 10 });
     let id = driver.grant_at(0, 100);
     let name = |n: u64| format!("{n:05}");
-    let puts: Vec<Entry> =
-        (0..MAX_LEASE_KEYS).map(|n| driver.entry(None, put_with_lease(&name(n), id))).collect();
+    let puts: Vec<Entry> = (0..LEGACY_MAX_LEASE_KEYS)
+        .map(|n| driver.entry(None, put_with_lease(&name(n), id)))
+        .collect();
     driver.kv.apply(puts).unwrap();
     let full = Outcome::LeaseLimit(LeaseLimit::Keys(id));
     assert_eq!(driver.apply_at(0, put_with_lease("one more", id)), full);
@@ -173,9 +175,11 @@ fn lease_key_count_is_limited_and_all_keys_expire_at_once() {
     assert_eq!(driver.apply_at(0, Operation::Txn(txn)), full);
     driver.apply_at(0, Operation::Delete { key: key(&name(9)), condition: Condition::None });
     assert!(matches!(driver.apply_at(0, put_with_lease("x", id)), Outcome::Put { .. }));
+    driver.apply_at(0, Operation::Raise { level: 11 });
+    driver.apply_at(0, put_with_lease("one more", id));
 
     let revision = driver.snapshot().revision() + 1;
-    let expiry_outcome = Outcome::Expired { keys: MAX_LEASE_KEYS, leases: 1, revision };
+    let expiry_outcome = Outcome::Expired { keys: LEGACY_MAX_LEASE_KEYS + 1, leases: 1, revision };
     assert_eq!(driver.apply_at(100, Operation::Expire), expiry_outcome);
     assert_eq!(driver.snapshot().records(&KeyRange::default(), false, true).count(), 0);
 }

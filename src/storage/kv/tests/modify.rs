@@ -1,5 +1,6 @@
 //! Adds, touches and copies. `tests/api_real` has their ordinary cases, and the simulator checks them against a model.
 
+use crate::storage::kv::leases::LEGACY_MAX_LEASE_KEYS;
 use std::time::Duration;
 
 use super::{Driver, key, put};
@@ -129,7 +130,7 @@ fn only_a_touch_moves_a_deadline_and_an_overdue_key_counts_as_missing() {
 fn copies_join_the_lease_up_to_its_limit_and_a_rename_needs_no_room() {
     let mut driver = Driver::new();
     let id = put_leased(&mut driver, "a");
-    for number in 1..MAX_LEASE_KEYS {
+    for number in 1..LEGACY_MAX_LEASE_KEYS {
         driver.apply(copy("a", &number.to_string(), false));
     }
     assert_eq!(driver.apply(copy("a", "b", false)), Outcome::LeaseLimit(LeaseLimit::Keys(id)));
@@ -137,7 +138,7 @@ fn copies_join_the_lease_up_to_its_limit_and_a_rename_needs_no_room() {
     assert_eq!((driver.value("a"), driver.value("b")), (None, Some("1".into())));
     assert!(matches!(
         driver.apply(Operation::LeaseRevoke { id }),
-        Outcome::Deleted { count: MAX_LEASE_KEYS, .. }
+        Outcome::Deleted { count: LEGACY_MAX_LEASE_KEYS, .. }
     ));
     assert_eq!(driver.value("b"), None);
 }

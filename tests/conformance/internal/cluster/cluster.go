@@ -32,6 +32,8 @@ const (
 type Options struct {
 	System System
 	Nodes  int
+	// SameFlags runs ConureDB in etcd mode, and gives both systems only addresses and credentials.
+	SameFlags bool
 	// Secure turns on TLS and authentication, with the users Root, App and Guest.
 	Secure bool
 	// Relays routes peer traffic through relays, which Isolate and PeerDelay need.
@@ -110,6 +112,9 @@ func (c *Cluster) Launch(n *Node) {
 	c.t.Helper()
 	if c.System == Etcd {
 		n.Process = StartProcess(c.t, c.logFile(n), Program(c.t, "CONFORMANCE_ETCD"), c.etcdArgs(n)...)
+	} else if c.SameFlags {
+		args := append([]string{"etcd"}, c.etcdArgs(n)...)
+		n.Process = StartProcess(c.t, c.logFile(n), Program(c.t, "CONFORMANCE_CONURE_DB"), args...)
 	} else {
 		n.Process = StartProcess(c.t, c.logFile(n), Program(c.t, "CONFORMANCE_CONURE_DB"), c.conureArgs(n)...)
 	}

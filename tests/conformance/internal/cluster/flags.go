@@ -16,14 +16,18 @@ func (c *Cluster) etcdArgs(n *Node) []string {
 		"--initial-advertise-peer-urls=http://" + n.advertisedAddr,
 		"--initial-cluster=" + strings.Join(members, ","),
 		"--log-level=warn",
-		// ConureDB's fixed interval.
-		"--watch-progress-notify-interval=5s",
-		// The remaining flags only save time. No test cuts the power.
-		"--unsafe-no-fsync",
-		"--bcrypt-cost=4",
-		"--strict-reconfig-check=false",
-		"--heartbeat-interval=50",
-		"--election-timeout=500",
+	}
+	if !c.SameFlags {
+		args = append(args,
+			// ConureDB's fixed interval.
+			"--watch-progress-notify-interval=5s",
+			// The remaining flags only save time. No test cuts the power.
+			"--unsafe-no-fsync",
+			"--bcrypt-cost=4",
+			"--strict-reconfig-check=false",
+			"--heartbeat-interval=50",
+			"--election-timeout=500",
+		)
 	}
 	if n.joins {
 		args = append(args, "--initial-cluster-state=existing")

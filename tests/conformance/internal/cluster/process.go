@@ -77,6 +77,18 @@ func (p *Process) Discard() {
 	<-p.exited
 }
 
+// MemoryMiB returns a field of /proc/PID/status, such as VmRSS.
+func (p *Process) MemoryMiB(field string) int {
+	status, _ := os.ReadFile("/proc/" + strconv.Itoa(p.cmd.Process.Pid) + "/status")
+	_, rest, _ := strings.Cut(string(status), field+":")
+	text, _, _ := strings.Cut(strings.TrimSpace(rest), " ")
+	kib, err := strconv.Atoi(text)
+	if err != nil {
+		p.t.Fatalf("cannot read %s of %s: %v", field, p.cmd.Path, err)
+	}
+	return kib >> 10
+}
+
 // Pause sends SIGSTOP.
 func (p *Process) Pause() { p.signal(syscall.SIGSTOP) }
 

@@ -14,7 +14,7 @@ use argon2::{Argon2, Params};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::future::{join, join3, join5};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::streams::event_revision;
 use super::{RANGE, WATCH, prefix_bounds};
@@ -26,6 +26,7 @@ use crate::timeline::Timeline;
 use crate::values;
 use crate::workload::Workload;
 use crate::workload::verdict::revisions_by_value;
+use crate::world::etcd::TOKEN_IDLE_TIME;
 use conuredb::api::access::Role;
 use conuredb::etcd::proto::{
     AuthenticateRequest, AuthenticateResponse, PutResponse, RangeRequest, RangeResponse,
@@ -118,6 +119,9 @@ impl Workload {
         } else {
             self.log_in(&user, &by_token).await.map_or(by_token.clone(), bearer)
         };
+        if second_caller.authorization.contains("conure_") && self.below(2) == 0 {
+            self.keep_using(&second_caller).await;
+        }
         let revoke_after = Duration::from_millis(40) + self.duration_below(150);
         let revoke = async {
             sleep(revoke_after).await;
@@ -153,6 +157,17 @@ impl Workload {
         self.findings.record_coverage(kind.name());
         let revocation = Revocation { user, kind, marker, puts: vec![one, other, third, fourth] };
         self.state.borrow_mut().etcd.revocations.push(revocation);
+    }
+
+    /// Uses the token of a login at random nodes, until it is valid only if it was extended.
+    async fn keep_using(&self, caller: &Caller) {
+        let first_expiry = Instant::now() + TOKEN_IDLE_TIME * 9 / 8;
+        while Instant::now() < first_expiry {
+            join(self.read_as(caller), sleep(TOKEN_IDLE_TIME / 8)).await;
+        }
+        if self.read_as(caller).await > 0 {
+            self.findings.record_coverage("token_extended");
+        }
     }
 
     /// Revokes the user's access, then writes the marker and returns its revision.

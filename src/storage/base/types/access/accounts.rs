@@ -17,9 +17,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::super::KeyRange;
-use super::{ADMIN, Access, AccessRefusal, MAX_PREFIX_BYTES, MAX_PREFIXES, RangePermission, User};
+use super::super::{KeyRange, Level, NEWEST_LEVEL};
+use super::{
+    ADMIN, Access, AccessRefusal, AccountLimits, MAX_PREFIX_BYTES, MAX_ROLES, MAX_RULES_MIB,
+    MAX_USERS, RangePermission, User,
+};
 use crate::api::access::Role;
+use crate::codec;
 
 /// The name of both the user that etcd requires for enabling authentication and etcd's superuser role.
 pub const ROOT: &str = "root";
@@ -67,7 +71,11 @@ pub enum AccountChange {
 }
 
 impl Access {
-    pub(super) fn change_account(&mut self, change: &AccountChange) -> Result<(), AccessRefusal> {
+    pub(super) fn change_account(
+        &mut self,
+        change: &AccountChange,
+        level: Level,
+    ) -> Result<(), AccessRefusal> {
         let is_auth_enabled = !self.is_open();
         match change {
             AccountChange::Enable => self.enable()?,
@@ -124,7 +132,7 @@ impl Access {
             AccountChange::RemoveRole { role } => self.remove_role(role)?,
             AccountChange::GrantKeys { role, right: permission } => {
                 self.revoke_range(role, &permission.range)?;
-                self.grant_range(role, permission)?;
+                self.grant_range(role, permission, AccountLimits::at(level).prefixes)?;
             }
             AccountChange::RevokeKeys { role, range } => {
                 if !self.revoke_range(role, range)? {
@@ -213,22 +221,60 @@ impl Access {
         &mut self,
         name: &str,
         permission: &RangePermission,
+        max_count: usize,
     ) -> Result<(), AccessRefusal> {
         let role = self.roles.get_mut(name);
         let role = role.ok_or_else(|| AccessRefusal::NoRole(name.to_owned()))?;
-        let count = match as_prefix(&permission.range) {
+        let check = |count: usize| {
+            if count > max_count { Err(AccessRefusal::TooManyRanges) } else { Ok(()) }
+        };
+        match as_prefix(&permission.range) {
             Some(prefix) => {
+                check(role.read.len() + usize::from(permission.read))?;
+                check(role.write.len() + usize::from(permission.write))?;
                 role.read.extend(permission.read.then(|| prefix.to_owned()));
                 role.write.extend(permission.write.then(|| prefix.to_owned()));
-                role.read.len().max(role.write.len())
             }
             None => {
                 let ranges = self.ranges.entry(name.to_owned()).or_default();
+                check(ranges.len() + 1)?;
                 ranges.push(permission.clone());
-                ranges.len()
             }
-        };
-        if count > MAX_PREFIXES { Err(AccessRefusal::TooManyRanges) } else { Ok(()) }
+        }
+        Ok(())
+    }
+}
+
+/// Builds the rules of an import from additions. It has the limits of [`Access::change_at`], but does not copy and encode
+/// all rules for each change.
+#[derive(Default)]
+pub(crate) struct AccessBuilder {
+    pub access: Access,
+    /// An upper bound on the encoded size of the rules.
+    bytes: usize,
+}
+
+impl AccessBuilder {
+    /// The most by which an addition is larger in the rules than as a change.
+    const OVERHEAD_BYTES: usize = 8;
+
+    pub fn add(&mut self, change: &AccountChange) -> Result<(), AccessRefusal> {
+        let encoded = codec::encode(change).map_err(|_| AccessRefusal::TooLarge)?;
+        let bytes = self.bytes + encoded.len() + Self::OVERHEAD_BYTES;
+        let Access { users, roles, .. } = &self.access;
+        match change {
+            _ if bytes > MAX_RULES_MIB << 20 => Err(AccessRefusal::TooLarge),
+            AccountChange::AddUser { .. } if users.len() >= MAX_USERS => {
+                Err(AccessRefusal::TooMany)
+            }
+            AccountChange::AddRole { .. } if roles.len() >= MAX_ROLES => {
+                Err(AccessRefusal::TooMany)
+            }
+            _ => self.access.change_account(change, NEWEST_LEVEL),
+        }?;
+        self.bytes = bytes;
+        self.access.epoch += 1;
+        Ok(())
     }
 }
 

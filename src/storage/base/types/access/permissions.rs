@@ -59,6 +59,13 @@ impl RolePermissions<'_> {
         self.has_prefix_of(key, |role| &role.write) || self.may_write(&KeyRange::only(key))
     }
 
+    /// Returns the range of a write permission that contains `key`.
+    pub(crate) fn writable_range_around(&self, key: &Key) -> Option<KeyRange> {
+        let (only, all) = (KeyRange::only(key), self.is_admin.then(KeyRange::default));
+        let mut ranges = self.granted_ranges(|role| &role.write, |permission| permission.write);
+        all.or_else(|| ranges.find(|range| range.includes(&only)))
+    }
+
     /// Returns whether the user is an admin or has a matching prefix. This fast path avoids building a range.
     fn has_prefix_of(&self, key: &Key, prefixes: fn(&Role) -> &Vec<String>) -> bool {
         let mut prefixes = self.roles.iter().flat_map(|role| prefixes(role));

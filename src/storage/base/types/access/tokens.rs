@@ -3,11 +3,18 @@
 //! A *stored* token has an entry of its own. A *signed* token has none: it is valid while the table holds the public
 //! key that verifies it and does not hold its revocation, so any number of logins take a single entry. Every entry
 //! belongs to a user, may expire, and is deleted when the user is removed or gets a new password.
+//!
+//! A signed token that is *extended* gets an entry of its own, which outlives its signing key. It has the `number` of that
+//! key, so that revoking the key still finds it.
 
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::{Access, AccessChange, AccessRefusal, MAX_TOKENS_OF_USER, MAX_USERS, Token, TokenHash};
-use crate::types::{ETCD_LEVEL, Level};
+use super::{
+    Access, AccessChange, AccessRefusal, AccountChange, LARGE_ACCESS_LEVEL, MAX_TOKENS_OF_USER,
+    Token, TokenHash,
+};
+use crate::types::{ETCD_LEVEL, Level, MAX_NODE_NAME_BYTES, is_node_name};
 
 /// The protocol level that introduced signed tokens. From this level on a new token never evicts a stored one.
 #[doc(hidden)]
@@ -23,12 +30,18 @@ const MAX_SIGNING_KEYS: usize = 256;
 /// The maximum number of revoked signed tokens per user.
 const MAX_REVOCATIONS: usize = 4_096;
 
-/// The maximum number of entries of all users: a full table must stay within the size that `codec` decodes.
-const MAX_ENTRIES: usize = MAX_USERS * MAX_TOKENS_OF_USER;
+/// The maximum number of entries of all users: a full table must stay within the size that `codec` decodes. An entry
+/// with a long user name counts several times ([`weight`]).
+const MAX_ENTRIES: usize = 262_144;
 
-/// Tags that end the table key of a signing key or a revocation, and distinguish it from that of a stored token.
+/// The part of these that extended tokens may take. The rest remains for logins.
+#[doc(hidden)]
+pub const MAX_EXTENDED_TOKENS: usize = MAX_ENTRIES / 2;
+
+/// Tags that end the table key of the other kinds, and distinguish it from that of a stored token.
 const SIGNING_KEY_TAG: &[u8; 8] = b"\0signkey";
 const REVOCATION_TAG: &[u8; 8] = b"\0revoked";
+const EXTENDED_TAG: &[u8; 8] = b"\0sliding";
 
 /// The meaning of an entry, which is encoded in its table key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +53,30 @@ pub enum TokenKind {
     SigningKey,
     /// The key is derived from the claims of a signed token that was revoked.
     Revocation,
+    /// The key is derived from the claims of a signed token that was extended.
+    Extended,
+}
+
+/// A later expiry for a signed token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+#[non_exhaustive]
+pub struct TokenExtension {
+    /// The table keys of the token's own entry, which may not exist yet, and of its signing key, which may be gone.
+    pub key: TokenHash,
+    pub signing_key: TokenHash,
+    pub expires_at_ms: u64,
+}
+
+impl TokenExtension {
+    pub fn new(key: TokenHash, signing_key: TokenHash, expires_at_ms: u64) -> TokenExtension {
+        TokenExtension { key, signing_key, expires_at_ms }
+    }
+}
+
+/// Returns how many times an entry counts toward [`MAX_ENTRIES`].
+fn weight(token: &Token) -> usize {
+    token.user.len().div_ceil(MAX_NODE_NAME_BYTES).max(1)
 }
 
 impl TokenKind {
@@ -47,17 +84,23 @@ impl TokenKind {
         match key.last_chunk::<8>() {
             Some(SIGNING_KEY_TAG) => TokenKind::SigningKey,
             Some(REVOCATION_TAG) => TokenKind::Revocation,
+            Some(EXTENDED_TAG) => TokenKind::Extended,
             _ => TokenKind::Stored,
         }
     }
 
     /// Returns the table key of an entry of this kind. Because of the tag, no token hashes to the key of another kind.
     pub fn key(self, bytes: &[u8]) -> TokenHash {
-        let mut key: TokenHash = Sha256::digest(bytes).into();
+        self.tag(Sha256::digest(bytes).into())
+    }
+
+    /// Gives a key the tag of this kind. The keys of a token's extension and revocation differ only in that.
+    pub fn tag(self, mut key: TokenHash) -> TokenHash {
         match self {
             TokenKind::Stored => {}
             TokenKind::SigningKey => key[24..].copy_from_slice(SIGNING_KEY_TAG),
             TokenKind::Revocation => key[24..].copy_from_slice(REVOCATION_TAG),
+            TokenKind::Extended => key[24..].copy_from_slice(EXTENDED_TAG),
         }
         key
     }
@@ -72,6 +115,12 @@ impl AccessChange {
             {
                 SIGNED_TOKEN_LEVEL
             }
+            AccessChange::ExtendTokens(_) => LARGE_ACCESS_LEVEL,
+            AccessChange::SetUser { name, .. }
+            | AccessChange::SetRole { name, .. }
+            | AccessChange::Account(
+                AccountChange::AddUser { user: name, .. } | AccountChange::AddRole { role: name },
+            ) if !is_node_name(name) => LARGE_ACCESS_LEVEL,
             _ => ETCD_LEVEL,
         }
     }
@@ -82,6 +131,7 @@ impl AccessChange {
             AccessChange::AddToken { hash, .. } => {
                 TokenKind::from_key(hash) == TokenKind::Revocation
             }
+            AccessChange::ExtendTokens(_) => false,
             _ => true,
         }
     }
@@ -103,7 +153,7 @@ impl Access {
         level: Level,
     ) -> Result<(), AccessRefusal> {
         self.tokens.retain(|_, token| token.is_valid_at(now_ms));
-        let is_full = self.tokens.len() >= MAX_ENTRIES;
+        let is_full = self.tokens.values().map(weight).sum::<usize>() >= MAX_ENTRIES;
         let kind = TokenKind::from_key(key);
         let count = self.entries_of(user, kind).count();
         match kind {
@@ -115,7 +165,8 @@ impl Access {
                 self.tokens.retain(|key, token| token.user != user || is_kept(key));
                 return Ok(());
             }
-            TokenKind::Revocation => {}
+            TokenKind::Revocation => drop(self.tokens.remove(&TokenKind::Extended.tag(*key))),
+            TokenKind::Extended => return Err(AccessRefusal::NoToken),
             _ if is_full => return Err(AccessRefusal::TooMany),
             TokenKind::SigningKey => self.evict_oldest(user, kind, MAX_SIGNING_KEYS),
             TokenKind::Stored => {
@@ -135,6 +186,43 @@ impl Access {
         let expires_at_ms = if ttl_ms == 0 { 0 } else { now_ms.saturating_add(ttl_ms) };
         self.tokens.insert(*key, Token { user: user.to_owned(), expires_at_ms, number });
         Ok(())
+    }
+
+    /// Removes an entry. A signing key takes its extended tokens with it.
+    pub(super) fn remove_token(&mut self, key: &TokenHash) -> Result<(), AccessRefusal> {
+        let removed = self.tokens.remove(key).ok_or(AccessRefusal::NoToken)?;
+        if TokenKind::from_key(key) == TokenKind::SigningKey {
+            self.tokens.retain(|key, token| {
+                TokenKind::from_key(key) != TokenKind::Extended || token.number != removed.number
+            });
+        }
+        Ok(())
+    }
+
+    /// Returns how much of [`MAX_EXTENDED_TOKENS`] is used.
+    #[doc(hidden)]
+    pub fn extended_token_count(&self) -> usize {
+        let entries =
+            self.tokens.iter().filter(|(key, _)| TokenKind::from_key(key) == TokenKind::Extended);
+        entries.map(|(_, token)| weight(token)).sum()
+    }
+
+    /// Extends the tokens that have not been revoked and have room, and purges the entries that have expired.
+    pub(super) fn extend_tokens(&mut self, extensions: &[TokenExtension], now_ms: u64) {
+        let free = MAX_ENTRIES.saturating_sub(self.tokens.values().map(weight).sum());
+        let mut room = free.min(MAX_EXTENDED_TOKENS.saturating_sub(self.extended_token_count()));
+        for &TokenExtension { key, signing_key, expires_at_ms } in extensions {
+            if let Some(entry) = self.tokens.get_mut(&key) {
+                entry.expires_at_ms = entry.expires_at_ms.max(expires_at_ms);
+            } else if let Some(signer) = self.tokens.get(&signing_key)
+                && !self.tokens.contains_key(&TokenKind::Revocation.tag(key))
+                && room > 0
+            {
+                room = room.saturating_sub(weight(signer));
+                self.tokens.insert(key, Token { expires_at_ms, ..signer.clone() });
+            }
+        }
+        self.tokens.retain(|_, token| token.is_valid_at(now_ms));
     }
 
     /// Removes the user's oldest entry of a kind if the quota is used up. Entries that never expire go last.
@@ -172,6 +260,44 @@ mod tests {
     fn entry(kind: TokenKind, number: usize, ttl_ms: u64) -> AccessChange {
         let hash = kind.key(&number.to_be_bytes());
         AccessChange::AddToken { hash, user: "ada".to_owned(), ttl_ms }
+    }
+
+    fn extend(access: &mut Access, now_ms: u64, expires_at_ms: u64) -> Option<u64> {
+        let [key, signing_key] =
+            [TokenKind::Extended, TokenKind::SigningKey].map(|it| it.key(&[0; 8]));
+        let change =
+            AccessChange::ExtendTokens(vec![TokenExtension { key, signing_key, expires_at_ms }]);
+        access.change_at(&change, now_ms, LARGE_ACCESS_LEVEL).unwrap();
+        access.tokens.get(&key).map(|token| token.expires_at_ms)
+    }
+
+    fn with_extended_token() -> Access {
+        let mut access = with_ada();
+        access.change_at(&entry(TokenKind::SigningKey, 0, 100), 0, LARGE_ACCESS_LEVEL).unwrap();
+        assert_eq!(extend(&mut access, 1, 150), Some(150));
+        access
+    }
+
+    #[test]
+    fn extended_token_outlives_its_signing_key_and_is_never_shortened() {
+        let mut access = with_extended_token();
+        assert_eq!(extend(&mut access, 120, 300), Some(300));
+        assert_eq!(extend(&mut access, 130, 200), Some(300));
+        assert_eq!((access.epoch, access.tokens.len()), (0, 1));
+        assert_eq!(extend(&mut access, 300, 200), None);
+    }
+
+    #[test]
+    fn late_extension_does_not_undo_a_revocation() {
+        for revocation in [
+            entry(TokenKind::Revocation, 0, 200),
+            AccessChange::RemoveToken { hash: TokenKind::SigningKey.key(&[0; 8]) },
+            AccessChange::SetUser { name: "ada".into(), roles: None, password: Some("new".into()) },
+        ] {
+            let mut access = with_extended_token();
+            access.change_at(&revocation, 2, LARGE_ACCESS_LEVEL).unwrap();
+            assert_eq!(extend(&mut access, 3, 300), None, "{revocation:?}");
+        }
     }
 
     #[test]

@@ -1,0 +1,40 @@
+//! The password with which a new cluster creates the user `root`.
+
+use super::error::ConfigError;
+use super::{Config, Secret, files};
+
+const KEY: &str = "root_password_file";
+
+impl Config {
+    /// Reads `root_password_file` into `root_password`.
+    pub(super) fn read_root_password(&mut self) -> Result<(), ConfigError> {
+        let Some(path) = self.root_password_file.clone() else { return Ok(()) };
+        let origin = self.origin(KEY);
+        let text = files::read(&path.to_string_lossy(), &format!("{KEY} ({origin})"), "")?;
+        self.set_root_password(&text).map_err(|problem| ConfigError::BadValue {
+            key: KEY,
+            origin,
+            problem: format!("refers to {}, which {problem}", path.display()),
+            good: "a file with the password as its only line",
+        })
+    }
+
+    /// Sets `root_password` to `text` without line breaks and byte-order mark. The rest is kept, because clients
+    /// read it from the same secret.
+    #[doc(hidden)]
+    pub fn set_root_password(&mut self, text: &str) -> Result<(), &'static str> {
+        let password = text.trim_matches(['\r', '\n', '\u{feff}']);
+        if password.trim().is_empty() {
+            return Err("is empty");
+        }
+        if password.contains(|it: char| it.is_control() || it == char::REPLACEMENT_CHARACTER) {
+            return Err("has several lines, a control character, or bytes that are not UTF-8");
+        }
+        if crate::text::unquoted(password) != password {
+            self.warnings
+                .push("the quotes or spaces around the root password are part of it".into());
+        }
+        self.root_password = Some(Secret::new(password));
+        Ok(())
+    }
+}
