@@ -26,7 +26,7 @@
 //! API that must not disconnect its watchers can therefore replace an ended feed with a new one that resumes from that
 //! revision.
 //!
-//! Limitation: watchers that resume at the same time each read the same history.
+//! Limitation: watchers of large or busy ranges that resume at the same time each read the same history.
 
 mod budget;
 mod fanout;

@@ -184,8 +184,7 @@ fn put_at(
             Payload::Inline(head)
         }
         Body::Bytes(body) => {
-            let remainder_bytes =
-                if draft.allows_remainders { node::remainder_len(body.len()) } else { 0 };
+            let remainder_bytes = node::remainder_len(body.len(), draft.format);
             let (body, remainder) = body.split_at(body.len() - remainder_bytes);
             let page = draft.create_value(body, guard)?;
             Payload::Overflow { head, len_bytes: len as u32, page, remainder }

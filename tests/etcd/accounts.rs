@@ -245,7 +245,7 @@ async fn reserved_and_invalid_names_are_refused() {
         ("user grant-role ada admin", "the role admin is reserved and has all permissions"),
         ("user add anonymous:pw", "anonymous is reserved for unauthenticated clients"),
         ("user add eve:", "the password is empty"),
-        ("user add a/b:pw", "must be 1 to 64 characters from A-Z a-z 0-9 . _ -"),
+        ("user add @node:pw", "must be 1 to 256 bytes of text"),
     ] {
         let refused = ctl.run(line).await;
         let stderr = crate::etcdctl::text(&refused.stderr);

@@ -66,6 +66,8 @@ pub struct WatcherFeed {
     /// The revision of the last event. It is above `through` while that revision is incomplete.
     last_event_revision: Revision,
     idle_timer: Option<Pin<Box<Sleep>>>,
+    /// Whether to look for the changes by key. An attempt that fails is not repeated until the scan has caught up.
+    may_be_narrow: bool,
     is_finished: bool,
 }
 
@@ -85,6 +87,7 @@ impl WatcherFeed {
             through: params.next - 1,
             last_event_revision: 0,
             idle_timer: None,
+            may_be_narrow: true,
             is_finished: false,
             params,
         }
@@ -142,7 +145,11 @@ impl WatcherFeed {
         let storage_error =
             |error: StorageError| RequestError::Storage { detail: error.to_string() };
         let clock_offset = ClockOffset::of(state).map_err(storage_error)?;
-        let changes = state.changes_from(self.next_change, *previous);
+        let changes = if self.may_be_narrow {
+            state.changes_of(range, self.next_change, *previous)
+        } else {
+            state.changes_from(self.next_change, *previous)
+        };
         let mut changes = changes.map_err(|error| history_error(error, state.revision()))?;
         let wanted = |key: &[u8]| range.contains(key);
         let (mut events, mut len_bytes) = (Vec::new(), 0);
@@ -160,6 +167,7 @@ impl WatcherFeed {
         }
         let through = changes.through(wanted).map_err(storage_error)?;
         self.next_change = changes.at();
+        self.may_be_narrow = changes.has_scanned_all();
         // End between revisions if possible, so that the consumer need not buffer an incomplete one.
         let complete = events.partition_point(|event| event.revision <= through);
         if complete > 0 && complete < events.len() {

@@ -4,8 +4,8 @@ use conuredb::config::{Config, Limits};
 
 use crate::workers;
 
-/// The memory of the process for each connection that it allows by default: about four times what one with TLS and two
-/// streams takes.
+/// The memory of the process for each connection that it allows by default: three to four times what one with two streams
+/// takes.
 const MEMORY_PER_CONNECTION_BYTES: u64 = 256 << 10;
 
 /// The same for a watch.

@@ -173,7 +173,8 @@ async fn run(
                 }));
             }
             Some(readable) = awaiting_first_byte.next() => if let Ok(Ok((stream, from, policy, permit))) = readable {
-                let serving = serve(etcd.clone(), stream, from, policy, connections.watcher());
+                // Boxed, because each future that wraps it would hold it twice.
+                let serving = Box::pin(serve(etcd.clone(), stream, from, policy, connections.watcher()));
                 dispatcher.spawn(async move {
                     serving.await;
                     drop(permit);
@@ -220,7 +221,11 @@ async fn serve(
         return serve_requests(stream, client(None, lacks_required_tls), shutdown_watcher, &etcd)
             .await;
     }
-    match timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
+    // The state of TLS is large, and the future of every connection would have room for several copies.
+    match Box::pin(timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)))
+        .await
+        .map(|it| it.map(Box::new))
+    {
         Ok(Ok(stream)) => {
             let certificate = certificate_of(stream.get_ref().1.peer_certificates(), verifier);
             let certificate = certificate.filter(|_| etcd.policy.certificates_name_users);

@@ -15,6 +15,10 @@
 //!
 //! A caller can pass a key filter to each call of [`Changes::next_wanted`]. Of the changes that the filter rejects,
 //! only the heads are read, and at most [`SCAN_CHANGES`] of them per call.
+//!
+//! [`KvSnapshot::changes_of`] avoids that scan for a small range with few changes: it follows the version chains of the
+//! range's keys instead. When a member fails, many idle watches resume from old revisions, and each would otherwise
+//! read the whole history since then.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, ControlFlow};
@@ -23,13 +27,13 @@ use bytes::Bytes;
 
 use super::change::{self, ChangeEntry, ChangeId, ChangeKind};
 use super::historical_read::{HistoryError, RecordLocation};
-use super::layout::{BadBytes, StoredRecord};
+use super::layout::{self, BadBytes, StoredRecord};
 use super::view::KvSnapshot;
-use super::{CHANGES, bad_value};
+use super::{CHANGES, KV, bad_value};
 use crate::storage::engine::{EntryRef, Range, Snapshot};
 use crate::storage::error::StorageError;
 use crate::storage::store::cursor::Bounds;
-use crate::types::{Key, Record, Revision};
+use crate::types::{Key, KeyRange, Record, Revision};
 
 /// Changes whose heads are held in memory at a time: 1 MiB with the longest keys.
 const WINDOW_CHANGES: usize = 256;
@@ -40,6 +44,9 @@ const LOOK_AHEAD_CHANGES: usize = 4_096;
 
 /// Maximum unwanted changes that one step skips: about 0.3 ms of work.
 const SCAN_CHANGES: usize = 4_096;
+
+/// The keys of a range whose chains are examined however few revisions there are to scan, since one may be large.
+const MIN_EXAMINED_KEYS: u64 = 16;
 
 /// The change that a revision made to one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -130,6 +137,76 @@ impl KvSnapshot {
         })
     }
 
+    /// Like [`KvSnapshot::changes_from`], for a caller whose filter wants exactly the keys of `range`.
+    #[doc(hidden)]
+    pub fn changes_of(
+        &self,
+        range: &KeyRange,
+        from: ChangeId,
+        with_previous: bool,
+    ) -> Result<Changes, HistoryError> {
+        let mut changes = self.changes_from(from, with_previous)?;
+        if let Some(window) = self.window_from_chains(range, from)? {
+            (changes.window, changes.is_exhausted) = (window.into(), true);
+        }
+        Ok(changes)
+    }
+
+    /// Returns all changes of `range` from `from` on, or `None` if they exceed a window or the range is large.
+    fn window_from_chains(
+        &self,
+        range: &KeyRange,
+        from: ChangeId,
+    ) -> Result<Option<Vec<PendingChange>>, StorageError> {
+        let Some(changed) = self.changed_keys(range, from)? else { return Ok(None) };
+        let mut window = Vec::new();
+        for (key, last) in changed {
+            let (mut next, mut location) = (Some(last), RecordLocation::Current);
+            while let Some(id) = next.filter(|id| *id >= from) {
+                if window.len() == WINDOW_CHANGES {
+                    return Ok(None);
+                }
+                let (kind, replaced) = self.read_change_head(&key, id)?;
+                window.push(PendingChange {
+                    id,
+                    kind,
+                    key: key.clone(),
+                    location: (kind == ChangeKind::Put).then_some(location),
+                });
+                (next, location) =
+                    (replaced.as_ref().map(ChangeId::of), RecordLocation::ReplacedBy(id));
+            }
+        }
+        window.sort_unstable_by_key(|change| change.id);
+        Ok(Some(window))
+    }
+
+    /// Returns the keys and tombstones of `range` that have changed from `from` on, each with its last change. Gives up
+    /// once this would cost more than a step of the scan.
+    fn changed_keys(
+        &self,
+        range: &KeyRange,
+        from: ChangeId,
+    ) -> Result<Option<Vec<(Bytes, ChangeId)>>, StorageError> {
+        let revisions = self.metadata.revision.saturating_sub(from.revision);
+        let (mut changed, mut remaining) =
+            (Vec::new(), revisions.clamp(MIN_EXAMINED_KEYS, SCAN_CHANGES as u64));
+        let stopped = self.snapshot.range(KV, Bounds::from(range.clone())).visit(|entry| {
+            match layout::decode_record_head(&mut entry.head()).map(|stored| ChangeId::of(&stored))
+            {
+                Err(error) => return ControlFlow::Break(Err(bad_value(error))),
+                Ok(_) if remaining == 0 || changed.len() > WINDOW_CHANGES => {
+                    return ControlFlow::Break(Ok(()));
+                }
+                Ok(id) if id >= from => changed.push((Bytes::copy_from_slice(entry.key), id)),
+                Ok(_) => {}
+            }
+            remaining -= 1;
+            ControlFlow::Continue(())
+        })?;
+        Ok(stopped.transpose()?.is_none().then_some(changed))
+    }
+
     /// Returns whether all changes at and after `from` still exist. Changes are removed oldest first.
     pub(super) fn retains_changes_from(&self, from: ChangeId) -> Result<bool, StorageError> {
         let first = self.snapshot.range(CHANGES, Bounds::ALL).keys().next().transpose()?;
@@ -177,6 +254,12 @@ impl Changes {
             }
             None => self.scan_position,
         }
+    }
+
+    /// Returns whether all remaining changes are known without a further scan.
+    #[doc(hidden)]
+    pub fn has_scanned_all(&self) -> bool {
+        self.is_exhausted
     }
 
     /// Returns the last revision whose `wanted` changes have all been returned.

@@ -32,7 +32,11 @@ impl KvMetadata {
     /// Writes the metadata to the root, with the format version of its protocol level.
     pub(in crate::storage) fn put(&self, txn: &mut WriteTxn<'_>) {
         txn.set_metadata(self.encode());
-        txn.set_format(FIRST_FORMAT + u32::from(self.raised));
+        txn.set_format(self.format());
+    }
+
+    pub(super) fn format(&self) -> u32 {
+        FIRST_FORMAT + u32::from(self.raised)
     }
 }
 

@@ -17,13 +17,10 @@ use crate::storage::engine::{KeptBody, Present};
 use crate::storage::error::StorageError;
 use crate::storage::record_head;
 use crate::storage::record_head::{FLAG_DELETED, FLAG_EXPIRES, FLAG_LEASE};
-use crate::types::{Expiry, KeyRange, Level};
+use crate::types::{Expiry, KeyRange};
 
 /// A run ends once it holds this many bytes. Only large values with long keys reach it, because they have to be copied.
 const MAX_RUN_BYTES: usize = 1 << 20;
-
-/// The protocol level from which a large value may have a remainder, which is copied when the value moves to history.
-const REMAINDER_LEVEL: Level = 10;
 
 /// The size of a write to a range.
 #[derive(Default)]
@@ -125,13 +122,14 @@ impl Batch<'_> {
 
     /// Counts the live records of a range, and the size of the changes that would replace them.
     pub(super) fn measure_range(&self, range: &KeyRange) -> Result<WriteSize, StorageError> {
-        let has_remainders = self.metadata.level() >= REMAINDER_LEVEL;
+        let format = self.metadata.format();
         let mut size = WriteSize::default();
         self.visit_live(range, false, |entry, value_len| {
             size.count += 1;
             size.change_bytes += change::change_len(entry.key, entry.value_len());
             size.disk_bytes += change::disk_cost(entry.key, entry.value_len());
-            size.disk_bytes += if has_remainders { remainder_len(value_len) as u64 } else { 0 };
+            // A remainder is copied when its value moves to history.
+            size.disk_bytes += remainder_len(value_len, format) as u64;
             Ok(true)
         })?;
         Ok(size)

@@ -42,8 +42,8 @@ pub struct Draft {
     pub(crate) kept_page: Option<PageRef>,
     /// The remainders of the values whose overflow pages await another entry.
     pub(crate) kept_remainders: BTreeMap<PageRef, Vec<u8>>,
-    /// Whether the format allows new values to have a remainder.
-    pub(crate) allows_remainders: bool,
+    /// The format version, which limits the remainders of new values.
+    pub(crate) format: u32,
     /// The summary of new branch cells in the tree that is being changed.
     pub(crate) new_summary: Summary,
     /// The cached right edges of the trees that the transaction last appended to.
@@ -66,7 +66,7 @@ impl Draft {
             value_buffer,
             kept_page: None,
             kept_remainders: BTreeMap::new(),
-            allows_remainders: false,
+            format: 0,
             new_summary: Summary::Absent,
             edges,
         }

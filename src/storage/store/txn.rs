@@ -282,7 +282,7 @@ impl<'a> WriteTxn<'a> {
             return Err(StorageError::TransactionFailed);
         }
         let (draft, is_new_format) = (&mut self.store.draft, self.root.format >= TOTALS_FORMAT);
-        draft.allows_remainders = is_new_format;
+        draft.format = self.root.format;
         draft.new_summary =
             if is_new_format && id == RECORDS { Summary::Pending } else { Summary::Absent };
         let result = operation(draft, &mut self.root.trees[id.index()]);

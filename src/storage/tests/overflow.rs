@@ -89,3 +89,27 @@ fn declined_replace_keeps_no_overflow_page() {
     txn.commit().unwrap();
     store.check().unwrap();
 }
+
+#[test]
+fn long_remainders_save_half_a_page_from_format_9_on() {
+    for (format, half_pages_each) in [(8, 4), (9, 3)] {
+        let (disk, value) = (MemDisk::new(), Vec::from_iter((0..6_040).map(|at| (at % 251) as u8)));
+        let mut store = open(&disk).unwrap();
+        let mut txn = store.begin();
+        txn.set_format(format);
+        let mut keys = Vec::from_iter((0..200).map(|number| vec![number]));
+        keys.extend((200..204).map(|number| vec![number; crate::storage::MAX_TREE_KEY_BYTES]));
+        keys.iter().try_for_each(|key| txn.put(U, key, &value).map(drop)).unwrap();
+        txn.commit().unwrap();
+        checkpoint(&mut store).unwrap();
+        drop(store);
+
+        let mut store = open(&disk).unwrap();
+        store.check().unwrap();
+        assert_eq!(
+            store.stats().live_bytes as usize / keys.len() / (PAGE_BYTES / 2),
+            half_pages_each
+        );
+        assert!(keys.iter().all(|key| store.snapshot().get(U, key).unwrap().unwrap() == value));
+    }
+}

@@ -22,7 +22,7 @@ var storeSize = regexp.MustCompile(`store +([0-9.]+) MiB`)
 
 // TestSpace prints the bytes per key that etcd uses, and that ConureDB uses after importing its snapshot.
 func TestSpace(t *testing.T) {
-	for _, size := range []int{100, 300, 500, 1000, 1300, 1500, 1900, 2000, 2500, 3000, 4000, 4200, 5500, 6000, 6500, 8000, 10000, 14000, 16384, 32768} {
+	for _, size := range []int{100, 300, 500, 1000, 1300, 1500, 1900, 2000, 2500, 3000, 4000, 4200, 5500, 6000, 6045, 6500, 8000, 10000, 14000, 16384, 32768} {
 		t.Run(strconv.Itoa(size), func(t *testing.T) {
 			etcd := cluster.Start(t, cluster.Options{System: cluster.Etcd, Nodes: 1}).Nodes[0]
 			count, value := 32<<20/(size+100), strings.Repeat("v", size)

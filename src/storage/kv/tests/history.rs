@@ -208,3 +208,17 @@ fn trimming_work_and_excess_history_are_bounded() {
     let after = driver.snapshot().metadata.change_bytes;
     assert!(after <= retention.bytes + retention.bytes / 256, "{after}");
 }
+
+#[test]
+fn changes_of_a_quiet_key_need_no_scan_of_the_history() {
+    let mut driver = Driver::new();
+    let names = ["quiet"].into_iter().chain(["busy"; 5_000]).chain(["quiet"]);
+    let puts =
+        Vec::from_iter(names.map(|name| driver.entry(None, put(name, "v", Condition::None))));
+    driver.kv.apply(puts).unwrap();
+    let from = crate::storage::kv::ChangeId::after_revision(0);
+    let changes_of =
+        |name| driver.snapshot().changes_of(&KeyRange::only(&key(name)), from, false).unwrap();
+    assert!(changes_of("quiet").has_scanned_all() && !changes_of("busy").has_scanned_all());
+    assert_eq!(Vec::from_iter(changes_of("quiet").map(|it| it.unwrap().revision)), [1, 5_002]);
+}

@@ -120,6 +120,17 @@ impl Model {
             };
             assert_eq!(found, expected, "from {from}");
             self.check_filtered_changes(state, from);
+            let first = (from % 20) as u8;
+            let range = KeyRange { start: vec![first].into(), end: Some(vec![first + 5].into()) };
+            let start = ChangeId { revision: from.max(1), ordinal: 0 };
+            let narrow = state.changes_of(&range, start, from.is_multiple_of(2)).unwrap();
+            let is_inside = |change: &Change| range.contains(change.key.as_bytes());
+            let found = Vec::from_iter(narrow.map(Result::unwrap).filter(is_inside));
+            assert_eq!(
+                found,
+                Vec::from_iter(expected.into_iter().filter(is_inside)),
+                "{range:?} from {from}"
+            );
         }
     }
 
