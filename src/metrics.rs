@@ -8,7 +8,7 @@
 //! route, never its path. The only exception is peer names, which an operator chooses and which are cleared when the
 //! membership changes.
 //!
-//! This module reads no file. All durations are measured with tokio's clock, so a simulated node measures
+//! This module reads no clock and no file. Callers measure durations with tokio's clock, so a simulated node measures
 //! simulated time, and process statistics come from the sampler set with [`Metrics::sample_by`].
 //!
 //! The format is OpenMetrics 1.0 ([`CONTENT_TYPE`]), which `format` converts on request. Following its naming rules,

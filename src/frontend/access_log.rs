@@ -38,8 +38,8 @@ const CLIENT_CLOSED_REQUEST: u16 = 499;
 /// The number of characters of a key that are logged, in the request's own encoding.
 const MAX_KEY_CHARS: usize = 64;
 
-/// The number of bytes of other text that are logged. They hold any user name with the kind of its change.
-const MAX_TEXT_BYTES: usize = MAX_ACCOUNT_NAME_BYTES + 64;
+/// The number of characters of other text that are logged. They hold any user name with the kind of its change.
+const MAX_TEXT_CHARS: usize = MAX_ACCOUNT_NAME_BYTES + 64;
 
 const ACCESS_TARGET: &str = "conuredb::http::access";
 const SLOW_TARGET: &str = "conuredb::http::slow";
@@ -208,12 +208,8 @@ pub struct LogField {
 impl LogField {
     /// Formats a raw key.
     pub fn from_bytes(key: &[u8]) -> LogField {
-        LogField::truncated(key, MAX_KEY_CHARS)
-    }
-
-    fn truncated(key: &[u8], max_bytes: usize) -> LogField {
-        let ellipsis = if key.len() > max_bytes { "…" } else { "" };
-        let text = format!("{}{ellipsis}", key[..key.len().min(max_bytes)].escape_ascii());
+        let ellipsis = if key.len() > MAX_KEY_CHARS { "…" } else { "" };
+        let text = format!("{}{ellipsis}", key[..key.len().min(MAX_KEY_CHARS)].escape_ascii());
         // A space would start another field of the line.
         LogField { text: text.replace(' ', r"\x20"), len_bytes: key.len() }
     }
@@ -224,7 +220,16 @@ impl LogField {
 
     /// Truncates and escapes client-supplied text so that it is a single field value.
     pub fn sanitize(text: &str) -> Box<str> {
-        LogField::truncated(text.as_bytes(), MAX_TEXT_BYTES).text.into()
+        let mut field = String::new();
+        for character in text.chars().take(MAX_TEXT_CHARS) {
+            match character {
+                ' ' => field.push_str(r"\x20"),
+                _ if character.is_alphanumeric() => field.push(character),
+                _ => field.extend(character.escape_default()),
+            }
+        }
+        field.extend(text.chars().nth(MAX_TEXT_CHARS).map(|_| '…'));
+        field.into()
     }
 
     /// Formats the key in the request's path or query string.
@@ -295,7 +300,7 @@ mod tests {
     #[test]
     fn clients_cannot_inject_log_fields_or_lines() {
         assert_eq!(&*LogField::sanitize("a user=ada\n"), r"a\x20user=ada\n");
-        assert_eq!(LogField::sanitize(&"n".repeat(1 << 20)).chars().count(), MAX_TEXT_BYTES + 1);
+        assert_eq!(LogField::sanitize(&"n".repeat(1 << 20)).chars().count(), MAX_TEXT_CHARS + 1);
     }
 
     #[test]

@@ -80,7 +80,8 @@ impl Problem {
     /// Returns the limit that the request's own size exceeds, if that is the problem.
     pub fn exceeded_limit(&self) -> Option<Limit> {
         match self.code {
-            Code::ValueTooLarge | Code::KeyTooLong => Some(Limit::RequestSize),
+            Code::KeyTooLong => Some(Limit::KeySize),
+            Code::ValueTooLarge => Some(Limit::RequestSize),
             Code::HeadTooLarge => Some(Limit::HeaderSize),
             Code::TooManyOps => Some(Limit::TxnOps),
             _ => None,

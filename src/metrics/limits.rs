@@ -3,10 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
 
 use super::Metrics;
 
@@ -72,7 +71,8 @@ limits! {
         "If scans fail with `revision_trimmed`, raise `limits.max_pinned_scans`."),
     BodyBytes("body_bytes", "memory for requests and responses", "Send fewer large requests at once."),
     RequestSize("request_size", "the size of a request",
-        "Raise `limits.max_value_bytes` or `limits.max_txn_bytes` (`--max-request-bytes` in etcd mode). The limit on keys is fixed."),
+        "Raise `limits.max_value_bytes` or `limits.max_txn_bytes` (`--max-request-bytes` in etcd mode)."),
+    KeySize("key_size", "the length of a key", "Use keys of up to 4,096 bytes."),
     HeaderSize("header_size", "the size of request headers (limits.max_header_bytes)",
         "Raise `limits.max_header_bytes`."),
     ResponseSize("response_size", "the size of a response", "Read in pages, or give the node more memory."),
@@ -112,8 +112,8 @@ struct Occurrence {
 
 impl LimitEvents {
     /// Records an occurrence, and returns whether to log it.
-    fn record(&self, limit: Limit) -> bool {
-        let (mut events, now) = (self.lock(), Instant::now());
+    fn record(&self, limit: Limit, now: Instant) -> bool {
+        let mut events = self.lock();
         let last = events.entry(limit).or_insert(Occurrence { at: now, next_log_line: now });
         last.at = now;
         let is_due = now >= last.next_log_line;
@@ -129,18 +129,19 @@ impl LimitEvents {
 }
 
 impl Metrics {
-    /// Reports that a limit was reached.
-    pub(crate) fn limit_reached(&self, limit: Limit) {
+    /// Reports that a limit was reached. This layer has no clock, so callers use [`Metrics::limit_reached`].
+    pub(crate) fn limit_reached_at(&self, limit: Limit, now: Instant) {
         self.observe_rejected(limit.label());
-        if self.limit_events.record(limit) {
+        if self.limit_events.record(limit, now) {
             log::warn!(target: "conuredb::limits", "reached the limit on {limit}. {}", limit.remedy());
         }
     }
 
     /// Returns the limits that were reached recently.
-    pub(crate) fn reached_limits(&self) -> Vec<ReachedLimit> {
+    pub(crate) fn reached_limits(&self, now: Instant) -> Vec<ReachedLimit> {
         let events = self.limit_events.lock();
-        let ages = events.iter().map(|(limit, last)| (limit, last.at.elapsed()));
+        let ages =
+            events.iter().map(|(limit, last)| (limit, now.saturating_duration_since(last.at)));
         ages.filter(|(_, age)| *age < REPORT_PERIOD)
             .map(|(limit, age)| ReachedLimit {
                 description: limit.to_string(),
@@ -153,31 +154,29 @@ impl Metrics {
 }
 
 #[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "any instant serves as the origin")]
 mod tests {
-    use tokio::time::advance;
-
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn each_limit_is_logged_once_per_interval() {
-        let events = LimitEvents::default();
-        let logged = [Limit::Reads, Limit::Reads, Limit::Writes].map(|limit| events.record(limit));
+    #[test]
+    fn each_limit_is_logged_once_per_interval() {
+        let (events, now) = (LimitEvents::default(), Instant::now());
+        let logged =
+            [Limit::Reads, Limit::Reads, Limit::Writes].map(|limit| events.record(limit, now));
         assert_eq!(logged, [true, false, true]);
-        advance(LOG_INTERVAL).await;
-        assert!(events.record(Limit::Reads));
+        assert!(events.record(Limit::Reads, now + LOG_INTERVAL));
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn reported_limit_stops_blocking_and_then_disappears() {
-        let metrics = Metrics::new("test");
-        let blocking = || Vec::from_iter(metrics.reached_limits().iter().map(|it| it.is_blocking));
-        metrics.limit_reached(Limit::Watchers);
-        metrics.limit_reached(Limit::Writes);
-        assert_eq!(blocking(), [true, false]);
-        advance(BLOCKING_PERIOD).await;
-        assert_eq!(blocking(), [false, false]);
-        advance(REPORT_PERIOD).await;
-        assert!(blocking().is_empty());
+    #[test]
+    fn reported_limit_stops_blocking_and_then_disappears() {
+        let (metrics, now) = (Metrics::new("test"), Instant::now());
+        let blocking =
+            |at| Vec::from_iter(metrics.reached_limits(at).iter().map(|it| it.is_blocking));
+        metrics.limit_reached_at(Limit::Watchers, now);
+        metrics.limit_reached_at(Limit::Writes, now);
+        assert_eq!(blocking(now), [true, false]);
+        assert_eq!(blocking(now + BLOCKING_PERIOD), [false, false]);
+        assert!(blocking(now + REPORT_PERIOD).is_empty());
     }
 
     #[test]

@@ -194,6 +194,11 @@ async fn dry_run_judges_the_intended_flags_and_leaves_no_files() {
         ("--max-request-bytes=2000", 1, "\"long\" could not be written again"),
         ("--dry-run=renamed.db", 1, r#"PROBLEM   user "ro\tt" was not imported"#),
         ("--initial-cluster=other=http://127.0.0.1:1", 2, "--initial-cluster"),
+        ("--initial-cluster-state=existing", 1, "set --initial-cluster-state new"),
+        ("--wal-dir=.", 1, "is not empty"),
+        ("--data-dir=.", 1, "is not empty"),
+        ("--data-dir=saved.db/data", 1, "not a writable directory"),
+        ("--name=etcd@host", 0, "use --node-id etcd"),
         ("--dry-run=missing.db", 2, "missing.db"),
         ("--dry-run=", 2, "--dry-run SNAPSHOT"),
     ] {

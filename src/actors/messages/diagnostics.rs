@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::replica::{Mode, ReplicaReport, Replicas};
 use super::{Gateway, RequestError};
 use crate::api::health::ClusterHealth;
-use crate::metrics::BackupStatus;
+use crate::metrics::{BackupStatus, Limit, Metrics};
 use crate::types::{MemberAttributes, NodeId};
 
 /// The part of the cluster's state that a node may lack until it has caught up with a leader once.
@@ -68,6 +68,13 @@ pub(crate) trait Diagnostics: Send + Sync {
         replicas: Option<Replicas>,
         depth: Depth,
     ) -> BoxFuture<'static, ClusterHealth>;
+}
+
+impl Metrics {
+    /// Reports that a limit is reached now, by the runtime's clock.
+    pub(crate) fn limit_reached(&self, limit: Limit) {
+        self.limit_reached_at(limit, tokio::time::Instant::now().into_std());
+    }
 }
 
 impl Gateway {

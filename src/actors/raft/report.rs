@@ -254,7 +254,7 @@ impl Context {
             certificate_seconds: seconds_until(self.metrics.tls_expires_seconds.get()),
             is_open_despite_password: self.hindrance.backlog() == Backlog::Nothing
                 && sources.root_password.get().is_some_and(|it| it.access.borrow().is_open()),
-            reached_limits: self.metrics.reached_limits(),
+            reached_limits: self.metrics.reached_limits(Instant::now().into_std()),
             renewal_seconds: seconds_until(self.metrics.tls_renew_by_seconds.get()),
         }
     }

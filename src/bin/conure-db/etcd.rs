@@ -185,6 +185,16 @@ impl Member {
         }
         let has_cluster = identity.as_ref().is_some_and(|it| it.cluster_id.is_some());
         let topology = Topology::read(values, &config, has_cluster, restored.as_ref())?;
+        let may_found = topology.is_new && !has_cluster && restored.is_none();
+        if let Some(variable) = &values.empty_password_variable
+            && may_found
+            && config.root_password.is_none()
+        {
+            return Err(format!(
+                "{variable} is empty, so a new cluster would be open to everyone; give a password, remove the variable, or set \
+                 ALLOW_NONE_AUTHENTICATION=yes"
+            ));
+        }
         let known_name =
             identity.map(|it| it.name).or(restored.as_ref().map(|it| it.own().name.clone()));
         config.node_id = known_name.unwrap_or(config.node_id);

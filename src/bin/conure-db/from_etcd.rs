@@ -119,7 +119,8 @@ fn describe_restore(
     format!(
         "restored  {} and {} of {}\n          into {}, as {} of the new cluster {}\n          at revision {revision}; \
          earlier revisions are compacted\n{}{}          stop etcd before you start the node: later writes to etcd \
-         are not imported\nstart it with: conure-db --node-id {} --data-dir {}{}\n",
+         are not imported\n          in place of etcd, run `conure-db etcd` with etcd's flags and this directory; otherwise\n\
+         start it with: conure-db --node-id {} --data-dir {}{}\n",
         format_count(keys, "key"),
         format_count(leases, "lease"),
         from.display(),

@@ -32,13 +32,25 @@ pub const EVENTUAL_DIR: &str = "eventual";
 
 /// Runs a node with the settings from the flags, the environment and the configuration file.
 pub fn run(cli: &Cli) -> ExitCode {
-    let config = match Config::load(cli) {
+    let mut config = match Config::load(cli) {
         Ok(config) => config,
         Err(errors) => {
             eprintln!("conure-db: {errors}");
             return ExitCode::from(2);
         }
     };
+    for variable in ["CONURE_ROOT_PASSWORD_FILE", "ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE"] {
+        if config.root_password.is_none() && std::env::var_os(variable).is_some() {
+            let cause = if variable.starts_with("ETCD") {
+                "applies only to `conure-db etcd`"
+            } else {
+                "is empty"
+            };
+            config
+                .warnings
+                .push(format!("{variable} {cause}, so it creates no user; set root_password_file"));
+        }
+    }
     if cli.check_config {
         return print_checked(&config, &config.to_yaml());
     }

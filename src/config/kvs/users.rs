@@ -210,7 +210,7 @@ mod tests {
             ("user: {a: {}}", "unknown section"),
             ("users: [a]", "`key: value` lines"),
             ("users:\n  a: {}\n  a: {}", "duplicated key"),
-            ("users: {a b: {}}", "1 to 64"),
+            ("users: {' a': {}}", "1 to 256"),
             ("users: {a: {password: hunter22}}", "user a: unknown key"),
             ("users: {a: {password_hash: hunter22}}", "Argon2"),
             ("users: {a: {token_hashes: [hunter22]}}", "SHA-256"),

@@ -4,11 +4,12 @@ use tonic::Status;
 
 use super::key_range;
 use super::scan::RangeQuery;
-use crate::etcd::error::{self, EtcdError};
+use crate::etcd::error::{self, EtcdError, caused_by};
 use crate::etcd::proto::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use crate::etcd::rpc::call::Call;
+use crate::metrics::Limit;
 use crate::types::{
     Key, KeyError, LeaseId, Lifetime, NestedTxn, RangeCompare, RangeOperand, Relation, TxnPart,
 };
@@ -36,8 +37,8 @@ pub fn too_many_in_total() -> Status {
 pub fn from_put(request: &PutRequest, call: &Call) -> Result<TxnPart, Status> {
     let PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease } = request;
     let key = Key::new(key.clone()).map_err(|error| match error {
-        KeyError::Empty => EtcdError::EmptyKey,
-        KeyError::TooLong { .. } => EtcdError::TooLarge,
+        KeyError::Empty => EtcdError::EmptyKey.into(),
+        KeyError::TooLong { .. } => caused_by(Limit::KeySize, EtcdError::TooLarge.into()),
     })?;
     if *ignore_value && !value.is_empty() {
         return Err(EtcdError::ValueProvided.into());

@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn long_names_are_truncated() {
-        assert!(attempt_keys(&"n".repeat(1 << 20), None)[0].len() < 100);
+        assert!(attempt_keys(&"n".repeat(1 << 20), None)[0].len() < 300);
     }
 
     #[test]

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::super::refusal::Refusal;
 use super::super::{Frontend, node, trace};
 use super::caller::{AuthenticatedCaller, Credential};
+use super::extensions::permissions_while_pending;
 use super::passwords::attempt_keys;
 use super::{ClientCertificate, Permissions, Principal, RequiredPermission};
 use crate::metrics::Limit;
@@ -137,7 +138,7 @@ async fn authenticate_token(token: &str, state: &Frontend) -> Result<Permissions
         let access = state.security.access.borrow();
         Permissions::of_token(&access, token.as_bytes(), Instant::now(), &*state.security.log_ms)
     };
-    if let Some(permissions) = lookup() {
+    if let Some(permissions) = lookup().or_else(|| permissions_while_pending(token, state)) {
         return Ok(permissions);
     }
     if state.options.admin_token == Some(hash_of(token)) {

@@ -4,8 +4,9 @@
 //! With an idle time of 80 s, every use from 0:01 to 0:10 gives the expiry 1:30. So a token needs at most one extension in
 //! each such step, and all busy tokens need theirs at the same moment, which lets one log entry carry them all.
 //!
-//! Extensions are replicated, so they hold at every member and after restarts. No request waits for them. If a node
-//! stops before it has proposed one, that use does not count.
+//! Extensions are replicated, so they hold at every member and after restarts. No request waits for them. Until one is
+//! committed, the node that saw the use honours it alone, so a token in use survives the loss of the quorum. If that node
+//! stops first, the use does not count.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -16,8 +17,9 @@ use tokio::time::{Instant, sleep};
 
 use super::super::{Frontend, trace};
 use super::caller::Credential;
-use super::{AuthenticatedCaller, Principal};
-use crate::actors::messages::{Gateway, RequestError, Write};
+use super::tokens::PresentedToken;
+use super::{AuthenticatedCaller, Permissions, Principal};
+use crate::actors::messages::{Gateway, Write};
 use crate::metrics::{Limit, Metrics};
 use crate::types::{
     AccessChange, AuthorizedOperation, Caller, MAX_EXTENDED_TOKENS, Operation, Outcome,
@@ -50,7 +52,7 @@ pub(crate) fn record_stream_use(state: &Frontend) {
 /// Schedules the extension of the caller's token, if it is a sliding one that needs it.
 pub(super) fn record_use(caller: &AuthenticatedCaller, state: &Frontend) {
     let Credential::Token(token) = &caller.by else { return };
-    let Some((extension, time_left)) = token.due_extension(&state.security) else { return };
+    let Some((extension, time_left)) = token.due_extension(state) else { return };
     let mut pending = state.token_extensions.lock();
     if pending.extensions.len() >= MAX_EXTENDED_TOKENS {
         return state.metrics.limit_reached(Limit::Accounts);
@@ -58,6 +60,7 @@ pub(super) fn record_use(caller: &AuthenticatedCaller, state: &Frontend) {
     pending.extensions.insert(extension.key, extension);
     let due = Instant::now() + MAX_DELAY.min(time_left / 4);
     pending.due = Some(pending.due.map_or(due, |earlier| earlier.min(due)));
+    pending.later_due = Some(pending.later_due.map_or(due, |earlier| earlier.min(due)));
     // The task also ends if the runtime of the worker that started it does.
     if pending.task.as_ref().is_none_or(JoinHandle::is_finished) {
         let queue = Arc::downgrade(&state.token_extensions);
@@ -66,39 +69,62 @@ pub(super) fn record_use(caller: &AuthenticatedCaller, state: &Frontend) {
     }
 }
 
-/// The extensions that this node has not proposed yet.
+/// Returns the permissions of a token that has expired, but for an extension that this node has not replicated yet.
+pub(super) fn permissions_while_pending(token: &str, state: &Frontend) -> Option<Permissions> {
+    let access = state.security.access();
+    let token = PresentedToken::find(token, &access)?;
+    token.pending_expiry_ms(state).filter(|until_ms| (state.security.log_ms)() < *until_ms)?;
+    let caller = AuthenticatedCaller {
+        who: Principal::User(token.entry.user.clone()),
+        by: Credential::Token(Arc::new(token)),
+    };
+    Some(Permissions::new(access, Arc::new(caller)))
+}
+
+/// The extensions that this node has not replicated yet.
 #[derive(Default)]
 pub(crate) struct ExtensionQueue(Mutex<Pending>);
 
 #[derive(Default)]
 struct Pending {
     extensions: BTreeMap<TokenHash, TokenExtension>,
+    /// The time at which to propose them.
     due: Option<Instant>,
+    /// The same for those that were added since the last proposal began.
+    later_due: Option<Instant>,
     task: Option<JoinHandle<()>>,
 }
 
 impl ExtensionQueue {
-    /// Takes the extensions that are due. Returns `None` if the queue is empty, and the task must then end.
-    fn take_due(&self) -> Option<Vec<TokenExtension>> {
-        let mut pending = self.lock();
-        let Some(due) = pending.due else {
-            pending.task = None;
-            return None;
-        };
-        let count = if due <= Instant::now() { MAX_BATCH } else { 0 };
-        let batch = (0..count).map_while(|_| Some(pending.extensions.pop_first()?.1)).collect();
-        if pending.extensions.is_empty() {
-            pending.due = None;
-        }
-        Some(batch)
+    pub(super) fn expiry_of(&self, key: &TokenHash) -> Option<u64> {
+        self.lock().extensions.get(key).map(|it| it.expires_at_ms)
     }
 
-    /// Queues extensions again, unless they have run out or later ones have replaced them.
-    fn retry(&self, batch: Vec<TokenExtension>, now_ms: u64) {
+    /// Returns the extensions that are due. Returns `None` if the queue is empty, and the task must then end.
+    fn due(&self, now_ms: u64) -> Option<Vec<TokenExtension>> {
         let mut pending = self.lock();
-        pending.due = Some(Instant::now());
-        for extension in batch.into_iter().filter(|it| it.expires_at_ms > now_ms) {
-            pending.extensions.entry(extension.key).or_insert(extension);
+        if pending.extensions.is_empty() {
+            *pending = Pending::default();
+            return None;
+        }
+        if pending.due.is_some_and(|due| Instant::now() < due) {
+            return Some(Vec::new());
+        }
+        pending.later_due = None;
+        pending.extensions.retain(|_, it| now_ms < it.expires_at_ms);
+        Some(pending.extensions.values().take(MAX_BATCH).cloned().collect())
+    }
+
+    /// Removes committed extensions, unless later ones have replaced them.
+    fn remove(&self, batch: &[TokenExtension]) {
+        let mut pending = self.lock();
+        for extension in batch {
+            if pending.extensions.get(&extension.key) == Some(extension) {
+                pending.extensions.remove(&extension.key);
+            }
+        }
+        if batch.len() < MAX_BATCH {
+            pending.due = pending.later_due;
         }
     }
 
@@ -112,7 +138,7 @@ async fn propose_all(queue: Weak<ExtensionQueue>, gateway: Gateway, metrics: Arc
     loop {
         sleep(POLL_INTERVAL).await;
         let Some(queue) = queue.upgrade() else { return };
-        let Some(batch) = queue.take_due() else { return };
+        let Some(batch) = queue.due((gateway.security.log_ms)()) else { return };
         if batch.is_empty() {
             continue;
         }
@@ -120,10 +146,11 @@ async fn propose_all(queue: Weak<ExtensionQueue>, gateway: Gateway, metrics: Arc
         if access.extended_token_count() >= MAX_EXTENDED_TOKENS {
             metrics.limit_reached(Limit::Accounts);
         }
-        match gateway.write.send(proposal(batch.clone(), access.epoch)).await {
-            // The write is refused while a member runs an earlier release. A later use tries again.
-            Ok(Ok(Outcome::None) | Err(RequestError::Refused { .. })) => {}
-            _ => queue.retry(batch, (gateway.security.log_ms)()),
+        // A failure is retried, also the refusal while a member runs an earlier release.
+        if let Ok(Ok(Outcome::None)) =
+            gateway.write.send(proposal(batch.clone(), access.epoch)).await
+        {
+            queue.remove(&batch);
         }
     }
 }

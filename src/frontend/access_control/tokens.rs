@@ -28,7 +28,7 @@ use super::super::{Frontend, node, trace};
 use super::caller::Credential;
 use super::extensions::expiry_after_use;
 use super::{Permissions, file_users};
-use crate::actors::messages::{RequestError, Security};
+use crate::actors::messages::RequestError;
 use crate::types::{
     Access, AccessChange, AccessRefusal, Operation, Outcome, SIGNED_TOKEN_LEVEL, Token,
     TokenExtension, TokenHash, TokenKind, User, hash_of, token_id,
@@ -214,7 +214,7 @@ pub struct PresentedToken {
     hash: TokenHash,
     /// The entry in [`Access::tokens`]: the token's own, or that of its signing key.
     pub(super) entry: Token,
-    /// The key of `entry` in that table.
+    /// The key whose removal from that table revokes the token. For an extended token, it is still the signing key.
     entry_key: TokenHash,
     /// For a signed token, the key under which that table would hold its revocation entry.
     revocation_key: Option<TokenHash>,
@@ -267,11 +267,9 @@ impl PresentedToken {
             ),
         };
         let sliding = signed.as_ref().and_then(|bytes| Sliding::of(bytes, key));
-        let (key, claimed_expiry_ms) = match &sliding {
-            Some(extended) if access.tokens.contains_key(&extended.key) => (extended.key, u64::MAX),
-            _ => (key, claimed_expiry_ms),
-        };
-        let entry = access.tokens.get(&key)?.clone();
+        let extended = sliding.as_ref().and_then(|it| access.tokens.get(&it.key));
+        let issuing_entry = access.tokens.get(&key);
+        let entry = extended.or(issuing_entry)?.clone();
         let user = access.users.get(&entry.user)?;
         if let Some(bytes) = &signed {
             let (claims, signature) = bytes.split_at(CLAIMS_BYTES);
@@ -284,29 +282,32 @@ impl PresentedToken {
             entry,
             entry_key: key,
             revocation_key: revocation,
-            expires_at_ms: claimed_expiry_ms.min(entry_expiry_ms),
+            expires_at_ms: extended
+                .map_or(claimed_expiry_ms.min(entry_expiry_ms), |it| it.expires_at_ms),
             password_hash: user.password.clone(),
-            seen_in_epoch: AtomicU64::new(access.epoch),
+            seen_in_epoch: AtomicU64::new(issuing_entry.map_or(PURGED, |_| access.epoch)),
             sliding,
         };
         (!token.is_revoked(user, access)).then_some(token)
     }
 
+    /// Returns the expiry of an extension of this token that this node has not replicated yet.
+    pub(super) fn pending_expiry_ms(&self, state: &Frontend) -> Option<u64> {
+        state.token_extensions.expiry_of(&self.sliding.as_ref()?.key)
+    }
+
     /// Returns the extension that a use of this token calls for now, if any, and the time until the token expires.
-    pub(super) fn due_extension(&self, security: &Security) -> Option<(TokenExtension, Duration)> {
+    pub(super) fn due_extension(&self, state: &Frontend) -> Option<(TokenExtension, Duration)> {
         let Sliding { idle_ms, key, signing_key, requested_ms } = self.sliding.as_ref()?;
-        let now_ms = (security.log_ms)();
+        let now_ms = (state.security.log_ms)();
         let wanted_ms = expiry_after_use(now_ms, *idle_ms);
         if requested_ms.fetch_max(wanted_ms, Ordering::Relaxed) >= wanted_ms {
             return None;
         }
         // A stream keeps the token as it was at the stream's start. It may have been extended, or have expired, since.
-        let current_ms = security
-            .access
-            .borrow()
-            .tokens
-            .get(key)
-            .map_or(self.expires_at_ms, |it| it.expires_at_ms);
+        let pending_ms = self.pending_expiry_ms(state);
+        let stored_ms = state.security.access.borrow().tokens.get(key).map(|it| it.expires_at_ms);
+        let current_ms = stored_ms.max(pending_ms).unwrap_or(self.expires_at_ms);
         (now_ms < current_ms && current_ms < wanted_ms).then(|| {
             (
                 TokenExtension::new(*key, *signing_key, wanted_ms),
@@ -381,4 +382,32 @@ fn random_bytes(state: &Frontend) -> Vec<u8> {
 
 fn cannot_sign(error: rcgen::Error) -> Refusal {
     Refusal::Internal(format!("cannot sign a token: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stream_of_an_extended_token_ends_with_its_signing_key_and_not_with_its_entry() {
+        let key = key_from_seed(&[7; 32]).unwrap();
+        let token = encode(&key, 10, *b"slide\0\0\0\x01random!").unwrap();
+        let own = TokenKind::Extended.key(&decode(&token).unwrap()[..CLAIMS_BYTES]);
+        let (user, entry) =
+            (User::default(), Token { user: "ada".into(), expires_at_ms: 20, number: 1 });
+        let rules = |epoch, keys: &[TokenHash]| Access {
+            epoch,
+            users: [("ada".into(), user.clone())].into(),
+            tokens: keys.iter().map(|key| (*key, entry.clone())).collect(),
+            ..Access::default()
+        };
+        let presented = PresentedToken::find(&token, &rules(1, &[own, table_key(&key)])).unwrap();
+        assert_eq!(presented.expires_at_ms, 20);
+        assert!(!presented.is_revoked(&user, &rules(2, &[table_key(&key)])));
+        assert!(presented.is_revoked(&user, &rules(3, &[])));
+
+        let after_its_key = PresentedToken::find(&token, &rules(1, &[own])).unwrap();
+        assert!(!after_its_key.is_revoked(&user, &rules(2, &[own])));
+        assert!(after_its_key.is_revoked(&user, &rules(3, &[TokenKind::Revocation.tag(own)])));
+    }
 }

@@ -114,10 +114,12 @@ impl Batch<'_> {
 
     fn may_write_keys(&self, user: &str, id: LeaseId) -> Result<bool, StorageError> {
         let Some(permissions) = self.access.permissions_of(user) else { return Ok(false) };
+        let mut ranges = permissions.writable_ranges().into_iter();
         let mut bounds = leases::lease_key_bounds(id);
         // Each step skips all keys that one permission covers, so the cost does not grow with the lease.
         while let Some(entry) = self.txn.range(LEASE_KEYS, bounds.clone())?.keys().next() {
-            match permissions.writable_range_around(&leases::attached_key(&entry?)?) {
+            let key = leases::attached_key(&entry?)?;
+            match ranges.find(|range| range.contains(key.as_bytes())) {
                 None => return Ok(false),
                 Some(KeyRange { end: None, .. }) => break,
                 Some(KeyRange { end: Some(end), .. }) => {

@@ -3,13 +3,15 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use conure_harness::node::clean_command;
 use conure_harness::{DEFAULT_TIMEOUT, too_slow_if, until, with_growing_timeout};
 use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio::time::sleep;
 
-use super::{Process, free_address, initial_cluster};
+use super::{Process, free_address, initial_cluster, wait_for_voters};
 use crate::etcdctl::text;
 
 const PASSWORD: &str = "first: pass word";
@@ -86,6 +88,9 @@ async fn cluster_with_a_root_password_never_serves_without_a_login() {
 #[tokio::test]
 async fn password_file_applies_once_and_an_empty_one_stops_the_node() {
     let mut process = Process::new("a");
+    process.variables = vec![("ETCD_ROOT_PASSWORD", String::new())];
+    process.spawn("");
+    assert_eq!(process.exit_code().await, Some(2));
     let file = process.home.path().join("password");
     process.variables = vec![("ETCD_ROOT_PASSWORD_FILE", "password".into())];
     fs::write(&file, "\n").unwrap();
@@ -112,6 +117,8 @@ async fn password_file_applies_once_and_an_empty_one_stops_the_node() {
 #[tokio::test]
 async fn existing_open_store_stays_open_with_a_warning() {
     let mut process = Process::new("a");
+    process.variables =
+        vec![("ETCD_ROOT_PASSWORD", String::new()), ("ALLOW_NONE_AUTHENTICATION", "yes".into())];
     process.spawn("");
     process.ready().await;
     process.variables = vec![("ETCD_ROOT_PASSWORD", PASSWORD.into())];
@@ -143,11 +150,11 @@ async fn names_of_certificates_work_in_both_apis_and_stay_text() {
         assert_eq!(process.shell(&http, name, &["whoami"]).await, format!("{name}: {name}\n"));
     }
     assert!(
-        process.log().contains(r"x20user=root") && !process.log().contains("Zoë"),
+        process.log().contains("Zoë,\\") && !process.log().contains(", user=root"),
         "{}",
         process.log()
     );
-    for name in ["@node", "two\nlines", "\u{202e}toor", &"n".repeat(257)] {
+    for name in ["@node", "root ", "two\nlines", "\u{202e}toor", &"n".repeat(257)] {
         assert_eq!(add(name).await, 400, "{name:?}");
     }
 }
@@ -183,6 +190,42 @@ async fn token_in_use_stays_valid_at_every_member_until_it_is_revoked() {
         );
         assert_eq!(a.read_status(&busy).await, 401);
         Ok(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn token_in_use_survives_the_loss_of_the_quorum_and_a_restart() {
+    with_growing_timeout(Duration::from_secs(4), async |idle_time| {
+        let mut all = ["a", "b"].map(Process::with_root_password);
+        let flags = format!("{} --auth-token-ttl={}", initial_cluster(&all), idle_time.as_secs());
+        all.iter_mut().for_each(|process| process.spawn(&flags));
+        let [a, b] = &mut all;
+        let mut client = a.ready().await;
+        client.metadata = vec![(
+            "authorization",
+            format!("Basic {}", STANDARD.encode(format!("root:{PASSWORD}"))),
+        )];
+        wait_for_voters(&mut client, 2).await;
+        let token = a.log_in("root", PASSWORD).await.unwrap();
+        too_slow_if(a.read_status(&token).await != 200, "the first use")?;
+        let keep_using = async {
+            while a.read_status(&token).await == 200 {
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+        let outage = async {
+            b.kill().await;
+            sleep(idle_time * 3 / 2).await;
+            b.spawn(&flags);
+            b.ready().await;
+            let is_accepted = async || (b.read_status(&token).await == 200).then_some(());
+            until("the extension", DEFAULT_TIMEOUT, is_accepted).await.unwrap();
+        };
+        tokio::select! {
+            () = keep_using => too_slow_if(true, "the token expired"),
+            () = outage => Ok(()),
+        }
     })
     .await;
 }

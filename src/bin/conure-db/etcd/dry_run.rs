@@ -19,6 +19,7 @@ use conuredb::storage::kv::Kv;
 use conuredb::storage::store::StoreOptions;
 use conuredb::types::KeyRange;
 use futures_util::future::select_all;
+use rustix::fs::{Access, access};
 use tempfile::TempDir;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
@@ -93,15 +94,26 @@ fn rehearse(
     scratch: &Path,
 ) -> Result<Report, Failure> {
     let mut report = Report::default();
+    report.problems.extend(unusable_directory("--data-dir", &config.data_dir, scratch));
+    report.problems.extend(
+        config.storage.log_dir.as_ref().and_then(|it| unusable_directory("--wal-dir", it, scratch)),
+    );
     // Automatic TLS writes its certificates into the data directory.
-    let data_dir = std::mem::replace(&mut config.data_dir, scratch.to_owned());
-    if is_etcd_directory(&data_dir) {
-        report.notes.push(format!(
-            "{} holds etcd's files; the migration needs a new --data-dir",
-            data_dir.display()
-        ));
-    }
+    config.data_dir = scratch.to_owned();
     check_flags(values, &mut config).map_err(Failure::CannotOpen)?;
+    if values.text("initial-cluster-state") == Some("existing") {
+        report.problems.push("the members would not find each other; set --initial-cluster-state new, and list all of them in --initial-cluster".into());
+    }
+    if let Some(variable) =
+        values.empty_password_variable.as_ref().filter(|_| config.root_password.is_none())
+    {
+        report
+            .problems
+            .push(format!("a new member would not start, because {variable} is empty; remove it"));
+    }
+    if values.text("name").is_some_and(|name| name != config.node_id) {
+        report.notes.push(format!("to import on this member, use --node-id {}", config.node_id));
+    }
     report.notes.append(&mut config.warnings);
     report.notes.extend(values.ineffective().iter().map(|flag| format!("{flag} has no effect")));
 
@@ -147,6 +159,23 @@ fn rehearse(
     report.notes.extend(accounts.renamings().cloned());
     report.problems.extend(accounts.omissions);
     Ok(report)
+}
+
+/// Returns why a member could not begin with this directory.
+fn unusable_directory(flag: &str, directory: &Path, scratch: &Path) -> Option<String> {
+    let absolute = std::path::absolute(directory).ok()?;
+    let nearest = absolute.ancestors().find(|path| path.exists())?;
+    let mut entries = std::fs::read_dir(&absolute).into_iter().flatten().flatten();
+    let cause = if !nearest.is_dir() || access(nearest, Access::WRITE_OK).is_err() {
+        format!("cannot be written, because {} is not a writable directory", nearest.display())
+    } else {
+        let found = entries.find(|it| it.path() != scratch && it.file_name() != "lost+found")?;
+        format!("is not empty: it contains {}", found.file_name().display())
+    };
+    Some(format!(
+        "{flag} {} {cause}; give a new directory, and keep etcd's for a rollback",
+        directory.display()
+    ))
 }
 
 /// Runs those checks of a start that do not depend on the data directory or on free ports.

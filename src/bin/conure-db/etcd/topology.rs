@@ -29,7 +29,7 @@ pub struct Topology {
     /// The peer URLs of the initial cluster, sorted by name so that all members agree on the first.
     members: Vec<HttpAddr>,
     /// Whether the initial cluster is to be formed, rather than joined.
-    is_new: bool,
+    pub is_new: bool,
 }
 
 impl Topology {

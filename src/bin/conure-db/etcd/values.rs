@@ -31,6 +31,8 @@ pub struct Values {
     pub config_file: Option<PathBuf>,
     /// `ETCD_ROOT_PASSWORD`, as Bitnami's image takes it. It is no flag, because others can read a command line.
     pub root_password: Option<String>,
+    /// A password variable that is set but empty, unless `ALLOW_NONE_AUTHENTICATION` says that this is intended.
+    pub empty_password_variable: Option<String>,
     pub warnings: Vec<String>,
 }
 
@@ -128,12 +130,16 @@ impl Values {
         environment: impl Iterator<Item = (String, String)>,
     ) -> Result<(), String> {
         let mut unknown = Vec::new();
+        let mut may_be_open = false;
         for (variable, text) in environment {
+            may_be_open |= variable == "ALLOW_NONE_AUTHENTICATION"
+                && matches!(&*text::unquoted(&text).to_ascii_lowercase(), "yes" | "true" | "1");
             let Some(name) = text::trimmed(&variable).strip_prefix("ETCD_") else { continue };
             if matches!(name, "ROOT_PASSWORD" | "ROOT_PASSWORD_FILE")
                 && text::unquoted(&text).is_empty()
             {
                 self.warnings.push(format!("{variable} is empty, and is ignored"));
+                self.empty_password_variable = Some(variable);
                 continue;
             }
             match flags::find(&name.to_ascii_lowercase().replace('_', "-")) {
@@ -143,6 +149,7 @@ impl Values {
                 None => unknown.push(variable),
             }
         }
+        self.empty_password_variable.take_if(|_| may_be_open);
         if !unknown.is_empty() {
             self.warnings.push(format!("ignoring unknown variables: {}", unknown.join(", ")));
         }

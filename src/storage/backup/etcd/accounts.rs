@@ -127,9 +127,14 @@ impl Conversion {
     fn add_user(&mut self, name: &str, user: &User) -> bool {
         let what = format!("user {name:?}");
         if name == ANONYMOUS || !is_account_name(name) {
+            let why = if name == ANONYMOUS {
+                "is reserved".into()
+            } else {
+                format!("is not {ACCOUNT_NAME_RULE}")
+            };
             self.leave_out(
                 &what,
-                format_args!("the name is reserved, or is not {ACCOUNT_NAME_RULE}"),
+                format_args!("the name {why}; create the user under another one"),
             );
             return false;
         }

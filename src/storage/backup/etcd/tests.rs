@@ -5,8 +5,8 @@ use std::io::Cursor;
 use bytes::Bytes;
 
 use super::*;
-use crate::storage::bolt::fixtures::{file, inline, leaf};
-use crate::storage::bolt::page::IS_BUCKET;
+use crate::storage::bolt::fixtures::{branch, bucket, file, inline, leaf};
+use crate::storage::bolt::page::{Header, IS_BUCKET};
 use crate::storage::disk::MemDisk;
 use crate::storage::kv::Kv;
 use crate::types::{ClusterId, Key};
@@ -47,19 +47,27 @@ fn import_with(
     extension: Pairs,
 ) -> (MemDisk, Result<FromEtcd, RestoreError>) {
     let lease = bolt::Lease { id: LEASE, ttl: 60 }.write();
+    let leaf_of = |pairs: &[(Vec<u8>, Vec<u8>)]| {
+        leaf(&Vec::from_iter(pairs.iter().map(|(key, value)| (&key[..], &value[..], 0))))
+    };
+    let small = |pairs: Pairs| inline(&leaf_of(&pairs));
+    // Page 2 lists the buckets, and page 3 the leaves of the changes.
     let buckets = [
-        (&b"auth"[..], auth),
-        (b"conuredb", extension),
-        (&b"key"[..], changes.clone()),
-        (b"lease", vec![(LEASE.to_be_bytes().to_vec(), lease)]),
-        (b"meta", vec![(b"finishedCompactRev".to_vec(), change(compacted, 0))]),
+        (&b"auth"[..], small(auth)),
+        (b"conuredb", small(extension)),
+        (b"key", if changes.is_empty() { small(Vec::new()) } else { bucket(3) }),
+        (b"lease", small(vec![(LEASE.to_be_bytes().to_vec(), lease)])),
+        (b"meta", small(vec![(b"finishedCompactRev".to_vec(), change(compacted, 0))])),
     ];
-    let buckets = buckets.map(|(name, pairs)| {
-        let pairs: Vec<_> = pairs.iter().map(|(key, value)| (&key[..], &value[..], 0)).collect();
-        (name, inline(&leaf(&pairs)))
-    });
+    let (mut pages, mut numbers, mut next) =
+        (Vec::from_iter(changes.chunks(50_000).map(leaf_of)), Vec::new(), 4);
+    for page in &pages {
+        numbers.push(next);
+        next += (size_of::<Header>() + page.2.len()).div_ceil(4_096) as u64;
+    }
     let buckets = buckets.each_ref().map(|(name, value)| (*name, &value[..], IS_BUCKET));
-    let snapshot = Cursor::new(file(4_096, &[leaf(&buckets)]));
+    pages.splice(..0, [leaf(&buckets), branch(&numbers)]);
+    let snapshot = Cursor::new(file(4_096, &pages));
     let disk = MemDisk::new();
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let (node_id, cluster_id, membership) = (1, ClusterId(1), Bytes::new());

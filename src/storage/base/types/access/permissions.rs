@@ -59,11 +59,12 @@ impl RolePermissions<'_> {
         self.has_prefix_of(key, |role| &role.write) || self.may_write(&KeyRange::only(key))
     }
 
-    /// Returns the range of a write permission that contains `key`.
-    pub(crate) fn writable_range_around(&self, key: &Key) -> Option<KeyRange> {
-        let (only, all) = (KeyRange::only(key), self.is_admin.then(KeyRange::default));
-        let mut ranges = self.granted_ranges(|role| &role.write, |permission| permission.write);
-        all.or_else(|| ranges.find(|range| range.includes(&only)))
+    /// Returns the ranges of the write permissions, sorted by their start.
+    pub(crate) fn writable_ranges(&self) -> Vec<KeyRange> {
+        let mut ranges = Vec::from_iter(self.is_admin.then(KeyRange::default));
+        ranges.extend(self.granted_ranges(|role| &role.write, |permission| permission.write));
+        ranges.sort_unstable_by(|a, b| a.start.cmp(&b.start));
+        ranges
     }
 
     /// Returns whether the user is an admin or has a matching prefix. This fast path avoids building a range.

@@ -38,6 +38,9 @@ const MAX_ENTRIES: usize = 262_144;
 #[doc(hidden)]
 pub const MAX_EXTENDED_TOKENS: usize = MAX_ENTRIES / 2;
 
+/// The time for which an extended token stays in the table after its expiry. A node that had no quorum may still extend it.
+const EXTENSION_GRACE_MS: u64 = 3_600 * 1_000;
+
 /// Tags that end the table key of the other kinds, and distinguish it from that of a stored token.
 const SIGNING_KEY_TAG: &[u8; 8] = b"\0signkey";
 const REVOCATION_TAG: &[u8; 8] = b"\0revoked";
@@ -152,9 +155,15 @@ impl Access {
         now_ms: u64,
         level: Level,
     ) -> Result<(), AccessRefusal> {
-        self.tokens.retain(|_, token| token.is_valid_at(now_ms));
-        let is_full = self.tokens.values().map(weight).sum::<usize>() >= MAX_ENTRIES;
         let kind = TokenKind::from_key(key);
+        if kind == TokenKind::Revocation && level >= LARGE_ACCESS_LEVEL {
+            // This starts an epoch, so a stream would take the purge of its token's entry for a revocation.
+            self.tokens
+                .retain(|key, token| TokenKind::from_key(key) != kind || token.is_valid_at(now_ms));
+        } else {
+            self.purge_tokens(now_ms);
+        }
+        let is_full = self.tokens.values().map(weight).sum::<usize>() >= MAX_ENTRIES;
         let count = self.entries_of(user, kind).count();
         match kind {
             _ if level < SIGNED_TOKEN_LEVEL => self.evict_oldest(user, kind, MAX_TOKENS_OF_USER),
@@ -222,7 +231,14 @@ impl Access {
                 self.tokens.insert(key, Token { expires_at_ms, ..signer.clone() });
             }
         }
-        self.tokens.retain(|_, token| token.is_valid_at(now_ms));
+        self.purge_tokens(now_ms);
+    }
+
+    fn purge_tokens(&mut self, now_ms: u64) {
+        self.tokens.retain(|key, token| match TokenKind::from_key(key) {
+            TokenKind::Extended => token.is_valid_at(now_ms.saturating_sub(EXTENSION_GRACE_MS)),
+            _ => token.is_valid_at(now_ms),
+        });
     }
 
     /// Removes the user's oldest entry of a kind if the quota is used up. Entries that never expire go last.
@@ -279,12 +295,26 @@ mod tests {
     }
 
     #[test]
+    fn revocation_purges_no_entry_that_a_stream_may_depend_on() {
+        let mut access = with_extended_token();
+        access
+            .change_at(
+                &entry(TokenKind::Revocation, 1, 9),
+                2 * EXTENSION_GRACE_MS,
+                LARGE_ACCESS_LEVEL,
+            )
+            .unwrap();
+        assert_eq!(access.tokens.len(), 3);
+    }
+
+    #[test]
     fn extended_token_outlives_its_signing_key_and_is_never_shortened() {
         let mut access = with_extended_token();
         assert_eq!(extend(&mut access, 120, 300), Some(300));
         assert_eq!(extend(&mut access, 130, 200), Some(300));
         assert_eq!((access.epoch, access.tokens.len()), (0, 1));
-        assert_eq!(extend(&mut access, 300, 200), None);
+        assert_eq!(extend(&mut access, 400, 200), Some(300));
+        assert_eq!(extend(&mut access, 300 + EXTENSION_GRACE_MS, 200), None);
     }
 
     #[test]
