@@ -74,7 +74,7 @@ def test_runbook_moves_a_cluster_from_etcd_and_back(servers, monkeypatch):
         etcdctl user add root:secret; etcdctl auth enable
     """)
     monkeypatch.setenv("ETCDCTL_USER", "root:secret")
-    assert "\nready to migrate" in sh(f"FLAGS=--name=infra2\n{rehearse}")
+    assert "\nready to migrate" in sh(f"FLAGS=--data-dir=infra2.new\n{rehearse}")
     sh("etcdctl put later 1")
     assert sh(verify) == "equal\n"
     sh(save)
