@@ -216,12 +216,14 @@ pub struct PresentedToken {
     pub(super) entry: Token,
     /// The key whose removal from that table revokes the token. For an extended token, it is still the signing key.
     entry_key: TokenHash,
+    /// The entry under that key. An extended token may outlive it.
+    issuing_entry: Option<Token>,
     /// For a signed token, the key under which that table would hold its revocation entry.
     revocation_key: Option<TokenHash>,
     /// The expiry on the log clock; `u64::MAX` if the token never expires.
     pub(super) expires_at_ms: u64,
     password_hash: Option<String>,
-    /// The newest auth epoch in which `entry` was seen in the table, or [`PURGED`].
+    /// The newest auth epoch in which `issuing_entry` was seen in the table, or [`PURGED`].
     seen_in_epoch: AtomicU64,
     sliding: Option<Sliding>,
 }
@@ -281,6 +283,7 @@ impl PresentedToken {
             hash,
             entry,
             entry_key: key,
+            issuing_entry: issuing_entry.cloned(),
             revocation_key: revocation,
             expires_at_ms: extended
                 .map_or(claimed_expiry_ms.min(entry_expiry_ms), |it| it.expires_at_ms),
@@ -331,7 +334,7 @@ impl PresentedToken {
         match access.tokens.get(&self.entry_key) {
             Some(entry) => {
                 seen.fetch_max(access.epoch, relaxed);
-                entry.user != self.entry.user || entry.number != self.entry.number
+                Some(entry) != self.issuing_entry.as_ref()
             }
             None if self.entry.expires_at_ms == 0 => true,
             None => seen
