@@ -31,6 +31,8 @@ pub use conure_client::addr::{AddrError, HostPort, HttpAddr};
 pub use crate::logs::{Audit, LogFormat};
 use crate::text;
 use crate::types::{DEFAULT_MAX_VALUE_BYTES, Retention};
+#[doc(hidden)]
+pub use yaml::parse_yaml;
 
 mod addresses;
 mod backup;
@@ -63,8 +65,6 @@ pub use error::{ConfigError, ConfigErrors};
 pub use files::{data_dir, node_id};
 pub use host::HostName;
 pub use origin::WebOrigin;
-#[doc(hidden)]
-pub use yaml::parse as parse_yaml;
 
 /// The settings of one node. [`Config::default`] applies when there is no file, variable or flag.
 #[derive(Clone, Debug, PartialEq)]

@@ -4,6 +4,9 @@
 //! from tokio's clock (`tokio::time::Instant`), which a simulation pauses and advances. The implementations that use
 //! the operating system are in the `os` module.
 
+#[doc(hidden)]
+pub use crate::compat::names::env::*;
+
 /// The wall clock of a node. It may jump or be wrong, so intervals that must be accurate use the monotonic clock.
 pub trait Clock: Send + Sync + 'static {
     /// Returns the milliseconds since the Unix epoch.
@@ -23,7 +26,3 @@ pub trait Random: Send + Sync + 'static {
         ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
     }
 }
-
-// The name in release 0.1.
-#[doc(hidden)]
-pub use Random as Chance;

@@ -88,7 +88,11 @@ pub use conure_storage::{codec, eventual, knobs, planted_bugs, text};
 #[doc(inline)]
 pub use conure_storage::{storage, types};
 
+#[doc(hidden)]
+pub use crate::compat::names::root::*;
+
 pub mod actors;
+mod compat;
 pub mod config;
 pub mod env;
 pub mod etcd;
@@ -105,11 +109,3 @@ pub mod proof;
 pub mod shell;
 #[doc(hidden)]
 pub mod threads;
-
-/// [`planted_bugs`] under its names in release 0.1.
-#[doc(hidden)]
-pub mod plants {
-    #[cfg(feature = "planted-bugs")]
-    pub use crate::planted_bugs::plant;
-    pub use crate::planted_bugs::{PlantedBug as Plant, planted};
-}

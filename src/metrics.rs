@@ -20,7 +20,7 @@ mod etcd;
 mod format;
 mod grpc;
 mod http;
-mod kinds;
+pub(crate) mod kinds;
 mod limits;
 mod peers;
 mod process;
@@ -45,6 +45,8 @@ use self::process::ProcessMetrics;
 pub use self::process::Sample;
 pub(crate) use self::traffic::PeerTraffic;
 use self::traffic::Traffic;
+#[doc(hidden)]
+pub use crate::compat::names::metrics::*;
 
 /// The media type of [`Metrics::encode`].
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -259,10 +261,6 @@ impl Metrics {
         Ok((text, sample.unwrap_or_default()))
     }
 }
-
-// The names of release 0.1.
-#[doc(hidden)]
-pub use self::kinds::{Counter as Count, Gauge as Level, Histogram as Timing, InFlight as Held};
 
 #[cfg(test)]
 mod tests {

@@ -11,6 +11,8 @@ use tokio::sync::watch;
 
 use super::messages::RequestError;
 use super::peer::handshake::PeerInfo;
+#[doc(hidden)]
+pub use crate::compat::names::actors_identity_store::*;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::disk::Disk;
 use crate::storage::identity::{self, Identity, IdentityError, Standing};
@@ -24,8 +26,6 @@ pub struct IdentityStore {
     /// Held while the identity changes, because the fatal error handler may change it from any thread.
     change_lock: Mutex<()>,
 }
-#[doc(hidden)]
-pub use self::IdentityStore as Place;
 
 impl IdentityStore {
     pub fn new(
@@ -99,11 +99,6 @@ impl IdentityStore {
              node, restore a backup",
             self.disk.locate("")
         ))
-    }
-
-    #[doc(hidden)]
-    pub fn look(&self, segment: &str) -> Result<(), String> {
-        self.check_directory(segment)
     }
 }
 

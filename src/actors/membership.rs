@@ -42,10 +42,6 @@ pub mod seeds;
 mod split_cluster;
 mod succession;
 
-// Module names of release 0.2.
-#[doc(hidden)]
-pub use self::discovery as founding;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,6 +68,8 @@ use super::raft::members::admin::Admin;
 use super::raft::members::bootstrap::BootstrapCluster;
 use super::raft::members::removal::NoteRemoval;
 use super::raft::rpc::MemberStanding;
+#[doc(hidden)]
+pub use crate::compat::names::actors_membership::*;
 use crate::env::Random;
 use crate::storage::disk::Disk;
 use crate::types::NodeId;
@@ -337,8 +335,6 @@ impl Handler<Transfer> for MembershipActor {
 pub struct ForeignPeer {
     pub caller: PeerInfo,
 }
-#[doc(hidden)]
-pub use self::ForeignPeer as Astray;
 
 impl Handler<ForeignPeer> for MembershipActor {
     type Result = ();

@@ -24,10 +24,6 @@ mod state;
 mod view;
 mod watch;
 
-// The module's name in release 0.2.
-#[doc(hidden)]
-pub use self::internal as inside;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,8 +33,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch::Receiver;
 use tokio::time::Instant;
 
-#[doc(hidden)]
-pub use self::WatchStream as Tell;
 #[doc(hidden)]
 pub use self::backup::Backups;
 pub use self::backup::{Backup, Chunks, EtcdFile, TakeBackup, TakeEtcdFile};
@@ -52,6 +46,8 @@ pub use self::view::{
 pub(crate) use self::view::{Measurement, Usage, without_blocking};
 pub use self::watch::{Batch, Event, Feed, Watch, WatchStream, Watching};
 pub use crate::api::problem::Applied;
+#[doc(hidden)]
+pub use crate::compat::names::actors_messages::*;
 use crate::types::{
     AskedBy, ClusterId, EtcdState, Level, NodeId, Operation, Outcome, RequestId, Revision,
 };
@@ -154,8 +150,6 @@ pub type Trace = Option<Arc<str>>;
 pub fn request_id_for_log(trace: &Trace) -> &str {
     trace.as_deref().unwrap_or("none")
 }
-#[doc(hidden)]
-pub use self::request_id_for_log as name_of;
 
 /// A client write. The leader timestamps and proposes it.
 #[derive(Debug, Clone, Message)]

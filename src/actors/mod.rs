@@ -22,6 +22,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 #[doc(hidden)]
+pub use crate::compat::names::actors::*;
+
+#[doc(hidden)]
 pub mod backup;
 mod health;
 #[doc(hidden)]
@@ -47,10 +50,6 @@ pub mod space;
 pub mod storage;
 #[doc(hidden)]
 pub mod watch;
-
-// Module names of release 0.2.
-#[doc(hidden)]
-pub use self::identity_store as place;
 
 /// The callback for an error that breaks the node's guarantees: a failed write or fsync, or corruption. A real process
 /// exits rather than continue partially working.

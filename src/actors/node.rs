@@ -58,6 +58,8 @@ pub use super::peer::handshake::Secret;
 pub use super::raft::context::{RaftTiming, USUAL_CHECKPOINT_ENTRIES};
 #[doc(hidden)]
 pub use super::raft::outlook::{NextStart, StartCheck};
+#[doc(hidden)]
+pub use crate::compat::names::actors_node::*;
 pub use crate::storage::log::LogOptions;
 pub use crate::storage::store::StoreOptions;
 
@@ -215,7 +217,3 @@ impl Node {
         &self.raft_addr
     }
 }
-
-// An alias for compatibility with release 0.1.
-#[doc(hidden)]
-pub use Environment as Surroundings;

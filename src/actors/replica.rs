@@ -54,10 +54,6 @@ pub mod transport;
 mod verify;
 pub mod wire;
 
-// Module names of release 0.2.
-#[doc(hidden)]
-pub use self::transport as courier;
-
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -77,6 +73,8 @@ use super::messages::replica::Mode;
 use super::messages::{RequestError, Service, Write};
 use super::next_tick_after;
 use super::peer::handshake::Secret;
+#[doc(hidden)]
+pub use crate::compat::names::actors_replica::*;
 use crate::env::{Clock, Random};
 use crate::eventual::step::{Conflict, Coverage, ReplicatedRecord, Step, StepResult};
 use crate::eventual::{Members, Origin, StoreIds, SyncState, Vector};

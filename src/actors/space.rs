@@ -43,6 +43,8 @@ use tokio::sync::{Notify, watch};
 #[doc(hidden)]
 pub use self::quota::is_near_quota;
 use super::messages::RequestError;
+#[doc(hidden)]
+pub use crate::compat::names::actors_space::*;
 use crate::metrics::Metrics;
 use crate::storage::disk::Disk;
 use crate::storage::error::is_full;
@@ -63,8 +65,6 @@ pub enum SpaceState {
     /// The reserve is used up too.
     Exhausted,
 }
-#[doc(hidden)]
-pub use self::SpaceState as Room;
 
 /// The free space tracker, shared by the actors of a node.
 pub struct Space {
@@ -145,11 +145,6 @@ impl Space {
             .into_iter()
             .find(|candidate| *candidate as u8 == state)
             .expect("only valid states are stored")
-    }
-
-    #[doc(hidden)]
-    pub fn room(&self) -> SpaceState {
-        self.state()
     }
 
     /// Returns the free space beyond the reserve and the next checkpoint's growth, or 0 if the disk is full.
@@ -254,11 +249,6 @@ impl Space {
         }
     }
 
-    #[doc(hidden)]
-    pub fn most_dirty_bytes(&self) -> u64 {
-        self.max_dirty_bytes()
-    }
-
     /// Returns whether the disk is full and shrinking the tree's file by `reclaimable_bytes` would resolve that.
     pub fn would_suffice(&self, reclaimable_bytes: u64) -> bool {
         let reserve = self.lock();
@@ -308,11 +298,6 @@ impl Space {
             Err(error) if is_full(&error) => {}
             Err(error) => log::error!("failed to reserve disk space: {error}"),
         }
-    }
-
-    #[doc(hidden)]
-    pub fn look(&self) {
-        self.check()
     }
 
     /// Returns the free space beyond the reserve that is needed to accept puts again: the growth, plus half a log

@@ -47,8 +47,6 @@ use actix::prelude::*;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-#[doc(hidden)]
-pub use self::ClockOffset as Ahead;
 pub(crate) use self::apply::{LocalLog, Suspend};
 pub use self::checkpoint_writer::CheckpointActor;
 pub(crate) use self::checkpoint_writer::ProbeStoreDisk;
@@ -62,6 +60,8 @@ pub use self::wall_clock::ClockOffset;
 use super::OnFatal;
 use super::messages::internal::{Close, GetReader, LastSnapshot, TakeSnapshot, WipeStore};
 use super::space::Space;
+#[doc(hidden)]
+pub use crate::compat::names::actors_storage::*;
 use crate::metrics::Metrics;
 use crate::storage::TxnId;
 use crate::storage::backup::Import;

@@ -44,20 +44,10 @@ impl Config {
         self.origins.contains_key("etcd_addr")
     }
 
-    #[doc(hidden)]
-    pub fn insists_on_etcd(&self) -> bool {
-        self.requires_etcd()
-    }
-
     /// Returns whether another listener of this node is configured on the port of the etcd API.
     pub fn is_etcd_port_taken(&self) -> bool {
         let is_taken = |addr| self.listeners().any(|(_, other)| check::overlap(addr, other));
         self.etcd_addr.as_ref().is_some_and(is_taken)
-    }
-
-    #[doc(hidden)]
-    pub fn is_taken_from_etcd(&self) -> bool {
-        self.is_etcd_port_taken()
     }
 
     /// Returns the URL advertised to etcd clients, if the etcd API is enabled.

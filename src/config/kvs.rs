@@ -90,11 +90,6 @@ impl KvsConfig {
         }
     }
 
-    #[doc(hidden)]
-    pub fn of(hostname: &str) -> KvsConfig {
-        Self::for_host(hostname)
-    }
-
     /// Parses the text of a file. Missing keys keep their defaults.
     pub fn parse(path: &str, text: &str, hostname: &str) -> Result<KvsConfig, ConfigErrors> {
         Self::parse_with_users_file(path, text, hostname).map(|(config, _)| config)
@@ -107,7 +102,7 @@ impl KvsConfig {
         text: &str,
         hostname: &str,
     ) -> Result<(KvsConfig, Option<String>), ConfigErrors> {
-        let table = yaml::parse(text)
+        let table = yaml::parse_yaml(text)
             .map_err(|source| ConfigError::NotYaml { path: path.to_owned(), source })?;
         let mut reader =
             KeyParser { origin: format!("file {path}"), values: Map::new(), errors: Vec::new() };

@@ -56,7 +56,7 @@ impl Layer {
 pub fn file(path: &str, text: &str, errors: &mut Vec<ConfigError>) -> Layer {
     let mut layer = Layer::default();
     let origin = format!("file {path}");
-    match yaml::parse(text) {
+    match yaml::parse_yaml(text) {
         Ok(table) => add_table(&mut layer, "", table, &origin, errors),
         Err(source) => errors.push(ConfigError::NotYaml { path: path.to_owned(), source }),
     }

@@ -5,7 +5,7 @@ use std::error::Error;
 use config::{FileFormat, Format, Map, Value};
 
 /// Parses a file of `key: value` lines.
-pub fn parse(text: &str) -> Result<Map<String, Value>, Box<dyn Error + Send + Sync>> {
+pub fn parse_yaml(text: &str) -> Result<Map<String, Value>, Box<dyn Error + Send + Sync>> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     // YAML 1.2, section 5.4: CRLF and CR are line breaks, and are normalized to a line feed.
     let text = text.replace("\r\n", "\n").replace('\r', "\n");

@@ -11,6 +11,9 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+#[doc(hidden)]
+pub use crate::compat::names::etcd_coalescing::*;
+
 /// Writes below this size are buffered rather than sent.
 const SHORT_WRITE_BYTES: usize = 1_024;
 
@@ -22,8 +25,6 @@ pub struct CoalescingWriter<S> {
     stream: S,
     buffered: Vec<u8>,
 }
-#[doc(hidden)]
-pub use self::CoalescingWriter as Gathered;
 
 impl<S> CoalescingWriter<S> {
     pub fn new(stream: S) -> CoalescingWriter<S> {

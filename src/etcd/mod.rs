@@ -42,16 +42,14 @@ mod rpc;
 mod transport;
 mod watch;
 
-// Module names of release 0.2.
-#[doc(hidden)]
-pub use self::coalescing as gathered;
-
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{self, Semaphore};
 use tokio_rustls::TlsAcceptor;
 
+#[doc(hidden)]
+pub use crate::compat::names::etcd::*;
 use crate::frontend::Frontend;
 use crate::frontend::tls::{ClientTls, ClientVerifier};
 use crate::metrics::GrpcMetrics;

@@ -40,9 +40,9 @@ mod write_summary;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-#[doc(hidden)]
-pub use self::Permissions as May;
 use crate::actors::messages::{Gateway, Security};
+#[doc(hidden)]
+pub use crate::compat::names::frontend::*;
 use crate::logs::RejectionLog;
 use crate::metrics::Metrics;
 pub use access_control::Permissions;
@@ -129,10 +129,5 @@ impl Frontend {
     #[doc(hidden)]
     pub fn with_simulated_reads(self, delay: ReadDelay) -> Frontend {
         Frontend { reads: Reads::new(self.options.timeouts.request, Some(delay)), ..self }
-    }
-
-    #[doc(hidden)]
-    pub fn guest_of(self, cluster: &Frontend) -> Frontend {
-        self.sharing_users_with(cluster)
     }
 }

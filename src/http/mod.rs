@@ -121,11 +121,6 @@ impl State {
         }
     }
 
-    #[doc(hidden)]
-    pub fn of(frontend: Arc<Frontend>) -> State {
-        Self::from_frontend(frontend)
-    }
-
     /// Adds an eventually consistent store, served under `/eventual`.
     pub fn with_eventual(self, eventual: Frontend) -> State {
         let eventual = State::from_frontend(Arc::new(eventual.sharing_users_with(&self)));

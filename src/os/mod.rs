@@ -26,12 +26,10 @@ pub mod replica_transport;
 pub mod seeds;
 pub mod tls;
 
-// Module names of release 0.2.
-#[doc(hidden)]
-pub use self::{manpages as pages, replica_transport as courier};
-
 use std::time::{SystemTime, UNIX_EPOCH};
 
+#[doc(hidden)]
+pub use crate::compat::names::os::*;
 use crate::env::{Clock, Random};
 
 /// The machine's wall clock.
@@ -52,7 +50,3 @@ impl Random for OsRandom {
         rand::random()
     }
 }
-
-// The name in release 0.1.
-#[doc(hidden)]
-pub use OsRandom as OsChance;

@@ -13,6 +13,8 @@ use super::net;
 use super::tls::{Tls, no_tls};
 use crate::actors::replica::transport::ReplicaTransport;
 use crate::codec::MAX_ENCODED_BYTES;
+#[doc(hidden)]
+pub use crate::compat::names::os_replica_transport::*;
 use crate::config::HttpAddr;
 
 /// The connect timeout. A running node accepts at once.
@@ -30,8 +32,6 @@ pub struct HttpTransport {
     scheme: &'static str,
     tls: Option<Arc<Tls>>,
 }
-#[doc(hidden)]
-pub use self::HttpTransport as HttpCourier;
 
 impl HttpTransport {
     /// Creates a transport. `tls` provides this node's certificate and trusted CAs, if it has TLS.

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use super::exit::Failure;
 use super::files;
+#[doc(hidden)]
+pub use crate::compat::names::shell_tokens::*;
 
 /// Returns the path of the file, or `None` if there is no home directory.
 fn path() -> Option<PathBuf> {
@@ -28,8 +30,6 @@ fn read() -> Vec<(String, String)> {
 pub fn load(servers: &[String]) -> Option<String> {
     read().into_iter().find(|(server, _)| servers.contains(server)).map(|(_, token)| token)
 }
-#[doc(hidden)]
-pub use self::load as kept;
 
 /// Stores a token for these servers, replacing the previous one. `None` removes it.
 #[allow(clippy::disallowed_methods, reason = "the shell's own file")]
@@ -46,5 +46,3 @@ pub fn save(servers: &[String], token: Option<&str>) -> Result<(), Failure> {
         files::make_private(&path).and_then(|()| std::fs::write(&path, text));
     written.map_err(|source| Failure::File { doing: "write", path, source })
 }
-#[doc(hidden)]
-pub use self::save as keep;

@@ -145,11 +145,6 @@ impl Export {
         Ok(Some(chunk))
     }
 
-    #[doc(hidden)]
-    pub fn next_piece(&mut self) -> Result<Option<Vec<u8>>, StorageError> {
-        self.next_chunk()
-    }
-
     /// Fills a chunk with records. Returns whether more records may follow.
     fn fill(&mut self, chunk: &mut Vec<u8>) -> Result<bool, StorageError> {
         loop {

@@ -19,9 +19,10 @@ pub mod read;
 mod walk;
 pub mod write;
 
-#[doc(hidden)]
-pub use self::MAX_KEY_OFFSET as KEY_AT_MOST;
 pub use message::{KeyValue, Lease, MAX_KEY_OFFSET, locate_key};
+
+#[doc(hidden)]
+pub use crate::compat::names::storage_bolt::*;
 
 /// The buckets that ConureDB adds, and the entry of the first (docs/FORMAT.md). etcd ignores them.
 pub(crate) const EXTENSION_BUCKET: &str = "conuredb";
@@ -43,5 +44,3 @@ pub fn has_magic(bytes: &[u8]) -> bool {
     let meta = bytes.get(size_of::<page::Header>()..);
     meta.is_some_and(|meta| meta.starts_with(&page::MAGIC.to_le_bytes()))
 }
-#[doc(hidden)]
-pub use self::has_magic as is_begun_by;

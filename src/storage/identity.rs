@@ -131,11 +131,6 @@ impl Identity {
         decode(bytes, FILE).ok()
     }
 
-    #[doc(hidden)]
-    pub fn of_bytes(bytes: &[u8]) -> Option<Identity> {
-        Self::from_bytes(bytes)
-    }
-
     /// Replaces the identity, durably.
     pub fn store(&self, disk: &Arc<dyn Disk>) -> Result<(), IdentityError> {
         let write = || -> io::Result<()> {

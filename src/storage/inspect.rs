@@ -22,7 +22,7 @@ use crate::storage::store::open::{self, MetaPages};
 use crate::storage::verify::walk::Walk;
 
 #[doc(hidden)]
-pub use self::Corruption as Damage;
+pub use crate::compat::names::storage_inspect::*;
 pub use crate::storage::pages::meta::{Meta, MetaError};
 pub use crate::storage::pages::page::{PAGE_BYTES, PageKind, PageRef};
 pub use crate::storage::store::root::{Root, Tree, TreeId};

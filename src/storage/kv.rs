@@ -84,8 +84,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-#[doc(hidden)]
-pub use self::HistoryError as PastError;
 pub(in crate::storage) use self::access::store_access;
 pub(in crate::storage) use self::ancestors::{PREDECESSORS, add_ancestor};
 pub use self::change::{ChangeId, ChangeKind};
@@ -107,6 +105,8 @@ use super::engine::{Checkpoint, CheckpointDone, Store};
 use super::error::StorageError;
 use super::store::compact::{CompactProgress, STEP_PAGES};
 use super::store::{StoreOptions, StoreStats};
+#[doc(hidden)]
+pub use crate::compat::names::storage_kv::*;
 use crate::types::{
     Access, AuthorizedOperation, Caller, Command, EtcdState, LogId, NodeId, Operation, Retention,
     Revision,
@@ -236,11 +236,6 @@ impl Kv {
         let memory: Arc<dyn Disk> = Arc::new(MemDisk::new());
         let store = Store::open(&memory, FILE, options.clone())?;
         Kv::from_store(disk, store, options, true)
-    }
-
-    #[doc(hidden)]
-    pub fn stand_in(disk: Arc<dyn Disk>, options: StoreOptions) -> Result<Kv, StorageError> {
-        Self::placeholder(disk, options)
     }
 
     pub(in crate::storage) fn from_store(

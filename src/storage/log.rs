@@ -241,11 +241,6 @@ impl Log {
         self.staged_bytes() > self.shared.options.max_staged_bytes / 2
     }
 
-    #[doc(hidden)]
-    pub fn lags(&self) -> bool {
-        self.is_backlogged()
-    }
-
     /// Returns whether [`Log::append`] would accept these entries on top of the unflushed records.
     pub fn has_room_for(&self, entries: &[LogEntry]) -> bool {
         let len_bytes = entries.iter().map(|entry| record_bytes(entry.payload.len())).sum();
@@ -344,11 +339,6 @@ impl Log {
     /// Returns the message of the last corruption error that a read or the scrub hit since the log was opened.
     pub fn last_corruption(&self) -> Option<String> {
         self.shared.last_corruption.get()
-    }
-
-    #[doc(hidden)]
-    pub fn damage(&self) -> Option<String> {
-        self.last_corruption()
     }
 
     fn record_corruption(&self, error: &LogError) {

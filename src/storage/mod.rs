@@ -69,6 +69,7 @@ pub mod backup;
 #[doc(hidden)]
 pub mod bolt;
 mod btree;
+pub(crate) mod compat;
 pub mod disk;
 #[doc(hidden)]
 pub mod encryption;
@@ -107,13 +108,8 @@ pub use pages::page::TxnId;
 pub use pages::pager::StoredValue;
 pub use store::root::{METADATA_BYTES, Metadata, TreeId};
 
-// The names of releases 0.1 and 0.2.
 #[doc(hidden)]
-pub use store::root::{METADATA_BYTES as FACTS_BYTES, Metadata as Facts};
-#[doc(hidden)]
-pub use store::{checkpoint, compact, cursor, snapshot, txn};
-#[doc(hidden)]
-pub use verify::{check, scrub};
+pub use crate::compat::names::storage::*;
 
 #[cfg(test)]
 mod tests;

@@ -13,6 +13,8 @@ use std::io;
 use std::sync::Arc;
 
 use super::disk::Disk;
+#[doc(hidden)]
+pub use crate::compat::names::storage_reserve::*;
 
 /// The name of the file.
 pub const FILE: &str = "reserve";
@@ -27,8 +29,6 @@ pub fn remove_leftover(disk: &dyn Disk) -> io::Result<bool> {
     disk.sync_dir()?;
     Ok(true)
 }
-#[doc(hidden)]
-pub use self::remove_leftover as give_up;
 
 /// A handle to the reserve file.
 pub struct Reserve {
@@ -79,11 +79,6 @@ impl Reserve {
         self.disk.remove(FILE)?;
         self.disk.sync_dir()?;
         Ok(true)
-    }
-
-    #[doc(hidden)]
-    pub fn give_back(&mut self) -> io::Result<bool> {
-        self.release()
     }
 }
 

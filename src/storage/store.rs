@@ -32,6 +32,8 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 
+#[doc(hidden)]
+pub use crate::compat::names::storage_store::*;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::btree::totals;
 use crate::storage::disk::Disk;
@@ -375,7 +377,3 @@ impl Store {
         }
     }
 }
-
-// The name in release 0.1.
-#[doc(hidden)]
-pub use PendingCheckpoint as Flight;

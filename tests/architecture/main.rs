@@ -8,6 +8,7 @@
 //! Known limitations: re-exports are trusted (anything that `actors::messages` exports counts as a message, wherever it
 //! was defined), and paths assembled by a macro are not detected. No code in this project assembles paths that way.
 
+mod compat;
 mod imports;
 mod lexer;
 mod rules;
@@ -109,6 +110,11 @@ fn storage_crate_is_independent_of_the_server() {
             "forbidden dependency: {line}"
         );
     }
+}
+
+#[test]
+fn live_code_does_not_use_compat() {
+    assert_none(compat::violations(&sources()));
 }
 
 #[test]

@@ -56,19 +56,9 @@ impl Client {
         Client { authorization: Some(credentials.header().into()), ..self }
     }
 
-    #[doc(hidden)]
-    pub fn signed_in(self, credentials: &Credentials) -> Client {
-        self.with_credentials(credentials)
-    }
-
     /// Returns this client without an `Authorization` header. A TLS client certificate is not affected.
     pub fn without_credentials(self) -> Client {
         Client { authorization: None, ..self }
-    }
-
-    #[doc(hidden)]
-    pub fn signed_out(self) -> Client {
-        self.without_credentials()
     }
 
     /// Issues a token for the caller, or for `user`. Only an admin may request a token for another user.

@@ -104,17 +104,6 @@ impl Client {
         Ok(Waiter::wait_for_head(joining, cancel).await?.map(Leadership))
     }
 
-    #[doc(hidden)]
-    pub async fn campaign_unless(
-        &self,
-        name: &[u8],
-        value: impl Into<Bytes>,
-        ttl: Duration,
-        cancel: impl Future<Output = ()>,
-    ) -> Result<Option<Leadership>, RecipeError> {
-        self.campaign_with_cancel(name, value, ttl, cancel).await
-    }
-
     /// Returns the current leader of the election `name`, or `None` if there is no candidate.
     ///
     /// # Errors

@@ -141,17 +141,6 @@ impl Client {
         self.send_put(key_target(key).param("ttl", ttl.as_bytes()), value.into(), condition).await
     }
 
-    #[doc(hidden)]
-    pub async fn put_for(
-        &self,
-        key: &[u8],
-        value: impl Into<Bytes>,
-        ttl: Duration,
-        condition: Condition,
-    ) -> Result<Written, ClientError> {
-        self.put_with_ttl(key, value, ttl, condition).await
-    }
-
     /// Stores `value` under `key` if `condition` is met. The key is deleted when `lease` expires or is revoked.
     ///
     /// # Errors

@@ -95,6 +95,7 @@ mod admission;
 mod backup;
 mod call;
 mod cluster;
+mod compat;
 mod election;
 mod error;
 mod events;
@@ -147,8 +148,6 @@ pub use txn::txn_document;
 pub use watch::initial::{InitialWatcher, Update};
 pub use watch::{Event, EventKind, Keys, Watch, WatchCloser, Watcher};
 
-#[doc(hidden)]
-pub use self::TxnOpResult as TxnAnswer;
 pub use api::cluster::{Compacting, Health, Join, Member, Members, Peer, Stats, Status};
 pub use api::health::{ClusterHealth, HealthProblem, MemberHealth, Severity, Verdict};
 pub use api::item::{BadItem, History, Item, Page, Version, VersionKind};
@@ -156,6 +155,9 @@ pub use api::lease::{LeaseInfo, LeaseKeys, LeasePage};
 pub use api::txn::{ExtendedOpResult, ExtendedTxnDone, TxnDone, TxnOpResult};
 pub use api::usage::{PrefixUsage, Usage};
 pub use api::write::{DeletedBatch, DeletedRange, Written};
+
+#[doc(hidden)]
+pub use crate::compat::names::root::*;
 
 /// The default limit on the size of a response. It fits the largest value that a server can be configured to accept (64
 /// MiB) in base64. A larger scan page is rejected and must be requested in smaller pages.

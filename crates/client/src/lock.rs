@@ -89,16 +89,6 @@ impl Client {
     pub async fn try_lock(&self, name: &[u8], ttl: Duration) -> Result<Option<Lock>, RecipeError> {
         Ok(Waiter::try_join(self, lock_prefix(name), ttl).await?.map(Lock))
     }
-
-    #[doc(hidden)]
-    pub async fn lock_unless(
-        &self,
-        name: &[u8],
-        ttl: Duration,
-        cancel: impl Future<Output = ()>,
-    ) -> Result<Option<Lock>, RecipeError> {
-        self.lock_with_cancel(name, ttl, cancel).await
-    }
 }
 
 impl Lock {

@@ -54,11 +54,6 @@ impl Samples {
             Some((labels.split(',').collect(), *value))
         })
     }
-
-    #[doc(hidden)]
-    pub fn of<'a>(&'a self, metric: &'a str) -> impl Iterator<Item = (Vec<&'a str>, f64)> {
-        self.series(metric)
-    }
 }
 
 impl Client {
@@ -114,15 +109,6 @@ impl Client {
         };
         let (status, stats, metrics) = tokio::try_join!(status, stats, metrics)?;
         Ok(Observation { status, stats, metrics, at: Instant::now() })
-    }
-
-    #[doc(hidden)]
-    pub async fn look_at(
-        &self,
-        server: &str,
-        timeout: Duration,
-    ) -> Result<Observation, ClientError> {
-        self.observe_node(server, timeout).await
     }
 
     /// Returns the status of `server`. Makes one attempt, which fails after `timeout`.

@@ -148,11 +148,6 @@ impl Records {
         Ok(Some(item))
     }
 
-    #[doc(hidden)]
-    pub fn item_of_line(&mut self) -> Result<Option<Item>, ClientError> {
-        self.parse_last_line()
-    }
-
     /// Converts this into a `Stream`, which ends after the first error.
     pub fn into_stream(self) -> impl Stream<Item = Result<Item, ClientError>> {
         futures_util::stream::unfold(self, async |mut records| match records.next().await {

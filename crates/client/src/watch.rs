@@ -58,11 +58,6 @@ impl Watch {
     pub fn new(keys: Keys) -> Watch {
         Watch { keys, from: None, previous: false }
     }
-
-    #[doc(hidden)]
-    pub fn of(keys: Keys) -> Watch {
-        Self::new(keys)
-    }
 }
 
 /// The kind of change in an event.

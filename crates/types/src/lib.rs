@@ -6,4 +6,5 @@
 #![warn(missing_docs)]
 
 pub mod api;
+mod compat;
 pub mod types;

@@ -22,6 +22,8 @@ use super::Shared;
 use super::contact::Contact;
 use super::seeds::Seeds;
 use crate::actors::raft::members::bootstrap::BootstrapCluster;
+#[doc(hidden)]
+pub use crate::compat::names::actors_membership_discovery::*;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::ClusterId;
 
@@ -35,8 +37,6 @@ pub struct DiscoveryTargets {
     /// Whether this node may bootstrap a cluster. With a `cluster` list, it must also be the first entry.
     pub founds: bool,
 }
-#[doc(hidden)]
-pub use self::DiscoveryTargets as Others;
 
 impl DiscoveryTargets {
     /// Returns whether there are no nodes to query.

@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use futures_util::future::BoxFuture;
 
 use crate::actors::peer::handshake::PeerInfo;
+#[doc(hidden)]
+pub use crate::compat::names::actors_membership_seeds::*;
 use crate::types::AskedBy;
 
 /// A client for the HTTP API of other nodes. An error is a string that is meant for log messages.
@@ -47,5 +49,3 @@ pub struct ClusterMember {
     pub raft_addr: String,
     pub voter: bool,
 }
-#[doc(hidden)]
-pub use self::ClusterMember as MemberOfIt;

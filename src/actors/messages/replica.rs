@@ -14,11 +14,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::RwLock;
 
-#[doc(hidden)]
-pub use self::OriginHistory as Lives;
 use super::RequestError;
 use super::diagnostics::Depth;
 use crate::api::health::HealthProblem;
+#[doc(hidden)]
+pub use crate::compat::names::actors_messages_replica::*;
 pub use crate::eventual::{Dot, Origin, OriginHistory, Stamp, StoreId};
 use crate::types::{ClusterId, Key};
 

@@ -58,8 +58,6 @@ pub trait WatchStream: Stream<Item = Result<Arc<Batch>, RequestError>> + Send {
         0
     }
 }
-#[doc(hidden)]
-pub use self::WatchStream as Tell;
 
 /// A change, as delivered to watchers.
 pub struct Event {

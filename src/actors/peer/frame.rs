@@ -17,6 +17,9 @@ use std::io;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
+#[doc(hidden)]
+pub use crate::compat::names::actors_peer_frame::*;
+
 /// The size of the frame header.
 pub const HEADER_BYTES: usize = 16;
 
@@ -163,8 +166,6 @@ pub struct FrameHeader {
     meta: [u8; 8],
     kind: Kind,
 }
-#[doc(hidden)]
-pub use self::FrameHeader as Announced;
 
 /// Reads a header. Returns `Closed` if the stream ends before its first byte.
 pub async fn read_header(

@@ -38,6 +38,8 @@ use super::net::{Opened, Stream};
 pub use super::secret::Secret;
 use super::versions::Versions;
 use crate::codec::{self, CodecError};
+#[doc(hidden)]
+pub use crate::compat::names::actors_peer_handshake::*;
 use crate::types::{ClusterId, Level, NodeId};
 
 /// The first bytes of every `Hello`, which distinguish it from other protocols.
@@ -324,12 +326,6 @@ fn admit(hello: &Hello, own: &PeerInfo) -> Result<(), Reject> {
     }
     Ok(())
 }
-
-// Aliases for compatibility with release 0.1.
-#[doc(hidden)]
-pub use crate::types::NEWEST_LEVEL as PROTOCOL_VERSION;
-#[doc(hidden)]
-pub use PeerInfo as Card;
 
 #[cfg(test)]
 mod tests;

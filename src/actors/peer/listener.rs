@@ -33,6 +33,8 @@ use super::net::{Incoming, Listener, Stream, renewed};
 pub use super::refusals::REPEAT_AFTER;
 use super::refusals::Refusals;
 use super::versions::Versions;
+#[doc(hidden)]
+pub use crate::compat::names::actors_peer_listener::*;
 use crate::env::Random;
 use crate::metrics::{InFlight, Limit, Metrics};
 use crate::types::NodeId;
@@ -53,8 +55,6 @@ pub const MAX_IN_FLIGHT_BYTES: usize = 64 * 1024 * 1024;
 /// The idle time after which a caller is presumed to have vanished, as after a power failure. It is well above the time
 /// after which a live caller closes an idle connection.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(180);
-#[doc(hidden)]
-pub use self::IDLE_TIMEOUT as SILENCE_LIMIT;
 
 /// The time that a caller has to replace its connection after a certificate renewal. The connection is then closed,
 /// because the certificate that authenticated it may have been revoked.
@@ -286,7 +286,3 @@ impl PeerServer {
         }
     }
 }
-
-// An alias for compatibility with release 0.1.
-#[doc(hidden)]
-pub use PeerServer as Answerer;

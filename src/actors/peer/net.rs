@@ -6,6 +6,9 @@ use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 
+#[doc(hidden)]
+pub use crate::compat::names::actors_peer_net::*;
+
 /// A connected byte stream.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
@@ -42,8 +45,6 @@ pub async fn renewed(renewals: &mut watch::Receiver<u64>) {
 
 /// The network of a standalone node. It accepts no connections and cannot open any.
 pub struct NoNetwork;
-#[doc(hidden)]
-pub use self::NoNetwork as Nowhere;
 
 impl Network for NoNetwork {
     fn connect(&self, _: &str) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {

@@ -28,8 +28,6 @@ use openraft_rt::deterministic_rng::DeterministicRng;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
-#[doc(hidden)]
-pub use self::IdentityStore as Place;
 use super::batching::propose::{BatchSequence, RaftHandle};
 use super::check_in;
 use super::context::Context;
@@ -57,6 +55,8 @@ use crate::actors::messages::diagnostics::Backlog;
 use crate::actors::messages::internal::{Close, WipeLog, WipeStore};
 use crate::actors::messages::{GetMembers, GetStatus, RequestError};
 use crate::actors::peer::Spawner;
+#[doc(hidden)]
+pub use crate::compat::names::actors_raft_actor::*;
 use crate::storage::identity::{Identity, Standing};
 use crate::types::{ClusterId, NodeId};
 

@@ -167,11 +167,6 @@ impl Context {
         sleep_until(next_tick_after(Instant::now(), self.started, interval)).await;
     }
 
-    #[doc(hidden)]
-    pub async fn next_look(&self, interval: Duration) {
-        self.next_tick(interval).await
-    }
-
     /// Returns whether this is an eventually consistent (KVS) node, which is permanently the only member of its Raft
     /// cluster.
     pub fn is_eventual(&self) -> bool {
@@ -193,16 +188,6 @@ impl Context {
     pub(crate) fn note_message_from_leader(&self, vote: &Vote) {
         self.freshness.note_message();
         self.departures.note_message(vote.leader_id.voted_for);
-    }
-
-    #[doc(hidden)]
-    pub fn note_leader_contact(&self, vote: &Vote, _committed: Option<&RaftLogId>) {
-        self.note_message_from_leader(vote)
-    }
-
-    #[doc(hidden)]
-    pub fn hear_leader(&self, vote: &Vote, _committed: Option<&RaftLogId>) {
-        self.note_message_from_leader(vote)
     }
 
     /// Returns the time since the last leader contact or, on a leader, since the last quorum acknowledgement.
@@ -262,11 +247,6 @@ impl Context {
         self.departures.note_connected(info);
         self.peers.note_advertised(info);
         self.reach.note_caller(info.node_id);
-    }
-
-    #[doc(hidden)]
-    pub fn meet(&self, info: &PeerInfo) {
-        self.note_connection(info)
     }
 
     /// Sleeps briefly before a retry, so that a new leader can become known. Returns `false` immediately if that would

@@ -59,19 +59,9 @@ impl Freshness {
         }
     }
 
-    #[doc(hidden)]
-    pub fn hear(&self, committed_end: Option<u64>, applied_end: u64) {
-        self.note_contact(committed_end, applied_end)
-    }
-
     /// Returns the time since the last leader contact.
     pub fn time_since_contact(&self) -> Option<Duration> {
         self.state().last_contact.map(|at| at.elapsed())
-    }
-
-    #[doc(hidden)]
-    pub fn silence(&self) -> Option<Duration> {
-        self.time_since_contact()
     }
 
     /// Returns the maximum age of a state that has applied all entries below `applied_end`.

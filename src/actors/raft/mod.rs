@@ -26,6 +26,9 @@
 //!
 //! openraft runs on a runtime supplied by the outermost layer. In a real node that is the `consensus` thread.
 
+#[doc(hidden)]
+pub use crate::compat::names::actors_raft::*;
+
 pub mod actor;
 pub(super) mod archive;
 pub mod batching;
@@ -35,7 +38,7 @@ mod conformance;
 pub mod context;
 pub mod freshness;
 mod full_disks;
-mod leadership;
+pub(crate) mod leadership;
 pub mod log_store;
 pub mod members;
 pub mod monitor;
@@ -60,17 +63,3 @@ pub mod timing;
 mod tracker;
 pub mod types;
 pub mod write;
-
-// Module names of release 0.2.
-#[doc(hidden)]
-pub use self::monitor as watch;
-
-// The paths of these modules in release 0.1.
-#[doc(hidden)]
-pub use self::batching::propose;
-#[doc(hidden)]
-pub use self::members::{admin, bootstrap as anew, recover, removal as expulsion};
-#[doc(hidden)]
-pub use self::replication::{network, peers, transfer};
-#[doc(hidden)]
-pub use self::timing::{expiry, retention};

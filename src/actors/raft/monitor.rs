@@ -18,6 +18,8 @@ use super::leadership::takeover;
 use super::purge::{self, LogSize};
 use super::types::{Metrics, members};
 use crate::actors::space::SpaceState;
+#[doc(hidden)]
+pub use crate::compat::names::actors_raft_monitor::*;
 use crate::knobs;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::NodeId;
@@ -31,9 +33,6 @@ const LOW_SPACE_DIVISOR: u64 = 8;
 /// The log growth between two checks that counts as heavy load. Heavy load may postpone a checkpoint, which is then
 /// taken once the load drops.
 const BUSY_BYTES: u64 = 256 * 1024;
-
-#[doc(hidden)]
-pub use self::run as follow;
 
 /// Updates the metrics until this Raft instance stops.
 pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {

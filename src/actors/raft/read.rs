@@ -18,6 +18,8 @@ use tokio::time::{Instant, timeout_at};
 use super::context::{Context, DAMAGED};
 use super::types::{Raft, log_id};
 use crate::actors::messages::{Consistency, Read, RequestError};
+#[doc(hidden)]
+pub use crate::compat::names::actors_raft_read::*;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::kv::KvSnapshot;
 use crate::types::LogId;
@@ -152,7 +154,3 @@ fn pin(context: &Context, stale_for: Option<Duration>) -> Pinned {
     let (generation, state) = context.reader.snapshot_with_generation();
     Pinned { state, life: generation, stale_for }
 }
-
-// Re-exports for compatibility with release 0.1.
-#[doc(hidden)]
-pub use rounds::{Round, Rounds};

@@ -249,11 +249,6 @@ impl Request {
         )
     }
 
-    #[doc(hidden)]
-    pub fn is_of_clients(&self) -> bool {
-        self.is_client_request()
-    }
-
     /// Returns whether a node outside the cluster may send this request on an introduction connection.
     pub fn is_allowed_from_non_members(&self) -> bool {
         matches!(
@@ -264,10 +259,5 @@ impl Request {
                 | Request::Members
                 | Request::Lineage
         )
-    }
-
-    #[doc(hidden)]
-    pub fn open_to_strangers(&self) -> bool {
-        self.is_allowed_from_non_members()
     }
 }

@@ -27,6 +27,8 @@ use crate::actors::messages::{Join, Remove, RequestError, Transfer, Write};
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
 use crate::actors::peer::listener::Serve;
 use crate::codec;
+#[doc(hidden)]
+pub use crate::compat::names::actors_raft_serve::*;
 use crate::types::{AskedBy, ClusterId, NodeId};
 
 /// The upper limit on the timeout that a peer may specify for a request.
@@ -375,7 +377,3 @@ where
 fn raft_stopped(error: impl std::fmt::Display) -> RequestError {
     RequestError::NotReady { reason: format!("Raft stopped: {error}") }
 }
-
-// An alias for compatibility with release 0.1.
-#[doc(hidden)]
-pub use PeerService as Desk;

@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::actors::messages::Member;
 pub use crate::actors::messages::entry::EncodedBatch;
+#[doc(hidden)]
+pub use crate::compat::names::actors_raft_types::*;
 use crate::types::{LogId, NodeId, Outcome};
 
 /// A node's record in the replicated membership.
@@ -101,10 +103,6 @@ pub fn expected_bytes<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> usize
     };
     entries.into_iter().map(|entry| len_bytes(entry) + ENVELOPE_BYTES).sum()
 }
-
-// An alias for compatibility with release 0.1.
-#[doc(hidden)]
-pub use EncodedBatch as Sealed;
 
 #[cfg(test)]
 mod tests {

@@ -6,6 +6,9 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+#[doc(hidden)]
+pub use crate::compat::names::actors_replica_transport::*;
+
 /// Delivers a request to the node at an address and returns its response. An error is a string that describes the
 /// failure, for log messages.
 pub trait ReplicaTransport: Send + Sync + 'static {
@@ -33,5 +36,3 @@ pub trait ReplicaTransport: Send + Sync + 'static {
         self.ask(&via.to_string(), request)
     }
 }
-#[doc(hidden)]
-pub use self::ReplicaTransport as Courier;

@@ -27,6 +27,8 @@ use crate::actors::messages::diagnostics::Depth;
 use crate::actors::messages::relay::NodeRequest;
 use crate::actors::peer::handshake::Secret;
 use crate::codec::{self, CodecError};
+#[doc(hidden)]
+pub use crate::compat::names::actors_replica_wire::*;
 use crate::eventual::step::ReplicatedRecord;
 use crate::eventual::{Members, Origin, StoreId, StoreIds, SyncState, Vector};
 use crate::storage::kv::replica::RangeChecksum;
@@ -62,8 +64,6 @@ pub struct MessageHeader {
     /// Whether an operator has invited the receiver to join, even if it has left before.
     pub invites: bool,
 }
-#[doc(hidden)]
-pub use self::MessageHeader as Head;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SyncRequestBody {
@@ -105,8 +105,6 @@ impl SyncRequestBody {
         if self.needs_newest_version() { NEWEST_VERSION } else { VERSION }
     }
 }
-#[doc(hidden)]
-pub use self::SyncRequestBody as Ask;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SyncReplyBody {
@@ -119,8 +117,6 @@ pub enum SyncReplyBody {
     /// A health report as JSON, or the response to a relayed request.
     Document(Result<String, RequestError>),
 }
-#[doc(hidden)]
-pub use self::SyncReplyBody as Told;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncRequest {
@@ -128,8 +124,6 @@ pub struct SyncRequest {
     /// The body of the request.
     pub ask: SyncRequestBody,
 }
-#[doc(hidden)]
-pub use self::SyncRequest as Question;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncReply {
@@ -137,8 +131,6 @@ pub struct SyncReply {
     /// The body of the reply.
     pub told: SyncReplyBody,
 }
-#[doc(hidden)]
-pub use self::SyncReply as Answer;
 
 /// The part of a request that decides whether it is admitted.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -37,7 +37,7 @@ pub fn parse(text: &str) -> Result<Access, String> {
 
 /// Parses a file that may have no users yet.
 pub fn parse_draft(text: &str) -> Result<Access, String> {
-    let table = yaml::parse(text).map_err(|error| format!("it is not valid YAML: {error}"))?;
+    let table = yaml::parse_yaml(text).map_err(|error| format!("it is not valid YAML: {error}"))?;
     let mut sections = fields(ValueKind::Table(table))?;
     let mut section = |name: &str, limit: usize| {
         let entries = fields(sections.remove(name).unwrap_or(ValueKind::Nil));

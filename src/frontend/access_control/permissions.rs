@@ -48,22 +48,12 @@ impl Permissions {
         })
     }
 
-    #[doc(hidden)]
-    pub fn of(state: &Frontend) -> Option<Permissions> {
-        Self::current(state)
-    }
-
     pub(super) fn access(&self) -> &Arc<Access> {
         &self.0.borrow_owner().0
     }
 
     pub fn caller(&self) -> &Arc<AuthenticatedCaller> {
         &self.0.borrow_owner().1
-    }
-
-    #[doc(hidden)]
-    pub fn signed(&self) -> &Arc<AuthenticatedCaller> {
-        self.caller()
     }
 
     pub(super) fn granted(&self) -> &RolePermissions<'_> {

@@ -46,19 +46,9 @@ impl Tls {
         config
     }
 
-    #[doc(hidden)]
-    pub fn caller(self: &Arc<Tls>) -> ClientConfig {
-        self.peer_client_config()
-    }
-
     /// Returns the server configuration for the peer port, which requires a node certificate.
     pub fn peer_server_config(self: &Arc<Tls>) -> ServerConfig {
         self.server(Verifier::new(self, CertRole::Node))
-    }
-
-    #[doc(hidden)]
-    pub fn answerer(self: &Arc<Tls>) -> ServerConfig {
-        self.peer_server_config()
     }
 
     /// Like [`Tls::peer_server_config`], for one connection. The reason for a rejection is stored in `rejection_reason`, because

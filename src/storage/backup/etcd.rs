@@ -24,8 +24,6 @@ use std::collections::BTreeMap;
 use std::io::{Read, Seek};
 use std::sync::Arc;
 
-#[doc(hidden)]
-pub use self::LimitViolations as Misfits;
 pub use self::accounts::Accounts;
 #[doc(hidden)]
 pub use self::fingerprint::fingerprint;
@@ -35,6 +33,8 @@ use super::external_sort::{ExternalSorter, SortedEntries, ValueLocation};
 use super::file;
 use super::restore::{NewNode, RestoreError, initialize_directory, prepare_directory};
 use super::staging::StagingStore;
+#[doc(hidden)]
+pub use crate::compat::names::storage_backup_etcd::*;
 use crate::storage::bolt::read::{BoltError, BoltFile, Span};
 use crate::storage::bolt::{self, KeyValue, MAX_KEY_OFFSET, locate_key};
 use crate::storage::disk::Disk;

@@ -21,6 +21,8 @@ use bytes::{Buf, BufMut, Bytes};
 
 use super::{Export, ImportError, StreamValidator, TRAILER, levels_above_first};
 use crate::codec::MAX_ENCODED_BYTES;
+#[doc(hidden)]
+pub use crate::compat::names::storage_backup_file::*;
 use crate::storage::TreeId;
 use crate::storage::bolt;
 use crate::storage::encryption::stream;
@@ -56,8 +58,6 @@ pub struct BackupHeader {
     /// The time of the backup, by the clock of the node that served it.
     pub taken_at_ms: u64,
 }
-#[doc(hidden)]
-pub use self::BackupHeader as About;
 
 /// An error while reading a backup.
 #[derive(Debug, thiserror::Error)]
@@ -179,11 +179,6 @@ impl Backup {
         &self.backup_header
     }
 
-    #[doc(hidden)]
-    pub fn about(&self) -> &BackupHeader {
-        self.header()
-    }
-
     /// Returns the next part of the file (its header, a frame header or a snapshot chunk), or `None` at the end. A part
     /// is never empty.
     pub fn next_chunk(&mut self) -> Result<Option<Bytes>, StorageError> {
@@ -235,11 +230,6 @@ impl<R: Read> BackupReader<R> {
     /// Returns the header of the backup.
     pub fn header(&self) -> &BackupHeader {
         &self.backup_header
-    }
-
-    #[doc(hidden)]
-    pub fn about(&self) -> &BackupHeader {
-        self.header()
     }
 
     /// Returns the next chunk, or `None` after the last one. Trailing data is an error.
@@ -300,14 +290,6 @@ impl<R: Read> BackupReader<R> {
                 error => BackupError::Damaged { offset: frame_offset, what: error.to_string() },
             })?;
         }
-    }
-
-    #[doc(hidden)]
-    pub fn each_piece(
-        &mut self,
-        on_chunk: impl FnMut(u64, Bytes) -> Result<(), ImportError>,
-    ) -> Result<(), BackupError> {
-        self.for_each_chunk(on_chunk)
     }
 
     /// Checks that the metadata in the trailer matches the header.

@@ -67,11 +67,6 @@ impl Import {
         sequence + 1 == self.validator.sequence
     }
 
-    #[doc(hidden)]
-    pub fn has_just_taken(&self, sequence: u64) -> bool {
-        self.is_last_accepted(sequence)
-    }
-
     /// Applies the next chunk.
     pub fn apply_chunk(&mut self, sequence: u64, chunk: Bytes) -> Result<(), ImportError> {
         if sequence != self.validator.sequence {
@@ -101,11 +96,6 @@ impl Import {
         txn.commit()?;
         self.staging.checkpoint_if_needed()?;
         Ok(())
-    }
-
-    #[doc(hidden)]
-    pub fn take_piece(&mut self, sequence: u64, chunk: Bytes) -> Result<(), ImportError> {
-        self.apply_chunk(sequence, chunk)
     }
 
     /// Makes the imported state the start of a new log. Applied entries keep their effect but lose their log position,

@@ -15,6 +15,8 @@ use bincode::error::DecodeError;
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
+#[doc(hidden)]
+pub use crate::compat::names::codec::*;
 use crate::types::shared;
 
 /// The maximum size of one value, encoded or decoded: the largest configurable user value (64 MiB), plus its key and
@@ -90,8 +92,6 @@ pub fn encode_append<T: Serialize>(value: &T, bytes: &mut Vec<u8>) -> Result<(),
     };
     checked.inspect_err(|_| bytes.truncate(before))
 }
-#[doc(hidden)]
-pub use self::encode_append as encode_behind;
 
 /// Returns the CRC-32 of the encoding of `value`, without allocating the encoding.
 pub fn checksum<T: Serialize>(value: &T) -> Result<u32, CodecError> {

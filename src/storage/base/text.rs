@@ -6,6 +6,9 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::compat::names::text::*;
+
 /// The byte-order mark that Windows editors put before UTF-8 text. YAML 1.2, section 5.2, and RFC 8259, section 8.1,
 /// allow a parser to skip it.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
@@ -29,15 +32,11 @@ pub enum DurationError {
     #[error(transparent)]
     Bad(#[from] humantime::DurationError),
 }
-#[doc(hidden)]
-pub use self::DurationError as NoDuration;
 
 /// Strips a leading UTF-8 byte-order mark.
 pub fn strip_bom(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes)
 }
-#[doc(hidden)]
-pub use self::strip_bom as without_mark;
 
 /// Decodes a whole file, or its first line, as UTF-8 and strips the byte-order mark.
 pub fn decode(bytes: &[u8]) -> Result<&str, NotText> {

@@ -191,11 +191,6 @@ impl<F: Read + Seek> BoltFile<F> {
         }
     }
 
-    #[doc(hidden)]
-    pub fn check_sum(&mut self) -> Result<bool, BoltError> {
-        self.verify_checksum()
-    }
-
     /// Returns an ordered traversal of a bucket's entries, or `None` if there is no such bucket.
     pub fn bucket(&mut self, name: &[u8]) -> Result<Option<Walk<'_, F>>, BoltError> {
         let root = self.page(self.meta.root.root.get())?;

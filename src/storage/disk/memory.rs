@@ -159,11 +159,6 @@ impl MemDisk {
         MemDisk { state: self.state.clone(), power_cycle: state.power_cycle }
     }
 
-    #[doc(hidden)]
-    pub fn outlive(&self) -> MemDisk {
-        self.restart_process()
-    }
-
     /// Clears all pending faults, including a planned power cut.
     pub fn clear_faults(&self) {
         let mut state = self.lock();

@@ -1,6 +1,8 @@
 //! Best-effort decoding of a single page.
 
 use super::{PageKind, PageRef, StoreFile};
+#[doc(hidden)]
+pub use crate::compat::names::storage_inspect_page::*;
 use crate::storage::btree::node::{MAX_NODE_PAGES, Node, Payload};
 use crate::storage::error::StorageError;
 use crate::storage::pages::freemap::{Freemap, GROUP_PAGES};
@@ -99,8 +101,6 @@ pub enum CellPayload {
     },
     Child(PageRef),
 }
-#[doc(hidden)]
-pub use self::CellPayload as Carried;
 
 /// Number of bytes shown of a value or of a page without a header.
 const PREVIEW_BYTES: usize = 64;

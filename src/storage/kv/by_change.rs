@@ -13,6 +13,8 @@ use super::change::ChangeId;
 use super::layout::{self, BadBytes};
 use super::view::KvSnapshot;
 use super::{KV, bad_value};
+#[doc(hidden)]
+pub use crate::compat::names::storage_kv_by_change::*;
 use crate::storage::error::StorageError;
 use crate::types::{Key, Record};
 
@@ -30,8 +32,6 @@ pub struct MeasuredRecord {
     pub key: Key,
     pub len_bytes: usize,
 }
-#[doc(hidden)]
-pub use self::MeasuredRecord as Placed;
 
 /// An iterator over records in change order. It stops after the first error.
 pub struct ByChange {

@@ -61,11 +61,6 @@ impl ChangeId {
         ChangeId { revision: revision.saturating_add(1), ordinal: 0 }
     }
 
-    #[doc(hidden)]
-    pub fn behind(revision: Revision) -> ChangeId {
-        Self::after_revision(revision)
-    }
-
     /// Returns the next id of the same revision. No such change need exist.
     pub fn next(self) -> ChangeId {
         ChangeId { ordinal: self.ordinal.saturating_add(1), ..self }

@@ -106,11 +106,6 @@ impl KvSnapshot {
         }
     }
 
-    #[doc(hidden)]
-    pub fn check_past(&self, change: ChangeId) -> Result<(), HistoryError> {
-        self.check_history(change)
-    }
-
     /// Returns the current record or tombstone of `key`, reading only its head: the metadata without the value.
     pub(super) fn get_head(&self, key: &[u8]) -> Result<Option<StoredRecord>, StorageError> {
         let head = self.snapshot.read_head(KV, key, |mut head| {

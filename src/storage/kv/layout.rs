@@ -44,6 +44,8 @@ mod stamp;
 use bytes::{Buf, BufMut, Bytes};
 
 pub use self::stamp::{put_stamp, take_stamp};
+#[doc(hidden)]
+pub use crate::compat::names::storage_kv_layout::*;
 use crate::eventual::Stamp;
 use crate::storage::error::UNSUPPORTED_LEVEL;
 use crate::storage::pages::page::MAX_TXN;
@@ -427,7 +429,3 @@ pub fn decode_log_id(bytes: &Bytes) -> Result<(LogId, Bytes), BadBytes> {
 
 #[cfg(test)]
 pub(super) mod tests;
-
-// The name in release 0.1.
-#[doc(hidden)]
-pub use KvMetadata as KvFacts;

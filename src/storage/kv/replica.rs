@@ -32,12 +32,6 @@ mod write;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use self::RangeChecksum as Sum;
-#[doc(hidden)]
-pub use self::ScanChunk as Found;
-#[doc(hidden)]
-pub use self::VersionMeta as Held;
 pub use self::checksums::{Digest, RangeChecksum};
 pub use self::read::{Limits, ScanChunk};
 pub use self::version_meta::VersionMeta;
@@ -48,6 +42,8 @@ use super::layout::BadBytes;
 use super::view::KvSnapshot;
 use super::{SYSTEM, bad_value};
 use crate::codec;
+#[doc(hidden)]
+pub use crate::compat::names::storage_kv_replica::*;
 use crate::eventual::members::Members;
 use crate::eventual::step::{Step, StepResult};
 use crate::eventual::{Origin, OriginHistory, StoreIds, SyncState, Vector};
@@ -100,11 +96,6 @@ impl Replica {
     pub fn has_local_writes_after(&self, after: Revision) -> bool {
         after >= self.since || self.since == self.began
     }
-
-    #[doc(hidden)]
-    pub fn lists_from(&self, after: Revision) -> bool {
-        self.has_local_writes_after(after)
-    }
 }
 
 pub(super) fn decode(bytes: &Bytes) -> Result<Replica, StorageError> {
@@ -142,11 +133,6 @@ impl KvSnapshot {
         self.snapshot.len(STAMPS)
     }
 
-    #[doc(hidden)]
-    pub fn stamps_alone(&self) -> u64 {
-        self.tombstone_stamp_count()
-    }
-
     /// Returns the IDs of an eventually consistent store. A directory of release 0.2 has none.
     pub fn store_ids(&self) -> Result<Option<StoreIds>, StorageError> {
         self.snapshot.get(SYSTEM, STORE_IDS_KEY)?.map(|bytes| decode_store_ids(&bytes)).transpose()
@@ -155,11 +141,6 @@ impl KvSnapshot {
     /// Returns the origin history of this node of an eventually consistent store.
     pub fn origin_history(&self) -> Result<Option<OriginHistory>, StorageError> {
         self.snapshot.get(SYSTEM, ORIGINS_KEY)?.map(|bytes| decode_origins(&bytes)).transpose()
-    }
-
-    #[doc(hidden)]
-    pub fn lives(&self) -> Result<Option<OriginHistory>, StorageError> {
-        self.origin_history()
     }
 }
 

@@ -200,11 +200,6 @@ impl KvSnapshot {
             ))
     }
 
-    #[doc(hidden)]
-    pub fn keeps_too_much(&self, now_ms: u64) -> Result<bool, StorageError> {
-        self.needs_trimming(now_ms)
-    }
-
     /// Returns whether compacted changes have yet to be removed.
     pub fn has_leftover(&self) -> bool {
         self.metadata.has_leftover

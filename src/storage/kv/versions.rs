@@ -51,11 +51,6 @@ impl Versions {
         self.is_truncated
     }
 
-    #[doc(hidden)]
-    pub fn is_cut(&self) -> bool {
-        self.is_truncated()
-    }
-
     fn try_next(&mut self) -> Result<Option<Version>, StorageError> {
         let Some((location, stored)) = self.next.take() else { return Ok(None) };
         let id = ChangeId::of(&stored);

@@ -75,22 +75,12 @@ impl KvReader {
         self.current.load().is_placeholder
     }
 
-    #[doc(hidden)]
-    pub fn is_stand_in(&self) -> bool {
-        self.is_placeholder()
-    }
-
     /// Pins the newest committed state, and returns it with the store's generation. Revisions of different generations
     /// are unrelated.
     #[inline]
     pub fn snapshot_with_generation(&self) -> (u64, KvSnapshot) {
         let current = self.current.load();
         (current.generation, KvSnapshot::new(current.reader.snapshot()))
-    }
-
-    #[doc(hidden)]
-    pub fn snapshot_in_life(&self) -> (u64, KvSnapshot) {
-        self.snapshot_with_generation()
     }
 }
 
@@ -113,11 +103,6 @@ impl KvSnapshot {
     /// Returns the same state for a large scan: its reads leave the page cache unchanged.
     pub fn uncached(&self) -> KvSnapshot {
         KvSnapshot { snapshot: self.snapshot.uncached(), ..*self }
-    }
-
-    #[doc(hidden)]
-    pub fn in_passing(&self) -> KvSnapshot {
-        self.uncached()
     }
 
     /// Checks that the metadata in the root is valid.
@@ -157,14 +142,8 @@ impl KvSnapshot {
     }
 
     /// Returns the number of keys, including deleted keys that still have a tombstone.
-    pub(super) fn records_and_tombstones(&self) -> u64 {
+    pub(crate) fn records_and_tombstones(&self) -> u64 {
         self.snapshot.len(KV)
-    }
-
-    /// Counts the records as release 0.1 did, tombstones included. `Kv::keys` counts only live keys.
-    #[doc(hidden)]
-    pub fn keys(&self) -> u64 {
-        self.records_and_tombstones()
     }
 
     /// Returns the record of `key`.

@@ -11,6 +11,8 @@ use bytes::Bytes;
 use super::record::{HEADER_BYTES, decode, decode_header};
 use super::segment::{SEGMENT_HEADER_BYTES, Segment, SegmentHeader};
 use super::{Log, LogError, Lsn};
+#[doc(hidden)]
+pub use crate::compat::names::storage_log_scrub::*;
 
 /// Size of one read. Only a longer record causes a larger read.
 const CHUNK_BYTES: u64 = 256 << 10;
@@ -41,8 +43,6 @@ pub struct LogScrubReport {
     /// Whether all full segments have been read. The next step then starts a new pass.
     pub is_pass_done: bool,
 }
-#[doc(hidden)]
-pub use self::LogScrubReport as LogScrubbed;
 
 impl LogScrub {
     /// Verifies records until about `budget_bytes` were read.

@@ -30,11 +30,6 @@ impl LogState {
         self.purged.filter(|purged| applied.is_none_or(|applied| applied.index < purged.index))
     }
 
-    #[doc(hidden)]
-    pub fn gap_behind(&self, applied: Option<LogId>) -> Option<LogId> {
-        self.gap_after(applied)
-    }
-
     /// Applies `record`, which must be valid in the current state.
     pub(super) fn apply(&mut self, record: &Record) {
         match record {

@@ -177,19 +177,9 @@ impl LogWriter {
         self.fill_spare(chunk_bytes).map(|_| ())
     }
 
-    #[doc(hidden)]
-    pub fn work_ahead(&mut self) -> Result<(), LogError> {
-        self.prepare_spare()
-    }
-
     /// Removes all spares but one, to free space on a full disk.
     pub fn release_spares(&mut self) -> Result<(), LogError> {
         self.keep_spares(1)
-    }
-
-    #[doc(hidden)]
-    pub fn give_back_spares(&mut self) -> Result<(), LogError> {
-        self.release_spares()
     }
 
     /// Removes all but `max_spares` spares.

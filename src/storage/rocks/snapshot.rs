@@ -76,11 +76,6 @@ impl Snapshot {
         Snapshot { is_uncached: true, ..self.clone() }
     }
 
-    #[doc(hidden)]
-    pub fn in_passing(&self) -> Snapshot {
-        self.uncached()
-    }
-
     pub(in crate::storage) fn root(&self) -> &Root {
         &self.state.borrow_owner().root
     }

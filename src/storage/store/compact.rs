@@ -28,6 +28,8 @@ mod walk;
 
 use std::sync::atomic::Ordering;
 
+#[doc(hidden)]
+pub use crate::compat::names::storage_store_compact::*;
 use crate::storage::error::StorageError;
 use crate::storage::pages::cache::pin;
 use crate::storage::pages::page::TxnId;
@@ -129,8 +131,6 @@ pub struct CompactionTrigger {
     /// Whether a checkpoint left a hole in the file. A write to those free pages may find the disk full.
     pub has_hole: bool,
 }
-#[doc(hidden)]
-pub use self::CompactionTrigger as Settled;
 
 impl CompactionTrigger {
     /// Records the sizes of the trees before a commit.
@@ -138,11 +138,6 @@ impl CompactionTrigger {
         for (peak, tree) in self.peak_entries.iter_mut().zip(&before.trees) {
             *peak = tree.len.max(*peak);
         }
-    }
-
-    #[doc(hidden)]
-    pub fn note_commit(&mut self, before: &Root) {
-        self.record_commit(before)
     }
 
     /// Returns the total number of entries by which the trees shrank. A tree has not shrunk if it gains at one end what
@@ -162,11 +157,6 @@ impl CompactionTrigger {
         // small.
         let decayed = self.turnover_pages - self.turnover_pages / 4;
         self.turnover_pages = written_pages.min(freed_pages).max(decayed);
-    }
-
-    #[doc(hidden)]
-    pub fn note_checkpoint(&mut self, written_pages: u64, freed_pages: u64, free_pages: u64) {
-        self.record_checkpoint(written_pages, freed_pages, free_pages)
     }
 }
 

@@ -18,6 +18,8 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 
 use self::path::Path;
+#[doc(hidden)]
+pub use crate::compat::names::storage_store_cursor::*;
 use crate::storage::btree::node::{Node, Payload};
 use crate::storage::error::StorageError;
 use crate::storage::pages::cache::{Guard, pin};
@@ -309,7 +311,3 @@ impl<P: Pages> DoubleEndedIterator for Keys<P> {
         self.range.visit_back(key).transpose()
     }
 }
-
-// The name in release 0.1.
-#[doc(hidden)]
-pub use EntryRef as Lent;

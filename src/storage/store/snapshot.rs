@@ -97,11 +97,6 @@ impl Snapshot {
         Snapshot { uncached: Some(Arc::default()), ..self.clone() }
     }
 
-    #[doc(hidden)]
-    pub fn in_passing(&self) -> Snapshot {
-        self.uncached()
-    }
-
     /// Returns the last transaction visible in this snapshot.
     pub fn txn(&self) -> TxnId {
         self.root.txn
@@ -110,12 +105,6 @@ impl Snapshot {
     /// Returns the metadata that the layer above stored in the root.
     pub fn metadata(&self) -> &Metadata {
         &self.root.metadata
-    }
-
-    /// The name of [`Self::metadata`] in release 0.1.
-    #[doc(hidden)]
-    pub fn facts(&self) -> &Metadata {
-        self.metadata()
     }
 
     pub fn get(&self, tree: TreeId, key: &[u8]) -> Result<Option<Bytes>, StorageError> {

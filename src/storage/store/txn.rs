@@ -83,20 +83,8 @@ impl<'a> WriteTxn<'a> {
         &self.root.metadata
     }
 
-    /// The name of [`Self::metadata`] in release 0.1.
-    #[doc(hidden)]
-    pub fn facts(&self) -> &Metadata {
-        self.metadata()
-    }
-
     pub fn set_metadata(&mut self, metadata: Metadata) {
         self.root.metadata = metadata;
-    }
-
-    /// The name of [`Self::set_metadata`] in release 0.1.
-    #[doc(hidden)]
-    pub fn set_facts(&mut self, metadata: Metadata) {
-        self.set_metadata(metadata);
     }
 
     /// Sets the format version that readers of this state must support.

@@ -14,6 +14,8 @@
 //! The scrub skips the free map, whose pages are verified when they are loaded, and the meta pages, which checkpoints
 //! rewrite.
 
+#[doc(hidden)]
+pub use crate::compat::names::storage_verify_scrub::*;
 use crate::storage::btree::node::{Cell, Node, Payload};
 use crate::storage::error::StorageError;
 use crate::storage::pages::page::{self, PageKind, PageRef};
@@ -38,8 +40,6 @@ pub struct ScrubReport {
     /// Whether all trees were walked. The next step then begins a new pass.
     pub is_pass_done: bool,
 }
-#[doc(hidden)]
-pub use self::ScrubReport as Scrubbed;
 
 impl Scrub {
     /// Verifies about `budget_bytes` of the pages of `snapshot`, all of which must be on disk.

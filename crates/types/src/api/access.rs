@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::compat::names::api_access::*;
+
 /// The permissions of a role. A user is denied everything that none of their roles grants.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -72,8 +75,6 @@ pub struct RangePermission {
     /// Whether the keys may be written.
     pub write: bool,
 }
-#[doc(hidden)]
-pub use self::RangePermission as RangeRight;
 
 /// The response of `GET /access`: all users, roles, range permissions and tokens.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

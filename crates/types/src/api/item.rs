@@ -11,6 +11,8 @@ use base64::engine::{self, general_purpose};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 
+#[doc(hidden)]
+pub use crate::compat::names::api_item::*;
 use crate::types::{BadLeaseId, LeaseId, Record, Revision};
 
 /// Standard base64 with padding, using SIMD instructions if the CPU has them.
@@ -116,8 +118,6 @@ pub fn text_or_base64(bytes: &[u8]) -> (Option<Cow<'_, str>>, Option<String>) {
         Err(_) => (None, Some(BASE64.encode(bytes))),
     }
 }
-#[doc(hidden)]
-pub use self::text_or_base64 as spelt;
 
 /// Writes one field of an [`Entry`] as `"name":"text"` or `"name_base64":"…"`.
 ///

@@ -4,6 +4,8 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::item::Item;
+#[doc(hidden)]
+pub use crate::compat::names::api_txn::*;
 use crate::types::Revision;
 
 /// The result of a transaction.
@@ -57,8 +59,6 @@ pub enum TxnOpResult {
         deleted: u64,
     },
 }
-#[doc(hidden)]
-pub use self::TxnOpResult as TxnAnswer;
 
 /// Omits the item if it was not read, to distinguish that from an absent key, which is `null`.
 impl Serialize for TxnOpResult {

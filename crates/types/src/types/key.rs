@@ -169,11 +169,6 @@ impl KeyRange {
         }
     }
 
-    #[doc(hidden)]
-    pub fn pass(&mut self, key: &Key, reverse: bool) {
-        self.advance_past(key, reverse)
-    }
-
     /// Returns the intersection of the two ranges, which may be empty.
     pub fn intersect(&self, other: &KeyRange) -> KeyRange {
         let start = self.start.clone().max(other.start.clone());

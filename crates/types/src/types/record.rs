@@ -53,8 +53,6 @@ pub enum Expiry {
     /// The record is deleted when this lease expires or is revoked.
     WithLease(LeaseId),
 }
-#[doc(hidden)]
-pub use self::Expiry as End;
 
 impl Expiry {
     /// Returns the deadline, if the record has its own.

@@ -294,11 +294,6 @@ impl TxnOp {
     pub fn needs_space(&self) -> bool {
         matches!(self, TxnOp::Put { .. })
     }
-
-    #[doc(hidden)]
-    pub fn adds(&self) -> bool {
-        self.needs_space()
-    }
 }
 
 #[cfg(test)]

@@ -68,20 +68,10 @@ impl Batch {
         self.len() >= uncommitted.min(MAX_ENTRY_COMMANDS) || self.payload.len() >= LARGE_BATCH_BYTES
     }
 
-    #[doc(hidden)]
-    pub fn is_large_beside(&self, uncommitted: usize) -> bool {
-        self.is_large_enough(uncommitted)
-    }
-
     /// Estimates how many more commands of the current average size would make `is_large_enough` true.
     pub fn missing_commands(&self, uncommitted: usize) -> usize {
         let by_bytes = (LARGE_BATCH_BYTES * self.len()).div_ceil(self.payload.len().max(1));
         uncommitted.min(MAX_ENTRY_COMMANDS).min(by_bytes).saturating_sub(self.len())
-    }
-
-    #[doc(hidden)]
-    pub fn lacks_beside(&self, uncommitted: usize) -> usize {
-        self.missing_commands(uncommitted)
     }
 
     /// Adds a command, or replies with an error if it cannot be encoded or is too large. `has_room_for` must be true.

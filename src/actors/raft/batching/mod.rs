@@ -5,12 +5,11 @@
 //! * [`batch`]: the commands of one entry and their reply channels;
 //! * [`window`]: the adaptive batching window.
 
+#[doc(hidden)]
+pub use crate::compat::names::actors_raft_batching::*;
+
 pub mod batch;
 pub mod propose;
 mod queue;
 mod reply;
 pub mod window;
-
-// Module names of release 0.2.
-#[doc(hidden)]
-pub use self::window as pace;

@@ -40,6 +40,8 @@ use crate::actors::raft::purge::CatchUps;
 use crate::actors::raft::tracker::{ProposalTag, ProposalTracker, TrackedProposal};
 use crate::actors::raft::types::{EncodedBatch, Raft, has_one_voter};
 use crate::actors::raft::write::Attempt;
+#[doc(hidden)]
+pub use crate::compat::names::actors_raft_batching_propose::*;
 use crate::storage::log::Log;
 use crate::types::Command;
 
@@ -61,8 +63,6 @@ pub struct RaftHandle {
     hurry_until: watch::Sender<Instant>,
     catch_ups: CatchUps,
 }
-#[doc(hidden)]
-pub use self::RaftHandle as Running;
 
 impl Deref for RaftHandle {
     type Target = Raft;
@@ -190,8 +190,6 @@ pub struct BatchSequence {
     ended: watch::Sender<u64>,
     flushes: watch::Sender<()>,
 }
-#[doc(hidden)]
-pub use self::BatchSequence as Turns;
 
 impl Default for BatchSequence {
     fn default() -> BatchSequence {

@@ -99,11 +99,6 @@ impl BatchWindow {
         self.target_size
     }
 
-    #[doc(hidden)]
-    pub fn company(&self) -> usize {
-        self.target_size()
-    }
-
     /// Returns the maximum wait, in whole milliseconds because that is the timer resolution.
     ///
     /// Clients that missed the previous entry wait equally long for the clients that were in it. Proposing their
@@ -112,11 +107,6 @@ impl BatchWindow {
         let clients = self.target_size.max(self.last_target_size) as u32;
         let limit = (MAX_WAIT_COMMIT_LATENCIES * self.commit_latency).clamp(BASE_WAIT, MAX_WAIT);
         Duration::from_millis((BASE_WAIT + WAIT_PER_CLIENT * clients).min(limit).as_millis() as u64)
-    }
-
-    #[doc(hidden)]
-    pub fn hold(&self) -> Duration {
-        self.max_wait()
     }
 
     /// Records that an entry with `commands` commands was proposed. `has_waited` is set if its maximum wait had

@@ -125,11 +125,6 @@ impl RaftTiming {
         self.election_timeout_max * 2
     }
 
-    #[doc(hidden)]
-    pub fn leader_silence(&self) -> Duration {
-        self.contact_timeout()
-    }
-
     /// Returns how long a request that no leader has accepted keeps retrying. It covers several elections, although the
     /// first usually succeeds. With long timeouts it covers at least one.
     pub fn no_leader_timeout(&self) -> Duration {
@@ -143,11 +138,6 @@ impl RaftTiming {
     pub(crate) fn transfer_target_timeout(&self) -> Duration {
         let missed_heartbeats = self.election_timeout_min + self.heartbeat_interval;
         missed_heartbeats.max(MIN_TRANSFER_TARGET_TIMEOUT).min(self.contact_timeout())
-    }
-
-    #[doc(hidden)]
-    pub fn patience(&self) -> Duration {
-        self.no_leader_timeout()
     }
 
     /// Returns the delay before a request checks for a leader again.

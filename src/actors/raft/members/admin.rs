@@ -23,6 +23,8 @@ use crate::actors::raft::state_machine::{stored_members, stored_membership};
 use crate::actors::raft::survey::Survey;
 use crate::actors::raft::types::{PeerNode, Raft, members};
 use crate::actors::raft::write::inner_timeout;
+#[doc(hidden)]
+pub use crate::compat::names::actors_raft_members_admin::*;
 use crate::types::NodeId;
 
 /// A membership change. Each takes one or two log entries.
@@ -233,11 +235,6 @@ impl Admin {
         self.context.timing.election_timeout_max * 2
     }
 
-    #[doc(hidden)]
-    pub fn answers_within(&self) -> Duration {
-        self.response_timeout()
-    }
-
     /// Returns the members from Raft if it is running, and from the store otherwise.
     pub fn known_members(&self) -> Vec<Member> {
         match self.context.raft.load().is_some() {
@@ -310,11 +307,6 @@ impl Admin {
         transfer_leadership(&self.context, &raft, to, deadline).await
     }
 
-    #[doc(hidden)]
-    pub async fn hand_over(&self, to: &Member, deadline: Instant) -> Result<(), RequestError> {
-        self.transfer_leadership_to(to, deadline).await
-    }
-
     /// Transfers leadership to the most up-to-date other voter, if this node is the leader.
     pub async fn transfer_to_best_voter(&self, deadline: Instant) -> Result<(), RequestError> {
         let raft = self.context.raft()?;
@@ -327,18 +319,9 @@ impl Admin {
         }
     }
 
-    #[doc(hidden)]
-    pub async fn step_aside(&self, deadline: Instant) -> Result<(), RequestError> {
-        self.transfer_to_best_voter(deadline).await
-    }
-
     /// Returns the timeout for a forwarded request: a fraction of `timeout`, which leaves time for the response to
     /// arrive.
     pub fn inner_timeout(timeout: Duration) -> Duration {
         inner_timeout(timeout)
     }
 }
-
-// A re-export for compatibility with release 0.1.
-#[doc(hidden)]
-pub use crate::actors::raft::leadership::step_aside;

@@ -28,6 +28,8 @@ use crate::actors::raft::actor::{RaftActor, Shared};
 use crate::actors::raft::log_store::LogStore;
 use crate::actors::raft::types::{EncodedBatch, Entry, Membership, PeerNode, raft_log_id};
 use crate::codec::{self, CodecError};
+#[doc(hidden)]
+pub use crate::compat::names::actors_raft_members_bootstrap::*;
 use crate::storage::identity::Standing;
 use crate::types::{
     Access, AccessChange, AccountChange, ClusterId, Command, LogId, NodeId, Operation, ROOT,
@@ -59,8 +61,6 @@ impl RootPassword {
 #[derive(Message)]
 #[rtype(result = "Result<(), RequestError>")]
 pub struct BootstrapCluster;
-#[doc(hidden)]
-pub use self::BootstrapCluster as Found;
 
 impl Shared {
     async fn bootstrap(self) -> Result<(), RequestError> {

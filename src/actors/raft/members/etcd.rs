@@ -56,9 +56,4 @@ impl Admin {
             log::debug!("failed to publish this node's etcd client URL, will retry: {error}");
         }
     }
-
-    #[doc(hidden)]
-    pub async fn tell_etcd_url(&self, url: Option<&String>) {
-        self.publish_etcd_url(url).await
-    }
 }

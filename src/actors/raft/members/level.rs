@@ -20,6 +20,8 @@ use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::monitor::is_running;
 use crate::actors::raft::write::{Attempt, propose};
+#[doc(hidden)]
+pub use crate::compat::names::actors_raft_members_level::*;
 use crate::types::{Level, Operation};
 
 /// The interval at which the leader checks the members' versions, until the cluster's level has reached the leader's
@@ -39,9 +41,6 @@ impl Context {
         self.peers.dialer().versions.level()
     }
 }
-
-#[doc(hidden)]
-pub use self::run as follow;
 
 /// Raises the protocol level when possible, until it is the newest or this Raft instance stops.
 pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {

@@ -10,6 +10,9 @@
 //! * [`recover`]: recovery from one survivor after a permanent loss of quorum;
 //! * `lineage`: the clusters from which this one was recovered.
 
+#[doc(hidden)]
+pub use crate::compat::names::actors_raft_members::*;
+
 pub mod admin;
 pub(crate) mod assigned_id;
 pub mod bootstrap;
@@ -20,7 +23,3 @@ pub(crate) mod lineage;
 pub mod not_ready;
 pub mod recover;
 pub mod removal;
-
-// Module names of release 0.2.
-#[doc(hidden)]
-pub use self::{bootstrap as founding, not_ready as hindrance};

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use arc_swap::{ArcSwap, ArcSwapOption};
 
 use crate::actors::messages::diagnostics::Backlog;
+#[doc(hidden)]
+pub use crate::compat::names::actors_raft_members_not_ready::*;
 use crate::types::ClusterId;
 
 /// The current reason for not serving, if any.
@@ -18,9 +20,6 @@ pub struct NotReadyReason {
     reason: ArcSwapOption<(ClusterId, String)>,
     backlog: ArcSwap<Backlog>,
 }
-
-#[doc(hidden)]
-pub use self::NotReadyReason as Hindrance;
 
 impl NotReadyReason {
     /// Sets the reason that applies while the node belongs to the given cluster, which may be none. Returns whether it

@@ -13,6 +13,8 @@
 use actix::prelude::*;
 
 use crate::actors::raft::actor::{RaftActor, Shared};
+#[doc(hidden)]
+pub use crate::compat::names::actors_raft_members_removal::*;
 use crate::storage::identity::{Identity, Standing};
 use crate::types::NodeId;
 
@@ -31,8 +33,6 @@ pub struct NoteLogRegression {
     /// The highest log index that it had acknowledged.
     pub acknowledged: u64,
 }
-#[doc(hidden)]
-pub use self::NoteLogRegression as NoteWayBack;
 
 /// Logs why this node does not participate in Raft.
 pub fn log_status(identity: &Identity) {
@@ -50,8 +50,6 @@ pub fn log_status(identity: &Identity) {
         _ => log::warn!("this node was removed from cluster {cluster}; it serves only stale reads"),
     }
 }
-#[doc(hidden)]
-pub use self::log_status as tell;
 
 /// Records `standing` durably and stops Raft for this incarnation.
 async fn stop_participating(shared: Shared, node_id: NodeId, standing: Standing) {

@@ -29,6 +29,8 @@ use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::types::{Raft, Vote};
 use crate::codec;
+#[doc(hidden)]
+pub use crate::compat::names::actors_raft_read_quorum::*;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::log::LogState;
 use crate::types::{Level, LogId, NodeId};
@@ -166,8 +168,6 @@ pub fn handle_term_query(context: &Context) -> Result<Response, RequestError> {
         || RequestError::NotReady { reason: "this node has not followed a leader yet".into() };
     stored_term(context).map(Response::Term).ok_or_else(none)
 }
-#[doc(hidden)]
-pub use self::handle_term_query as tell_term;
 
 /// Returns the term to send with a request for the read index, if the cluster's protocol level allows it.
 pub(crate) fn term_to_report(context: &Context) -> Option<u64> {

@@ -32,11 +32,6 @@ impl Addresses {
         advertised.or_else(|| self.registered.get(&node_id)).map(String::as_str)
     }
 
-    #[doc(hidden)]
-    pub fn of(&self, node_id: NodeId) -> Option<&str> {
-        self.get(node_id)
-    }
-
     /// Records a new membership. Discards a member's advertised address if its address in the membership has changed.
     pub fn remember(&mut self, members: BTreeMap<NodeId, String>) {
         let Addresses { registered, advertised, expected, moved } = self;
@@ -65,11 +60,6 @@ impl Addresses {
         }
     }
 
-    #[doc(hidden)]
-    pub fn meet(&mut self, node_id: NodeId, address: &str) {
-        self.note_advertised(node_id, address)
-    }
-
     /// Records that a node is unreachable at `address`, so that the next attempt uses its other address, if any.
     /// Returns the advertised address if this call switches to it.
     pub fn note_unreachable(&mut self, node_id: NodeId, address: &str) -> Option<&str> {
@@ -79,11 +69,6 @@ impl Addresses {
             return None;
         }
         self.moved.insert(node_id).then_some(advertised)
-    }
-
-    #[doc(hidden)]
-    pub fn miss(&mut self, node_id: NodeId, address: &str) -> Option<&str> {
-        self.note_unreachable(node_id, address)
     }
 }
 

@@ -9,6 +9,9 @@
 //! * [`pipeline`]: pipelined appends;
 //! * [`transfer`]: chunked snapshot transfer.
 
+#[doc(hidden)]
+pub use crate::compat::names::actors_raft_replication::*;
+
 pub mod addresses;
 pub mod network;
 pub mod peers;
@@ -17,7 +20,3 @@ pub mod reachability;
 mod round_trips;
 pub mod transfer;
 mod voter_logs;
-
-// Module names of release 0.2.
-#[doc(hidden)]
-pub use self::reachability as reach;

@@ -189,11 +189,6 @@ impl Peers {
         self.addresses().note_advertised(info.node_id, &info.raft_addr);
     }
 
-    #[doc(hidden)]
-    pub fn meet(&self, info: &PeerInfo) {
-        self.note_advertised(info)
-    }
-
     fn addresses(&self) -> MutexGuard<'_, Addresses> {
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -29,6 +29,8 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::actors::raft::batching::propose::BatchSequence;
 use crate::actors::raft::types::{RaftLogId, TypeConfig, expected_bytes};
+#[doc(hidden)]
+pub use crate::compat::names::actors_raft_replication_pipeline::*;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 type RpcResult = std::result::Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>>;
@@ -46,8 +48,6 @@ const MAX_IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
 /// writes continuously sends its next put within this time. The peer applies committed entries up to this much later,
 /// which breaks no guarantee.
 pub const EMPTY_REQUEST_DELAY: Duration = Duration::from_millis(1);
-#[doc(hidden)]
-pub use self::EMPTY_REQUEST_DELAY as PATIENCE;
 
 /// A large group of clients takes longer to send its next writes than a single client. The delay therefore grows by
 /// `EMPTY_REQUEST_DELAY` for every `COMMANDS_PER_DELAY_STEP` commands in the last entry, up to a total of

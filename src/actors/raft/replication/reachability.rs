@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+#[doc(hidden)]
+pub use crate::compat::names::actors_raft_replication_reachability::*;
 use crate::types::NodeId;
 
 /// The not-ready reason of a moved member without a leader, before its address. Peers that know only its HTTP address
@@ -26,8 +28,6 @@ const MAX_CALLERS: usize = 1024;
 /// The record of which members have connected to this node, and of whether it can reach its leader.
 #[derive(Default)]
 pub struct Reachability(Mutex<State>);
-#[doc(hidden)]
-pub use self::Reachability as Reach;
 
 #[derive(Default)]
 struct State {
@@ -70,11 +70,6 @@ impl Reachability {
         self.state().reached_leader = None;
     }
 
-    #[doc(hidden)]
-    pub fn doubt(&self) {
-        self.require_recheck()
-    }
-
     /// Returns whether a reachability check of `leader` is due.
     pub fn is_check_due(&self, leader: NodeId) -> bool {
         let state = self.state();
@@ -82,11 +77,6 @@ impl Reachability {
             *failed == leader && at.elapsed() < RETRY_DELAY
         };
         state.reached_leader != Some(leader) && !state.failed.as_ref().is_some_and(is_early)
-    }
-
-    #[doc(hidden)]
-    pub fn is_to_call(&self, leader: NodeId) -> bool {
-        self.is_check_due(leader)
     }
 
     /// Returns the reason why this node is not ready with `leader` as its leader, or `None` if it is ready. After a
@@ -98,11 +88,6 @@ impl Reachability {
             (_, None) => Some("this node has not connected to its leader yet".into()),
             (_, Some(_)) => None,
         }
-    }
-
-    #[doc(hidden)]
-    pub fn lacks(&self, leader: NodeId) -> Option<String> {
-        self.not_ready_reason(leader)
     }
 
     /// Records the last seed node's reason for refusing this node's join request.

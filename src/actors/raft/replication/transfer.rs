@@ -31,6 +31,8 @@ use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::state_machine::SnapshotData;
 use crate::actors::raft::types::{Raft, SnapshotMeta, TypeConfig, Vote, raft_log_id};
 use crate::actors::storage::StorageActor;
+#[doc(hidden)]
+pub use crate::compat::names::actors_raft_replication_transfer::*;
 use crate::metrics::Metrics;
 use crate::storage::backup::Export;
 use crate::storage::error::StorageError;
@@ -184,8 +186,6 @@ pub async fn receive_chunk(
         result => map_storage_error(result).map(|()| Response::SnapshotPieceTaken),
     }
 }
-#[doc(hidden)]
-pub use self::receive_chunk as piece;
 
 /// Finishes receiving a snapshot: verifies it against its metadata and has Raft install it.
 pub async fn end(

@@ -105,11 +105,6 @@ impl LogClock {
         reading.is_synchronized.then(|| reading.now_ms())
     }
 
-    #[doc(hidden)]
-    pub fn sure_ms(&self) -> Option<u64> {
-        self.synchronized_ms()
-    }
-
     /// Synchronizes with another node's log clock, which read `ms`.
     pub fn follow(&self, ms: u64) {
         self.change(|reading| {

@@ -25,6 +25,8 @@ use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::types::{Metrics, PeerNode};
 use crate::actors::raft::write::propose;
+#[doc(hidden)]
+pub use crate::compat::names::actors_raft_timing_clock_sync::*;
 use crate::storage::kv::KvSnapshot;
 use crate::storage::kv::clock_steps::{CLOCK_STEPS_LEVEL, MIN_STEP_MS};
 use crate::types::{Level, NodeId, Operation};
@@ -65,9 +67,6 @@ impl Context {
         self.log_clock.now_ms()
     }
 }
-
-#[doc(hidden)]
-pub use self::run as follow;
 
 /// Keeps the log clock synchronized until this Raft instance stops.
 pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {

@@ -29,6 +29,8 @@ use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::monitor::is_running;
 use crate::actors::raft::write::{Attempt, propose};
+#[doc(hidden)]
+pub use crate::compat::names::actors_raft_timing_expiry::*;
 use crate::storage::error::StorageError;
 use crate::storage::kv::KvSnapshot;
 use crate::types::{LEASE_CLOCK_LEVEL, LEASE_TICK_MS, Level, Operation, Outcome};
@@ -48,9 +50,6 @@ pub const GRACE: Duration = Duration::from_secs(2);
 
 /// The time to wait for the outcome of an `Expire` before checking again.
 const EXPIRE_TIMEOUT: Duration = Duration::from_secs(5);
-
-#[doc(hidden)]
-pub use self::run as follow;
 
 /// Expires what is due, until this Raft instance stops.
 pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {

@@ -3,12 +3,11 @@
 //! * [`clock`]: the log clock; [`clock_sync`]: its synchronization across nodes;
 //! * [`expiry`]: expiry of records and leases; [`retention`]: history trimming.
 
+#[doc(hidden)]
+pub use crate::compat::names::actors_raft_timing::*;
+
 pub mod clock;
 pub mod clock_sync;
 pub mod expiry;
 mod outages;
 pub mod retention;
-
-// Module names of release 0.2.
-#[doc(hidden)]
-pub use self::clock_sync as clocks;

@@ -20,6 +20,8 @@ use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::monitor::is_running;
 use crate::actors::raft::write::{Attempt, propose};
+#[doc(hidden)]
+pub use crate::compat::names::actors_raft_timing_retention::*;
 use crate::storage::error::StorageError;
 use crate::storage::kv::KvSnapshot;
 use crate::types::{HISTORY_LEVEL, Operation, Retention, Revision};
@@ -38,9 +40,6 @@ struct CheckState {
     /// The oldest readable revision at the last check.
     oldest: Revision,
 }
-
-#[doc(hidden)]
-pub use self::run as follow;
 
 /// Enforces the retention until this Raft instance stops.
 pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {

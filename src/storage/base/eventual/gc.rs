@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::stamp::{HybridTimestamp, Stamp};
 use super::vector::Vector;
+#[doc(hidden)]
+pub use crate::compat::names::eventual_gc::*;
 
 /// The GC horizon, which determines the versions that may be purged: the tombstones that `vector` covers, and the
 /// records that it covers and that expired at or before `time`. These versions are *within* the horizon.
@@ -18,8 +20,6 @@ pub struct GcHorizon {
     pub vector: Vector,
     pub time: HybridTimestamp,
 }
-#[doc(hidden)]
-pub use self::GcHorizon as Settled;
 
 impl GcHorizon {
     /// Returns the horizon that purges everything that either horizon purges.
@@ -50,8 +50,6 @@ pub struct SyncState {
     /// The GC horizon.
     pub settled: GcHorizon,
 }
-#[doc(hidden)]
-pub use self::SyncState as Standing;
 
 /// The action that the receiver of a message takes after comparing GC horizons.
 #[derive(Clone, Debug, PartialEq, Eq)]

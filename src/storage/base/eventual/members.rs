@@ -78,11 +78,6 @@ impl Members {
         true
     }
 
-    #[doc(hidden)]
-    pub fn write_in(&mut self, name: &str, address: &str, joined_ms: u64) -> bool {
-        self.upsert(name, address, joined_ms)
-    }
-
     /// Replaces the address of a node if `replacement` returns one. The version of the entry does not change.
     pub fn replace_address(
         &mut self,
@@ -96,11 +91,6 @@ impl Members {
         }
     }
 
-    #[doc(hidden)]
-    pub fn place(&mut self, name: &str, replacement: impl FnOnce(&str) -> Option<String>) {
-        self.replace_address(name, replacement)
-    }
-
     /// Marks a node as removed. Returns whether it was a member.
     pub fn mark_removed(&mut self, name: &str) -> bool {
         match self.0.get_mut(name) {
@@ -110,11 +100,6 @@ impl Members {
             }
             _ => false,
         }
-    }
-
-    #[doc(hidden)]
-    pub fn strike_off(&mut self, name: &str) -> bool {
-        self.mark_removed(name)
     }
 
     /// Returns a list that contains only `name`, for a node that leaves the store.

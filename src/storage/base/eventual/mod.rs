@@ -30,29 +30,13 @@ pub mod stamp;
 pub mod step;
 pub mod vector;
 
-// Module names of release 0.2.
-#[doc(hidden)]
-pub use self::{gc as settled, origins as lives, resync as returning};
-
-#[doc(hidden)]
-pub use self::GcHorizon as Settled;
-#[doc(hidden)]
-pub use self::HybridTimestamp as Moment;
-#[doc(hidden)]
-pub use self::OriginHistory as Lives;
-#[doc(hidden)]
-pub use self::Reissue as Told;
-#[doc(hidden)]
-pub use self::ResyncAction as Back;
-#[doc(hidden)]
-pub use self::SyncState as Standing;
 pub use self::gc::{Agreement, GcHorizon, SyncState, agree, cut};
 pub use self::identity::{StoreId, StoreIds};
 pub use self::members::Members;
 pub use self::origins::OriginHistory;
 pub use self::resync::{ResyncAction, resync_action};
-#[doc(hidden)]
-pub use self::resync_action as take_back;
 pub use self::stamp::{Dot, HybridTimestamp, Origin, Reissue, Stamp};
 pub use self::step::Step;
 pub use self::vector::Vector;
+#[doc(hidden)]
+pub use crate::compat::names::eventual::*;

@@ -7,6 +7,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::stamp::Origin;
+#[doc(hidden)]
+pub use crate::compat::names::eventual_origins::*;
 use crate::types::Revision;
 
 /// The maximum number of previous origins kept. The change index is unlikely to still hold writes of older origins.
@@ -20,8 +22,6 @@ pub struct OriginHistory {
     /// Previous origins with their last revisions, oldest first.
     previous: Vec<(Origin, Revision)>,
 }
-#[doc(hidden)]
-pub use self::OriginHistory as Lives;
 
 impl OriginHistory {
     pub fn first(current: Origin) -> OriginHistory {

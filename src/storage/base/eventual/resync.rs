@@ -6,6 +6,8 @@
 
 use super::stamp::{HybridTimestamp, Stamp};
 use super::vector::Vector;
+#[doc(hidden)]
+pub use crate::compat::names::eventual_resync::*;
 
 /// The action that a full resync takes for one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,8 +20,6 @@ pub enum ResyncAction {
     /// its tombstone was purged. The new tombstone gets a timestamp later than `after`.
     DeleteAnew { after: HybridTimestamp },
 }
-#[doc(hidden)]
-pub use self::ResyncAction as Back;
 
 /// Decides the action for one key in a full resync.
 ///
@@ -49,8 +49,6 @@ pub fn resync_action(
         _ => ResyncAction::Take,
     }
 }
-#[doc(hidden)]
-pub use self::resync_action as take_back;
 
 #[cfg(test)]
 mod tests {

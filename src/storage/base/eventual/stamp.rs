@@ -9,6 +9,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::compat::names::eventual_stamp::*;
 use crate::types::Revision;
 
 /// The widths of the origin, revision and ordinal in a dot. Together they fill the custom bits of a version 8 UUID (RFC
@@ -87,8 +89,6 @@ impl fmt::Display for Dot {
     "invalid version UUID: expected a version 8 UUID, with 32 hexadecimal digits in groups of 8, 4, 4, 4 and 12"
 )]
 pub struct InvalidVersionId;
-#[doc(hidden)]
-pub use self::InvalidVersionId as NotAName;
 
 impl std::str::FromStr for Dot {
     type Err = InvalidVersionId;
@@ -118,8 +118,6 @@ impl std::str::FromStr for Dot {
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct HybridTimestamp(u64);
-#[doc(hidden)]
-pub use self::HybridTimestamp as Moment;
 
 impl HybridTimestamp {
     pub fn at_ms(ms: u64) -> HybridTimestamp {
@@ -154,8 +152,6 @@ pub struct Reissue {
     pub times: u8,
     pub dot: Dot,
 }
-#[doc(hidden)]
-pub use self::Reissue as Told;
 
 /// The metadata of a version: its hybrid timestamp and identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -178,11 +174,6 @@ impl Stamp {
         Stamp { time: clock.max(earliest), name: dot, told: None, base }
     }
 
-    #[doc(hidden)]
-    pub fn over(previous: Option<&Stamp>, clock: HybridTimestamp, dot: Dot) -> Stamp {
-        Stamp::for_write(previous, clock, dot)
-    }
-
     /// Returns the dot under which the version is replicated: the reissued one, if any.
     pub fn dot(&self) -> Dot {
         self.told.map_or(self.name, |reissue| reissue.dot)
@@ -192,11 +183,6 @@ impl Stamp {
     pub fn reissue(&self, dot: Dot) -> Stamp {
         let times = self.told.map_or(0, |reissue| reissue.times).saturating_add(1);
         Stamp { told: Some(Reissue { times, dot }), ..*self }
-    }
-
-    #[doc(hidden)]
-    pub fn tell_anew(&self, dot: Dot) -> Stamp {
-        self.reissue(dot)
     }
 
     /// Returns whether this version wins over `other` by last-writer-wins. On equal timestamps, the older node wins.

@@ -12,12 +12,12 @@ use super::identity::{STORE_ID_LEVEL, StoreId, StoreIds};
 use super::members::Members;
 use super::stamp::{Dot, HybridTimestamp, Origin, Stamp};
 use super::vector::Vector;
+#[doc(hidden)]
+pub use crate::compat::names::eventual_step::*;
 use crate::types::{FIRST_LEVEL, Key, Level, Revision, shared};
 
 /// The maximum number of versions that one step may reissue: the ordinal of a dot has 12 bits.
 pub const MAX_REISSUED: usize = 4_096;
-#[doc(hidden)]
-pub use self::MAX_REISSUED as MAX_ANEW;
 
 /// A replicated record: one version of a key, as sent between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,8 +28,6 @@ pub struct ReplicatedRecord {
     pub end_ms: Option<u64>,
     pub content: Content,
 }
-#[doc(hidden)]
-pub use self::ReplicatedRecord as Carried;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Content {
@@ -68,8 +66,6 @@ pub enum Coverage {
     /// Everything that this vector covers. Used at the completion of an anti-entropy scan (a *walk*).
     Walk(Vector),
 }
-#[doc(hidden)]
-pub use self::Coverage as Knowledge;
 
 /// A replication command in a node's log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -162,8 +158,6 @@ pub struct StepResult {
     pub conflicts: u32,
     pub examples: Vec<Conflict>,
 }
-#[doc(hidden)]
-pub use self::StepResult as Stepped;
 
 /// Two concurrent versions of a key: neither writer had seen the other's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -23,10 +23,6 @@ mod names;
 mod permissions;
 mod tokens;
 
-#[doc(hidden)]
-pub use self::RangePermission as RangeRight;
-#[doc(hidden)]
-pub use self::RolePermissions as Rights;
 pub(crate) use self::accounts::AccessBuilder;
 pub use self::accounts::{AccountChange, ROOT};
 #[doc(hidden)]
@@ -113,11 +109,6 @@ pub struct Token {
 impl Token {
     pub fn is_valid_at(&self, now_ms: u64) -> bool {
         self.expires_at_ms == 0 || now_ms < self.expires_at_ms
-    }
-
-    #[doc(hidden)]
-    pub fn counts_at(&self, now_ms: u64) -> bool {
-        self.is_valid_at(now_ms)
     }
 }
 
@@ -231,8 +222,6 @@ pub struct AuthorizedOperation {
     pub caller: Caller,
     pub operation: Operation,
 }
-#[doc(hidden)]
-pub use self::AuthorizedOperation as Judged;
 
 /// The user who requested an operation, for checks of lease ownership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -259,11 +248,6 @@ impl Access {
             || roles.iter().any(|role| role.admin);
         let ranges = names.iter().filter_map(|name| self.ranges.get(name)).flatten().collect();
         Some(RolePermissions { is_admin, rate: *rate, roles, ranges })
-    }
-
-    #[doc(hidden)]
-    pub fn rights_of(&self, user: &str) -> Option<RolePermissions<'_>> {
-        self.permissions_of(user)
     }
 
     /// Returns the owner of a token, if the token is valid at `now_ms`.

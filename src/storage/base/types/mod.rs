@@ -49,6 +49,8 @@ pub use self::request_id::{MAX_CLIENT_BYTES, RequestId};
 pub use self::retention::HISTORY_LEVEL;
 pub use self::retention::{HistoryBounds, Retention};
 pub use self::txn::*;
+#[doc(hidden)]
+pub use crate::compat::names::types::*;
 
 /// The maximum length of a node name, in bytes. The name is repeated in every log line and metric label.
 pub const MAX_NODE_NAME_BYTES: usize = 64;
@@ -264,19 +266,9 @@ pub enum Operation {
 pub const KEEP_EXPIRY_LEVEL: Level = 10;
 
 impl Operation {
-    #[doc(hidden)]
-    pub fn is_of_clients(&self) -> bool {
-        self.is_client_operation()
-    }
-
     /// Returns the client's operation without the authorization wrapper.
     pub fn without_authorization(self) -> Operation {
         let Operation::Judged(authorized) = self else { return self };
         Arc::unwrap_or_clone(authorized).operation
-    }
-
-    #[doc(hidden)]
-    pub fn unjudged(self) -> Operation {
-        self.without_authorization()
     }
 }

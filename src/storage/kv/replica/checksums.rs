@@ -84,16 +84,6 @@ impl KvSnapshot {
         Ok(checksums)
     }
 
-    #[doc(hidden)]
-    pub fn sums(
-        &self,
-        replica: &Replica,
-        after: &Option<Key>,
-        max_count: usize,
-    ) -> Result<Vec<RangeChecksum>, StorageError> {
-        self.range_checksums(replica, after, max_count)
-    }
-
     /// Returns the checksum of the versions in `(after, to]`.
     pub fn range_checksum(
         &self,
@@ -107,16 +97,6 @@ impl KvSnapshot {
             Ok(ControlFlow::<()>::Continue(()))
         })?;
         Ok(finish(hasher))
-    }
-
-    #[doc(hidden)]
-    pub fn sum(
-        &self,
-        replica: &Replica,
-        after: &Option<Key>,
-        to: &Option<Key>,
-    ) -> Result<u128, StorageError> {
-        self.range_checksum(replica, after, to)
     }
 
     /// Scans up to `max_count` versions after `after` and adds them to `digest`, except tombstones and versions that

@@ -104,11 +104,6 @@ impl KvSnapshot {
         Ok(meta.filter(|meta| !meta.is_purged(&replica.standing.settled)))
     }
 
-    #[doc(hidden)]
-    pub fn held(&self, replica: &Replica, key: &Key) -> Result<Option<VersionMeta>, StorageError> {
-        self.version_meta(replica, key)
-    }
-
     /// Visits the records and tombstones within `bounds` in key order, including those within the GC horizon.
     fn visit_all<T>(
         &self,
@@ -177,17 +172,6 @@ impl KvSnapshot {
         self.scan(replica, key_bounds(after, &None), limits, is_not_covered(covered), |_| true)
     }
 
-    #[doc(hidden)]
-    pub fn beyond(
-        &self,
-        replica: &Replica,
-        after: &Option<Key>,
-        covered: &Vector,
-        limits: Limits,
-    ) -> Result<ScanChunk, StorageError> {
-        self.uncovered_versions(replica, after, covered, limits)
-    }
-
     /// Returns the same versions as `uncovered_versions`, without their values.
     pub fn uncovered_versions_without_values(
         &self,
@@ -197,17 +181,6 @@ impl KvSnapshot {
         limits: Limits,
     ) -> Result<ScanChunk, StorageError> {
         self.scan(replica, key_bounds(after, &None), limits, is_not_covered(covered), |_| false)
-    }
-
-    #[doc(hidden)]
-    pub fn heads_beyond(
-        &self,
-        replica: &Replica,
-        after: &Option<Key>,
-        covered: &Vector,
-        limits: Limits,
-    ) -> Result<ScanChunk, StorageError> {
-        self.uncovered_versions_without_values(replica, after, covered, limits)
     }
 
     /// Returns all versions after `after`, omitting the values of those that `covered` covers.
@@ -221,17 +194,6 @@ impl KvSnapshot {
         self.all_versions_between(replica, (after, &None), covered, limits)
     }
 
-    #[doc(hidden)]
-    pub fn everything(
-        &self,
-        replica: &Replica,
-        after: &Option<Key>,
-        covered: &Vector,
-        limits: Limits,
-    ) -> Result<ScanChunk, StorageError> {
-        self.all_versions(replica, after, covered, limits)
-    }
-
     /// Returns the same versions as `all_versions`, up to and including the key `to`.
     pub fn all_versions_between(
         &self,
@@ -241,17 +203,6 @@ impl KvSnapshot {
         limits: Limits,
     ) -> Result<ScanChunk, StorageError> {
         self.scan(replica, key_bounds(after, to), limits, |_| true, is_not_covered(covered))
-    }
-
-    #[doc(hidden)]
-    pub fn everything_between(
-        &self,
-        replica: &Replica,
-        (after, to): (&Option<Key>, &Option<Key>),
-        covered: &Vector,
-        limits: Limits,
-    ) -> Result<ScanChunk, StorageError> {
-        self.all_versions_between(replica, (after, to), covered, limits)
     }
 
     fn scan(
@@ -319,14 +270,5 @@ impl KvSnapshot {
             }
         }
         Ok(keys)
-    }
-
-    #[doc(hidden)]
-    pub fn forgotten(
-        &self,
-        horizon: &GcHorizon,
-        max_count: usize,
-    ) -> Result<Vec<Key>, StorageError> {
-        self.purgeable_keys(horizon, max_count)
     }
 }

@@ -62,11 +62,6 @@ impl VersionMeta {
         horizon.removes(&self.stamp, self.is_deleted, self.end_ms.map(HybridTimestamp::at_ms))
     }
 
-    #[doc(hidden)]
-    pub fn is_forgotten(&self, horizon: &GcHorizon) -> bool {
-        self.is_purged(horizon)
-    }
-
     /// Returns the version's key in the expiry index of the `REPLICA` tree, if it is deleted or has a TTL.
     fn expiry_key(&self, key: &[u8]) -> Option<Vec<u8>> {
         let end_ms = if self.is_deleted { 0 } else { self.end_ms? };

@@ -52,11 +52,6 @@ impl Admin {
         result.unwrap_or_else(|_| Err(unreachable(format!("timed out after {RPC_TIMEOUT:?}"))))
     }
 
-    #[doc(hidden)]
-    pub async fn introduce(&self, address: &str) -> Result<PeerInfo, RequestError> {
-        self.fetch_peer_info(address).await
-    }
-
     /// Probes a member's claimed new address and records it if a node of this cluster responds. Used while there is no
     /// leader, since members that have moved may be needed to elect one.
     pub async fn probe_new_address(&self, address: &str) {
@@ -69,11 +64,6 @@ impl Admin {
         }
     }
 
-    #[doc(hidden)]
-    pub async fn look_for_member(&self, address: &str) {
-        self.probe_new_address(address).await
-    }
-
     /// Prompts a member to connect to this leader, and returns whether it has. The prompt is a membership query about
     /// this node, which a follower forwards to its leader.
     pub async fn prompt_to_connect(&self, member: &Member) -> bool {
@@ -81,11 +71,6 @@ impl Admin {
         // Only the resulting connection matters, not the response.
         let _ = self.send_to_member(member, &request, RPC_TIMEOUT).await;
         self.context.reach.is_called_by(member.node_id)
-    }
-
-    #[doc(hidden)]
-    pub async fn have_call(&self, member: &Member) -> bool {
-        self.prompt_to_connect(member).await
     }
 
     /// Checks that this node can reach its leader, unless that has already been confirmed.
@@ -120,11 +105,6 @@ impl Admin {
         if context.reach.note_leader(leader, failure) {
             log::warn!("{}", context.reach.not_ready_reason(leader).unwrap_or_default());
         }
-    }
-
-    #[doc(hidden)]
-    pub async fn call_leader(&self) {
-        self.check_leader_reachable().await
     }
 
     /// Invites the node at `address` into this cluster, optionally replacing a corrupt incarnation. Returns the
@@ -188,11 +168,6 @@ impl Admin {
         }
     }
 
-    #[doc(hidden)]
-    pub async fn pass_on(&self, request: Request, timeout: Duration) -> Result<(), RequestError> {
-        self.forward_to_leader(request, timeout).await
-    }
-
     /// Sends a join request to each of the other members in turn until one succeeds.
     pub async fn ask_to_join(&self, members: &[Member], join: &Join) -> Result<(), RequestError> {
         let (own, timeout) = (self.context.own_id(), Admin::inner_timeout(join.timeout));
@@ -217,11 +192,6 @@ impl Admin {
         }
     }
 
-    #[doc(hidden)]
-    pub async fn tell_removed(&self, member: &Member) {
-        self.notify_removed(member).await
-    }
-
     /// Queries the other members, which forward to the leader, for whether this node is still a member. Returns
     /// `NotMember` only on the authority of a confirmed leader.
     pub async fn query_own_membership(&self) -> MemberStanding {
@@ -238,11 +208,6 @@ impl Admin {
             }
         }
         MemberStanding::Unknown
-    }
-
-    #[doc(hidden)]
-    pub async fn ask_standing(&self) -> MemberStanding {
-        self.query_own_membership().await
     }
 
     async fn send_to_member(
