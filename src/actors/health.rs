@@ -33,7 +33,7 @@ use super::raft::survey::Survey;
 use crate::actors::messages::RequestError;
 use crate::api::health::{ClusterHealth, Verdict};
 use crate::storage::identity::Standing;
-use crate::types::{MEMBER_ATTRIBUTES_LEVEL, MemberAttributes, NodeId};
+use crate::types::{MemberAttributes, NodeId, since};
 
 /// The time for which the periodic checks of other replicas reuse this node's test of its disks.
 const REPORT_REUSE: Duration = Duration::from_secs(4);
@@ -118,7 +118,7 @@ impl Diagnostics for NodeDiagnostics {
     fn member_attributes(
         &self,
     ) -> Option<Result<BTreeMap<NodeId, MemberAttributes>, RequestError>> {
-        (self.context.level() >= MEMBER_ATTRIBUTES_LEVEL).then(|| self.context.member_attributes())
+        (self.context.level() >= since::MEMBER_ATTRIBUTES).then(|| self.context.member_attributes())
     }
 
     fn election_timeout(&self) -> Duration {

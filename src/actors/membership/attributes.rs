@@ -13,7 +13,7 @@ use super::{CHANGE_TIMEOUT, MembershipActor, Shared};
 use crate::actors::messages::{Member, RequestError, Write};
 use crate::actors::raft::members::admin::MemberChange;
 use crate::actors::raft::write::write;
-use crate::types::{MEMBER_ATTRIBUTES_LEVEL, MemberAttribute, NodeId, Operation, is_node_name};
+use crate::types::{MemberAttribute, NodeId, Operation, is_node_name, since};
 
 /// Returns `name` if a node may have it, and otherwise its beginning with a hash of the whole.
 pub fn node_name(name: &str) -> String {
@@ -41,7 +41,7 @@ impl Shared {
     /// Publishes this node's name, and acts on updated URLs. Every step is idempotent.
     pub(super) async fn reconcile_attributes(&self) -> Result<(), RequestError> {
         let context = self.admin.context();
-        if !(self.info)().http_addr.is_empty() || context.level() < MEMBER_ATTRIBUTES_LEVEL {
+        if !(self.info)().http_addr.is_empty() || context.level() < since::MEMBER_ATTRIBUTES {
             return Ok(());
         }
         let (table, members) = (context.member_attributes()?, self.members());

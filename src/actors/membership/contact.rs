@@ -10,10 +10,7 @@ use super::seeds::{Cluster, ClusterMember};
 use crate::actors::messages::{Member, RequestError};
 use crate::actors::raft::replication::peers::PeerError;
 use crate::actors::raft::rpc::{Request, Response};
-use crate::types::{AskedBy, Level};
-
-/// The protocol version from which nodes with an HTTP address accept these requests on the peer port too.
-const PEER_JOIN_VERSION: Level = 10;
+use crate::types::{AskedBy, since};
 
 /// The address of another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,7 +49,7 @@ impl Shared {
         };
         let (peer, version) =
             self.admin.fetch_peer(address).await.map_err(|error| error.to_string())?;
-        if version < PEER_JOIN_VERSION && !peer.http_addr.is_empty() {
+        if version < since::PEER_JOIN && !peer.http_addr.is_empty() {
             return over_http(&peer.http_addr).await;
         }
         let rejoins_empty =
@@ -72,7 +69,7 @@ impl Shared {
     pub(super) async fn cluster_at(&self, address: &str) -> Result<Cluster, String> {
         let (peer, version) =
             self.admin.fetch_peer(address).await.map_err(|error| error.to_string())?;
-        if version < PEER_JOIN_VERSION && !peer.http_addr.is_empty() {
+        if version < since::PEER_JOIN && !peer.http_addr.is_empty() {
             return Ok(self.seeds.cluster(&peer.http_addr).await?.unwrap_or_default());
         }
         let convert =

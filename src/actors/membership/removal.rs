@@ -8,10 +8,7 @@ use crate::actors::messages::{Member, Remove, RequestError, Write, request_id_fo
 use crate::actors::raft::members::admin::{Admin, MemberChange};
 use crate::actors::raft::rpc::Request;
 use crate::actors::raft::write::write;
-use crate::types::{Level, Operation};
-
-/// The protocol level that introduced [`Operation::RetireName`].
-const RETIRED_NAMES_LEVEL: Level = 10;
+use crate::types::{Operation, since};
 
 impl Shared {
     /// Handles `POST /remove`.
@@ -119,7 +116,7 @@ impl Shared {
 
     /// Keeps the member out even if it is wiped (`admission`). This has no effect unless the removal follows.
     async fn retire_name(&self, member: &Member, deadline: Instant) -> Result<(), RequestError> {
-        if self.admin.context().level() < RETIRED_NAMES_LEVEL || member.reservation().is_some() {
+        if self.admin.context().level() < since::RETIRED_NAMES || member.reservation().is_some() {
             return Ok(());
         }
         let operation = Operation::RetireName { name: member.name.clone() };

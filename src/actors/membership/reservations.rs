@@ -22,10 +22,7 @@ use super::{CHANGE_TIMEOUT, Shared};
 use crate::actors::messages::{Join, Member, RequestError, Reservation};
 use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::raft::members::admin::MemberChange;
-use crate::types::{Level, NodeId};
-
-/// The protocol level from which every leader completes reservations.
-const RESERVATION_LEVEL: Level = 9;
+use crate::types::{NodeId, since};
 
 const MAX_RESERVATIONS: usize = 16;
 
@@ -36,7 +33,7 @@ impl Shared {
     /// Returns the name of the node at `address`, or that of a new reservation if none responds.
     pub(super) async fn name_for_address(&self, address: &str) -> Result<String, RequestError> {
         let (context, probe) = (self.admin.context(), self.admin.fetch_peer_info(address));
-        if context.level() < RESERVATION_LEVEL {
+        if context.level() < since::RESERVATIONS {
             return Ok(probe.await?.name);
         }
         Ok(match timeout(PROBE_TIMEOUT, probe).await {
@@ -58,7 +55,7 @@ impl Shared {
         refuse_if_address_is_in_use(&members, &member)?;
         let detail = if self.reservations().count() >= MAX_RESERVATIONS {
             format!("{MAX_RESERVATIONS} members have not started yet; start or remove one first")
-        } else if self.admin.context().level() < RESERVATION_LEVEL
+        } else if self.admin.context().level() < since::RESERVATIONS
             || members.iter().any(|member| member.node_id == node_id)
             || self.admin.was_removed(node_id, deadline).await?
         {

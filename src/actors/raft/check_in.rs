@@ -1,7 +1,7 @@
 //! The check-in: a follower's periodic request to its leader, once per heartbeat interval.
 //!
 //! The response contains a read index, which bounds the age of the follower's state ([`super::freshness`]). From
-//! [`CHECK_IN_LEVEL`] on, the exchange also tells every node which disks are full (`full_disks`). Heartbeats cannot
+//! [`since::CHECK_IN`] on, the exchange also tells every node which disks are full (`full_disks`). Heartbeats cannot
 //! carry that, because a follower that cannot write its log does not respond to them.
 
 use std::sync::Arc;
@@ -18,10 +18,7 @@ use super::replication::peers::Lane;
 use super::rpc::{Request, Response};
 use super::types::PeerNode;
 use crate::actors::messages::RequestError;
-use crate::types::{Level, NodeId};
-
-/// The protocol level that introduced [`Request::CheckIn`]. Below it, a follower sends an ordinary read index request.
-pub(super) const CHECK_IN_LEVEL: Level = 9;
+use crate::types::{NodeId, since};
 
 /// Checks in while this node is a follower, until this Raft instance stops.
 pub(super) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
@@ -58,7 +55,7 @@ async fn request_read_index(
     leader: NodeId,
     node: &PeerNode,
 ) -> Option<u64> {
-    if context.level() < CHECK_IN_LEVEL {
+    if context.level() < since::CHECK_IN {
         return run_round(context).await.ok();
     }
     let request = Request::CheckIn { term: term_to_report(context)?, is_full: context.is_full() };

@@ -22,10 +22,7 @@ use crate::actors::messages::diagnostics::Depth;
 use crate::actors::peer::dial::Dialer;
 use crate::actors::peer::handshake::{Purpose, Secret};
 use crate::actors::peer::net::Network;
-use crate::types::{Level, NEWEST_LEVEL, NodeId};
-
-/// The protocol version that introduced [`Request::Outlook`].
-const OUTLOOK_VERSION: Level = 11;
+use crate::types::{NEWEST_LEVEL, NodeId, since};
 
 /// The round trips of a new connection with TLS.
 const DIAL_ROUND_TRIPS: u32 = 4;
@@ -78,7 +75,7 @@ pub(crate) async fn of_members(context: &Context, depth: Depth) -> BTreeMap<Node
         }
         let link = peers.monitoring_link(member.node_id, &peer_node(member, false));
         let version = link.version().or(peers.version(member.node_id)).unwrap_or(context.level());
-        if version < OUTLOOK_VERSION {
+        if version < since::OUTLOOK {
             return None;
         }
         match timeout(limit, ask(&link, &Request::Outlook(depth), 2 * limit)).await {

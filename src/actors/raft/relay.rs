@@ -14,10 +14,7 @@ use super::types::members;
 use crate::actors::messages::relay::{NodeRequest, Relay, RelayError, RelayRequest};
 use crate::actors::messages::{RequestError, Service};
 use crate::actors::peer::link::Link;
-use crate::types::Level;
-
-/// The protocol level that introduced [`Request::Relayed`].
-const RELAY_LEVEL: Level = 9;
+use crate::types::since;
 
 /// Enough for a new TLS connection and one request at a round-trip time of 300 ms.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -49,7 +46,7 @@ impl Sender {
     async fn send(&self, message: RelayRequest) -> Result<String, RelayError> {
         let link = self.link(&message.node)?;
         let unreachable = |reason, was_sent| Err(RelayError::Unreachable { reason, was_sent });
-        if self.context.level() < RELAY_LEVEL {
+        if self.context.level() < since::RELAY {
             let reason = "requests are relayed only once all members run release 0.4 or later";
             return unreachable(reason.to_owned(), false);
         }

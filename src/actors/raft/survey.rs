@@ -20,10 +20,7 @@ use super::rpc::{Request, Response};
 use crate::actors::messages::Member;
 use crate::actors::peer::dial::DialError;
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
-use crate::types::{Level, NodeId};
-
-/// The protocol version that introduced [`Request::Report`].
-const REPORT_VERSION: Level = 10;
+use crate::types::{NodeId, since};
 
 /// The timeout of a survey, in addition to the round trips of a new TLS connection and one request.
 pub(crate) const TIMEOUT: Duration = PROBE_TIMEOUT.saturating_add(Duration::from_millis(500));
@@ -162,7 +159,7 @@ async fn ask_peer(context: &Context, member: &Member, limit: Duration) -> Answer
         }
         _ => Err(PeerError::Mismatch),
     };
-    if link.version().unwrap_or(context.level()) >= REPORT_VERSION
+    if link.version().unwrap_or(context.level()) >= since::REPORTS
         && let Ok(report) = request().await
     {
         return Answer::Report(report);
@@ -173,7 +170,7 @@ async fn ask_peer(context: &Context, member: &Member, limit: Duration) -> Answer
         Ok(dialed) if dialed.info.node_id != member.node_id => {
             Answer::Unreachable("the node at its address has another data directory".into())
         }
-        Ok(dialed) if dialed.version < REPORT_VERSION => Answer::OlderRelease,
+        Ok(dialed) if dialed.version < since::REPORTS => Answer::OlderRelease,
         Ok(_) => request()
             .await
             .map_or_else(|error| Answer::Unreachable(error.to_string()), Answer::Report),

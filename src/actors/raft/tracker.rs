@@ -16,10 +16,7 @@ use tokio::sync::oneshot;
 use crate::actors::messages::entry::ProposalId;
 use crate::actors::peer::versions::Versions;
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::{Level, Outcome};
-
-/// The protocol level from which log entries may contain proposal ids.
-const TRACKING_LEVEL: Level = 8;
+use crate::types::{Outcome, since};
 
 /// The pending proposals of one Raft instance. Each belongs to a request in flight or to an uncommitted entry, which
 /// bounds their number. The default tracker tracks nothing.
@@ -70,7 +67,7 @@ impl ProposalTracker {
 
     /// Starts tracking a proposal for `term`. Returns `None` while the cluster's protocol level does not allow it.
     pub fn track(self: &Arc<Self>, term: u64) -> Option<TrackedProposal> {
-        self.versions.as_ref().filter(|versions| versions.level() >= TRACKING_LEVEL)?;
+        self.versions.as_ref().filter(|versions| versions.level() >= since::PROPOSAL_IDS)?;
         let (sender, resolution) = oneshot::channel();
         let mut state = self.state();
         let id = ProposalId { origin: self.origin, sequence: state.next_sequence };
@@ -128,6 +125,7 @@ mod tests {
     use tokio::sync::watch;
 
     use super::*;
+    use crate::types::Level;
 
     fn tracker(level: Level) -> Arc<ProposalTracker> {
         Arc::new(ProposalTracker::new(1, Versions::new(level, watch::channel(level).1)))
@@ -135,7 +133,7 @@ mod tests {
 
     #[test]
     fn proposal_is_resolved_by_its_id_a_later_term_or_a_snapshot() {
-        let tracker = tracker(TRACKING_LEVEL);
+        let tracker = tracker(since::PROPOSAL_IDS);
         let mut proposals = [3, 3, 4, 5].map(|term| tracker.track(term).unwrap());
         let [applied, lost, hidden, later] = &mut proposals;
         tracker.note_applied(applied.tag.id, 3, || vec![Outcome::None]);
@@ -155,6 +153,6 @@ mod tests {
 
     #[test]
     fn nothing_is_tracked_below_the_protocol_level() {
-        assert!(tracker(TRACKING_LEVEL - 1).track(1).is_none());
+        assert!(tracker(since::PROPOSAL_IDS - 1).track(1).is_none());
     }
 }

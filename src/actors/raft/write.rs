@@ -19,9 +19,7 @@ use crate::actors::messages::{RequestError, Write, request_id_for_log};
 use crate::codec::CodecError;
 use crate::metrics::InFlight;
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::{
-    Command, FIRST_LEVEL, KEEP_EXPIRY_LEVEL, NodeId, Operation, Outcome, RequestId,
-};
+use crate::types::{Command, FIRST_LEVEL, NodeId, Operation, Outcome, RequestId, since};
 
 /// The time in which a leader normally raises the protocol level after the last member was upgraded.
 const LEVEL_RAISE_WAIT: Duration = Duration::from_millis(500);
@@ -61,7 +59,7 @@ pub async fn write(context: &Context, write: &Write) -> Result<Outcome, RequestE
     let level = write.operation.level();
     while level > FIRST_LEVEL && context.level() < level {
         // Clients have a fallback for `ttl=keep`, and a wait would slow down each of their updates during an upgrade.
-        let is_upgrading = level == KEEP_EXPIRY_LEVEL && context.level() > FIRST_LEVEL;
+        let is_upgrading = level == since::KEEP_EXPIRY && context.level() > FIRST_LEVEL;
         if is_upgrading || !context.pause(retry_deadline(started)).await {
             return Err(older_release("this write"));
         }

@@ -11,10 +11,10 @@ use tokio::time::Instant;
 
 use super::Core;
 use super::wire::{Envelope, Merge, MessageHeader};
-use crate::eventual::identity::STORE_ID_LEVEL;
 use crate::eventual::step::Step;
 use crate::eventual::{StoreId, StoreIds};
 use crate::planted_bugs::{PlantedBug, planted};
+use crate::types::since;
 
 /// The interval at which a warning about the same node is repeated.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10 * 60);
@@ -113,7 +113,7 @@ impl Core {
             self.handed_over.take();
             self.commit_step(Step::SetApart { is_apart: false, members: replica.members.clone() })
                 .await?;
-        } else if merged == ours || is_same_store && state.level() < STORE_ID_LEVEL {
+        } else if merged == ours || is_same_store && state.level() < since::STORE_IDS {
             // There is nothing to store, or the IDs cannot be stored before the protocol level rises. A full disk
             // delays that upgrade, and replication must continue meanwhile.
             return Ok(());

@@ -20,7 +20,7 @@ use crate::etcd::rpc::call::Call;
 use crate::etcd::rpc::stream::{RequestStream, ResponseSender};
 use crate::frontend::admission::MemoryHold;
 use crate::frontend::{access_control, node};
-use crate::types::{LEASE_CLOCK_LEVEL, LeaseId, Operation, Outcome, Renewal};
+use crate::types::{LeaseId, Operation, Outcome, Renewal, since};
 
 /// The maximum number of requests per commit. At 100 ms per commit, this allows 40,000 renewals a second. Applying a
 /// full batch takes about 10 ms.
@@ -33,7 +33,7 @@ const MAX_BACKLOG: usize = 4 * MAX_BATCH;
 const REQUEST_BYTES: usize = 64;
 
 /// The maximum number of unbatched renewals in flight per stream. Batches require the protocol level
-/// [`LEASE_CLOCK_LEVEL`].
+/// [`since::LEASE_CLOCK`].
 const MAX_SINGLE_RENEWALS: usize = 256;
 
 /// Renews the requested leases until the client closes the stream or its credential is revoked. A lease that does not
@@ -128,7 +128,7 @@ impl Backlog {
 /// Commits the renewals of one stream.
 struct Renewer<'a> {
     call: &'a Call,
-    /// Whether the cluster is known to have reached [`LEASE_CLOCK_LEVEL`].
+    /// Whether the cluster is known to have reached [`since::LEASE_CLOCK`].
     can_batch: bool,
 }
 
@@ -163,7 +163,7 @@ impl Renewer<'_> {
         let call = self.call;
         if ids.len() > 1 && !self.can_batch {
             let status = node::status(call.frontend()).await;
-            self.can_batch = status.is_ok_and(|status| status.level >= LEASE_CLOCK_LEVEL);
+            self.can_batch = status.is_ok_and(|status| status.level >= since::LEASE_CLOCK);
         }
         if ids.len() > 1 && self.can_batch {
             return match commit(Operation::LeaseKeepAliveBatch { ids: ids.to_vec() }, call).await? {

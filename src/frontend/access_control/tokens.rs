@@ -30,8 +30,8 @@ use super::extensions::expiry_after_use;
 use super::{Permissions, file_users};
 use crate::actors::messages::RequestError;
 use crate::types::{
-    Access, AccessChange, AccessRefusal, Operation, Outcome, SIGNED_TOKEN_LEVEL, Token,
-    TokenExtension, TokenHash, TokenKind, User, hash_of, token_id,
+    Access, AccessChange, AccessRefusal, Operation, Outcome, Token, TokenExtension, TokenHash,
+    TokenKind, User, hash_of, since, token_id,
 };
 
 /// The default TTL of a token.
@@ -139,7 +139,7 @@ pub async fn sign(
             let token = encode(key, expires_at_ms, lifetime.nonce(state))?;
             return Ok(Ok(Some(IssuedToken { token, expires_at_ms })));
         }
-        if node::status(state).await?.level < SIGNED_TOKEN_LEVEL {
+        if node::status(state).await?.level < since::SIGNED_TOKENS {
             return Ok(Ok(None));
         }
         let hash = table_key(key.insert(key_from_seed(&random_bytes(state))?));

@@ -18,6 +18,10 @@ pub mod eventual_gc {
     pub use crate::eventual::gc::{GcHorizon as Settled, SyncState as Standing};
 }
 
+pub mod eventual_identity {
+    pub use crate::types::since::STORE_IDS as STORE_ID_LEVEL;
+}
+
 pub mod eventual_origins {
     pub use crate::eventual::origins::OriginHistory as Lives;
 }
@@ -73,6 +77,10 @@ pub mod storage_kv_by_change {
     pub use crate::storage::kv::by_change::MeasuredRecord as Placed;
 }
 
+pub mod storage_kv_clock_steps {
+    pub use crate::types::since::CLOCK_STEPS as CLOCK_STEPS_LEVEL;
+}
+
 pub mod storage_kv_layout {
     pub use crate::storage::kv::layout::KvMetadata as KvFacts;
 }
@@ -112,6 +120,11 @@ pub mod text {
 }
 
 pub mod types {
+    pub use crate::types::since::{
+        ETCD_API as ETCD_LEVEL, KEEP_EXPIRY as KEEP_EXPIRY_LEVEL, LEASE_CLOCK as LEASE_CLOCK_LEVEL,
+        MEMBER_ATTRIBUTES as MEMBER_ATTRIBUTES_LEVEL, RECENT_HISTORY as HISTORY_LEVEL,
+        SIGNED_TOKENS as SIGNED_TOKEN_LEVEL,
+    };
     pub use crate::types::{
         AuthorizedOperation as Judged, RangePermission as RangeRight, RolePermissions as Rights,
     };

@@ -12,7 +12,7 @@ use super::{Kv, KvSnapshot, LEASE_KEYS, SYSTEM, bad_value, leases};
 use crate::codec;
 use crate::storage::engine::{Snapshot, WriteTxn};
 use crate::storage::error::StorageError;
-use crate::types::{Access, AccessChange, KeyRange, LEASE_CLOCK_LEVEL, LeaseId, NotOwner, Outcome};
+use crate::types::{Access, AccessChange, KeyRange, LeaseId, NotOwner, Outcome, since};
 
 const ACCESS_KEY: &[u8] = b"access";
 
@@ -99,7 +99,7 @@ impl Batch<'_> {
 
     /// Returns the refusal if the caller may not renew or revoke a lease, or attach keys to it.
     ///
-    /// These operations are allowed to admins, to the user who was granted the lease and, from [`LEASE_CLOCK_LEVEL`]
+    /// These operations are allowed to admins, to the user who was granted the lease and, from [`since::LEASE_CLOCK`]
     /// on, to every user who may write all its keys.
     pub(super) fn check_lease_access(&self, id: LeaseId) -> Result<Option<Outcome>, StorageError> {
         let Some(caller) = self.caller.filter(|caller| !caller.is_admin) else {
@@ -107,7 +107,7 @@ impl Batch<'_> {
         };
         let owner = self.txn.get(SYSTEM, &owner_key(id))?;
         let is_allowed = owner.is_some_and(|owner| owner == caller.user.as_bytes())
-            || self.metadata.level() >= LEASE_CLOCK_LEVEL
+            || self.metadata.level() >= since::LEASE_CLOCK
                 && self.may_write_keys(&caller.user, id)?;
         Ok((!is_allowed).then_some(Outcome::NotOwner(NotOwner(id))))
     }

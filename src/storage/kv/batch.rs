@@ -11,7 +11,6 @@ use bytes::Bytes;
 use super::change::{self, ChangeBuffer, ChangeId, ChangeKind, ReplacedValue};
 use super::history::{DeletedKey, HistorySize};
 use super::layout::{self, BadBytes, KvMetadata, StoredRecord};
-use super::overdue::OVERDUE_LEVEL;
 use super::replica::Replica;
 use super::retention::{MAX_TRIMS_PER_RETAIN, Policy};
 use super::{Entry, KV, MEMBERSHIP, Payload, SYSTEM, bad_value, incarnations, sessions};
@@ -20,7 +19,7 @@ use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::engine::{Present, WriteTxn};
 use crate::storage::error::StorageError;
 use crate::types::{
-    Access, Caller, EtcdState, Expiry, Key, Operation, Outcome, Plan, Record, Revision,
+    Access, Caller, EtcdState, Expiry, Key, Operation, Outcome, Plan, Record, Revision, since,
 };
 
 pub(super) struct Batch<'a> {
@@ -162,7 +161,7 @@ impl<'a> Batch<'a> {
                 let plan = plan.expect("an operation that names keys has a plan");
                 self.expire_overdue(plan)?;
                 if self.metadata.revision >= self.last_revision
-                    && self.metadata.level() >= OVERDUE_LEVEL
+                    && self.metadata.level() >= since::OVERDUE_KEYS
                 {
                     return Ok(None);
                 }

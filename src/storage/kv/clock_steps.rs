@@ -11,10 +11,11 @@ use super::layout::BadBytes;
 use super::view::KvSnapshot;
 use super::{SYSTEM, bad_value};
 use crate::codec;
+#[doc(hidden)]
+pub use crate::compat::names::storage_kv_clock_steps::*;
 use crate::storage::error::StorageError;
-use crate::types::{Level, Revision};
+use crate::types::{Revision, since};
 
-pub const CLOCK_STEPS_LEVEL: Level = 10;
 /// Smaller changes are drift, or the margin of a restart.
 pub const MIN_STEP_MS: u64 = 1_000;
 /// The decrease of a timestamp that implies a step. Smaller ones also result from concurrent writers.
@@ -151,7 +152,7 @@ impl Batch<'_> {
     pub(super) fn follow_wall_clock(&mut self, to_ms: u64, index: u64) -> Result<(), StorageError> {
         let from_ms = std::mem::replace(&mut self.metadata.clock_ms, to_ms);
         if from_ms.saturating_sub(to_ms) <= MIN_REVERSAL_MS
-            || self.metadata.level() < CLOCK_STEPS_LEVEL
+            || self.metadata.level() < since::CLOCK_STEPS
         {
             return Ok(());
         }

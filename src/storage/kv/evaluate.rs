@@ -18,12 +18,9 @@ use crate::storage::error::StorageError;
 use crate::storage::store::txn::PREFETCH_KEYS;
 use crate::types::plan::{NewExpiry, NewValue, Put, Reply, Step};
 use crate::types::{
-    Condition, Expiry, Increment, Level, Lifetime, MAX_TXN_RESULT_BYTES, Modified, ModifyRefusal,
-    Outcome, PartRefusal, Plan, Record, TxnPath, TxnResult, parse_counter,
+    Condition, Expiry, Increment, Lifetime, MAX_TXN_RESULT_BYTES, Modified, ModifyRefusal, Outcome,
+    PartRefusal, Plan, Record, TxnPath, TxnResult, parse_counter, since,
 };
-
-/// From this protocol level on, no put needs access to a lease that its key already has.
-const KEPT_LEASE_LEVEL: Level = 11;
 
 /// The branches chosen, and the steps to execute in order.
 #[derive(Default)]
@@ -152,7 +149,7 @@ impl Batch<'_> {
     ) -> Result<Option<Outcome>, StorageError> {
         let lacks_source =
             |it: &Resolved<'_>| it.source.is_none() && it.put().is_some_and(Put::needs_source);
-        let checks_kept_lease = reply == Reply::Path && self.metadata.level() < KEPT_LEASE_LEVEL;
+        let checks_kept_lease = reply == Reply::Path && self.metadata.level() < since::KEPT_LEASE;
         let lifetimes = steps.iter().take_while(|it| !lacks_source(it)).filter_map(|step| {
             let put = step.put()?;
             let is_kept = checks_kept_lease && put.expiry == NewExpiry::Kept;

@@ -33,7 +33,7 @@ use crate::storage::TreeId;
 use crate::storage::engine::{EntryRef, KeptBody, WriteTxn};
 use crate::storage::error::StorageError;
 use crate::storage::store::cursor::Bounds;
-use crate::types::{HISTORY_LEVEL, Level, Outcome, Retention, Revision};
+use crate::types::{Level, Outcome, Retention, Revision, since};
 
 /// Trimming starts when a limit is exceeded by one part in this many, so that it works in batches on adjacent pages.
 pub(super) const SLACK_DIVISOR: u64 = 256;
@@ -81,9 +81,9 @@ struct TrimCandidate {
 fn trim_budget(retention: &Retention, added: HistorySize, level: Level) -> u64 {
     let (changes, bytes) = (u128::from(retention.changes), u128::from(retention.bytes.max(1)));
     let share = u128::from(added.bytes) * changes / bytes;
-    // From `HISTORY_LEVEL` on, a log entry never trims its own changes, so an earlier one may have left history
+    // From `since::RECENT_HISTORY` on, a log entry never trims its own changes, so an earlier one may have left history
     // further above the limits than the slack. Later commands need the full allowance to catch up.
-    let extra_trims = if level >= HISTORY_LEVEL {
+    let extra_trims = if level >= since::RECENT_HISTORY {
         MAX_EXTRA_TRIMS
     } else {
         (2 * (retention.changes / SLACK_DIVISOR)).min(MAX_EXTRA_TRIMS)

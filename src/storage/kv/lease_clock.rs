@@ -1,6 +1,6 @@
 //! The lease clock: the log clock minus the time during which the cluster could not accept keep-alives.
 //!
-//! From [`LEASE_CLOCK_LEVEL`] on, lease deadlines are stored as times of this clock. After an outage, a single write
+//! From [`since::LEASE_CLOCK`] on, lease deadlines are stored as times of this clock. After an outage, a single write
 //! of the offset between the two clocks therefore postpones all leases, however many there are. The offset depends on
 //! the log alone:
 //!
@@ -21,16 +21,13 @@ use super::layout::{BadBytes, KvMetadata};
 use super::view::KvSnapshot;
 use super::{LEASES, SYSTEM, bad_value};
 use crate::storage::error::StorageError;
-use crate::types::{LEASE_CLOCK_LEVEL, LEASE_TICK_MS, Lease, Level, Outcome};
+use crate::types::{LEASE_TICK_MS, Lease, Outcome, since};
 
 /// The key in the system tree. If it is absent, the two clocks are equal.
 const LEASE_CLOCK: &[u8] = b"lease-clock";
 
 /// The most time that is counted between two commands. It leaves room for a late tick.
 const MAX_STEP_MS: u64 = 2 * LEASE_TICK_MS;
-
-/// The protocol level from which a rewind leaves no lease more than its TTL.
-const CAPPED_REWIND_LEVEL: Level = 10;
 
 /// The state of the lease clock relative to the log clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -87,7 +84,7 @@ impl LeaseClock {
 impl KvMetadata {
     /// Returns whether leases are timed by the lease clock.
     pub(super) fn has_lease_clock(&self) -> bool {
-        self.level() >= LEASE_CLOCK_LEVEL
+        self.level() >= since::LEASE_CLOCK
     }
 }
 
@@ -143,7 +140,7 @@ impl Batch<'_> {
         let rewind =
             |clock: LeaseClock| clock.delayed(clock.to_lease_ms(now_ms).saturating_sub(lease_ms));
         self.update_lease_clock(rewind)?;
-        if self.metadata.level() >= CAPPED_REWIND_LEVEL {
+        if self.metadata.level() >= since::CAPPED_REWIND {
             self.cap_leases_at_ttl()?;
         }
         Ok(Outcome::None)

@@ -14,7 +14,7 @@
 //! A lease and all its keys are removed by one log entry, in one revision; [`MAX_LEASE_KEYS`] bounds the work of that
 //! entry. Granting or renewing a lease takes no revision, nor does removing one without keys.
 //!
-//! From [`EXTENDED_LEASES_LEVEL`] on, a generated id is positive as an `i64` and has 16 hexadecimal digits without a
+//! From [`since::MORE_LEASES`] on, a generated id is positive as an `i64` and has 16 hexadecimal digits without a
 //! leading zero. The key of a lock contains the lease id, and with this form it is the same in the HTTP API and the
 //! etcd API.
 
@@ -34,17 +34,13 @@ use crate::storage::error::StorageError;
 use crate::storage::store::cursor::Bounds;
 use crate::types::{
     Key, KeyRange, Lease, LeaseId, LeaseLimit, Level, Lifetime, MAX_LEASE_KEYS, MAX_LEASES,
-    Outcome, Renewal,
+    Outcome, Renewal, since,
 };
 
-/// The protocol level that raises the limit to [`MAX_LEASES`] and changes the form of generated ids.
-const EXTENDED_LEASES_LEVEL: Level = 7;
-
-/// Maximum leases below [`EXTENDED_LEASES_LEVEL`].
+/// Maximum leases below [`since::MORE_LEASES`].
 pub(super) const LEGACY_MAX_LEASES: u64 = 65_536;
 
-/// The protocol level that raises the limit to [`MAX_LEASE_KEYS`], and the limit below it.
-const LARGE_LEASES_LEVEL: Level = 11;
+/// Maximum keys of a lease below [`since::LARGE_LEASES`].
 pub(super) const LEGACY_MAX_LEASE_KEYS: u64 = 4_096;
 
 /// Keys that the removal of a lease holds in memory at a time: 1 MiB with the longest keys.
@@ -314,16 +310,16 @@ impl Batch<'_> {
 }
 
 fn max_leases(level: Level) -> u64 {
-    if level >= EXTENDED_LEASES_LEVEL { MAX_LEASES } else { LEGACY_MAX_LEASES }
+    if level >= since::MORE_LEASES { MAX_LEASES } else { LEGACY_MAX_LEASES }
 }
 
 fn max_lease_keys(level: Level) -> u64 {
-    if level >= LARGE_LEASES_LEVEL { MAX_LEASE_KEYS } else { LEGACY_MAX_LEASE_KEYS }
+    if level >= since::LARGE_LEASES { MAX_LEASE_KEYS } else { LEGACY_MAX_LEASE_KEYS }
 }
 
 /// Gives `number` the form of a generated id.
 fn normalize_id(level: Level, number: u64) -> u64 {
-    if level >= EXTENDED_LEASES_LEVEL { number & i64::MAX as u64 | 1 << 60 } else { number }
+    if level >= since::MORE_LEASES { number & i64::MAX as u64 | 1 << 60 } else { number }
 }
 
 /// Returns the id that a grant at log index `index` generates, unless it is in use.

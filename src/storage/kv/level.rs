@@ -15,10 +15,7 @@ use super::layout::KvMetadata;
 use super::view::KvSnapshot;
 use crate::storage::engine::WriteTxn;
 use crate::storage::store::root::FIRST_FORMAT;
-use crate::types::{FIRST_LEVEL, Level, Outcome};
-
-/// From this protocol level on, an unwritten store is at revision 1.
-const STARTS_AT_REVISION_1_LEVEL: Level = 7;
+use crate::types::{FIRST_LEVEL, Level, Outcome, since};
 
 impl KvSnapshot {
     /// Returns the cluster's protocol level.
@@ -44,7 +41,7 @@ impl Batch<'_> {
     /// Raises the protocol level to `level`, if it is lower.
     pub(super) fn raise_level(&mut self, level: Level) -> Outcome {
         self.metadata.raised = self.metadata.raised.max(level.saturating_sub(FIRST_LEVEL));
-        if self.metadata.level() >= STARTS_AT_REVISION_1_LEVEL {
+        if self.metadata.level() >= since::STARTS_AT_REVISION_1 {
             self.metadata.revision = self.metadata.revision.max(1);
         }
         Outcome::None

@@ -12,10 +12,7 @@ use super::batch::Batch;
 use super::change::ChangeKind;
 use crate::storage::error::StorageError;
 use crate::types::plan::{Reply, Step};
-use crate::types::{Level, Plan, Record};
-
-/// The protocol level from which the rule applies.
-pub(super) const OVERDUE_LEVEL: Level = 11;
+use crate::types::{Plan, Record, since};
 
 /// The earliest deadlines that are searched for the keys of ranges. This bounds the work of a command after an outage,
 /// when millions of keys may be overdue.
@@ -28,7 +25,7 @@ impl Batch<'_> {
             return Ok(());
         }
         let (mut keys, mut ranges) = (Vec::new(), Vec::new());
-        if self.metadata.level() >= OVERDUE_LEVEL {
+        if self.metadata.level() >= since::OVERDUE_KEYS {
             plan.visit_footprint(|used| match used.keys.as_wide_range() {
                 Some(range) => ranges.push(range),
                 None if used.is_blind => {}
@@ -58,7 +55,7 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Returns the record that an add continues. Only below [`OVERDUE_LEVEL`] can `source` be overdue. The add then
+    /// Returns the record that an add continues. Only below [`since::OVERDUE_KEYS`] can `source` be overdue. The add then
     /// starts again although its guards have seen the record, and old logs must keep that result.
     pub(super) fn counter<'r>(&self, source: &'r Option<Record>) -> Option<&'r Record> {
         source.as_ref().filter(|record| !self.is_overdue(record))

@@ -3,7 +3,7 @@
 //! The policy is part of the state. Log entries set it (`Operation::Retain`, `Operation::BoundHistory`), so every node
 //! trims the same changes at the same entry. The defaults apply until then.
 //!
-//! From [`HISTORY_LEVEL`] on:
+//! From [`since::RECENT_HISTORY`] on:
 //! * A size limit that has its default value is *soft*. Changes of the last [`RECENT_MS`] are kept beyond it, up to
 //!   [`MAX_RECENT_BYTES`] or what the leader's disk allows. A client write records its time but does not trim to a soft
 //!   limit; only the leader's `Operation::Retain` does.
@@ -35,7 +35,7 @@ use crate::codec;
 use crate::storage::engine::Snapshot;
 use crate::storage::error::StorageError;
 use crate::storage::store::cursor::Bounds;
-use crate::types::{HISTORY_LEVEL, HistoryBounds, KeyRange, Level, Outcome, Retention, Revision};
+use crate::types::{HistoryBounds, KeyRange, Level, Outcome, Retention, Revision, since};
 
 /// The time for which changes are kept beyond the soft limits. Kubernetes compacts every five minutes to the revision
 /// of five minutes before, and relies on everything after that.
@@ -113,10 +113,10 @@ impl Policy {
         !self.allows(HistorySize { changes: size.count, bytes: size.change_bytes }, 0, level, true)
     }
 
-    /// Returns whether history can record a write. From [`HISTORY_LEVEL`] on, only a lack of disk space prevents that.
+    /// Returns whether history can record a write. From [`since::RECENT_HISTORY`] on, only a lack of disk space prevents that.
     pub fn can_record(&self, size: &WriteSize, level: Level) -> bool {
         let fits_disk = self.bounds.space_bytes.is_none_or(|space| size.disk_bytes <= space);
-        level >= HISTORY_LEVEL && fits_disk || !self.is_exceeded_by(size, level)
+        level >= since::RECENT_HISTORY && fits_disk || !self.is_exceeded_by(size, level)
     }
 
     /// Returns the first revision that may be kept beyond the soft limits.
@@ -126,7 +126,7 @@ impl Policy {
 
     /// Returns whether the limits on changes and on bytes are soft.
     fn soft_limits(&self, level: Level) -> (bool, bool) {
-        let (default, is_supported) = (Retention::default(), level >= HISTORY_LEVEL);
+        let (default, is_supported) = (Retention::default(), level >= since::RECENT_HISTORY);
         (
             is_supported && !self.bounds.fixed_changes && self.retention.changes == default.changes,
             is_supported && !self.bounds.fixed_bytes && self.retention.bytes == default.bytes,
@@ -238,7 +238,7 @@ impl Batch<'_> {
 
     /// Returns the first revision that must not be trimmed, whatever the limits.
     pub(super) fn protected_from(&self) -> Revision {
-        if self.metadata.level() < HISTORY_LEVEL {
+        if self.metadata.level() < since::RECENT_HISTORY {
             return Revision::MAX;
         }
         self.policy.responses.start(self.metadata.clock_ms).min(self.revision_before_entry + 1)
@@ -265,7 +265,7 @@ impl Batch<'_> {
     /// Records the time of a change of `revision`.
     pub(super) fn record_change_time(&mut self, revision: Revision) -> Result<(), StorageError> {
         let now_ms = self.metadata.clock_ms;
-        if self.metadata.level() >= HISTORY_LEVEL {
+        if self.metadata.level() >= since::RECENT_HISTORY {
             // Changes from before the `recent` window's first entry have no known time, and count as recent.
             let from = if self.policy.recent.is_empty() { 0 } else { revision };
             self.policy.recent.record(&mut self.txn, from, now_ms)?;

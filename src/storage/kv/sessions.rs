@@ -5,7 +5,7 @@
 //! applied. The table is part of the replicated state, so it survives leader changes.
 //!
 //! A session also has a checksum of its write, which distinguishes a retry from a different write with the same number.
-//! Below [`DIGEST_LEVEL`] there is no checksum, and any write with that number counts as a retry.
+//! Below [`since::SESSION_CHECKSUMS`] there is no checksum, and any write with that number counts as a retry.
 //!
 //! Beyond [`MAX_SESSIONS`] clients, the one that wrote least recently is evicted, and a retry of its last write would
 //! be applied again. Age is measured in log indexes, so every node evicts the same session.
@@ -24,7 +24,7 @@ use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::TreeId;
 use crate::storage::engine::WriteTxn;
 use crate::storage::error::StorageError;
-use crate::types::{KeyRange, Level, Operation, Outcome, RequestId};
+use crate::types::{KeyRange, Level, Operation, Outcome, RequestId, since};
 
 pub(crate) const SESSIONS: TreeId = TreeId::new(2);
 pub(crate) const AGES: TreeId = TreeId::new(3);
@@ -39,12 +39,10 @@ pub(super) const MAX_OPAQUE_KEYS: u64 = 110_000;
 /// The number that is added to the age of an opaque key. It is above every log index.
 const OPAQUE_AGES: u64 = 1 << 63;
 
-/// The protocol level from which sessions store a checksum of their write.
-const DIGEST_LEVEL: Level = 7;
-
 /// Returns the checksum that a session stores for `operation`, if `level` has checksums.
 pub(super) fn digest(level: Level, operation: &Operation) -> Result<Option<u32>, StorageError> {
-    let checksum = (level >= DIGEST_LEVEL).then(|| codec::checksum(operation)).transpose();
+    let checksum =
+        (level >= since::SESSION_CHECKSUMS).then(|| codec::checksum(operation)).transpose();
     checksum.map_err(|_| bad_value(BadBytes("a write cannot be encoded for its checksum")))
 }
 

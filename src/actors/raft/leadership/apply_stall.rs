@@ -25,10 +25,7 @@ use crate::actors::raft::monitor::is_running;
 use crate::actors::raft::replication::peers::ask;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::knobs;
-use crate::types::{Level, NodeId};
-
-/// The protocol version that introduced [`Request::AskApplied`].
-const ASK_APPLIED_VERSION: Level = 11;
+use crate::types::{NodeId, since};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -178,7 +175,7 @@ impl Wait<'_> {
         let request = Request::AskApplied { is_stalled: peers.stalls.own().is_some() };
         let can_answer = |member: &Member| {
             member.node_id != context.own_id()
-                && peers.version(member.node_id).unwrap_or(context.level()) >= ASK_APPLIED_VERSION
+                && peers.version(member.node_id).unwrap_or(context.level()) >= since::APPLIED_QUERY
         };
         let queries =
             context.members().members.into_iter().filter(can_answer).map(async |member| {

@@ -19,10 +19,9 @@ use openraft::async_runtime::WatchReceiver;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::monitor::is_running;
-use crate::actors::raft::read::quorum::TERM_QUERY_LEVEL;
 use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::Request;
-use crate::types::NodeId;
+use crate::types::{NodeId, since};
 
 /// Triggers heartbeats while this node is the leader, until this Raft instance stops.
 pub(crate) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
@@ -41,7 +40,7 @@ pub(crate) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
 
 /// Returns whether a quorum responds to a probe. Members of release 0.1 cannot be probed, and are assumed to respond.
 async fn quorum_responds(context: &Context, raft: &RaftHandle) -> bool {
-    if context.level() < TERM_QUERY_LEVEL {
+    if context.level() < since::TERM_QUERY {
         return true;
     }
     let membership = raft.metrics().borrow_watched().membership_config.clone();

@@ -20,12 +20,12 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
 use crate::actors::raft::batching::propose::RaftHandle;
-use crate::actors::raft::check_in::CHECK_IN_LEVEL;
 use crate::actors::raft::context::{Context, peer_progress};
 use crate::actors::raft::leadership::{best_successor, step_aside};
 use crate::actors::raft::monitor::is_running;
 use crate::actors::raft::types::has_one_voter;
 use crate::storage::log::Lsn;
+use crate::types::since;
 
 /// The number of checks per stall timeout.
 const CHECKS_PER_TIMEOUT: u32 = 12;
@@ -92,7 +92,7 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
 
 async fn hand_over_if_another_has_space(context: &Context, raft: &RaftHandle) {
     // A new leader first waits for the followers to report their disks.
-    let knows_disks = context.level() >= CHECK_IN_LEVEL
+    let knows_disks = context.level() >= since::CHECK_IN
         && context.led_for() >= context.timing.election_timeout_min;
     if !knows_disks || !context.leads(raft) {
         return;

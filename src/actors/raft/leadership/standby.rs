@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
-use super::takeover::{TAKEOVER_LEVEL, query_voter_leases};
+use super::takeover::query_voter_leases;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::monitor::is_running;
@@ -20,7 +20,7 @@ use crate::actors::raft::replication::network::APPEND_TIMEOUT;
 use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::Request;
 use crate::actors::raft::types::{Metrics, PeerNode};
-use crate::types::NodeId;
+use crate::types::{NodeId, since};
 
 /// The interval between checks for a new member or a restarted peer, and the initial keep-alive interval after either.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -46,7 +46,7 @@ pub(super) async fn keep_connections_open(context: &Arc<Context>, raft: &Arc<Raf
         if !is_running(context, raft) {
             return;
         }
-        if context.level() < TAKEOVER_LEVEL {
+        if context.level() < since::TAKEOVER {
             continue;
         }
         // A restarted peer opens its standby connections to this node, so a new incoming connection signals a restart.

@@ -29,16 +29,12 @@ use super::failure_tracker::IgnoreGuard;
 use super::standby::keep_connections_open;
 use crate::actors::messages::RequestError;
 use crate::actors::raft::batching::propose::RaftHandle;
-use crate::actors::raft::check_in::CHECK_IN_LEVEL;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::types::{Metrics, TypeConfig, Vote};
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::{Level, LogId, NodeId};
-
-/// The protocol level that introduced the takeover requests.
-pub(super) const TAKEOVER_LEVEL: Level = 7;
+use crate::types::{LogId, NodeId, since};
 
 /// The time that a node waits to detect the failure itself before it responds to a query or a vote request, on a
 /// network without delay. See [`detection_timeout`].
@@ -65,7 +61,7 @@ async fn replace_failed_leaders(context: &Arc<Context>, raft: &Arc<RaftHandle>) 
     while let Some((FollowedLeader { leader, metrics_before }, signal, early_choice)) =
         detector::next_failure(context, raft, query).await
     {
-        if context.level() >= TAKEOVER_LEVEL {
+        if context.level() >= since::TAKEOVER {
             log::info!("leader {} has failed: {signal}", leader_name(&metrics_before, leader));
             context.departures.note_failed(leader, signal);
             let successor = match early_choice {
@@ -83,7 +79,7 @@ fn start_choosing_successor(
     followed: &FollowedLeader,
 ) -> oneshot::Receiver<Option<NodeId>> {
     let (sender, choice) = oneshot::channel();
-    if context.level() >= TAKEOVER_LEVEL {
+    if context.level() >= since::TAKEOVER {
         let (shared, leader) = (context.clone(), followed.leader);
         let metrics = followed.metrics_before.clone();
         context.peers.dialer().spawner.spawn(async move {
@@ -116,7 +112,7 @@ fn leader_name(metrics: &Metrics, leader: NodeId) -> &str {
 /// Queries each voter for whether it serves lease reads as leader, which also opens a connection to it. Should be
 /// called as soon as another node becomes the leader.
 pub async fn query_voter_leases(context: Arc<Context>, metrics: Metrics) {
-    if context.level() < TAKEOVER_LEVEL
+    if context.level() < since::TAKEOVER
         || metrics.current_leader.is_none_or(|leader| leader == metrics.id)
     {
         return;
@@ -208,7 +204,8 @@ async fn choose_successor(
 
 /// Returns whether this node's disk is full or its store is stalled, and the protocol level lets it tell the other voters.
 fn prefers_another(context: &Context) -> bool {
-    (context.is_full() || context.peers.stalls.own().is_some()) && context.level() >= CHECK_IN_LEVEL
+    (context.is_full() || context.peers.stalls.own().is_some())
+        && context.level() >= since::CHECK_IN
 }
 
 fn last_log_id(context: &Context) -> Option<LogId> {

@@ -11,7 +11,7 @@ use super::admin::Admin;
 use crate::actors::messages::{RequestError, Write};
 use crate::actors::raft::context::Context;
 use crate::actors::raft::write::write;
-use crate::types::{ETCD_LEVEL, MemberAttributes, NodeId, Operation};
+use crate::types::{MemberAttributes, NodeId, Operation, since};
 
 /// The timeout for catching up, and again for the write. A failure is retried at the next tick.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,7 +32,7 @@ impl Admin {
     pub async fn publish_etcd_url(&self, url: Option<&String>) {
         let (context, node_id) = (self.context(), self.context().own_id());
         let is_published = || context.etcd.borrow().urls.get(&node_id) == url;
-        if is_published() || context.level() < ETCD_LEVEL {
+        if is_published() || context.level() < since::ETCD_API {
             return;
         }
         let membership = context.members();

@@ -18,10 +18,7 @@ use crate::actors::raft::context::Context;
 use crate::actors::raft::replication::peers::ask;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::storage::kv::KvSnapshot;
-use crate::types::{ClusterId, FIRST_LEVEL, Level, Revision};
-
-/// The protocol version that introduced [`Request::Lineage`].
-const LINEAGE_VERSION: Level = 11;
+use crate::types::{ClusterId, FIRST_LEVEL, Revision, since};
 
 /// The timeout of the handshake, and that of the request.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -154,7 +151,7 @@ impl Context {
         let mut node = FoundNode { address: address.into(), info: dialed.info, lineage: None };
         let cluster_id = node.info.cluster_id;
         let is_foreign = cluster_id.is_some() && cluster_id != self.identity.borrow().cluster_id;
-        if is_foreign && dialed.version >= LINEAGE_VERSION {
+        if is_foreign && dialed.version >= since::LINEAGE {
             let link = Link::open(dialer, address, Purpose::Introduction);
             if let Ok(Response::Lineage(document)) = ask(&link, &Request::Lineage, TIMEOUT).await {
                 let lineage = serde_json::from_str::<Lineage>(&document).ok();

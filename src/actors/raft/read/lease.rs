@@ -5,7 +5,7 @@
 //! period is the lease. It is shortened by the configured clock drift, because voters and leader measure it on different
 //! clocks. A leader that is transferring leadership has no lease.
 //!
-//! Voters of earlier releases promise nothing, so below [`PROMISE_LEVEL`] a lease read takes a confirmation round.
+//! Voters of earlier releases promise nothing, so below `since::VOTE_PROMISES` a lease read takes a confirmation round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,10 +16,7 @@ use tokio::time::Instant;
 use super::read_log_id_if_acknowledged;
 use crate::actors::raft::context::{Context, MAX_VOTE_PROMISE};
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::{Level, NodeId};
-
-/// The protocol level from which the response to a heartbeat contains a promise.
-pub(crate) const PROMISE_LEVEL: Level = 9;
+use crate::types::NodeId;
 
 /// A voter's promise to the leader of `term`.
 #[derive(Clone, Copy)]

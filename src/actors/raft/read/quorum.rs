@@ -33,13 +33,7 @@ use crate::codec;
 pub use crate::compat::names::actors_raft_read_quorum::*;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::log::LogState;
-use crate::types::{Level, LogId, NodeId};
-
-/// The protocol level that introduced the term query.
-pub(crate) const TERM_QUERY_LEVEL: Level = 7;
-
-/// The protocol level from which a follower sends its term with a request for the read index.
-const TERM_REPORT_LEVEL: Level = 8;
+use crate::types::{LogId, NodeId, since};
 
 /// The delay before the remaining voters are queried too. It is the latency that an unresponsive voter adds to one
 /// round.
@@ -72,7 +66,7 @@ impl Quorum {
         raft: &Raft,
         report: Option<TermReport>,
     ) -> Option<u64> {
-        if context.level() < TERM_QUERY_LEVEL || planted(PlantedBug::ReadWithoutQuorum) {
+        if context.level() < since::TERM_QUERY || planted(PlantedBug::ReadWithoutQuorum) {
             return None;
         }
         let lease = context.timing.leader_lease();
@@ -171,7 +165,7 @@ pub fn handle_term_query(context: &Context) -> Result<Response, RequestError> {
 
 /// Returns the term to send with a request for the read index, if the cluster's protocol level allows it.
 pub(crate) fn term_to_report(context: &Context) -> Option<u64> {
-    stored_term(context).filter(|_| context.level() >= TERM_REPORT_LEVEL)
+    stored_term(context).filter(|_| context.level() >= since::TERM_REPORT)
 }
 
 fn stored_term(context: &Context) -> Option<u64> {

@@ -28,11 +28,8 @@ use crate::actors::raft::write::propose;
 #[doc(hidden)]
 pub use crate::compat::names::actors_raft_timing_clock_sync::*;
 use crate::storage::kv::KvSnapshot;
-use crate::storage::kv::clock_steps::{CLOCK_STEPS_LEVEL, MIN_STEP_MS};
-use crate::types::{Level, NodeId, Operation};
-
-/// The protocol level that introduced the clock query and the recorded offset.
-const CLOCKS_LEVEL: Level = 7;
+use crate::storage::kv::clock_steps::MIN_STEP_MS;
+use crate::types::{NodeId, Operation, since};
 
 /// The interval between checks of the applied state and the local wall clock.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -93,7 +90,7 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
         if is_synchronized && !was_stepped && was_queried_recently {
             continue;
         }
-        let can_query = state.level() >= CLOCKS_LEVEL;
+        let can_query = state.level() >= since::CLOCK_OFFSET;
         let metrics = raft.metrics().borrow_watched().clone();
         match (leader == context.own_id(), is_synchronized) {
             (true, false) => initialize(&context, &raft, &metrics, &state, can_query).await,
@@ -118,7 +115,7 @@ pub(crate) async fn record_steps(context: Arc<Context>, raft: Arc<RaftHandle>) {
     while is_running(&context, &raft) {
         if let Some(step_ms) = clock.detect_step(&context)
             && step_ms.unsigned_abs() > MIN_STEP_MS
-            && context.reader.snapshot().level() >= CLOCK_STEPS_LEVEL
+            && context.reader.snapshot().level() >= since::CLOCK_STEPS
         {
             propose_once(
                 &context,
@@ -228,7 +225,7 @@ async fn record_offset(
         && recorded_ms < -(state.clock_ms() as i64) / 2
         && ahead_ms > recorded_ms / 2;
     let operation = if step_ms.unsigned_abs() > MIN_STEP_MS
-        && state.level() >= CLOCK_STEPS_LEVEL
+        && state.level() >= since::CLOCK_STEPS
         && !was_paused
     {
         Operation::ClockStep { ahead_ms, step_ms, is_measured: is_offset_confirmed || step_ms > 0 }

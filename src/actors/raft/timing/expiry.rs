@@ -33,10 +33,7 @@ use crate::actors::raft::write::{Attempt, propose};
 pub use crate::compat::names::actors_raft_timing_expiry::*;
 use crate::storage::error::StorageError;
 use crate::storage::kv::KvSnapshot;
-use crate::types::{LEASE_CLOCK_LEVEL, LEASE_TICK_MS, Level, Operation, Outcome};
-
-/// The protocol level that introduced `ExpireWithGrace` and `RewindLeaseClock`.
-const OUTAGE_LEVEL: Level = 9;
+use crate::types::{LEASE_TICK_MS, Operation, Outcome, since};
 
 /// The deadline polling interval. On an idle cluster a record expires at most this late, plus the time of a write.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -159,7 +156,7 @@ impl Term<'_> {
         while let Some(age) = self.ack_age().filter(|age| !outages.observe(*age)) {
             let state = context.reader.snapshot().observed_at(context.log_ms());
             // Without leases there are no ticks, so the lease clock says nothing about the present.
-            let is_ticking = state.level() >= OUTAGE_LEVEL && state.lease_count() > 0;
+            let is_ticking = state.level() >= since::OUTAGE_GRACE && state.lease_count() > 0;
             acknowledged_ms = match state.lease_clock_ms() {
                 Ok(now_ms) if is_ticking => {
                     acknowledged_ms.max(Some(now_ms.saturating_sub(age.as_millis() as u64)))
@@ -199,12 +196,14 @@ impl Term<'_> {
     fn due_expiry(&self, is_new_leader: bool) -> Option<Operation> {
         let context = self.context;
         let ack_age = self.ack_age().filter(|_| context.leads(self.raft))?;
-        let has_waited = context.level() >= OUTAGE_LEVEL && *self.short_terms.borrow() >= 2 * GRACE;
+        let has_waited =
+            context.level() >= since::OUTAGE_GRACE && *self.short_terms.borrow() >= 2 * GRACE;
         if is_new_leader && !has_waited && !has_overdue_lease(context) {
             return None;
         }
         let grace = if is_new_leader { GRACE.max(ack_age) } else { ack_age };
-        let grace_ms = if context.level() >= OUTAGE_LEVEL { grace.as_millis() as u64 } else { 0 };
+        let grace_ms =
+            if context.level() >= since::OUTAGE_GRACE { grace.as_millis() as u64 } else { 0 };
         let expire =
             if grace_ms == 0 { Operation::Expire } else { Operation::ExpireWithGrace { grace_ms } };
         has_passed(context, |state| state.next_deadline_with_grace_ms(grace_ms)).then_some(expire)
@@ -237,7 +236,7 @@ async fn submit(
 fn needs_tick(context: &Context, is_new_leader: bool) -> bool {
     let state = context.reader.snapshot();
     let is_idle = || context.log_ms().saturating_sub(state.clock_ms()) >= LEASE_TICK_MS;
-    state.level() >= LEASE_CLOCK_LEVEL && state.lease_count() > 0 && (is_new_leader || is_idle())
+    state.level() >= since::LEASE_CLOCK && state.lease_count() > 0 && (is_new_leader || is_idle())
 }
 
 /// Returns whether a deadline has passed or will pass within `ahead_ms`.
@@ -249,7 +248,7 @@ fn is_due(context: &Context, ahead_ms: u64) -> bool {
 /// leader.
 fn has_overdue_lease(context: &Context) -> bool {
     let overdue_ms = |deadline_ms: u64| deadline_ms.saturating_add(GRACE.as_millis() as u64);
-    context.level() >= LEASE_CLOCK_LEVEL
+    context.level() >= since::LEASE_CLOCK
         && has_passed(context, |state| Ok(state.next_lease_deadline_ms()?.map(overdue_ms)))
 }
 

@@ -24,7 +24,7 @@ use crate::actors::raft::write::{Attempt, propose};
 pub use crate::compat::names::actors_raft_timing_retention::*;
 use crate::storage::error::StorageError;
 use crate::storage::kv::KvSnapshot;
-use crate::types::{HISTORY_LEVEL, Operation, Retention, Revision};
+use crate::types::{Operation, Retention, Revision, since};
 
 /// The interval between checks, and so the longest delay before history is trimmed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -113,7 +113,7 @@ fn changed_bounds(
     context: &Context,
     state: &KvSnapshot,
 ) -> Result<Option<Operation>, StorageError> {
-    if state.level() < HISTORY_LEVEL {
+    if state.level() < since::RECENT_HISTORY {
         return Ok(None);
     }
     let effective = state.history_bounds()?;

@@ -12,10 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::members::Members;
 use crate::codec;
-use crate::types::Level;
-
-/// The protocol level from which a node logs and stores IDs.
-pub const STORE_ID_LEVEL: Level = 8;
+#[doc(hidden)]
+pub use crate::compat::names::eventual_identity::*;
 
 /// The maximum size of a set. Beyond it, the youngest IDs are dropped.
 const MAX_IDS: usize = 1_024;

@@ -8,13 +8,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::gc::{GcHorizon, SyncState};
-use super::identity::{STORE_ID_LEVEL, StoreId, StoreIds};
+use super::identity::{StoreId, StoreIds};
 use super::members::Members;
 use super::stamp::{Dot, HybridTimestamp, Origin, Stamp};
 use super::vector::Vector;
 #[doc(hidden)]
 pub use crate::compat::names::eventual_step::*;
-use crate::types::{FIRST_LEVEL, Key, Level, Revision, shared};
+use crate::types::{FIRST_LEVEL, Key, Level, Revision, shared, since};
 
 /// The maximum number of versions that one step may reissue: the ordinal of a dot has 12 bits.
 pub const MAX_REISSUED: usize = 4_096;
@@ -108,7 +108,7 @@ impl Step {
     /// Returns the protocol level that introduced this step.
     pub(crate) fn level(&self) -> Level {
         match self {
-            Step::MergeStoreIds(_) | Step::Leave { .. } => STORE_ID_LEVEL,
+            Step::MergeStoreIds(_) | Step::Leave { .. } => since::STORE_IDS,
             _ => FIRST_LEVEL,
         }
     }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use smol_str::SmolStr;
 
-use super::{ETCD_LEVEL, LeaseId, Level, Operation};
+use super::{LeaseId, Level, Operation, since};
 use crate::api::access::Role;
 use crate::codec;
 
@@ -29,9 +29,7 @@ pub use self::accounts::{AccountChange, ROOT};
 pub use self::names::{ACCOUNT_NAME_RULE, MAX_ACCOUNT_NAME_BYTES, is_account_name};
 pub use self::permissions::{RangePermission, RolePermissions};
 #[doc(hidden)]
-pub use self::tokens::{
-    MAX_EXTENDED_TOKENS, MAX_PERMANENT_TOKENS, SIGNED_TOKEN_LEVEL, TokenExtension, TokenKind,
-};
+pub use self::tokens::{MAX_EXTENDED_TOKENS, MAX_PERMANENT_TOKENS, TokenExtension, TokenKind};
 
 /// The built-in admin role, which always exists and cannot be changed.
 pub const ADMIN: &str = "admin";
@@ -42,10 +40,6 @@ pub const ANONYMOUS: &str = "anonymous";
 pub const MAX_USERS: usize = 16_384;
 pub const MAX_ROLES: usize = 16_384;
 
-/// The protocol level from which a cluster can have a user and a role for each of its machines, with their names, and
-/// from which tokens can be extended.
-const LARGE_ACCESS_LEVEL: Level = 11;
-
 /// The limits that depend on the protocol level.
 struct AccountLimits {
     users: usize,
@@ -55,7 +49,7 @@ struct AccountLimits {
 
 impl AccountLimits {
     fn at(level: Level) -> AccountLimits {
-        if level >= LARGE_ACCESS_LEVEL {
+        if level >= since::LARGE_ACCESS {
             AccountLimits { users: MAX_USERS, roles: MAX_ROLES, prefixes: MAX_PREFIXES }
         } else {
             AccountLimits { users: 4_096, roles: 1_024, prefixes: 256 }
@@ -258,7 +252,7 @@ impl Access {
 
     /// Applies a change by the rules of protocol level 7. A refused change has no effect.
     pub fn change(&mut self, change: &AccessChange, now_ms: u64) -> Result<(), AccessRefusal> {
-        self.change_at(change, now_ms, ETCD_LEVEL)
+        self.change_at(change, now_ms, since::ETCD_API)
     }
 
     /// Applies a change by the rules of a protocol level. A refused change has no effect.

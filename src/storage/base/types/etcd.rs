@@ -4,10 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Level, NodeId};
-
-/// The protocol level that introduced this state.
-pub const ETCD_LEVEL: Level = 7;
+use super::NodeId;
 
 /// The maximum lease TTL in etcd, in seconds.
 pub const ETCD_MAX_TTL_S: i64 = 9_000_000_000;
@@ -46,10 +43,6 @@ impl EtcdState {
         self.alarms.iter().any(|alarm| alarm.kind == AlarmKind::NoSpace)
     }
 }
-
-/// The protocol level that introduced [`MemberAttributes`].
-#[doc(hidden)]
-pub const MEMBER_ATTRIBUTES_LEVEL: Level = 10;
 
 /// The differences between a member's entry in etcd's member list and that in the Raft membership.
 #[doc(hidden)]

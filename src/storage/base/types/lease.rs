@@ -7,12 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{LeaseId, Level, Outcome};
-
-/// From this protocol level on, leases are timed by the lease clock, can be renewed in batches, and can be used by every user who
-/// may write their keys.
-#[doc(hidden)]
-pub const LEASE_CLOCK_LEVEL: Level = 8;
+use super::{LeaseId, Outcome};
 
 /// The interval at which an idle leader advances the lease clock. A leader change extends a lease by at most about this
 /// much.

@@ -5,14 +5,7 @@
 //! can be upgraded one at a time. The *cluster's* level is part of the replicated state. It rises when all members support a
 //! higher one (`actors::raft::members::level`) and never falls. Until then, nothing newer is sent, logged or stored.
 //!
-//! | level | release |
-//! |---|---|
-//! | 6 | 0.1 |
-//! | 7 | 0.2 |
-//! | 8 | 0.3 |
-//! | 9 | 0.4 |
-//! | 10 | 0.5 |
-//! | 11 | 0.6 |
+//! `since.rs` lists the features of each level. Release 0.1 had level 6.
 
 /// A protocol level. Equal to the protocol version that nodes exchange in their handshake.
 pub type Level = u16;

@@ -1,6 +1,6 @@
 //! What the layers above the state machine need to know about each [`Operation`], in one table.
 
-use super::{FIRST_LEVEL, Level, Lifetime, Modification, Operation, TxnPart};
+use super::{FIRST_LEVEL, Level, Lifetime, Modification, Operation, TxnPart, since};
 
 /// The kind of an operation.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -76,45 +76,52 @@ impl Operation {
     fn properties(&self) -> Properties {
         use Class::{IndependentKey, Internal, Keys, LeaseGrant, OtherRequest};
         let (action, level, class) = match self {
-            Operation::Put { lifetime: Lifetime::Lease(_), .. } => ("put", 6, Keys),
-            Operation::Put { .. } => ("put", 6, IndependentKey),
-            Operation::PutKeepingExpiry { .. } => ("put", 10, IndependentKey),
-            Operation::Delete { .. } => ("delete", 6, IndependentKey),
-            Operation::DeleteRange { .. } => ("delete", 6, Keys),
-            Operation::DeleteRangeUpTo { .. } => ("delete", 10, Keys),
+            Operation::Put { lifetime: Lifetime::Lease(_), .. } => ("put", FIRST_LEVEL, Keys),
+            Operation::Put { .. } => ("put", FIRST_LEVEL, IndependentKey),
+            Operation::PutKeepingExpiry { .. } => ("put", since::KEEP_EXPIRY, IndependentKey),
+            Operation::Delete { .. } => ("delete", FIRST_LEVEL, IndependentKey),
+            Operation::DeleteRange { .. } => ("delete", FIRST_LEVEL, Keys),
+            Operation::DeleteRangeUpTo { .. } => ("delete", since::BATCHED_DELETES, Keys),
             Operation::Modify { modification, .. } => match **modification {
-                Modification::Add(_) => ("add", 10, Keys),
-                Modification::Touch { .. } => ("touch", 10, Keys),
-                Modification::Copy { is_rename: false, .. } => ("copy", 10, Keys),
-                Modification::Copy { is_rename: true, .. } => ("rename", 10, Keys),
+                Modification::Add(_) => ("add", since::MODIFY, Keys),
+                Modification::Touch { .. } => ("touch", since::MODIFY, Keys),
+                Modification::Copy { is_rename: false, .. } => ("copy", since::MODIFY, Keys),
+                Modification::Copy { is_rename: true, .. } => ("rename", since::MODIFY, Keys),
             },
-            Operation::Txn(_) => ("txn", 6, Keys),
-            Operation::TxnKeepingExpiry { .. } | Operation::ExtendedTxn(_) => ("txn", 10, Keys),
+            Operation::Txn(_) => ("txn", FIRST_LEVEL, Keys),
+            Operation::TxnKeepingExpiry { .. } => ("txn", since::KEEP_EXPIRY, Keys),
+            Operation::ExtendedTxn(_) => ("txn", since::MODIFY, Keys),
             Operation::Nested(part) => match **part {
-                TxnPart::Put { .. } => ("put", 7, Keys),
-                TxnPart::Delete { .. } => ("delete", 7, Keys),
-                TxnPart::Read { .. } | TxnPart::Txn(_) => ("txn", 7, Keys),
+                TxnPart::Put { .. } => ("put", since::ETCD_API, Keys),
+                TxnPart::Delete { .. } => ("delete", since::ETCD_API, Keys),
+                TxnPart::Read { .. } | TxnPart::Txn(_) => ("txn", since::ETCD_API, Keys),
             },
-            Operation::LeaseGrant { .. } => ("grant_lease", 6, LeaseGrant),
-            Operation::LeaseGrantAs { .. } => ("grant_lease", 7, LeaseGrant),
-            Operation::LeaseKeepAlive { .. } => ("renew_lease", 6, OtherRequest),
-            Operation::LeaseKeepAliveBatch { .. } => ("renew_lease", 8, OtherRequest),
-            Operation::LeaseRevoke { .. } => ("revoke_lease", 6, OtherRequest),
+            Operation::LeaseGrant { .. } => ("grant_lease", FIRST_LEVEL, LeaseGrant),
+            Operation::LeaseGrantAs { .. } => ("grant_lease", since::ETCD_API, LeaseGrant),
+            Operation::LeaseKeepAlive { .. } => ("renew_lease", FIRST_LEVEL, OtherRequest),
+            Operation::LeaseKeepAliveBatch { .. } => {
+                ("renew_lease", since::LEASE_CLOCK, OtherRequest)
+            }
+            Operation::LeaseRevoke { .. } => ("revoke_lease", FIRST_LEVEL, OtherRequest),
             Operation::Access(change) => ("change_access", change.level(), OtherRequest),
-            Operation::Compact { .. } => ("compact", 7, OtherRequest),
-            Operation::SetAlarm { .. } => ("set_alarm", 7, OtherRequest),
+            Operation::Compact { .. } => ("compact", since::ETCD_API, OtherRequest),
+            Operation::SetAlarm { .. } => ("set_alarm", since::ETCD_API, OtherRequest),
             Operation::Judged(it) => (it.operation.action(), it.operation.level(), OtherRequest),
-            Operation::Expire => ("expire", 6, Internal),
-            Operation::ExpireWithGrace { .. } => ("expire", 9, Internal),
-            Operation::Tick => ("tick", 8, Internal),
-            Operation::RewindLeaseClock { .. } => ("rewind_lease_clock", 9, Internal),
-            Operation::Retain(_) => ("retain", 6, Internal),
-            Operation::BoundHistory(_) => ("retain", 8, Internal),
-            Operation::ClockAhead { .. } => ("set_clock_offset", 7, Internal),
-            Operation::ClockStep { .. } => ("set_clock_offset", 10, Internal),
-            Operation::EtcdUrl { .. } => ("update_member", 7, Internal),
-            Operation::SetMemberAttribute { .. } => ("update_member", 10, Internal),
-            Operation::RetireName { .. } => ("retire_name", 10, Internal),
+            Operation::Expire => ("expire", FIRST_LEVEL, Internal),
+            Operation::ExpireWithGrace { .. } => ("expire", since::OUTAGE_GRACE, Internal),
+            Operation::Tick => ("tick", since::LEASE_CLOCK, Internal),
+            Operation::RewindLeaseClock { .. } => {
+                ("rewind_lease_clock", since::OUTAGE_GRACE, Internal)
+            }
+            Operation::Retain(_) => ("retain", FIRST_LEVEL, Internal),
+            Operation::BoundHistory(_) => ("retain", since::RECENT_HISTORY, Internal),
+            Operation::ClockAhead { .. } => ("set_clock_offset", since::CLOCK_OFFSET, Internal),
+            Operation::ClockStep { .. } => ("set_clock_offset", since::CLOCK_STEPS, Internal),
+            Operation::EtcdUrl { .. } => ("update_member", since::ETCD_API, Internal),
+            Operation::SetMemberAttribute { .. } => {
+                ("update_member", since::MEMBER_ATTRIBUTES, Internal)
+            }
+            Operation::RetireName { .. } => ("retire_name", since::RETIRED_NAMES, Internal),
             Operation::Replica(step) => ("replicate", step.level(), Internal),
             // The leader has asked every member whether it supports the new level.
             Operation::Raise { .. } => ("raise_level", FIRST_LEVEL, Internal),

@@ -2,10 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{FIRST_LEVEL, Level};
-
-/// The protocol level from which opaque keys are kept apart from the sessions of clients.
-const OPAQUE_KEY_LEVEL: Level = 11;
+use super::{FIRST_LEVEL, Level, since};
 
 /// The end of the client name that stands for an opaque key. No header can contain it.
 const OPAQUE_SUFFIX: char = '\0';
@@ -37,7 +34,7 @@ impl RequestId {
     /// Returns the protocol level that a write with this id requires.
     #[doc(hidden)]
     pub fn level(&self) -> Level {
-        if self.is_opaque() { OPAQUE_KEY_LEVEL } else { FIRST_LEVEL }
+        if self.is_opaque() { since::OPAQUE_KEYS } else { FIRST_LEVEL }
     }
 
     pub(crate) fn is_opaque(&self) -> bool {

@@ -2,12 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Level;
-
-/// The protocol level from which recent history is kept beyond the default limits, and a log entry never trims its own changes.
-#[doc(hidden)]
-pub const HISTORY_LEVEL: Level = 8;
-
 /// The limits of history. They are set by a log entry, so they are the same on every node.
 ///
 /// From protocol level 8 on, `changes` and `bytes` are *soft* while they have their default values: changes of the last ten minutes

@@ -59,7 +59,7 @@ impl Model {
             self.lease_keys(id).iter().all(|key| permissions.may_write_key(key))
         });
         let is_allowed =
-            self.is_owner(user, id) || self.level >= LEASE_CLOCK_LEVEL && may_write_keys;
+            self.is_owner(user, id) || self.level >= since::LEASE_CLOCK && may_write_keys;
         if is_allowed { Ok(()) } else { Err(Outcome::NotOwner(NotOwner(id))) }
     }
 
@@ -157,7 +157,7 @@ impl Model {
     }
 
     fn can_pause(&self) -> bool {
-        self.level >= LEASE_CLOCK_LEVEL && !self.leases.rows.is_empty()
+        self.level >= since::LEASE_CLOCK && !self.leases.rows.is_empty()
     }
 
     fn lease(&self, id: LeaseId) -> Lease {
@@ -176,7 +176,7 @@ impl Row {
     fn renew(&mut self, now_ms: u64, level: Level) {
         if self.deadline_ms != now_ms + self.ttl_ms {
             self.deadline_ms = now_ms + self.ttl_ms;
-            self.predates_lease_clock = level < LEASE_CLOCK_LEVEL;
+            self.predates_lease_clock = level < since::LEASE_CLOCK;
         }
     }
 }

@@ -18,11 +18,7 @@ use crate::actors::raft::replication::peers::{PeerError, ask};
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::storage::reorder::MAX_WINDOW_BYTES;
 use crate::metrics::Metrics;
-use crate::types::Level;
-
-/// The first protocol version whose receivers accept chunks in any order. An older receiver abandons the transfer at
-/// any chunk other than the next or the previous one, so it is sent one chunk at a time.
-const WINDOW_VERSION: Level = 8;
+use crate::types::since;
 
 /// The limit after the first timely acknowledgement on a connection.
 const INITIAL_WINDOW_BYTES: usize = 1024 * 1024;
@@ -148,7 +144,7 @@ impl Window {
         self.interrupted_at = None;
         if latency > TARGET_LATENCY {
             self.limit_bytes = self.limit_bytes.saturating_sub(chunk_bytes);
-        } else if self.link.version().is_some_and(|version| version >= WINDOW_VERSION) {
+        } else if self.link.version().is_some_and(|version| version >= since::SNAPSHOT_WINDOW) {
             self.limit_bytes =
                 (self.limit_bytes + chunk_bytes).clamp(INITIAL_WINDOW_BYTES, MAX_WINDOW_BYTES);
         }

@@ -11,14 +11,9 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::{
-    Access, AccessChange, AccessRefusal, AccountChange, LARGE_ACCESS_LEVEL, MAX_TOKENS_OF_USER,
-    Token, TokenHash,
+    Access, AccessChange, AccessRefusal, AccountChange, MAX_TOKENS_OF_USER, Token, TokenHash,
 };
-use crate::types::{ETCD_LEVEL, Level, MAX_NODE_NAME_BYTES, is_node_name};
-
-/// The protocol level that introduced signed tokens. From this level on a new token never evicts a stored one.
-#[doc(hidden)]
-pub const SIGNED_TOKEN_LEVEL: Level = 8;
+use crate::types::{Level, MAX_NODE_NAME_BYTES, is_node_name, since};
 
 /// The maximum number of non-expiring tokens per user. They do not count toward [`MAX_TOKENS_OF_USER`].
 #[doc(hidden)]
@@ -116,15 +111,15 @@ impl AccessChange {
             AccessChange::AddToken { hash, .. }
                 if TokenKind::from_key(hash) != TokenKind::Stored =>
             {
-                SIGNED_TOKEN_LEVEL
+                since::SIGNED_TOKENS
             }
-            AccessChange::ExtendTokens(_) => LARGE_ACCESS_LEVEL,
+            AccessChange::ExtendTokens(_) => since::LARGE_ACCESS,
             AccessChange::SetUser { name, .. }
             | AccessChange::SetRole { name, .. }
             | AccessChange::Account(
                 AccountChange::AddUser { user: name, .. } | AccountChange::AddRole { role: name },
-            ) if !is_node_name(name) => LARGE_ACCESS_LEVEL,
-            _ => ETCD_LEVEL,
+            ) if !is_node_name(name) => since::LARGE_ACCESS,
+            _ => since::ETCD_API,
         }
     }
 
@@ -156,7 +151,7 @@ impl Access {
         level: Level,
     ) -> Result<(), AccessRefusal> {
         let kind = TokenKind::from_key(key);
-        if kind == TokenKind::Revocation && level >= LARGE_ACCESS_LEVEL {
+        if kind == TokenKind::Revocation && level >= since::LARGE_ACCESS {
             // This starts an epoch, so a stream would take the purge of its token's entry for a revocation.
             self.tokens
                 .retain(|key, token| TokenKind::from_key(key) != kind || token.is_valid_at(now_ms));
@@ -166,7 +161,7 @@ impl Access {
         let is_full = self.tokens.values().map(weight).sum::<usize>() >= MAX_ENTRIES;
         let count = self.entries_of(user, kind).count();
         match kind {
-            _ if level < SIGNED_TOKEN_LEVEL => self.evict_oldest(user, kind, MAX_TOKENS_OF_USER),
+            _ if level < since::SIGNED_TOKENS => self.evict_oldest(user, kind, MAX_TOKENS_OF_USER),
             TokenKind::Revocation if is_full || count >= MAX_REVOCATIONS => {
                 // A logout must not fail. There is no room for its revocation, so remove the user's signing keys and
                 // revocations, which invalidates all of the user's signed tokens.
@@ -283,13 +278,13 @@ mod tests {
             [TokenKind::Extended, TokenKind::SigningKey].map(|it| it.key(&[0; 8]));
         let change =
             AccessChange::ExtendTokens(vec![TokenExtension { key, signing_key, expires_at_ms }]);
-        access.change_at(&change, now_ms, LARGE_ACCESS_LEVEL).unwrap();
+        access.change_at(&change, now_ms, since::LARGE_ACCESS).unwrap();
         access.tokens.get(&key).map(|token| token.expires_at_ms)
     }
 
     fn with_extended_token() -> Access {
         let mut access = with_ada();
-        access.change_at(&entry(TokenKind::SigningKey, 0, 100), 0, LARGE_ACCESS_LEVEL).unwrap();
+        access.change_at(&entry(TokenKind::SigningKey, 0, 100), 0, since::LARGE_ACCESS).unwrap();
         assert_eq!(extend(&mut access, 1, 150), Some(150));
         access
     }
@@ -301,7 +296,7 @@ mod tests {
             .change_at(
                 &entry(TokenKind::Revocation, 1, 9),
                 2 * EXTENSION_GRACE_MS,
-                LARGE_ACCESS_LEVEL,
+                since::LARGE_ACCESS,
             )
             .unwrap();
         assert_eq!(access.tokens.len(), 3);
@@ -325,21 +320,22 @@ mod tests {
             AccessChange::SetUser { name: "ada".into(), roles: None, password: Some("new".into()) },
         ] {
             let mut access = with_extended_token();
-            access.change_at(&revocation, 2, LARGE_ACCESS_LEVEL).unwrap();
+            access.change_at(&revocation, 2, since::LARGE_ACCESS).unwrap();
             assert_eq!(extend(&mut access, 3, 300), None, "{revocation:?}");
         }
     }
 
     #[test]
     fn stored_tokens_are_evicted_only_below_the_signed_token_level() {
-        let cases = [(ETCD_LEVEL, Ok(())), (SIGNED_TOKEN_LEVEL, Err(AccessRefusal::TooMany))];
+        let cases =
+            [(since::ETCD_API, Ok(())), (since::SIGNED_TOKENS, Err(AccessRefusal::TooMany))];
         for (level, expected) in cases {
             let mut access = with_ada();
             let mut add = |number| access.change_at(&entry(TokenKind::Stored, number, 9), 0, level);
             (0..MAX_TOKENS_OF_USER).try_for_each(&mut add).expect("within the quota");
             assert_eq!(add(MAX_TOKENS_OF_USER), expected);
             let has_first = access.tokens.contains_key(&TokenKind::Stored.key(&[0; 8]));
-            assert_eq!(has_first, level == SIGNED_TOKEN_LEVEL);
+            assert_eq!(has_first, level == since::SIGNED_TOKENS);
         }
     }
 
@@ -347,7 +343,7 @@ mod tests {
     fn revocation_starts_an_epoch_and_overflow_removes_the_signing_keys() {
         let mut access = with_ada();
         let add = |access: &mut Access, kind, number| {
-            access.change_at(&entry(kind, number, 9), 0, SIGNED_TOKEN_LEVEL).unwrap();
+            access.change_at(&entry(kind, number, 9), 0, since::SIGNED_TOKENS).unwrap();
         };
         add(&mut access, TokenKind::Stored, 0);
         add(&mut access, TokenKind::SigningKey, 0);
