@@ -73,7 +73,7 @@
 //!          client · shell            the client side; depends on layer 0 only
 //! layer 2  actors                    messages · node · storage · log · peer · raft · membership · watch · http
 //! layer 1  storage                   disk · the B-tree file · kv · log · backup · identity; synchronous
-//! layer 0  types · text · api · codec · config · env · eventual · knobs · logs · metrics · planted_bugs · platform · proof · threads
+//! layer 0  types · text · api · causes · codec · config · env · eventual · knobs · logs · metrics · planted_bugs · platform · proof · threads
 //! ```
 //!
 //! Some modules are compiled as separate crates and re-exported here: `client` as `conure-client`, `storage` and the
@@ -92,6 +92,7 @@ pub use conure_storage::{storage, types};
 pub use crate::compat::names::root::*;
 
 pub mod actors;
+mod causes;
 mod compat;
 pub mod config;
 pub mod env;

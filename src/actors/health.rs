@@ -121,6 +121,10 @@ impl Diagnostics for NodeDiagnostics {
         (self.context.level() >= since::MEMBER_ATTRIBUTES).then(|| self.context.member_attributes())
     }
 
+    fn moved_to(&self) -> Option<String> {
+        self.context.moved_to()
+    }
+
     fn election_timeout(&self) -> Duration {
         self.context.timing.election_timeout_max
     }

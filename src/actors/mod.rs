@@ -26,6 +26,7 @@ pub use crate::compat::names::actors::*;
 
 #[doc(hidden)]
 pub mod backup;
+mod fatal_cause;
 mod health;
 #[doc(hidden)]
 pub mod http;

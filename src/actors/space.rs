@@ -30,6 +30,7 @@ mod log_hold;
 mod peer_disks;
 mod quota;
 mod store_disk;
+mod store_usage;
 #[cfg(test)]
 mod tests;
 
@@ -92,6 +93,7 @@ pub struct Space {
     /// The average duration of the log's recent fsyncs, published after each.
     pub(crate) log_fsyncs: watch::Sender<Duration>,
     pub(crate) store_disk: store_disk::StoreDisk,
+    pub(crate) store_usage: store_usage::SharedStoreUsage,
     metrics: Arc<Metrics>,
 }
 
@@ -126,6 +128,7 @@ impl Space {
             changed: Notify::new(),
             log_hold: Default::default(),
             store_disk: Default::default(),
+            store_usage: Default::default(),
             log_fsyncs: Default::default(),
             metrics,
         };

@@ -58,6 +58,7 @@ use self::receive::{Receiving, Shortage};
 pub use self::view::PinnedView;
 pub use self::wall_clock::ClockOffset;
 use super::OnFatal;
+use super::fatal_cause::FatalCause;
 use super::messages::internal::{Close, GetReader, LastSnapshot, TakeSnapshot, WipeStore};
 use super::space::Space;
 #[doc(hidden)]
@@ -115,6 +116,7 @@ pub struct StorageActor {
     space: Arc<Space>,
     metrics: Arc<Metrics>,
     on_fatal: OnFatal,
+    fatal_cause: FatalCause,
 }
 
 impl StorageActor {
@@ -151,6 +153,7 @@ impl StorageActor {
             space,
             metrics,
             on_fatal,
+            fatal_cause: FatalCause::default(),
         }
     }
 
@@ -159,8 +162,13 @@ impl StorageActor {
         StorageActor { log: Some(log), ..self }
     }
 
+    pub(crate) fn with_fatal_cause(self, fatal_cause: FatalCause) -> StorageActor {
+        StorageActor { fatal_cause, ..self }
+    }
+
     /// Stops the node because of an error that leaves the state in doubt.
     fn fatal(&self, error: StorageError) -> io::Error {
+        self.fatal_cause.note(&error);
         (self.on_fatal)(error.to_string());
         io::Error::other(error)
     }
@@ -197,6 +205,12 @@ impl StorageActor {
         self.metrics.db_held_bytes.set(stats.held_bytes);
         self.metrics.db_dirty_bytes.set(stats.dirty_bytes);
         self.metrics.cache_bytes.set(stats.cached_bytes);
+        self.space.store_usage.update(|usage| {
+            usage.file_bytes = stats.file_bytes;
+            usage.live_bytes = stats.live_bytes;
+            usage.dirty_bytes = stats.dirty_bytes;
+            usage.cached_bytes = stats.cached_bytes;
+        });
         self.publish_quota_use(stats.live_bytes, self.space.quota.limit_bytes());
         self.space.note_growth(stats.growth_bytes);
     }

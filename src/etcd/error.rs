@@ -65,7 +65,31 @@ pub enum EtcdError {
     Canceled,
 }
 
+/// The typed cause of a status. It is attached as the status's source, and is not sent.
+#[derive(Debug, Clone, Copy, Default, thiserror::Error)]
+#[error("{self:?}")]
+struct Cause {
+    error: Option<EtcdError>,
+    limit: Option<Limit>,
+}
+
+impl Cause {
+    fn of(status: &Status) -> Cause {
+        status.source().and_then(|source| source.downcast_ref().copied()).unwrap_or_default()
+    }
+
+    fn attach_to(self, mut status: Status) -> Status {
+        status.set_source(Arc::new(self));
+        status
+    }
+}
+
 impl EtcdError {
+    /// Returns the error from which this node built `status`.
+    pub(crate) fn of(status: &Status) -> Option<EtcdError> {
+        Cause::of(status).error
+    }
+
     fn code_and_text(self) -> (Code, &'static str) {
         match self {
             EtcdError::EmptyKey => (Code::InvalidArgument, "key is not provided"),
@@ -177,15 +201,14 @@ pub fn message_too_large(text: String) -> Status {
 }
 
 /// Marks an error for [`report_limit`].
-pub fn caused_by(limit: Limit, mut status: Status) -> Status {
-    status.set_source(Arc::new(limit));
-    status
+pub fn caused_by(limit: Limit, status: Status) -> Status {
+    Cause { limit: Some(limit), ..Cause::of(&status) }.attach_to(status)
 }
 
 /// Reports the limit that caused the final error of a call, if one did.
 pub fn report_limit(status: &Status, metrics: &Metrics) {
-    if let Some(limit) = status.source().and_then(|source| source.downcast_ref()) {
-        metrics.limit_reached(*limit);
+    if let Some(limit) = Cause::of(status).limit {
+        metrics.limit_reached(limit);
     }
 }
 
@@ -205,12 +228,12 @@ pub fn from_error_after_write(error: &Status) -> Status {
 impl From<EtcdError> for Status {
     fn from(error: EtcdError) -> Status {
         let (code, text) = error.code_and_text();
-        let status = prefixed_status(code, text);
-        match error {
-            EtcdError::TooLarge => caused_by(Limit::RequestSize, status),
-            EtcdError::TooManyOps => caused_by(Limit::TxnOps, status),
-            _ => status,
-        }
+        let limit = match error {
+            EtcdError::TooLarge => Some(Limit::RequestSize),
+            EtcdError::TooManyOps => Some(Limit::TxnOps),
+            _ => None,
+        };
+        Cause { error: Some(error), limit }.attach_to(prefixed_status(code, text))
     }
 }
 
@@ -342,9 +365,8 @@ pub fn gateway_status(code: Code) -> u16 {
 /// Maps a status to an HTTP status for metrics and logs. Unlike in the gateway, authentication failures become 401,
 /// which operators search for.
 pub fn http_status(status: &Status) -> u16 {
-    let is = |error: EtcdError| status.message() == Status::from(error).message();
-    match status.code() {
-        Code::InvalidArgument if is(EtcdError::UserEmpty) || is(EtcdError::AuthFailed) => 401,
-        code => gateway_status(code),
+    match EtcdError::of(status) {
+        Some(EtcdError::UserEmpty | EtcdError::AuthFailed) => 401,
+        _ => gateway_status(status.code()),
     }
 }

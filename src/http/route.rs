@@ -176,13 +176,14 @@ fn explain_forbidden(
     if !problem.is(Code::Forbidden) || required == RequiredPermission::Nothing {
         return problem;
     }
-    match access_control::StreamAuth::capture(state).lapse() {
+    let auth = access_control::StreamAuth::capture(state);
+    match auth.lapse() {
         None => problem,
         // The credentials were ignored, and may be valid.
         Some(_) if trace::permissions().is_none() && has_credentials(request) => {
             Problem::new(Code::NotReady, "authentication has just been enabled; retry the request")
         }
-        Some(lapse) => lapse.into(),
+        Some(lapse) => Problem::from(lapse).with("revoked", auth.permissions().is_err()),
     }
 }
 

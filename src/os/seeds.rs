@@ -12,7 +12,6 @@ use super::tls::Tls;
 use super::{OsClock, net};
 use crate::actors::membership::seeds::{Cluster, ClusterMember, Seeds};
 use crate::actors::peer::handshake::PeerInfo;
-use crate::actors::raft::replication::reachability::MOVED_TO;
 use crate::client::{self, Client, ClientError, ClientOptions, Credentials, Join};
 use crate::config::HttpAddr;
 use crate::env::Clock;
@@ -120,10 +119,7 @@ impl Seeds for HttpSeeds {
 
     fn moved_to(&self, seed: &str) -> BoxFuture<'static, Option<String>> {
         let client = self.client_for(seed);
-        Box::pin(async move {
-            let reasons = client.ok()?.ready().await.ok()?.reasons;
-            Some(reasons.split_once(MOVED_TO)?.1.split([';', ' ']).next()?.to_owned())
-        })
+        Box::pin(async move { client.ok()?.moved_to().await })
     }
 
     fn resolve(&self, seed: &str) -> BoxFuture<'static, Vec<(IpAddr, String)>> {

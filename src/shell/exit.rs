@@ -6,7 +6,9 @@ use std::process::ExitCode;
 
 use super::command::UsageError;
 use super::lexer::{SplitError, quote};
+use crate::causes;
 use crate::client::{Applied, ClientError, LeaseLost, RecipeError};
+use crate::compat::fallbacks;
 use crate::text::NotText;
 use crate::types::LeaseId;
 
@@ -161,11 +163,11 @@ fn hint_for_code(code: &str) -> Option<&'static str> {
 
 /// Returns whether the root cause is a certificate error, which means that a server is listening but the TLS handshake
 /// failed.
-fn is_certificate_error(mut error: &dyn std::error::Error) -> bool {
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error.to_string().contains("certificate")
+fn is_certificate_error(error: &(dyn std::error::Error + 'static)) -> bool {
+    matches!(
+        causes::find(error),
+        Some(rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented)
+    )
 }
 
 /// Formats a value for an error message. Only a short value is shown.
@@ -277,9 +279,7 @@ impl Failure {
                 "start a node with `conure-db`, or select other servers with --server URL or CONURE_SERVER"
             }
             Failure::Client(ClientError::Refused { problem, .. })
-                if problem.code.is_empty()
-                    && problem.status == 401
-                    && problem.title.contains("etcdserver") =>
+                if fallbacks::is_etcd_login_refusal(problem) =>
             {
                 "the etcd port needs CONURE_USER and CONURE_PASSWORD, a client certificate, or a token from POST /v3/auth/authenticate in CONURE_TOKEN"
             }
@@ -289,13 +289,13 @@ impl Failure {
                 "check that --server names a node's HTTP API (port 8081 by default), not its etcd or bare-key port"
             }
             Failure::Client(ClientError::Refused { problem, .. })
-                if problem.code == "condition_failed" && problem.detail.ends_with("overwrite") =>
+                if fallbacks::is_target_taken(problem) =>
             {
                 "add --overwrite to replace the key"
             }
             // A login does not help against a missing or invalid certificate.
             Failure::Client(ClientError::Refused { problem, .. })
-                if problem.status == 401 && problem.detail.contains("certificate") =>
+                if fallbacks::is_certificate_refusal(problem) =>
             {
                 "to present a client certificate, use --server https://HOST:8443 with --ca, --cert and --key"
             }

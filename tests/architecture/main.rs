@@ -9,6 +9,7 @@
 //! was defined), and paths assembled by a macro are not detected. No code in this project assembles paths that way.
 
 mod compat;
+mod decisions;
 mod imports;
 mod lexer;
 mod rules;
@@ -115,6 +116,11 @@ fn storage_crate_is_independent_of_the_server() {
 #[test]
 fn live_code_does_not_use_compat() {
     assert_none(compat::violations(&sources()));
+}
+
+#[test]
+fn metrics_are_write_only_and_levels_are_in_one_table() {
+    assert_none(sources().iter().flat_map(decisions::violations).collect());
 }
 
 #[test]

@@ -13,6 +13,7 @@ pub const BASE_LAYER: &[&str] = &[
     "addr",
     "api",
     "text",
+    "causes",
     "codec",
     "compat",
     "config",

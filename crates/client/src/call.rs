@@ -15,6 +15,7 @@ use super::error::{Applied, ClientError, Problem, TRANSIENT_STATUSES};
 use super::kv::Value;
 use super::servers::base_url;
 use crate::addr::HttpAddr;
+use crate::compat::fallbacks;
 use crate::types::LeaseId;
 
 /// The maximum size of an error response body. A problem document has a few hundred bytes.
@@ -160,11 +161,27 @@ pub struct Failure {
     pub redirect: Option<String>,
     /// Whether the failure is transient, so that another server or a later attempt may succeed.
     pub is_transient: bool,
+    pub extensions: Box<ProblemExtensions>,
+}
+
+/// The members of a problem document on which the client acts, besides those of [`Problem`].
+#[derive(Debug, Default, serde::Deserialize)]
+pub struct ProblemExtensions {
+    /// Whether the credentials were revoked during the request.
+    pub revoked: Option<bool>,
+    /// The new Raft address of a node that has no leader.
+    pub moved_to: Option<String>,
 }
 
 impl Failure {
     pub fn permanent(error: ClientError) -> Failure {
-        Failure { error, retry_after: None, redirect: None, is_transient: false }
+        Failure {
+            error,
+            retry_after: None,
+            redirect: None,
+            is_transient: false,
+            extensions: Box::default(),
+        }
     }
 
     pub fn transient(error: ClientError) -> Failure {
@@ -233,6 +250,38 @@ pub fn classify_error_response(
     let redirect = redirect.filter(|to| HttpAddr::is_https(to) || !HttpAddr::is_https(server));
     let is_transient = is_redirect || TRANSIENT_STATUSES.contains(&status.as_u16());
     let retry_after = text(RETRY_AFTER).and_then(|text| text.parse().ok()).map(Duration::from_secs);
+    let mut extensions = serde_json::from_slice(body).unwrap_or_default();
+    fallbacks::add_extensions_from_text(&mut extensions, &problem);
     let error = ClientError::Refused { problem: Box::new(problem), applied };
-    Failure { error, retry_after, redirect, is_transient }
+    Failure { error, retry_after, redirect, is_transient, extensions: Box::new(extensions) }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn extensions(status: u16, document: Value) -> Box<ProblemExtensions> {
+        let (status, body) = (StatusCode::from_u16(status).unwrap(), document.to_string());
+        classify_error_response("", &Call::get("/"), status, &Default::default(), body.as_bytes())
+            .extensions
+    }
+
+    #[test]
+    fn text_counts_only_without_the_member() {
+        let detail = "the credentials of ada have been revoked; log in again";
+        assert_eq!(extensions(401, json!({ "detail": detail })).revoked, Some(true));
+        assert_eq!(
+            extensions(401, json!({ "detail": "other words", "revoked": true })).revoked,
+            Some(true)
+        );
+        assert_eq!(extensions(401, json!({ "detail": "wrong password" })).revoked, Some(false));
+
+        let detail =
+            "no leader is known; this node has moved to the Raft address a:1; it is behind";
+        assert_eq!(extensions(503, json!({ "detail": detail })).moved_to, Some("a:1".into()));
+        let document = json!({ "detail": detail, "moved_to": "b:2" });
+        assert_eq!(extensions(503, document).moved_to, Some("b:2".into()));
+    }
 }

@@ -178,13 +178,6 @@ impl ClientError {
         matches!(self, Self::Lost { source, applied: Applied::Unknown, .. } if source.is_body() || source.is_decode())
     }
 
-    /// Returns whether a write with `ttl=keep` was refused because a member is older than release 0.5.
-    #[doc(hidden)]
-    pub fn is_unsupported_keep(&self) -> bool {
-        self.applied() == Applied::No
-            && ["bad_parameter", "bad_body", "refused"].iter().any(|code| self.is_code(code))
-    }
-
     /// Returns whether the failed operation may have taken effect, considering all its attempts.
     pub fn applied(&self) -> Applied {
         match self {

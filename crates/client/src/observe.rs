@@ -151,6 +151,14 @@ impl Client {
         self.get_once(server, "/readyz", timeout).await.map(drop)
     }
 
+    /// Returns the new Raft address of the current server, if it has moved and has no leader to tell.
+    #[doc(hidden)]
+    pub async fn moved_to(&self) -> Option<String> {
+        let call = Call::get("/readyz");
+        let failure = self.attempt(self.current_server(), &call, self.deadline()).await.err()?;
+        failure.extensions.moved_to
+    }
+
     /// Returns the reasons why the member `name` is not ready. The current server relays the request.
     #[doc(hidden)]
     pub async fn not_ready_reasons(

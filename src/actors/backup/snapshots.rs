@@ -78,7 +78,7 @@ impl Session<'_> {
 
     fn is_snapshot_due(&self, last: SnapshotEnd) -> bool {
         let (state, live_bytes) =
-            (self.context.reader.snapshot(), self.context.metrics.db_live_bytes.get());
+            (self.context.reader.snapshot(), self.context.space.store_usage.get().live_bytes);
         let age = Duration::from_millis(self.context.log_ms().abs_diff(last.clock_ms));
         u64::from(state.level()) > last.level
             || state.revision() > last.point.revision

@@ -181,7 +181,8 @@ impl Shared {
         let (kept, now) = (hold.first_kept(), Instant::now());
         // Without writes, the location advances only when the leader uploads its ticks.
         let is_idle = seen.is_some_and(|(at, revision)| {
-            revision >= self.context.metrics.revision.get() && now < at + shipping::IDLE_INTERVAL
+            revision >= self.context.reader.snapshot().revision()
+                && now < at + shipping::IDLE_INTERVAL
         });
         let last_command = || shipping::last_command(&*self.context.log.load_full()?, applied_end);
         if is_idle || !hold.take_blocked() || last_command() <= Some(kept) {
@@ -278,7 +279,8 @@ impl Shared {
         }
         let newest = progress.log_revision.max(progress.base.unwrap_or(0));
         let since = progress.pending_since.unwrap_or_else(Instant::now);
-        progress.pending_since = (metrics.revision.get() > newest).then_some(since);
+        progress.pending_since =
+            (self.context.reader.snapshot().revision() > newest).then_some(since);
         let lag = progress.pending_since.map_or(Duration::ZERO, |since| since.elapsed());
         let error = progress.errors.values().next();
         let stall =

@@ -154,7 +154,9 @@ impl Shared {
         monitored.retain(|id, _| peers.iter().any(|peer| peer.member.node_id == *id));
         let context = self.admin.context();
         let mut commit_rate = self.commit_rate.lock().unwrap_or_else(PoisonError::into_inner);
-        commit_rate.observe(context.metrics.commit_index.get());
+        if let Some(index) = context.commit_index() {
+            commit_rate.observe(index);
+        }
         for peer in &mut peers {
             let in_flight = commit_rate
                 .entries_within(context.peers.round_trip(peer.member.node_id, &context.timing));

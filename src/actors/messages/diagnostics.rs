@@ -11,7 +11,7 @@ use super::replica::{Mode, ReplicaReport, Replicas};
 use super::{Gateway, RequestError};
 use crate::api::health::ClusterHealth;
 use crate::metrics::{BackupStatus, Limit, Metrics};
-use crate::types::{MemberAttributes, NodeId};
+use crate::types::{MemberAttributes, NodeId, Revision};
 
 /// The part of the cluster's state that a node may lack until it has caught up with a leader once.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -44,6 +44,9 @@ pub(crate) struct StorageState {
     pub quota_bytes: u64,
     pub is_over_quota: bool,
     pub is_full: bool,
+    pub is_compacting: bool,
+    /// The oldest revision that can be read.
+    pub oldest_revision: Revision,
     /// The ids and names of the other members whose disk is full.
     pub full_peers: BTreeMap<NodeId, String>,
     pub backup: Option<BackupStatus>,
@@ -56,6 +59,8 @@ pub(crate) trait Diagnostics: Send + Sync {
     fn backlog(&self) -> Backlog;
     fn storage(&self) -> StorageState;
     fn election_timeout(&self) -> Duration;
+    /// Returns this node's Raft address, if the membership has another one.
+    fn moved_to(&self) -> Option<String>;
     fn member_attributes(&self)
     -> Option<Result<BTreeMap<NodeId, MemberAttributes>, RequestError>>;
     fn replica_report(

@@ -11,6 +11,7 @@ use arc_swap::ArcSwapOption;
 
 use super::{Environment, NodeError, NodeOptions};
 use crate::actors::OnFatal;
+use crate::actors::fatal_cause::FatalCause;
 use crate::actors::identity_store::IdentityStore;
 use crate::actors::membership::refuse_if_superseded;
 use crate::actors::raft::state_machine::stored_members;
@@ -241,6 +242,7 @@ impl ReplacementPolicy {
 /// would otherwise fail on the same corruption.
 pub(super) fn with_corruption_marking(
     on_fatal: OnFatal,
+    cause: FatalCause,
     identity_store: Arc<IdentityStore>,
     reader: KvReader,
     log: Arc<ArcSwapOption<Log>>,
@@ -249,8 +251,10 @@ pub(super) fn with_corruption_marking(
     let policy = ReplacementPolicy::from_options(options);
     Arc::new(move |reason| {
         let log_corruption = log.load().as_ref().and_then(|log| log.last_corruption());
-        let mut corruptions = [reader.damage(), log_corruption].into_iter().flatten();
-        if corruptions.any(|corruption| reason.contains(&corruption))
+        // The corruption may also be in a received snapshot, which the next start discards.
+        let is_own_data_corrupt = reader.damage().or(log_corruption).is_some();
+        if cause.is_corruption()
+            && is_own_data_corrupt
             && policy.can_replace(Some(&reader), identity_store.identity().node_id)
             && let Err(error) = identity_store.change(mark_corrupt)
         {

@@ -13,6 +13,7 @@ use super::gateway::{Actors, Subscriptions, gateway};
 use super::open::{self, Opened};
 use super::{Environment, Node, NodeError, NodeOptions, Protection, Threads};
 use crate::actors::OnFatal;
+use crate::actors::fatal_cause::FatalCause;
 use crate::actors::identity_store::IdentityStore;
 use crate::actors::log::LogActor;
 use crate::actors::membership::discovery::DiscoveryTargets;
@@ -132,6 +133,7 @@ pub(super) struct Startup {
     /// The environment's fatal error handler, wrapped so that it first marks the node as corrupt if corruption caused
     /// the error.
     on_fatal: OnFatal,
+    fatal_cause: FatalCause,
     tasks: TaskOwner,
     spawner: Spawner,
     /// The threads that have been started so far.
@@ -185,8 +187,10 @@ impl Startup {
         let identity_store =
             Arc::new(IdentityStore::new(env.disk.clone(), identity_sender, info_sender));
         let log = Arc::new(ArcSwapOption::from_pointee(log));
+        let fatal_cause = FatalCause::default();
         let on_fatal = open::with_corruption_marking(
             env.on_fatal.clone(),
+            fatal_cause.clone(),
             identity_store.clone(),
             reader.clone(),
             log.clone(),
@@ -203,6 +207,7 @@ impl Startup {
             reader,
             space: Arc::new(space),
             on_fatal,
+            fatal_cause,
             tasks,
             spawner,
             arbiters: Vec::new(),
@@ -238,10 +243,12 @@ impl Startup {
             etcd: published.etcd.subscribe(),
         };
         let (space, metrics) = (self.space.clone(), self.env.metrics.clone());
-        let on_fatal = self.on_fatal.clone();
+        let (on_fatal, fatal_cause) = (self.on_fatal.clone(), self.fatal_cause.clone());
         let (threads, arbiters) = (&self.options.threads, &mut self.arbiters);
         let storage = start_actor(threads, arbiters, c"storage", move |_| {
-            StorageActor::new(kv, checkpoints, published, space, metrics, on_fatal).with_log(log)
+            StorageActor::new(kv, checkpoints, published, space, metrics, on_fatal)
+                .with_log(log)
+                .with_fatal_cause(fatal_cause)
         });
         (storage, subscriptions)
     }
@@ -265,7 +272,8 @@ impl Startup {
             timing: self.options.timing,
             retention: self.options.retention,
             raft: ArcSwapOption::empty(),
-            peers: Peers::new(self.dialer(subscriptions)),
+            peers: Peers::new(self.dialer(subscriptions))
+                .with_fatal_cause(self.fatal_cause.clone()),
             rounds,
             identity: self.identity.clone(),
             storage: storage.clone(),

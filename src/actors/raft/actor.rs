@@ -167,11 +167,13 @@ impl Shared {
             snapshot_bytes_per_second,
             self.context.departures.clone(),
         );
+        let fatal_cause = self.context.peers.fatal_cause.clone();
         let log_store =
             LogStore::new((*log).clone(), self.log_actor.clone(), batch_sequence.clone(), log_end)
+                .with_fatal_cause(fatal_cause.clone())
                 .with_read_ahead(ReadAheadSender {
                     storage: self.context.storage.clone(),
-                    metrics: self.context.metrics.clone(),
+                    space: self.context.space.clone(),
                 });
         if identity.standing == Standing::Founder {
             self.write_initial_entries(&log_store).await?;
@@ -180,7 +182,8 @@ impl Shared {
         let versions = self.context.peers.dialer().versions.clone();
         let tracker = Arc::new(ProposalTracker::new(self.context.random.next_u64(), versions));
         let storage = self.context.storage.clone();
-        let state_machine = StateMachine::with_tracker(storage, store_generation, tracker.clone());
+        let state_machine =
+            StateMachine::with_tracker(storage, store_generation, tracker.clone(), fatal_cause);
         let creating = Raft::new(identity.node_id, config, network, log_store, state_machine);
         let seed = self.context.random.next_u64();
         let seeded = DeterministicRng::<openraft::TokioRuntime>::scope(seed, creating);
@@ -365,6 +368,7 @@ impl Shared {
         self.context.store_life.store(generation, Ordering::Release);
         self.context.freshness.forget();
         self.context.reach.forget();
+        self.context.peers.fatal_cause.forget();
         self.context.log_clock.forget();
         self.context.metrics.scrub_damaged.set(0);
         self.identity_store.change(|identity| identity.standing = Standing::Invited)?;

@@ -6,6 +6,7 @@
 mod readiness;
 mod timing;
 
+use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -117,6 +118,18 @@ impl Context {
         let log_corruption = || self.log.load().as_ref().and_then(|log| log.last_corruption());
         self.identity.borrow().standing == Standing::Damaged
             || self.reader.damage().or_else(log_corruption).is_some()
+    }
+
+    /// Stops the node because it has failed to do `action`.
+    pub(super) fn stop_node(&self, action: &str, error: &(dyn Error + 'static)) {
+        self.peers.fatal_cause.note(error);
+        (self.on_fatal)(format!("failed to {action}: {error}"));
+    }
+
+    /// Returns this node's Raft address, if the membership has another one.
+    pub(crate) fn moved_to(&self) -> Option<String> {
+        let metrics = self.raft.load_full()?.metrics();
+        readiness::moved_to(self, &WatchReceiver::borrow_watched(&metrics))
     }
 
     pub fn own_id(&self) -> NodeId {
@@ -298,6 +311,7 @@ impl Context {
             ServerState::Follower => Role::Follower,
             ServerState::Learner | ServerState::Shutdown => Role::Learner,
         };
+        let usage = self.space.store_usage.get();
         Status {
             role,
             term: metrics.current_term,
@@ -317,11 +331,11 @@ impl Context {
             node_name: identity.name,
             node_id: identity.node_id,
             cluster_id: identity.cluster_id,
-            db_file_bytes: self.metrics.db_file_bytes.get(),
-            db_live_bytes: self.metrics.db_live_bytes.get(),
+            db_file_bytes: usage.file_bytes,
+            db_live_bytes: usage.live_bytes,
             log_bytes: self.log.load_full().map_or(0, |log| log.file_bytes()),
-            compacting: self.metrics.compacting.get() > 0,
-            compactions: self.metrics.compactions.get(),
+            compacting: usage.is_compacting,
+            compactions: usage.compactions,
             oldest_revision: state.oldest_revision(),
             level: state.level(),
         }

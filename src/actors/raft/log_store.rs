@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use super::batching::propose::BatchSequence;
 use super::read_ahead::ReadAheadSender;
 use super::types::{Entry, TypeConfig, Vote, expected_bytes, log_id, raft_log_id};
+use crate::actors::fatal_cause::FatalCause;
 use crate::actors::log::{LogActor, persist};
 use crate::actors::messages::internal::{Persist, SaveCommitted};
 use crate::codec;
@@ -35,6 +36,7 @@ pub struct LogStore {
     batch_sequence: Arc<BatchSequence>,
     end: watch::Sender<u64>,
     read_ahead: Option<ReadAheadSender>,
+    fatal_cause: FatalCause,
 }
 
 fn io_error(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
@@ -59,12 +61,23 @@ impl LogStore {
         batch_sequence: Arc<BatchSequence>,
         end: watch::Sender<u64>,
     ) -> LogStore {
-        LogStore { log, actor, batch_sequence, end, read_ahead: None }
+        LogStore {
+            log,
+            actor,
+            batch_sequence,
+            end,
+            read_ahead: None,
+            fatal_cause: FatalCause::default(),
+        }
     }
 
     /// Announces each appended entry to `sender`.
     pub(super) fn with_read_ahead(self, sender: ReadAheadSender) -> LogStore {
         LogStore { read_ahead: Some(sender), ..self }
+    }
+
+    pub(crate) fn with_fatal_cause(self, fatal_cause: FatalCause) -> LogStore {
+        LogStore { fatal_cause, ..self }
     }
 
     /// Returns the index of the next entry.
@@ -86,7 +99,11 @@ impl LogStore {
     }
 
     fn read(&self, start: u64, end: u64, max_bytes: u64) -> io::Result<Vec<Entry>> {
-        let entries = self.log.read(start..end, max_bytes).map_err(io_error)?;
+        let entries = self
+            .log
+            .read(start..end, max_bytes)
+            .inspect_err(|error| self.fatal_cause.note(error))
+            .map_err(io_error)?;
         entries.iter().map(|entry| codec::decode_shared(&entry.payload).map_err(io_error)).collect()
     }
 

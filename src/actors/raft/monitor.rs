@@ -7,6 +7,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::ServerState;
@@ -49,6 +50,7 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
             let raft_metrics = changes.borrow_watched();
             let metrics = &context.metrics;
             metrics.term.set(raft_metrics.current_term);
+            context.peers.sources.last_term.store(raft_metrics.current_term, Ordering::Relaxed);
             if raft_metrics.state == ServerState::Leader
                 && elected_term != Some(raft_metrics.current_term)
             {
@@ -219,7 +221,7 @@ pub async fn checkpoints(context: Arc<Context>, raft: Arc<RaftHandle>) {
             SpaceState::Enough
                 if grown_bytes >= scaled(BUSY_BYTES) || planted(PlantedBug::StretchNeverEnds) =>
             {
-                context.timing.busy_checkpoint_bytes(context.metrics.db_dirty_bytes.get())
+                context.timing.busy_checkpoint_bytes(context.space.store_usage.get().dirty_bytes)
             }
             SpaceState::Enough => threshold,
             SpaceState::Reserve | SpaceState::Exhausted => 0,
@@ -236,7 +238,7 @@ pub async fn checkpoints(context: Arc<Context>, raft: Arc<RaftHandle>) {
             on_disk_bytes: on_disk,
             checkpoint_bytes: threshold,
             keep_entries: context.timing.keep_entries,
-            state_bytes: context.metrics.db_live_bytes.get(),
+            state_bytes: context.space.store_usage.get().live_bytes,
             free_bytes: context.space.free_bytes(),
         };
         let upto = purge::purge_index(&raft.metrics().borrow_watched(), &size, raft.catch_ups());

@@ -9,21 +9,22 @@ use openraft::EntryPayload;
 use super::types::{Entry, log_id};
 use crate::actors::messages::entry::Committed;
 use crate::actors::messages::internal::ReadAhead;
+use crate::actors::space::Space;
 use crate::actors::storage::StorageActor;
-use crate::metrics::Metrics;
 
 /// The link from the log to the storage actor.
 #[derive(Clone)]
 pub(super) struct ReadAheadSender {
     pub storage: Addr<StorageActor>,
-    pub metrics: Arc<Metrics>,
+    pub space: Arc<Space>,
 }
 
 impl ReadAheadSender {
     /// Announces an entry if at least a quarter of the store is not in the cache. Otherwise decoding it twice costs more than
     /// it saves.
     pub fn announce(&self, entry: &Entry) {
-        let is_cold = self.metrics.cache_bytes.get() <= self.metrics.db_live_bytes.get() / 4 * 3;
+        let usage = self.space.store_usage.get();
+        let is_cold = usage.cached_bytes <= usage.live_bytes / 4 * 3;
         if is_cold && let EntryPayload::Normal(batch) = &entry.payload {
             let entry = Committed::Commands { id: log_id(&entry.log_id), batch: batch.clone() };
             // If the mailbox is full, the storage actor is behind and reads the pages when it applies the entry.

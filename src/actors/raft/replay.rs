@@ -36,7 +36,7 @@ const MAX_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) async fn run(context: &Context) {
     let Some(log) = context.log.load_full() else { return };
     let backlog = replay(context, &log).await.unwrap_or_else(|error| {
-        (context.on_fatal)(format!("failed to replay the log: {error}"));
+        context.stop_node("replay the log", &error);
         Backlog::AccessChange
     });
     // An eventually consistent store has neither access rules nor a leader to wait for.

@@ -1,6 +1,7 @@
 //! A member's report on itself, for the quorum check ([`super::survey`]) and the health of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -120,6 +121,8 @@ pub(crate) struct Sources {
     pub foreign_caller: ArcSwapOption<PeerInfo>,
     /// The last outlook, and the time of its completion.
     pub(super) outlook: tokio::sync::Mutex<Option<(Instant, Outlook)>>,
+    /// The last term of the running Raft instance, or of the one before it.
+    pub(super) last_term: AtomicU64,
     backup: ArcSwapOption<BackupStatus>,
     probe_turn: Arc<tokio::sync::Mutex<()>>,
     store_probe_turn: Arc<tokio::sync::Mutex<()>>,
@@ -181,6 +184,8 @@ impl Context {
     pub(crate) fn storage_state(&self) -> StorageState {
         let sources = &self.peers.sources;
         StorageState {
+            is_compacting: self.space.store_usage.get().is_compacting,
+            oldest_revision: self.reader.snapshot().oldest_revision(),
             quota_bytes: self.space.quota.limit_bytes(),
             is_over_quota: self.space.quota.is_reached(),
             is_full: self.is_full(),

@@ -1,5 +1,7 @@
 //! A summary of this node's state, computed locally.
 
+use std::sync::atomic::Ordering;
+
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 
@@ -7,6 +9,12 @@ use super::context::Context;
 use crate::actors::messages::NodeState;
 
 impl Context {
+    /// Returns the index of the last entry that this node knows to be committed, unless Raft is stopped.
+    pub(crate) fn commit_index(&self) -> Option<u64> {
+        let committed = self.raft.load_full()?.metrics().borrow_watched().local_committed;
+        Some(committed.map_or(0, |id| id.index))
+    }
+
     pub fn node_state(&self) -> NodeState {
         let (cluster_id, node_id) = {
             let identity = self.identity.borrow();
@@ -16,7 +24,7 @@ impl Context {
         let (revision, has_leftover) = (state.revision(), state.has_leftover());
         let Some(raft) = self.raft.load_full() else {
             // The node is starting or closed. Report the last known term, since terms never decrease.
-            let term = self.metrics.term.get();
+            let term = self.peers.sources.last_term.load(Ordering::Relaxed);
             let (has_leader, is_learner) = (false, false);
             return NodeState {
                 cluster_id,

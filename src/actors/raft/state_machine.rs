@@ -19,6 +19,7 @@ use super::types::{
     Entry, Outcomes, RaftLogId, SnapshotMeta, StoredMembership, TypeConfig, expected_bytes, log_id,
     members, raft_log_id,
 };
+use crate::actors::fatal_cause::FatalCause;
 use crate::actors::messages::Member;
 use crate::actors::messages::entry::{AppliedEntry, Committed};
 use crate::actors::messages::internal::{
@@ -46,6 +47,7 @@ pub struct StateMachine {
     /// The generation of the store that this state machine belongs to.
     generation: u64,
     tracker: Arc<ProposalTracker>,
+    fatal_cause: FatalCause,
 }
 
 fn actor_stopped(_: MailboxError) -> io::Error {
@@ -58,7 +60,7 @@ fn io_error(error: impl std::error::Error + Send + Sync + 'static) -> io::Error 
 
 impl StateMachine {
     pub fn new(storage: Addr<StorageActor>, generation: u64) -> StateMachine {
-        StateMachine::with_tracker(storage, generation, Arc::default())
+        StateMachine::with_tracker(storage, generation, Arc::default(), FatalCause::default())
     }
 
     /// Creates a state machine that reports the entries that it applies or skips to `tracker`.
@@ -66,8 +68,9 @@ impl StateMachine {
         storage: Addr<StorageActor>,
         generation: u64,
         tracker: Arc<ProposalTracker>,
+        fatal_cause: FatalCause,
     ) -> StateMachine {
-        StateMachine { storage, generation, tracker }
+        StateMachine { storage, generation, tracker, fatal_cause }
     }
 
     /// Applies one batch and sends the outcomes to the waiting proposals.
@@ -162,7 +165,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn applied_state(&mut self) -> Result<(Option<RaftLogId>, StoredMembership), io::Error> {
         let reader = self.storage.send(GetReader).await.map_err(actor_stopped)?;
-        state_of(&reader.snapshot())
+        state_of(&reader.snapshot()).inspect_err(|error| self.fatal_cause.note(error))
     }
 
     async fn apply<S>(&mut self, entries: S) -> Result<(), io::Error>
@@ -187,7 +190,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        SnapshotBuilder { storage: self.storage.clone() }
+        SnapshotBuilder { storage: self.storage.clone(), fatal_cause: self.fatal_cause.clone() }
     }
 
     async fn install_snapshot(
@@ -205,22 +208,29 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 .send(Install { life: self.generation, transfer })
                 .await
                 .map_err(actor_stopped)?,
-            SnapshotData::Pinned(pinned) => {
-                transfer::copy(&self.storage, self.generation, *pinned).await
-            }
+            SnapshotData::Pinned(pinned) => transfer::copy(&self.storage, self.generation, *pinned)
+                .await
+                .inspect_err(|error| self.fatal_cause.note(error)),
         }
     }
 
     async fn get_current_snapshot(
         &mut self,
     ) -> Result<Option<SnapshotOf<TypeConfig, SnapshotData>>, io::Error> {
-        self.storage.send(LastSnapshot).await.map_err(actor_stopped)?.map(snapshot_of).transpose()
+        self.storage
+            .send(LastSnapshot)
+            .await
+            .map_err(actor_stopped)?
+            .map(snapshot_of)
+            .transpose()
+            .inspect_err(|error| self.fatal_cause.note(error))
     }
 }
 
 /// Takes checkpoints on openraft's behalf.
 pub struct SnapshotBuilder {
     storage: Addr<StorageActor>,
+    fatal_cause: FatalCause,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
@@ -228,5 +238,6 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, SnapshotData>, io::Error> {
         snapshot_of(self.storage.send(TakeSnapshot).await.map_err(actor_stopped)??)
+            .inspect_err(|error| self.fatal_cause.note(error))
     }
 }

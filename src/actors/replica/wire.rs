@@ -27,6 +27,7 @@ use crate::actors::messages::diagnostics::Depth;
 use crate::actors::messages::relay::NodeRequest;
 use crate::actors::peer::handshake::Secret;
 use crate::codec::{self, CodecError};
+use crate::compat::fallbacks;
 #[doc(hidden)]
 pub use crate::compat::names::actors_replica_wire::*;
 use crate::eventual::step::ReplicatedRecord;
@@ -232,12 +233,12 @@ pub(super) fn is_legacy(sealed: &[u8]) -> bool {
 /// Returns whether an error is the one with which release 0.2 refuses the current version. That
 /// release has no error code for it.
 pub(super) fn is_legacy_refusal(error: &str) -> bool {
-    error.contains(&format!("speaks version {VERSION}, this one {LEGACY_VERSION}:"))
+    fallbacks::version_of_refusing_node(error, VERSION) == Some(LEGACY_VERSION)
 }
 
 /// Returns whether an error is the one with which the releases before 0.6 refuse version 5.
 pub(super) fn is_refusal_of_newest_version(error: &str) -> bool {
-    error.contains(&format!("speaks version {NEWEST_VERSION}, this one "))
+    fallbacks::version_of_refusing_node(error, NEWEST_VERSION).is_some()
 }
 
 pub(super) fn seal_in<T: Serialize>(

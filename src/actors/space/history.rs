@@ -54,7 +54,7 @@ impl Space {
             .max(self.reserve_bytes / HISTORY_RESERVE_DIVISOR)
             .max(1);
         let target: u64 = 1 << target.ilog2();
-        let store_bytes = self.metrics.db_file_bytes.get().max(history_bytes);
+        let store_bytes = self.store_usage.get().file_bytes.max(history_bytes);
         let space_bytes = match current.space_bytes {
             _ if self.is_scarce_for_history() => Some(target),
             None => (store_bytes >= target / 2).then_some(target),

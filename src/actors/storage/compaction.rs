@@ -66,6 +66,7 @@ impl StorageActor {
         }
         self.compacting = Some(stats.file_bytes);
         self.metrics.compacting.set(1);
+        self.space.store_usage.update(|usage| usage.is_compacting = true);
     }
 
     /// Abandons the compaction because a checkpoint that it needs found the disk full.
@@ -81,8 +82,10 @@ impl StorageActor {
     pub(super) fn end_compaction(&mut self) {
         if self.compacting.take().is_some() {
             self.metrics.compactions.inc();
+            self.space.store_usage.update(|usage| usage.compactions += 1);
         }
         self.metrics.compacting.set(0);
+        self.space.store_usage.update(|usage| usage.is_compacting = false);
     }
 
     pub(super) fn schedule_maintenance(&self, ctx: &mut Context<Self>) {

@@ -224,10 +224,11 @@ pub async fn check_health(query: &str, call: &Call) -> Result<(), String> {
         return Err(format!("ALARM {}", alarm_name(alarm)));
     }
     let is_serializable = has_parameter(query, "serializable", "true");
-    let no_leader = Status::from(EtcdError::NoLeader);
     match probe_read(is_serializable, call).await {
         Ok(()) => Ok(()),
-        Err(error) if error.message() == no_leader.message() => Err("RAFT NO LEADER".to_owned()),
+        Err(error) if EtcdError::of(&error) == Some(EtcdError::NoLeader) => {
+            Err("RAFT NO LEADER".to_owned())
+        }
         Err(error) => Err(format!("RANGE ERROR:{}", error.message())),
     }
 }

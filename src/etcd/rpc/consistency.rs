@@ -127,6 +127,5 @@ impl Call {
 }
 
 fn is_transient(status: &Status) -> bool {
-    status.code() == Code::Unavailable
-        || status.message() == Status::from(EtcdError::TooManyRequests).message()
+    status.code() == Code::Unavailable || EtcdError::of(status) == Some(EtcdError::TooManyRequests)
 }

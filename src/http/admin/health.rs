@@ -31,8 +31,15 @@ pub async fn readyz(params: Params, request: &HttpRequest, state: &State) -> Han
     let verbose = params.flag("verbose")?;
     let status = node::status(state).await.map_err(|error| Problem::from_node(error, request))?;
     if !status.not_ready.is_empty() {
-        return Err(Problem::new(Code::NotReady, status.not_ready.join("; "))
-            .with("reasons", status.not_ready));
+        let mut problem = Problem::new(Code::NotReady, status.not_ready.join("; "))
+            .with("reasons", status.not_ready);
+        // Members that have all moved find each other through this address.
+        if status.leader.is_none()
+            && let Some(address) = state.gateway.diagnostics().and_then(|node| node.moved_to())
+        {
+            problem = problem.with("moved_to", address);
+        }
+        return Err(problem);
     }
     if !verbose {
         return Ok(Reply::ok());

@@ -139,7 +139,8 @@ fn problem() -> Value {
         revision?: number(), current_revision?: or_null(number()), oldest_revision?: number(),
         last_sequence?: number(), resume_from?: number(), age_ms?: number(), max_ms?: number(),
         outage?: flag(), key?: text(), key_base64?: base64(), current_value?: text(), ttl_ms?: number(),
-        max_bytes?: number(), max_ops?: number(), reasons?: list(text()),
+        max_bytes?: number(), max_ops?: number(), reasons?: list(text()), moved_to?: text(),
+        revoked?: flag(),
     })
 }
 

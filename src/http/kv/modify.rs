@@ -6,6 +6,7 @@ use actix_web::http::header;
 use super::{execute_write, item, not_found, parse_key_and_params, put_reply, record_reply};
 use crate::actors::messages::{Consistency, Read};
 use crate::api::item::text_or_base64;
+use crate::compat::fallbacks::SET_OVERWRITE;
 use crate::http::admission::MemoryHold;
 use crate::http::contract::parameters::MODIFY_KEY;
 use crate::http::error::{Code, HandlerResult, Problem};
@@ -114,7 +115,7 @@ pub fn refusal(
         ),
         (ModifyRefusal::TargetExists, _) => Problem::new(
             Code::ConditionFailed,
-            format!("{key} already exists; choose another key, or set the option overwrite"),
+            format!("{key} already exists; choose another key, or {SET_OVERWRITE}"),
         ),
         (ModifyRefusal::NotAnInteger, _) => Problem::new(
             Code::NotAnInteger,

@@ -8,7 +8,8 @@ use futures_util::future::{join_all, maybe_done};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use crate::client::{Client, ClientError, Member, Members, Observation, Problem, Samples};
+use crate::client::{Client, ClientError, Member, Members, Observation, Samples};
+use crate::compat::fallbacks;
 use crate::shell::membership;
 use crate::shell::output::for_terminal_or_script;
 use crate::shell::print::DISK_FULL;
@@ -272,8 +273,7 @@ pub fn reason_for_listing(error: &ClientError) -> String {
 
 /// Returns whether `error` comes from the bare-key API, which took the path of a status request for a key.
 pub fn serves_only_keys(error: &ClientError) -> bool {
-    let is_missing_key = |problem: &Problem| problem.title.contains("Failed to GET");
-    error.problem().is_some_and(|problem| problem.status == 404 && is_missing_key(problem))
+    error.problem().is_some_and(fallbacks::is_missing_bare_key)
 }
 
 /// Returns a short reason why a member did not respond.

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::{Context, non_participation_reason};
 use crate::actors::messages::Member;
-use crate::actors::raft::replication::reachability::MOVED_TO;
 use crate::actors::raft::types::Metrics;
+use crate::compat::fallbacks::MOVED_TO;
 use crate::storage::identity::Identity;
 
 /// Returns the reasons why this node is not ready, or none.
@@ -32,9 +32,7 @@ pub(super) fn reasons(
     match leader {
         None => {
             reasons.push("no leader is known".to_string());
-            let address = (context.peers.dialer().info)().raft_addr;
-            let recorded = metrics.membership_config.get_node(&identity.node_id);
-            if recorded.is_some_and(|node| node.raft_addr != address) {
+            if let Some(address) = moved_to(context, metrics) {
                 reasons.push(format!("{MOVED_TO}{address}"));
             }
         }
@@ -71,4 +69,10 @@ fn describe_lag(metrics: &Metrics, applied: u64) -> String {
         0 => "the commit index is not known yet".into(),
         remaining => format!("{remaining} committed entries are not applied yet"),
     }
+}
+
+pub(super) fn moved_to(context: &Context, metrics: &Metrics) -> Option<String> {
+    let address = (context.peers.dialer().info)().raft_addr;
+    let recorded = metrics.membership_config.get_node(&metrics.id)?;
+    (recorded.raft_addr != address).then_some(address)
 }

@@ -369,23 +369,24 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let mut catch_up = self.catch_ups.register(self.target, &self.node.name, upto);
         let sending = transfer::send(link, vote, snapshot, pace, &metrics);
         let sent: Result<_, StreamingError<TypeConfig>> = tokio::select! {
-            biased;
-            closed = cancel => Err(closed.into()),
-            () = catch_up.cancelled() => {
-                let purged = io::Error::other("the log entries after the snapshot have been purged");
-                Err(RPCError::Network(NetworkError::new(&purged)).into())
-            }
-            sent = sending => sent.map_err(|error| match error {
-                SendError::Peer(error) => {
-                    self.rpc_error(error, RPCTypes::InstallSnapshot, option.soft_ttl()).into()
-                }
-                // Report a storage error: a leader that cannot read its own state would prevent the follower from ever
-                // catching up.
-                SendError::Own(error) => {
-                    StorageError::read_snapshot(None, TypeConfig::err_from_error(&error)).into()
-                }
-            }),
-        };
+                    biased;
+                    closed = cancel => Err(closed.into()),
+                    () = catch_up.cancelled() => {
+                        let purged = io::Error::other("the log entries after the snapshot have been purged");
+                        Err(RPCError::Network(NetworkError::new(&purged)).into())
+                    }
+                    sent = sending => sent.map_err(|error| match error {
+                        SendError::Peer(error) => {
+                            self.rpc_error(error, RPCTypes::InstallSnapshot, option.soft_ttl()).into()
+                        }
+                        // Report a storage error: a leader that cannot read its own state would prevent the follower from ever
+                        // catching up.
+                        SendError::Own(error) => {
+        self.peers.fatal_cause.note(&error);
+                            StorageError::read_snapshot(None, TypeConfig::err_from_error(&error)).into()
+                        }
+                    }),
+                };
         match &sent {
             Ok(_) => metrics.snapshot_send.observe(started.elapsed()),
             Err(_) => {

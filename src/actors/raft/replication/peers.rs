@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::addresses::Addresses;
 use super::round_trips::RoundTrips;
+use crate::actors::fatal_cause::FatalCause;
 use crate::actors::messages::RequestError;
 use crate::actors::messages::relay::HandlerSlot;
 use crate::actors::peer::dial::Dialer;
@@ -63,6 +64,7 @@ pub struct Peers {
     pub(crate) relay_handler: HandlerSlot,
     pub(crate) stalls: Arc<Stalls>,
     pub(crate) sources: Arc<Sources>,
+    pub(crate) fatal_cause: FatalCause,
 }
 
 /// The error of a peer request.
@@ -91,6 +93,7 @@ impl Peers {
     pub fn new(dialer: Dialer) -> Peers {
         Peers {
             dialer,
+            fatal_cause: FatalCause::default(),
             links: Arc::default(),
             addresses: Arc::default(),
             round_trips: Arc::default(),
@@ -100,6 +103,10 @@ impl Peers {
             sources: Arc::default(),
             monitoring_links: Arc::default(),
         }
+    }
+
+    pub(crate) fn with_fatal_cause(self, fatal_cause: FatalCause) -> Peers {
+        Peers { fatal_cause, ..self }
     }
 
     /// Returns the address at which to dial a member.

@@ -14,10 +14,6 @@ use tokio::time::Instant;
 pub use crate::compat::names::actors_raft_replication_reachability::*;
 use crate::types::NodeId;
 
-/// The not-ready reason of a moved member without a leader, before its address. Peers that know only its HTTP address
-/// read it from `/readyz`, so the text must not change.
-pub(crate) const MOVED_TO: &str = "this node has moved to the Raft address ";
-
 /// The delay before retrying an unreachable leader. It is long because the leader's address may lead to another node,
 /// which logs each attempt.
 const RETRY_DELAY: Duration = Duration::from_secs(3);

@@ -262,7 +262,7 @@ fn has_passed(
     match read_ms(&state.observed_at(now_ms)) {
         Ok(time_ms) => time_ms.is_some_and(|time_ms| time_ms <= now_ms),
         Err(error) => {
-            (context.on_fatal)(format!("failed to read the deadline index: {error}"));
+            context.stop_node("read the deadline index", &error);
             false
         }
     }

@@ -50,7 +50,7 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
             return;
         }
         if let Err(error) = enforce(&context, &raft, &mut checks).await {
-            (context.on_fatal)(format!("failed to read the history retention: {error}"));
+            context.stop_node("read the history retention", &error);
             return;
         }
     }

@@ -1,0 +1,31 @@
+//! The size of the store and the state of its file compaction, as the storage actor last published them.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+#[derive(Clone, Copy, Default)]
+pub(crate) struct StoreUsage {
+    pub file_bytes: u64,
+    pub live_bytes: u64,
+    pub dirty_bytes: u64,
+    pub cached_bytes: u64,
+    pub is_compacting: bool,
+    /// The number of file compactions that have ended since the node started.
+    pub compactions: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct SharedStoreUsage(Mutex<StoreUsage>);
+
+impl SharedStoreUsage {
+    pub fn get(&self) -> StoreUsage {
+        *self.lock()
+    }
+
+    pub fn update(&self, change: impl FnOnce(&mut StoreUsage)) {
+        change(&mut self.lock());
+    }
+
+    fn lock(&self) -> MutexGuard<'_, StoreUsage> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
