@@ -87,7 +87,7 @@ pub async fn transfer_leadership(
 
 /// Returns the best successor among the other voters that responded recently: one that is not stalled and has free disk
 /// space if possible, and then the most up-to-date. `None` if there is none or this node is not the leader.
-fn best_successor(context: &Context, raft: &Raft) -> Option<Member> {
+pub(super) fn best_successor(context: &Context, raft: &Raft) -> Option<Member> {
     let full_members = context.full_members();
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();

@@ -14,16 +14,17 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{best_successor, step_aside};
 use crate::actors::messages::{Member, RequestError};
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
+use crate::actors::raft::instance::Instance;
 use crate::actors::raft::members::admin::peer_node;
-use crate::actors::raft::monitor::is_running;
-use crate::actors::raft::replication::peers::ask;
+use crate::actors::raft::replication::peers::{Peers, ask};
 use crate::actors::raft::rpc::{Request, Response};
+use crate::actors::space::Space;
 use crate::knobs;
 use crate::types::{NodeId, since};
 
@@ -72,24 +73,44 @@ struct Position {
 }
 
 impl Position {
-    fn of(context: &Context, raft: &RaftHandle) -> Position {
+    fn of(applied: &watch::Receiver<u64>, raft: &RaftHandle) -> Position {
         let completed_end =
             raft.metrics().borrow_watched().last_applied.map_or(0, |id| id.index + 1);
-        Position { visible_end: *context.applied.borrow(), completed_end }
+        Position { visible_end: *applied.borrow(), completed_end }
     }
 }
 
 /// Monitors the progress of the store until this Raft instance stops.
 pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    while is_running(&context, &raft) {
-        let position = Position::of(&context, &raft);
-        let committed_end =
-            raft.metrics().borrow_watched().local_committed.map_or(0, |id| id.index + 1);
-        let wait = Wait { context: &context, raft: &raft, position, since: Instant::now() };
-        if committed_end <= position.completed_end {
-            context.next_tick(CHECK_INTERVAL).await;
-        } else if wait.becomes_stall(committed_end).await {
-            wait.stand_back().await;
+    let task = StoreMonitor {
+        raft: Instance::new(&context, &raft),
+        applied: &context.applied,
+        peers: &context.peers,
+        space: &context.space,
+    };
+    task.run().await;
+}
+
+/// The task that watches the progress of the store.
+struct StoreMonitor<'a> {
+    raft: Instance<'a>,
+    applied: &'a watch::Receiver<u64>,
+    peers: &'a Peers,
+    space: &'a Space,
+}
+
+impl StoreMonitor<'_> {
+    async fn run(&self) {
+        while self.raft.is_running() {
+            let position = Position::of(self.applied, &self.raft);
+            let committed_end =
+                self.raft.metrics().borrow_watched().local_committed.map_or(0, |id| id.index + 1);
+            let wait = Wait { task: self, position, since: Instant::now() };
+            if committed_end <= position.completed_end {
+                self.raft.next_tick(CHECK_INTERVAL).await;
+            } else if wait.becomes_stall(committed_end).await {
+                wait.stand_back().await;
+            }
         }
     }
 }
@@ -100,7 +121,7 @@ pub fn serve(
     caller: NodeId,
     is_stalled: bool,
 ) -> Result<Response, RequestError> {
-    let end = Position::of(context, &*context.raft()?).completed_end;
+    let end = Position::of(&context.applied, &*context.raft()?).completed_end;
     let mut notices = context.peers.stalls.notices();
     notices.remove(&caller);
     notices.extend(is_stalled.then(|| (caller, Instant::now())));
@@ -109,8 +130,7 @@ pub fn serve(
 
 /// A period in which committed entries wait, and the store stays at one position.
 struct Wait<'a> {
-    context: &'a Context,
-    raft: &'a Arc<RaftHandle>,
+    task: &'a StoreMonitor<'a>,
     position: Position,
     since: Instant,
 }
@@ -118,18 +138,18 @@ struct Wait<'a> {
 impl Wait<'_> {
     /// Sleeps until the next check, and returns whether the wait goes on.
     async fn continues(&self) -> bool {
-        self.context.next_tick(CHECK_INTERVAL).await;
-        is_running(self.context, self.raft)
-            && Position::of(self.context, self.raft) == self.position
+        self.task.raft.next_tick(CHECK_INTERVAL).await;
+        self.task.raft.is_running()
+            && Position::of(self.task.applied, &self.task.raft) == self.position
     }
 
     async fn becomes_stall(&self, committed_end: u64) -> bool {
-        let min_delay = MIN_DELAY.max(self.context.timing.contact_timeout());
+        let min_delay = MIN_DELAY.max(self.task.raft.timing.contact_timeout());
         let mut time_of_peer = None::<Duration>;
         while self.continues().await {
             let waited = self.since.elapsed();
             if time_of_peer.is_some_and(|time| waited >= time + time.max(min_delay))
-                || waited >= min_delay && self.context.space.store_disk.is_overdue()
+                || waited >= min_delay && self.task.space.store_disk.is_overdue()
             {
                 return true;
             }
@@ -142,20 +162,19 @@ impl Wait<'_> {
 
     /// Keeps this node from leading until the wait ends.
     async fn stand_back(&self) {
-        let Wait { context, raft, .. } = *self;
-        let (stalls, timeout) = (&context.peers.stalls, context.timing.contact_timeout());
+        let (stalls, timeout) = (&self.task.peers.stalls, self.task.raft.timing.contact_timeout());
         knobs::probe("store_stalled");
         log::warn!("this node has stalled: {REASON}; check the disk of its data directory");
         stalls.is_own.store(true, Ordering::Relaxed);
         let mut leader_seen_at = Instant::now();
         loop {
-            if context.leader(raft).is_some() {
+            if self.task.raft.leader().is_some() {
                 leader_seen_at = Instant::now();
             }
-            raft.runtime_config().elect(leader_seen_at.elapsed() > timeout);
+            self.task.raft.runtime_config().elect(leader_seen_at.elapsed() > timeout);
             let hand_over = async {
-                if best_successor(context, raft).is_some_and(|it| !stalls.includes(it.node_id)) {
-                    step_aside(context, raft, Instant::now() + timeout).await;
+                if self.task.raft.best_successor().is_some_and(|it| !stalls.includes(it.node_id)) {
+                    self.task.raft.step_aside(Instant::now() + timeout).await;
                 }
             };
             tokio::join!(biased; self.ask_members(), hand_over);
@@ -165,27 +184,27 @@ impl Wait<'_> {
         }
         log::info!("the stall has ended after {:.1?}", self.since.elapsed());
         stalls.is_own.store(false, Ordering::Relaxed);
-        raft.runtime_config().elect(true);
+        self.task.raft.runtime_config().elect(true);
         self.ask_members().await;
     }
 
     /// Tells the other members whether this node is stalled, and returns the furthest position among them.
     async fn ask_members(&self) -> u64 {
-        let (context, peers) = (self.context, &self.context.peers);
+        let peers = self.task.peers;
         let request = Request::AskApplied { is_stalled: peers.stalls.own().is_some() };
         let can_answer = |member: &Member| {
-            member.node_id != context.own_id()
-                && peers.version(member.node_id).unwrap_or(context.level()) >= since::APPLIED_QUERY
+            member.node_id != self.task.raft.own_id()
+                && peers.version(member.node_id).unwrap_or(self.task.raft.level())
+                    >= since::APPLIED_QUERY
         };
-        let queries =
-            context.members().members.into_iter().filter(can_answer).map(async |member| {
-                let link = peers.monitoring_link(member.node_id, &peer_node(&member, false));
-                let limit = QUERY_TIMEOUT + peers.round_trip(member.node_id, &context.timing);
-                match ask(&link, &request, limit).await {
-                    Ok(Response::Applied { end }) => end,
-                    _ => 0,
-                }
-            });
+        let queries = self.task.raft.members().into_iter().filter(can_answer).map(async |member| {
+            let link = peers.monitoring_link(member.node_id, &peer_node(&member, false));
+            let limit = QUERY_TIMEOUT + peers.round_trip(member.node_id, self.task.raft.timing);
+            match ask(&link, &request, limit).await {
+                Ok(Response::Applied { end }) => end,
+                _ => 0,
+            }
+        });
         join_all(queries).await.into_iter().max().unwrap_or(0)
     }
 }

@@ -14,9 +14,12 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
+use super::failure_tracker::FailureTracker;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
-use crate::actors::raft::monitor::is_running;
+use crate::actors::raft::freshness::Freshness;
+use crate::actors::raft::instance::Instance;
+use crate::actors::raft::replication::peers::Peers;
 use crate::actors::raft::types::{Metrics, Raft};
 use crate::types::NodeId;
 
@@ -61,103 +64,118 @@ impl FollowedLeader {
     }
 }
 
-/// Waits for a sign that the leader has failed. Returns `None` when this Raft instance has stopped.
-///
-/// Calls `on_disconnect` whenever the leader's connections have closed, so that the caller can start work while the
-/// port is probed. If the probe confirms the failure, the third value is the result of that call.
-pub async fn next_failure<T>(
-    context: &Context,
-    raft: &Arc<RaftHandle>,
-    on_disconnect: impl Fn(&FollowedLeader) -> T,
-) -> Option<(FollowedLeader, FailureSignal, Option<T>)> {
-    tokio::select! {
-        biased;
-        failure = wait_for_silence(context, raft) => failure.map(|(followed, signal)| (followed, signal, None)),
-        (followed, result) = wait_for_exit(context, raft, on_disconnect) => {
-            is_running(context, raft).then_some((followed, FailureSignal::ProcessExited, Some(result)))
-        }
-    }
+/// A follower's detector of a failed leader.
+pub(super) struct Detector<'a> {
+    raft: Instance<'a>,
+    peers: &'a Peers,
+    departures: &'a FailureTracker,
+    freshness: &'a Freshness,
 }
 
-async fn wait_for_exit<T>(
-    context: &Context,
-    raft: &Raft,
-    on_disconnect: impl Fn(&FollowedLeader) -> T,
-) -> (FollowedLeader, T) {
-    loop {
-        let disconnected = context.departures.next_disconnects().await;
-        if let Some(followed) = FollowedLeader::current(raft)
-            && let Some(address) = disconnected.get(&followed.leader)
-        {
-            let result = on_disconnect(&followed);
-            if refuses_connections(context, address).await {
-                return (followed, result);
+impl<'a> Detector<'a> {
+    pub fn new(context: &'a Context, raft: &'a Arc<RaftHandle>) -> Self {
+        Detector {
+            raft: Instance::new(context, raft),
+            peers: &context.peers,
+            departures: &context.departures,
+            freshness: &context.freshness,
+        }
+    }
+
+    /// Waits for a sign that the leader has failed. Returns `None` when this Raft instance has stopped.
+    ///
+    /// Calls `on_disconnect` whenever the leader's connections have closed, so that the caller can start work while the
+    /// port is probed. If the probe confirms the failure, the third value is the result of that call.
+    pub async fn next_failure<T>(
+        &self,
+        on_disconnect: impl Fn(&FollowedLeader) -> T,
+    ) -> Option<(FollowedLeader, FailureSignal, Option<T>)> {
+        tokio::select! {
+            biased;
+            failure = self.wait_for_silence() => failure.map(|(followed, signal)| (followed, signal, None)),
+            (followed, result) = self.wait_for_exit(on_disconnect) => {
+                self.raft.is_running().then_some((followed, FailureSignal::ProcessExited, Some(result)))
             }
         }
     }
-}
 
-/// Returns whether connections to `address` are refused, which means that the machine is up but nothing is listening.
-async fn refuses_connections(context: &Context, address: &str) -> bool {
-    // A refusal takes a name lookup and a round trip. If it takes longer than this, the leader counts as unreachable.
-    let limit = context.timing.election_timeout_min;
-    for delay_ms in PROBE_DELAYS_MS {
-        sleep(Duration::from_millis(delay_ms)).await;
-        match timeout(limit, context.peers.dialer().network.probe(address)).await {
-            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return true,
-            // The socket may be about to close: probe again.
-            Ok(Ok(())) => {}
-            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionReset => {}
-            Ok(Err(_)) | Err(_) => return false,
+    async fn wait_for_exit<T>(
+        &self,
+        on_disconnect: impl Fn(&FollowedLeader) -> T,
+    ) -> (FollowedLeader, T) {
+        loop {
+            let disconnected = self.departures.next_disconnects().await;
+            if let Some(followed) = FollowedLeader::current(&self.raft)
+                && let Some(address) = disconnected.get(&followed.leader)
+            {
+                let result = on_disconnect(&followed);
+                if self.refuses_connections(address).await {
+                    return (followed, result);
+                }
+            }
         }
     }
-    false
-}
 
-/// Waits until the leader is unreachable or hangs.
-async fn wait_for_silence(
-    context: &Context,
-    raft: &Arc<RaftHandle>,
-) -> Option<(FollowedLeader, FailureSignal)> {
-    let limit = context.timing.election_timeout_min;
-    let probe_time = limit / 3;
-    let probe_after = limit - probe_time;
-    let since_contact = || context.freshness.time_since_contact().unwrap_or_default();
-    while is_running(context, raft) {
-        let elapsed = since_contact();
-        if elapsed < probe_after {
-            sleep(probe_after - elapsed).await;
-            continue;
+    /// Returns whether connections to `address` are refused, which means that the machine is up but nothing is listening.
+    async fn refuses_connections(&self, address: &str) -> bool {
+        // A refusal takes a name lookup and a round trip. If it takes longer than this, the leader counts as unreachable.
+        let limit = self.raft.timing.election_timeout_min;
+        for delay_ms in PROBE_DELAYS_MS {
+            sleep(Duration::from_millis(delay_ms)).await;
+            match timeout(limit, self.peers.dialer().network.probe(address)).await {
+                Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return true,
+                // The socket may be about to close: probe again.
+                Ok(Ok(())) => {}
+                Ok(Err(error)) if error.kind() == ErrorKind::ConnectionReset => {}
+                Ok(Err(_)) | Err(_) => return false,
+            }
         }
-        // Give the probe its full time even if this node was itself delayed.
-        let leader = raft.metrics().borrow_watched().current_leader;
-        let round_trip = leader
-            .map_or(Duration::ZERO, |leader| context.peers.round_trip(leader, &context.timing));
-        let until = Instant::now() + (round_trip * 3 / 2).clamp(probe_time, limit);
-        // After a longer time without contact, leave the failover to the normal election.
-        if elapsed < context.timing.election_timeout_max
-            && let Some(followed) = FollowedLeader::current(raft)
-            && !context.departures.is_known_failed(followed.leader)
-            && let Some(node) = followed.metrics_before.membership_config.get_node(&followed.leader)
-        {
-            let address = context.peers.address(followed.leader, node);
-            let (signal, silence) = match accepts_connection(context, &address, until).await {
-                true => (FailureSignal::Hung, context.timing.hang_timeout()),
-                false => (FailureSignal::Unreachable, limit),
-            };
+        false
+    }
+
+    /// Waits until the leader is unreachable or hangs.
+    async fn wait_for_silence(&self) -> Option<(FollowedLeader, FailureSignal)> {
+        let limit = self.raft.timing.election_timeout_min;
+        let probe_time = limit / 3;
+        let probe_after = limit - probe_time;
+        let since_contact = || self.freshness.time_since_contact().unwrap_or_default();
+        while self.raft.is_running() {
+            let elapsed = since_contact();
+            if elapsed < probe_after {
+                sleep(probe_after - elapsed).await;
+                continue;
+            }
+            // Give the probe its full time even if this node was itself delayed.
+            let leader = self.raft.metrics().borrow_watched().current_leader;
+            let round_trip = leader
+                .map_or(Duration::ZERO, |leader| self.peers.round_trip(leader, self.raft.timing));
+            let until = Instant::now() + (round_trip * 3 / 2).clamp(probe_time, limit);
+            // After a longer time without contact, leave the failover to the normal election.
+            if elapsed < self.raft.timing.election_timeout_max
+                && let Some(followed) = FollowedLeader::current(&self.raft)
+                && !self.departures.is_known_failed(followed.leader)
+                && let Some(node) =
+                    followed.metrics_before.membership_config.get_node(&followed.leader)
+            {
+                let address = self.peers.address(followed.leader, node);
+                let (signal, silence) = match self.accepts_connection(&address, until).await {
+                    true => (FailureSignal::Hung, self.raft.timing.hang_timeout()),
+                    false => (FailureSignal::Unreachable, limit),
+                };
+                sleep_until(until).await;
+                // If this node was itself suspended, the leader's heartbeats may be waiting in a socket.
+                if since_contact() >= silence && until.elapsed() < probe_time {
+                    return Some((followed, signal));
+                }
+            }
             sleep_until(until).await;
-            // If this node was itself suspended, the leader's heartbeats may be waiting in a socket.
-            if since_contact() >= silence && until.elapsed() < probe_time {
-                return Some((followed, signal));
-            }
         }
-        sleep_until(until).await;
+        None
     }
-    None
-}
 
-/// Returns whether `address` accepts a connection before `until`.
-async fn accepts_connection(context: &Context, address: &str, until: Instant) -> bool {
-    let probed = timeout_at(until, context.peers.dialer().network.probe(address)).await;
-    matches!(probed, Ok(Ok(())))
+    /// Returns whether `address` accepts a connection before `until`.
+    async fn accepts_connection(&self, address: &str, until: Instant) -> bool {
+        let probed = timeout_at(until, self.peers.dialer().network.probe(address)).await;
+        matches!(probed, Ok(Ok(())))
+    }
 }

@@ -16,15 +16,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::{Context, peer_progress};
-use crate::actors::raft::leadership::{best_successor, step_aside};
-use crate::actors::raft::monitor::is_running;
+use crate::actors::raft::instance::Instance;
 use crate::actors::raft::types::has_one_voter;
-use crate::storage::log::Lsn;
+use crate::actors::space::{Space, SpaceState};
+use crate::storage::log::{Log, Lsn};
 use crate::types::since;
 
 /// The number of checks per stall timeout.
@@ -58,52 +59,71 @@ impl StallDetector {
 
 /// Monitors log flushes until this Raft instance stops.
 pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    let stall_timeout = context.timing.contact_timeout();
-    let mut detector = StallDetector::default();
-    loop {
-        context.next_tick(stall_timeout / CHECKS_PER_TIMEOUT).await;
-        let Some(log) = context.log.load_full() else { return };
-        if !is_running(&context, &raft) {
-            return;
-        }
-        let stalled = detector.stalled_for(log.staged_bytes() > 0, log.durable(), Instant::now());
-        if context.is_full() {
-            hand_over_if_another_has_space(&context, &raft).await;
-            continue;
-        }
-        if stalled < stall_timeout {
-            continue;
-        }
-        if !context.leads(&raft)
-            || has_one_voter(&raft.metrics().borrow_watched().membership_config)
-        {
-            log::warn!(
-                "this node's disk has stalled, so it acknowledges no writes; check the disk of its log"
-            );
-            continue;
-        }
-        log::warn!(
-            "the leader's disk has stalled: no log flush has completed for {stalled:?}; transferring leadership"
-        );
-        step_aside(&context, &raft, Instant::now() + stall_timeout).await;
-        detector = StallDetector::default();
-    }
+    let task = DiskMonitor {
+        raft: Instance::new(&context, &raft),
+        log: &context.log,
+        space: &context.space,
+    };
+    task.run().await;
 }
 
-async fn hand_over_if_another_has_space(context: &Context, raft: &RaftHandle) {
-    // A new leader first waits for the followers to report their disks.
-    let knows_disks = context.level() >= since::CHECK_IN
-        && context.led_for() >= context.timing.election_timeout_min;
-    if !knows_disks || !context.leads(raft) {
-        return;
+/// The task that watches the log's disk.
+struct DiskMonitor<'a> {
+    raft: Instance<'a>,
+    log: &'a ArcSwapOption<Log>,
+    space: &'a Space,
+}
+
+impl DiskMonitor<'_> {
+    async fn run(&self) {
+        let stall_timeout = self.raft.timing.contact_timeout();
+        let mut detector = StallDetector::default();
+        loop {
+            self.raft.next_tick(stall_timeout / CHECKS_PER_TIMEOUT).await;
+            let Some(log) = self.log.load_full() else { return };
+            if !self.raft.is_running() {
+                return;
+            }
+            let stalled =
+                detector.stalled_for(log.staged_bytes() > 0, log.durable(), Instant::now());
+            if self.space.state() != SpaceState::Enough {
+                self.hand_over_if_another_has_space().await;
+                continue;
+            }
+            if stalled < stall_timeout {
+                continue;
+            }
+            if !self.raft.leads()
+                || has_one_voter(&self.raft.metrics().borrow_watched().membership_config)
+            {
+                log::warn!(
+                    "this node's disk has stalled, so it acknowledges no writes; check the disk of its log"
+                );
+                continue;
+            }
+            log::warn!(
+                "the leader's disk has stalled: no log flush has completed for {stalled:?}; transferring leadership"
+            );
+            self.raft.step_aside(Instant::now() + stall_timeout).await;
+            detector = StallDetector::default();
+        }
     }
-    let Some(successor) = best_successor(context, raft) else { return };
-    let progress =
-        peer_progress(&raft.metrics().borrow_watched(), std::slice::from_ref(&successor));
-    let has_caught_up = progress.values().any(|peer| peer.lag <= MAX_SUCCESSOR_LAG);
-    if has_caught_up && !context.full_members().contains(&successor.node_id) {
-        log::warn!("the leader's disk is full; transferring leadership to {}", successor.name);
-        step_aside(context, raft, Instant::now() + context.timing.contact_timeout()).await;
+
+    async fn hand_over_if_another_has_space(&self) {
+        // A new leader first waits for the followers to report their disks.
+        let knows_disks = self.raft.level() >= since::CHECK_IN
+            && self.raft.led_for() >= self.raft.timing.election_timeout_min;
+        if !knows_disks || !self.raft.leads() {
+            return;
+        }
+        let Some(successor) = self.raft.best_successor() else { return };
+        let progress =
+            peer_progress(&self.raft.metrics().borrow_watched(), std::slice::from_ref(&successor));
+        let has_caught_up = progress.values().any(|peer| peer.lag <= MAX_SUCCESSOR_LAG);
+        if has_caught_up && !self.space.peer_disks.full().contains_key(&successor.node_id) {
+            log::warn!("the leader's disk is full; transferring leadership to {}", successor.name);
+            self.raft.step_aside(Instant::now() + self.raft.timing.contact_timeout()).await;
+        }
     }
 }
 

@@ -24,7 +24,7 @@ use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::detector::{self, FollowedLeader};
+use super::detector::{Detector, FollowedLeader};
 use super::failure_tracker::IgnoreGuard;
 use super::standby::keep_connections_open;
 use crate::actors::messages::RequestError;
@@ -59,7 +59,7 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
 async fn replace_failed_leaders(context: &Arc<Context>, raft: &Arc<RaftHandle>) {
     let query = |followed: &FollowedLeader| start_choosing_successor(context, followed);
     while let Some((FollowedLeader { leader, metrics_before }, signal, early_choice)) =
-        detector::next_failure(context, raft, query).await
+        Detector::new(context, raft).next_failure(query).await
     {
         if context.level() >= since::TAKEOVER {
             log::info!("leader {} has failed: {signal}", leader_name(&metrics_before, leader));

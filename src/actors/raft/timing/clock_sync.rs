@@ -17,18 +17,18 @@ use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
-use crate::actors::messages::Write;
+use super::clock::LogClock;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
-use crate::actors::raft::monitor::is_running;
-use crate::actors::raft::replication::peers::Lane;
+use crate::actors::raft::instance::Instance;
+use crate::actors::raft::replication::peers::{Lane, Peers};
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::types::{Metrics, PeerNode};
-use crate::actors::raft::write::propose;
 #[doc(hidden)]
 pub use crate::compat::names::actors_raft_timing_clock_sync::*;
-use crate::storage::kv::KvSnapshot;
+use crate::env::Clock;
 use crate::storage::kv::clock_steps::MIN_STEP_MS;
+use crate::storage::kv::{KvReader, KvSnapshot};
 use crate::types::{NodeId, Operation, since};
 
 /// The interval between checks of the applied state and the local wall clock.
@@ -67,179 +67,231 @@ impl Context {
 
 /// Keeps the log clock synchronized until this Raft instance stops.
 pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    let mut last_query: Option<(Instant, NodeId)> = None;
-    let mut step_detector = SteadyClock::new(&context);
-    let mut skewed = Vec::new();
-    // Whether this node has confirmed the recorded offset since it started. Until then, an outage may precede a step.
-    let mut is_offset_confirmed = false;
-    loop {
-        context.next_tick(CHECK_INTERVAL).await;
-        if !is_running(&context, &raft) {
-            return;
-        }
-        let state = context.reader.snapshot();
-        // A read error needs no handling here: the store records an unreadable page as corruption.
-        let Ok(ahead_ms) = state.clock_ahead_ms() else { continue };
-        context.log_clock.apply(state.clock_ms(), ahead_ms);
-        let was_stepped =
-            step_detector.detect_step(&context).inspect(|ms| warn_about_step(*ms)).is_some();
-        let is_synchronized = context.log_clock.synchronized_ms().is_some();
-        let Some((leader, node)) = context.leader(&raft) else { continue };
-        let was_queried_recently = last_query
-            .is_some_and(|(at, queried)| queried == leader && at.elapsed() < QUERY_INTERVAL);
-        if is_synchronized && !was_stepped && was_queried_recently {
-            continue;
-        }
-        let can_query = state.level() >= since::CLOCK_OFFSET;
-        let metrics = raft.metrics().borrow_watched().clone();
-        match (leader == context.own_id(), is_synchronized) {
-            (true, false) => initialize(&context, &raft, &metrics, &state, can_query).await,
-            (true, true) if can_query => {
-                if let Some(measured_ms) = compare_clocks(&context, &metrics, &mut skewed).await {
-                    is_offset_confirmed |=
-                        record_offset(&context, &raft, &state, measured_ms, is_offset_confirmed)
-                            .await;
-                }
-            }
-            // If the leader returned no time, retry at the next check.
-            (false, _) if can_query && !follow_leader(&context, leader, &node).await => continue,
-            _ => {}
-        }
-        last_query = Some((Instant::now(), leader));
-    }
+    ClockSync::new(&context, &raft).run().await;
 }
 
 /// Records the steps of a KVS node's wall clock until this Raft instance stops. Such a node has no other log clock.
 pub(crate) async fn record_steps(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    let mut clock = SteadyClock::new(&context);
-    while is_running(&context, &raft) {
-        if let Some(step_ms) = clock.detect_step(&context)
-            && step_ms.unsigned_abs() > MIN_STEP_MS
-            && context.reader.snapshot().level() >= since::CLOCK_STEPS
-        {
-            propose_once(
-                &context,
-                &raft,
-                Operation::ClockStep { ahead_ms: 0, step_ms, is_measured: true },
-            )
-            .await;
-        }
-        context.next_tick(2 * CHECK_INTERVAL).await;
-    }
+    ClockSync::new(&context, &raft).record_steps().await;
 }
 
-/// Synchronizes with the leader's log clock. Returns whether the leader provided it.
-async fn follow_leader(context: &Context, leader: NodeId, node: &PeerNode) -> bool {
-    let leader_ms = query_clock(context, leader, node, &SteadyClock::new(context))
-        .await
-        .and_then(|sample| sample.log_ms);
-    leader_ms.inspect(|log_ms| context.log_clock.follow(*log_ms)).is_some()
+/// The task that synchronizes the log clock.
+struct ClockSync<'a> {
+    raft: Instance<'a>,
+    clock: &'a dyn Clock,
+    log_clock: &'a LogClock,
+    peers: &'a Peers,
+    reader: &'a KvReader,
 }
 
-/// Initializes the log clock on a leader that has not been synchronized since it started.
-async fn initialize(
-    context: &Context,
-    raft: &RaftHandle,
-    metrics: &Metrics,
-    state: &KvSnapshot,
-    can_query: bool,
-) {
-    // The replicated clock is known only once all entries of earlier leaders are applied.
-    if state.applied().is_none_or(|applied| applied.term < metrics.current_term) {
-        return;
-    }
-    // If the deadline index is unreadable, assume that deadlines are pending.
-    let margin_ms = if matches!(state.next_deadline_ms(), Ok(None)) { 0 } else { MARGIN_MS };
-    if !can_query {
-        let wall_ms = context.clock.unix_ms().saturating_add_signed(-margin_ms);
-        return context.log_clock.begin(wall_ms);
-    }
-    let local = SteadyClock::new(context);
-    let (samples, voters) = query_voters(context, metrics, &local).await;
-    if let Some(log_ms) = samples.iter().filter_map(|sample| sample.log_ms).max() {
-        return context.log_clock.follow(log_ms);
-    }
-    let behind = samples.iter().map(|sample| sample.behind_ms).collect();
-    if let Some(MajorityTime { behind_ms, .. }) = MajorityTime::from_offsets(behind, voters) {
-        let wall_ms = local.now_ms().saturating_add_signed(-behind_ms - margin_ms);
-        context.log_clock.begin(wall_ms);
-        // Record the lag that the margin has added, ahead of the clients' writes. It would otherwise use up the margin of
-        // the next restart, if that comes before the offset can be measured.
-        let ahead_ms = context.log_clock.now_ms() as i64 - (wall_ms as i64 + margin_ms);
-        if ahead_ms < context.log_clock.ahead_ms() - OFFSET_TOLERANCE_MS {
-            propose_once(context, raft, Operation::ClockAhead { ms: ahead_ms }).await;
+impl<'a> ClockSync<'a> {
+    fn new(context: &'a Context, raft: &'a Arc<RaftHandle>) -> Self {
+        ClockSync {
+            raft: Instance::new(context, raft),
+            clock: &*context.clock,
+            log_clock: &context.log_clock,
+            peers: &context.peers,
+            reader: &context.reader,
         }
     }
-}
 
-/// Measures the log clock's offset from the wall clocks, and warns about voters whose wall clock is wrong.
-async fn compare_clocks(
-    context: &Context,
-    metrics: &Metrics,
-    skewed: &mut Vec<NodeId>,
-) -> Option<i64> {
-    let local = SteadyClock::new(context);
-    let (mut samples, voters) = query_voters(context, metrics, &local).await;
-    // Assume that each clock was read halfway through the round trip, as NTP does.
-    samples.retain_mut(|sample| {
-        let one_way_ms = sample.round_trip.as_millis() as i64 / 2;
-        sample.behind_ms -= one_way_ms;
-        one_way_ms <= OFFSET_TOLERANCE_MS
-    });
-    let behind = samples.iter().map(|sample| sample.behind_ms).collect();
-    let majority =
-        MajorityTime::from_offsets(behind, voters).filter(|majority| majority.is_certain)?;
-    for ClockSample { node_id, name, behind_ms, .. } in &samples {
-        let behind_ms = behind_ms - majority.behind_ms;
-        let is_skewed = behind_ms.abs() > WARN_SKEW_MS;
-        if is_skewed && !skewed.contains(node_id) {
-            log::warn!(
-                "clock skew: the wall clock of {name} is {} than that of the majority; check its time \
+    async fn run(&self) {
+        let mut last_query: Option<(Instant, NodeId)> = None;
+        let mut step_detector = SteadyClock::new(self.clock);
+        let mut skewed = Vec::new();
+        // Whether this node has confirmed the recorded offset since it started. Until then, an outage may precede a step.
+        let mut is_offset_confirmed = false;
+        loop {
+            self.raft.next_tick(CHECK_INTERVAL).await;
+            if !self.raft.is_running() {
+                return;
+            }
+            let state = self.reader.snapshot();
+            // A read error needs no handling here: the store records an unreadable page as corruption.
+            let Ok(ahead_ms) = state.clock_ahead_ms() else { continue };
+            self.log_clock.apply(state.clock_ms(), ahead_ms);
+            let was_stepped =
+                step_detector.detect_step(self.clock).inspect(|ms| warn_about_step(*ms)).is_some();
+            let is_synchronized = self.log_clock.synchronized_ms().is_some();
+            let Some((leader, node)) = self.raft.leader() else { continue };
+            let was_queried_recently = last_query
+                .is_some_and(|(at, queried)| queried == leader && at.elapsed() < QUERY_INTERVAL);
+            if is_synchronized && !was_stepped && was_queried_recently {
+                continue;
+            }
+            let can_query = state.level() >= since::CLOCK_OFFSET;
+            let metrics = self.raft.metrics().borrow_watched().clone();
+            match (leader == self.raft.own_id(), is_synchronized) {
+                (true, false) => self.initialize(&metrics, &state, can_query).await,
+                (true, true) if can_query => {
+                    if let Some(measured_ms) = self.compare_clocks(&metrics, &mut skewed).await {
+                        is_offset_confirmed |=
+                            self.record_offset(&state, measured_ms, is_offset_confirmed).await;
+                    }
+                }
+                // If the leader returned no time, retry at the next check.
+                (false, _) if can_query && !self.follow_leader(leader, &node).await => continue,
+                _ => {}
+            }
+            last_query = Some((Instant::now(), leader));
+        }
+    }
+
+    async fn record_steps(&self) {
+        let mut clock = SteadyClock::new(self.clock);
+        while self.raft.is_running() {
+            if let Some(step_ms) = clock.detect_step(self.clock)
+                && step_ms.unsigned_abs() > MIN_STEP_MS
+                && self.reader.snapshot().level() >= since::CLOCK_STEPS
+            {
+                self.propose_once(Operation::ClockStep { ahead_ms: 0, step_ms, is_measured: true })
+                    .await;
+            }
+            self.raft.next_tick(2 * CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Synchronizes with the leader's log clock. Returns whether the leader provided it.
+    async fn follow_leader(&self, leader: NodeId, node: &PeerNode) -> bool {
+        let leader_ms = self
+            .query_clock(leader, node, &SteadyClock::new(self.clock))
+            .await
+            .and_then(|sample| sample.log_ms);
+        leader_ms.inspect(|log_ms| self.log_clock.follow(*log_ms)).is_some()
+    }
+
+    /// Initializes the log clock on a leader that has not been synchronized since it started.
+    async fn initialize(&self, metrics: &Metrics, state: &KvSnapshot, can_query: bool) {
+        // The replicated clock is known only once all entries of earlier leaders are applied.
+        if state.applied().is_none_or(|applied| applied.term < metrics.current_term) {
+            return;
+        }
+        // If the deadline index is unreadable, assume that deadlines are pending.
+        let margin_ms = if matches!(state.next_deadline_ms(), Ok(None)) { 0 } else { MARGIN_MS };
+        if !can_query {
+            let wall_ms = self.clock.unix_ms().saturating_add_signed(-margin_ms);
+            return self.log_clock.begin(wall_ms);
+        }
+        let local = SteadyClock::new(self.clock);
+        let (samples, voters) = self.query_voters(metrics, &local).await;
+        if let Some(log_ms) = samples.iter().filter_map(|sample| sample.log_ms).max() {
+            return self.log_clock.follow(log_ms);
+        }
+        let behind = samples.iter().map(|sample| sample.behind_ms).collect();
+        if let Some(MajorityTime { behind_ms, .. }) = MajorityTime::from_offsets(behind, voters) {
+            let wall_ms = local.now_ms().saturating_add_signed(-behind_ms - margin_ms);
+            self.log_clock.begin(wall_ms);
+            // Record the lag that the margin has added, ahead of the clients' writes. It would otherwise use up the margin of
+            // the next restart, if that comes before the offset can be measured.
+            let ahead_ms = self.log_clock.now_ms() as i64 - (wall_ms as i64 + margin_ms);
+            if ahead_ms < self.log_clock.ahead_ms() - OFFSET_TOLERANCE_MS {
+                self.propose_once(Operation::ClockAhead { ms: ahead_ms }).await;
+            }
+        }
+    }
+
+    /// Measures the log clock's offset from the wall clocks, and warns about voters whose wall clock is wrong.
+    async fn compare_clocks(&self, metrics: &Metrics, skewed: &mut Vec<NodeId>) -> Option<i64> {
+        let local = SteadyClock::new(self.clock);
+        let (mut samples, voters) = self.query_voters(metrics, &local).await;
+        // Assume that each clock was read halfway through the round trip, as NTP does.
+        samples.retain_mut(|sample| {
+            let one_way_ms = sample.round_trip.as_millis() as i64 / 2;
+            sample.behind_ms -= one_way_ms;
+            one_way_ms <= OFFSET_TOLERANCE_MS
+        });
+        let behind = samples.iter().map(|sample| sample.behind_ms).collect();
+        let majority =
+            MajorityTime::from_offsets(behind, voters).filter(|majority| majority.is_certain)?;
+        for ClockSample { node_id, name, behind_ms, .. } in &samples {
+            let behind_ms = behind_ms - majority.behind_ms;
+            let is_skewed = behind_ms.abs() > WARN_SKEW_MS;
+            if is_skewed && !skewed.contains(node_id) {
+                log::warn!(
+                    "clock skew: the wall clock of {name} is {} than that of the majority; check its time \
                  synchronization (NTP). Leases and TTLs are not affected",
-                format_skew(-behind_ms)
-            );
+                    format_skew(-behind_ms)
+                );
+            }
+            skewed.retain(|known| known != node_id);
+            skewed.extend(is_skewed.then_some(*node_id));
         }
-        skewed.retain(|known| known != node_id);
-        skewed.extend(is_skewed.then_some(*node_id));
+        let log_ms = self.log_clock.synchronized_ms()?;
+        let wall_ms = local.now_ms().saturating_add_signed(-majority.behind_ms);
+        Some(log_ms as i64 - wall_ms as i64)
     }
-    let log_ms = context.log_clock.synchronized_ms()?;
-    let wall_ms = local.now_ms().saturating_add_signed(-majority.behind_ms);
-    Some(log_ms as i64 - wall_ms as i64)
-}
 
-/// Proposes an offset, unless it is already recorded. Returns whether it was. The next comparison retries a failure.
-async fn record_offset(
-    context: &Context,
-    raft: &RaftHandle,
-    state: &KvSnapshot,
-    ahead_ms: i64,
-    is_offset_confirmed: bool,
-) -> bool {
-    let recorded_ms = context.log_clock.ahead_ms();
-    let step_ms = recorded_ms - ahead_ms;
-    if step_ms.abs() <= OFFSET_TOLERANCE_MS {
-        return true;
+    /// Proposes an offset, unless it is already recorded. Returns whether it was. The next comparison retries a failure.
+    async fn record_offset(
+        &self,
+        state: &KvSnapshot,
+        ahead_ms: i64,
+        is_offset_confirmed: bool,
+    ) -> bool {
+        let recorded_ms = self.log_clock.ahead_ms();
+        let step_ms = recorded_ms - ahead_ms;
+        if step_ms.abs() <= OFFSET_TOLERANCE_MS {
+            return true;
+        }
+        // An import pauses the log clock with an offset of about `-clock_ms`, which no wall clock had.
+        let was_paused = !is_offset_confirmed
+            && recorded_ms < -(state.clock_ms() as i64) / 2
+            && ahead_ms > recorded_ms / 2;
+        let operation = if step_ms.unsigned_abs() > MIN_STEP_MS
+            && state.level() >= since::CLOCK_STEPS
+            && !was_paused
+        {
+            Operation::ClockStep {
+                ahead_ms,
+                step_ms,
+                is_measured: is_offset_confirmed || step_ms > 0,
+            }
+        } else {
+            Operation::ClockAhead { ms: ahead_ms }
+        };
+        self.propose_once(operation).await;
+        false
     }
-    // An import pauses the log clock with an offset of about `-clock_ms`, which no wall clock had.
-    let was_paused = !is_offset_confirmed
-        && recorded_ms < -(state.clock_ms() as i64) / 2
-        && ahead_ms > recorded_ms / 2;
-    let operation = if step_ms.unsigned_abs() > MIN_STEP_MS
-        && state.level() >= since::CLOCK_STEPS
-        && !was_paused
-    {
-        Operation::ClockStep { ahead_ms, step_ms, is_measured: is_offset_confirmed || step_ms > 0 }
-    } else {
-        Operation::ClockAhead { ms: ahead_ms }
-    };
-    propose_once(context, raft, operation).await;
-    false
-}
 
-async fn propose_once(context: &Context, raft: &RaftHandle, operation: Operation) {
-    let timeout = context.timing.election_timeout_max;
-    let write = Write { operation, request_id: None, timeout, forward: false, trace: None };
-    propose(context, raft, &write, Instant::now() + timeout).await;
+    async fn propose_once(&self, operation: Operation) {
+        self.raft.submit(operation, self.raft.timing.election_timeout_max).await;
+    }
+
+    /// Queries all voters, including this node. Returns the responses and the number of voters.
+    async fn query_voters(
+        &self,
+        metrics: &Metrics,
+        local: &SteadyClock,
+    ) -> (Vec<ClockSample>, usize) {
+        let membership = &metrics.membership_config;
+        let voters: Vec<NodeId> = membership.voter_ids().collect();
+        let requests = voters
+            .iter()
+            .filter_map(|id| Some(self.query_clock(*id, membership.get_node(id)?, local)));
+        let samples = join_all(requests).await.into_iter().flatten().collect();
+        (samples, voters.len())
+    }
+
+    async fn query_clock(
+        &self,
+        node_id: NodeId,
+        node: &PeerNode,
+        local: &SteadyClock,
+    ) -> Option<ClockSample> {
+        let started = Instant::now();
+        let (wall_ms, log_ms) = if node_id == self.raft.own_id() {
+            (self.clock.unix_ms(), self.log_clock.synchronized_ms())
+        } else {
+            // A quorum that is slower than this could not elect a leader either.
+            let limit = self.raft.timing.election_timeout_max;
+            let request = self.peers.ask(node_id, node, Lane::Forward, &Request::AskClock, limit);
+            let Ok(Response::Clock { wall_ms, log_ms }) = request.await else { return None };
+            (wall_ms, log_ms)
+        };
+        let behind_ms = local.now_ms() as i64 - wall_ms as i64;
+        let (name, round_trip) = (node.name.clone(), started.elapsed());
+        Some(ClockSample { node_id, name, behind_ms, log_ms, round_trip })
+    }
 }
 
 /// A voter's response to a clock query.
@@ -251,42 +303,6 @@ struct ClockSample {
     /// Its log clock, if synchronized.
     log_ms: Option<u64>,
     round_trip: Duration,
-}
-
-/// Queries all voters, including this node. Returns the responses and the number of voters.
-async fn query_voters(
-    context: &Context,
-    metrics: &Metrics,
-    local: &SteadyClock,
-) -> (Vec<ClockSample>, usize) {
-    let membership = &metrics.membership_config;
-    let voters: Vec<NodeId> = membership.voter_ids().collect();
-    let requests = voters
-        .iter()
-        .filter_map(|id| Some(query_clock(context, *id, membership.get_node(id)?, local)));
-    let samples = join_all(requests).await.into_iter().flatten().collect();
-    (samples, voters.len())
-}
-
-async fn query_clock(
-    context: &Context,
-    node_id: NodeId,
-    node: &PeerNode,
-    local: &SteadyClock,
-) -> Option<ClockSample> {
-    let started = Instant::now();
-    let (wall_ms, log_ms) = if node_id == context.own_id() {
-        (context.clock.unix_ms(), context.log_clock.synchronized_ms())
-    } else {
-        // A quorum that is slower than this could not elect a leader either.
-        let limit = context.timing.election_timeout_max;
-        let request = context.peers.ask(node_id, node, Lane::Forward, &Request::AskClock, limit);
-        let Ok(Response::Clock { wall_ms, log_ms }) = request.await else { return None };
-        (wall_ms, log_ms)
-    };
-    let behind_ms = local.now_ms() as i64 - wall_ms as i64;
-    let (name, round_trip) = (node.name.clone(), started.elapsed());
-    Some(ClockSample { node_id, name, behind_ms, log_ms, round_trip })
 }
 
 /// The latest time that a majority of the wall clocks has reached.
@@ -320,16 +336,16 @@ struct SteadyClock {
 }
 
 impl SteadyClock {
-    fn new(context: &Context) -> SteadyClock {
-        SteadyClock { started: Instant::now(), started_ms: context.clock.unix_ms() as i64 }
+    fn new(clock: &dyn Clock) -> SteadyClock {
+        SteadyClock { started: Instant::now(), started_ms: clock.unix_ms() as i64 }
     }
 
     fn now_ms(&self) -> u64 {
         (self.started.elapsed().as_millis() as u64).saturating_add_signed(self.started_ms)
     }
 
-    fn detect_step(&mut self, context: &Context) -> Option<i64> {
-        let step_ms = context.clock.unix_ms() as i64 - self.now_ms() as i64;
+    fn detect_step(&mut self, clock: &dyn Clock) -> Option<i64> {
+        let step_ms = clock.unix_ms() as i64 - self.now_ms() as i64;
         if step_ms.abs() <= OFFSET_TOLERANCE_MS {
             return None;
         }

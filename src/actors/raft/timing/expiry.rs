@@ -24,15 +24,14 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::outages::OutageDetector;
-use crate::actors::messages::Write;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
-use crate::actors::raft::monitor::is_running;
-use crate::actors::raft::write::{Attempt, propose};
+use crate::actors::raft::instance::Instance;
+use crate::actors::raft::write::Attempt;
 #[doc(hidden)]
 pub use crate::compat::names::actors_raft_timing_expiry::*;
 use crate::storage::error::StorageError;
-use crate::storage::kv::KvSnapshot;
+use crate::storage::kv::{KvReader, KvSnapshot};
 use crate::types::{LEASE_TICK_MS, Operation, Outcome, since};
 
 /// The deadline polling interval. On an idle cluster a record expires at most this late, plus the time of a write.
@@ -50,48 +49,108 @@ const EXPIRE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Expires what is due, until this Raft instance stops.
 pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    let short_terms = watch::Sender::new(Duration::ZERO);
-    let expiry = async {
-        while is_running(&context, &raft) {
-            context.next_tick(POLL_INTERVAL).await;
-            let term = Term {
-                context: &context,
-                raft: &raft,
-                number: raft.term(),
-                short_terms: &short_terms,
-            };
-            term.lead().await;
-        }
+    let task = Expiry {
+        raft: Instance::new(&context, &raft),
+        reader: &context.reader,
+        applied: &context.applied,
+        metrics: &context.metrics,
     };
-    tokio::join!(biased; expiry, measure_short_terms(&context, &raft, &short_terms));
+    task.run().await;
 }
 
-/// Adds up the time with a leader since a term last outlasted its grace period.
-async fn measure_short_terms(
-    context: &Context,
-    raft: &Arc<RaftHandle>,
-    total: &watch::Sender<Duration>,
-) {
-    let (mut term, mut length) = (raft.term(), Duration::ZERO);
-    while is_running(context, raft) && !context.is_eventual() {
-        context.next_tick(POLL_INTERVAL).await;
-        if std::mem::replace(&mut term, raft.term()) != term {
-            length = Duration::ZERO;
+/// The task that expires keys and leases.
+struct Expiry<'a> {
+    raft: Instance<'a>,
+    reader: &'a KvReader,
+    applied: &'a watch::Receiver<u64>,
+    metrics: &'a crate::metrics::Metrics,
+}
+
+impl Expiry<'_> {
+    async fn run(&self) {
+        let short_terms = watch::Sender::new(Duration::ZERO);
+        let expiry = async {
+            while self.raft.is_running() {
+                self.raft.next_tick(POLL_INTERVAL).await;
+                let term = Term { task: self, number: self.raft.term(), short_terms: &short_terms };
+                term.lead().await;
+            }
+        };
+        tokio::join!(biased; expiry, self.measure_short_terms(&short_terms));
+    }
+
+    /// Adds up the time with a leader since a term last outlasted its grace period.
+    async fn measure_short_terms(&self, total: &watch::Sender<Duration>) {
+        let (mut term, mut length) = (self.raft.term(), Duration::ZERO);
+        while self.raft.is_running() && !self.raft.is_eventual() {
+            self.raft.next_tick(POLL_INTERVAL).await;
+            if std::mem::replace(&mut term, self.raft.term()) != term {
+                length = Duration::ZERO;
+            }
+            if self.raft.silence().is_some_and(|age| age <= self.raft.timing.election_timeout_min) {
+                length += POLL_INTERVAL;
+                let is_short = length <= GRACE + self.raft.timing.election_timeout_min;
+                total.send_modify(|total| {
+                    *total = if is_short { *total + POLL_INTERVAL } else { Duration::ZERO }
+                });
+            }
         }
-        if context.silence().is_some_and(|age| age <= context.timing.election_timeout_min) {
-            length += POLL_INTERVAL;
-            let is_short = length <= GRACE + context.timing.election_timeout_min;
-            total.send_modify(|total| {
-                *total = if is_short { *total + POLL_INTERVAL } else { Duration::ZERO }
-            });
+    }
+
+    async fn next_poll(&self, applied: &mut watch::Receiver<u64>, is_idle: bool) {
+        if is_idle {
+            tokio::select! {
+                biased;
+                _ = applied.changed() => {}
+                () = self.raft.next_tick(IDLE_POLL_INTERVAL) => return,
+            }
+        }
+        self.raft.next_tick(POLL_INTERVAL).await;
+    }
+
+    /// Returns whether the lease clock needs an entry to advance. A new leader proposes a tick at every poll, so that the
+    /// clock advances even during short terms.
+    fn needs_tick(&self, is_new_leader: bool) -> bool {
+        let state = self.reader.snapshot();
+        let is_idle = || self.raft.log_ms().saturating_sub(state.clock_ms()) >= LEASE_TICK_MS;
+        state.level() >= since::LEASE_CLOCK
+            && state.lease_count() > 0
+            && (is_new_leader || is_idle())
+    }
+
+    /// Returns whether a deadline has passed or will pass within `ahead_ms`.
+    fn is_due(&self, ahead_ms: u64) -> bool {
+        self.has_passed(|state| Ok(state.next_deadline_ms()?.map(|ms| ms.saturating_sub(ahead_ms))))
+    }
+
+    /// Returns whether a lease is overdue by at least [`GRACE`] on the lease clock, which does not count time without a
+    /// leader.
+    fn has_overdue_lease(&self) -> bool {
+        let overdue_ms = |deadline_ms: u64| deadline_ms.saturating_add(GRACE.as_millis() as u64);
+        self.raft.level() >= since::LEASE_CLOCK
+            && self.has_passed(|state| Ok(state.next_lease_deadline_ms()?.map(overdue_ms)))
+    }
+
+    /// Returns whether the log clock has reached the time that `read_ms` finds in the current state.
+    fn has_passed(
+        &self,
+        read_ms: impl FnOnce(&KvSnapshot) -> Result<Option<u64>, StorageError>,
+    ) -> bool {
+        let state = self.reader.snapshot();
+        let now_ms = self.raft.log_ms().max(state.clock_ms());
+        match read_ms(&state.observed_at(now_ms)) {
+            Ok(time_ms) => time_ms.is_some_and(|time_ms| time_ms <= now_ms),
+            Err(error) => {
+                self.raft.stop_node("read the deadline index", &error);
+                false
+            }
         }
     }
 }
 
 /// A term in which this node may be the leader.
 struct Term<'a> {
-    context: &'a Context,
-    raft: &'a Arc<RaftHandle>,
+    task: &'a Expiry<'a>,
     number: u64,
     short_terms: &'a watch::Sender<Duration>,
 }
@@ -99,11 +158,10 @@ struct Term<'a> {
 impl Term<'_> {
     /// Expires what is due between outages, for as long as this node is the leader of the term.
     async fn lead(&self) {
-        let Term { context, raft, .. } = *self;
-        let mut outages = OutageDetector::new(context.timing.election_timeout_min);
+        let mut outages = OutageDetector::new(self.task.raft.timing.election_timeout_min);
         let mut rewind_to = None;
         while let Some(age) = self.ack_age() {
-            let has_quorum = !outages.observe(age) && context.leads(raft);
+            let has_quorum = !outages.observe(age) && self.task.raft.leads();
             if has_quorum && self.rewind(rewind_to, &mut outages).await {
                 rewind_to = tokio::select! {
                     biased;
@@ -111,18 +169,16 @@ impl Term<'_> {
                     () = self.expire() => None,
                 };
             }
-            context.next_tick(POLL_INTERVAL).await;
+            self.task.raft.next_tick(POLL_INTERVAL).await;
         }
     }
 
     /// Returns the time since a quorum acknowledged this node as the leader, or `None` if it is not that of this term.
     fn ack_age(&self) -> Option<Duration> {
-        let metrics = self.raft.metrics();
+        let metrics = self.task.raft.metrics();
         let metrics = metrics.borrow_watched();
         let is_leader = metrics.state.is_leader() && metrics.current_term == self.number;
-        self.context
-            .last_contact(&metrics)
-            .filter(|_| is_leader && is_running(self.context, self.raft))
+        self.task.raft.last_contact(&metrics).filter(|_| is_leader && self.task.raft.is_running())
     }
 
     /// Rewinds the lease clock if there is a time to rewind it to. Returns `false` if that could not be proposed.
@@ -133,12 +189,12 @@ impl Term<'_> {
         let observe = async {
             while let Some(age) = self.ack_age() {
                 outages.observe(age);
-                self.context.next_tick(POLL_INTERVAL).await;
+                self.task.raft.next_tick(POLL_INTERVAL).await;
             }
         };
         let attempt = tokio::select! {
             biased;
-            attempt = submit(self.context, self.raft, rewind, EXPIRE_TIMEOUT) => attempt,
+            attempt = self.task.raft.submit(rewind, EXPIRE_TIMEOUT) => attempt,
             () = observe => return false,
         };
         // An entry that is merely slow still precedes every later one of this term.
@@ -148,13 +204,12 @@ impl Term<'_> {
     /// Waits for an outage or the end of the term. Returns the time to which the lease clock must be rewound if the quorum
     /// returns, or `None` if there is nothing to rewind.
     async fn wait_for_outage(&self, outages: &mut OutageDetector) -> Option<u64> {
-        let context = self.context;
-        if context.is_eventual() {
+        if self.task.raft.is_eventual() {
             return std::future::pending().await;
         }
         let mut acknowledged_ms = None;
         while let Some(age) = self.ack_age().filter(|age| !outages.observe(*age)) {
-            let state = context.reader.snapshot().observed_at(context.log_ms());
+            let state = self.task.reader.snapshot().observed_at(self.task.raft.log_ms());
             // Without leases there are no ticks, so the lease clock says nothing about the present.
             let is_ticking = state.level() >= since::OUTAGE_GRACE && state.lease_count() > 0;
             acknowledged_ms = match state.lease_clock_ms() {
@@ -164,106 +219,49 @@ impl Term<'_> {
                 _ => None,
             };
             drop(state);
-            context.next_tick(POLL_INTERVAL).await;
+            self.task.raft.next_tick(POLL_INTERVAL).await;
         }
         acknowledged_ms
     }
 
     /// Expires what is due and advances the lease clock, beginning with the grace period, until the term ends.
     async fn expire(&self) {
-        let Term { context, raft, .. } = *self;
         let started = Instant::now();
-        let mut applied = context.applied.clone();
+        let mut applied = self.task.applied.clone();
         while self.ack_age().is_some() {
             let is_new_leader = started.elapsed() < GRACE;
             applied.borrow_and_update();
             while let Some(expire) = self.due_expiry(is_new_leader) {
-                let attempt = submit(context, raft, expire, EXPIRE_TIMEOUT).await;
+                let attempt = self.task.raft.submit(expire, EXPIRE_TIMEOUT).await;
                 let Attempt::Done(Outcome::Expired { keys, leases, .. }) = attempt else { break };
-                context.metrics.expired_keys.inc_by(keys);
-                context.metrics.expired_leases.inc_by(leases);
+                self.task.metrics.expired_keys.inc_by(keys);
+                self.task.metrics.expired_leases.inc_by(leases);
             }
-            if context.leads(raft) && needs_tick(context, is_new_leader) {
-                submit(context, raft, Operation::Tick, context.timing.leader_lease()).await;
+            if self.task.raft.leads() && self.task.needs_tick(is_new_leader) {
+                self.task.raft.submit(Operation::Tick, self.task.raft.timing.leader_lease()).await;
             }
-            let is_idle =
-                context.is_eventual() && !is_due(context, IDLE_POLL_INTERVAL.as_millis() as u64);
-            next_poll(context, &mut applied, is_idle).await;
+            let is_idle = self.task.raft.is_eventual()
+                && !self.task.is_due(IDLE_POLL_INTERVAL.as_millis() as u64);
+            self.task.next_poll(&mut applied, is_idle).await;
         }
     }
 
     /// Returns the operation that removes what may expire now, if anything may.
     fn due_expiry(&self, is_new_leader: bool) -> Option<Operation> {
-        let context = self.context;
-        let ack_age = self.ack_age().filter(|_| context.leads(self.raft))?;
-        let has_waited =
-            context.level() >= since::OUTAGE_GRACE && *self.short_terms.borrow() >= 2 * GRACE;
-        if is_new_leader && !has_waited && !has_overdue_lease(context) {
+        let ack_age = self.ack_age().filter(|_| self.task.raft.leads())?;
+        let has_waited = self.task.raft.level() >= since::OUTAGE_GRACE
+            && *self.short_terms.borrow() >= 2 * GRACE;
+        if is_new_leader && !has_waited && !self.task.has_overdue_lease() {
             return None;
         }
         let grace = if is_new_leader { GRACE.max(ack_age) } else { ack_age };
-        let grace_ms =
-            if context.level() >= since::OUTAGE_GRACE { grace.as_millis() as u64 } else { 0 };
+        let grace_ms = if self.task.raft.level() >= since::OUTAGE_GRACE {
+            grace.as_millis() as u64
+        } else {
+            0
+        };
         let expire =
             if grace_ms == 0 { Operation::Expire } else { Operation::ExpireWithGrace { grace_ms } };
-        has_passed(context, |state| state.next_deadline_with_grace_ms(grace_ms)).then_some(expire)
-    }
-}
-
-async fn next_poll(context: &Context, applied: &mut watch::Receiver<u64>, is_idle: bool) {
-    if is_idle {
-        tokio::select! {
-            biased;
-            _ = applied.changed() => {}
-            () = context.next_tick(IDLE_POLL_INTERVAL) => return,
-        }
-    }
-    context.next_tick(POLL_INTERVAL).await;
-}
-
-async fn submit(
-    context: &Context,
-    raft: &RaftHandle,
-    operation: Operation,
-    timeout: Duration,
-) -> Attempt {
-    let write = Write { operation, request_id: None, timeout, forward: false, trace: None };
-    propose(context, raft, &write, Instant::now() + timeout).await
-}
-
-/// Returns whether the lease clock needs an entry to advance. A new leader proposes a tick at every poll, so that the
-/// clock advances even during short terms.
-fn needs_tick(context: &Context, is_new_leader: bool) -> bool {
-    let state = context.reader.snapshot();
-    let is_idle = || context.log_ms().saturating_sub(state.clock_ms()) >= LEASE_TICK_MS;
-    state.level() >= since::LEASE_CLOCK && state.lease_count() > 0 && (is_new_leader || is_idle())
-}
-
-/// Returns whether a deadline has passed or will pass within `ahead_ms`.
-fn is_due(context: &Context, ahead_ms: u64) -> bool {
-    has_passed(context, |state| Ok(state.next_deadline_ms()?.map(|ms| ms.saturating_sub(ahead_ms))))
-}
-
-/// Returns whether a lease is overdue by at least [`GRACE`] on the lease clock, which does not count time without a
-/// leader.
-fn has_overdue_lease(context: &Context) -> bool {
-    let overdue_ms = |deadline_ms: u64| deadline_ms.saturating_add(GRACE.as_millis() as u64);
-    context.level() >= since::LEASE_CLOCK
-        && has_passed(context, |state| Ok(state.next_lease_deadline_ms()?.map(overdue_ms)))
-}
-
-/// Returns whether the log clock has reached the time that `read_ms` finds in the current state.
-fn has_passed(
-    context: &Context,
-    read_ms: impl FnOnce(&KvSnapshot) -> Result<Option<u64>, StorageError>,
-) -> bool {
-    let state = context.reader.snapshot();
-    let now_ms = context.log_ms().max(state.clock_ms());
-    match read_ms(&state.observed_at(now_ms)) {
-        Ok(time_ms) => time_ms.is_some_and(|time_ms| time_ms <= now_ms),
-        Err(error) => {
-            context.stop_node("read the deadline index", &error);
-            false
-        }
+        self.task.has_passed(|state| state.next_deadline_with_grace_ms(grace_ms)).then_some(expire)
     }
 }

@@ -1,0 +1,114 @@
+//! One run of Raft, as its background tasks see it.
+//!
+//! The fields of [`Context`] are public, and part of the released API. A task therefore gets it only in its function `run`,
+//! which borrows the parts that the task needs into a struct. That struct shows all that the task can touch.
+
+use std::error::Error;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::batching::propose::RaftHandle;
+use super::context::{Context, RaftTiming};
+use super::types::{Metrics, PeerNode};
+use super::write::{Attempt, propose};
+use super::{leadership, monitor};
+use crate::actors::messages::{Member, Write};
+use crate::types::{Level, NodeId, Operation};
+
+/// A Raft instance, and this node's role in it. The methods without a comment are those of [`Context`].
+#[derive(Clone, Copy)]
+pub(super) struct Instance<'a> {
+    context: &'a Context,
+    handle: &'a Arc<RaftHandle>,
+    pub timing: &'a RaftTiming,
+}
+
+impl Deref for Instance<'_> {
+    type Target = RaftHandle;
+
+    fn deref(&self) -> &RaftHandle {
+        self.handle
+    }
+}
+
+impl<'a> Instance<'a> {
+    pub fn new(context: &'a Context, handle: &'a Arc<RaftHandle>) -> Instance<'a> {
+        Instance { context, handle, timing: &context.timing }
+    }
+
+    /// Returns whether this is still the node's current instance. Its tasks end once it is not.
+    pub fn is_running(&self) -> bool {
+        monitor::is_running(self.context, self.handle)
+    }
+
+    /// Proposes an operation of this node, if it is the leader, and waits for the outcome.
+    pub async fn submit(&self, operation: Operation, timeout: Duration) -> Attempt {
+        let write = Write { operation, request_id: None, timeout, forward: false, trace: None };
+        propose(self.context, self.handle, &write, Instant::now() + timeout).await
+    }
+
+    /// Returns the voter to which [`Self::step_aside`] would transfer the leadership.
+    pub fn best_successor(&self) -> Option<Member> {
+        leadership::best_successor(self.context, self.handle)
+    }
+
+    /// Transfers the leadership, and logs the result.
+    pub async fn step_aside(&self, deadline: Instant) {
+        leadership::step_aside(self.context, self.handle, deadline).await;
+    }
+
+    pub async fn next_tick(&self, interval: Duration) {
+        self.context.next_tick(interval).await;
+    }
+
+    pub fn stop_node(&self, action: &str, error: &(dyn Error + 'static)) {
+        self.context.stop_node(action, error);
+    }
+
+    pub fn leads(&self) -> bool {
+        self.context.leads(self.handle)
+    }
+
+    pub fn leader(&self) -> Option<(NodeId, PeerNode)> {
+        self.context.leader(self.handle)
+    }
+
+    pub fn leader_by(&self, metrics: &Metrics) -> Option<NodeId> {
+        self.context.leader_by(metrics)
+    }
+
+    pub fn last_contact(&self, metrics: &Metrics) -> Option<Duration> {
+        self.context.last_contact(metrics)
+    }
+
+    pub fn members(&self) -> Vec<Member> {
+        self.context.members().members
+    }
+
+    pub fn silence(&self) -> Option<Duration> {
+        self.context.silence()
+    }
+
+    pub fn led_for(&self) -> Duration {
+        self.context.led_for()
+    }
+
+    pub fn own_id(&self) -> NodeId {
+        self.context.own_id()
+    }
+
+    pub fn level(&self) -> Level {
+        self.context.level()
+    }
+
+    pub fn log_ms(&self) -> u64 {
+        self.context.log_ms()
+    }
+
+    pub fn is_eventual(&self) -> bool {
+        self.context.is_eventual()
+    }
+}
