@@ -19,6 +19,8 @@
 //! standby        checks that a follower could take over
 //! session        a leader's timeline
 //! ownership      decides whether a store may write to a location
+//! key_check      refuses a node that lacks the key of the backup
+//! log_match      tells the cluster's timelines from those of a copy
 //! shipping       uploads and merges log entries
 //! snapshots      uploads snapshots
 //! audit          notices lost objects and other writers, and starts repairs
@@ -31,8 +33,10 @@ mod archive;
 mod audit;
 mod catalog;
 mod eras;
+mod key_check;
 mod listing;
 mod location;
+mod log_match;
 mod log_reader;
 mod names;
 mod ownership;

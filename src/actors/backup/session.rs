@@ -12,8 +12,8 @@ use tokio::sync::{Notify, mpsc};
 
 use super::archive::ArchiveError;
 use super::catalog::Timeline;
+use super::log_match::{COMPARED_OBJECTS, LogMatch};
 use super::names::{Begin, DataLabel, Name, SnapshotEnd, TimelineId};
-use super::ownership::COMPARED_OBJECTS;
 use super::shipping::last_command;
 use super::uploader::{Activity, Shared};
 use crate::actors::raft::archive::Leadership;
@@ -175,8 +175,9 @@ impl<'a> Session<'a> {
         for _ in 0..=COMPARED_OBJECTS {
             let Some(last) = timeline.last_index().filter(is_in_log) else { break };
             match self.archive.matches_log(&timeline, &self.log).await? {
-                Some(is_equal) => return Ok(is_equal.then_some(last)),
-                None => timeline.objects.pop(),
+                LogMatch::Equal => return Ok(Some(last)),
+                LogMatch::Different => return Ok(None),
+                LogMatch::Unknown => timeline.objects.pop(),
             };
         }
         // What a member has uploaded needs no comparison. The objects may become readable again.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::archive::ArchiveError;
+use super::key_check::KeyScope;
 use super::probe::ProbeError;
 use super::uploader::{Activity, Shared};
 
@@ -53,7 +54,7 @@ impl Shared {
                 "this node does not find the leader's backup in {location}; a directory must be shared by all members"
             )));
         }
-        self.check_keys(&own, Some(u64::MAX)).await?;
+        self.check_keys(&own, KeyScope::All).await?;
         let keeps_probes = self.options.settings.retention.is_zero();
         if probed_at.is_some_and(|at| keeps_probes || at.elapsed() < PROBE_INTERVAL) {
             return Ok(());

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::archive::{Archive, ArchiveError};
 use super::audit::Damage;
 use super::names::{Name, Point, SnapshotId};
-use super::ownership::{Admission, Predecessor};
+use super::ownership::{Ownership, Predecessor};
 use super::probe::ProbedLocation;
 use super::restorer::Restorer;
 use super::session::Session;
@@ -48,7 +48,7 @@ pub(super) struct Shared {
     pub progress: RefCell<Progress>,
     pub restorer: Restorer,
     pub predecessor: Cell<Option<Predecessor>>,
-    pub admission: Cell<Admission>,
+    pub ownership: Cell<Ownership>,
     /// The number of the last timeline of this process. Its late uploads may reach a location that was emptied.
     pub last_number: Cell<u64>,
     /// The random number in the names of its timelines.
@@ -95,7 +95,7 @@ impl Uploader {
         options: BackupOptions,
         restorer: Restorer,
     ) -> Uploader {
-        let (progress, predecessor, admission, last_number, snapshots_seen_at, is_closing) =
+        let (progress, predecessor, ownership, last_number, snapshots_seen_at, is_closing) =
             Default::default();
         let writer =
             *context.peers.sources.backup_writer.get_or_init(|| context.random.next_u64() as u32);
@@ -108,7 +108,7 @@ impl Uploader {
             progress,
             restorer,
             predecessor,
-            admission,
+            ownership,
             last_number,
             writer,
             snapshots_seen_at,
@@ -268,7 +268,6 @@ impl Shared {
     }
 
     pub fn publish(&self) {
-        let metrics = &self.context.metrics;
         let mut progress = self.progress.borrow_mut();
         if self.context.leadership().is_none() {
             return self.context.set_backup(BackupStatus {

@@ -1,4 +1,16 @@
 //! The condition for every change of the voters: it must be able to commit. Otherwise it would block every later entry.
+//!
+//! Raft changes the voters by joint consensus. The change commits only with a majority of the old voters, and a majority of
+//! the new voters. The leader therefore asks all members whether they can store an entry, before it proposes the change.
+//!
+//! # Example
+//!
+//! The voters are A, B and C, and C is down.
+//!
+//! | Change | Old voters that can store | New voters that can store | Result |
+//! |---|---|---|---|
+//! | remove C | 2 of 3 | 2 of 2 | allowed |
+//! | remove B | 2 of 3 | 1 of 2 | refused, because C is missing |
 
 use std::collections::BTreeSet;
 
@@ -9,9 +21,15 @@ use crate::actors::raft::members::admin::MemberChange;
 use crate::actors::raft::survey::{self, Survey, is_majority};
 use crate::types::NodeId;
 
+/// The voters for lack of which a change cannot commit.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", names.join(", "))]
+pub(super) struct MissingVoters {
+    names: Vec<String>,
+}
+
 impl Shared {
-    /// Checks that a majority of the voters before `change`, and one of the voters after it, can store an entry now.
-    /// `excluded` does not count. Returns the names of the members that are missed otherwise.
+    /// Checks that `change` can commit now, without the help of the member `excluded`.
     ///
     /// Members that respond may be catching up after an election, so the check is repeated while there is time before
     /// `deadline`.
@@ -20,42 +38,114 @@ impl Shared {
         change: &MemberChange,
         excluded: Option<NodeId>,
         deadline: Instant,
-    ) -> Result<(), String> {
-        let holds = |survey: &Survey, counts: fn(&Survey, NodeId) -> bool| {
-            let counts = |id| Some(id) != excluded && counts(survey, id);
-            is_majority(&survey.voters(), counts)
-                && is_majority(&voters_after(change, survey), counts)
-        };
+    ) -> Result<(), MissingVoters> {
         let retry_until = Instant::now() + self.admin.response_timeout();
+        let suffices =
+            |survey: &Survey| Tally::new(survey, change, excluded).has_quorum(Ability::StoresPuts);
         loop {
-            let survey = self.admin.survey(|survey| holds(survey, Survey::has_space)).await;
-            // Puts must not stop either. If they have already, the change may be part of the remedy.
-            let accepts_puts =
-                is_majority(&survey.voters(), |id| Some(id) != excluded && survey.has_space(id));
-            let counts = if accepts_puts { Survey::has_space } else { Survey::can_store };
-            if holds(&survey, counts) {
+            let survey = self.admin.survey(suffices).await;
+            let tally = Tally::new(&survey, change, excluded);
+            let required = tally.required_ability();
+            if tally.has_quorum(required) {
                 return Ok(());
             }
-            let may_retry = holds(&survey, Survey::has_responded)
-                && Instant::now() + survey::TIMEOUT < deadline;
+            let may_retry =
+                tally.has_quorum(Ability::Responds) && Instant::now() + survey::TIMEOUT < deadline;
             if !may_retry || !self.admin.pause(retry_until).await {
-                let needed = &survey.voters() | &voters_after(change, &survey);
-                let missed = survey.members.iter().filter(|it| {
-                    needed.contains(&it.node_id)
-                        && (Some(it.node_id) == excluded || !counts(&survey, it.node_id))
-                });
-                return Err(Vec::from_iter(missed.map(|member| member.name.as_str())).join(", "));
+                return Err(tally.missing_voters(required));
             }
         }
     }
 }
 
-fn voters_after(change: &MemberChange, survey: &Survey) -> BTreeSet<NodeId> {
-    let mut voters = survey.voters();
-    match change {
-        MemberChange::Promote(ids) => voters.extend(ids),
-        MemberChange::Demote(id) | MemberChange::Remove(id) => voters.retain(|voter| voter != id),
-        MemberChange::AddLearner { .. } | MemberChange::Readdress { .. } => {}
+/// The ability that makes a voter count. Each includes those before it.
+#[derive(Clone, Copy)]
+enum Ability {
+    Responds,
+    /// It stores the entries that Raft needs, although its disk may be too full for puts.
+    StoresEntries,
+    StoresPuts,
+}
+
+/// The voters before and after a change.
+struct JointVoters {
+    old: BTreeSet<NodeId>,
+    new: BTreeSet<NodeId>,
+}
+
+impl JointVoters {
+    fn new(old: BTreeSet<NodeId>, change: &MemberChange) -> JointVoters {
+        let mut new = old.clone();
+        match change {
+            MemberChange::Promote(ids) => new.extend(ids),
+            MemberChange::Demote(id) | MemberChange::Remove(id) => new.retain(|voter| voter != id),
+            MemberChange::AddLearner { .. } | MemberChange::Readdress { .. } => {}
+        }
+        assert!(old.difference(&new).count() <= 1, "a change takes away at most one vote");
+        JointVoters { old, new }
     }
-    voters
+
+    fn has_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+        is_majority(&self.old, &counts) && is_majority(&self.new, &counts)
+    }
+
+    fn contains(&self, id: NodeId) -> bool {
+        self.old.contains(&id) || self.new.contains(&id)
+    }
+}
+
+/// The answers of one survey, counted for one change.
+struct Tally<'a> {
+    survey: &'a Survey,
+    voters: JointVoters,
+    excluded: Option<NodeId>,
+}
+
+impl<'a> Tally<'a> {
+    fn new(survey: &'a Survey, change: &MemberChange, excluded: Option<NodeId>) -> Tally<'a> {
+        Tally { survey, voters: JointVoters::new(survey.voters(), change), excluded }
+    }
+
+    fn counts(&self, id: NodeId, ability: Ability) -> bool {
+        let is_able = match ability {
+            Ability::Responds => self.survey.has_responded(id),
+            Ability::StoresEntries => self.survey.can_store(id),
+            Ability::StoresPuts => self.survey.has_space(id),
+        };
+        assert!(!is_able || self.survey.has_responded(id), "a silent member never counts");
+        is_able && Some(id) != self.excluded
+    }
+
+    fn has_quorum(&self, ability: Ability) -> bool {
+        self.voters.has_quorum(|id| self.counts(id, ability))
+    }
+
+    /// Returns the ability that the quorum needs. A change must not stop puts. If they have stopped already, the change may be
+    /// part of the remedy, and only has to commit.
+    fn required_ability(&self) -> Ability {
+        let accepts_puts = is_majority(&self.voters.old, |id| self.counts(id, Ability::StoresPuts));
+        if accepts_puts { Ability::StoresPuts } else { Ability::StoresEntries }
+    }
+
+    fn missing_voters(&self, ability: Ability) -> MissingVoters {
+        let is_missing = |id| self.voters.contains(id) && !self.counts(id, ability);
+        let missing = self.survey.members.iter().filter(|member| is_missing(member.node_id));
+        MissingVoters { names: missing.map(|member| member.name.clone()).collect() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn change_needs_a_majority_of_the_old_and_of_the_new_voters() {
+        let [a, b, c, d, e] = [1, 2, 3, 4, 5];
+        let commits = |change, running: &[NodeId]| {
+            JointVoters::new([a, b, c].into(), &change).has_quorum(|id| running.contains(&id))
+        };
+        assert!(commits(MemberChange::Remove(c), &[a, b]));
+        assert!(!commits(MemberChange::Remove(b), &[a, b]));
+        assert!(!commits(MemberChange::Promote([d, e].into()), &[a, d, e]));
+    }
 }
