@@ -25,11 +25,11 @@ fuzz target seconds="60":
 # Tests the cluster of docker-compose.yml with kills and restarts.
 compose:
     cargo build --release --locked
-    tests/compose.sh
+    tests/deployment/compose.sh
 
 # Builds and tests the RocksDB storage engine (docs/METASTORE.md).
 rocksdb:
-    tests/rocksdb.sh
+    tests/cluster/rocksdb.sh
 
 # Formats the code.
 fmt:

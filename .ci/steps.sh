@@ -87,9 +87,9 @@ step_python_lints() {
     needs python3
     python3 -m venv "$WORK/python" || skip 'Python cannot create a virtual environment (see .ci/setup)'
     PATH=$WORK/python/bin:$PATH
-    cd tests/charts || exit
+    cd tests/deployment/charts || exit
     pip install --quiet --disable-pip-version-check --requirement requirements.txt
-    local sources=(. ../patroni.py ../api ../../crates/bench/report)
+    local sources=(. ../../conformance/patroni.py ../../compatibility/rust_api ../../../crates/bench/report)
     ruff check --quiet --no-cache --config pyproject.toml "${sources[@]}" ../installers
     ruff format --quiet --no-cache --config pyproject.toml --check "${sources[@]}" ../installers
     mypy --no-error-summary --cache-dir="$WORK/mypy" "${sources[@]}"
@@ -104,10 +104,10 @@ step_docs() { RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locke
 
 step_api() {
     needs cargo-semver-checks python3
-    tests/api/check.sh 0.2.0
-    tests/api/check.sh 0.3.0
-    tests/api/check.sh 0.4.0
-    tests/api/check.sh 0.5.0
+    tests/compatibility/rust_api/check.sh 0.2.0
+    tests/compatibility/rust_api/check.sh 0.3.0
+    tests/compatibility/rust_api/check.sh 0.4.0
+    tests/compatibility/rust_api/check.sh 0.5.0
 }
 
 step_dependencies() {
@@ -123,7 +123,8 @@ step_dependencies() {
 # ---- Tests
 
 step_fast_tests() {
-    cargo test --workspace --locked --no-fail-fast --lib --bins --test architecture --test docs --test http_contract
+    cargo test --workspace --locked --no-fail-fast --lib --bins --test architecture
+    cargo test --workspace --locked --test integration -- docs:: http::contract::
 }
 
 # Runs the README's test command, which must need nothing but Rust and a C compiler. Every program listed in
@@ -175,25 +176,25 @@ step_s3() {
         command -v npm >/dev/null || skip 'neither Azurite nor npm, which fetches it, is installed'
         npm install --silent --prefix "$CACHE/azurite" azurite@3.37.0
     fi
-    cargo test --workspace --locked --test cluster -- --ignored continuous::disasters
+    cargo test --workspace --locked --test integration -- --ignored continuous::disasters
 }
 
 step_upgrade() {
-    CONURE_DB_0_1=$(tests/upgrade/build-release.sh 0.1.0)
-    CONURE_DB_0_2=$(tests/upgrade/build-release.sh 0.2.0)
-    CONURE_DB_0_3=$(tests/upgrade/build-release.sh 0.3.0)
-    CONURE_DB_0_4=$(tests/upgrade/build-release.sh 0.4.0)
-    CONURE_DB_0_5=$(tests/upgrade/build-release.sh 0.5.0)
+    CONURE_DB_0_1=$(tests/compatibility/build-release.sh 0.1.0)
+    CONURE_DB_0_2=$(tests/compatibility/build-release.sh 0.2.0)
+    CONURE_DB_0_3=$(tests/compatibility/build-release.sh 0.3.0)
+    CONURE_DB_0_4=$(tests/compatibility/build-release.sh 0.4.0)
+    CONURE_DB_0_5=$(tests/compatibility/build-release.sh 0.5.0)
     export CONURE_DB_0_1 CONURE_DB_0_2 CONURE_DB_0_3 CONURE_DB_0_4 CONURE_DB_0_5
-    cargo test --workspace --locked --test upgrade -- --ignored --nocapture
+    cargo test --workspace --locked --test integration -- compatibility:: --ignored --nocapture
 }
 
 # Tests `cargo install --git`, and applications that depend on the crates, from outside the checkout.
-step_outside() { tests/outside.sh; }
+step_outside() { tests/deployment/outside.sh; }
 
 step_rocksdb() {
     [[ ${ROCKSDB_LIB_DIR:-} || -d /usr/include/rocksdb ]] || skip 'RocksDB is not installed (see .ci/setup)'
-    tests/rocksdb.sh
+    tests/cluster/rocksdb.sh
 }
 
 # Runs tests with the system calls that are used on macOS, with its limit on open files, and like there with a temporary
@@ -201,10 +202,11 @@ step_rocksdb() {
 step_portable_tests() {
     mkdir -p "$WORK/private"
     ln -sfn private "$WORK/var"
-    local test=(cargo test --workspace --locked --no-fail-fast --features portable --lib --test cluster --test demo)
-    "${test[@]}" --quiet --no-run
+    local test=(cargo test --workspace --locked --no-fail-fast --features portable)
+    "${test[@]}" --lib --test integration --quiet --no-run
     ulimit -Sn 256
-    TMPDIR=$WORK/var "${test[@]}"
+    TMPDIR=$WORK/var "${test[@]}" --lib
+    TMPDIR=$WORK/var "${test[@]}" --test integration -- cluster:: programs::demo::
 }
 
 # Type-checks the binaries and all tests for macOS. Zig compiles the C code of the dependencies.
@@ -269,8 +271,8 @@ step_partitions() {
     needs ip
     { ip netns add conure-gate && ip netns del conure-gate; } 2>/dev/null || skip 'network namespaces cannot be created (they need root)'
     build_release
-    tests/partition.sh
-    tests/silence.sh 3
+    tests/cluster/partition.sh
+    tests/cluster/silence.sh 3
 }
 
 step_short_conformance() {
@@ -310,7 +312,7 @@ step_compare() {
     build_release
     PATH=$(tests/conformance/etcd.sh):$PATH
     CONURE_COMPARE_PROGRAM=$RELEASE/conure-db CONURE_COMPARE_PAIRS=4 CONURE_COMPARE_REQUESTS=25000 \
-        cargo test --workspace --locked --test etcd --test bench -- compare comparison --ignored --nocapture
+        cargo test --workspace --locked --test integration --test bench -- compare comparison --ignored --nocapture
 }
 
 needs_kubernetes() {
@@ -335,7 +337,7 @@ step_applications() {
 test_clients() {
     needs python3 node npm go etcdctl chromium tmux curl
     build_debug
-    tests/clients.sh "$DEBUG" "$@"
+    tests/client/libraries.sh "$DEBUG" "$@"
 }
 
 step_short_clients() { test_clients -m 'not long'; }
@@ -349,14 +351,14 @@ step_containers() {
     [[ $(id -u) == 0 ]] || skip 'building the base image needs root'
     needs docker debootstrap
     build_release
-    tests/compose.sh "$RELEASE"
+    tests/deployment/compose.sh "$RELEASE"
 }
 
 step_artifacts() {
     needs cargo-deb python3 npm
     command -v helm >/dev/null || conda_packages helm helm kubernetes-helm
     build_release
-    tests/artifacts.sh "$RELEASE"
+    tests/deployment/artifacts.sh "$RELEASE"
 }
 
 needs_namespaces() {
@@ -368,12 +370,12 @@ step_installers() {
     needs_namespaces
     needs_kubernetes
     build_debug
-    tests/installers.sh "$DEBUG"
+    tests/deployment/installers.sh "$DEBUG"
 }
 
 step_charts() {
     needs_namespaces
     needs_kubernetes
     build_release
-    tests/charts.sh "$RELEASE" rehearsal.py
+    tests/deployment/charts.sh "$RELEASE" rehearsal.py
 }

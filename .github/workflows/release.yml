@@ -26,7 +26,7 @@ jobs:
           persist-credentials: false
       - run: .ci/setup release
       - run: deploy/release.sh archive deb
-      - run: tests/archive.sh target/download/*-linux.tar.gz
+      - run: tests/deployment/archive.sh target/download/*-linux.tar.gz
       - uses: actions/upload-artifact@v4
         with:
           name: linux-${{ matrix.runner }}
@@ -66,7 +66,7 @@ jobs:
           persist-credentials: false
       - run: .ci/setup release
       - run: deploy/release.sh archive
-      - run: tests/archive.sh target/download/*-macos.tar.gz
+      - run: tests/deployment/archive.sh target/download/*-macos.tar.gz
       - uses: actions/upload-artifact@v4
         with:
           name: macos

@@ -15,8 +15,8 @@ use conuredb::http::{self, HttpOptions, State};
 use conuredb::metrics::Metrics;
 use conuredb::types::{ADMIN, Access, User};
 
-#[path = "../../tests/http_contract/fake/mod.rs"]
-#[allow(dead_code, reason = "the contract tests use the rest of this module")]
+#[path = "../../tests/harness/fake/mod.rs"]
+#[allow(dead_code, clippy::duplicate_mod, reason = "the integration tests have this module too")]
 mod fake;
 
 /// The maximum size of a response body.

@@ -1,5 +1,5 @@
 //! Fuzz targets for the decoders of external input, each a function of bytes. They are called by `cargo fuzz` and, with
-//! the same corpora on any toolchain, by `tests/hostile_input.rs`.
+//! the same corpora on any toolchain, by `tests/hostile/decoders.rs`.
 //!
 //! A decoder may reject any input, but must not panic, loop indefinitely or allocate without bound. If checksums would
 //! reject nearly every input, the bytes are used as patches to valid data and the checksums are recomputed, so that the

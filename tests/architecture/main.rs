@@ -8,11 +8,11 @@
 //! Known limitations: re-exports are trusted (anything that `actors::messages` exports counts as a message, wherever it
 //! was defined), and paths assembled by a macro are not detected. No code in this project assembles paths that way.
 
-mod compat;
 mod decisions;
 mod imports;
 mod lexer;
 mod rules;
+mod shims;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -43,7 +43,9 @@ impl Source {
             Some("mod") => drop(names.pop()),
             _ => {}
         }
-        let is_base = names.first().is_some_and(|top| rules::BASE_LAYER.contains(&top.as_str()));
+        let is_base = names
+            .first()
+            .is_some_and(|top| top != "compat" && rules::BASE_LAYER.contains(&top.as_str()));
         if in_client.is_some() && !is_base {
             names.insert(0, "client".to_owned());
         }
@@ -115,7 +117,7 @@ fn storage_crate_is_independent_of_the_server() {
 
 #[test]
 fn live_code_does_not_use_compat() {
-    assert_none(compat::violations(&sources()));
+    assert_none(shims::violations(&sources()));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::scripted::{Request, Response, Server};
+use crate::harness::scripted::{Request, Response, Server};
 use conuredb::client::{Client, ClientOptions, ReadOptions};
 
 /// Returns a response with the headers that a node sends with a backup.

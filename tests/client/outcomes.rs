@@ -6,8 +6,8 @@ use conure_harness::{with_growing_timeout, within};
 use conuredb::client::Applied;
 use conuredb::types::Condition;
 
-use crate::client_with;
-use crate::scripted::{Response, Server, dead_url};
+use crate::client::client_with;
+use crate::harness::scripted::{Response, Server, dead_url};
 
 /// The delay before the server refuses a write, imitating a node without a quorum.
 const REFUSAL_TIME: Duration = Duration::from_millis(800);

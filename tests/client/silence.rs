@@ -5,8 +5,8 @@ use std::time::Duration;
 use conuredb::client::{Client, Keys, Watch};
 use conuredb::types::Condition;
 
-use crate::client_with;
-use crate::scripted::{Request, Response, Server, store};
+use crate::client::client_with;
+use crate::harness::scripted::{Request, Response, Server, store};
 
 /// Less than the idle timeout of a stream, so that only a probe can end the wait in time.
 const TEST_TIMEOUT: Duration = Duration::from_secs(30);

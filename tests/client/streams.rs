@@ -3,8 +3,8 @@
 use conuredb::client::{ClientError, EventKind, Keys, Scan, Watch};
 use serde_json::json;
 
-use super::scripted::{Response, Server};
 use super::{client, client_with};
+use crate::harness::scripted::{Response, Server};
 
 /// Formats a server-sent event. Only the last event of a revision has an `id`.
 fn event(key: &str, revision: u64, id: &str) -> String {

@@ -17,9 +17,9 @@ use reqwest::Method;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::cluster::{Cluster, RELAXED_TIMEOUTS, client};
-use crate::harness::{Node, conure_db, conuresh, run, until};
-use crate::http::Reply;
+use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS, client};
+use crate::harness::http::Reply;
+use crate::harness::process::{Node, conure_db, conuresh, run, until};
 
 /// Writes the initial data, before the concurrent load starts: 84 revisions.
 async fn fill(client: &Client) {

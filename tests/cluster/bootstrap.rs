@@ -2,8 +2,8 @@
 
 use futures_util::future::{join, join_all};
 
-use crate::cluster::RELAXED_TIMEOUTS;
-use crate::harness::{Node, until};
+use crate::harness::cluster::RELAXED_TIMEOUTS;
+use crate::harness::process::{Node, until};
 
 /// The number of clients that write during bootstrap.
 const EARLY_CLIENTS: usize = 6;

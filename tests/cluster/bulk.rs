@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use conuredb::types::Condition;
 
-use crate::cluster::{RELAXED_TIMEOUTS, client};
-use crate::harness::{Node, conuresh, run, until};
+use crate::harness::cluster::{RELAXED_TIMEOUTS, client};
+use crate::harness::process::{Node, conuresh, run, until};
 
 /// More keys than fit in one transaction.
 const KEYS: usize = 700;
@@ -66,10 +66,12 @@ async fn export_imports_into_another_cluster_repeatedly() {
         command.stdin(File::open(path("all")).unwrap());
         let imported = run(command).await;
         assert_eq!(combined_output(&imported), format!("OK {} lines stored\n", KEYS + 4));
-        let values =
-            |records: std::collections::BTreeMap<Vec<u8>, crate::cluster::StoredRecord>| {
-                records.into_iter().map(|(key, stored)| (key, stored.value)).collect::<Vec<_>>()
-            };
+        let values = |records: std::collections::BTreeMap<
+            Vec<u8>,
+            crate::harness::cluster::StoredRecord,
+        >| {
+            records.into_iter().map(|(key, stored)| (key, stored.value)).collect::<Vec<_>>()
+        };
         assert!(values(target.records("").await) == values(source.records("").await));
     }
     assert!(target.get_until(200, "/kv/session").await.header("x-conure-ttl").ends_with("ms"));

@@ -4,8 +4,8 @@
 use conuredb::types::Condition;
 use futures_util::future::join_all;
 
-use crate::cluster::Cluster;
-use crate::harness::{Node, until};
+use crate::harness::cluster::Cluster;
+use crate::harness::process::{Node, until};
 
 /// Flags that purge the log early and make a snapshot transfer take seconds.
 const FLAGS: &[&str] = &[

@@ -6,8 +6,8 @@ use conure_harness::{WallClock, clock};
 use conuredb::client::ReadOptions;
 use conuredb::types::Condition;
 
-use crate::cluster::client;
-use crate::harness::{Node, until};
+use crate::harness::cluster::client;
+use crate::harness::process::{Node, until};
 
 /// Longer than a test takes, and shorter than the smallest clock jump.
 const LONG_TTL: Duration = Duration::from_secs(1_800);

@@ -11,9 +11,9 @@ use conuredb::os::OsClock;
 use serde_json::{Value, json};
 
 use self::bucket::Bucket;
-use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
-use crate::harness::{Node, conuresh, until};
-use crate::tools::{assert_exit, contains, files_in, outcome, tool};
+use crate::cluster::tools::{assert_exit, contains, files_in, outcome, tool};
+use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS};
+use crate::harness::process::{Node, conuresh, until};
 
 const SECRET: &str = "swordfish";
 

@@ -3,9 +3,9 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 
-use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
-use crate::harness::{Node, conure_db, run, until};
-use crate::load::Load;
+use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS};
+use crate::harness::load::Load;
+use crate::harness::process::{Node, conure_db, run, until};
 
 /// A marker that occurs only in the value to corrupt.
 const MARKER: &[u8] = b"this is where the disk forgets";

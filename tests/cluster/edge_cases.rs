@@ -7,8 +7,8 @@ use std::time::Duration;
 use conuredb::client::ReadOptions;
 use conuredb::types::Condition;
 
-use crate::cluster::{Cluster, client};
-use crate::harness::{DEFAULT_TIMEOUT, Node, until};
+use crate::harness::cluster::{Cluster, client};
+use crate::harness::process::{DEFAULT_TIMEOUT, Node, until};
 
 const MIB: usize = 1024 * 1024;
 

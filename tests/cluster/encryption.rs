@@ -1,7 +1,7 @@
 //! Encryption at rest, with real processes and files.
 
-use crate::harness::{Node, conuresh, until};
-use crate::tools::{Scratch, assert_exit, contains, files_in, outcome, tool};
+use crate::cluster::tools::{Scratch, assert_exit, contains, files_in, outcome, tool};
+use crate::harness::process::{Node, conuresh, until};
 
 const SECRET: &str = "swordfish";
 

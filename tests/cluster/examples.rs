@@ -1,6 +1,6 @@
 //! Runs the examples of the client against a real node, and the example that embeds a node.
 
-use crate::cluster::Cluster;
+use crate::harness::cluster::Cluster;
 
 #[path = "../../examples/embed.rs"]
 #[allow(dead_code, reason = "`main` is only used when the example runs standalone")]

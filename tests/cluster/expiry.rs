@@ -6,8 +6,8 @@ use conuredb::client::ReadOptions;
 use conuredb::types::Condition;
 use futures_util::future::join_all;
 
-use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
-use crate::harness::{Node, conuresh, run, until};
+use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS};
+use crate::harness::process::{Node, conuresh, run, until};
 
 /// The TTL of the keys that expire. It is normally long enough for them to outlive their first leader, but no assertion
 /// depends on that.

@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use crate::bulk::{combined_output, shell};
-use crate::cluster::RELAXED_TIMEOUTS;
-use crate::harness::Node;
+use crate::cluster::bulk::{combined_output, shell};
+use crate::harness::cluster::RELAXED_TIMEOUTS;
+use crate::harness::process::Node;
 
 #[tokio::test]
 async fn files_are_imported_completely_or_not_at_all_and_exported_again() {

@@ -2,7 +2,7 @@
 //! reads and deletes continue, and all writes are accepted again, without a restart, once there is free space.
 //!
 //! Mounting the file system requires root, so the test is ignored by default. Run it as root with
-//! `cargo test --test cluster full_disk -- --ignored`.
+//! `cargo test --test integration cluster::full_disk -- --ignored`.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -10,8 +10,8 @@ use std::process::Command;
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::cluster::RELAXED_TIMEOUTS;
-use crate::harness::{Node, conuresh, run, until};
+use crate::harness::cluster::RELAXED_TIMEOUTS;
+use crate::harness::process::{Node, conuresh, run, until};
 
 /// Enough space for the log segments and a few checkpoints.
 const SMALL_SIZE: &str = "size=72m";

@@ -5,9 +5,9 @@ use std::time::{Duration, SystemTime};
 
 use rustix::process::Signal;
 
-use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
-use crate::harness::{Node, conuresh, run, until};
-use crate::tools::{Scratch, assert_exit, tool};
+use crate::cluster::tools::{Scratch, assert_exit, tool};
+use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS};
+use crate::harness::process::{Node, conuresh, run, until};
 
 /// Repeats a command until it has this exit code and prints `text`.
 async fn wait_for_output(node: &Node, line: &str, code: i32, text: &str) {

@@ -1,7 +1,7 @@
 //! History in real processes: it is identical on every node, survives restarts, and can be read in the shell.
 
-use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
-use crate::harness::{conuresh, run};
+use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS};
+use crate::harness::process::{conuresh, run};
 
 /// Runs a shell command and returns its output.
 async fn shell(cluster: &Cluster, node: usize, arguments: &[&str]) -> String {

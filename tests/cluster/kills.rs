@@ -1,7 +1,7 @@
 //! `kill -9` under load: every acknowledged write can be read from every node, and none is applied twice.
 
-use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
-use crate::load::Load;
+use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS};
+use crate::harness::load::Load;
 
 const CLIENTS: usize = 8;
 

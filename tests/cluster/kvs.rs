@@ -4,7 +4,6 @@
 mod directories;
 mod identity;
 mod monitoring;
-pub mod nodes;
 mod refusals;
 mod requests;
 mod tools;
@@ -18,9 +17,9 @@ use reqwest::{Method, StatusCode};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use self::nodes::KvsNodes;
-use crate::cluster::Cluster;
-use crate::harness::{conuresh, run, until};
+use crate::harness::cluster::Cluster;
+use crate::harness::kvs::KvsNodes;
+use crate::harness::process::{conuresh, run, until};
 
 /// Returns whether `log` reports a conflict between concurrent versions of the key `both`.
 fn has_conflict(log: &str) -> bool {

@@ -1,11 +1,11 @@
 //! Prints the latency of sequential durable writes to a single node.
 //!
 //! Timings of a debug build on a shared machine mean little, so only the responses are checked. For better numbers, run
-//! `CONUREDB_TEST_SIZE=full cargo test --release --test cluster latency -- --nocapture`.
+//! `CONUREDB_TEST_SIZE=full cargo test --release --test integration cluster::latency -- --nocapture`.
 
 use std::time::{Duration, Instant};
 
-use crate::harness::Node;
+use crate::harness::process::Node;
 
 #[tokio::test]
 async fn sequential_durable_puts_are_all_stored() {

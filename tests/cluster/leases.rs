@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use conuredb::types::{Condition, Key, LeaseId, Lifetime, Txn, TxnOp};
 
-use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
-use crate::harness::{Node, conuresh, run, until};
+use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS};
+use crate::harness::process::{Node, conuresh, run, until};
 
 /// Longer than any of these tests takes.
 const LONG_TTL: Duration = Duration::from_secs(3_600);

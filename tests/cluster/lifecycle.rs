@@ -5,9 +5,9 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Output;
 
-use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
-use crate::harness::{DEFAULT_TIMEOUT, Node, conure_db, run, until};
-use crate::load::Load;
+use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS};
+use crate::harness::load::Load;
+use crate::harness::process::{DEFAULT_TIMEOUT, Node, conure_db, run, until};
 
 /// Returns the exit code and the combined output of a process.
 fn exit_code_and_output(output: &Output) -> (Option<i32>, String) {

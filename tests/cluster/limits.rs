@@ -1,7 +1,7 @@
 //! Nodes with different limits, as during a rolling increase of a limit.
 
-use crate::cluster::Cluster;
-use crate::harness::{Node, until};
+use crate::harness::cluster::Cluster;
+use crate::harness::process::{Node, until};
 
 /// Flags that allow values larger than a log segment of a node with default settings.
 const LARGE_VALUE_FLAGS: &[&str] =

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::cluster::Cluster;
-use crate::harness::until;
+use crate::harness::cluster::Cluster;
+use crate::harness::process::until;
 
 #[tokio::test]
 async fn program_stops_continues_and_dies_with_its_script() {

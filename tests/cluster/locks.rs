@@ -12,8 +12,8 @@ use conuredb::types::{Condition, Key, LeaseId, Lifetime, Revision, Txn, TxnOp};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
-use crate::harness::{Node, conuresh, run, until};
+use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS};
+use crate::harness::process::{Node, conuresh, run, until};
 
 /// A TTL longer than any stall of a busy machine, so that no holder loses its lock by accident.
 const LONG_TTL: Duration = Duration::from_secs(300);

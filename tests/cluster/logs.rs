@@ -9,8 +9,8 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-use crate::cluster::Cluster;
-use crate::harness::{DEFAULT_TIMEOUT, Node, conuresh, run, until};
+use crate::harness::cluster::Cluster;
+use crate::harness::process::{DEFAULT_TIMEOUT, Node, conuresh, run, until};
 
 /// Waits for a line in the node's log that contains all of `texts`.
 async fn wait_for_log_line(node: &Node, texts: &[&str]) -> String {

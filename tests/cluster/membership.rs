@@ -1,8 +1,8 @@
 //! Membership changes: nodes that leave, rejoin, return with an empty disk, or belong to another cluster.
 
-use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
-use crate::harness::{Node, until};
-use crate::load::Load;
+use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS};
+use crate::harness::load::Load;
+use crate::harness::process::{Node, until};
 use conuredb::client::Member;
 
 #[tokio::test]

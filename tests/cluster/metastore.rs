@@ -10,7 +10,7 @@ use conure_harness::free_port;
 use reqwest::Method;
 use tempfile::TempDir;
 
-use crate::harness::{conuresh_at, run, until};
+use crate::harness::process::{conuresh_at, run, until};
 
 /// Several nodes that share a working directory, as if started from one shell.
 struct MetaStores {

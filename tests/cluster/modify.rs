@@ -5,9 +5,9 @@ use std::time::Duration;
 use conuredb::client::{CopyOptions, ReadOptions, Scan};
 use conuredb::types::{Condition, Key, Lifetime, Txn, TxnOp};
 
-use crate::bulk::{combined_output, shell};
-use crate::cluster::{RELAXED_TIMEOUTS, client};
-use crate::harness::{Node, until};
+use crate::cluster::bulk::{combined_output, shell};
+use crate::harness::cluster::{RELAXED_TIMEOUTS, client};
+use crate::harness::process::{Node, until};
 
 #[tokio::test]
 async fn shell_counts_touches_moves_and_finds_keys() {

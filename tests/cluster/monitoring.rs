@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::cluster::Cluster;
-use crate::harness::until;
-use crate::promql::{self, Selector};
+use crate::cluster::promql::{self, Selector};
+use crate::harness::cluster::Cluster;
+use crate::harness::process::until;
 
 const ALERTS: &str = include_str!("../../deploy/prometheus/alerts.yml");
 const DASHBOARD: &str = include_str!("../../deploy/grafana/conuredb.json");

@@ -3,7 +3,7 @@
 
 use conuredb::client::Members;
 
-use crate::harness::{Node, until};
+use crate::harness::process::{Node, until};
 
 /// Returns the names and addresses of the voters listed by `/raft/config`.
 fn voters(members: &Members) -> Vec<(&str, &str)> {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use conuredb::types::Condition;
 
-use crate::cluster::Cluster;
-use crate::harness::{DEFAULT_TIMEOUT, Node, until};
+use crate::harness::cluster::Cluster;
+use crate::harness::process::{DEFAULT_TIMEOUT, Node, until};
 
 /// Sends `bytes` to the Raft port and waits until the node closes the connection. Any response is ignored.
 async fn send_to_raft_port(node: &Node, bytes: Vec<u8>) {

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use conuredb::types::Condition;
 use tokio::task::JoinSet;
 
-use crate::cluster::{Cluster, RELAXED_TIMEOUTS, StoredRecord, client};
-use crate::harness::{Node, conuresh, run, until};
+use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS, StoredRecord, client};
+use crate::harness::process::{Node, conuresh, run, until};
 
 /// The word list that many systems provide.
 const WORD_LIST: &str = "/usr/share/dict/words";

@@ -5,9 +5,9 @@ use std::path::Path;
 
 use conuredb::types::Condition;
 
-use crate::cluster::{Cluster, RELAXED_TIMEOUTS, client};
-use crate::harness::{Node, conuresh, until};
-use crate::tools::{Scratch, assert_exit, files_in, outcome, tool};
+use crate::cluster::tools::{Scratch, assert_exit, files_in, outcome, tool};
+use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS, client};
+use crate::harness::process::{Node, conuresh, until};
 
 async fn recover(arguments: &[&str]) -> (Option<i32>, String) {
     tool(&[&["recover"], arguments].concat()).await

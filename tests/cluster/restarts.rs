@@ -1,7 +1,7 @@
 //! A cluster with users keeps its authentication across crashes, and needs no secret to move.
 
-use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
-use crate::harness::{Node, until};
+use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS};
+use crate::harness::process::{Node, until};
 
 async fn cluster_with_a_user(flags: &[&str]) -> Cluster {
     let cluster = Cluster::start(2, &[RELAXED_TIMEOUTS, flags].concat()).await;

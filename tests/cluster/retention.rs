@@ -2,8 +2,8 @@
 
 use conuredb::types::Condition;
 
-use crate::cluster::{Cluster, RELAXED_TIMEOUTS, client};
-use crate::harness::{Node, conuresh, run, until};
+use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS, client};
+use crate::harness::process::{Node, conuresh, run, until};
 
 async fn oldest_revision(node: &Node) -> u64 {
     node.status().await.map_or(0, |status| status.oldest_revision)

@@ -3,7 +3,7 @@
 use conuredb::client::{Client, Scan};
 use conuredb::types::{Condition, Key, Lifetime, Txn, TxnOp};
 
-use crate::cluster::Cluster;
+use crate::harness::cluster::Cluster;
 
 /// Enough keys to exceed the socket buffers between the client and the node.
 const KEYS: usize = 4_000;

@@ -9,9 +9,9 @@ use conuredb::types::Condition;
 use reqwest::StatusCode;
 use tempfile::TempDir;
 
-use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
-use crate::harness::{DEFAULT_TIMEOUT, Node, conure_db, conuresh_at, run, until};
-use crate::load::Load;
+use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS};
+use crate::harness::load::Load;
+use crate::harness::process::{DEFAULT_TIMEOUT, Node, conure_db, conuresh_at, run, until};
 
 const OK: StatusCode = StatusCode::OK;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use crate::harness::{conure_db, run};
+use crate::harness::process::{conure_db, run};
 
 /// Returns the exit status of a command, and both of its outputs.
 pub async fn outcome(command: Command) -> (Option<i32>, String) {

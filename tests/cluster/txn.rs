@@ -8,8 +8,8 @@ use conuredb::types::{Compare, Condition, Key, Lifetime, Operand, Relation, Txn,
 use reqwest::Method;
 use serde_json::json;
 
-use crate::cluster::Cluster;
-use crate::harness::{conuresh, run};
+use crate::harness::cluster::Cluster;
+use crate::harness::process::{conuresh, run};
 
 /// The number of concurrent clients, and the number of increments by each.
 const CLIENTS: usize = 6;

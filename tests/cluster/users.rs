@@ -6,8 +6,8 @@ use conuredb::client::{Client, ClientOptions, Credentials};
 use conuredb::types::Condition;
 use futures_util::future::join_all;
 
-use crate::cluster::{Cluster, RELAXED_TIMEOUTS};
-use crate::harness::{Node, conure_db, conuresh, run, until};
+use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS};
+use crate::harness::process::{Node, conure_db, conuresh, run, until};
 
 const SECRET: &str = "--cluster-secret=open sesame";
 

@@ -11,9 +11,9 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::cluster::{Cluster, RELAXED_TIMEOUTS, client};
-use crate::harness::{DEFAULT_TIMEOUT, Node, until};
-use crate::load::{Load, value_for};
+use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS, client};
+use crate::harness::load::{Load, value_for};
+use crate::harness::process::{DEFAULT_TIMEOUT, Node, until};
 
 /// The last key that a test writes.
 const LAST_KEY: &[u8] = b"~last";

@@ -8,8 +8,8 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::cluster::RELAXED_TIMEOUTS;
-use crate::harness::{DEFAULT_TIMEOUT, Node, until};
+use crate::harness::cluster::RELAXED_TIMEOUTS;
+use crate::harness::process::{DEFAULT_TIMEOUT, Node, until};
 
 /// Returns the number of the node's threads that have this name.
 fn thread_count(node: &NodeProcess, name: &str) -> usize {

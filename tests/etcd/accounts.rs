@@ -7,10 +7,10 @@ use conuredb::etcd::proto::*;
 use conuredb::types::Condition;
 use tonic::Code;
 
-use crate::client::{Client, code_and_message, get, put};
-use crate::etcdctl::Etcdctl;
-use crate::node::{grpc_client, http_client, start_node};
-use crate::server::Server;
+use crate::etcd::client::{Client, code_and_message, get, put};
+use crate::etcd::etcdctl::Etcdctl;
+use crate::etcd::node::{grpc_client, http_client, start_node};
+use crate::etcd::server::Server;
 
 const EMPTY_USER_NAME: &str = "etcdserver: user name is empty";
 const DENIED: &str = "etcdserver: permission denied";
@@ -248,7 +248,7 @@ async fn reserved_and_invalid_names_are_refused() {
         ("user add @node:pw", "must be 1 to 256 bytes of text"),
     ] {
         let refused = ctl.run(line).await;
-        let stderr = crate::etcdctl::text(&refused.stderr);
+        let stderr = crate::etcd::etcdctl::text(&refused.stderr);
         assert!(stderr.contains(expected) && !refused.status.success(), "{line}: {stderr}");
     }
     ctl.assert_output("user list", "ada\n").await;

@@ -10,9 +10,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::client::{get, put};
-use crate::node::{grpc_client, start_node};
-use crate::txn::{read, txn_if};
+use crate::etcd::client::{get, put};
+use crate::etcd::node::{grpc_client, start_node};
+use crate::etcd::txn::{read, txn_if};
 
 /// Opens a connection, and sends a request that both APIs answer.
 async fn send_probe(address: &str) -> TcpStream {

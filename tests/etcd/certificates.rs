@@ -20,9 +20,9 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::Code;
 
-use crate::client::{Client, code_and_message, get, put};
-use crate::node::{grpc_client, start_node};
-use crate::watch::{create, key_watch, try_watch};
+use crate::etcd::client::{Client, code_and_message, get, put};
+use crate::etcd::node::{grpc_client, start_node};
+use crate::etcd::watch::{create, key_watch, try_watch};
 
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 

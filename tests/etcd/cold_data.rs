@@ -24,11 +24,11 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use self::disk::ColdDisk;
-use crate::client::get;
-use crate::fake::Fake;
-use crate::outcomes::serve;
-use crate::range_stream::{collect_chunks, merge_chunks};
-use crate::txn::{is_absent, txn_if};
+use crate::etcd::client::get;
+use crate::etcd::outcomes::serve;
+use crate::etcd::range_stream::{collect_chunks, merge_chunks};
+use crate::etcd::txn::{is_absent, txn_if};
+use crate::harness::fake::Fake;
 
 const KEYS: usize = 4_000;
 const VALUE_BYTES: usize = 500;

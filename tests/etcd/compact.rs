@@ -7,12 +7,12 @@ use conuredb::etcd::proto::*;
 use serde_json::json;
 use tonic::{Code, Status};
 
-use crate::client::{Client, code_and_message, get, put, revision};
-use crate::etcdctl::Etcdctl;
-use crate::json::Gateway;
-use crate::node::{grpc_client, http_client, start_node};
-use crate::server::Server;
-use crate::test_users::Admin;
+use crate::etcd::client::{Client, code_and_message, get, put, revision};
+use crate::etcd::etcdctl::Etcdctl;
+use crate::etcd::json::Gateway;
+use crate::etcd::node::{grpc_client, http_client, start_node};
+use crate::etcd::server::Server;
+use crate::etcd::test_users::Admin;
 
 async fn compact(client: &mut Client, revision: i64) -> Result<CompactionResponse, Status> {
     let request = CompactionRequest { revision, physical: false };

@@ -9,10 +9,10 @@ use conuredb::types::Condition;
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
-use crate::client::{BidiStream, Client, code_and_message, delete, get, put, revision};
-use crate::lease::{grant, revoke, try_grant};
-use crate::node::{grpc_client, http_client, start_node};
-use crate::server::Server;
+use crate::etcd::client::{BidiStream, Client, code_and_message, delete, get, put, revision};
+use crate::etcd::lease::{grant, revoke, try_grant};
+use crate::etcd::node::{grpc_client, http_client, start_node};
+use crate::etcd::server::Server;
 
 type ObserveStream = BidiStream<LeaderRequest, LeaderResponse>;
 

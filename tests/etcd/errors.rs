@@ -3,8 +3,8 @@
 use conuredb::etcd::proto::*;
 use tonic::Code;
 
-use crate::client::{code_and_message, delete, get, put, revision};
-use crate::server::Server;
+use crate::etcd::client::{code_and_message, delete, get, put, revision};
+use crate::etcd::server::Server;
 
 #[tokio::test]
 async fn errors_have_same_code_and_text_as_etcd() {

@@ -7,7 +7,7 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
-use crate::server::Server;
+use crate::etcd::server::Server;
 
 pub struct Etcdctl {
     pub endpoint: String,

@@ -12,8 +12,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::client::{get, put};
-use crate::node::{grpc_client, start_node};
+use crate::etcd::client::{get, put};
+use crate::etcd::node::{grpc_client, start_node};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;

@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tonic::Code;
 
-use crate::client::{code_and_message, get};
-use crate::node::start_node;
-use crate::server::Server;
+use crate::etcd::client::{code_and_message, get};
+use crate::etcd::node::start_node;
+use crate::etcd::server::Server;
 
 /// A gateway client that imitates `curl -d`, which declares its body as form data.
 pub struct Gateway {
@@ -185,7 +185,7 @@ async fn cross_origin_requests_are_refused() {
         assert_eq!(status, 403, "{name}: {value}: {text}");
         assert!(text.contains(r#""code":7"#), "{text}");
     }
-    let mut client = crate::client::Client::connect(&address).await;
+    let mut client = crate::etcd::client::Client::connect(&address).await;
     client.metadata = vec![("origin", "https://evil.example.com".to_owned())];
     assert_eq!(code_and_message(client.try_range(get("a")).await).0, Code::PermissionDenied);
     client.metadata.clear();
@@ -261,7 +261,7 @@ async fn json_watch_streams_lines_as_etcd() {
 #[tokio::test]
 async fn status_reports_version_and_is_in_access_log() {
     let node =
-        crate::node::start_node("node1", &["--log-level=conuredb::http::access=debug"]).await;
+        crate::etcd::node::start_node("node1", &["--log-level=conuredb::http::access=debug"]).await;
     let gateway = Gateway::new(&node.etcd_addr().unwrap());
     assert_eq!(gateway.post_json("/v3/maintenance/status", json!({})).await["version"], "3.7.5");
     let line = "route=/etcdserverpb.Maintenance/Status";

@@ -12,13 +12,13 @@ use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
-use crate::client::{BidiStream, Client, code_and_message, get, put};
-use crate::fake::Fake;
-use crate::lease::{grant, revoke, time_to_live, try_grant};
-use crate::members::start_three_nodes;
-use crate::node::{grpc_client, http_client, start_node};
-use crate::outcomes::{leader_first, serve, status};
-use crate::test_users::Admin;
+use crate::etcd::client::{BidiStream, Client, code_and_message, get, put};
+use crate::etcd::lease::{grant, revoke, time_to_live, try_grant};
+use crate::etcd::members::start_three_nodes;
+use crate::etcd::node::{grpc_client, http_client, start_node};
+use crate::etcd::outcomes::{leader_first, serve, status};
+use crate::etcd::test_users::Admin;
+use crate::harness::fake::Fake;
 
 type KeepAlives = BidiStream<LeaseKeepAliveRequest, LeaseKeepAliveResponse>;
 

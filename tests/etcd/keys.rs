@@ -2,8 +2,8 @@
 
 use conuredb::etcd::proto::*;
 
-use crate::client::{delete, get, put, revision};
-use crate::server::Server;
+use crate::etcd::client::{delete, get, put, revision};
+use crate::etcd::server::Server;
 
 #[tokio::test]
 async fn key_tracks_revisions_as_etcd() {

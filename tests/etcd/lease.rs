@@ -6,11 +6,11 @@ use conuredb::api::access::Role;
 use conuredb::etcd::proto::*;
 use tonic::{Code, Status};
 
-use crate::client::{BidiStream, Client, code_and_message, put, revision};
-use crate::etcdctl::{Etcdctl, text};
-use crate::node::{grpc_client, http_client, start_node};
-use crate::server::Server;
-use crate::test_users::Admin;
+use crate::etcd::client::{BidiStream, Client, code_and_message, put, revision};
+use crate::etcd::etcdctl::{Etcdctl, text};
+use crate::etcd::node::{grpc_client, http_client, start_node};
+use crate::etcd::server::Server;
+use crate::etcd::test_users::Admin;
 
 type KeepAliveStream = BidiStream<LeaseKeepAliveRequest, LeaseKeepAliveResponse>;
 

@@ -20,12 +20,12 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::Code;
 
-use crate::client::{Client, code_and_message, get, put};
-use crate::fake::Fake;
-use crate::frames::{Connection, grpc_frame};
-use crate::json::Gateway;
-use crate::node::{grpc_client, start_node};
-use crate::txn::{nested_txn, read, txn_if, txn_of, write};
+use crate::etcd::client::{Client, code_and_message, get, put};
+use crate::etcd::frames::{Connection, grpc_frame};
+use crate::etcd::json::Gateway;
+use crate::etcd::node::{grpc_client, start_node};
+use crate::etcd::txn::{nested_txn, read, txn_if, txn_of, write};
+use crate::harness::fake::Fake;
 
 const MIB: usize = 1 << 20;
 const TXN: &str = "/etcdserverpb.KV/Txn";

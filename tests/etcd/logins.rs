@@ -14,11 +14,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::{Code, Status};
 
-use crate::client::{BidiStream, Client, code_and_message, get, put};
-use crate::lease::grant;
-use crate::node::{grpc_client, http_client, start_node};
-use crate::test_users::Admin;
-use crate::watch::{create, key_watch, try_watch, watch};
+use crate::etcd::client::{BidiStream, Client, code_and_message, get, put};
+use crate::etcd::lease::grant;
+use crate::etcd::node::{grpc_client, http_client, start_node};
+use crate::etcd::test_users::Admin;
+use crate::etcd::watch::{create, key_watch, try_watch, watch};
 
 const PASSWORD: &str = "correct horse";
 const SECRET: &str = "--cluster-secret=open sesame";

@@ -5,11 +5,11 @@ use conuredb::api::access::Role;
 use conuredb::etcd::proto::*;
 use tonic::{Code, Status};
 
-use crate::client::{Client, code_and_message, delete, get, put};
-use crate::etcdctl::{Etcdctl, text};
-use crate::node::{grpc_client, http_client, start_node};
-use crate::server::{self, Server};
-use crate::test_users::Admin;
+use crate::etcd::client::{Client, code_and_message, delete, get, put};
+use crate::etcd::etcdctl::{Etcdctl, text};
+use crate::etcd::node::{grpc_client, http_client, start_node};
+use crate::etcd::server::{self, Server};
+use crate::etcd::test_users::Admin;
 
 const NO_SPACE: i32 = 1;
 

@@ -2,10 +2,10 @@
 
 use conure_harness::{DEFAULT_TIMEOUT, NodeProcess, until};
 
-use crate::client::put;
-use crate::members::start_three_nodes;
-use crate::node::{grpc_client, start_node};
-use crate::watch::{key_watch, watch};
+use crate::etcd::client::put;
+use crate::etcd::members::start_three_nodes;
+use crate::etcd::node::{grpc_client, start_node};
+use crate::etcd::watch::{key_watch, watch};
 
 async fn scrape(node: &NodeProcess) -> String {
     let url = format!("http://{}/metrics", node.etcd_addr().unwrap());

@@ -18,9 +18,9 @@ use conuredb::types::ClusterId;
 use tempfile::TempDir;
 use tonic::Code;
 
-use crate::client::{code_and_message, get, put, revision};
-use crate::node::grpc_client;
-use crate::server;
+use crate::etcd::client::{code_and_message, get, put, revision};
+use crate::etcd::node::grpc_client;
+use crate::etcd::server;
 
 const LEASE: i64 = 0x754b_a2a8_48ee_5306;
 

@@ -17,10 +17,10 @@ use conuredb::etcd::proto::*;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-use crate::client::{Client, get, put};
-use crate::etcdctl::{Etcdctl, text};
-use crate::members::{add_member, members, promote, remove, wait_until_started};
-use crate::txn::{read, txn_if};
+use crate::etcd::client::{Client, get, put};
+use crate::etcd::etcdctl::{Etcdctl, text};
+use crate::etcd::members::{add_member, members, promote, remove, wait_until_started};
+use crate::etcd::txn::{read, txn_if};
 
 struct Process {
     name: &'static str,

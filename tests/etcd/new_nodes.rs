@@ -8,12 +8,12 @@ use conuredb::etcd::proto::*;
 use conuredb::types::Condition;
 use futures_util::future::{join, join_all};
 
-use crate::client::{Client, get, put};
-use crate::lease::{grant, revoke};
-use crate::node::{grpc_client, http_client, start_node};
-use crate::server;
-use crate::txn::{read, txn_if, write};
-use crate::watch::{key_watch, watch};
+use crate::etcd::client::{Client, get, put};
+use crate::etcd::lease::{grant, revoke};
+use crate::etcd::node::{grpc_client, http_client, start_node};
+use crate::etcd::server;
+use crate::etcd::txn::{read, txn_if, write};
+use crate::etcd::watch::{key_watch, watch};
 
 /// Sends one request of each kind over gRPC.
 async fn exercise_grpc(client: &mut Client) {

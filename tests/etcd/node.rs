@@ -12,10 +12,10 @@ use conuredb::etcd::proto::*;
 use conuredb::types::Condition;
 use tonic::Code;
 
-use crate::client::{Client, code_and_message, delete, get, put, revision};
-use crate::server;
-use crate::test_users::Admin;
-use crate::txn::{is_absent, read, txn_if, write};
+use crate::etcd::client::{Client, code_and_message, delete, get, put, revision};
+use crate::etcd::server;
+use crate::etcd::test_users::Admin;
+use crate::etcd::txn::{is_absent, read, txn_if, write};
 
 pub fn http_client(node: &NodeProcess) -> HttpClient {
     let options = ClientOptions {
@@ -54,10 +54,10 @@ async fn both_apis_have_the_same_keys_at_the_same_revisions() {
     // Both APIs share the same leases.
     let lease = http.lease_grant(Duration::from_secs(600)).await.unwrap();
     let lease = lease.number() as i64;
-    client.put(PutRequest { lease, ..crate::client::put("l", "1") }).await;
-    client.put(PutRequest { ignore_lease: true, ..crate::client::put("l", "2") }).await;
+    client.put(PutRequest { lease, ..crate::etcd::client::put("l", "1") }).await;
+    client.put(PutRequest { ignore_lease: true, ..crate::etcd::client::put("l", "2") }).await;
     assert_eq!(client.get("l").await.expect("the key exists").lease, lease);
-    client.put(PutRequest { ignore_value: true, ..crate::client::put("l", "") }).await;
+    client.put(PutRequest { ignore_value: true, ..crate::etcd::client::put("l", "") }).await;
     let detached = client.get("l").await.expect("the key exists");
     assert_eq!((detached.lease, &detached.value[..]), (0, &b"2"[..]));
 }

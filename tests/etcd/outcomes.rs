@@ -19,12 +19,12 @@ use conuredb::types::Outcome;
 use serde_json::Value;
 use tonic::{Code, Status};
 
-use crate::client::{Client, code_and_message, get, put, revision};
-use crate::fake::Fake;
-use crate::members::start_three_nodes;
-use crate::node::{grpc_client, start_node};
-use crate::test_users::Admin;
-use crate::watch::{key_watch, watch};
+use crate::etcd::client::{Client, code_and_message, get, put, revision};
+use crate::etcd::members::start_three_nodes;
+use crate::etcd::node::{grpc_client, start_node};
+use crate::etcd::test_users::Admin;
+use crate::etcd::watch::{key_watch, watch};
+use crate::harness::fake::Fake;
 
 pub async fn status(client: &mut Client) -> StatusResponse {
     client.unary("/etcdserverpb.Maintenance/Status", StatusRequest {}).await.unwrap()

@@ -10,12 +10,12 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tonic::Code;
 
-use crate::client::{code_and_message, delete, get, put, revision};
-use crate::fake::Fake;
-use crate::node::{grpc_client, start_node};
-use crate::outcomes::serve;
-use crate::range_stream::{collect_chunks, merge_chunks};
-use crate::test_users::Admin;
+use crate::etcd::client::{code_and_message, delete, get, put, revision};
+use crate::etcd::node::{grpc_client, start_node};
+use crate::etcd::outcomes::serve;
+use crate::etcd::range_stream::{collect_chunks, merge_chunks};
+use crate::etcd::test_users::Admin;
+use crate::harness::fake::Fake;
 
 fn full_range() -> RangeRequest {
     RangeRequest { range_end: "q".into(), ..get("p") }

@@ -7,7 +7,7 @@ use hyper::client::conn::http2::handshake;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
 
-use crate::node::{grpc_client, start_node};
+use crate::etcd::node::{grpc_client, start_node};
 
 #[tokio::test]
 async fn probes_report_failed_checks_and_honor_exclude() {

@@ -5,9 +5,9 @@ use conuredb::etcd::proto::*;
 use conuredb::types::Condition;
 use tonic::Code;
 
-use crate::client::{Client, delete, put};
-use crate::members::start_three_nodes_with;
-use crate::node::{grpc_client, http_client, start_node};
+use crate::etcd::client::{Client, delete, put};
+use crate::etcd::members::start_three_nodes_with;
+use crate::etcd::node::{grpc_client, http_client, start_node};
 
 fn large_put(number: usize) -> PutRequest {
     let (key, value) = (format!("k{number:03}").into(), vec![7; 64 << 10].into());

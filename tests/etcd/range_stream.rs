@@ -4,9 +4,9 @@ use conuredb::api::access::Role;
 use conuredb::etcd::proto::*;
 use tonic::{Code, Status};
 
-use crate::client::{BidiStream, Client, code_and_message, delete, get, put, revision};
-use crate::node::{grpc_client, start_node};
-use crate::test_users::Admin;
+use crate::etcd::client::{BidiStream, Client, code_and_message, delete, get, put, revision};
+use crate::etcd::node::{grpc_client, start_node};
+use crate::etcd::test_users::Admin;
 
 async fn open_range_stream(
     client: &mut Client,

@@ -2,9 +2,9 @@
 
 use conuredb::etcd::proto::*;
 
-use crate::client::{Client, get, put, revision};
-use crate::server::Server;
-use crate::txn::{txn_of, write};
+use crate::etcd::client::{Client, get, put, revision};
+use crate::etcd::server::Server;
+use crate::etcd::txn::{txn_of, write};
 
 const NONE: i32 = 0;
 const ASCEND: i32 = 1;

@@ -4,10 +4,10 @@ use conure_harness::{DEFAULT_TIMEOUT, NodeProcess, RELAXED_TIMEOUTS, http, until
 use conuredb::etcd::proto::*;
 use tonic::Code;
 
-use crate::client::{Client, put};
-use crate::node::{grpc_client, start_node};
-use crate::test_users::Admin;
-use crate::watch::{create, key_watch, try_watch};
+use crate::etcd::client::{Client, put};
+use crate::etcd::node::{grpc_client, start_node};
+use crate::etcd::test_users::Admin;
+use crate::etcd::watch::{create, key_watch, try_watch};
 
 /// Reads the file `commit` (docs/FORMAT.md).
 fn saved_commit_index(node: &NodeProcess) -> Option<u64> {

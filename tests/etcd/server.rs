@@ -4,7 +4,7 @@ use std::path::Path;
 
 use conure_harness::NodeProcess;
 
-use crate::client::Client;
+use crate::etcd::client::Client;
 
 pub enum Server {
     Node(Box<NodeProcess>),

@@ -8,11 +8,11 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tonic::Code;
 
-use crate::client::{BidiStream, Client, code_and_message, delete, put, revision};
-use crate::etcdctl::{Etcdctl, text};
-use crate::json::Gateway;
-use crate::node::{grpc_client, start_node};
-use crate::test_users::Admin;
+use crate::etcd::client::{BidiStream, Client, code_and_message, delete, put, revision};
+use crate::etcd::etcdctl::{Etcdctl, text};
+use crate::etcd::json::Gateway;
+use crate::etcd::node::{grpc_client, start_node};
+use crate::etcd::test_users::Admin;
 
 type SnapshotStream = BidiStream<SnapshotRequest, SnapshotResponse>;
 

@@ -5,7 +5,7 @@ use conuredb::api::access::{Change, Role};
 use conuredb::client::{Client as HttpClient, Credentials};
 use conuredb::types::{hash_of, token_id};
 
-use crate::node::http_client;
+use crate::etcd::node::http_client;
 
 const PASSWORD: &str = "correct horse";
 

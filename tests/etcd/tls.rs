@@ -4,9 +4,9 @@ use std::path::Path;
 
 use conure_harness::{free_port, node};
 
-use crate::etcdctl::Etcdctl;
-use crate::node::start_node;
-use crate::test_users::Admin;
+use crate::etcd::etcdctl::Etcdctl;
+use crate::etcd::node::start_node;
+use crate::etcd::test_users::Admin;
 
 #[tokio::test]
 #[ignore = "needs etcdctl"]

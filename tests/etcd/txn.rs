@@ -5,9 +5,9 @@ use conure_harness::{DEFAULT_TIMEOUT, until};
 use conuredb::etcd::proto::*;
 use tonic::Code;
 
-use crate::client::{Client, code_and_message, delete, get, put, revision};
-use crate::node::start_node;
-use crate::server::Server;
+use crate::etcd::client::{Client, code_and_message, delete, get, put, revision};
+use crate::etcd::node::start_node;
+use crate::etcd::server::Server;
 
 const EQUAL: i32 = 0;
 const GREATER: i32 = 1;

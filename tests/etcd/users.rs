@@ -6,13 +6,13 @@ use conuredb::etcd::proto::*;
 use serde_json::json;
 use tonic::Code;
 
-use crate::client::{Client, code_and_message, delete, get, put};
-use crate::etcdctl::Etcdctl;
-use crate::json::Gateway;
-use crate::lease::{grant, time_to_live};
-use crate::node::{grpc_client, http_client, start_node};
-use crate::test_users::Admin;
-use crate::txn::{nested_txn, read, remove, txn_of, write};
+use crate::etcd::client::{Client, code_and_message, delete, get, put};
+use crate::etcd::etcdctl::Etcdctl;
+use crate::etcd::json::Gateway;
+use crate::etcd::lease::{grant, time_to_live};
+use crate::etcd::node::{grpc_client, http_client, start_node};
+use crate::etcd::test_users::Admin;
+use crate::etcd::txn::{nested_txn, read, remove, txn_of, write};
 
 #[tokio::test]
 #[ignore = "needs etcdctl"]

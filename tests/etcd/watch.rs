@@ -9,8 +9,8 @@ use conuredb::etcd::proto::*;
 use futures_util::future::join_all;
 use tonic::Status;
 
-use crate::client::{BidiStream, Client, delete, get, put, revision};
-use crate::server::Server;
+use crate::etcd::client::{BidiStream, Client, delete, get, put, revision};
+use crate::etcd::server::Server;
 
 pub type WatchStream = BidiStream<WatchRequest, WatchResponse>;
 

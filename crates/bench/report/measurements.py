@@ -78,7 +78,7 @@ MEASUREMENTS = {
     "failover": "conure-soak failover --json --kills 9",
     "failover with lease reads": "conure-soak failover --json --kills 3 --lease",
     "failover with a full cache": "conure-soak failover --json --kills 3 --resident-mib 1024",
-    "disconnection": "tests/silence.sh 9",
+    "disconnection": "tests/cluster/silence.sh 9",
     "kvs": "conure-bench kvs --json --keys 200000",
     "storage/150 B": f"{STORAGE} --keys 1000000 --works {','.join(STORAGE_WORKLOADS)}",
     "storage/4 KiB": f"{STORAGE} --keys 50000 --value-bytes 4096 --works {','.join(LARGE_VALUE_WORKLOADS)}",

@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use tokio::net::TcpSocket;
 
 /// The number of most recently allocated ports that stay reserved. Each takes a file descriptor.
-const MAX_RESERVED_PORTS: usize = 256;
+const MAX_RESERVED_PORTS: usize = 1_024;
 
 /// Returns a free port that this process has not handed out before.
 ///

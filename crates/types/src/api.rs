@@ -14,7 +14,7 @@
 //!
 //! * Decoding is lenient, so that clients and nodes of different releases interoperate: in most documents a missing
 //!   field gets its default value and an unknown field is ignored.
-//! * These documents are part of both the HTTP API and the Rust API. `tests/http_contract/golden.rs` has a JSON example
+//! * These documents are part of both the HTTP API and the Rust API. `tests/http/contract/golden.rs` has a JSON example
 //!   of each, so that no field is renamed by accident.
 
 pub mod access;

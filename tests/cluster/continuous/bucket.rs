@@ -12,8 +12,8 @@ use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::{Node, conure_db, new_process, until};
-use crate::tools::{Scratch, files_in, outcome};
+use crate::cluster::tools::{Scratch, files_in, outcome};
+use crate::harness::process::{Node, conure_db, new_process, until};
 
 const AZURE_KEY: &str = "dGVzdC1zZWNyZXQ=";
 pub const CREDENTIALS: [(&str, &str); 4] = [

@@ -7,9 +7,9 @@ use serde_json::json;
 
 use super::bucket::Bucket;
 use super::quiet_time;
-use crate::harness::{conuresh_at, until};
-use crate::kvs::nodes::KvsNodes;
-use crate::tools::{assert_exit, outcome};
+use crate::cluster::tools::{assert_exit, outcome};
+use crate::harness::kvs::KvsNodes;
+use crate::harness::process::{conuresh_at, until};
 
 fn settings(bucket: &Bucket, restores: bool) -> [(&'static str, String); 2] {
     [

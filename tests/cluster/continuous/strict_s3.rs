@@ -11,8 +11,8 @@ use rustls::pki_types::pem::PemObject;
 
 use super::bucket::{Bucket, CREDENTIALS};
 use super::write_backed_up;
-use crate::harness::{conure_db, until};
-use crate::tools::{Scratch, assert_exit, outcome, tool};
+use crate::cluster::tools::{Scratch, assert_exit, outcome, tool};
+use crate::harness::process::{conure_db, until};
 
 #[derive(Default)]
 struct Server {

@@ -2,8 +2,8 @@
 
 use super::bucket::Bucket;
 use super::{SECRET, quiet_time, undo, wait_for_state, write_backed_up};
-use crate::harness::{Node, conuresh, until};
-use crate::tools::{assert_exit, files_in, outcome};
+use crate::cluster::tools::{assert_exit, files_in, outcome};
+use crate::harness::process::{Node, conuresh, until};
 
 const SHORT_HISTORY: &str = "--set=storage.history_max_changes=1";
 

@@ -10,8 +10,8 @@ use reqwest::Method;
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::nodes::KvsNodes;
-use crate::harness::{Node, conuresh_at, run};
+use crate::harness::kvs::KvsNodes;
+use crate::harness::process::{Node, conuresh_at, run};
 
 /// Runs `conure-db` in the nodes' directory, and returns whether it succeeded and its output.
 pub async fn conure_db(nodes: &KvsNodes, arguments: &str) -> (bool, String) {

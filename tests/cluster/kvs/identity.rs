@@ -6,9 +6,9 @@ use conure_harness::free_port;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::nodes::KvsNodes;
-use crate::cluster::Cluster;
-use crate::harness::until;
+use crate::harness::cluster::Cluster;
+use crate::harness::kvs::KvsNodes;
+use crate::harness::process::until;
 
 async fn store_id(nodes: &KvsNodes, id: usize) -> Value {
     nodes.get(id, "/status").await["cluster_id"].clone()
@@ -110,7 +110,7 @@ async fn single_node_accepts_first_request_and_reports_no_raft_address() {
         }
     };
     let (status, body) =
-        tokio::time::timeout(crate::harness::DEFAULT_TIMEOUT, first).await.unwrap();
+        tokio::time::timeout(crate::harness::process::DEFAULT_TIMEOUT, first).await.unwrap();
     assert_eq!(status, StatusCode::OK, "{body}");
     assert_eq!(nodes.get(1, "/status").await["leader"], "");
 }

@@ -6,8 +6,8 @@ use conure_harness::clock;
 use reqwest::Method;
 use serde_json::json;
 
-use super::nodes::KvsNodes;
-use crate::harness::until;
+use crate::harness::kvs::KvsNodes;
+use crate::harness::process::until;
 
 /// Waits until the node's metric `conuredb_replica_NAME` satisfies `predicate`.
 async fn wait_for_metric(

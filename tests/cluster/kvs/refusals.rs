@@ -3,7 +3,7 @@
 use reqwest::Method;
 use serde_json::json;
 
-use super::nodes::KvsNodes;
+use crate::harness::kvs::KvsNodes;
 
 /// The numbers under which [`KvsNodes`] reaches the ports of the node.
 const HTTP: usize = 2;

@@ -5,8 +5,8 @@ use std::fs;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::nodes::KvsNodes;
-use crate::harness::{conuresh_at, run};
+use crate::harness::kvs::KvsNodes;
+use crate::harness::process::{conuresh_at, run};
 
 const MAX_VALUE_BYTES: usize = 8 << 20;
 

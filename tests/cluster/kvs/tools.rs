@@ -7,8 +7,8 @@ use reqwest::Method;
 use serde_json::json;
 
 use super::directories::conure_db;
-use super::nodes::KvsNodes;
-use crate::harness::{Node, conuresh_at, run, until};
+use crate::harness::kvs::KvsNodes;
+use crate::harness::process::{Node, conuresh_at, run, until};
 
 /// Runs the shell in `dir`, and returns all its output. A word `CONURE_TOKEN=…` sets that variable.
 pub async fn shell_at(dir: &Path, servers: &str, line: &str) -> String {

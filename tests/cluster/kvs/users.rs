@@ -10,9 +10,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use super::directories::conure_db;
-use super::nodes::KvsNodes;
 use super::tools::{shell_at, until_shell_prints};
-use crate::harness::until;
+use crate::harness::kvs::KvsNodes;
+use crate::harness::process::until;
 
 const ROLES: &str = "# Ours.\nroles:\n  shop: {read: [shop/], write: [shop/]}\n";
 

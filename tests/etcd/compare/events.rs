@@ -5,7 +5,7 @@ use std::time::Duration;
 use conuredb::etcd::proto::*;
 use tokio::time::timeout;
 
-use crate::client::{BidiStream, Client, get, revision};
+use crate::etcd::client::{BidiStream, Client, get, revision};
 
 /// The maximum delay between a change and the delivery of its event.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(20);

@@ -37,8 +37,8 @@ use self::generator::{Call, Generator};
 use self::report::Reporter;
 use self::request::Request;
 use self::side::Side;
-use crate::client::{Client, put};
-use crate::server;
+use crate::etcd::client::{Client, put};
+use crate::etcd::server;
 
 const ALL_CALLS: &[Call] = &[
     Call::Range,

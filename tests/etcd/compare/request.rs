@@ -5,7 +5,7 @@ use conuredb::etcd::proto::*;
 use tonic::{Code, Status};
 
 use super::events::history;
-use crate::client::Client;
+use crate::etcd::client::Client;
 
 #[derive(Debug, Clone)]
 pub enum Request {

@@ -5,7 +5,7 @@ use conuredb::etcd::proto::WatchResponse;
 use super::differences;
 use super::events::Events;
 use super::request::{Reply, Request};
-use crate::client::{Client, get, revision};
+use crate::etcd::client::{Client, get, revision};
 
 pub struct Side {
     client: Client,

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use conuredb::etcd::proto::*;
 
 use super::etcd::{Etcd, memory_dir};
-use crate::client::{Client, put, revision};
-use crate::etcdctl::{Etcdctl, text};
-use crate::lease::{grant, lease_ids, time_to_live};
-use crate::node::grpc_client;
+use crate::etcd::client::{Client, put, revision};
+use crate::etcd::etcdctl::{Etcdctl, text};
+use crate::etcd::lease::{grant, lease_ids, time_to_live};
+use crate::etcd::node::grpc_client;
 
 /// Enough keys for more than one level of branch pages.
 const MANY_KEYS: usize = 200_000;

@@ -12,7 +12,7 @@ use tokio::process::Command;
 use tokio::time::sleep;
 
 use super::{Process, free_address, initial_cluster, wait_for_voters};
-use crate::etcdctl::text;
+use crate::etcd::etcdctl::text;
 
 const PASSWORD: &str = "first: pass word";
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use tokio::process::Command;
 
 use super::{Process, initial_cluster, start_cluster, status_of, wait_for_voters};
-use crate::client::{code_and_message, get, put};
+use crate::etcd::client::{code_and_message, get, put};
 
 const ROOT: &str = "--user=root:secret";
 

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use tokio::process::Command;
 
 use super::{Process, free_address, initial_cluster, start_cluster, status_of, wait_for_voters};
-use crate::etcdctl::{Etcdctl, text};
+use crate::etcd::etcdctl::{Etcdctl, text};
 
 /// A CA, with certificates for the nodes `a` and `b` and for the user `root`.
 struct Authority(TempDir);

@@ -5,8 +5,8 @@ use conuredb::etcd::proto::*;
 use tonic::{Code, Status};
 
 use super::{Process, free_address, initial_cluster, start_cluster, wait_for_voters};
-use crate::client::{Client, get, put};
-use crate::members::{add_member, members, wait_until_started};
+use crate::etcd::client::{Client, get, put};
+use crate::etcd::members::{add_member, members, wait_until_started};
 
 async fn update(client: &mut Client, id: u64, url: &str) -> Result<Vec<String>, Status> {
     let request = MemberUpdateRequest { id, peer_urls: vec![url.into()] };
@@ -120,7 +120,7 @@ async fn authentication_follows_etcd() {
     let mut process = Process::new("a");
     process.spawn("--auth-token=jwt,priv-key=log,sign-method=RS256,ttl=1s");
     let mut client = process.ready().await;
-    let lease = crate::lease::grant(&mut client).await;
+    let lease = crate::etcd::lease::grant(&mut client).await;
     client.put(PutRequest { lease, ..put("k", "v") }).await;
     for line in ["user add app:secret", "user add root --no-password", "auth enable"] {
         process.ctl(line).await;

@@ -7,9 +7,9 @@ use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::client::{delete, put, revision};
-use crate::node::{grpc_client, start_node};
-use crate::server::Server;
+use crate::etcd::client::{delete, put, revision};
+use crate::etcd::node::{grpc_client, start_node};
+use crate::etcd::server::Server;
 
 fn watch_command(endpoint: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new("etcdctl");
@@ -48,7 +48,7 @@ async fn etcdctl_reports_trimmed_history() {
     let first = revision(&client.put(put("foo", "bar")).await.header);
     until("the history to be trimmed", DEFAULT_TIMEOUT, async || {
         client.put(put("foo", "baz")).await;
-        let old_read = crate::client::get("foo");
+        let old_read = crate::etcd::client::get("foo");
         let old_read = conuredb::etcd::proto::RangeRequest { revision: first, ..old_read };
         client.try_range(old_read).await.err()
     })

@@ -4,8 +4,8 @@ use conure_harness::{DEFAULT_TIMEOUT, NodeProcess, until};
 use conuredb::client::{Keys, Watch};
 
 use super::*;
-use crate::node::{grpc_client, http_client, start_node};
-use crate::txn::{txn_if, write};
+use crate::etcd::node::{grpc_client, http_client, start_node};
+use crate::etcd::txn::{txn_if, write};
 
 /// Overwrites one key until history exceeds its default limit of 64 MiB. Returns the first revision.
 async fn overflow_default_history(node: &NodeProcess) -> i64 {

@@ -8,10 +8,10 @@ use tokio::time::{sleep, timeout};
 use tonic::Code;
 
 use super::*;
-use crate::members::start_three_nodes_with;
-use crate::node::{grpc_client, start_node};
-use crate::outcomes::leader_first;
-use crate::test_users::Admin;
+use crate::etcd::members::start_three_nodes_with;
+use crate::etcd::node::{grpc_client, start_node};
+use crate::etcd::outcomes::leader_first;
+use crate::etcd::test_users::Admin;
 
 /// Starts three voters, and returns them with the leader first.
 async fn start_three_voters(flags: &[&str]) -> [NodeProcess; 3] {

@@ -3,8 +3,8 @@
 use conuredb::api::access::Role;
 
 use super::*;
-use crate::node::{grpc_client, start_node};
-use crate::test_users::Admin;
+use crate::etcd::node::{grpc_client, start_node};
+use crate::etcd::test_users::Admin;
 
 #[tokio::test]
 async fn fragments_are_contiguous() {

@@ -1,4 +1,4 @@
-//! Adds, touches and copies. `tests/api_real` has their ordinary cases, and the simulator checks them against a model.
+//! Adds, touches and copies. `tests/http/manual` has their ordinary cases, and the simulator checks them against a model.
 
 use crate::storage::kv::leases::LEGACY_MAX_LEASE_KEYS;
 use std::time::Duration;

@@ -1,0 +1,21 @@
+#!/usr/bin/env bash
+# Builds conure-db of a released version from git history, once, and prints its path.
+#
+#   tests/compatibility/build-release.sh 0.2.0
+set -euo pipefail
+
+cd "$(dirname "$0")/../.."
+# shellcheck source=tests/compatibility/releases.sh
+. tests/compatibility/releases.sh
+cache=$(realpath -m "${CARGO_TARGET_DIR:-target}")/released
+readonly cache program=$cache/${1:?pass a version, such as 0.2.0}/conure-db
+
+if [[ ! -x $program ]]; then
+    extract_release "$1" "$cache/$1/source"
+    # Unoptimized, like the nodes that it runs with. The releases share one build directory, and so most of their dependencies.
+    (cd "$cache/$1/source" && CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 \
+        cargo build --locked --quiet --bin conure-db --target-dir "$cache/target" >&2)
+    cp "$cache/target/debug/conure-db" "$program.new"
+    mv "$program.new" "$program"
+fi
+printf '%s\n' "$program"

@@ -1,0 +1,19 @@
+//! Upgrades from released versions: the current programs must open their files, and their clusters must keep serving
+//! during a rolling upgrade.
+//!
+//! ```text
+//! stored.rs    files of released versions (tests/compatibility/released), opened by the current programs
+//! rolling.rs   three Raft nodes of a released version, replaced one by one under writes
+//! kvs.rs       the same for the nodes of an eventually consistent (KVS) store
+//! ```
+//!
+//! `single_child.rs` opens and repairs a file with a fault of release 0.4.
+//!
+//! Rolling upgrades need the released programs, named by the variables `CONURE_DB_0_1` to `CONURE_DB_0_5`, and are ignored
+//! by default. `.ci/run upgrade` builds the programs from git history and runs these tests.
+
+mod kvs;
+mod rolling;
+#[cfg(not(feature = "rocksdb"))]
+mod single_child;
+mod stored;

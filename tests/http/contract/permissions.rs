@@ -1,0 +1,76 @@
+//! `GET /permissions`.
+
+use conuredb::api::access::Role;
+use serde_json::json;
+
+use crate::http::contract::authorization;
+use crate::http::contract::server::Server;
+
+#[actix_web::test]
+async fn everything_is_permitted_without_users() {
+    let expected = json!({
+        "read": [""], "write": [""], "ranges": [], "monitor": true, "operate": true, "backup": true, "admin": true,
+    });
+    assert_eq!(Server::start().get("/permissions").await.json(), expected);
+}
+
+#[actix_web::test]
+async fn user_and_admin_see_the_same_outermost_prefixes() {
+    let server = Server::start();
+    let read = ["b/", "app/x", "app/", "app/y"].map(String::from).to_vec();
+    let limited = Role { read, backup: true, ..Role::default() };
+    let admin = Role { admin: true, ..Role::default() };
+    server.fake.access.send_replace(authorization::users(&[("bob", limited), ("eve", admin)]));
+    let get = async |user: &str, target| {
+        server.request("GET", target, &[&format!("Authorization: Bearer {user}")], None).await
+    };
+    let expected = json!({
+        "read": ["app/", "b/"], "write": [], "ranges": [],
+        "monitor": false, "operate": false, "backup": true, "admin": false,
+    });
+    assert_eq!(get("bob", "/permissions").await.json(), expected);
+    assert_eq!(get("eve", "/permissions?user=bob").await.json(), expected);
+    assert_eq!(get("bob", "/permissions?user=eve").await.status, 403);
+    assert_eq!(get("eve", "/permissions?user=joe").await.status, 400);
+}
+
+#[actix_web::test]
+async fn modifications_need_permission_for_all_that_they_reveal_and_change() {
+    let server = Server::start();
+    for key in ["r", "w", "both"] {
+        server.put(&format!("/kv/{key}"), b"1").await;
+    }
+    let role = Role {
+        read: vec!["r".into(), "both".into()],
+        write: vec!["w".into(), "both".into()],
+        ..Role::default()
+    };
+    server.fake.access.send_replace(authorization::users(&[("bob", role)]));
+    let post = async |target: &str, body: &str| {
+        server
+            .request("POST", target, &["Authorization: Bearer bob"], Some(body.as_bytes()))
+            .await
+            .status
+    };
+    for (key, status) in [("r", 403), ("w", 403), ("both", 200)] {
+        for query in ["add=1", "ttl=1s", "rename_to=both2"] {
+            assert_eq!(post(&format!("/kv/{key}?{query}"), "").await, status, "{key} {query}");
+        }
+        assert_eq!(post(&format!("/kv/r?copy_to={key}2"), "").await, status, "{key}");
+        assert_eq!(
+            post("/txn", &format!(r#"{{"failure":[{{"op":"add","key":"{key}","delta":1}}]}}"#))
+                .await,
+            status,
+            "{key}"
+        );
+    }
+    assert_eq!(post("/kv/r?copy_to=w&overwrite", "").await, 200);
+    assert_eq!(post("/kv/w?copy_to=both&overwrite", "").await, 403);
+    assert_eq!(
+        server
+            .request("GET", "/watch?prefix=w&initial", &["Authorization: Bearer bob"], None)
+            .await
+            .status,
+        403
+    );
+}

@@ -1,0 +1,39 @@
+//! The usage text and the startup warning of metaStore mode.
+
+use std::os::unix::fs::symlink;
+
+use conure_harness::node::clean_command;
+
+use crate::programs::first_run::{Process, conure_db, port, run};
+
+#[tokio::test]
+async fn usage_names_the_binary_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let link = dir.path().join("metaStore");
+    symlink(env!("CARGO_BIN_EXE_conure-db"), &link).unwrap();
+    let mut command = clean_command(&link);
+    command.arg("--help");
+    let (_, help) = run(command).await;
+    assert!(help.contains("Usage: metaStore [OPTIONS]\n"), "{help}");
+}
+
+#[tokio::test]
+async fn flag_suggested_by_startup_warning_works() {
+    let dir = tempfile::tempdir().unwrap();
+    let bare_http_port = port();
+    let line = format!("metastore --cluster http://127.0.0.1:{} --port {bare_http_port}", port());
+    let start = async |extra_flags: &str| {
+        let mut store = Process::spawn(conure_db(dir.path(), &format!("{line} {extra_flags}")));
+        store.request("PUT", bare_http_port, "/key", "value").await;
+        let started = async || Some(store.output()).filter(|log| log.contains("bare-key API on"));
+        conure_harness::until("the log", conure_harness::DEFAULT_TIMEOUT, started).await.unwrap()
+    };
+    let log = start("").await;
+    let warning = log.lines().find(|line| line.contains("can read and change all data;")).unwrap();
+    assert!(
+        !warning.contains("conuresh"),
+        "conuresh has no port to connect to in this mode: {warning}"
+    );
+    let log = start(warning.split('`').nth(1).unwrap()).await;
+    assert!(!log.contains("can read and change all data;"), "{log}");
+}
