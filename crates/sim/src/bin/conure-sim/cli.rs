@@ -1,6 +1,7 @@
 //! Command-line arguments.
 
 use std::num::NonZero;
+use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
@@ -72,6 +73,9 @@ pub struct PlantedArgs {
     /// Tests only this bug
     #[arg(long, value_name = "NAME")]
     pub only: Option<String>,
+    /// Tries first the seed that last detected each bug, and keeps those seeds in this file
+    #[arg(long, value_name = "FILE")]
+    pub known_seeds: Option<PathBuf>,
     /// Ends the output with one line of JSON
     #[arg(long)]
     pub json: bool,

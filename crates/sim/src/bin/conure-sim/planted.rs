@@ -20,8 +20,11 @@ pub fn plant_by_name(_: &str) -> std::io::Result<()> {
 
 #[cfg(feature = "planted-bugs")]
 mod built {
-    use std::io;
+    use std::collections::BTreeMap;
+    use std::ops::Range;
+    use std::path::Path;
     use std::time::Instant;
+    use std::{fs, io};
 
     use conuredb::planted_bugs::PlantedBug;
 
@@ -43,14 +46,26 @@ mod built {
             let names = Vec::from_iter(all().map(PlantedBug::name)).join(", ");
             return Err(io::Error::other(format!("unknown bug {name}; expected one of {names}")));
         }
+        let mut known_seeds =
+            args.known_seeds.as_deref().map(read_seeds).transpose()?.unwrap_or_default();
         let mut found = 0;
         for bug in &bugs {
             let started_at = Instant::now();
-            let detection = find_detecting_seed(*bug, args)?;
+            let mut detection = None;
+            if let Some(&seed) = known_seeds.get(bug.name()).filter(|seed| **seed < args.seeds) {
+                detection = find_detecting_seed(*bug, seed..seed + 1, args)?;
+            }
+            if detection.is_none() {
+                detection = find_detecting_seed(*bug, 0..args.seeds, args)?;
+            }
             let seconds = started_at.elapsed().as_secs();
             match detection {
                 Some((seed, summary)) => {
                     found += 1;
+                    known_seeds.insert(bug.name().to_owned(), seed);
+                    if let Some(path) = &args.known_seeds {
+                        write_seeds(path, &known_seeds)?;
+                    }
                     let summary: String = summary.chars().take(160).collect();
                     println!("found  {} by seed {seed} after {seconds} s: {summary}", bug.name());
                 }
@@ -64,9 +79,31 @@ mod built {
         Ok(found == bugs.len())
     }
 
+    /// Reads the seeds by the names of their bugs. A missing file has none.
+    #[allow(clippy::disallowed_methods, reason = "the file is not part of a simulation")]
+    fn read_seeds(path: &Path) -> io::Result<BTreeMap<String, u64>> {
+        let parse = |bytes: Vec<u8>| Ok(serde_json::from_slice(conuredb::text::strip_bom(&bytes))?);
+        match fs::read(path).and_then(parse) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeMap::new()),
+            Err(error) => Err(io::Error::other(format!(
+                "cannot read the seeds in {}: {error}; delete the file, or name another",
+                path.display()
+            ))),
+            seeds => seeds,
+        }
+    }
+
+    #[allow(clippy::disallowed_methods, reason = "the file is not part of a simulation")]
+    fn write_seeds(path: &Path, seeds: &BTreeMap<String, u64>) -> io::Result<()> {
+        fs::write(path, serde_json::to_vec_pretty(seeds)?).map_err(|error| {
+            io::Error::other(format!("cannot save the seeds in {}: {error}", path.display()))
+        })
+    }
+
     /// Returns the first seed that detects a bug, and the summary of its failure.
     fn find_detecting_seed(
         bug: PlantedBug,
+        seeds: Range<u64>,
         args: &PlantedArgs,
     ) -> io::Result<Option<(u64, String)>> {
         let scenario = match bug.is_of_replicas() {
@@ -75,8 +112,8 @@ mod built {
             false => Scenario::Cluster,
         };
         let work = PoolOptions {
-            from: 0,
-            end: args.seeds,
+            from: seeds.start,
+            end: seeds.end,
             jobs: args.jobs.count(),
             plant: Some(bug.name().into()),
             scenario,
