@@ -1,10 +1,20 @@
 # shellcheck shell=bash
 # The steps of .ci/run. The step `some-name` is the function `step_some_name`. Each step builds what it needs, so it can run alone.
 
+# shellcheck source=tests/harness/python.sh
+. tests/harness/python.sh
+
 # ---- Builds
 
+# Runs the README's test command with the settings for a whole run. Tests of real nodes also wait, so two run on each core.
+cargo_test() {
+    RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((2 * $(nproc)))} cargo test --workspace --locked --config .ci/optimized.toml "$@"
+}
+
 # Builds the debug programs as the tests do. `cargo build` would select other features of the dependencies and compile them again.
-build_debug() { cargo test --workspace --locked --quiet --no-run; }
+build_debug() { [[ ${is_built:-} ]] || cargo_test --quiet --no-run; }
+
+step_build() { build_debug; }
 
 build_release() {
     cargo build --release --locked --quiet --workspace --bin conure-db --bin conuresh --bin conure-sim --bin conure-soak
@@ -57,7 +67,7 @@ ignored_tests() {
 # Runs the ignored tests with these names.
 run_ignored() {
     (($#)) || skip 'none of its tests can run here'
-    cargo test --workspace --locked --no-fail-fast --tests -- --ignored "$@"
+    cargo_test --no-fail-fast --tests -- --ignored "$@"
 }
 
 may_mount() { unshare --mount mount -t tmpfs gate "$WORK" 2>/dev/null; }
@@ -68,7 +78,7 @@ step_format() { cargo fmt --all --check; }
 
 step_scripts() {
     needs shellcheck
-    find .ci deploy tests -type f \( -name '*.sh' -o -path '.ci/*' \) -exec shellcheck --external-sources {} +
+    find .ci deploy tests -type f \( -name '*.sh' -o -path '.ci/*' ! -name '*.toml' \) -exec shellcheck --external-sources {} +
 }
 
 step_workflows() {
@@ -85,14 +95,13 @@ step_go_lints() {
 
 step_python_lints() {
     needs python3
-    python3 -m venv "$WORK/python" || skip 'Python cannot create a virtual environment (see .ci/setup)'
-    PATH=$WORK/python/bin:$PATH
+    python3 -c 'import ensurepip, venv' || skip 'Python cannot create a virtual environment (see .ci/setup)'
     cd tests/deployment/charts || exit
-    pip install --quiet --disable-pip-version-check --requirement requirements.txt
+    use_python_environment requirements.txt
     local sources=(. ../../conformance/patroni.py ../../compatibility/rust_api ../../../crates/bench/report)
     ruff check --quiet --no-cache --config pyproject.toml "${sources[@]}" ../installers
     ruff format --quiet --no-cache --config pyproject.toml --check "${sources[@]}" ../installers
-    mypy --no-error-summary --cache-dir="$WORK/mypy" "${sources[@]}"
+    mypy --no-error-summary "${sources[@]}"
 }
 
 step_console_lints() {
@@ -104,10 +113,7 @@ step_docs() { RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locke
 
 step_api() {
     needs cargo-semver-checks python3
-    tests/compatibility/rust_api/check.sh 0.2.0
-    tests/compatibility/rust_api/check.sh 0.3.0
-    tests/compatibility/rust_api/check.sh 0.4.0
-    tests/compatibility/rust_api/check.sh 0.5.0
+    tests/compatibility/rust_api/check.sh 0.2.0 0.3.0 0.4.0 0.5.0
 }
 
 step_dependencies() {
@@ -136,7 +142,7 @@ step_tests() {
         printf '#!/bin/sh\necho "a test that runs %s must be marked as ignored" >&2\nexit 127\n' "$program" >"$WORK/hidden/$program"
         chmod +x "$WORK/hidden/$program"
     done
-    PATH=$WORK/hidden:$PATH cargo test --workspace --locked --no-fail-fast
+    PATH=$WORK/hidden:$PATH cargo_test --no-fail-fast
 }
 
 step_tool_tests() {
@@ -176,7 +182,7 @@ step_s3() {
         command -v npm >/dev/null || skip 'neither Azurite nor npm, which fetches it, is installed'
         npm install --silent --prefix "$CACHE/azurite" azurite@3.37.0
     fi
-    cargo test --workspace --locked --test integration -- --ignored continuous::disasters
+    cargo_test --test integration -- --ignored continuous::disasters
 }
 
 step_upgrade() {
@@ -186,7 +192,7 @@ step_upgrade() {
     CONURE_DB_0_4=$(tests/compatibility/build-release.sh 0.4.0)
     CONURE_DB_0_5=$(tests/compatibility/build-release.sh 0.5.0)
     export CONURE_DB_0_1 CONURE_DB_0_2 CONURE_DB_0_3 CONURE_DB_0_4 CONURE_DB_0_5
-    cargo test --workspace --locked --test integration -- compatibility:: --ignored --nocapture
+    cargo_test --test integration -- compatibility:: --ignored --nocapture
 }
 
 # Tests `cargo install --git`, and applications that depend on the crates, from outside the checkout.
@@ -202,7 +208,7 @@ step_rocksdb() {
 step_portable_tests() {
     mkdir -p "$WORK/private"
     ln -sfn private "$WORK/var"
-    local test=(cargo test --workspace --locked --no-fail-fast --features portable)
+    local test=(cargo_test --no-fail-fast --features portable)
     "${test[@]}" --lib --test integration --quiet --no-run
     ulimit -Sn 256
     TMPDIR=$WORK/var "${test[@]}" --lib
@@ -241,7 +247,10 @@ step_simulation() {
 
 step_determinism() { checking_simulator repeat --seeds 60 --json; }
 
-step_planted_bugs() { checking_simulator planted --json; }
+step_planted_bugs() {
+    mkdir -p "$CACHE"
+    checking_simulator planted --known-seeds "$CACHE/planted-seeds.json" --json
+}
 
 step_kvs_simulation() {
     build_release
@@ -312,7 +321,7 @@ step_compare() {
     build_release
     PATH=$(tests/conformance/etcd.sh):$PATH
     CONURE_COMPARE_PROGRAM=$RELEASE/conure-db CONURE_COMPARE_PAIRS=4 CONURE_COMPARE_REQUESTS=25000 \
-        cargo test --workspace --locked --test integration --test bench -- compare comparison --ignored --nocapture
+        cargo_test --test integration --test bench -- compare comparison --ignored --nocapture
 }
 
 needs_kubernetes() {

@@ -13,6 +13,8 @@ shift
 cd "$(dirname "$0")/../.."
 # shellcheck source=tests/conformance/env.sh
 . tests/conformance/env.sh
+# shellcheck source=tests/harness/python.sh
+. tests/harness/python.sh
 readonly CLIENTS=$PWD/clients
 CONURE_INSTALLED=$(mktemp -d "${TMPDIR:-/tmp}/conuredb-clients.XXXXXX")
 trap 'rm -rf "$CONURE_INSTALLED"' EXIT
@@ -20,10 +22,11 @@ export CONURE_BIN CONURE_INSTALLED PYTHONDONTWRITEBYTECODE=1 PIP_DISABLE_PIP_VER
 export npm_config_audit=false npm_config_fund=false npm_config_loglevel=error npm_config_prefer_offline=true
 cd "$CONURE_INSTALLED"
 
-python3 -m venv python
-PATH=$PWD/python/bin:$PATH
+use_python_environment "$CLIENTS/conformance/requirements.txt"
+export PYTHONPATH=$PWD/python
 pip wheel --quiet --no-deps "$CLIENTS/python"
-pip install --quiet conuredb-*.whl --requirement "$CLIENTS/conformance/requirements.txt"
+pip install --quiet --no-deps --target python conuredb-*.whl
+pip check
 ruff check --quiet "$CLIENTS"/{python,conformance}
 ruff format --quiet --check "$CLIENTS"/{python,conformance}
 mypy --strict --no-error-summary "$CLIENTS/python/src"

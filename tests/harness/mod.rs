@@ -12,6 +12,7 @@
 //! scripted      an HTTP server that misbehaves on demand
 //! node.sh       one node, for scripts
 //! machines.sh   nodes in network namespaces, for scripts
+//! python.sh     cached Python environments
 //! ```
 
 pub mod cluster;

@@ -1,21 +1,22 @@
 #!/usr/bin/env bash
-# Checks with cargo-semver-checks that the two library crates are backward compatible with a release, so that
-# programs written against it still compile. That includes hidden items, and items that the crates re-export from other
-# crates of the workspace. Every finding fails the check, except those that tests/compatibility/rust_api/additions-RELEASE.txt lists.
+# Checks with cargo-semver-checks that the two library crates are backward compatible with releases, so that
+# programs written against them still compile. That includes hidden items, and items that the crates re-export from other
+# crates of the workspace. Every finding fails the check, except those that additions-RELEASE.txt lists.
 #
-#   tests/compatibility/rust_api/check.sh 0.3.0
+#   tests/compatibility/rust_api/check.sh 0.4.0 0.5.0
 set -euo pipefail
 
-cd "$(dirname "$0")/../.."
+cd "$(dirname "$0")/../../.."
 # shellcheck source=tests/compatibility/releases.sh
 . tests/compatibility/releases.sh
-readonly RELEASE=${1:?pass a version, such as 0.3.0} CRATES=(conuredb conure_client) REEXPORTED=(conure_storage conure_types)
-readonly ADDITIONS=tests/compatibility/rust_api/additions-$RELEASE.txt
+: "${1:?pass one or more versions, such as 0.5.0}"
+readonly HERE=$PWD/tests/compatibility/rust_api CRATES=(conuredb conure_client) REEXPORTED=(conure_storage conure_types)
 CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 WORK=$(mktemp -d "${TMPDIR:-/tmp}/conuredb-api.XXXXXX")
-BASELINE=$CARGO_TARGET_DIR/released/$RELEASE/api-$(rustc --version | cut --delimiter=' ' --fields=2)
+RUST_VERSION=$(rustc --version | cut --delimiter=' ' --fields=2)
+MERGE_VERSION=$(sha256sum "$HERE/merge_rustdoc.py" | cut --characters=-16)
 export CARGO_TARGET_DIR
-readonly WORK BASELINE
+readonly WORK RUST_VERSION MERGE_VERSION
 trap 'rm -rf "$WORK"' EXIT
 
 # JSON output is unstable and needs RUSTC_BOOTSTRAP. This wrapper sets it for rustdoc only: if Cargo saw the variable,
@@ -41,23 +42,34 @@ describe_api() {
     done
 }
 
-if [[ ! -d $BASELINE ]]; then
-    extract_release "$RELEASE" "$WORK/release"
+# Writes rustdoc's JSON for RELEASE into the folder TO.
+describe_release() {
+    local release=$1 to=$2
+    extract_release "$release" "$WORK/source"
     # crates/histogram replaces a dependency and has the same version in both source trees. They share a build
     # directory, so its files must be identical in both.
-    cp --archive crates/histogram "$WORK/release/crates/"
-    (cd "$WORK/release" && describe_api "$WORK/baseline")
-    mkdir -p "$(dirname "$BASELINE")"
-    mv "$WORK/baseline" "$BASELINE"
-fi
-describe_api "$WORK/current"
+    cp --archive crates/histogram "$WORK/source/crates/"
+    (cd "$WORK/source" && describe_api "$WORK/baseline")
+    rm -rf "$WORK/source"
+    mkdir -p "$(dirname "$to")"
+    mv "$WORK/baseline" "$to"
+}
 
-for crate in "${CRATES[@]}"; do
-    tests/compatibility/rust_api/merge_rustdoc.py "$BASELINE" "$crate" >"$WORK/baseline.json"
-    tests/compatibility/rust_api/merge_rustdoc.py "$WORK/current" "$crate" >"$WORK/current.json"
-    status=0
-    cargo semver-checks --release-type minor --color never \
-        --baseline-rustdoc "$WORK/baseline.json" --current-rustdoc "$WORK/current.json" >"$WORK/$crate.report" || status=$?
+# Converts the JSON of CRATE in FOLDER for cargo-semver-checks, unless that has been done.
+merge() {
+    local merged=$1/$2.$MERGE_VERSION
+    [[ ! -e $merged ]] || return 0
+    "$HERE/merge_rustdoc.py" "$1" "$2" >"$merged.partial"
+    mv "$merged.partial" "$merged"
+}
+
+# Compares CRATE with the folder BASELINE. Writes CRATE.report and CRATE.findings.
+compare() {
+    local baseline=$1 crate=$2 status=0
+    merge "$baseline" "$crate"
+    merge "$WORK/current" "$crate"
+    cargo semver-checks --release-type minor --color never --baseline-rustdoc "$baseline/$crate.$MERGE_VERSION" \
+        --current-rustdoc "$WORK/current/$crate.$MERGE_VERSION" >"$WORK/$crate.report" || status=$?
     # One line for each finding: the crate, the lint, and the item without its position.
     awk -v crate="$crate" '
         /^--- / { lint = $2 == "failure" ? $3 : ""; is_listing = 0 }
@@ -68,13 +80,21 @@ for crate in "${CRATES[@]}"; do
         cat "$WORK/$crate.report"
         exit "$status"
     fi
-done
+}
 
-if ! diff <(grep --invert-match --extended-regexp '^(#|$)' "$ADDITIONS" | sort --unique) \
-    <(sort --unique "$WORK"/*.findings) >"$WORK/differences"; then
-    cat "$WORK"/*.report
-    printf '\nThe API differs from release %s. ">" marks a break, "<" a line of %s that no longer applies:\n' "$RELEASE" "$ADDITIONS"
-    grep '^[<>]' "$WORK/differences"
-    exit 1
-fi
-printf 'The API is compatible with release %s.\n' "$RELEASE"
+describe_api "$WORK/current"
+for release; do
+    baseline=$CARGO_TARGET_DIR/released/$release/api-$RUST_VERSION additions=$HERE/additions-$release.txt
+    [[ -d $baseline ]] || describe_release "$release" "$baseline"
+    for crate in "${CRATES[@]}"; do
+        compare "$baseline" "$crate"
+    done
+    if ! diff <(grep --invert-match --extended-regexp '^(#|$)' "$additions" | sort --unique) \
+        <(sort --unique "$WORK"/*.findings) >"$WORK/differences"; then
+        cat "$WORK"/*.report
+        printf '\nThe API differs from release %s. ">" marks a break, "<" a line of %s that no longer applies:\n' "$release" "$additions"
+        grep '^[<>]' "$WORK/differences"
+        exit 1
+    fi
+    printf 'The API is compatible with release %s.\n' "$release"
+done
