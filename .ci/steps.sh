@@ -349,7 +349,7 @@ test_clients() {
     tests/client/libraries.sh "$DEBUG" "$@"
 }
 
-step_short_clients() { test_clients -m 'not long'; }
+step_short_clients() { test_clients -m 'not long' --numprocesses 2 --dist loadfile; }
 
 step_clients() {
     needs nginx

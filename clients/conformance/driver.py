@@ -57,6 +57,7 @@ class Driver:
     def __init__(self, library, servers, timeout=60, command=None, **config):
         self.library = library
         env = {"GORACE": "halt_on_error=1", "PATH": os.environ["PATH"], "NODE_EXTRA_CA_CERTS": config.get("ca", "")}
+        env["PYTHONPATH"] = INSTALLED / "python"
         self.process = subprocess.Popen(
             command or COMMANDS[library], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=env
         )

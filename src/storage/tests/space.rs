@@ -109,7 +109,11 @@ fn checkpoint_prefaults_for_steady_commits_but_not_bulk_load() {
     put_all(&mut store, keys.iter().map(|key| (&key[..], &[1; 100][..])));
     checkpoint(&mut store).unwrap();
     assert_eq!(store.pager.cache().prefaulted_frames(), 0);
-    keys.iter().for_each(|key| put_all(&mut store, [(&key[..], &[2; 100][..])]));
+    for key in &keys {
+        put_all(&mut store, [(&key[..], &[2; 100][..])]);
+        // Otherwise a reader of another test can keep the replaced frames until the pool is full.
+        store.pager.cache().wait_for_releases();
+    }
     let dirty_bytes = store.stats().dirty_bytes;
     checkpoint(&mut store).unwrap();
     let prefaulted_frames = u64::from(store.pager.cache().prefaulted_frames());

@@ -1,4 +1,4 @@
-"""Runs every test in its own directory, and stops its servers. tests/deployment/installers.sh provides the namespaces."""
+"""Runs every test in its own directory, and stops its servers. ../installers.sh provides the namespaces."""
 
 import os
 from pathlib import Path

@@ -13,8 +13,8 @@ package simulates the kubelet and the container engine, as far as the charts nee
     names.py      DNS for Services and pods
     logs.py       the log endpoint that `kubectl logs` and Helm read
 
-Everything runs in network, mount and PID namespaces that `tests/deployment/charts.sh` creates, and is destroyed when that script
-exits. Nothing is reachable from outside, so fixed ports are safe.
+Everything runs in network, mount and PID namespaces that `tests/deployment/charts.sh` creates, and is destroyed
+when that script exits. Nothing is reachable from outside, so fixed ports are safe.
 
 Not simulated: images (a tag maps to a directory of binaries), memory and CPU limits, network policies, and the virtual
 IPs of Services, whose names resolve directly to the ready pods.
