@@ -3,7 +3,8 @@
 //! markers of unfinished work.
 //!
 //! Read `rules.rs` first: its tables define the architecture. `imports.rs` finds the modules that a file refers to, in
-//! any syntax. Both use `lexer.rs`, which skips comments and literals.
+//! any syntax. Both use `lexer.rs`, which skips comments and literals. `shims.rs` and `decisions.rs` have the rules on
+//! `compat`, metrics and protocol levels.
 //!
 //! Known limitations: re-exports are trusted (anything that `actors::messages` exports counts as a message, wherever it
 //! was defined), and paths assembled by a macro are not detected. No code in this project assembles paths that way.

@@ -43,6 +43,10 @@
 //! health.rs       the verdict on a cluster in the shell and the metrics
 //! restarts.rs     access rules after a crash, and at new addresses
 //! latency.rs      a printed latency measurement
+//!
+//! partition.sh    a partition between network namespaces
+//! silence.sh      a leader whose machine is disconnected
+//! rocksdb.sh      some of these tests on RocksDB
 //! ```
 
 mod promql;

@@ -44,8 +44,15 @@ async fn members_find_each_other_at_new_addresses_but_admit_no_stranger() {
             format!("--{flag}={}", Vec::from_iter(cluster.nodes.iter().map(address)).join(","));
         for node in &mut cluster.nodes {
             node.set_flags(&[RELAXED_TIMEOUTS, &[&list]].concat());
-            node.restart().await;
         }
+        let first = &mut cluster.nodes[0];
+        first.restart().await;
+        until("the new address in the readiness probe", async || {
+            let reply = first.get("/readyz").await;
+            (reply.status == 503 && reply.json()["moved_to"] == first.raft_addr()).then_some(())
+        })
+        .await;
+        cluster.nodes[1].restart().await;
         cluster.wait_until_ready().await;
     }
     let stranger =

@@ -239,6 +239,7 @@ async fn tls_errors_in_shell_name_the_fix() {
     for (url, flags, expected) in [
         (&plain, &["--ca", &ca][..], "try http://"),
         (&wrong, &[], "try https://"),
+        (&secure, &["--ca", &cert], "unknown CA"),
         (&secure, &["--ca", &ca_key], "ca.key contains no certificate"),
         (&secure, &["--ca", &ca, "--cert", &cert, "--key", &ca], "ca.crt contains no private key"),
         (
@@ -253,7 +254,10 @@ async fn tls_errors_in_shell_name_the_fix() {
             let output =
                 run(conuresh_at(url, &[flags, &["--timeout=2s", "status"]].concat())).await;
             assert!(!output.status.success(), "{url} {flags:?}");
-            String::from_utf8_lossy(&output.stderr).contains(expected).then_some(())
+            let error = String::from_utf8_lossy(&output.stderr);
+            let is_misleading = error.contains("unknown CA") && error.contains("start a node");
+            assert!(!is_misleading, "a server that shows a certificate is running: {error}");
+            error.contains(expected).then_some(())
         })
         .await;
     }

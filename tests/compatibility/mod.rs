@@ -5,6 +5,7 @@
 //! stored.rs    files of released versions (tests/compatibility/released), opened by the current programs
 //! rolling.rs   three Raft nodes of a released version, replaced one by one under writes
 //! kvs.rs       the same for the nodes of an eventually consistent (KVS) store
+//! rust_api/    the check that programs for released versions still compile
 //! ```
 //!
 //! `single_child.rs` opens and repairs a file with a fault of release 0.4.

@@ -1,7 +1,10 @@
 //! One run of Raft, as its background tasks see it.
 //!
-//! The fields of [`Context`] are public, and part of the released API. A task therefore gets it only in its function `run`,
-//! which borrows the parts that the task needs into a struct. That struct shows all that the task can touch.
+//! The fields of [`Context`] are public, and part of the released API. A task therefore uses it only at its start, to borrow
+//! the parts that it needs into a struct. That struct shows all that the task can touch.
+//!
+//! Request handlers keep the whole context. So do the tasks that pass it on, to the read path or to tasks that they spawn:
+//! `check_in`, `monitor::run`, and the elections in `leadership`.
 
 use std::error::Error;
 use std::ops::Deref;
@@ -90,6 +93,10 @@ impl<'a> Instance<'a> {
 
     pub fn silence(&self) -> Option<Duration> {
         self.context.silence()
+    }
+
+    pub fn staleness(&self) -> Option<Duration> {
+        self.context.staleness()
     }
 
     pub fn led_for(&self) -> Duration {

@@ -7,7 +7,7 @@
 //! * [`state_machine`]: openraft's state machine, on top of the storage actor;
 //! * `replay`: the replay of the log at startup;
 //! * `purge`: the policy for purging old log entries;
-//! * [`context`]: the state that the handlers share; `instance`: the part of it that every background task gets;
+//! * [`context`]: the state that the handlers share; `instance`: the part of it that background tasks get;
 //! * [`mod@write`], [`batching`] and `tracker`: the write path;
 //! * [`mod@read`] and [`freshness`]: the read path;
 //! * `check_in` and `full_disks`: what followers and the leader tell each other periodically;

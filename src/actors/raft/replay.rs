@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 
 use super::batching::propose::RaftHandle;
 use super::context::Context;
-use super::monitor::is_running;
+use super::instance::Instance;
 use super::state_machine::{committed, stored_members};
 use crate::actors::messages::diagnostics::Backlog;
 use crate::actors::messages::entry::changes_access;
@@ -47,15 +47,17 @@ pub(crate) async fn run(context: &Context) {
 
 /// Clears the backlog once this node has applied everything that was committed at some time after its start.
 pub(super) async fn clear_backlog(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    let mut applied = context.applied.clone();
-    while is_running(&context, &raft) {
-        if context.staleness().is_some() {
-            return context.hindrance.set_backlog(Backlog::Nothing);
+    let Context { applied, hindrance, .. } = &*context;
+    let raft = Instance::new(&context, &raft);
+    let mut applied = applied.clone();
+    while raft.is_running() {
+        if raft.staleness().is_some() {
+            return hindrance.set_backlog(Backlog::Nothing);
         }
         tokio::select! {
             biased;
             Ok(()) = applied.changed() => {}
-            () = context.next_tick(context.timing.retry_pause()) => {}
+            () = raft.next_tick(raft.timing.retry_pause()) => {}
         }
     }
 }

@@ -56,7 +56,7 @@ where
     serve(request, call, Queue::OtherClients, handler)
 }
 
-/// What a call waits for. Lock waiters have slots of their own, or they could keep out the call that releases the lock.
+/// The kind of slot that a call takes. Lock waiters have slots of their own, or they could keep out the call that releases the lock.
 #[derive(Clone, Copy)]
 enum Queue {
     Node,

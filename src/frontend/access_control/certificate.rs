@@ -166,3 +166,21 @@ pub fn check_certificate(
             .warn(Instant::now().into_std(), format_args!("request refused: {refusal}"));
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::CertificateRefusal::{Expired, Missing, Revoked, ServerOnly};
+    use crate::api::problem::Problem;
+    use crate::compat::fallbacks;
+
+    #[test]
+    fn shell_recognizes_every_refusal() {
+        for refusal in
+            [Missing, ServerOnly("ada".into()), Expired("ada".into()), Revoked("ada".into())]
+        {
+            let problem =
+                Problem { status: 401, detail: refusal.to_string(), ..Problem::default() };
+            assert!(fallbacks::is_certificate_refusal(&problem), "{refusal}");
+        }
+    }
+}

@@ -18,7 +18,7 @@
 //!
 //! [`KvSnapshot::changes_of`] avoids that scan for a small range with few changes: it follows the version chains of the
 //! range's keys instead. When a member fails, many idle watches resume from old revisions, and each would otherwise
-//! read the whole history since then.
+//! read all history after its revision.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, ControlFlow};

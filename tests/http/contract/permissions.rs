@@ -1,4 +1,6 @@
-//! `GET /permissions`.
+//! `GET /permissions`, and the loss of all permissions during a request.
+
+use std::sync::Arc;
 
 use conuredb::api::access::Role;
 use serde_json::json;
@@ -73,4 +75,24 @@ async fn modifications_need_permission_for_all_that_they_reveal_and_change() {
             .status,
         403
     );
+}
+
+#[actix_web::test]
+async fn revocation_during_a_request_is_marked() {
+    let server = Server::start();
+    let admin = Role { admin: true, ..Role::default() };
+    server.fake.access.send_replace(authorization::users(&[("eve", admin)]));
+    server.fake.gate.send_replace(false);
+    let revoke = async {
+        server.fake.request_count.subscribe().wait_for(|count| *count > 0).await.unwrap();
+        server.fake.access.send_modify(|access| {
+            let access = Arc::make_mut(access);
+            access.users.remove("eve");
+            access.epoch += 1;
+        });
+        server.fake.gate.send_replace(true);
+    };
+    let get = server.request("GET", "/kv/a", &["Authorization: Bearer eve"], None);
+    let (reply, ()) = tokio::join!(get, revoke);
+    assert_eq!(reply.assert_problem(401, "unauthorized")["revoked"], true);
 }

@@ -42,7 +42,7 @@ const SPACE_FACTOR: u64 = 3;
 struct Report {
     facts: Vec<String>,
     notes: Vec<String>,
-    /// What would make the migration fail, or lose something.
+    /// The problems that would make the migration fail, or lose data.
     problems: Vec<String>,
 }
 
