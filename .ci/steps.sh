@@ -133,8 +133,8 @@ step_fast_tests() {
     cargo test --workspace --locked --test integration -- docs:: http::contract::
 }
 
-# Runs the README's test command, which must need nothing but Rust and a C compiler. Every program listed in
-# an `#[ignore = "needs …"]` attribute is shadowed on the PATH by a stub that fails.
+# Runs the README's test command with optimized libraries. It must need nothing but Rust and a C compiler.
+# Every program listed in an `#[ignore = "needs …"]` attribute is shadowed on the PATH by a stub that fails.
 step_tests() {
     local program
     mkdir "$WORK/hidden"
@@ -144,6 +144,9 @@ step_tests() {
     done
     PATH=$WORK/hidden:$PATH cargo_test --no-fail-fast
 }
+
+# The same without optimization, as a new user runs it. Stacks are deeper and nodes slower.
+step_unoptimized_tests() { cargo test --workspace --locked --no-fail-fast; }
 
 step_tool_tests() {
     local name verb programs program names=()

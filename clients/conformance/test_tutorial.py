@@ -45,6 +45,7 @@ def open_terminal(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     monkeypatch.setenv("NO_COLOR", "1")
+    monkeypatch.delenv("PYTHONPATH")  # the tutorial installs the library itself
     terminals = []
 
     def start(command):
