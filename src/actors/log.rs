@@ -175,7 +175,7 @@ impl LogActor {
             if !remaining.is_zero() {
                 return actor.schedule_maintenance(remaining, ctx);
             }
-            if actor.space.state() != SpaceState::Enough {
+            if actor.space.is_full() {
                 return;
             }
             let maintained = actor.maintain();

@@ -141,6 +141,11 @@ impl Space {
         Ok(space)
     }
 
+    /// Returns whether the disk is full, apart from the reserve.
+    pub(crate) fn is_full(&self) -> bool {
+        self.state() != SpaceState::Enough
+    }
+
     pub fn state(&self) -> SpaceState {
         let state = self.state.load(Ordering::Acquire);
         let states = [SpaceState::Enough, SpaceState::Reserve, SpaceState::Exhausted];

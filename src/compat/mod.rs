@@ -1,4 +1,4 @@
-//! Code that exists only for earlier releases. docs/DEVELOPING.md has the rules.
+//! Code that exists only because of released interfaces. docs/DEVELOPING.md has the rules.
 
 pub(crate) mod fallbacks;
 mod methods;

@@ -25,6 +25,7 @@ use super::protocol::headers;
 use super::protocol::reply::Reply;
 use crate::actors::messages::RequestError;
 use crate::api::problem::{self as api, Applied};
+use crate::frontend::access_control::StreamAuth;
 use crate::frontend::refusal::Refusal;
 use crate::metrics::Limit;
 use crate::types::{KeyError, Revision};
@@ -228,6 +229,16 @@ impl Problem {
     /// the path `/` on the leader.
     pub fn without_request(error: RequestError) -> Problem {
         Problem::from_request_error(error, "/")
+    }
+
+    /// Returns the error for a caller who has to authenticate again, if that is the case.
+    pub fn of_lapse(auth: &StreamAuth) -> Option<Problem> {
+        Some(Problem::from(auth.lapse()?).with("revoked", auth.permissions().is_err()))
+    }
+
+    /// Converts the refusal that ends a stream, or the lapse that has caused it.
+    pub fn of_stream(refusal: RequestError, auth: &StreamAuth) -> Problem {
+        Problem::of_lapse(auth).unwrap_or_else(|| Problem::without_request(refusal))
     }
 
     fn from_request_error(error: RequestError, target: &str) -> Problem {

@@ -176,14 +176,13 @@ fn explain_forbidden(
     if !problem.is(Code::Forbidden) || required == RequiredPermission::Nothing {
         return problem;
     }
-    let auth = access_control::StreamAuth::capture(state);
-    match auth.lapse() {
+    match Problem::of_lapse(&access_control::StreamAuth::capture(state)) {
         None => problem,
         // The credentials were ignored, and may be valid.
         Some(_) if trace::permissions().is_none() && has_credentials(request) => {
             Problem::new(Code::NotReady, "authentication has just been enabled; retry the request")
         }
-        Some(lapse) => Problem::from(lapse).with("revoked", auth.permissions().is_err()),
+        Some(lapse) => lapse,
     }
 }
 

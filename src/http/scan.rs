@@ -86,7 +86,7 @@ pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
         }
         let auth = access_control::StreamAuth::capture(state);
         let revoked = access_control::revocation(state, plan.range.clone());
-        let revoked = Box::pin(async move { auth.explain(revoked.await).into() });
+        let revoked = Box::pin(async move { Problem::of_stream(revoked.await, &auth) });
         // `uncached` bypasses the page cache, so that a long scan does not evict hot pages.
         let lines = NdjsonStream::new(
             state.reads.clone(),

@@ -44,7 +44,6 @@ pub(crate) struct StorageState {
     pub quota_bytes: u64,
     pub is_over_quota: bool,
     pub is_full: bool,
-    pub is_compacting: bool,
     /// The oldest revision that can be read.
     pub oldest_revision: Revision,
     /// The ids and names of the other members whose disk is full.

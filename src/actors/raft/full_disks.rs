@@ -11,13 +11,12 @@ use openraft::async_runtime::WatchReceiver;
 use super::context::Context;
 use super::leadership::time_since_response;
 use super::types::Raft;
-use crate::actors::space::SpaceState;
 use crate::types::NodeId;
 
 impl Context {
     /// Returns whether this node's disk is full.
     pub(crate) fn is_full(&self) -> bool {
-        self.space.state() != SpaceState::Enough
+        self.space.is_full()
     }
 
     /// Returns why this node falls behind, if its disk is the cause.

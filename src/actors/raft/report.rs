@@ -184,7 +184,6 @@ impl Context {
     pub(crate) fn storage_state(&self) -> StorageState {
         let sources = &self.peers.sources;
         StorageState {
-            is_compacting: self.space.store_usage.get().is_compacting,
             oldest_revision: self.reader.snapshot().oldest_revision(),
             quota_bytes: self.space.quota.limit_bytes(),
             is_over_quota: self.space.quota.is_reached(),

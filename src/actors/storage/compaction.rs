@@ -47,7 +47,7 @@ impl StorageActor {
 
     /// Returns whether the disk is full and reclaiming the file's free pages would resolve that.
     fn needs_compaction(&self) -> bool {
-        self.space.state() != SpaceState::Enough
+        self.space.is_full()
             && self.kv.can_compact()
             && self.space.would_suffice(self.kv.stats().free_bytes)
     }
@@ -134,7 +134,7 @@ impl StorageActor {
 
     fn compact_step(&mut self, ctx: &mut Context<Self>) {
         let Some(initial_bytes) = self.compacting.filter(|_| !self.closing) else { return };
-        self.kv.confine_compaction(self.space.state() != SpaceState::Enough);
+        self.kv.confine_compaction(self.space.is_full());
         match self.kv.compact_step() {
             Ok(CompactProgress::Stepped) => self.compact(ctx),
             Ok(CompactProgress::NeedsCheckpoint) => self.checkpoint(ctx),

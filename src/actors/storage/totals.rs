@@ -5,7 +5,6 @@ use std::time::Duration;
 use actix::prelude::*;
 
 use super::StorageActor;
-use crate::actors::space::SpaceState;
 
 /// The leaves that a step reads: as many as a device's queue commonly holds.
 const STEP_LEAVES: usize = 32;
@@ -30,7 +29,7 @@ impl StorageActor {
     fn add_totals(&mut self, ctx: &mut Context<Self>) {
         let was_running = std::mem::take(&mut self.is_adding_totals);
         // The rewritten branches need space. The maintenance starts the migration again.
-        if self.closing || self.space.state() != SpaceState::Enough {
+        if self.closing || self.space.is_full() {
             return;
         }
         let delay = match self.kv.add_totals(STEP_LEAVES) {

@@ -13,7 +13,7 @@ use crate::etcd::rpc::call::Call;
 use crate::frontend::node::{self, outcome_unknown};
 use crate::frontend::trace;
 
-/// The interval for checking whether the compaction has finished. The check is cheap: it sends no message.
+/// The interval for checking whether the compaction has finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Compacts this node's file. The compaction continues if the client disconnects.
@@ -28,7 +28,7 @@ pub async fn defragment(
         node::call(recipient, compact, frontend.options.timeouts.write, permit, outcome_unknown)
             .await;
     started.map(drop).map_err(error::from_node_error)?;
-    while frontend.gateway.storage().is_compacting {
+    while node::status(frontend).await.map_err(error::from_node_error)?.compacting {
         call.check_deadline()?;
         sleep(POLL_INTERVAL).await;
     }

@@ -126,11 +126,6 @@ impl StreamAuth {
         }
     }
 
-    /// Replaces the refusal of a permission with a [lapse](Self::lapse), if that is the cause.
-    pub fn explain(&self, refusal: RequestError) -> Refusal {
-        self.lapse().unwrap_or(Refusal::Node(refusal))
-    }
-
     /// Waits until the caller's permissions may have changed.
     pub async fn changed(&mut self) {
         let next_check = self.checked_at + CERTIFICATE_CHECK_INTERVAL;

@@ -130,7 +130,7 @@ impl EventStream {
         // The permission is checked after the batch was read, so the access rules are at least as new as the batch's
         // events.
         if let Err(refusal) = self.auth.check_read(&self.range) {
-            return self.fail(self.auth.explain(refusal).into());
+            return self.fail(Problem::of_stream(refusal, &self.auth));
         }
         // `is_own`: the batch was read for this watcher alone, so no other budget covers it.
         if batch.is_own
@@ -199,7 +199,7 @@ impl MessageBody for EventStream {
                 return Poll::Ready(None);
             }
             if let Poll::Ready(refusal) = stream.revoked.as_mut().poll(cx) {
-                stream.fail(stream.auth.explain(refusal).into());
+                stream.fail(Problem::of_stream(refusal, &stream.auth));
                 continue;
             }
             if let Some(keys) = &mut stream.keys {

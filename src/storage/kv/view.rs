@@ -2,6 +2,8 @@
 //!
 //! A [`KvSnapshot`] is one pinned, immutable state. It is not a Raft snapshot, although one can be exported from it.
 
+mod compat;
+
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -207,25 +209,6 @@ impl Records {
     ) -> Records {
         let inner = state.snapshot.range(KV, range.clone()).skip_deleted_before(change.revision);
         Records { state: state.clone(), inner, change, reverse, keys_only }
-    }
-
-    /// Counts the records from the front, without copying them. If it stops at `max_keys`, it also returns the last key.
-    /// This is API of release 0.4; the server uses [`KvSnapshot::measure`].
-    #[doc(hidden)]
-    pub fn count_up_to(mut self, max_keys: u64) -> Result<(u64, Option<Key>), StorageError> {
-        let mut count = 0;
-        let stopped =
-            self.inner.visit(|entry| match find_live(&self.state, &entry, self.change) {
-                Ok(found) => {
-                    count += u64::from(found.is_some());
-                    match count < max_keys {
-                        true => ControlFlow::Continue(()),
-                        false => ControlFlow::Break(copy_key(&entry)),
-                    }
-                }
-                Err(error) => ControlFlow::Break(Err(error)),
-            })?;
-        Ok((count, stopped.transpose()?))
     }
 }
 

@@ -332,10 +332,9 @@ async fn watch_closes_when_credentials_become_invalid() {
         while let Some(block) = client.next_block().await {
             received.push_str(&block.join("\n"));
         }
-        assert!(
-            received.contains("event: error") && received.contains("\"unauthorized\""),
-            "{received}"
-        );
+        for expected in ["event: error", r#""unauthorized""#, r#""revoked":true"#] {
+            assert!(received.contains(expected), "{received}");
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use conuredb::actors::messages::RequestError;
 use conuredb::api::access::Role;
 use serde_json::json;
 
@@ -82,9 +83,14 @@ async fn revocation_during_a_request_is_marked() {
     let server = Server::start();
     let admin = Role { admin: true, ..Role::default() };
     server.fake.access.send_replace(authorization::users(&[("eve", admin)]));
+    let get = || server.request("GET", "/kv/a", &["Authorization: Bearer eve"], None);
+    // The first request waits for the node before it is authenticated.
+    assert_eq!(get().await.status, 404);
+    let earlier_requests = *server.fake.request_count.borrow();
+    server.fake.fail_with(RequestError::Forbidden { detail: "the rules have changed".into() });
     server.fake.gate.send_replace(false);
     let revoke = async {
-        server.fake.request_count.subscribe().wait_for(|count| *count > 0).await.unwrap();
+        server.fake.wait_for_requests(earlier_requests + 1).await;
         server.fake.access.send_modify(|access| {
             let access = Arc::make_mut(access);
             access.users.remove("eve");
@@ -92,7 +98,6 @@ async fn revocation_during_a_request_is_marked() {
         });
         server.fake.gate.send_replace(true);
     };
-    let get = server.request("GET", "/kv/a", &["Authorization: Bearer eve"], None);
-    let (reply, ()) = tokio::join!(get, revoke);
+    let (reply, ()) = tokio::join!(get(), revoke);
     assert_eq!(reply.assert_problem(401, "unauthorized")["revoked"], true);
 }

@@ -24,7 +24,7 @@ use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::{Context, peer_progress};
 use crate::actors::raft::instance::Instance;
 use crate::actors::raft::types::has_one_voter;
-use crate::actors::space::{Space, SpaceState};
+use crate::actors::space::Space;
 use crate::storage::log::{Log, Lsn};
 use crate::types::since;
 
@@ -86,7 +86,7 @@ impl DiskMonitor<'_> {
             }
             let stalled =
                 detector.stalled_for(log.staged_bytes() > 0, log.durable(), Instant::now());
-            if self.space.state() != SpaceState::Enough {
+            if self.space.is_full() {
                 self.hand_over_if_another_has_space().await;
                 continue;
             }

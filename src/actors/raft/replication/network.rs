@@ -34,11 +34,11 @@ use super::voter_logs::VoterLogs;
 use crate::actors::peer::link::LinkError;
 use crate::actors::raft::leadership::failure_tracker::FailureTracker;
 use crate::actors::raft::purge::CatchUps;
-use crate::actors::raft::read::lease::{PROMISE_LEVEL, Promise};
+use crate::actors::raft::read::lease::Promise;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::state_machine::SnapshotData;
 use crate::actors::raft::types::{PeerNode, TypeConfig, Vote};
-use crate::types::NodeId;
+use crate::types::{NodeId, since};
 
 /// The factory that creates a client for each peer.
 pub struct NetworkFactory {
@@ -201,7 +201,7 @@ impl PeerClient {
         let (term, since) = (rpc.vote.leader_id.term, Instant::now());
         let level = self.peers.dialer().versions.level();
         let request = match self.lane {
-            Lane::Heartbeat if level >= PROMISE_LEVEL => Request::Heartbeat(rpc),
+            Lane::Heartbeat if level >= since::VOTE_PROMISES => Request::Heartbeat(rpc),
             _ => Request::Append(rpc),
         };
         match self.send_rpc(request, limit, RPCTypes::AppendEntries).await? {
@@ -382,6 +382,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 // Report a storage error: a leader that cannot read its own state would prevent the follower from ever
                 // catching up.
                 SendError::Own(error) => {
+                    self.peers.fatal_cause.note(&error);
                     StorageError::read_snapshot(None, TypeConfig::err_from_error(&error)).into()
                 }
             }),
