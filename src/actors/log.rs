@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::OnFatal;
 use super::identity_store::IdentityStore;
-use super::messages::internal::{Close, Persist, Persisted, WipeLog};
+use super::messages::internal::{Close, Persist, Persisted, Suspend, WipeLog};
 use super::space::{Space, SpaceState};
 use crate::metrics::Metrics;
 use crate::storage::disk::Disk;
@@ -259,6 +259,14 @@ impl Handler<Persist> for LogActor {
         if !std::mem::replace(&mut self.is_flush_scheduled, true) {
             ctx.notify(Flush);
         }
+    }
+}
+
+impl Handler<Suspend> for LogActor {
+    type Result = ();
+
+    fn handle(&mut self, Suspend(until): Suspend, ctx: &mut Self::Context) {
+        ctx.wait(tokio::time::sleep_until(until).into_actor(self));
     }
 }
 

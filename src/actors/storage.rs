@@ -28,6 +28,8 @@ mod checkpoint_writer;
 mod compaction;
 mod hiding;
 mod keys;
+#[doc(hidden)]
+pub mod observer;
 mod published;
 pub(crate) mod quota;
 mod receive;
@@ -47,7 +49,7 @@ use actix::prelude::*;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-pub(crate) use self::apply::{LocalLog, Suspend};
+pub(crate) use self::apply::LocalLog;
 pub use self::checkpoint_writer::CheckpointActor;
 pub(crate) use self::checkpoint_writer::ProbeStoreDisk;
 use self::checkpoint_writer::WriteCheckpoint;

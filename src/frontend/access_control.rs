@@ -189,7 +189,7 @@ pub fn authorize(
         user: permissions.caller().who.name().into(),
         is_admin: permissions.granted().is_admin,
     };
-    let request_id = request_id.map(|id| scope_to_user(&caller.user, id));
+    let request_id = request_id.map(|id| id.of_user(&caller.user));
     let operation = match state.cluster.is_some() {
         // An eventually consistent store alongside the cluster uses the cluster's users, so its own state machine
         // cannot check the auth epoch.
@@ -198,13 +198,6 @@ pub fn authorize(
         false => Operation::Judged(Arc::new(AuthorizedOperation { epoch, caller, operation })),
     };
     Ok(AuthorizedWrite { operation, request_id, epoch })
-}
-
-/// Scopes an idempotency key to a user, so that one user cannot fetch another's stored outcome, which may contain
-/// values that the write read. The space is a safe separator, because the client ID in an idempotency key cannot
-/// contain one.
-pub(crate) fn scope_to_user(user: &str, id: RequestId) -> RequestId {
-    RequestId { client: format!("{user} {}", id.client), ..id }
 }
 
 /// Authorizes a request again after its body has arrived, for changes that do not pass through [`authorize`].

@@ -100,9 +100,7 @@ pub async fn mark_if_applied_earlier(
         return problem;
     };
     let request_id = match trace::permissions() {
-        Some(permissions) => {
-            access_control::scope_to_user(permissions.caller().who.name(), request_id)
-        }
+        Some(permissions) => request_id.of_user(permissions.caller().who.name()),
         None if access_control::is_auth_disabled(state) => request_id,
         None => return problem,
     };

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::BackupOptions;
 use super::location::{Listed, Listing, Location, LocationError, Page, Pending, Request};
 use crate::actors::raft::context::Context;
+use crate::planted_bugs::{PlantedBug, planted};
 
 const CONTENT: &[u8] =
     b"A ConureDB node wrote this object to test its access. It may be deleted.\n";
@@ -100,7 +101,7 @@ impl Location for ProbedLocation {
                 Err(LocationError::Permanent(reason) | LocationError::Transient(reason)) => reason,
                 result => return result,
             };
-            if !this.serves_new_objects().await {
+            if !planted(PlantedBug::DenialTakenForDamage) && !this.serves_new_objects().await {
                 return Err(LocationError::Denied(reason));
             }
             // A denial may have ended just before the probe.

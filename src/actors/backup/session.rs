@@ -177,6 +177,7 @@ impl<'a> Session<'a> {
             match self.archive.matches_log(&timeline, &self.log).await? {
                 LogMatch::Equal => return Ok(Some(last)),
                 LogMatch::Different => return Ok(None),
+                LogMatch::Unknown if planted(PlantedBug::DenialTakenForDamage) => return Ok(None),
                 LogMatch::Unknown => timeline.objects.pop(),
             };
         }

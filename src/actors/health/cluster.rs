@@ -25,9 +25,8 @@ pub fn judge(name: &str, survey: &Survey, prediction: &Prediction<'_>) -> Cluste
         prediction.judge_member(member, &mut health, &mut of_members);
         members.push(health);
     }
-    let writes = judge_split(name, survey, &mut problems).unwrap_or_else(|| {
-        judge_writes(name, survey, prediction.failures_tolerated(&members), &mut problems)
-    });
+    let writes = judge_split(name, survey, &mut problems)
+        .unwrap_or_else(|| judge_writes(name, survey, prediction, &members, &mut problems));
     problems.append(of_members);
     add_leader_problems(survey, &mut problems);
     add_differences(survey, &mut problems);
@@ -72,7 +71,8 @@ fn judge_split(name: &str, survey: &Survey, problems: &mut Problems) -> Option<W
 fn judge_writes(
     name: &str,
     survey: &Survey,
-    failures_tolerated: usize,
+    prediction: &Prediction<'_>,
+    members: &[MemberHealth],
     problems: &mut Problems,
 ) -> Writes {
     let voters = survey.voters();
@@ -90,6 +90,7 @@ fn judge_writes(
     }
     let acknowledging = count_of(&|id| survey.can_store(id) || survey.logs_despite_stall(id));
     if leader.is_some() && acknowledging >= needed {
+        let failures_tolerated = prediction.failures_tolerated(members);
         let spacious = count_of(&|id| survey.has_space(id));
         let is_reduced = failures_tolerated < spacious.saturating_sub(needed);
         let outlook = match (failures_tolerated, is_reduced) {
@@ -110,7 +111,7 @@ fn judge_writes(
     if let Some(writes) = problems.add_if_quorum_is_lost(empty, total) {
         return writes;
     }
-    let followed = followed_leader(survey);
+    let followed = followed_leader(survey, prediction);
     if followed.is_some_and(|leader| survey.has_responded(leader)) {
         let summary =
             "Upgrading: the leader runs a release before 0.5, which does not report its state.";
@@ -142,10 +143,13 @@ fn judge_writes(
 }
 
 /// Returns a leader that a member follows, and that may be running although it gave no report.
-fn followed_leader(survey: &Survey) -> Option<NodeId> {
+fn followed_leader(survey: &Survey, prediction: &Prediction<'_>) -> Option<NodeId> {
     let mut leaders = survey.reports().filter_map(|(_, report)| report.leader);
-    leaders.find(|id| {
-        !matches!(survey.answers.get(id), Some(Answer::Report(_) | Answer::Down | Answer::Empty))
+    leaders.find(|id| match survey.answers.get(id) {
+        Some(Answer::Report(_) | Answer::Empty) => false,
+        // A firewall may refuse only this node.
+        Some(Answer::Down) => prediction.is_running(*id),
+        _ => true,
     })
 }
 
@@ -193,7 +197,11 @@ fn judge_member(member: &Member, survey: &Survey, problems: &mut Problems) -> Me
 fn add_member_problems(member: &Member, report: &Report, survey: &Survey, problems: &mut Problems) {
     let (name, leader) = (&member.name, survey.leader());
     let stops_puts = leader.is_some_and(|(leader, _, leadership)| {
-        let lacks_space = !is_majority(&leadership.voters, |id| survey.has_space(id));
+        let logs_puts = |id| {
+            survey.has_space(id)
+                || survey.logs_despite_stall(id) && survey.report(id).is_some_and(|it| !it.is_full)
+        };
+        let lacks_space = !is_majority(&leadership.voters, logs_puts);
         leader == member || member.voter && (lacks_space || leadership.quorum_lacks_space)
     });
     problems.add_of_member(name, report, if stops_puts { Critical } else { Warning });

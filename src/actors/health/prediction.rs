@@ -96,7 +96,7 @@ impl<'a> Prediction<'a> {
     }
 
     /// Returns whether any member reaches this voter. Otherwise it has failed itself, and not its links.
-    fn is_running(&self, node_id: NodeId) -> bool {
+    pub fn is_running(&self, node_id: NodeId) -> bool {
         let reaches_it = |(id, outlook): (&NodeId, &Outlook)| {
             self.survey.can_store(*id) && !outlook.link_errors.contains_key(&node_id)
         };

@@ -9,6 +9,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use bytes::Bytes;
 use tokio::sync::OwnedMutexGuard;
+use tokio::time::Instant;
 
 use super::entry::{AppliedEntry, Committed};
 use crate::storage::backup::Import;
@@ -45,6 +46,12 @@ pub(crate) struct ProbeDisk {
 #[derive(Message)]
 #[rtype(result = "Result<Log, io::Error>")]
 pub struct WipeLog;
+
+/// To the log or storage actor: handle no message until then. A simulated disk cannot block, so this stands in for one that
+/// hangs.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct Suspend(pub Instant);
 
 /// To the storage actor: apply committed entries in order, normally in one commit. Refused if `life` is not the store's
 /// current generation, because an abandoned Raft instance may still have work in flight.

@@ -8,8 +8,8 @@ use super::arbiters::start_actor;
 use super::{Node, StartCheck};
 use crate::actors::membership::{AdmitWithoutSecret, ListAs};
 use crate::actors::messages::diagnostics::Depth;
+use crate::actors::messages::internal::Suspend;
 use crate::actors::scrub::ScrubActor;
-use crate::actors::storage::Suspend;
 use crate::actors::storage::quota::SetQuota;
 
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
@@ -58,6 +58,12 @@ impl Node {
     #[doc(hidden)]
     pub fn suspend_store(&self, until: Instant) {
         self.storage.do_send(Suspend(until));
+    }
+
+    /// Stops the log for a while, as a simulated fault.
+    #[doc(hidden)]
+    pub fn suspend_log(&self, until: Instant) {
+        self.log.do_send(Suspend(until));
     }
 
     /// Starts the scrub, which verifies data on disk in the background at up to `bytes_per_second`. Does nothing if

@@ -171,6 +171,10 @@ impl Shared {
         let log_store =
             LogStore::new((*log).clone(), self.log_actor.clone(), batch_sequence.clone(), log_end)
                 .with_fatal_cause(fatal_cause.clone())
+                .with_apply_lag(
+                    self.context.freshness.apply_lag().clone(),
+                    self.context.applied.clone(),
+                )
                 .with_read_ahead(ReadAheadSender {
                     storage: self.context.storage.clone(),
                     space: self.context.space.clone(),

@@ -236,9 +236,13 @@ impl Context {
     pub fn staleness(&self) -> Option<Duration> {
         let Some(raft) = self.raft.load_full() else { return self.state_age() };
         let metrics = raft.metrics();
-        self.staleness_from(&WatchReceiver::borrow_watched(&metrics))
+        let age = self.staleness_from(&WatchReceiver::borrow_watched(&metrics))?;
+        let applied_end = *self.applied.borrow();
+        Some(age.max(self.freshness.apply_lag().get(applied_end)))
     }
 
+    /// Returns the time since which this node may lack acknowledged writes. A leader may also lack entries that its
+    /// followers already serve, which does not make it unready.
     fn staleness_from(&self, metrics: &Metrics) -> Option<Duration> {
         match metrics.state {
             // A leader applies a write before acknowledging it. It has the writes of earlier leaders once it has

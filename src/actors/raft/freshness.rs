@@ -1,4 +1,4 @@
-//! Staleness tracking: an upper bound on the age of a follower's applied state.
+//! Staleness tracking: an upper bound on the age of a node's applied state.
 //!
 //! A follower periodically requests the read index (`check_in`). Once it has applied that index, its state includes
 //! every write that was acknowledged before it *sent* the request. Until then it is older, however often the leader
@@ -6,15 +6,56 @@
 //!
 //! The commit index in a heartbeat gives no such bound: the heartbeat may have waited in a socket while this process was
 //! suspended, or come from a leader that has already been replaced.
+//!
+//! A leader knows the commit index, but its followers may apply an entry and serve it before the leader does ([`ApplyLag`]).
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 /// A follower's record of leader contact and of how recent its applied state is.
 #[derive(Default)]
-pub struct Freshness(Mutex<State>);
+pub struct Freshness {
+    state: Mutex<State>,
+    apply_lag: Arc<ApplyLag>,
+}
+
+/// The times at which the commit index advanced, from which follows how late the store is.
+#[derive(Default)]
+pub(crate) struct ApplyLag(Mutex<VecDeque<Commit>>);
+
+struct Commit {
+    at: Instant,
+    /// The commit index plus one.
+    end: u64,
+}
+
+impl ApplyLag {
+    /// The number of commits whose times are kept. Older ones count as made at the time of the oldest.
+    const MAX_COMMITS: usize = 1_024;
+
+    pub fn note_commit(&self, end: u64, applied_end: u64) {
+        let mut commits = self.waiting(applied_end);
+        if commits.len() == Self::MAX_COMMITS {
+            commits[1].at = commits[0].at;
+            commits.pop_front();
+        }
+        commits.push_back(Commit { at: Instant::now(), end });
+    }
+
+    /// Returns how long the oldest committed entry that is not applied has been waiting.
+    pub fn get(&self, applied_end: u64) -> Duration {
+        self.waiting(applied_end).front().map_or(Duration::ZERO, |commit| commit.at.elapsed())
+    }
+
+    fn waiting(&self, applied_end: u64) -> MutexGuard<'_, VecDeque<Commit>> {
+        let mut commits = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        while commits.pop_front_if(|commit| commit.end <= applied_end).is_some() {}
+        commits
+    }
+}
 
 #[derive(Default)]
 struct State {
@@ -74,11 +115,16 @@ impl Freshness {
     /// Resets the state for a new incarnation.
     pub fn forget(&self) {
         *self.state() = State::default();
+        self.apply_lag.waiting(0).clear();
+    }
+
+    pub(crate) fn apply_lag(&self) -> &Arc<ApplyLag> {
+        &self.apply_lag
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         // Poisoning is harmless: no update can panic halfway through.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -87,6 +133,18 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn apply_lag_is_never_underestimated() {
+        let (lag, second) = (ApplyLag::default(), Duration::from_secs(1));
+        for end in 1..=2_000 {
+            lag.note_commit(end, 0);
+            advance(second).await;
+        }
+        assert_eq!(lag.waiting(0).len(), ApplyLag::MAX_COMMITS);
+        let lags = [0, 10, 1_990, 2_000].map(|applied_end| lag.get(applied_end).as_secs());
+        assert_eq!(lags, [2_000, 2_000, 10, 0]);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn age_counts_from_the_last_fully_applied_commit_index() {

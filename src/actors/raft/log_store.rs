@@ -16,6 +16,7 @@ use openraft::{OptionalSend, alias::LogIdOf};
 use tokio::sync::watch;
 
 use super::batching::propose::BatchSequence;
+use super::freshness::ApplyLag;
 use super::read_ahead::ReadAheadSender;
 use super::types::{Entry, TypeConfig, Vote, expected_bytes, log_id, raft_log_id};
 use crate::actors::fatal_cause::FatalCause;
@@ -37,6 +38,8 @@ pub struct LogStore {
     end: watch::Sender<u64>,
     read_ahead: Option<ReadAheadSender>,
     fatal_cause: FatalCause,
+    /// The record of commits, and the applied index plus one.
+    apply_lag: Option<(Arc<ApplyLag>, watch::Receiver<u64>)>,
 }
 
 fn io_error(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
@@ -67,8 +70,18 @@ impl LogStore {
             batch_sequence,
             end,
             read_ahead: None,
+            apply_lag: None,
             fatal_cause: FatalCause::default(),
         }
+    }
+
+    /// Records each commit in `lag`.
+    pub(super) fn with_apply_lag(
+        self,
+        lag: Arc<ApplyLag>,
+        applied: watch::Receiver<u64>,
+    ) -> LogStore {
+        LogStore { apply_lag: Some((lag, applied)), ..self }
     }
 
     /// Announces each appended entry to `sender`.
@@ -215,6 +228,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     /// There is no `read_committed`, because `replay` applies the log before openraft starts.
     async fn save_committed(&mut self, id: Option<LogIdOf<TypeConfig>>) -> Result<(), io::Error> {
+        if let (Some(id), Some((lag, applied))) = (id, &self.apply_lag) {
+            let applied_end = *applied.borrow();
+            lag.note_commit(id.index + 1, applied_end);
+        }
         if id.is_some_and(|id| self.log.set_committed(log_id(&id))) {
             self.actor.do_send(SaveCommitted);
         }

@@ -20,6 +20,7 @@ use super::rpc::{Request, Response};
 use crate::actors::messages::Member;
 use crate::actors::peer::dial::DialError;
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
+use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{NodeId, since};
 
 /// The timeout of a survey, in addition to the round trips of a new TLS connection and one request.
@@ -133,7 +134,9 @@ pub(crate) fn is_majority(voters: &BTreeSet<NodeId>, counts: impl Fn(NodeId) -> 
 /// Returns whether the node at the address of `member` is a new incarnation of it. With another name, it may merely have
 /// taken the address of a member that has moved.
 pub(crate) fn has_lost_its_data(member: &Member, found: &PeerInfo) -> bool {
-    found.node_id != member.node_id && found.name == member.name
+    found.node_id != member.node_id
+        && found.name == member.name
+        && !planted(PlantedBug::EmptyMemberUnreachable)
 }
 
 async fn ask_member(context: &Arc<Context>, member: Member) -> (NodeId, Answer) {

@@ -11,15 +11,16 @@ use tokio::time::{Instant, timeout_at};
 use super::batching::propose::RaftHandle;
 use super::context::Context;
 use super::leadership::unless_replaced;
+use super::read::read;
 use super::replication::peers::{Lane, PeerError};
 use super::rpc::{Request, Response};
 use super::tracker::{ProposalTag, Resolution, TrackedProposal};
 use super::types::PeerNode;
-use crate::actors::messages::{RequestError, Write, request_id_for_log};
+use crate::actors::messages::{Consistency, Read, RequestError, Write, request_id_for_log};
 use crate::codec::CodecError;
 use crate::metrics::InFlight;
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::{Command, FIRST_LEVEL, NodeId, Operation, Outcome, RequestId, since};
+use crate::types::{Command, FIRST_LEVEL, Level, NodeId, Operation, Outcome, since};
 
 /// The time in which a leader normally raises the protocol level after the last member was upgraded.
 const LEVEL_RAISE_WAIT: Duration = Duration::from_millis(500);
@@ -55,17 +56,13 @@ pub async fn write(context: &Context, write: &Write) -> Result<Outcome, RequestE
     // While no leader has accepted the write, an early and certain "not applied" is more useful than waiting out the
     // timeout.
     let retry_deadline = |since: Instant| deadline.min(since + context.timing.no_leader_timeout());
-    // Wait briefly for the required protocol level: a newly bootstrapped cluster is about to reach it.
     let level = write.operation.level();
-    while level > FIRST_LEVEL && context.level() < level {
-        // Clients have a fallback for `ttl=keep`, and a wait would slow down each of their updates during an upgrade.
-        let is_upgrading = level == since::KEEP_EXPIRY && context.level() > FIRST_LEVEL;
-        if is_upgrading || !context.pause(retry_deadline(started)).await {
-            return Err(older_release("this write"));
-        }
+    if level > FIRST_LEVEL && context.level() < level {
+        Box::pin(require_level(context, level, "this write", deadline)).await?;
     }
     if let Some(id) = write.request_id.as_ref().filter(|id| context.level() < id.level()) {
-        Box::pin(wait_for_id_level(context, id, retry_deadline(started))).await?;
+        let feature = "an Idempotency-Key other than <client>:<sequence>";
+        Box::pin(require_level(context, id.level(), feature, deadline)).await?;
     }
     let repeatable = is_repeatable(write);
     // Once an attempt may have been applied, the outcome stays unknown even if later attempts are refused.
@@ -78,6 +75,13 @@ pub async fn write(context: &Context, write: &Write) -> Result<Outcome, RequestE
             Err(error) => Attempt::Refused(error),
         };
         let failure = match attempted {
+            // The state machine checks the authorization before the request id, so this says nothing about the earlier attempt.
+            Attempt::Done(Outcome::Outdated)
+                if write.request_id.is_some()
+                    && let Some(reason) = &unknown_reason =>
+            {
+                return Err(RequestError::OutcomeUnknown { reason: reason.clone() });
+            }
             Attempt::Done(outcome) => return Ok(outcome),
             Attempt::Unknown { reason } => {
                 let reason = unknown_reason.insert(reason).clone();
@@ -110,37 +114,45 @@ pub async fn write(context: &Context, write: &Write) -> Result<Outcome, RequestE
     }
 }
 
-/// Waits for the protocol level that a request id requires. Without a leader the error is retryable, as for any other
-/// write: this node may not know the level of its cluster yet.
-async fn wait_for_id_level(
+/// Waits briefly for the protocol level that a write needs, since a new or just upgraded cluster is about to reach it.
+///
+/// # Errors
+/// Refuses the write for good only after catching up with the leader. Until then this node may not know the level of its
+/// cluster, so the error is retryable, as for any other write.
+async fn require_level(
     context: &Context,
-    id: &RequestId,
+    level: Level,
+    feature: &str,
     deadline: Instant,
 ) -> Result<(), RequestError> {
-    let mut until = deadline;
-    while context.level() < id.level() {
-        let has_leader = context.raft().is_ok_and(|raft| context.leader(&raft).is_some());
-        if has_leader && context.level() > FIRST_LEVEL {
-            until = until.min(Instant::now() + LEVEL_RAISE_WAIT);
+    let has_leader = || context.raft().is_ok_and(|raft| context.leader(&raft).is_some());
+    // Clients have a fallback for `ttl=keep`, and a wait would slow down each of their updates during an upgrade.
+    let raise_wait = if level == since::KEEP_EXPIRY { Duration::ZERO } else { LEVEL_RAISE_WAIT };
+    let mut until = deadline.min(Instant::now() + context.timing.no_leader_timeout());
+    while context.level() < level {
+        if has_leader() && context.level() > FIRST_LEVEL {
+            until = until.min(Instant::now() + raise_wait);
         }
         if !context.pause(until).await {
-            context.raft()?;
-            return Err(if has_leader {
-                older_release("an Idempotency-Key other than <client>:<sequence>")
-            } else {
-                RequestError::NoLeader { reason: NO_LEADER.into() }
-            });
+            break;
         }
     }
-    Ok(())
-}
-
-fn older_release(feature: &str) -> RequestError {
-    RequestError::Refused {
-        detail: format!(
-            "some members run an older release that does not support {feature}; upgrade all members first"
-        ),
+    if context.level() < level {
+        context.raft()?;
+        if !has_leader() {
+            return Err(RequestError::NoLeader { reason: NO_LEADER.into() });
+        }
+        let timeout = deadline.saturating_duration_since(Instant::now()).max(LEVEL_RAISE_WAIT);
+        read(context, Read { consistency: Consistency::Linearizable, timeout, forward: true })
+            .await?;
     }
+    if context.level() >= level {
+        return Ok(());
+    }
+    let detail = format!(
+        "some members run an older release that does not support {feature}; upgrade all members first"
+    );
+    Err(RequestError::Refused { detail })
 }
 
 /// Returns whether a write may be sent again after an attempt whose outcome is unknown.

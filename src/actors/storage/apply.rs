@@ -9,10 +9,10 @@ use futures_util::TryFutureExt;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 
-use super::StorageActor;
+use super::{StorageActor, observer};
 use crate::actors::log::{LogActor, persist};
 use crate::actors::messages::entry::{AppliedEntry, changes_access};
-use crate::actors::messages::internal::{Apply, ApplyCommitted, ApplyTracked, ReadAhead};
+use crate::actors::messages::internal::{Apply, ApplyCommitted, ApplyTracked, ReadAhead, Suspend};
 use crate::metrics::SLOW_APPLY_MS;
 use crate::types::Outcome;
 
@@ -79,7 +79,11 @@ impl Handler<Apply> for StorageActor {
         let applied = self.check_generation(message.life).and_then(|()| {
             let started = Instant::now();
             let applied = self.kv.apply_some(&message.entries).inspect(|outcomes| {
-                message.entries.drain(..outcomes.len());
+                observer::notify(
+                    message.entries.drain(..outcomes.len()).as_slice(),
+                    outcomes,
+                    &self.kv,
+                );
                 self.count_applied(outcomes.len() as u64, started.elapsed());
                 self.publish();
             });
@@ -100,11 +104,6 @@ impl Handler<Apply> for StorageActor {
         })
     }
 }
-
-/// A request to handle no message for a while. A simulated disk cannot block, so this stands in for one that hangs.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub(crate) struct Suspend(pub Instant);
 
 impl Handler<Suspend> for StorageActor {
     type Result = ();

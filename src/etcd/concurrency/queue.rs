@@ -98,13 +98,14 @@ impl Waiter {
     /// Waits until all earlier keys are deleted, and returns a revision at which that holds. Returns `None` if the
     /// waiter's own key was deleted.
     ///
-    /// A client that disconnects meanwhile is removed from the queue.
+    /// A client that disconnects or times out meanwhile is removed from the queue.
     pub async fn wait(&self, call: &Arc<Call>) -> Result<Option<Revision>, Status> {
         let cleanup = trace::with_current_context(self.clone().leave(call.clone()));
         let cleanup_guard = guard(Box::pin(cleanup), |cleanup| drop(tokio::spawn(cleanup)));
+        let waited = call.within_client_timeout(self.wait_for_head(call)).await?;
         // The waiter's key has already been written, so a failure to reach the leader is reported as an unknown
         // outcome and not as a refusal.
-        let waited = self.wait_for_head(call).await.map_err(|status| match status.code() {
+        let waited = waited.map_err(|status| match status.code() {
             Code::Unavailable => EtcdError::LeaderFailed.into(),
             _ => status,
         })?;

@@ -198,6 +198,18 @@ impl Call {
         deadline.saturating_duration_since(Instant::now())
     }
 
+    /// Waits for `work`, which only the client's own timeout limits.
+    pub async fn within_client_timeout<T>(
+        &self,
+        work: impl Future<Output = T>,
+    ) -> Result<T, Status> {
+        let limit =
+            self.timeout.map_or(Duration::MAX, |it| it.saturating_sub(self.arrived.elapsed()));
+        tokio::time::timeout(limit, work)
+            .await
+            .map_err(|_| Status::deadline_exceeded("context deadline exceeded"))
+    }
+
     /// Fails if the call's deadline has passed.
     pub fn check_deadline(&self) -> Result<(), Status> {
         match self.time_left().is_zero() {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::Permissions;
+use super::{Permissions, Principal};
 use crate::actors::messages::{
     ChangeId, History, LeaseKeys, Leases, Measurement, NotKept, RequestError, Scan, Usage, View,
 };
@@ -19,6 +19,13 @@ pub struct RestrictedView {
 impl RestrictedView {
     pub fn wrap(view: Arc<dyn View>, permissions: Permissions) -> Arc<dyn View> {
         Arc::new(RestrictedView { view, permissions })
+    }
+
+    /// Fails if the credentials were revoked during the request, or authentication was enabled. Such a caller may read no
+    /// key, so every lease would look empty.
+    fn check_caller(&self) -> Result<(), RequestError> {
+        let is_known = self.permissions.caller().who != Principal::Unauthenticated;
+        self.permissions.require(is_known, || "read leases".to_owned())
     }
 }
 
@@ -67,11 +74,15 @@ impl View for RestrictedView {
     }
 
     fn lease(&self, id: LeaseId) -> Result<Option<Lease>, RequestError> {
+        self.check_caller()?;
         self.view.lease(id)
     }
 
     fn leases(&self, after: Option<LeaseId>) -> Leases {
-        self.view.leases(after)
+        match self.check_caller() {
+            Ok(()) => self.view.leases(after),
+            Err(refusal) => Box::new(std::iter::once(Err(refusal))),
+        }
     }
 
     /// Returns only the keys that the caller may read. A user who knows its id can see a lease, but not the names of

@@ -118,6 +118,16 @@ pub enum PlantedBug {
     WrongKeyIsCorruption,
     /// The totals of a leaf include its tombstones.
     TombstonesCounted,
+    /// The condition of an add sees an overdue counter, which the add itself finds missing.
+    GuardSeesOverdueKey,
+    /// A leader whose store hangs keeps its leadership.
+    StalledStoreKeepsLeading,
+    /// A recovered node takes the cluster that it replaces for an unrelated one.
+    RecoveredNodeYields,
+    /// A location that denies all downloads is repaired with new snapshots, between which the log is missing.
+    DenialTakenForDamage,
+    /// A member that has lost its disk counts as unreachable, so the verdict on a lost quorum is `unknown`.
+    EmptyMemberUnreachable,
 }
 
 impl PlantedBug {
@@ -184,6 +194,15 @@ impl PlantedBug {
 
     /// The bugs of the tree's totals, in addition to [`PlantedBug::ALL`].
     pub const OF_TOTALS: &[PlantedBug] = &[PlantedBug::TombstonesCounted];
+
+    /// The faults that a release has had, in addition to [`PlantedBug::ALL`].
+    pub const OF_RELEASES: &[PlantedBug] = &[
+        PlantedBug::GuardSeesOverdueKey,
+        PlantedBug::StalledStoreKeepsLeading,
+        PlantedBug::RecoveredNodeYields,
+        PlantedBug::DenialTakenForDamage,
+        PlantedBug::EmptyMemberUnreachable,
+    ];
 
     /// Returns whether the bug is in the eventually consistent store.
     pub fn is_of_replicas(self) -> bool {
@@ -255,6 +274,11 @@ impl PlantedBug {
             PlantedBug::SingleMark => "single-mark",
             PlantedBug::WrongKeyIsCorruption => "wrong-key-is-corruption",
             PlantedBug::TombstonesCounted => "tombstones-counted",
+            PlantedBug::GuardSeesOverdueKey => "guard-sees-overdue-key",
+            PlantedBug::StalledStoreKeepsLeading => "stalled-store-keeps-leading",
+            PlantedBug::RecoveredNodeYields => "recovered-node-yields",
+            PlantedBug::DenialTakenForDamage => "denial-taken-for-damage",
+            PlantedBug::EmptyMemberUnreachable => "empty-member-unreachable",
         }
     }
 }

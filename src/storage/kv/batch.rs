@@ -19,7 +19,8 @@ use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::engine::{Present, WriteTxn};
 use crate::storage::error::StorageError;
 use crate::types::{
-    Access, Caller, EtcdState, Expiry, Key, Operation, Outcome, Plan, Record, Revision, since,
+    Access, Caller, Condition, EtcdState, Expiry, Key, Modification, Operation, Outcome, Plan,
+    Record, Revision, since,
 };
 
 pub(super) struct Batch<'a> {
@@ -116,7 +117,9 @@ impl<'a> Batch<'a> {
             return Ok(self.apply_operation(operation, plan)?.unwrap_or(Outcome::None));
         };
         let digest = sessions::digest(self.metadata.level(), operation)?;
-        if let Some(outcome) = sessions::replay(&self.txn, request_id, digest)? {
+        if let Some(outcome) =
+            sessions::replay(&self.txn, self.metadata.level(), request_id, digest)?
+        {
             return Ok(outcome);
         }
         let Some(outcome) = self.apply_operation(operation, plan)? else {
@@ -159,7 +162,9 @@ impl<'a> Batch<'a> {
             | Operation::ExtendedTxn(_)
             | Operation::Nested(_) => {
                 let plan = plan.expect("an operation that names keys has a plan");
-                self.expire_overdue(plan)?;
+                if !(planted(PlantedBug::GuardSeesOverdueKey) && is_guarded_add(operation)) {
+                    self.expire_overdue(plan)?;
+                }
                 if self.metadata.revision >= self.last_revision
                     && self.metadata.level() >= since::OVERDUE_KEYS
                 {
@@ -361,4 +366,9 @@ fn decode_replaced<'a>(
             Err(bad_value(BadBytes("a record's value is split between its head and its body")))
         }
     }
+}
+
+fn is_guarded_add(operation: &Operation) -> bool {
+    let Operation::Modify { condition, modification, .. } = operation else { return false };
+    *condition != Condition::None && matches!(**modification, Modification::Add(_))
 }

@@ -132,6 +132,12 @@ impl Model {
     /// Returns the outcome of a command whose request id is not new.
     fn replay(&self, command: &Command) -> Option<Outcome> {
         let id = command.request_id.as_ref()?;
+        if self.level >= 11 && !self.last_writes.contains_key(&id.client) {
+            let anonymous = self.last_writes.get(id.client_without_user()?)?;
+            let is_retry = anonymous.sequence == id.sequence
+                && anonymous.operation.as_ref() == Some(&command.operation);
+            return is_retry.then(|| anonymous.outcome.clone());
+        }
         let last = self.last_writes.get(&id.client).filter(|last| last.sequence >= id.sequence)?;
         Some(if last.sequence > id.sequence {
             Outcome::Superseded { last_sequence: last.sequence }

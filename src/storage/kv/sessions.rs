@@ -15,6 +15,8 @@
 
 use std::cmp::Ordering;
 
+use bytes::Bytes;
+
 use super::layout::{self, BadBytes, KvMetadata};
 use super::outcome::{self, Session};
 use super::view::KvSnapshot;
@@ -47,21 +49,44 @@ pub(super) fn digest(level: Level, operation: &Operation) -> Result<Option<u32>,
 }
 
 fn load(txn: &WriteTxn<'_>, client: &str) -> Result<Option<Session>, StorageError> {
-    let stored = txn.get(SESSIONS, client.as_bytes())?;
+    decode(txn.get(SESSIONS, client.as_bytes())?)
+}
+
+fn decode(stored: Option<Bytes>) -> Result<Option<Session>, StorageError> {
     stored.map(|bytes| outcome::decode_session(&bytes).map_err(bad_value)).transpose()
 }
 
 /// Returns the outcome to report instead of applying the request, or `None` if the request is new.
 pub(super) fn replay(
     txn: &WriteTxn<'_>,
+    level: Level,
     request_id: &RequestId,
     digest: Option<u32>,
 ) -> Result<Option<Outcome>, StorageError> {
     if planted(PlantedBug::RetryAppliedAgain) {
         return Ok(None);
     }
-    Ok(load(txn, &request_id.client)?
-        .and_then(|session| stored_outcome(session, request_id, digest)))
+    find_outcome(|client| load(txn, client), level, request_id, digest)
+}
+
+/// Looks for a request in its own session, and then in the session that its client had while authentication was off.
+///
+/// Any user may have had that one, so only the identical write counts there. Its outcome is no secret: the store was
+/// open then.
+fn find_outcome(
+    load: impl Fn(&str) -> Result<Option<Session>, StorageError>,
+    level: Level,
+    request_id: &RequestId,
+    digest: Option<u32>,
+) -> Result<Option<Outcome>, StorageError> {
+    if let Some(session) = load(&request_id.client)? {
+        return Ok(stored_outcome(session, request_id, digest));
+    }
+    let client = request_id.client_without_user().filter(|_| level >= since::ANONYMOUS_RETRIES);
+    let is_same_write = |session: &Session| {
+        session.sequence == request_id.sequence && (digest.is_none() || session.digest == digest)
+    };
+    Ok(client.map_or(Ok(None), load)?.filter(is_same_write).map(|session| session.outcome))
 }
 
 /// Returns the outcome that a session prescribes for a request, or `None` if the request is new.
@@ -97,10 +122,9 @@ impl KvSnapshot {
         request_id: &RequestId,
         operation: Option<&Operation>,
     ) -> Result<Option<Outcome>, StorageError> {
-        let stored = self.snapshot.get(SESSIONS, request_id.client.as_bytes())?;
-        let Some(stored) = stored else { return Ok(None) };
+        let load = |client: &str| decode(self.snapshot.get(SESSIONS, client.as_bytes())?);
         let digest = operation.map_or(Ok(None), |operation| digest(self.level(), operation))?;
-        Ok(stored_outcome(outcome::decode_session(&stored).map_err(bad_value)?, request_id, digest))
+        find_outcome(load, self.level(), request_id, digest)
     }
 }
 

@@ -179,6 +179,27 @@ fn a_retried_request_is_applied_once_and_an_older_one_is_refused() {
 }
 
 #[test]
+fn retry_of_a_user_finds_only_the_same_anonymous_write() {
+    for level in [10, NEWEST_LEVEL] {
+        let (mut driver, write) = (Driver::new(), || put("a", "1", Condition::None));
+        driver.apply(Operation::Raise { level });
+        let first = driver.apply_with_request_id(Some(("c", 5)), write());
+        let id = RequestId { client: "c".into(), sequence: 5 }.of_user("ada");
+        let stored = driver.snapshot().session_outcome(&id, Some(&write())).unwrap();
+        assert_eq!(stored, (level > 10).then(|| first.clone()));
+        assert_eq!(
+            driver.apply_with_request_id(Some((&id.client, 5)), write()) == first,
+            level > 10
+        );
+
+        for (id, value) in [(("bob c", 5), "2"), (("eve c", 4), "1")] {
+            let outcome = driver.apply_with_request_id(Some(id), put("a", value, Condition::None));
+            assert!(matches!(outcome, Outcome::Put { .. }) && outcome != first, "{outcome:?}");
+        }
+    }
+}
+
+#[test]
 fn full_session_table_evicts_least_recently_used() {
     let mut driver = Driver::new();
     let fill: Vec<Entry> = (0..MAX_SESSIONS)

@@ -26,6 +26,7 @@ use crate::actors::raft::replication::peers::{Peers, ask};
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::space::Space;
 use crate::knobs;
+use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{NodeId, since};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -106,7 +107,9 @@ impl StoreMonitor<'_> {
             let committed_end =
                 self.raft.metrics().borrow_watched().local_committed.map_or(0, |id| id.index + 1);
             let wait = Wait { task: self, position, since: Instant::now() };
-            if committed_end <= position.completed_end {
+            if committed_end <= position.completed_end
+                || planted(PlantedBug::StalledStoreKeepsLeading)
+            {
                 self.raft.next_tick(CHECK_INTERVAL).await;
             } else if wait.becomes_stall(committed_end).await {
                 wait.stand_back().await;

@@ -17,6 +17,7 @@ use crate::actors::peer::versions::Versions;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::replication::peers::ask;
 use crate::actors::raft::rpc::{Request, Response};
+use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::kv::KvSnapshot;
 use crate::types::{ClusterId, FIRST_LEVEL, Revision, since};
 
@@ -92,6 +93,9 @@ pub(super) fn stored_predecessors(state: &KvSnapshot) -> io::Result<Vec<Predeces
 impl Context {
     /// Returns the predecessors of this cluster. A corrupt node knows none.
     pub(crate) fn predecessors(&self) -> Vec<Predecessor> {
+        if planted(PlantedBug::RecoveredNodeYields) {
+            return Vec::new();
+        }
         stored_predecessors(&self.reader.snapshot()).unwrap_or_default()
     }
 

@@ -37,6 +37,19 @@ impl RequestId {
         if self.is_opaque() { since::OPAQUE_KEYS } else { FIRST_LEVEL }
     }
 
+    /// Scopes an idempotency key to a user, so that one user cannot fetch another's stored outcome, which may contain
+    /// values that the write read. The space is a safe separator, because the client ID in an idempotency key cannot
+    /// contain one.
+    #[doc(hidden)]
+    pub fn of_user(self, user: &str) -> RequestId {
+        RequestId { client: format!("{user} {}", self.client), ..self }
+    }
+
+    /// Returns the client as it was before [`RequestId::of_user`], if that was applied.
+    pub(crate) fn client_without_user(&self) -> Option<&str> {
+        Some(self.client.rsplit_once(' ')?.1)
+    }
+
     pub(crate) fn is_opaque(&self) -> bool {
         self.sequence == 0 && self.client.ends_with(OPAQUE_SUFFIX)
     }

@@ -66,7 +66,7 @@ impl Generator<'_> {
             if let Some(operation) = first.filter(|_| self.below(2) == 0) {
                 command.operation = operation;
             }
-            command.request_id = Some(id);
+            command.request_id = Some(if self.below(3) == 0 { id.of_user(self.user) } else { id });
             return;
         }
         if let Some(last) = self.model.last_writes.get(&id.client) {

@@ -42,7 +42,7 @@ impl KeyState {
 
 /// A key, and the arguments of the guards and effects on it.
 #[derive(Clone, Debug)]
-pub(crate) struct Target {
+pub struct Target {
     pub key: Key,
     /// The second key of a copy.
     pub other: Key,
