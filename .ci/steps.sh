@@ -237,15 +237,13 @@ step_macos() {
 
 step_short_simulation() {
     build_debug
-    "$DEBUG/conure-sim" --from 100 --seeds 30 --json
+    "$DEBUG/conure-sim" --from 100 --seeds 40 --json
     "$DEBUG/conure-sim" replicas --seeds 10 --json
-    "$DEBUG/conure-sim" backups --seeds 6 --json
 }
 
 step_simulation() {
     build_release
     "$RELEASE/conure-sim" --seeds 2000 --json
-    "$RELEASE/conure-sim" backups --seeds 2000 --json
 }
 
 step_determinism() { checking_simulator repeat --seeds 60 --json; }
@@ -277,6 +275,7 @@ step_soak() {
     may_mount || note_skipped 'full disks and power cuts need root'
     build_release
     "$RELEASE/conure-soak" --faults 60 --ops 50000 --json
+    "$RELEASE/conure-soak" --production --upgrade-from "$(tests/compatibility/build-release.sh 0.5.0)" --seconds 1200 --json
 }
 
 step_partitions() {

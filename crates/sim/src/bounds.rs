@@ -4,6 +4,10 @@
 //! simulation. Others detect leaks, such as a watch that is still counted after its client has disconnected, or the
 //! file of an abandoned snapshot.
 
+use std::collections::BTreeMap;
+
+use conuredb::storage::disk::MemDisk;
+
 use super::environment::options;
 use super::operator::Operator;
 
@@ -17,8 +21,9 @@ const CONNECTIONS_PER_PEER: u64 = 6;
 const MAX_QUEUED_PER_PEER: u64 = 150;
 const QUEUE_MARGIN: u64 = 64;
 
-/// The bound on each request queue in an idle cluster, which has only heartbeats, autopilot reads and expiry checks.
-const MAX_QUEUED_WHEN_IDLE: u64 = 40;
+/// The bound on each request queue in an idle cluster, which has only heartbeats, autopilot reads, and checks of expiry
+/// and health.
+const MAX_QUEUED_PER_IDLE_PEER: u64 = 20;
 
 /// The bound on live tasks per machine. It covers openraft's tasks, one per request in progress and one per direction
 /// of a connection, including tasks of previous starts that have not exited yet. This is far above what a run needs,
@@ -36,13 +41,13 @@ const MAX_INCOMING_SNAPSHOTS: usize = 2;
 
 /// Checks the bounds on all running nodes.
 pub fn check(operator: &Operator, watchers: usize) {
-    let peers = operator.names().len() as u64 - 1;
+    let peers = operator.machines().len() as u64 - 1;
     check_limits(operator, watchers, MAX_QUEUED_PER_PEER * peers + QUEUE_MARGIN);
 }
 
 fn check_limits(operator: &Operator, watchers: usize, max_queued: u64) {
     let world = &operator.world;
-    let names = operator.names();
+    let names = operator.machines();
     let report = |message: String| operator.findings.violation(world, message);
     let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
     if tasks > names.len() * TASKS_PER_MACHINE {
@@ -81,16 +86,16 @@ fn check_limits(operator: &Operator, watchers: usize, max_queued: u64) {
 
 /// Checks the tighter bounds of a healthy, idle cluster.
 pub fn check_idle(operator: &Operator) {
-    check_limits(operator, 0, MAX_QUEUED_WHEN_IDLE);
+    let peers = operator.machines().len() as u64 - 1;
+    check_limits(operator, 0, MAX_QUEUED_PER_IDLE_PEER * peers.max(2));
     let world = &operator.world;
     let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
     world.trace(format_args!("{tasks} tasks are alive"));
     for name in operator.names() {
-        let Some(disk) = world.disk(&name) else { continue };
         let options = options(&name, &[]);
         let max_log_bytes = options.timing.checkpoint_bytes * LOG_FACTOR
             + options.log.segment_bytes * EXTRA_SEGMENTS;
-        let files = disk.contents();
+        let files = BTreeMap::from_iter(world.disks(&name).iter().flat_map(MemDisk::contents));
         let log_files = files.iter().filter(|(file, _)| file.starts_with("log-"));
         let log_bytes: u64 = log_files.map(|(_, content)| content.len() as u64).sum();
         let incoming: Vec<_> = files.keys().filter(|file| file.starts_with("incoming-")).collect();

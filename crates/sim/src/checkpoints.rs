@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::client;
+use super::features::{Feature, Features};
 use super::operator::Operator;
 use super::timeline::Timeline;
 use conuredb::actors::raft::context::{RaftTiming, USUAL_CHECKPOINT_BYTES};
@@ -23,11 +24,12 @@ const BURST_PUTS: usize = 14;
 /// The time within which a postponed checkpoint must be taken. A node checks twice a second whether one is due.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Chooses the checkpoint knobs of a run. One run in four may postpone checkpoints, which are then normally due every 4
-/// to 16 KiB of log. One run in three syncs checkpoints in chunks of 8 to 32 KiB.
-pub fn choose_knobs(random: &dyn Random) -> Knobs {
-    let checkpoint_shift = if random.below(4) == 0 { 12 + random.below(3) as u32 } else { 0 };
-    let checkpoint_chunk_bytes = (random.below(3) == 0).then(|| 8_192 << random.below(3));
+/// Chooses the checkpoint knobs of a run. Checkpoints that may be postponed are normally due every 4 to 16 KiB of log.
+/// Chunks have 8 to 32 KiB.
+pub fn choose_knobs(features: Features, random: &dyn Random) -> Knobs {
+    let (shift, chunk_bytes) = (12 + random.below(3) as u32, 8_192 << random.below(3));
+    let checkpoint_shift = if features.has(Feature::PostponedCheckpoints) { shift } else { 0 };
+    let checkpoint_chunk_bytes = features.has(Feature::ChunkedCheckpoints).then_some(chunk_bytes);
     Knobs { checkpoint_shift, checkpoint_chunk_bytes, ..Knobs::default() }
 }
 

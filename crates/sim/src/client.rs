@@ -7,18 +7,19 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::environment::raft_addr;
+use super::grpc;
 use super::world::World;
 use conuredb::actors::messages::{
     Consistency, GetMembers, GetStatus, Join, Member, Read, ReadView, Remove, RequestError,
     Service, Status, Transfer, Watch, Watching, Write,
 };
 use conuredb::types::{
-    AskedBy, AuthorizedOperation, Caller, Condition, Key, Lifetime, Operation, Outcome, Record,
-    RequestId,
+    AccessChange, AskedBy, AuthorizedOperation, Caller, Condition, Key, Lifetime, Operation,
+    Outcome, Record, RequestId, hash_of,
 };
 
 /// The timeout of a data request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The timeout of a membership change.
 const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,6 +29,23 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The user with all permissions, once users exist.
 pub const ADMIN_USER: &str = "ada";
+
+const ADMIN_TOKEN: &str = "admin-token";
+
+/// Returns the caller with all permissions. Nodes ignore its token until there are users.
+pub(crate) fn admin() -> grpc::Caller {
+    grpc::Caller { authorization: format!("Bearer {ADMIN_TOKEN}"), host: 0 }
+}
+
+/// Makes the token of [`admin`] valid, which is necessary once there are users.
+pub(crate) async fn issue_admin_token(world: &World, node: &str) {
+    let change = AccessChange::AddToken {
+        hash: hash_of(ADMIN_TOKEN),
+        user: ADMIN_USER.to_owned(),
+        ttl_ms: 0,
+    };
+    let _ = write(world, node, Operation::Access(Box::new(change)), None).await;
+}
 
 fn not_running() -> RequestError {
     RequestError::NotReady { reason: "the node is not running".into() }

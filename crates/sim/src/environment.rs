@@ -18,6 +18,7 @@ use conuredb::actors::peer::handshake::{PeerInfo, Secret};
 use conuredb::actors::raft::context::RaftTiming;
 use conuredb::config::Config;
 use conuredb::env::{Clock, Random};
+use conuredb::storage::encryption::Keyring;
 use conuredb::storage::log::LogOptions;
 use conuredb::storage::store::StoreOptions;
 use conuredb::types::{AskedBy, NEWEST_LEVEL, Retention};
@@ -26,7 +27,7 @@ use conuredb::types::{AskedBy, NEWEST_LEVEL, Retention};
 const PORT: u16 = 7001;
 
 /// The start of simulated time, in milliseconds since the Unix epoch: a plausible date in 2027.
-const START_UNIX_MS: i64 = 1_800_000_000_000;
+pub(crate) const START_UNIX_MS: i64 = 1_800_000_000_000;
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -70,6 +71,12 @@ impl SimClock {
             true => self.jump(within([HOUR_MS, 240 * HOUR_MS][random.below(2) as usize])),
             false => self.drift(within(100_000)),
         }
+    }
+
+    /// Sets the difference from the true time, and ends any drift. Returns whether that changed the clock.
+    pub(crate) fn set_error(&self, error_ms: i64) -> bool {
+        let had_drift = self.drift_ppm.swap(0, Ordering::Relaxed) != 0;
+        self.offset_ms.swap(error_ms, Ordering::Relaxed) != error_ms || had_drift
     }
 
     /// Sets the drift in microseconds per second. It applies retroactively from the start of the run.
@@ -239,6 +246,13 @@ pub fn scale_timing(timing: RaftTiming, per_mille: u32) -> RaftTiming {
 /// The range of monotonic clock rates, in thousandths of the true rate. The slowest and the fastest differ by about
 /// the drift that lease reads tolerate: 50 ms (`lease_clock_drift`) in 300 ms (`election_timeout_min`).
 pub const CLOCK_RATES: std::ops::RangeInclusive<u32> = 920..=1_080;
+
+/// Returns a keyring with the keys of these numbers, of which the first encrypts. Without any, encryption is off.
+pub(crate) fn keyring(random: &Arc<dyn Random>, numbers: impl IntoIterator<Item = u64>) -> Keyring {
+    let (random, lines) = (random.clone(), numbers.into_iter().map(|key| format!("{key:064}\n")));
+    let salts = move || std::array::from_fn(|_| random.next_u64() as u8);
+    Keyring::parse(String::from_iter(lines).as_bytes(), salts).unwrap_or_default()
+}
 
 /// Returns the etcd URL that a machine advertises after its `start`-th start. It changes with every start.
 pub(crate) fn etcd_url(machine: &str, start: u64) -> String {

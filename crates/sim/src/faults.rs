@@ -1,14 +1,13 @@
 //! Fault injection. The seed determines the kind, time and target of each fault.
 //!
-//! Each seed has its own fault rate and uses about half of the kinds, so that some runs have only packet loss and
+//! Each seed has its own fault rate and uses a half or a fifth of the kinds, so that some runs have only packet loss and
 //! others only disk faults. Most faults heal after a while.
-//!
-//! All bit flips of a run hit the same machine. In the log, they hit only records that a later record marks as synced.
-//! Corruption in the last flush before a crash is indistinguishable from a torn write, because nothing proves that this
-//! flush completed (see `storage::log`).
 
+mod flips;
+mod links;
 mod plan;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -16,15 +15,17 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep_until};
 
-use self::plan::Kind;
-pub use self::plan::Plan;
-use super::client::{join, remove, transfer};
-use super::net::LinkQuality;
-use super::operator::Operator;
+use self::plan::{BucketFault, Kind};
+pub use self::plan::{Plan, kind_names};
+use super::client::transfer;
+use super::coverage::Condition;
+use super::features::{Choose, Feature, random_for};
+use super::operator::settings::Settings;
+use super::operator::{Operator, changes};
 use super::world::World;
-use conuredb::storage::disk::{Calls, Disk, Fault as DiskFault, MemDisk};
-use conuredb::storage::kv;
-use conuredb::storage::log::inspect;
+use conuredb::env::Random;
+use conuredb::storage::disk::{Calls, Fault as DiskFault, MemDisk};
+use conuredb::types::NEWEST_LEVEL;
 
 /// The interval at which the simulated operator checks the machines.
 const SUPERVISE_INTERVAL: Duration = Duration::from_millis(100);
@@ -32,18 +33,24 @@ const SUPERVISE_INTERVAL: Duration = Duration::from_millis(100);
 /// A disk call that fails with no effect or a partial effect.
 const IO_ERROR: DiskFault = DiskFault::Error(std::io::ErrorKind::Other);
 
+const MAX_ADDED_MACHINES: usize = 2;
+
 /// The action that ends a lasting fault.
 enum Repair {
     Links,
     Pause(String),
     SlowDisk(String),
     DiskFull(String),
+    Clocks,
+    Bucket,
 }
 
 /// The executor of a fault plan.
 pub struct Faults<'a> {
     operator: &'a Operator,
     plan: Plan,
+    /// The random numbers of the current fault.
+    random: Arc<dyn Random>,
     deadline: Instant,
     repairs: Vec<(Instant, Repair)>,
     /// Membership changes, leadership transfers and slow disks in progress.
@@ -55,6 +62,7 @@ impl<'a> Faults<'a> {
         let deadline = Instant::now() + plan.duration;
         Faults {
             operator,
+            random: random_for(plan.seed, "faults"),
             plan,
             deadline,
             repairs: Vec::new(),
@@ -67,7 +75,7 @@ impl<'a> Faults<'a> {
     }
 
     fn below(&self, bound: u64) -> u64 {
-        self.world().random.below(bound)
+        self.random.below(bound)
     }
 
     fn random_duration(&self, min_ms: u64, spread_ms: u64) -> Duration {
@@ -75,35 +83,36 @@ impl<'a> Faults<'a> {
     }
 
     fn random_machine(&self) -> String {
-        let names = self.operator.names();
-        names[self.below(names.len() as u64) as usize].clone()
+        self.random.pick(&self.operator.names())
     }
 
-    /// Chooses two different machines.
-    fn random_pair(&self) -> (String, String) {
-        let names = self.operator.names();
-        let one = self.below(names.len() as u64) as usize;
-        let other = (one + 1 + self.below(names.len() as u64 - 1) as usize) % names.len();
-        (names[one].clone(), names[other].clone())
+    /// Chooses two different machines, neither of which is `excluded`.
+    fn random_pair(&self, excluded: Option<&String>) -> Option<(String, String)> {
+        let mut names = self.operator.names();
+        names.retain(|name| Some(name) != excluded);
+        let mut take =
+            || (!names.is_empty()).then(|| names.remove(self.below(names.len() as u64) as usize));
+        take().zip(take())
     }
 
     /// Chooses a machine for a clock fault, always from the same minority. The cluster derives the length of a total
     /// outage from a majority of the wall clocks, so a majority must stay correct.
     fn clock_victim(&self) -> String {
-        let names = self.operator.names();
-        let offset = self.below((names.len() as u64 - 1) / 2) as usize;
-        names[(self.plan.victim + offset) % names.len()].clone()
+        let count = self.operator.features.machines();
+        let offset = self.below((count as u64 - 1) / 2) as usize;
+        self.operator.machines()[(self.plan.victim + offset) % count].clone()
     }
 
     fn corruption_victim(&self) -> String {
-        self.operator.names()[self.plan.victim].clone()
+        self.operator.machines()[self.plan.victim].clone()
     }
 
     /// Injects faults for the duration of the plan, then ends those that are still active.
     pub async fn run(mut self) {
         let deadline = self.deadline;
-        let mut next_fault_at =
-            Instant::now() + self.random_duration(50, self.plan.max_interval.as_millis() as u64);
+        let (schedule, max_ms) = (self.random.clone(), self.plan.max_interval.as_millis() as u64);
+        let next_time = || Instant::now() + Duration::from_millis(20 + schedule.below(max_ms));
+        let mut next_fault_at = next_time();
         while Instant::now() < deadline {
             let wake_at = (Instant::now() + SUPERVISE_INTERVAL).min(next_fault_at).min(deadline);
             tokio::select! {
@@ -113,15 +122,18 @@ impl<'a> Faults<'a> {
             }
             self.run_due_repairs();
             if Instant::now() >= next_fault_at {
+                self.random = random_for(schedule.next_u64(), "fault");
                 self.inject_random().await;
-                next_fault_at = Instant::now()
-                    + self.random_duration(20, self.plan.max_interval.as_millis() as u64);
+                next_fault_at = next_time();
             }
             self.operator.supervise().await;
         }
         self.operator.repair_faults();
         self.operator.start_all().await;
-        while self.admin_requests.next().await.is_some() {}
+        self.operator.supervise_while(self.admin_requests.collect::<()>()).await;
+        // A rollout may have planned another power cut.
+        self.operator.repair_faults();
+        self.operator.start_all().await;
     }
 
     fn run_due_repairs(&mut self) {
@@ -142,10 +154,9 @@ impl<'a> Faults<'a> {
                     self.world().set_paused(&name, false);
                 }
                 Repair::SlowDisk(name) => self.world().set_paused(&name, false),
-                Repair::DiskFull(name) => {
-                    self.world().set_free_space(&name, None);
-                    self.operator.set_disk_full(&name, false);
-                }
+                Repair::DiskFull(name) => self.operator.free_disks(&name),
+                Repair::Clocks => self.operator.synchronize_clocks(),
+                Repair::Bucket => self.operator.backup.bucket.heal(),
             }
         }
     }
@@ -156,7 +167,7 @@ impl<'a> Faults<'a> {
 
     /// Injects one random fault.
     async fn inject_random(&mut self) {
-        let (kind, name) = self.plan.kinds[self.below(self.plan.kinds.len() as u64) as usize];
+        let Some((kind, name)) = self.plan.choose_kind(&*self.random) else { return };
         if self.inject(kind, name).await {
             self.operator.findings.record_fault(name);
         }
@@ -166,9 +177,8 @@ impl<'a> Faults<'a> {
     async fn inject(&mut self, kind: Kind, label: &str) -> bool {
         let target = match kind {
             Kind::ClockJump | Kind::ClockDrift => self.clock_victim(),
-            Kind::LongPause => {
-                let mut names = self.operator.names().into_iter();
-                names.find(|name| self.world().is_leader(name)).unwrap_or(self.random_machine())
+            Kind::LongPause | Kind::LeaderIsolated | Kind::DoubleFailover => {
+                self.operator.leader().unwrap_or(self.random_machine())
             }
             _ if kind.destroys_data() => self.corruption_victim(),
             _ => self.random_machine(),
@@ -206,11 +216,12 @@ impl<'a> Faults<'a> {
             | Kind::Refused
             | Kind::Loss
             | Kind::Delay => {
-                self.degrade_links(kind);
+                let Some(pair) = self.random_pair(None) else { return false };
+                self.degrade_links(kind, pair);
                 self.schedule_repair(self.random_duration(100, 4_000), Repair::Links);
             }
             Kind::Reset => {
-                let (one, other) = self.random_pair();
+                let Some((one, other)) = self.random_pair(None) else { return false };
                 self.world().network.reset(&one, &other);
             }
             Kind::QuorumLoss => {
@@ -231,9 +242,13 @@ impl<'a> Faults<'a> {
                 self.world().set_paused(&target, true);
                 self.schedule_repair(self.random_duration(5, 400), Repair::SlowDisk(target));
             }
-            Kind::StalledStore => {
+            Kind::StalledStore | Kind::StalledLog => {
                 let until = self.deadline.min(Instant::now() + self.random_duration(1_000, 8_000));
-                self.world().stall_store(&target, until);
+                match kind {
+                    Kind::StalledStore => self.world().stall_store(&target, until),
+                    _ => self.world().stall_log(&target, until),
+                }
+                self.operator.findings.meets(Condition::DiskStalled);
             }
             Kind::SlowReads => {
                 self.world().slow_down_reads(&target, self.random_duration(200, 2_000));
@@ -243,11 +258,11 @@ impl<'a> Faults<'a> {
                     .world()
                     .clock(&target)
                     .expect("every machine that the operator knows exists");
-                clock.inject_fault(kind == Kind::ClockJump, &*self.world().random);
+                clock.inject_fault(kind == Kind::ClockJump, &*self.random);
+                self.schedule_repair(self.random_duration(500, 12_000), Repair::Clocks);
             }
             Kind::DiskFull => {
-                self.world().set_free_space(&target, Some(self.below(300 << 10)));
-                self.operator.set_disk_full(&target, true);
+                self.operator.fill_disk(&target, self.below(300 << 10));
                 self.schedule_repair(self.random_duration(300, 3_000), Repair::DiskFull(target));
             }
             Kind::FlipPage => return self.flip_page(&target),
@@ -264,33 +279,103 @@ impl<'a> Faults<'a> {
                 return self.with_disk(&target, MemDisk::delete_directory);
             }
             Kind::Transfer => {
-                let (via, to) = self.random_pair();
+                let Some((via, to)) = self.random_pair(None) else { return false };
                 let world = self.world().clone();
                 self.spawn_request(async move {
                     let result = transfer(&world, &via, &to).await;
                     world.trace(format_args!("transfer to {to}: {result:?}"));
                 });
             }
-            Kind::RemoveAndRejoin => self.remove_and_rejoin(self.random_pair(), Duration::ZERO),
+            Kind::RemoveAndRejoin => return self.remove_and_rejoin(None, Duration::ZERO),
             Kind::RemoveAfterFailure => {
                 self.operator.take_down(&target, false, self.random_duration(1_000, 3_000));
-                let pair = std::iter::repeat_with(|| self.random_pair())
-                    .find(|(via, name)| *via != target && *name != target);
-                self.remove_and_rejoin(
-                    pair.expect("the search is endless"),
-                    self.random_duration(0, 1_000),
-                );
+                return self.remove_and_rejoin(Some(&target), self.random_duration(0, 1_000));
             }
             Kind::SlowFollowerDisks => self.slow_down_follower_disks(),
+            Kind::LeaderIsolated => {
+                self.operator.isolate(&target, &self.operator.names());
+                self.schedule_repair(self.random_duration(300, 4_000), Repair::Links);
+            }
+            Kind::DoubleFailover => self.fail_over_twice(target),
+            Kind::Restart => {
+                let (operator, downtime) = (self.operator.clone(), self.random_duration(0, 1_000));
+                self.spawn_request(
+                    async move { changes::restart(&operator, &target, downtime).await },
+                );
+            }
+            Kind::Upgrade if self.operator.level() == NEWEST_LEVEL => return false,
+            Kind::Upgrade => self.roll_out(|settings| settings.level = NEWEST_LEVEL),
+            Kind::KeyRotation => {
+                let key = self.operator.newest_key() + 1;
+                self.roll_out(move |settings| settings.key = settings.key.max(key));
+            }
+            Kind::ScaleUp => return self.add_machine(target).await,
+            Kind::ScaleDown => {
+                let Some((via, name)) = self.random_pair(None) else { return false };
+                self.spawn_request(changes::retire(self.operator.clone(), via, name));
+            }
+            Kind::Bucket(fault) => self.break_bucket(fault),
         }
         true
+    }
+
+    fn roll_out(&self, change: impl Fn(&mut Settings) + 'static) {
+        self.spawn_request(changes::roll_out(self.operator.clone(), self.deadline, change));
+    }
+
+    /// Sets up another machine with the settings of the member `model`.
+    async fn add_machine(&self, model: String) -> bool {
+        let (operator, count) = (self.operator.clone(), self.operator.machines().len());
+        if count == operator.features.machines() + MAX_ADDED_MACHINES {
+            return false;
+        }
+        let (name, is_learner) = (format!("n{}", count + 1), self.random.one_in(3));
+        operator.set_up(&name, Settings { is_learner, ..operator.settings(&model) }).await;
+        if is_learner || operator.features.has(Feature::EtcdMode) {
+            self.spawn_request(
+                async move { drop(changes::add_member(&operator, &model, &name).await) },
+            );
+        }
+        true
+    }
+
+    fn break_bucket(&mut self, fault: BucketFault) {
+        let Operator { backup, findings, .. } = self.operator;
+        match fault {
+            BucketFault::Down => backup.bucket.state().is_down = true,
+            BucketFault::Flaky => backup.bucket.state().is_flaky = true,
+            BucketFault::Slow => backup.bucket.state().is_slow = true,
+            BucketFault::Throttled => backup.bucket.state().throttled = self.below(12),
+            BucketFault::DeniesReads => backup.bucket.state().denies_reads = true,
+            BucketFault::Damaged => {
+                backup.note_damage(self.operator);
+                return findings.record_coverage(backup.bucket.damage());
+            }
+        }
+        self.schedule_repair(self.random_duration(300, 6_000), Repair::Bucket);
+    }
+
+    fn fail_over_twice(&self, first: String) {
+        let (operator, deadline) = (self.operator.clone(), self.deadline);
+        operator.backup.bucket.state().is_slow = true;
+        operator.isolate(&first, &operator.names());
+        let second_at = Instant::now() + self.random_duration(1_000, 2_000);
+        self.spawn_request(async move {
+            sleep_until(second_at.min(deadline)).await;
+            let (world, names) = (&operator.world, operator.names());
+            world.network.heal();
+            let second = names.iter().find(|name| **name != first && world.is_leader(name));
+            if let Some(second) = second.filter(|_| Instant::now() < deadline) {
+                operator.isolate(second, &names);
+            }
+        });
     }
 
     fn with_disk(&self, name: &str, action: impl FnOnce(&MemDisk)) -> bool {
         if !self.world().is_running(name) {
             return false;
         }
-        action(&self.world().disk(name).expect("a running node has a machine"));
+        action(&self.operator.random_disk(name));
         self.operator.mark_disk_errors(name);
         true
     }
@@ -298,111 +383,6 @@ impl<'a> Faults<'a> {
     fn fail_call(&self, name: &str, calls: Calls, fault: DiskFault) -> bool {
         let nth = self.below(20);
         self.with_disk(name, |disk| disk.fail(calls, nth, fault))
-    }
-
-    fn degrade_links(&self, kind: Kind) {
-        let network = &self.world().network;
-        let (one, other) = self.random_pair();
-        match kind {
-            Kind::Partition => {
-                // Split the machines at random, with at least one on each side.
-                let names = self.operator.names();
-                let inside = |name: &String| *name == one || (*name != other && self.below(2) == 0);
-                let (ours, theirs): (Vec<_>, Vec<_>) = names.iter().partition(|name| inside(name));
-                self.world().trace(format_args!("partition: {ours:?} and {theirs:?}"));
-                for (one, other) in
-                    ours.iter().flat_map(|one| theirs.iter().map(move |it| (one, it)))
-                {
-                    network.cut(one, other);
-                    network.cut(other, one);
-                }
-            }
-            Kind::OneWayCut => network.cut(&one, &other),
-            Kind::LinkCut => {
-                network.cut(&one, &other);
-                network.cut(&other, &one);
-            }
-            Kind::Refused => {
-                // Refuse connections on one link, or on all links of the leader. In the latter case the leader keeps
-                // running, but appears dead to the others, and one of them takes over. Among five machines, one
-                // follower stays with the leader.
-                let names = self.operator.names();
-                let leader = names.iter().find(|name| self.world().is_leader(name));
-                match leader.filter(|_| self.below(2) == 0) {
-                    Some(leader) => {
-                        let (minority, majority): (Vec<_>, Vec<_>) = names
-                            .iter()
-                            .partition(|name| *name == leader || names.len() >= 5 && **name == one);
-                        for name in minority {
-                            majority.iter().for_each(|other| network.refuse(name, other));
-                        }
-                    }
-                    None => network.refuse(&one, &other),
-                }
-            }
-            _ => {
-                let quality = match kind {
-                    Kind::Loss => LinkQuality {
-                        lost_per_mille: 20 + self.below(300),
-                        ..LinkQuality::default()
-                    },
-                    _ => LinkQuality {
-                        delay: self.random_duration(10, 400),
-                        ..LinkQuality::default()
-                    },
-                };
-                network.degrade(&one, &other, quality);
-            }
-        }
-    }
-
-    /// Flips a bit in the B-tree file. The node is stopped first half of the time, so that no cache hides the flip.
-    fn flip_page(&self, name: &str) -> bool {
-        self.take_down_to_flip(name);
-        let disk = self.world().disk(name).expect("every machine that the operator knows exists");
-        let Some(file) = disk.contents().remove(kv::FILE) else { return false };
-        let offset = self.below(file.len() as u64);
-        disk.flip_bit(kv::FILE, offset, self.below(8) as u8);
-        self.operator.mark_corrupted(name);
-        true
-    }
-
-    /// Flips a bit in a log record that a later record marks as synced.
-    fn flip_log(&self, name: &str) -> bool {
-        self.take_down_to_flip(name);
-        let Some((file, offset)) = self.durable_record_byte(name) else { return false };
-        let disk = self.world().disk(name).expect("every machine that the operator knows exists");
-        disk.flip_bit(&file, offset, self.below(8) as u8);
-        self.operator.mark_corrupted(name);
-        true
-    }
-
-    fn take_down_to_flip(&self, name: &str) {
-        if self.below(2) == 0 {
-            let is_power_cut = self.below(2) == 0;
-            let downtime = self.random_duration(0, 500);
-            self.operator.take_down(name, is_power_cut, downtime);
-        }
-    }
-
-    /// Chooses a byte in a log record that a later record marks as synced, and returns its file and offset.
-    fn durable_record_byte(&self, name: &str) -> Option<(String, u64)> {
-        let disk = MemDisk::from_contents(self.world().disk(name)?.contents());
-        let survey = inspect::survey(&disk).ok()?;
-        let segments = survey.segments;
-        let segment = segments.get(self.below(segments.len() as u64) as usize)?;
-        let dump = inspect::dump(&disk, segment.sequence).ok()??;
-        // Each record stores in `synced` the number of the last record that was durable when it was written, which
-        // proves that record durable. A power cut could destroy the proof, so only records that are themselves proven
-        // durable count as proof.
-        let synced = dump.records.iter().map(|record| record.synced).max()?;
-        let durable = dump.records.iter().filter(|record| record.number <= synced);
-        let proven = durable.map(|record| record.synced).max()?;
-        let last = dump.records.iter().rposition(|record| record.number <= proven)?;
-        let begin = dump.records[0].offset;
-        let end = dump.records[last].offset + 16;
-        let file = segment.file.strip_prefix(&disk.locate(""))?.to_string();
-        Some((file, begin + self.below(end - begin)))
     }
 
     fn slow_down_follower_disks(&self) {
@@ -413,18 +393,17 @@ impl<'a> Faults<'a> {
         self.spawn_request(async move { world.slow_down_disks(&followers, fsync, until).await });
     }
 
-    /// Removes the member `name` through `via` after a wait, and adds it again.
-    fn remove_and_rejoin(&self, (via, name): (String, String), wait: Duration) {
-        let world = self.world().clone();
-        let delay = self.random_duration(0, 1_500);
+    /// Removes a member other than `spared` after a wait, and adds it again.
+    fn remove_and_rejoin(&self, spared: Option<&String>, wait: Duration) -> bool {
+        let Some((via, name)) = self.random_pair(spared) else { return false };
+        let (operator, delay) = (self.operator.clone(), self.random_duration(0, 1_500));
         self.spawn_request(async move {
             tokio::time::sleep(wait).await;
-            let removed = remove(&world, &via, &name).await;
-            world.trace(format_args!("remove {name}: {removed:?}"));
+            let _ = changes::remove_member(&operator, &via, &name).await;
             tokio::time::sleep(delay).await;
-            let joined = join(&world, &via, &name).await;
-            world.trace(format_args!("join {name}: {joined:?}"));
+            let _ = changes::add_member(&operator, &via, &name).await;
         });
+        true
     }
 
     fn spawn_request(&self, request: impl Future<Output = ()> + 'static) {

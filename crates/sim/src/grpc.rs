@@ -13,7 +13,7 @@ use h2::{RecvStream, SendStream};
 use http::{HeaderMap, Request};
 use prost::Message;
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::world::World;
 
@@ -29,6 +29,7 @@ const PREFIX_BYTES: usize = 5;
 /// The gRPC status codes that the workload distinguishes.
 pub mod code {
     pub const INVALID_ARGUMENT: u8 = 3;
+    pub const NOT_FOUND: u8 = 5;
     pub const PERMISSION_DENIED: u8 = 7;
     pub const RESOURCE_EXHAUSTED: u8 = 8;
     pub const FAILED_PRECONDITION: u8 = 9;
@@ -115,7 +116,8 @@ pub async fn unary<A: Message + Default>(
             _ => Err(Status::internal("a unary call did not return exactly one message")),
         }
     };
-    timeout(2 * CALL_TIMEOUT, exchange).await.map_err(Status::unavailable)?
+    let result = world.within_deadline(node, path, 2 * CALL_TIMEOUT, exchange).await;
+    result.ok_or_else(|| Status::unavailable("no response"))?
 }
 
 impl Call {

@@ -1,20 +1,17 @@
 //! Invariants that are checked continuously during a run.
 //!
 //! A node may become a voter only when it has nearly the whole log. Otherwise a cluster that loses one node while
-//! another joins has no quorum that holds the acknowledged writes. Resource use must stay within [`bounds`]. The same
-//! loop records the store's history ([`TimelineRecorder`]).
+//! another joins has no quorum that holds the acknowledged writes. Resource use must stay within [`bounds`].
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures_util::future::{Either, join, select};
 use tokio::time::sleep;
 
 use super::bounds;
 use super::client::{members, status};
 use super::operator::Operator;
-use super::timeline_recorder::TimelineRecorder;
 use conuredb::types::NodeId;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
@@ -25,7 +22,6 @@ const MAX_VOTER_LAG: u64 = 160;
 /// The continuous invariant checker of a run.
 pub struct Invariants<'a> {
     operator: &'a Operator,
-    timeline_recorder: &'a TimelineRecorder,
     /// The maximum number of watches that one node may have.
     max_watches: usize,
     voters: RefCell<BTreeSet<NodeId>>,
@@ -33,18 +29,8 @@ pub struct Invariants<'a> {
 }
 
 impl<'a> Invariants<'a> {
-    pub fn new(
-        operator: &'a Operator,
-        timeline_recorder: &'a TimelineRecorder,
-        max_watches: usize,
-    ) -> Invariants<'a> {
-        Invariants {
-            operator,
-            timeline_recorder,
-            max_watches,
-            voters: RefCell::default(),
-            next_node: Cell::new(0),
-        }
+    pub fn new(operator: &'a Operator, max_watches: usize) -> Invariants<'a> {
+        Invariants { operator, max_watches, voters: RefCell::default(), next_node: Cell::new(0) }
     }
 
     /// Checks the invariants periodically until `work` completes.
@@ -56,18 +42,10 @@ impl<'a> Invariants<'a> {
                 self.check(true).await;
             }
         };
-        // A separate loop, so that a request to a stalled node cannot delay the recording.
-        let recording = async {
-            loop {
-                self.timeline_recorder.poll(self.operator);
-                sleep(POLL_INTERVAL).await;
-            }
-        };
-        let loops = join(checking, recording);
-        let (work, loops) = (std::pin::pin!(work), std::pin::pin!(loops));
-        match select(work, loops).await {
-            Either::Left((output, _)) => output,
-            Either::Right((((), ()), _)) => unreachable!("the checking loops never finish"),
+        tokio::select! {
+            biased;
+            output = work => output,
+            never = checking => never,
         }
     }
 

@@ -8,11 +8,13 @@
 //! The modules, in reading order:
 //!
 //! ```text
+//! features           the configuration that a seed chooses
 //! environment        randomness, wall clocks, seed nodes and settings of a simulated node
 //! net                streams with delays, partitions, resets and packet loss
 //! world              machines (start, crash, kill, pause) and the trace
 //! client             requests to a node that may die before responding
 //! grpc               requests through the node's etcd API, over in-memory HTTP/2
+//! http               requests through the node's HTTP handlers
 //! workload           clients that write, read, retry and record their observations
 //! watchers           clients that follow changes across reconnections
 //! history            the clients' calls and their responses
@@ -21,20 +23,25 @@
 //! plans              generates random client actions, including writes of one or several keys
 //! group              key groups: keys that are written together, and what clients observed of them
 //! recorder           records and checks the results of client operations
-//! timeline           the store's own change history, against which all observations are checked
-//! timeline_recorder  records the timeline before the nodes trim it
+//! reference          the reference model, which follows the log of the cluster
+//! timeline           the model's change history, against which all observations are checked
 //! invariants         continuously checked invariants
 //! bounds             resource bounds
 //! faults             fault injection, driven by the seed
 //! slow_links         distant machines, and the check for needless elections
-//! operator           restarts and replaces machines
+//! operator           configures, restarts, upgrades and replaces machines
+//! probe              the requests of the operator
+//! final_state        checks the cluster once it is healthy and idle
+//! trial              checks progress and the health verdict under faults that last
 //! checkpoints        postponed checkpoints, and those that are synced in chunks
 //! restores           restores a backup, and checks that earlier revisions are not mistaken for new ones
-//! recovery           recovers from one survivor, and brings the lost machines back
+//! recovery           recovers from one survivor
+//! disaster           loses the cluster, and rebuilds it under faults
 //! rules              checks the replication rules of the eventually consistent store (KVS) on model nodes
-//! backups            runs a cluster with a continuous backup under faults, and restores it
+//! backups            the bucket, and the checks of the continuous backup
 //! replicas           runs real KVS nodes under faults
 //! scenario           one seed, from bootstrap to verdict
+//! coverage           the pairs of a feature and a condition that occurred together
 //! report             the results of a seed, and totals
 //! ```
 //!
@@ -43,25 +50,32 @@
 //!
 //! Limitations: pausing a process stops its actors, disk and connections, but not its openraft timers, because
 //! openraft's tasks run on the shared runtime. Like TCP, a connection never duplicates or reorders bytes; requests are
-//! duplicated or reordered only by resets and by connections with different delays. The HTTP API, TLS, threads and real
+//! duplicated or reordered only by resets and by connections with different delays. Sockets, TLS, threads and real
 //! disks are tested with real processes in `tests/cluster`.
 
 pub mod backups;
 mod bounds;
 mod checkpoints;
 pub mod client;
+pub mod coverage;
+mod disaster;
 pub mod environment;
 mod faults;
+pub mod features;
+mod final_state;
 pub mod group;
 pub mod grpc;
 pub mod history;
+mod http;
 mod invariants;
 pub mod linearizable;
 pub mod net;
 mod operator;
 pub mod plans;
+mod probe;
 pub mod recorder;
 pub mod recovery;
+mod reference;
 pub mod replicas;
 pub mod report;
 mod restores;
@@ -69,8 +83,8 @@ pub mod rules;
 pub mod scenario;
 mod slow_links;
 mod timeline;
-mod timeline_recorder;
 pub mod totals;
+mod trial;
 pub mod values;
 mod watchers;
 mod workload;

@@ -209,6 +209,14 @@ impl SimNetwork {
         self.lock().hung.insert(host.into());
     }
 
+    pub(crate) fn is_paused(&self, host: &str) -> bool {
+        self.lock().paused.contains(host)
+    }
+
+    pub(crate) fn is_cut(&self, from: &str, to: &str) -> bool {
+        self.lock().cuts.iter().any(|link| link.0 == from && link.1 == to)
+    }
+
     /// Heals all links that are cut or degraded, or that refuse connections.
     pub fn heal(&self) {
         self.change(|state| {

@@ -1,49 +1,48 @@
-//! The simulated operator. It restarts dead nodes, and reports a violation if a node exits or rejects its disk without
-//! an injected fault.
+//! The simulated operator, and its record of the machines.
 //!
-//! A node with a corrupted disk replaces itself with a new incarnation; the operator only starts it. If it cannot
-//! start, it gets an empty disk and joins through its seeds under its old name.
+//! ```text
+//! settings      the settings of each node
+//! supervision   starts dead nodes, and explains their exits
+//! changes       upgrades, key rotations and changes of the members
+//! convergence   waits until the cluster is healthy
+//! conditions    observes the nodes for the count of pairs
+//! ```
 //!
 //! At most one machine per run is ever corrupted, because a cluster of three tolerates no more.
 
-use std::cell::RefCell;
+pub mod changes;
+pub mod conditions;
+pub mod convergence;
+pub mod settings;
+mod supervision;
+
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::checkpoints;
-use super::environment::{CLOCK_RATES, etcd_url, options, raft_addr, scale_timing};
+use self::settings::Settings;
+use super::backups::oracle::Backup;
+use super::coverage::Condition;
+use super::environment::raft_addr;
+use super::features::{Choose, Features};
 use super::report::Findings;
-use super::slow_links;
-use super::world::World;
-use conuredb::actors::node::NodeOptions;
-use conuredb::actors::raft::context::RaftTiming;
-use conuredb::storage::disk::{Disk, MemDisk};
+use super::world::{World, limit_free_space};
+use conuredb::storage::disk::MemDisk;
 use conuredb::storage::identity::{Identity, Standing};
-use conuredb::types::{NodeId, Retention};
+use conuredb::types::{Level, NodeId};
 
 /// The delay before a node that exited is restarted.
 const RESTART_DELAY: Duration = Duration::from_millis(300);
 
-/// The time that a node may keep running without its data directory. The node checks for the directory every second,
-/// and this allows for two failed checks.
-const MISSING_DIRECTORY_TIMEOUT: Duration = Duration::from_millis(3_500);
-
-/// The number of exits due to corruption after which the operator gives a node an empty disk. This is needed if the
-/// node's stored state predates the joining of its peers, because they then do not replace it.
-const MAX_CORRUPTION_EXITS: u32 = 8;
-
-/// The number of failed starts after which a machine is considered lost.
-const MAX_FAILED_STARTS: u32 = 20;
-
 /// The operator's record of a machine.
 #[derive(Default)]
 struct MachineState {
-    /// The history retention configured for the node.
-    retention: Retention,
+    settings: Settings,
+    /// Whether the machine was taken for lost, so that its cluster may be superseded.
+    is_given_up: bool,
     /// The time of the next start, while the node is down.
     restart_at: Option<Instant>,
     /// The incarnation whose data was corrupted, and which may therefore report corruption.
@@ -64,26 +63,18 @@ struct MachineState {
     auth_epoch: u64,
 }
 
-/// Returns whether a fatal error reports corruption. Matches on the message text, which is all that a real operator
-/// has.
-fn reports_corruption(reason: &str) -> bool {
-    reason.contains("corrupt") || reason.contains("damaged")
-}
-
-/// Reads the Raft id and the membership status from the identity file on a disk.
-fn incarnation(disk: MemDisk) -> Option<(NodeId, Standing)> {
-    let disk: Arc<dyn Disk> = Arc::new(disk);
-    let identity = Identity::load(&disk).ok()??;
-    Some((identity.node_id, identity.standing))
-}
-
 /// The operator of all machines of a run. Clones share their state.
 #[derive(Clone)]
 pub struct Operator {
     pub world: World,
     pub findings: Findings,
+    pub features: Features,
+    pub backup: Rc<Backup>,
+    pub had_wrong_clock: Rc<Cell<bool>>,
+    /// The error that all wall clocks have in common.
+    clock_error_ms: Rc<Cell<i64>>,
     machines: Rc<RefCell<BTreeMap<String, MachineState>>>,
-    /// The machine names, in order. Clients choose nodes from this list.
+    /// The machines that are meant to be members, in order. Clients choose nodes from this list.
     pub names: Rc<RefCell<Vec<String>>>,
     /// The Raft addresses of the initial cluster; empty if the machines join through seeds.
     initial_cluster: Rc<RefCell<Vec<String>>>,
@@ -92,10 +83,14 @@ pub struct Operator {
 }
 
 impl Operator {
-    pub fn new(world: &World, findings: &Findings) -> Operator {
+    pub fn new(world: &World, findings: &Findings, features: Features, backup: Backup) -> Operator {
         Operator {
             world: world.clone(),
             findings: findings.clone(),
+            features,
+            backup: Rc::new(backup),
+            had_wrong_clock: Rc::default(),
+            clock_error_ms: Rc::default(),
             machines: Rc::default(),
             names: Rc::default(),
             initial_cluster: Rc::default(),
@@ -107,6 +102,33 @@ impl Operator {
         self.names.borrow().clone()
     }
 
+    pub fn voters(&self) -> Vec<String> {
+        self.names().into_iter().filter(|name| !self.settings(name).is_learner).collect()
+    }
+
+    /// Returns all machines, including the retired ones.
+    pub fn machines(&self) -> Vec<String> {
+        self.machines.borrow().keys().cloned().collect()
+    }
+
+    /// Returns a node that considers itself the leader.
+    pub fn leader(&self) -> Option<String> {
+        self.names().into_iter().find(|name| self.world.is_leader(name))
+    }
+
+    /// Returns the protocol level of the cluster.
+    pub fn level(&self) -> Level {
+        self.names()
+            .iter()
+            .filter_map(|name| Some(self.world.state(name)?.level()))
+            .max()
+            .unwrap_or(0)
+    }
+
+    pub fn newest_key(&self) -> u64 {
+        self.machines.borrow().values().map(|machine| machine.settings.key).max().unwrap_or(0)
+    }
+
     pub fn replaced_at(&self) -> Option<Instant> {
         *self.replaced_at.borrow()
     }
@@ -116,10 +138,38 @@ impl Operator {
         *self.initial_cluster.borrow_mut() = names.iter().map(|name| raft_addr(name)).collect();
     }
 
+    /// Makes the member list name the current machines, if the nodes have such a list.
+    pub fn update_initial_cluster(&self) {
+        if !self.initial_cluster.borrow().is_empty() {
+            self.set_initial_cluster(&self.voters());
+        }
+    }
+
+    /// Gives all wall clocks the same error. Returns whether that changed any.
+    pub fn set_clocks(&self, error_ms: i64) -> bool {
+        self.clock_error_ms.set(error_ms);
+        let clocks = self.machines().into_iter().filter_map(|name| self.world.clock(&name));
+        let has_changed = clocks.filter(|clock| clock.set_error(error_ms)).count() > 0;
+        self.had_wrong_clock.update(|had| had || has_changed);
+        has_changed
+    }
+
+    /// Ends the faults of single clocks.
+    pub fn synchronize_clocks(&self) {
+        self.findings
+            .meets_if(Condition::ClockCorrected, self.set_clocks(self.clock_error_ms.get()));
+    }
+
     /// Sets a machine up and starts its node.
-    pub async fn set_up(&self, name: &str, retention: Retention) {
-        let machine = MachineState { retention, ..MachineState::default() };
+    pub async fn set_up(&self, name: &str, settings: Settings) {
+        self.world.trace(format_args!("{name} has {settings:?}"));
+        self.world.set_up(name, MemDisk::new()).set_error(self.clock_error_ms.get());
+        if settings.has_log_disk {
+            self.world.add_log_disk(name);
+        }
+        let machine = MachineState { settings, ..MachineState::default() };
         self.machines.borrow_mut().insert(name.to_string(), machine);
+        self.free_disks(name);
         self.start(name).await;
         self.names.borrow_mut().push(name.to_string());
     }
@@ -133,16 +183,31 @@ impl Operator {
         )
     }
 
-    /// Returns the history retention configured for the node on a machine.
-    pub fn retention(&self, name: &str) -> Retention {
-        self.with_machine(name, |machine| machine.retention)
+    pub fn settings(&self, name: &str) -> Settings {
+        self.with_machine(name, |machine| machine.settings)
     }
 
+    /// Changes the settings for the next start of a node.
+    pub fn change_settings(&self, name: &str, change: impl FnOnce(&mut Settings)) {
+        self.with_machine(name, |machine| change(&mut machine.settings));
+    }
+
+    pub fn give_up(&self, name: &str) {
+        self.with_machine(name, |machine| machine.is_given_up = true);
+    }
+
+    /// Reads the Raft id and the membership status from the identity file of a machine.
+    fn incarnation(&self, name: &str) -> Option<(NodeId, Standing)> {
+        let identity = Identity::load(&self.world.copy_files(name).ok()?).ok()??;
+        Some((identity.node_id, identity.standing))
+    }
+
+    /// Records that the data of a machine is about to be corrupted.
     pub fn mark_corrupted(&self, name: &str) {
-        // Copy the contents, so that this also works on a disk without power.
-        let disk = self.world.disk(name).map(|disk| MemDisk::from_contents(disk.contents()));
-        let incarnation = disk.and_then(incarnation).map(|(node_id, _)| node_id);
-        self.with_machine(name, |machine| machine.corrupted_id = incarnation);
+        let incarnation = self.incarnation(name).map(|(node_id, _)| node_id);
+        self.with_machine(name, |machine| {
+            machine.corrupted_id = incarnation.or(machine.corrupted_id).or(Some(0))
+        });
     }
 
     /// Returns whether a machine's data is still corrupted. A new incarnation clears this state.
@@ -150,7 +215,7 @@ impl Operator {
         let Some(corrupted_id) = self.with_machine(name, |machine| machine.corrupted_id) else {
             return false;
         };
-        match self.world.disk(name).and_then(incarnation) {
+        match self.incarnation(name) {
             Some((current_id, status))
                 if current_id != corrupted_id && status != Standing::Resetting =>
             {
@@ -167,52 +232,9 @@ impl Operator {
         }
     }
 
-    /// Returns whether a node still has to be replaced after it detected corruption or lost its directory.
-    pub fn awaits_repair(&self) -> bool {
-        let is_deleted = |name| self.world.disk(name).is_some_and(|disk| disk.is_deleted());
-        let is_lost = |name| self.world.has_detected_corruption(name) || is_deleted(name);
-        self.names().iter().any(|name| self.is_corrupted(name) && is_lost(name))
-    }
-
-    /// Checks that a node whose directory was deleted stops in time.
-    fn check_directory(&self, name: &str) {
-        // A disk without power fails every call with another error, so the node cannot see the deletion.
-        let is_deleted =
-            self.world.disk(name).is_some_and(|disk| disk.is_deleted() && disk.has_power());
-        let is_still_running =
-            is_deleted && self.world.is_running(name) && !self.world.is_paused(name);
-        let since = self.with_machine(name, |machine| {
-            let since = machine.directory_missing_since.unwrap_or_else(Instant::now);
-            machine.directory_missing_since = is_still_running.then_some(since);
-            machine.directory_missing_since
-        });
-        if since.is_some_and(|since| since.elapsed() > MISSING_DIRECTORY_TIMEOUT) {
-            let message = format!("{name} is still running without its data directory");
-            self.findings.violation(&self.world, message);
-            self.with_machine(name, |machine| machine.directory_missing_since = None);
-        }
-    }
-
-    /// Checks that a node applies no older access rules than it did before, across crashes and replacements.
-    fn check_access_rules(&self, name: &str) {
-        let gateway = self
-            .world
-            .gateway(name)
-            .filter(|it| it.has_access_rules() && (it.state)().cluster_id.is_some());
-        let Some(epoch) = gateway.map(|gateway| gateway.security.access().epoch) else { return };
-        let before =
-            self.with_machine(name, |machine| std::mem::replace(&mut machine.auth_epoch, epoch));
-        if epoch < before {
-            self.findings.violation(
-                &self.world,
-                format!("{name} went back from auth epoch {before} to {epoch}"),
-            );
-        }
-    }
-
     /// Cuts all links between `isolated` and the other machines in `names`.
     pub fn isolate(&self, isolated: &str, names: &[String]) {
-        self.world.trace(format_args!("{isolated} is partitioned from the others"));
+        self.world.trace(format_args!("{isolated} is partitioned from {names:?}"));
         for other in names.iter().filter(|other| *other != isolated) {
             self.world.network.cut(isolated, other);
             self.world.network.cut(other, isolated);
@@ -223,13 +245,41 @@ impl Operator {
         self.with_machine(name, |machine| machine.has_disk_errors = true);
     }
 
-    pub fn set_disk_full(&self, name: &str, is_full: bool) {
-        self.with_machine(name, |machine| machine.is_full = is_full);
+    /// Chooses the disk of a machine that a fault hits.
+    pub fn random_disk(&self, name: &str) -> MemDisk {
+        let disks = self.world.disks(name);
+        self.findings.meets_if(Condition::OneOfTwoDisks, disks.len() == 2);
+        let index = self.world.random.pick(&[0, disks.len() - 1]);
+        self.world.trace(format_args!(
+            "the fault hits disk {} of {} on {name}",
+            index + 1,
+            disks.len()
+        ));
+        disks[index].clone()
+    }
+
+    pub fn fill_disk(&self, name: &str, free_bytes: u64) {
+        self.backup.note_full_disk();
+        limit_free_space(&self.random_disk(name), Some(free_bytes));
+        self.with_machine(name, |machine| machine.is_full = true);
+    }
+
+    pub fn free_disks(&self, name: &str) {
+        self.world
+            .disks(name)
+            .iter()
+            .for_each(|disk| disk.set_capacity(self.settings(name).disk_bytes));
+        self.with_machine(name, |machine| machine.is_full = false);
     }
 
     /// Cuts a machine's power or kills its node, and schedules a restart.
     pub fn take_down(&self, name: &str, is_power_cut: bool, restart_after: Duration) {
         self.check_access_rules(name);
+        self.findings.meets_if(Condition::MemberJustKilled, self.world.is_running(name));
+        if matches!(&self.world.disks(name)[..], [_, log_disk] if log_disk.is_deleted()) {
+            // `conure-db` refuses a store without its log, so the operator empties that too.
+            self.wipe(name);
+        }
         match is_power_cut {
             true => self.world.crash(name),
             false => self.world.kill(name),
@@ -252,149 +302,36 @@ impl Operator {
 
     /// Replaces a machine's disk with an empty one, and starts its node.
     pub async fn replace(&self, name: &str) {
+        self.wipe(name);
+        Box::pin(self.start(name)).await;
+    }
+
+    /// Stops a machine and empties its disks.
+    pub fn wipe(&self, name: &str) {
+        self.findings.meets(Condition::MemberWiped);
         self.world.crash(name);
         self.world.lose_disk(name);
         self.findings.record_fault("machine_replaced");
         *self.replaced_at.borrow_mut() = Some(Instant::now());
         self.with_machine(name, |machine| {
-            *machine = MachineState { retention: machine.retention, ..MachineState::default() }
+            *machine = MachineState {
+                settings: machine.settings,
+                is_given_up: machine.is_given_up,
+                ..MachineState::default()
+            }
         });
-        Box::pin(self.start(name)).await;
-    }
-
-    /// Checks every machine once, and restarts or replaces nodes as needed.
-    pub async fn supervise(&self) {
-        for name in self.names() {
-            self.check_access_rules(&name);
-            let fatal_error = self.world.fatal_error(&name);
-            // The fatal error may come from a corrupted incarnation that has just been replaced.
-            let was_corrupted = fatal_error.is_some()
-                && self.with_machine(&name, |machine| machine.corrupted_id.is_some());
-            let is_corrupted = self.is_corrupted(&name) || was_corrupted;
-            let start_count = self.world.start_count(&name);
-            let has_read_error =
-                self.world.is_running(&name) && self.findings.has_storage_error(&name, start_count);
-            let has_disk_errors = self.with_machine(&name, |machine| machine.has_disk_errors);
-            match &fatal_error {
-                Some(reason) => {
-                    self.world.trace(format_args!("{name} hit a fatal error: {reason}"))
-                }
-                None if has_read_error && !is_corrupted => {
-                    self.world.trace(format_args!("{name} refuses reads"));
-                }
-                None => {
-                    self.check_directory(&name);
-                    self.start_if_due(&name).await;
-                    continue;
-                }
-            }
-            let reason = fatal_error.as_deref().unwrap_or("a read was refused");
-            if !is_corrupted && (!has_disk_errors || reports_corruption(reason)) {
-                let message = format!("{name} failed, and no injected fault explains it: {reason}");
-                self.findings.violation(&self.world, message);
-            }
-            if is_corrupted && reports_corruption(reason) {
-                let exits = self.with_machine(&name, |machine| {
-                    machine.corruption_exits += 1;
-                    machine.corruption_exits
-                });
-                if exits > MAX_CORRUPTION_EXITS {
-                    self.replace(&name).await;
-                    continue;
-                }
-            }
-            // Sometimes cut the power after a disk error too, since unsynced data may be lost.
-            let is_power_cut = has_disk_errors && self.world.random.below(2) == 0;
-            self.take_down(&name, is_power_cut, RESTART_DELAY);
-        }
-    }
-
-    async fn start_if_due(&self, name: &str) {
-        let restart_at = self.with_machine(name, |machine| machine.restart_at);
-        if restart_at.is_some_and(|restart_at| restart_at <= Instant::now())
-            && !self.world.is_running(name)
-        {
-            self.start(name).await;
-        }
-    }
-
-    /// Starts all nodes that are down.
-    pub async fn start_all(&self) {
-        for name in self.names() {
-            self.with_machine(&name, |machine| machine.power_cut_after_calls = None);
-            if !self.world.is_running(&name) {
-                self.start(&name).await;
-            }
-        }
-    }
-
-    async fn start(&self, name: &str) {
-        let names = self.names();
-        let seeds: Vec<&str> =
-            names.iter().map(String::as_str).filter(|other| *other != name).collect();
-        let (power_cut_after_calls, retention) = self.with_machine(name, |machine| {
-            (machine.power_cut_after_calls.take(), machine.retention)
-        });
-        if let Some(calls) = power_cut_after_calls
-            && let Some(disk) = self.world.disk(name)
-        {
-            disk.cut_power_after(calls);
-            self.mark_disk_errors(name);
-        }
-        let (slowest, fastest) = CLOCK_RATES.into_inner();
-        let rate = slowest + self.world.random.below(u64::from(fastest - slowest) + 1) as u32;
-        let cluster = self.initial_cluster.borrow().clone();
-        let etcd_url = Some(etcd_url(name, self.world.start_count(name) + 1));
-        let options = match cluster.is_empty() {
-            true => options(name, &seeds),
-            false => NodeOptions { cluster, ..options(name, &[]) },
-        };
-        let timing = slow_links::choose_timing(&self.world, options.timing);
-        let timing = scale_timing(checkpoints::adjust_timing(timing), rate);
-        // Some nodes have lease reads disabled, so that failover is faster when such a node is the leader.
-        let drift = timing.lease_clock_drift.filter(|_| self.world.random.below(3) > 0);
-        let timing = RaftTiming { lease_clock_drift: drift, ..timing };
-        let options = NodeOptions { retention, timing, etcd_url, ..options };
-        let Err(error) = self.world.try_start(name, options).await else {
-            self.check_access_rules(name);
-            self.with_machine(name, |machine| {
-                *machine = MachineState { restart_at: None, failed_starts: 0, ..*machine }
-            });
-            return;
-        };
-        self.world.trace(format_args!("{name} failed to start: {error}"));
-        let is_corrupted = self.is_corrupted(name);
-        let (has_disk_errors, is_full, failed) = self.with_machine(name, |machine| {
-            machine.failed_starts += 1;
-            (machine.has_disk_errors, machine.is_full, machine.failed_starts)
-        });
-        let is_corruption_error = reports_corruption(&error.to_string());
-        if is_corruption_error && is_corrupted {
-            return Box::pin(self.replace(name)).await;
-        } else if is_full && !is_corruption_error {
-            self.world.set_free_space(name, None);
-            self.set_disk_full(name, false);
-        } else if !has_disk_errors || is_corruption_error || failed > MAX_FAILED_STARTS {
-            let message =
-                format!("{name} failed to start, and no injected fault explains it: {error}");
-            self.findings.violation(&self.world, message);
-            return Box::pin(self.replace(name)).await;
-        }
-        self.take_down(name, has_disk_errors, RESTART_DELAY);
+        self.free_disks(name);
     }
 
     /// Ends all faults: resumes nodes, frees full disks, stops disk errors and heals the network.
     pub fn repair_faults(&self) {
-        for name in self.names() {
+        for name in self.machines() {
             self.world.set_paused(&name, false);
             self.world.network.set_paused(&name, false);
-            if self.with_machine(&name, |machine| std::mem::take(&mut machine.is_full)) {
-                self.world.set_free_space(&name, None);
-            }
-            if let Some(disk) = self.world.disk(&name) {
-                disk.clear_faults();
-            }
+            self.free_disks(&name);
+            self.world.disks(&name).iter().for_each(MemDisk::clear_faults);
         }
+        self.backup.bucket.heal();
         self.world.network.heal();
         self.world.trace("all faults repaired");
     }

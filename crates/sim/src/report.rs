@@ -7,8 +7,13 @@ use std::rc::Rc;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use super::coverage::{Condition, Coverage};
+use super::features::Feature;
 use super::world::World;
 use conuredb::knobs;
+
+/// A longer description of a violation consists mostly of values.
+const MAX_MESSAGE_CHARS: usize = 2_000;
 
 /// The findings of a run so far, shared by all checkers.
 #[derive(Clone, Default)]
@@ -23,6 +28,7 @@ struct FindingsState {
     checked_ops: u64,
     faults: BTreeMap<&'static str, u64>,
     covered: BTreeMap<&'static str, u64>,
+    coverage: Coverage,
     /// Nodes that refused a read with a storage error, each with its start count at that time.
     storage_errors: BTreeSet<(String, u64)>,
 }
@@ -30,8 +36,29 @@ struct FindingsState {
 impl Findings {
     /// Records the violation of a guarantee.
     pub fn violation(&self, world: &World, message: impl std::fmt::Display) {
+        let message = format!("{:.MAX_MESSAGE_CHARS$}", message.to_string());
         world.trace(format_args!("VIOLATION: {message}"));
-        self.0.borrow_mut().violations.push(message.to_string());
+        self.0.borrow_mut().violations.push(message);
+    }
+
+    pub(crate) fn has_violations(&self) -> bool {
+        !self.0.borrow().violations.is_empty()
+    }
+
+    /// Records that a feature is in use now.
+    pub(crate) fn uses(&self, feature: Feature) {
+        self.0.borrow_mut().coverage.current_slot().features.insert(feature);
+    }
+
+    /// Records that a condition holds now.
+    pub(crate) fn meets(&self, condition: Condition) {
+        self.0.borrow_mut().coverage.current_slot().conditions.insert(condition);
+    }
+
+    pub(crate) fn meets_if(&self, condition: Condition, holds: bool) {
+        if holds {
+            self.meets(condition);
+        }
     }
 
     /// Records the loss of an acknowledged write.
@@ -87,6 +114,7 @@ impl Findings {
             simulated_ms,
             faults_by_kind: state.faults.iter().map(|(kind, n)| (kind.to_string(), *n)).collect(),
             covered: covered.map(|(situation, n)| (situation.to_owned(), n)).collect(),
+            pairs: state.coverage.pairs(),
             checked_ops: state.checked_ops,
             undecided: state.undecided,
             lost: state.lost,
@@ -105,6 +133,9 @@ pub struct SeedReport {
     pub faults_by_kind: BTreeMap<String, u64>,
     /// The number of times that the run reached each situation that it is meant to cover.
     pub covered: BTreeMap<String, u64>,
+    /// The pairs of a feature and a condition that occurred together.
+    #[serde(default)]
+    pub pairs: Vec<String>,
     pub checked_ops: u64,
     pub undecided: u64,
     pub lost: u64,
@@ -164,6 +195,9 @@ pub struct Totals {
     pub violations: u64,
     pub lost: u64,
     pub duplicated: u64,
+    /// The number of seeds that had each pair of a feature and a condition.
+    #[serde(skip)]
+    pub pairs: BTreeMap<String, u64>,
     #[serde(skip)]
     simulated_ms: u64,
 }
@@ -179,6 +213,9 @@ impl Totals {
         }
         for (situation, count) in &seed.covered {
             *self.covered.entry(situation.clone()).or_default() += count;
+        }
+        for pair in &seed.pairs {
+            *self.pairs.entry(pair.clone()).or_default() += 1;
         }
         self.checked_ops += seed.checked_ops;
         self.undecided += seed.undecided;

@@ -1,6 +1,6 @@
 //! Slow links, and the check for needless elections.
 //!
-//! In one run of four, some or all machines are 100 or 300 ms apart, and the nodes have the default timeouts of a real
+//! With the feature `slow_links`, some or all machines are 100 or 300 ms apart, and the nodes have the default timeouts of a real
 //! node. In every run, a healthy cluster must keep its leader while it is idle. With the default timeouts it must also
 //! keep it through a short stall of the leader's network.
 
@@ -22,11 +22,8 @@ const MAX_STALL_MS: u64 = 500;
 /// The factor by which the run's deadlines grow with slow links and the longer timeouts.
 const DEADLINE_FACTOR: u32 = 4;
 
-/// Chooses the distances between the machines of a run: none, all apart, or one apart from the others.
+/// Chooses the distances between the machines of a run: all apart, or one apart from the others.
 pub fn choose_distances(world: &World, names: &[String]) {
-    if world.random.below(4) != 0 {
-        return;
-    }
     let round_trip = ROUND_TRIPS[world.random.below(2) as usize];
     let one = world.random.below(names.len() as u64) as usize;
     let distant = if world.random.below(3) == 0 { &names[one..=one] } else { names };

@@ -1,12 +1,8 @@
-//! The timeline: the history of every key by revision, read from a store's change index at the end of a run.
+//! The timeline: the history of every key by revision, as the reference model has it at the end of the workload.
 //!
-//! The store itself supplies this history, so it is validated first: each change must follow from the previous ones,
-//! and replaying all of them must produce the current records. It then serves as the reference for all observations. A
-//! read at revision `r` must match the timeline at `r`, a watcher must have received exactly the changes of its range,
-//! and an acknowledged write must appear at its revision with the requested effect.
-//!
-//! If nodes have trimmed their history, the beginning comes from the
-//! [`TimelineRecorder`](super::timeline_recorder::TimelineRecorder). The two must agree where they overlap.
+//! The history that a store retains must be the end of it, and replaying it must produce the store's records. It then
+//! serves to check all observations. A read at revision `r` must match the timeline at `r`, a watcher must have received
+//! exactly the changes of its range, and an acknowledged write must appear at its revision with the requested effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -95,15 +91,11 @@ impl ReadError {
     }
 }
 
-/// Reads the changes of a state, starting at revision `from`.
-pub fn read_changes(state: &KvSnapshot, from: Revision) -> Result<Vec<KeyChange>, ReadError> {
-    let from = ChangeId { revision: from, ordinal: 0 };
-    let changes = state.changes_from(from, true)?.map(|change| {
-        let Change { revision, key, kind, record, previous } = change?;
-        let change = KeyChange::new(revision, &key, kind, record.as_ref(), previous.as_ref());
-        change.map_err(ReadError::Invalid)
-    });
-    changes.collect()
+fn convert(
+    Change { revision, key, kind, record, previous }: &Change,
+) -> Result<KeyChange, ReadError> {
+    KeyChange::new(*revision, key, *kind, record.as_ref(), previous.as_ref())
+        .map_err(ReadError::Invalid)
 }
 
 /// The complete change history of a store, with its final records and leases.
@@ -121,27 +113,20 @@ pub struct Timeline {
 }
 
 impl Timeline {
-    /// Reads the changes, records and leases of a state. `recorded` holds the changes that were recorded during the
-    /// run, from the store's first change on.
-    pub fn read(state: &KvSnapshot, recorded: &[KeyChange]) -> Result<Timeline, ReadError> {
-        let retained = read_changes(state, state.oldest_revision() + 1)?;
-        let first = retained.first().map_or(Revision::MAX, |change| change.revision);
-        let overlap = recorded.partition_point(|change| change.revision < first);
-        let (trimmed, overlapping) = recorded.split_at(overlap);
-        if overlapping.len() > retained.len() {
-            let last = &overlapping[overlapping.len() - 1];
-            return Err(ReadError::Invalid(format!(
-                "{last:?} was recorded earlier, but is missing from the history"
-            )));
+    /// Reads the records and leases of a state, and compares its history with `predicted`, the changes of the model.
+    pub fn read(state: &KvSnapshot, predicted: &[Change]) -> Result<Timeline, ReadError> {
+        let from = ChangeId { revision: state.oldest_revision() + 1, ordinal: 0 };
+        let mut retained = state.changes_from(from, true)?;
+        let expected = predicted.iter().filter(|change| change.revision >= from.revision);
+        for expected in expected.map(Some).chain([None]) {
+            let found = retained.next().transpose()?;
+            if found.as_ref() != expected {
+                return Err(ReadError::Invalid(format!(
+                    "it has {found:?}, but the model has {expected:?}"
+                )));
+            }
         }
-        if let Some((earlier, current)) =
-            overlapping.iter().zip(&retained).find(|(earlier, current)| earlier != current)
-        {
-            return Err(ReadError::Invalid(format!(
-                "{earlier:?} was recorded earlier, but the history now has {current:?}"
-            )));
-        }
-        let changes = [trimmed, &retained].concat();
+        let changes = predicted.iter().map(convert).collect::<Result<Vec<_>, _>>()?;
         let mut by_key: BTreeMap<Key, Vec<usize>> = BTreeMap::new();
         for (at, change) in changes.iter().enumerate() {
             by_key.entry(change.key.clone()).or_default().push(at);

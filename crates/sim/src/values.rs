@@ -10,8 +10,14 @@ const LARGE_ONE_IN: u64 = 16;
 /// The ID of the value 0 of a counter. Counters are not negative, and their values repeat.
 pub const FIRST_COUNTER: ValueId = 1 << 62;
 
+/// The ID of the empty value, which the keys of locks have.
+const EMPTY: ValueId = FIRST_COUNTER - 1;
+
 /// Returns the bytes of a value.
 pub fn body(value: ValueId) -> Vec<u8> {
+    if value == EMPTY {
+        return Vec::new();
+    }
     if let Some(number) = value.checked_sub(FIRST_COUNTER) {
         return number.to_string().into_bytes();
     }
@@ -34,6 +40,9 @@ pub fn body(value: ValueId) -> Vec<u8> {
 
 /// Returns the ID of the value with exactly these bytes, if there is one.
 pub fn parse(bytes: &[u8]) -> Option<ValueId> {
+    if bytes.is_empty() {
+        return Some(EMPTY);
+    }
     if let Some(number) = parse_counter(bytes) {
         return Some(FIRST_COUNTER + u64::try_from(number).ok()?);
     }

@@ -200,6 +200,7 @@ impl Watchers {
                 Ok(Some(Ok(batch))) => self.receive_batch(watcher, &node, &batch),
                 Ok(Some(Err(error))) => {
                     self.handle_error(watcher, &node, start_count, &error);
+                    sleep(POLL_INTERVAL).await;
                     break;
                 }
                 Ok(None) => {

@@ -5,26 +5,30 @@
 //! and history compactions; puts of write-once keys; and operations on leases, each held by one client. A write with an
 //! unknown outcome is retried on a random node if it has an idempotency key, and otherwise stays unresolved. Some
 //! acknowledged writes are resent too. Watchers run concurrently ([`super::watchers`]), and some runs also have clients
-//! of the etcd API ([`etcd`]).
+//! of the etcd API ([`etcd`]) and the HTTP API ([`http`]). Two more send all other kinds of writes ([`matrix`]).
 //!
 //! Checked as responses arrive, in addition to the checks of [`super::recorder`]:
+//! * every write has the outcome that the reference model predicts, whichever API it takes ([`routes`]);
 //! * every record read was written by a client, byte for byte;
 //! * a resent write gets the same response as before.
 //!
 //! Checked at the end, in [`verdict`]:
 //! * the calls on each key group are linearizable ([`super::linearizable`]);
-//! * every observation and response matches the timeline, which is the store's change history ([`super::timeline`]);
+//! * every observation and response matches the timeline, which is the model's change history ([`super::timeline`]);
 //! * no record expires early;
 //! * every node has every acknowledged write-once key, in its first version;
-//! * adds and touches account for every change of the counters ([`counters`]);
 //! * each lease ended correctly ([`leases`]);
 //! * no write was applied under outdated permissions ([`users`]).
 
 mod alarms;
-mod counters;
+mod credentials;
 mod etcd;
+mod http;
 mod leases;
+mod matrix;
+mod outcomes;
 mod reads;
+mod routes;
 mod users;
 mod verdict;
 mod writes;
@@ -35,21 +39,25 @@ use std::ops::DerefMut;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::{join_all, join3};
 use tokio::time::sleep;
 
 use self::leases::HeldLease;
+use self::routes::IdempotencyKey;
 use self::users::AuthEpochs;
+use super::client::admin;
+use super::features::{Feature, Features};
 use super::group::{Group, Keys, Observer};
 use super::history::{ObservedRecord, Step, StepResult, ValueId};
 use super::linearizable::MAX_CALLS;
 use super::plans::{self, ClientAction};
 use super::recorder::{ClientHistory, Recorder};
+use super::reference::Reference;
 use super::report::Findings;
 use super::timeline::RecordInfo;
-use super::world::World;
+use super::world::{World, join_tasks};
 use conuredb::actors::messages::ChangeKind;
 use conuredb::types::{Key, LeaseId, NodeId, Record, RequestId, Revision};
+use futures_util::FutureExt;
 
 /// The maximum number of calls on a key group under load, counting each possible expiry as a call. The remainder of
 /// `MAX_CALLS` is reserved for the final reads.
@@ -66,10 +74,7 @@ pub struct WorkloadOptions {
     /// Longest pause of a client between two requests.
     pub max_delay: Duration,
     pub watchers: usize,
-    /// Whether there are users, whose permissions change.
-    pub has_users: bool,
-    /// Whether there are also clients of the etcd API.
-    pub has_etcd: bool,
+    pub features: Features,
     /// Whether history may be trimmed in this run, by a small retention, by compaction or because disks fill up.
     pub trims_history: bool,
 }
@@ -77,7 +82,8 @@ pub struct WorkloadOptions {
 impl WorkloadOptions {
     /// Returns the maximum number of watches that may be open on one node.
     pub fn max_watches(&self) -> usize {
-        self.watchers + if self.has_etcd { etcd::MAX_WATCHES } else { 0 }
+        let of = |feature, watches| if self.features.has(feature) { watches } else { 0 };
+        self.watchers + of(Feature::Etcd, etcd::MAX_WATCHES) + of(Feature::Http, http::MAX_WATCHES)
     }
 }
 
@@ -123,7 +129,7 @@ struct WorkloadState {
     key_observations: Vec<KeyObservation>,
     history_reads: Vec<HistoryRead>,
     auth_epochs: AuthEpochs,
-    counter_calls: Vec<counters::Call>,
+    revocations: Vec<credentials::Revocation>,
     etcd: etcd::Observations,
     is_stopped: bool,
 }
@@ -136,6 +142,7 @@ type NodeRun = (u64, NodeId);
 pub struct Workload {
     world: World,
     findings: Findings,
+    reference: Reference,
     options: WorkloadOptions,
     nodes: Rc<RefCell<Vec<String>>>,
     history: Rc<RefCell<ClientHistory>>,
@@ -147,6 +154,7 @@ impl Workload {
     pub fn new(
         world: &World,
         findings: &Findings,
+        reference: &Reference,
         options: WorkloadOptions,
         nodes: Rc<RefCell<Vec<String>>>,
     ) -> Workload {
@@ -154,7 +162,15 @@ impl Workload {
         let history = ClientHistory::new((0..options.groups).map(group).collect());
         let history = Rc::new(RefCell::new(history));
         let (world, findings) = (world.clone(), findings.clone());
-        Workload { world, findings, options, nodes, history, state: Rc::default() }
+        Workload {
+            world,
+            findings,
+            reference: reference.clone(),
+            options,
+            nodes,
+            history,
+            state: Rc::default(),
+        }
     }
 
     pub fn stop(&self) {
@@ -163,8 +179,15 @@ impl Workload {
 
     /// Runs all clients until [`Workload::stop`].
     pub async fn run(&self) {
-        let clients = join_all((0..self.options.clients).map(|client| self.client(client)));
-        join3(clients, self.run_etcd_clients(), self.run_counter_clients()).await;
+        let clients = join_tasks((0..self.options.clients).map(|client| self.client(client)));
+        let all = [
+            clients.boxed_local(),
+            self.run_matrix_clients().boxed_local(),
+            self.run_http_clients().boxed_local(),
+            self.run_etcd_clients().boxed_local(),
+            self.run_revocations().boxed_local(),
+        ];
+        join_tasks(all).await;
     }
 
     async fn client(&self, client: usize) {
@@ -180,10 +203,10 @@ impl Workload {
                 ClientAction::ReadStale => self.read_stale(client, &node).await,
                 ClientAction::ReadAtRevision => self.read_at_revision(client, &node).await,
                 ClientAction::ReadHistory => self.read_history(client, &node).await,
-                ClientAction::ChangePermissions if self.options.has_users => {
+                ClientAction::ChangePermissions if self.has(Feature::Users) => {
                     self.change_permissions(&node).await
                 }
-                ClientAction::WriteAsUser if self.options.has_users => {
+                ClientAction::WriteAsUser if self.has(Feature::Users) => {
                     self.write_as_user(&node).await
                 }
                 ClientAction::Compact
@@ -192,9 +215,26 @@ impl Workload {
                 ClientAction::Write(write) => self.write(client, &node, write).await,
                 ClientAction::Read => self.read(client, &node).await,
             }
-            let delay_us = self.world.random.below(self.options.max_delay.as_micros() as u64);
-            sleep(Duration::from_micros(delay_us)).await;
+            self.pause(1).await;
         }
+    }
+
+    /// Pauses a client between two requests, for up to `factor` times the longest usual pause.
+    async fn pause(&self, factor: u64) {
+        let max_delay_us = factor * self.options.max_delay.as_micros() as u64;
+        sleep(Duration::from_micros(self.world.random.below(max_delay_us))).await;
+    }
+
+    fn has(&self, feature: Feature) -> bool {
+        self.options.features.has(feature)
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.state.borrow().is_stopped
+    }
+
+    fn duration_below(&self, bound_ms: usize) -> Duration {
+        Duration::from_millis(self.below(bound_ms) as u64)
     }
 
     fn below(&self, bound: usize) -> usize {
@@ -226,11 +266,11 @@ impl Workload {
         (number, self.history.borrow().groups[number].keys.clone())
     }
 
-    fn request_id(&self, client: usize) -> RequestId {
+    fn idempotency_key(&self, client: usize) -> IdempotencyKey {
         let mut state = self.state.borrow_mut();
         let sequence = state.sequences.entry(client).or_default();
         *sequence += 1;
-        RequestId { client: format!("c{client}"), sequence: *sequence }
+        IdempotencyKey::Sequence(RequestId { client: format!("c{client}"), sequence: *sequence })
     }
 }
 

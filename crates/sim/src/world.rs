@@ -8,8 +8,8 @@
 //! Disk calls are synchronous, so a slow disk is modelled by not polling the actors that use it.
 
 mod disks;
-pub(crate) mod etcd;
 mod inspect;
+pub(crate) mod servers;
 mod slow_reads;
 
 use std::cell::RefCell;
@@ -20,7 +20,6 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
-use std::task::Poll;
 use std::time::Duration;
 
 use rand::SeedableRng;
@@ -39,20 +38,23 @@ use conuredb::actors::peer::net::NoNetwork;
 use conuredb::actors::replica::ReplicaOptions;
 use conuredb::actors::scrub::CurrentLog;
 use conuredb::env::Random;
-use conuredb::etcd::Etcd;
 use conuredb::knobs::{self, Knobs};
 use conuredb::metrics::Metrics;
-use conuredb::storage::disk::{Disk, MemDisk, PowerCut};
-use conuredb::storage::encryption::{BLOCK_BYTES, Rekey};
+use conuredb::storage::disk::{MemDisk, PowerCut};
 use conuredb::storage::identity::IdentityError;
 use conuredb::storage::kv::KvReader;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 
+pub(crate) use self::disks::limit_free_space;
 pub use self::inspect::ResourceUsage;
+use self::servers::Servers;
 use self::slow_reads::SlowReads;
 
 /// A machine. Its disk and clock outlive the nodes that run on it.
 struct Machine {
     disk: MemDisk,
+    /// The disk of the log and the identity, if they are not on `disk`.
+    log_disk: Option<MemDisk>,
     clock: Arc<SimClock>,
     /// The number of node starts on this machine.
     start_count: u64,
@@ -61,23 +63,29 @@ struct Machine {
 
 impl Machine {
     fn new(disk: MemDisk, started_at: Instant) -> Machine {
-        Machine { disk, clock: Arc::new(SimClock::new(started_at)), start_count: 0, running: None }
+        Machine {
+            disk,
+            log_disk: None,
+            clock: Arc::new(SimClock::new(started_at)),
+            start_count: 0,
+            running: None,
+        }
     }
 }
 
 struct RunningNode {
     actors: LocalSet,
-    /// Only a crash stops it.
-    node: Node,
+    /// `None` while it shuts down.
+    node: Option<Node>,
     gateway: Gateway,
     relay: Relay,
     reader: KvReader,
     log: CurrentLog,
     metrics: Arc<Metrics>,
-    /// The etcd API server, created with the first connection.
-    etcd: Option<Arc<Etcd>>,
+    servers: Servers,
     /// Whether polling of its actors is suspended.
     is_paused: bool,
+    log_stalled_until: Option<Instant>,
     slow_reads: Arc<SlowReads>,
 }
 
@@ -107,6 +115,7 @@ pub struct World {
     /// Receives each trace line immediately, so that the trace survives a panic.
     listener: TraceListener,
     fatal_errors: Arc<Mutex<Vec<FatalError>>>,
+    overdue_calls: Rc<RefCell<Vec<String>>>,
     started_at: Instant,
 }
 
@@ -124,6 +133,7 @@ impl World {
             trace: Rc::default(),
             listener,
             fatal_errors: Arc::default(),
+            overdue_calls: Rc::default(),
             started_at: Instant::now(),
         }
     }
@@ -162,16 +172,18 @@ impl World {
         std::future::poll_fn(|cx| {
             let done = script.as_mut().poll(cx);
             let mut machines = self.machines.borrow_mut();
-            for machine in machines.values_mut() {
-                if let Some(running) = machine.running.as_mut().filter(|running| !running.is_paused)
-                {
+            for (name, machine) in machines.iter_mut() {
+                let Some(running) = &mut machine.running else { continue };
+                if !running.is_paused {
                     let _ = pin!(&mut running.actors).poll(cx);
                 }
+                if self.network.is_paused(name) {
+                    running.servers.hung_at = Some(Instant::now());
+                } else {
+                    let _ = pin!(&mut running.servers.tasks).poll(cx);
+                }
             }
-            match done {
-                Poll::Ready(result) => Poll::Ready(result),
-                Poll::Pending => Poll::Pending,
-            }
+            done
         })
         .await
     }
@@ -240,26 +252,22 @@ impl World {
         options: NodeOptions,
         replica: Option<ReplicaOptions>,
     ) -> Result<(), NodeError> {
-        let (disk, clock, start_count) = {
+        let (clock, start_count) = {
             let mut machines = self.machines.borrow_mut();
             let machine = machines
                 .entry(name.into())
                 .or_insert_with(|| Machine::new(MemDisk::new(), self.started_at));
             machine.start_count += 1;
-            (machine.disk.clone(), machine.clock.clone(), machine.start_count)
+            (machine.clock.clone(), machine.start_count)
         };
         self.trace(format_args!("start {name}"));
         let fatal_errors = self.fatal_errors.clone();
         let machine = name.to_string();
         let metrics = Arc::new(Metrics::new("sim"));
         let protection = self.protections.borrow().get(name).cloned().unwrap_or_default();
-        let disk: Arc<dyn Disk> = if protection.keys.is_configured() {
-            disk.set_write_unit(BLOCK_BYTES);
-            let rekeyed = Rekey::plan(Arc::new(disk), &protection.keys).and_then(Rekey::run);
-            rekeyed.map_err(|source| IdentityError::Io { file: name.into(), source })?
-        } else {
-            Arc::new(disk)
-        };
+        let disk = self
+            .open_files(name)
+            .map_err(|source| IdentityError::Io { file: name.into(), source })?;
         let env = Environment {
             disk,
             network: match &replica {
@@ -294,14 +302,15 @@ impl World {
         let machine = machines.get_mut(name).expect("the machine was created above");
         machine.running = Some(RunningNode {
             actors,
-            node,
+            servers: Servers::new(node.backups()),
+            node: Some(node),
             gateway,
             relay,
             reader,
             log,
             metrics,
-            etcd: None,
             is_paused: false,
+            log_stalled_until: None,
             slow_reads: Arc::default(),
         });
         Ok(())
@@ -330,29 +339,37 @@ impl World {
         self.stop(name, |disk| disk.restart_process());
     }
 
-    fn stop(&self, name: &str, disk_after: impl FnOnce(&MemDisk) -> MemDisk) {
+    /// Shuts a node down as SIGTERM does. The caller must then end its process.
+    pub(crate) async fn shut_down(&self, name: &str) {
+        self.trace(format_args!("shut down {name}"));
+        let close = |running: &mut RunningNode| {
+            Some(running.servers.tasks.spawn_local(running.node.take()?.close()))
+        };
+        if let Some(closing) = self.with_running(name, close).flatten() {
+            let _ = closing.await;
+        }
+    }
+
+    /// Calls `action` on a running node, as its program would.
+    pub(crate) fn with_node(&self, name: &str, action: impl FnOnce(&mut Node)) {
+        self.with_running(name, |running| {
+            let _context = running.actors.enter();
+            running.node.as_mut().map(action)
+        });
+    }
+
+    fn with_running<T>(&self, name: &str, action: impl FnOnce(&mut RunningNode) -> T) -> Option<T> {
+        self.machines.borrow_mut().get_mut(name)?.running.as_mut().map(action)
+    }
+
+    fn stop(&self, name: &str, mut disk_after: impl FnMut(&MemDisk) -> MemDisk) {
         self.gateways.lock().expect("mutex poisoned").remove(name);
         self.network.kill(name);
         let mut machines = self.machines.borrow_mut();
         let Some(machine) = machines.get_mut(name) else { return };
         machine.disk = disk_after(&machine.disk);
+        machine.log_disk = machine.log_disk.as_ref().map(disk_after);
         machine.running = None;
-    }
-
-    /// Gives a stopped machine an empty disk.
-    pub fn lose_disk(&self, name: &str) {
-        self.trace(format_args!("lose the disk of {name}"));
-        if let Some(machine) = self.machines.borrow_mut().get_mut(name) {
-            machine.disk = MemDisk::new();
-        }
-    }
-
-    /// Replaces the disk of a stopped machine with an older copy.
-    pub fn roll_back_disk(&self, name: &str, copy: MemDisk) {
-        self.trace(format_args!("roll back the disk of {name} to an older copy"));
-        if let Some(machine) = self.machines.borrow_mut().get_mut(name) {
-            machine.disk = copy;
-        }
     }
 
     /// Suspends or resumes the actors of a machine, which simulates a slow disk.
@@ -370,22 +387,9 @@ impl World {
         running.is_some_and(|running| running.is_paused)
     }
 
-    /// Returns the disk of a machine.
-    pub fn disk(&self, name: &str) -> Option<MemDisk> {
-        self.machines.borrow().get(name).map(|machine| machine.disk.clone())
-    }
-
     /// Returns the wall clock of a machine.
     pub fn clock(&self, name: &str) -> Option<Arc<SimClock>> {
         self.machines.borrow().get(name).map(|machine| machine.clock.clone())
-    }
-
-    /// Limits the free space on a machine's disk. `None` removes the limit.
-    pub fn set_free_space(&self, name: &str, free_bytes: Option<u64>) {
-        self.trace(format_args!("free space on {name}: {free_bytes:?}"));
-        let Some(disk) = self.disk(name) else { return };
-        let used_bytes: u64 = disk.contents().values().map(|file| file.len() as u64).sum();
-        disk.set_capacity(free_bytes.map(|free_bytes| used_bytes + free_bytes));
     }
 
     /// Returns the gateway of a node, if it is running.
@@ -423,4 +427,9 @@ impl World {
         let describe = |name: String| Some(format!("{name}: {}", self.fatal_error(&name)?));
         names.into_iter().filter_map(describe).collect()
     }
+}
+
+/// Runs futures concurrently. Unlike `join_all`, it polls only those that were woken, which saves much of a run's time.
+pub(crate) async fn join_tasks(tasks: impl IntoIterator<Item = impl Future<Output = ()>>) {
+    FuturesUnordered::from_iter(tasks).collect().await
 }

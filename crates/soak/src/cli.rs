@@ -77,6 +77,12 @@ pub struct SoakArgs {
     /// Injects only these kinds of faults
     #[arg(long, value_enum, value_delimiter = ',', value_name = "KIND")]
     pub kinds: Vec<Kind>,
+    /// Adds TLS, users, encryption, etcd's API, TTLs, leases and adds
+    #[arg(long)]
+    pub production: bool,
+    /// Starts with this server binary of the previous release, and upgrades one node after another during the run
+    #[arg(long, value_name = "PATH", value_parser = |path: &str| std::fs::canonicalize(path))]
+    pub upgrade_from: Option<PathBuf>,
 }
 
 impl SoakArgs {

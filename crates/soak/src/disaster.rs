@@ -55,7 +55,9 @@ pub async fn kill_and_restore(
     let killed_at = Instant::now();
     fleet.nodes.iter_mut().try_for_each(|node| node.kill())?;
     fleet.nodes.iter().try_for_each(|node| node.wipe())?;
-    fleet.nodes[0].set_flags(&[flags, &["--set=backup.restore_if_empty=true".into()]].concat());
+    let flags =
+        [flags, &fleet.security_flags(0), &["--set=backup.restore_if_empty=true".into()]].concat();
+    fleet.nodes[0].set_flags(&flags);
     fleet.start(0).await?;
     fleet.leader().await?;
     let restored = BTreeSet::from_iter(scan(fleet, 0, PREFIX).await?.items.into_keys());

@@ -12,6 +12,7 @@ use crate::Failure;
 use crate::disks::Disk;
 use crate::http::Http;
 use crate::network::Network;
+use crate::security::{Access, Security};
 
 /// The time that a cluster may take to become healthy on a busy machine.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(180);
@@ -22,6 +23,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A node as seen by clients.
 pub struct Endpoint {
     pub url: String,
+    pub etcd_url: Option<String>,
     /// A counter that changes whenever the node restarts or rejoins, and is odd during a rejoin. A restart resumes from
     /// the disk and a rejoin starts empty, so the node's revision may go backwards when the counter changes. Each
     /// even value identifies one run of the node.
@@ -52,13 +54,17 @@ pub struct FaultEnvironment {
     pub network: Option<Network>,
     pub disks: Vec<Disk>,
     pub clocks: Vec<WallClock>,
+    pub security: Option<Security>,
 }
 
 pub struct Fleet {
     pub nodes: Vec<NodeProcess>,
     pub endpoints: Arc<Vec<Endpoint>>,
     pub env: FaultEnvironment,
+    /// The client of the operator.
     pub http: Http,
+    /// The access of all other clients.
+    pub access: Access,
     flags: Vec<String>,
 }
 
@@ -82,10 +88,12 @@ impl Fleet {
             if let Some(library) = libfaketime {
                 env.clocks.push(WallClock::attach(&mut node, library)?);
             }
-            nodes.push(node);
+            nodes.push(if env.security.is_some() { node.with_etcd()? } else { node });
         }
         let endpoints = Arc::new(Vec::new());
-        let mut fleet = Fleet { nodes, endpoints, env, http: Http::new(REQUEST_TIMEOUT)?, flags };
+        let access = env.security.as_ref().map(|it| it.operator.clone()).unwrap_or_default();
+        let http = Http::with_access(REQUEST_TIMEOUT, &access)?;
+        let mut fleet = Fleet { nodes, endpoints, env, http, access, flags };
         for number in 0..count {
             // The first node has no seeds; the others join through it.
             let seeds: Vec<String> =
@@ -94,10 +102,16 @@ impl Fleet {
             fleet.nodes[number].start().await?;
             fleet.register(number);
         }
-        let endpoint =
-            |node: &NodeProcess| Endpoint { url: node.url(), run_counter: AtomicU64::new(0) };
-        fleet.endpoints = Arc::new(fleet.nodes.iter().map(endpoint).collect());
+        let endpoint = |(number, node): (usize, &NodeProcess)| Endpoint {
+            url: fleet.env.security.as_ref().map_or(node.url(), |security| security.url(number)),
+            etcd_url: node.etcd_addr().map(|address| format!("https://{address}")),
+            run_counter: AtomicU64::new(0),
+        };
+        fleet.endpoints = Arc::new(fleet.nodes.iter().enumerate().map(endpoint).collect());
         fleet.wait_until_healthy().await?;
+        if let Some(security) = &fleet.env.security {
+            fleet.access = security.add_users(&fleet.http).await?;
+        }
         // From now on each node can find the cluster through any other, even after losing its data.
         for number in 0..count {
             let seeds: Vec<String> =
@@ -107,8 +121,12 @@ impl Fleet {
         Ok(fleet)
     }
 
+    pub fn security_flags(&self, number: usize) -> Vec<String> {
+        self.env.security.iter().flat_map(|security| security.flags(number)).collect()
+    }
+
     fn set_flags(&mut self, number: usize, seeds: &[String]) {
-        let mut flags = self.flags.clone();
+        let mut flags = [self.flags.clone(), self.security_flags(number)].concat();
         if let Some(network) = &self.env.network {
             flags.push(format!("--raft-advertise-addr={}", network.relay_address(number)));
         }

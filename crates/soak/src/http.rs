@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use reqwest::Method;
-use reqwest::header::HeaderMap;
+use reqwest::header::{AUTHORIZATION, HeaderMap};
+use reqwest::{Certificate, Method};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::Failure;
+use crate::security::Access;
 
 /// A client with its own connection pool.
 #[derive(Clone)]
@@ -33,7 +34,20 @@ pub enum SendError {
 impl Http {
     /// Creates a client with the request timeout `timeout`.
     pub fn new(timeout: Duration) -> Result<Http, Failure> {
-        let client = conure_harness::http().tcp_nodelay(true);
+        Http::with_access(timeout, &Access::default())
+    }
+
+    pub fn with_access(timeout: Duration, access: &Access) -> Result<Http, Failure> {
+        let mut client = conure_harness::http().tcp_nodelay(true);
+        if let Some(ca) = &access.ca {
+            client = client.tls_certs_only([Certificate::from_pem(ca)?]);
+        }
+        if let Some(token) = &access.token {
+            client = client.default_headers(HeaderMap::from_iter([(
+                AUTHORIZATION,
+                format!("Bearer {token}").parse()?,
+            )]));
+        }
         Ok(Http(client.timeout(timeout).build()?))
     }
 

@@ -5,23 +5,26 @@
 //! order:
 //!
 //! ```text
-//! cli        the command line
-//! tools      detects the programs and privileges that faults need
-//! fleet      bootstraps the cluster, finds its leader and checks its health
-//! network    relays that cut and delay links between nodes
-//! disks      a file system for each node
-//! kinds      the kinds of faults, and their names
-//! faults     injects and repairs faults
-//! misrouted  the fault that routes a member's traffic to another cluster
-//! rollback   the fault that restores an old copy of a data directory
-//! http       sends requests without retries
-//! findings   violations and totals
-//! workload   the clients and their call histories
-//! watchers   clients that watch all changes
-//! soak       the main loop, which runs rounds of load and faults
-//! verify     the checks at the end of a round
-//! failover   measures write downtime on a leader change
-//! cpu_load   counts spurious elections under CPU load
+//! cli           the command line
+//! tools         detects the programs and privileges that faults need
+//! fleet         bootstraps the cluster, finds its leader and checks its health
+//! network       relays that cut and delay links between nodes
+//! disks         a file system for each node
+//! kinds         the kinds of faults, and their names
+//! faults        injects and repairs faults
+//! misrouted     the fault that routes a member's traffic to another cluster
+//! rollback      the fault that restores an old copy of a data directory
+//! http          sends requests without retries
+//! findings      violations and totals
+//! workload      the clients and their call histories
+//! watchers      clients that watch all changes
+//! security      the certificates and users of the production profile
+//! applications  its clients with counters, TTLs and leases
+//! upgrade       the rolling upgrade
+//! soak          the main loop, which runs rounds of load and faults
+//! verify        the checks at the end of a round
+//! failover      measures write downtime on a leader change
+//! cpu_load      counts spurious elections under CPU load
 //! ```
 //!
 //! Exit status: 0 if nothing was found, 1 if a guarantee was violated or the cluster did not run, 2 for a usage error.
@@ -32,6 +35,7 @@
 #[macro_use(eprintln, println)]
 extern crate anstream;
 
+mod applications;
 mod cli;
 mod cpu_load;
 mod disaster;
@@ -45,8 +49,10 @@ mod kinds;
 mod misrouted;
 mod network;
 mod rollback;
+mod security;
 mod soak;
 mod tools;
+mod upgrade;
 mod verify;
 mod watchers;
 mod workload;

@@ -11,6 +11,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::Failure;
+use crate::applications::Applications;
 use crate::cli::{CommonArgs, SoakArgs};
 use crate::disaster;
 use crate::disks::Disk;
@@ -19,7 +20,9 @@ use crate::findings::Findings;
 use crate::fleet::{FaultEnvironment, Fleet};
 use crate::kinds::{Deck, Kind};
 use crate::network::Network;
+use crate::security::Security;
 use crate::tools::Tools;
+use crate::upgrade::Upgrade;
 use crate::verify::verify_round;
 use crate::watchers::Watchers;
 use crate::workload::Workload;
@@ -51,24 +54,33 @@ const FLAGS: &[&str] = &[
 struct Goal {
     faults: u64,
     ops: u64,
-    deadline: Option<Instant>,
+    duration: Option<Duration>,
+    started_at: Instant,
 }
 
 impl Goal {
     fn rounds(&self) -> u64 {
-        match self.deadline {
+        match self.duration {
             Some(_) => u64::MAX,
             None => self.faults.div_ceil(ROUND_FAULTS).max(1),
         }
     }
 
     fn is_expired(&self) -> bool {
-        self.deadline.is_some_and(|deadline| Instant::now() > deadline)
+        self.duration.is_some_and(|duration| self.started_at.elapsed() > duration)
+    }
+
+    /// Returns the fraction of the run that has passed after this many faults.
+    fn progress(&self, faults: u64) -> f64 {
+        match self.duration {
+            Some(duration) => self.started_at.elapsed().div_duration_f64(duration),
+            None => faults as f64 / self.faults as f64,
+        }
     }
 
     /// Returns the numbers of faults and operations for `round`.
     fn round_quota(&self, round: u64) -> (u64, u64) {
-        if self.deadline.is_some() {
+        if self.duration.is_some() {
             return (ROUND_FAULTS, ROUND_OPS);
         }
         let part = |all: u64| all * (round + 1) / self.rounds() - all * round / self.rounds();
@@ -94,48 +106,37 @@ pub async fn run(common: &CommonArgs, args: &SoakArgs) -> Result<bool, Failure> 
     let libfaketime =
         tools.libfaketime.as_deref().ok().filter(|_| kinds.contains(&Kind::ClockJump));
     let mut backup_dir = tempfile::tempdir()?;
-    let backup_flags = disaster::flags(backup_dir.path(), seed.is_multiple_of(2))?;
+    let backup_flags =
+        disaster::flags(backup_dir.path(), args.production || seed.is_multiple_of(2))?;
+    let upgrade = Upgrade {
+        program: common.program()?,
+        old_nodes: args.upgrade_from.as_ref().map_or(0, |_| count),
+    };
+    let program = args.upgrade_from.as_ref().unwrap_or(&upgrade.program);
+    env.security =
+        args.production.then(|| Security::create(program, backup_dir.path(), count)).transpose()?;
     let flags =
         Vec::from_iter(FLAGS.iter().copied().chain(backup_flags.iter().map(String::as_str)));
-    let mut fleet = Fleet::bootstrap(&common.program()?, count, &flags, env, libfaketime).await?;
+    let mut fleet = Fleet::bootstrap(program, count, &flags, env, libfaketime).await?;
     findings.log(format_args!("{count} voters, {} kinds of faults", kinds.len()));
 
-    let mut rng = StdRng::seed_from_u64(seed);
-    let mut deck = Deck::new(kinds);
     let goal = Goal {
         faults: args.faults,
         ops: args.ops,
-        deadline: args.duration().map(|duration| Instant::now() + duration),
+        duration: args.duration(),
+        started_at: Instant::now(),
     };
-    let mut round = 0;
-    while round < goal.rounds() && !goal.is_expired() {
-        let workload = Arc::new(Workload::new(&fleet, &findings, round));
-        let watchers = match Watchers::start(&fleet, &workload.prefix).await {
-            Ok(watchers) => watchers,
-            Err(error) => {
-                findings.violation(error);
-                break;
-            }
-        };
-        let clients = workload.start(usize::from(args.clients), rng.random())?;
-        let injected =
-            inject_faults(&mut fleet, &findings, &workload, &mut deck, &mut rng, (&goal, round))
-                .await;
-        workload.stop(clients).await;
-        let verified = match injected {
-            Ok(()) => verify_round(&fleet, &workload, &watchers, &findings).await,
-            failed => failed,
-        };
-        // A cluster that does not recover is a violation, not an error of this tool.
-        if let Err(error) = verified {
-            findings.violation(error);
-            break;
-        }
-        round += 1;
-    }
-    if !findings.summary().failed()
-        && let Err(error) = disaster::kill_and_restore(&mut fleet, &backup_flags, &findings).await
-    {
+    let mut soak = Soak {
+        args,
+        fleet: &mut fleet,
+        findings: &findings,
+        goal,
+        upgrade,
+        deck: Deck::new(kinds),
+        rng: StdRng::seed_from_u64(seed),
+    };
+    // A cluster that does not recover is a violation, not an error of this tool.
+    if let Err(error) = soak.run(&backup_flags).await {
         findings.violation(error);
     }
     let totals = findings.summary();
@@ -167,6 +168,9 @@ fn supported_kinds(args: &SoakArgs, tools: &Tools, findings: &Findings) -> Vec<K
     let mut supported = Vec::new();
     for kind in requested {
         match kind.missing_prerequisite(tools) {
+            None if args.production && *kind == Kind::MisroutedClusters => {
+                findings.skipped(*kind, "it needs a cluster without TLS".to_owned())
+            }
             None => supported.push(*kind),
             Some(missing) => findings.skipped(*kind, missing),
         }
@@ -174,41 +178,85 @@ fn supported_kinds(args: &SoakArgs, tools: &Tools, findings: &Findings) -> Vec<K
     supported
 }
 
-/// Injects the faults of a round, spread evenly over its operations.
-async fn inject_faults(
-    fleet: &mut Fleet,
-    findings: &Arc<Findings>,
-    workload: &Arc<Workload>,
-    deck: &mut Deck,
-    rng: &mut StdRng,
-    (goal, round): (&Goal, u64),
-) -> Result<(), Failure> {
-    let (faults, ops) = goal.round_quota(round);
-    for number in 0..faults {
-        wait_for_operations(workload, ops * number / faults).await?;
-        let Some(kind) = deck.draw(rng) else { break };
-        if goal.is_expired() {
+/// A run on a cluster that has started.
+struct Soak<'a> {
+    args: &'a SoakArgs,
+    fleet: &'a mut Fleet,
+    findings: &'a Arc<Findings>,
+    goal: Goal,
+    upgrade: Upgrade,
+    deck: Deck,
+    rng: StdRng,
+}
+
+impl Soak<'_> {
+    async fn run(&mut self, backup_flags: &[String]) -> Result<(), Failure> {
+        let mut round = 0;
+        while round < self.goal.rounds() && !self.goal.is_expired() {
+            self.run_round(round).await?;
+            round += 1;
+        }
+        if self.findings.summary().failed() {
             return Ok(());
         }
-        let started_at = Instant::now();
-        let description = Faults { fleet, findings, workload, rng }.inject(kind).await;
-        let description = description.map_err(|error| format!("{}: {error}", kind.name()))?;
-        let fault_duration = started_at.elapsed();
-        fleet
-            .wait_until_healthy()
-            .await
-            .map_err(|error| format!("after {} {description}: {error}", kind.name()))?;
-        findings.fault(kind);
-        let seconds =
-            (fault_duration.as_secs_f64(), (started_at.elapsed() - fault_duration).as_secs_f64());
-        findings.log(format_args!(
-            "{} {description}: lasted {:.1} s, all nodes healthy {:.1} s later",
-            kind.name(),
-            seconds.0,
-            seconds.1
-        ));
+        if self.args.upgrade_from.is_some() {
+            self.upgrade.finish(self.fleet, self.findings).await?;
+        }
+        disaster::kill_and_restore(self.fleet, backup_flags, self.findings).await
     }
-    wait_for_operations(workload, ops).await
+
+    async fn run_round(&mut self, round: u64) -> Result<(), Failure> {
+        let workload = Arc::new(Workload::new(self.fleet, self.findings, round));
+        let watchers = Watchers::start(self.fleet, &workload.prefix).await?;
+        let clients = workload.start(usize::from(self.args.clients), self.rng.random())?;
+        let applications = self
+            .args
+            .production
+            .then(|| Applications::start(self.fleet, self.findings, round))
+            .transpose()?;
+        let injected = self.inject_faults(&workload, round).await;
+        workload.stop(clients).await;
+        injected?;
+        if let Some((applications, running)) = applications {
+            applications.verify(running, self.fleet).await?;
+        }
+        verify_round(self.fleet, &workload, &watchers, self.findings).await
+    }
+
+    /// Injects the faults of a round, spread evenly over its operations.
+    async fn inject_faults(&mut self, workload: &Arc<Workload>, round: u64) -> Result<(), Failure> {
+        let Soak { fleet, findings, goal, upgrade, deck, rng, .. } = self;
+        let (faults, ops) = goal.round_quota(round);
+        for number in 0..faults {
+            wait_for_operations(workload, ops * number / faults).await?;
+            let Some(kind) = deck.draw(rng) else { break };
+            if goal.is_expired() {
+                return Ok(());
+            }
+            upgrade.advance(fleet, findings, goal.progress(findings.summary().faults)).await?;
+            let kind = if upgrade.forbids(kind) { Kind::Terminate } else { kind };
+            let started_at = Instant::now();
+            let description = Faults { fleet, findings, workload, rng }.inject(kind).await;
+            let description = description.map_err(|error| format!("{}: {error}", kind.name()))?;
+            let fault_duration = started_at.elapsed();
+            fleet
+                .wait_until_healthy()
+                .await
+                .map_err(|error| format!("after {} {description}: {error}", kind.name()))?;
+            findings.fault(kind);
+            let seconds = (
+                fault_duration.as_secs_f64(),
+                (started_at.elapsed() - fault_duration).as_secs_f64(),
+            );
+            findings.log(format_args!(
+                "{} {description}: lasted {:.1} s, all nodes healthy {:.1} s later",
+                kind.name(),
+                seconds.0,
+                seconds.1
+            ));
+        }
+        wait_for_operations(workload, ops).await
+    }
 }
 
 /// Waits until the clients have completed `ops` operations. A stall while all nodes are healthy is an error.
@@ -236,7 +284,7 @@ mod tests {
     #[test]
     fn rounds_share_all_faults_and_operations() {
         for (faults, ops) in [(60, 50_000), (7, 1_000), (0, 10), (41, 3)] {
-            let goal = Goal { faults, ops, deadline: None };
+            let goal = Goal { faults, ops, duration: None, started_at: Instant::now() };
             let shares: Vec<(u64, u64)> =
                 (0..goal.rounds()).map(|round| goal.round_quota(round)).collect();
             assert_eq!(shares.iter().map(|share| share.0).sum::<u64>(), faults);

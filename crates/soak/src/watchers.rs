@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use conure_harness::{DEFAULT_TIMEOUT, POLL_INTERVAL};
 use conure_simulation::recorder::Recorder;
-use conuredb::client::{Client, ClientOptions, Event, EventKind, Keys, Watch};
+use conuredb::client::{ClientOptions, Event, EventKind, Keys, Watch};
 use conuredb::types::Revision;
 use tokio::task::JoinSet;
 
@@ -75,7 +75,7 @@ impl Watchers {
             };
             let keys = Keys::Prefix(Bytes::from(prefix.to_owned()));
             let watch = Watch { from: Some(from), ..Watch::new(keys) };
-            let mut watcher = Client::new(servers, options)?.watch(watch);
+            let mut watcher = fleet.access.client(servers, options)?.watch(watch);
             let received = Arc::new(Mutex::new(Received::default()));
             all.push(received.clone());
             running.spawn(async move {

@@ -42,6 +42,7 @@ use crate::Failure;
 use crate::findings::Findings;
 use crate::fleet::{Endpoint, Fleet};
 use crate::http::Http;
+use crate::security::Access;
 
 /// The maximum number of calls on a group under load. The remainder is reserved for the final reads.
 const MAX_CALLS_UNDER_LOAD: usize = MAX_CALLS - 32;
@@ -63,6 +64,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 pub struct Workload {
     pub prefix: String,
     endpoints: Arc<Vec<Endpoint>>,
+    access: Access,
     findings: Arc<Findings>,
     history: Mutex<ClientHistory>,
     /// The indexes of the groups in use. Locked before `history`.
@@ -86,6 +88,7 @@ impl Workload {
         Workload {
             prefix: format!("soak/{round}/"),
             endpoints: fleet.endpoints.clone(),
+            access: fleet.access.clone(),
             findings: findings.clone(),
             history: Mutex::default(),
             active_groups: Mutex::default(),
@@ -108,7 +111,8 @@ impl Workload {
                 0 => Some(self.new_retrying_client(session_id, &mut rng)?),
                 _ => None,
             };
-            let (http, session) = (Http::new(REQUEST_TIMEOUT)?, format!("{session_id:032x}"));
+            let (http, session) =
+                (Http::with_access(REQUEST_TIMEOUT, &self.access)?, format!("{session_id:032x}"));
             let mut client = Client { number, rng, http, retrying, session, sequence: 0 };
             let workload = self.clone();
             running.spawn(async move {
@@ -136,7 +140,7 @@ impl Workload {
         let mut servers: Vec<String> =
             self.endpoints.iter().map(|endpoint| endpoint.url.clone()).collect();
         servers.rotate_left(first);
-        Ok(RetryingClient::new(servers, options)?)
+        self.access.client(servers, options)
     }
 
     /// Stops the clients after their current operations.

@@ -101,3 +101,18 @@ fn invalid_program_and_fault_kind_are_reported() {
     assert_eq!(output.status.code(), Some(2));
     assert!(text(&output.stderr).contains("power_cut"), "{}", text(&output.stderr));
 }
+
+#[test]
+#[ignore = "long: four faults on real nodes with TLS and users"]
+fn production_profile_uses_both_apis() {
+    let output = soak(&[
+        "--production",
+        "--faults=4",
+        "--ops=1500",
+        "--kinds=kill_leader,pause,wiped_disk,kill_all",
+    ]);
+    let stdout = text(&output.stdout);
+    assert!(output.status.success(), "{stdout}\n{}", text(&output.stderr));
+    let counts = stdout.lines().find(|line| line.contains("calls of etcd's API"));
+    assert!(counts.is_some_and(|line| !line.contains(" 0 ")), "{stdout}");
+}

@@ -11,6 +11,8 @@ use conuredb::env::Random;
 use futures_util::TryFutureExt;
 use tokio::time::{Duration, sleep};
 
+use crate::coverage::Condition;
+
 pub type Objects = BTreeMap<String, Bytes>;
 
 #[derive(Clone)]
@@ -35,6 +37,10 @@ pub struct State {
     pub unreadable: BTreeSet<String>,
     /// The number of names in a page; 0 for no limit.
     pub page_names: usize,
+    /// Whether each request takes a second longer.
+    pub(crate) is_slow: bool,
+    /// The conditions that requests have met.
+    pub(crate) conditions: BTreeSet<Condition>,
 }
 
 impl Bucket {
@@ -44,6 +50,53 @@ impl Bucket {
 
     pub fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("mutex poisoned")
+    }
+
+    /// Returns a bucket with the same objects, whose requests do not fail.
+    pub(crate) fn copy(&self) -> Bucket {
+        let copy = Bucket::new(self.random.clone());
+        copy.state().objects = self.state().objects.clone();
+        copy.state().unreadable = self.state().unreadable.clone();
+        copy
+    }
+
+    /// Ends all faults of requests. Damaged objects stay as they are.
+    pub(crate) fn heal(&self) {
+        let state = &mut *self.state();
+        (state.is_down, state.is_flaky, state.is_slow, state.denies_reads, state.throttled) =
+            Default::default();
+    }
+
+    /// Damages any object, one of the newest, or all. Returns the kind of the damage.
+    pub(crate) fn damage(&self) -> &'static str {
+        let mut state = self.state();
+        state.conditions.insert(Condition::BucketLosesData);
+        let candidates =
+            (state.objects.len() as u64).min(if self.random.below(2) == 0 { 12 } else { u64::MAX });
+        let chosen = state.objects.iter().nth_back(self.random.below(candidates.max(1)) as usize);
+        let Some((name, mut bytes)) = chosen
+            .map(|(name, bytes)| (name.clone(), bytes.to_vec()))
+            .filter(|_| self.random.below(8) > 0)
+        else {
+            state.objects.clear();
+            return "emptied_location";
+        };
+        match self.random.below(3) {
+            0 => {
+                state.objects.remove(&name);
+                "lost_object"
+            }
+            1 => {
+                state.unreadable.insert(name);
+                "unreadable_object"
+            }
+            _ => {
+                let position = self.random.below(bytes.len() as u64) as usize;
+                bytes[position] ^= 1;
+                state.objects.insert(name, bytes.into());
+                "corrupt_object"
+            }
+        }
     }
 
     fn request<T: Send + 'static>(
@@ -58,10 +111,14 @@ impl Bucket {
         }
         if state.throttled > 0 {
             state.throttled -= 1;
+            state.conditions.insert(Condition::BucketThrottles);
             return Box::pin(async { Err(LocationError::Throttled("slow down".into())) });
         }
-        let delay_ms =
-            if matches!(fault, Some(1 | 2)) { self.random.below(12_000) } else { state.delay_ms };
+        let delay_ms = if matches!(fault, Some(1 | 2)) {
+            self.random.below(12_000)
+        } else {
+            state.delay_ms + 1_000 * u64::from(state.is_slow)
+        };
         let bucket = self.clone();
         let task = tokio::spawn(async move {
             sleep(Duration::from_millis(delay_ms)).await;
@@ -69,6 +126,7 @@ impl Bucket {
         });
         match fault {
             Some(2..=4) => {
+                state.conditions.insert(Condition::BucketLosesAnswer);
                 Box::pin(async { Err(LocationError::Unreachable("connection reset".into())) })
             }
             _ => Box::pin(async {
@@ -121,6 +179,9 @@ impl Location for Bucket {
             if is_read_only {
                 return Err("access denied");
             }
+            state
+                .conditions
+                .extend(state.is_write_once.then_some(Condition::BucketForbidsOverwriting));
             if state.is_write_once && state.objects.contains_key(&name) {
                 return Err("the object is locked");
             }
@@ -136,7 +197,10 @@ impl Location for Bucket {
     fn read(&self, name: &str) -> Request<Option<Bytes>> {
         let name = name.to_owned();
         self.request(move |state| match state.objects.get(&name) {
-            Some(_) if state.denies_reads => Err("the daily cap is reached"),
+            Some(_) if state.denies_reads => {
+                state.conditions.insert(Condition::BucketDeniesReads);
+                Err("the daily cap is reached")
+            }
             Some(_) if state.unreadable.contains(&name) => Err("the object is archived"),
             found => Ok(found.cloned()),
         })
@@ -156,7 +220,10 @@ impl Location for Bucket {
 
     fn page(&self, listing: &Listing) -> Request<Page> {
         let listing = listing.clone();
-        self.request(move |state| Ok(page(&state.objects, &listing, state.page_names)))
+        self.request(move |state| {
+            state.conditions.extend(listing.token.is_some().then_some(Condition::BucketPages));
+            Ok(page(&state.objects, &listing, state.page_names))
+        })
     }
 
     fn delete(&self, names: &[String]) -> Pending<()> {

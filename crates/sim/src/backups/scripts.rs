@@ -7,13 +7,94 @@ use conuredb::storage::encryption::{BLOCK_BYTES, EncryptedDisk, Keyring, Rekey};
 use conuredb::storage::log::Log;
 use tokio::time::{Duration, sleep};
 
-use super::{MARKER, OK, Run};
+use super::fixture::{COPY, MARKER, Run};
+use super::{OK, REFUSED, SHARED};
 use crate::client;
-use crate::environment::options;
+use crate::environment::{keyring, options};
+use crate::operator::Operator;
+
+/// A key that the operator does not have.
+const STRAY_KEY: u64 = 999;
+
+/// Runs a random script with the backup settings of a run.
+pub async fn run(operator: &Operator) -> Result<(), String> {
+    let Operator { world, findings, backup, .. } = operator.clone();
+    let mut run = Run {
+        findings,
+        bucket: backup.bucket.clone(),
+        options: backup.options.clone(),
+        ..Run::new(world)
+    };
+    run.key.set(run.below(2));
+    match run.below(6) {
+        0 => run.corrupt_snapshot().await,
+        1 => run.equal_blank_entries().await,
+        2 => run.wrong_key_and_flipped_bits().await,
+        3 => run.stray_key().await,
+        _ => run.copied_cluster().await,
+    }
+}
 
 impl Run {
+    /// A copy of the cluster writes to the same location. Both must notice, and both backups must stay exact.
+    async fn copied_cluster(&mut self) -> Result<(), String> {
+        self.start_single_node().await?;
+        self.findings.record_fault("copied_cluster");
+        self.world.set_up(COPY, self.world.disk("n1").expect("the machine exists").fork());
+        self.start(COPY).await?;
+        if self.below(2) == 0 {
+            // Both copies then lead in the same term.
+            self.world.kill("n1");
+            self.start("n1").await?;
+        }
+        self.write_for(8).await;
+        self.settle(&[COPY], SHARED).await?;
+        self.settle(&self.names, SHARED).await?;
+        let restores = self.restores().await?;
+        for range in restores.catalog.inventory(&restores.archive).ranges {
+            for revision in [range.first_revision, range.last_revision] {
+                restores.check(Target::Revision(revision), Some(&range.timeline)).await?;
+            }
+        }
+        restores
+            .catalog
+            .plan(Target::Newest, None)
+            .err()
+            .map(drop)
+            .ok_or("a shared location was restored".into())
+    }
+
+    async fn stray_key(&mut self) -> Result<(), String> {
+        self.key.set(1);
+        self.start_single_node().await?;
+        self.findings.record_fault("stray_key");
+        self.lead_with_stray_key().await?;
+        self.settle(&self.names, OK).await?;
+        self.restores().await?.check(Target::Newest, None).await.map(drop)
+    }
+
+    async fn start_single_node(&mut self) -> Result<(), String> {
+        self.names.truncate(1);
+        self.start_all().await?;
+        self.write_for(3).await;
+        self.settle(&self.names, OK).await
+    }
+
+    /// Runs the only node with none of the location's keys. The starts before and after it encrypt its files again.
+    pub(super) async fn lead_with_stray_key(&self) -> Result<(), String> {
+        let restart = async |keys: &[u64], is_down| {
+            self.world.kill("n1");
+            self.bucket.state().is_down = is_down;
+            self.start_with("n1", keyring(&self.world.random, keys.iter().copied())).await
+        };
+        restart(&[STRAY_KEY, self.key.get()], true).await?;
+        restart(&[STRAY_KEY], false).await?;
+        self.until_state(REFUSED).await?;
+        restart(&Vec::from_iter((1..=self.key.get()).rev().chain([STRAY_KEY])), false).await
+    }
+
     /// The retention must keep the predecessor of a corrupt snapshot.
-    pub(super) async fn corrupt_snapshot(&mut self) -> Result<(), String> {
+    async fn corrupt_snapshot(&mut self) -> Result<(), String> {
         let settings = &mut self.options.settings;
         (settings.snapshot_interval, settings.retention) =
             (Duration::from_secs(10), Duration::from_secs(20));
@@ -41,7 +122,7 @@ impl Run {
     }
 
     /// A node is rolled back, and reaches the same blank entry by another write.
-    pub(super) async fn equal_blank_entries(&mut self) -> Result<(), String> {
+    async fn equal_blank_entries(&mut self) -> Result<(), String> {
         self.names.truncate(1);
         self.options.settings = Default::default();
         self.start_all().await?;
@@ -68,7 +149,7 @@ impl Run {
     }
 
     /// A wrong key changes no file, and a flipped bit at the end of an encrypted log drops no entry unnoticed.
-    pub(super) async fn wrong_key_and_flipped_bits(&mut self) -> Result<(), String> {
+    async fn wrong_key_and_flipped_bits(&mut self) -> Result<(), String> {
         self.names.truncate(1);
         self.key.set(1);
         self.start_all().await?;

@@ -2,12 +2,15 @@
 
 mod repairs;
 
+use std::collections::BTreeMap;
+
 use conuredb::actors::backup::Archive;
 use conuredb::actors::messages::archive::Target;
 use conuredb::types::Operation;
 use tokio::time::{Duration, sleep};
 
-use super::{OK, REFUSED, Run, SHARED};
+use super::fixture::Run;
+use super::{OK, REFUSED, SHARED};
 use crate::client;
 use crate::world::World;
 
@@ -23,11 +26,20 @@ fn script(configure: fn(&mut Run), body: impl AsyncFnOnce(&Run)) {
 
 /// Returns the longest time from an acknowledgement to its report as backed up.
 async fn longest_lag_ms(run: &Run, work: impl Future) -> u64 {
+    let mut reported = BTreeMap::new();
+    let observe = async {
+        loop {
+            for metrics in run.names.iter().filter_map(|name| run.world.metrics(name)) {
+                reported.entry(metrics.backup_revision.get()).or_insert(run.wall_ms());
+                assert_ne!(metrics.backup_state.get(), SHARED);
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
     tokio::select! {
-        violation = run.observe() => panic!("{violation}"),
+        () = observe => {}
         _ = async { (work.await, sleep(Duration::from_secs(5)).await) } => {}
     }
-    let reported = run.reported.borrow();
     let lag = |(revision, (_, acknowledged))| {
         reported.range(revision..).next().unwrap().1.saturating_sub(acknowledged)
     };
@@ -125,6 +137,22 @@ fn one_node(run: &mut Run) {
 }
 
 impl Run {
+    fn set_clock_error(&self, error_ms: i64) {
+        let step_ms = error_ms - self.clock_error_ms.replace(Some(error_ms)).unwrap_or(0);
+        self.world.trace(format_args!("step the clocks by {step_ms} ms"));
+        self.names
+            .iter()
+            .filter_map(|name| self.world.clock(name))
+            .for_each(|clock| clock.jump(step_ms));
+    }
+
+    fn isolate(&self, name: &str) {
+        for other in self.names.iter().filter(|other| **other != name) {
+            self.world.network.cut(name, other);
+            self.world.network.cut(other, name);
+        }
+    }
+
     /// Writes a key, and returns its revision and a time at which that was current.
     async fn mark(&self) -> (u64, Target) {
         client::leader(&self.world, &self.names).await;

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use conuredb::env::Random;
 
+use crate::features::{Choose, Feature, Features, Overrides, random_for};
+
 /// A kind of fault. `KINDS` gives its name in reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
@@ -28,6 +30,8 @@ pub enum Kind {
     SlowDisk,
     /// A node applies nothing for seconds, while its log works.
     StalledStore,
+    /// A node writes nothing to its log for seconds, while its store works.
+    StalledLog,
     /// Every fsync of all followers is slow, for seconds.
     SlowFollowerDisks,
     /// Reads of clients wait for the disk while the node continues.
@@ -48,9 +52,28 @@ pub enum Kind {
     RemoveAndRejoin,
     /// One member is killed, and another is removed within a second.
     RemoveAfterFailure,
+    LeaderIsolated,
+    /// The second leader is deposed before its timeline exists in a slow bucket.
+    DoubleFailover,
+    Restart,
+    Upgrade,
+    KeyRotation,
+    ScaleUp,
+    ScaleDown,
+    Bucket(BucketFault),
 }
 
-const KINDS: [(Kind, &str); 33] = [
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BucketFault {
+    Down,
+    Flaky,
+    Slow,
+    Throttled,
+    DeniesReads,
+    Damaged,
+}
+
+const KINDS: [(Kind, &str); 47] = [
     (Kind::Crash, "power_cut"),
     (Kind::CrashAll, "power_cut_of_all"),
     (Kind::CrashInRecovery, "power_cut_in_recovery"),
@@ -68,6 +91,7 @@ const KINDS: [(Kind, &str); 33] = [
     (Kind::QuorumLoss, "quorum_lost"),
     (Kind::SlowDisk, "slow_disk"),
     (Kind::StalledStore, "stalled_store"),
+    (Kind::StalledLog, "stalled_log"),
     (Kind::SlowReads, "slow_reads"),
     (Kind::ClockJump, "clock_jump"),
     (Kind::ClockDrift, "clock_drift"),
@@ -84,6 +108,19 @@ const KINDS: [(Kind, &str); 33] = [
     (Kind::RemoveAndRejoin, "member_removed_and_joined"),
     (Kind::SlowFollowerDisks, "slow_follower_disks"),
     (Kind::RemoveAfterFailure, "removal_after_failure"),
+    (Kind::LeaderIsolated, "leader_isolated"),
+    (Kind::DoubleFailover, "double_failover"),
+    (Kind::Restart, "graceful_restart"),
+    (Kind::Upgrade, "upgrade"),
+    (Kind::KeyRotation, "key_rotation"),
+    (Kind::ScaleUp, "scale_up"),
+    (Kind::ScaleDown, "scale_down"),
+    (Kind::Bucket(BucketFault::Down), "location_outage"),
+    (Kind::Bucket(BucketFault::Flaky), "flaky_location"),
+    (Kind::Bucket(BucketFault::Slow), "slow_location"),
+    (Kind::Bucket(BucketFault::Throttled), "throttled_location"),
+    (Kind::Bucket(BucketFault::DeniesReads), "denied_downloads"),
+    (Kind::Bucket(BucketFault::Damaged), "damaged_location"),
 ];
 
 impl Kind {
@@ -92,11 +129,49 @@ impl Kind {
     pub fn destroys_data(self) -> bool {
         matches!(self, Kind::FlipPage | Kind::FlipLog | Kind::LoseDisk | Kind::DeleteDirectory)
     }
+
+    fn removes_member(self) -> bool {
+        matches!(self, Kind::RemoveAndRejoin | Kind::RemoveAfterFailure | Kind::ScaleDown)
+    }
+
+    /// Returns whether the other members must be a majority, to outvote a wrong clock or to replace lost data.
+    fn needs_all_members(self) -> bool {
+        self.destroys_data() || matches!(self, Kind::ClockJump | Kind::ClockDrift)
+    }
+
+    fn required_feature(self) -> Option<Feature> {
+        match self {
+            Kind::Upgrade => Some(Feature::MixedLevels),
+            Kind::KeyRotation => Some(Feature::Encryption),
+            Kind::Bucket(_) | Kind::DoubleFailover => Some(Feature::Backup),
+            _ => None,
+        }
+    }
+
+    fn is_possible_with(self, features: Features) -> bool {
+        self.required_feature().is_none_or(|feature| features.has(feature))
+            && (features.machines() > 1 || !self.needs_all_members())
+    }
+
+    /// Returns how often this kind is chosen, compared with the others of a plan.
+    fn weight(self) -> usize {
+        if self.required_feature().is_some() || matches!(self, Kind::ScaleUp | Kind::ScaleDown) {
+            2
+        } else {
+            1
+        }
+    }
+}
+
+pub fn kind_names() -> impl Iterator<Item = &'static str> {
+    KINDS.iter().map(|(_, name)| *name)
 }
 
 /// The fault plan of a seed.
+#[derive(Clone)]
 pub struct Plan {
-    pub(super) kinds: Vec<(Kind, &'static str)>,
+    pub(super) seed: u64,
+    kinds: Vec<(Kind, &'static str)>,
     /// Longest time between two faults.
     pub(super) max_interval: Duration,
     /// The duration of the fault phase.
@@ -106,27 +181,56 @@ pub struct Plan {
 }
 
 impl Plan {
-    pub fn generate(random: &dyn Random, machines: usize) -> Plan {
-        let mut kinds: Vec<_> = KINDS.into_iter().filter(|_| random.below(2) == 0).collect();
-        // Otherwise only one plan in sixteen would allow removals.
-        if random.below(5) == 0 {
-            kinds.retain(|(kind, _)| !kind.destroys_data());
-        }
-        if kinds.iter().any(|(kind, _)| kind.destroys_data()) {
-            // With one voter removed and another corrupted, there would be no quorum.
-            kinds.retain(|(kind, _)| {
-                !matches!(kind, Kind::RemoveAndRejoin | Kind::RemoveAfterFailure)
-            });
-        }
-        if kinds.is_empty() {
-            kinds.push(KINDS[0]);
-        }
+    pub fn generate(seed: u64, overrides: &Overrides, features: Features) -> Plan {
+        let random = random_for(seed, "plan");
+        let is_forced = |is_of_class: fn(Kind) -> bool| {
+            KINDS.iter().any(|(kind, name)| is_of_class(*kind) && overrides.adds(name))
+        };
+        let removes = (random.one_in(3) || is_forced(Kind::removes_member))
+            && !is_forced(Kind::needs_all_members);
+        let one_in = random.pick(&[2, 2, 5]);
+        let is_chosen = |(kind, name): &(Kind, &str)| {
+            let is_drawn = random.one_in(if kind.weight() > 1 { 2 } else { one_in });
+            let is_excluded =
+                if removes { kind.needs_all_members() } else { kind.removes_member() };
+            (is_drawn || overrides.adds(name))
+                && !overrides.removes(name)
+                && !is_excluded
+                && kind.is_possible_with(features)
+        };
         Plan {
-            kinds,
+            seed,
+            kinds: KINDS.into_iter().filter(is_chosen).collect(),
             max_interval: Duration::from_millis(200 + random.below(1_500)),
             duration: Duration::from_millis(3_000 + random.below(5_000)),
-            victim: random.below(machines as u64) as usize,
+            victim: random.below(features.machines() as u64) as usize,
         }
+    }
+
+    /// Returns a short plan for a cluster that is being rebuilt, whose data, members, settings and clocks must stay as they are.
+    pub fn without_changes(&self) -> Plan {
+        let mut kinds = self.kinds.clone();
+        kinds.retain(|(kind, _)| {
+            let is_change = matches!(
+                kind,
+                Kind::ScaleUp
+                    | Kind::Upgrade
+                    | Kind::KeyRotation
+                    | Kind::Bucket(BucketFault::Damaged)
+            );
+            !(is_change || kind.needs_all_members() || kind.removes_member())
+        });
+        Plan { seed: !self.seed, kinds, duration: self.duration / 2, ..*self }
+    }
+
+    /// Chooses the kind of a fault. It draws from all kinds until it gets one of the plan, so that a plan without some of
+    /// them keeps its other faults.
+    pub(super) fn choose_kind(&self, random: &dyn Random) -> Option<(Kind, &'static str)> {
+        let all =
+            Vec::from_iter(KINDS.iter().flat_map(|row| std::iter::repeat_n(*row, row.0.weight())));
+        let mut draws =
+            std::iter::repeat_with(|| random.pick(&all)).take_while(|_| !self.kinds.is_empty());
+        draws.find(|row| self.kinds.contains(row))
     }
 
     /// Returns whether the plan fills disks, which makes nodes trim their history.

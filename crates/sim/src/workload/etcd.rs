@@ -1,15 +1,17 @@
-//! Clients of the etcd API, which run concurrently with the others in half of the runs.
+//! Clients of the etcd API, which run concurrently with the others.
 //!
 //! | module | workload |
 //! |---|---|
 //! | `kv`, `model` | nested transactions and ranges, also at earlier revisions; the model that predicts their responses |
 //! | `streams` | watch streams with several watches, fragments and progress requests |
-//! | `credentials` | tokens, passwords, roles and users that are revoked while requests are in flight |
+//! | `locks` | a contended lock, and its fencing tokens |
+//! | `writes` | single writes and lease calls |
 
-mod credentials;
 mod kv;
+mod locks;
 mod model;
-mod streams;
+pub mod streams;
+pub mod writes;
 
 use std::time::Duration;
 
@@ -18,21 +20,21 @@ use futures_util::future::{join, join3};
 use prost::Message;
 use tokio::time::sleep;
 
-use super::Workload;
-use crate::client::{self, ADMIN_USER};
+use super::{Workload, admin, credentials};
+use crate::client::issue_admin_token;
+use crate::features::Feature;
 use crate::group::Observer;
 use crate::grpc::{self, Caller, Status, code};
 use crate::timeline::Timeline;
-use conuredb::types::{AccessChange, KeyRange, Operation, Outcome, hash_of};
+use conuredb::types::KeyRange;
 
 /// The maximum number of watches that these clients hold on one node. It is doubled because a paused node may not have
 /// released the watches of a closed stream yet.
-pub const MAX_WATCHES: usize = 2 * (streams::MAX_WATCHES + credentials::WATCHES);
+pub const MAX_WATCHES: usize =
+    2 * (streams::MAX_WATCHES + credentials::WATCHES + locks::CLIENTS.len());
 
-const ADMIN_TOKEN: &str = "admin-token";
-
-const RANGE: &str = "/etcdserverpb.KV/Range";
-const WATCH: &str = "/etcdserverpb.Watch/Watch";
+pub(super) const RANGE: &str = "/etcdserverpb.KV/Range";
+pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// The observations that are checked against the timeline at the end of a run.
 #[derive(Default)]
@@ -42,15 +44,14 @@ pub(super) struct Observations {
     /// Whether the watch stream has violated a guarantee. It then stops, instead of reporting the same violation on
     /// every connection.
     has_stream_failed: bool,
-    revocations: Vec<credentials::Revocation>,
 }
 
 impl Workload {
     /// Runs the etcd clients until [`Workload::stop`].
     pub(super) async fn run_etcd_clients(&self) {
-        if self.options.has_etcd {
+        if self.has(Feature::Etcd) {
             let kv = join(self.run_kv_client(), self.run_kv_client());
-            join3(kv, self.run_watch_stream(), self.run_revocations()).await;
+            join3(kv, self.run_watch_stream(), self.run_lock_clients()).await;
         }
     }
 
@@ -58,19 +59,10 @@ impl Workload {
     pub(super) fn check_etcd(&self, timeline: &Timeline) {
         self.check_txns(timeline);
         self.check_watches(timeline);
-        self.check_revocations(timeline);
-    }
-
-    fn is_stopped(&self) -> bool {
-        self.state.borrow().is_stopped
-    }
-
-    fn duration_below(&self, bound_ms: usize) -> Duration {
-        Duration::from_millis(self.below(bound_ms) as u64)
     }
 
     /// Sends a unary call whose message follows its headers after `delay`.
-    async fn call<A: Message + Default>(
+    pub(super) async fn call<A: Message + Default>(
         &self,
         node: &str,
         caller: &Caller,
@@ -80,6 +72,9 @@ impl Workload {
     ) -> Result<A, Status> {
         let start_count = self.world.start_count(node);
         let result = grpc::unary(&self.world, node, caller, path, request, delay).await;
+        if result.is_ok() {
+            self.findings.uses(Feature::Etcd);
+        }
         if let Err(status) = &result {
             self.check_error(node, start_count, path, status);
         }
@@ -92,12 +87,15 @@ impl Workload {
         let message_contains = |text| status.message.contains(text);
         let is_expected = match status.code {
             code::UNAVAILABLE | code::RESOURCE_EXHAUSTED => true,
+            code::NOT_FOUND => message_contains("lease not found"),
             code::DATA_LOSS => return self.findings.record_storage_error(node, start_count),
-            code::UNAUTHENTICATED | code::PERMISSION_DENIED => self.options.has_users,
+            code::UNAUTHENTICATED | code::PERMISSION_DENIED => self.has(Feature::Users),
             code::OUT_OF_RANGE => self.options.trims_history || message_contains("future revision"),
             code::INVALID_ARGUMENT if message_contains("too large") => self.options.trims_history,
             code::INVALID_ARGUMENT => message_contains("authentication failed"),
-            code::FAILED_PRECONDITION => message_contains("upgrade all members first"),
+            code::FAILED_PRECONDITION => {
+                self.has(Feature::MixedLevels) && message_contains("upgrade all members first")
+            }
             _ => false,
         };
         if !is_expected {
@@ -108,31 +106,14 @@ impl Workload {
     /// Prepares a client for its next call after an error. Issues the admin token once authentication has been enabled.
     async fn recover(&self, status: &Status) {
         if status.code == code::UNAUTHENTICATED {
-            self.add_token(ADMIN_USER, ADMIN_TOKEN).await;
+            issue_admin_token(&self.world, &self.random_node()).await;
         }
         sleep(self.duration_below(100)).await;
     }
-
-    /// Issues a token that does not expire. Returns whether that was acknowledged.
-    async fn add_token(&self, user: &str, token: &str) -> bool {
-        let (hash, user) = (hash_of(token), user.to_owned());
-        self.change_access(AccessChange::AddToken { hash, user, ttl_ms: 0 }).await
-    }
-
-    /// Sends a change of users, roles or tokens once. Returns whether it was acknowledged.
-    async fn change_access(&self, change: AccessChange) -> bool {
-        let operation = Operation::Access(Box::new(change));
-        client::write(&self.world, &self.random_node(), operation, None).await == Ok(Outcome::None)
-    }
-}
-
-/// Returns the caller with all permissions. Nodes ignore its token until there are users.
-fn admin() -> Caller {
-    Caller { authorization: format!("Bearer {ADMIN_TOKEN}"), host: 0 }
 }
 
 /// Returns the `key` and `range_end` of a request for all keys with a prefix.
-fn prefix_bounds(prefix: &str) -> (Bytes, Bytes) {
+pub(super) fn prefix_bounds(prefix: &str) -> (Bytes, Bytes) {
     let KeyRange { start, end } = KeyRange::prefix(prefix.to_owned());
     let zero = Bytes::from_static(b"\0");
     (if start.is_empty() { zero.clone() } else { start }, end.unwrap_or(zero))

@@ -20,9 +20,10 @@ use super::super::group::Observer;
 use super::super::history::ValueId;
 use super::super::recorder::Recorder;
 use super::super::timeline::Timeline;
-use super::super::timeline_recorder::TimelineRecorder;
 use super::super::values::body;
-use super::Workload;
+use super::{Workload, admin};
+use crate::features::Feature;
+use crate::http::Request;
 use conuredb::actors::messages::ChangeKind;
 use conuredb::types::{
     Condition, Key, Lease, LeaseId, Lifetime, Operation, Outcome, Renewal, Revision,
@@ -52,12 +53,13 @@ impl Workload {
     pub(super) async fn step_lease(&self, client: usize, node: &str) {
         let held = self.state.borrow().current_leases.get(&client).copied();
         let Some(index) = held else { return self.grant(client, node).await };
-        match self.below(16) {
+        match self.below(18) {
             0..7 => self.attach(client, node, index).await,
             7..10 => self.keep_alive(client, node, index).await,
             10 | 11 => self.keep_alive_in_batch(client, node, index).await,
             12 | 13 => self.detach(client, node, index).await,
             14 => self.revoke_lease(client, node, index).await,
+            15 | 16 => self.inspect_lease(client, node, index).await,
             // Abandon the lease and let it expire.
             _ => drop(self.state.borrow_mut().current_leases.remove(&client)),
         }
@@ -71,7 +73,7 @@ impl Workload {
         node: &str,
         operation: Operation,
     ) -> (Option<Outcome>, bool, u64) {
-        let request_id = (self.below(3) > 0).then(|| self.request_id(client));
+        let request_id = (self.below(3) > 0).then(|| self.idempotency_key(client));
         let description = format!("{operation:?}").chars().take(120).collect::<String>();
         let called_ms = self.world.now_ms();
         let sent = self.send(client, node, &description, operation, request_id).await;
@@ -82,6 +84,8 @@ impl Workload {
 
     async fn grant(&self, client: usize, node: &str) {
         let ttl_ms = TTL_MS.start + self.world.random.below(TTL_MS.end - TTL_MS.start);
+        // The etcd API can grant only whole seconds.
+        let ttl_ms = if self.below(3) == 0 { 2_000 } else { ttl_ms };
         let chosen = LeaseId::new(self.world.random.next_u64() >> 1).filter(|_| self.below(2) == 0);
         let grant = match chosen {
             Some(id) => Operation::LeaseGrantAs { id, ttl_ms },
@@ -129,12 +133,38 @@ impl Workload {
                 held.id, held.ttl_ms
             ));
         }
-        let attached = held.keys.len() as u64;
-        let max_keys = attached + held.unknown_writes;
-        if lease.keys > max_keys || lease.keys < attached.saturating_sub(held.unknown_writes) {
-            self.violation(format!("wrong key count in {lease:?}: {attached} keys are attached, at most {max_keys} counting unknown outcomes"));
-        }
+        self.check_key_count(held, lease.keys);
         held.earliest_expiry_ms = called_ms + lease.ttl_ms;
+    }
+
+    fn check_key_count(&self, held: &HeldLease, keys: u64) {
+        let (attached, HeldLease { id, unknown_writes, .. }) = (held.keys.len() as u64, held);
+        if keys.abs_diff(attached) > *unknown_writes {
+            self.violation(format!("lease {id} has {keys} keys, but {attached} are attached, and {unknown_writes} writes have an unknown outcome"));
+        }
+    }
+
+    /// Reads the lease and its keys through one of the APIs.
+    async fn inspect_lease(&self, client: usize, node: &str, index: usize) {
+        let id = self.state.borrow().leases[index].id;
+        let keys = if self.chooses_http() {
+            match self.request(node, &admin(), &Request::get(format!("/leases/{id}"))).await {
+                Ok(reply) if matches!(reply.status, 200 | 404) => {
+                    reply.json["items"].as_array().map(|items| items.len() as u64)
+                }
+                _ => return,
+            }
+        } else if self.has(Feature::Etcd)
+            && let Ok(keys) = self.count_keys_by_etcd(node, id).await
+        {
+            keys
+        } else {
+            return;
+        };
+        match keys {
+            Some(keys) => self.check_key_count(&self.state.borrow().leases[index], keys),
+            None => self.handle_missing_lease(client, index),
+        }
     }
 
     /// Handles a response that the lease does not exist, and checks that it did not expire early.
@@ -162,10 +192,20 @@ impl Workload {
         }
     }
 
-    /// Renews the lease with a batched keep-alive, as the etcd API does. The batch also contains an ID that no lease
-    /// has.
+    /// Renews the lease with a batched keep-alive, through the etcd API if possible. Otherwise the batch also
+    /// contains an ID that no lease has.
     async fn keep_alive_in_batch(&self, client: usize, node: &str, index: usize) {
         let HeldLease { id, ttl_ms, .. } = self.state.borrow().leases[index];
+        if self.has(Feature::Etcd) && ttl_ms >= 1_000 {
+            let called_ms = self.world.now_ms();
+            return match self.renew_by_etcd(node, id).await {
+                Ok(true) => {
+                    self.state.borrow_mut().leases[index].earliest_expiry_ms = called_ms + ttl_ms
+                }
+                Ok(false) => self.handle_missing_lease(client, index),
+                Err(_) => {}
+            };
+        }
         let ids = vec![LeaseId::new(1).expect("the lease ID is nonzero"), id];
         let (batch, called_ms) = (Operation::LeaseKeepAliveBatch { ids }, self.world.now_ms());
         let sent = self.send(client, node, &format!("{batch:?}"), batch, None).await;
@@ -261,7 +301,7 @@ impl Workload {
     }
 
     /// Checks the outcome of each lease against the timeline.
-    pub(super) fn check_leases(&self, timeline: &Timeline, timeline_recorder: &TimelineRecorder) {
+    pub(super) fn check_leases(&self, timeline: &Timeline) {
         let state = self.state.borrow();
         for held in &state.leases {
             for (key, value) in &held.keys {
@@ -289,7 +329,7 @@ impl Workload {
             if let Some(revision) = expired {
                 self.findings.checked(1);
                 let (seen_ms, earliest_expiry_ms) =
-                    (timeline_recorder.seen_ms(revision), held.earliest_expiry_ms);
+                    (self.reference.applied_ms(revision), held.earliest_expiry_ms);
                 if seen_ms < earliest_expiry_ms {
                     self.violation(format!("lease {id} expired at {seen_ms} ms, before its earliest expiry at {earliest_expiry_ms} ms"));
                 }

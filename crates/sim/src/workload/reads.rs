@@ -11,6 +11,7 @@ use super::super::plans;
 use super::super::recorder::{Read, Recorder};
 use super::super::timeline::RecordInfo;
 use super::{HistoryRead, NodeRun, Workload};
+use crate::features::Feature;
 use conuredb::actors::messages::{Consistency, NotKept, RequestError, View};
 use conuredb::types::{Key, Record};
 
@@ -37,7 +38,7 @@ impl Workload {
     ) -> bool {
         let keys = self.history.borrow().groups[group].keys.clone();
         let consistency = match self.world.random.below(4) {
-            0 | 1 => Consistency::Lease,
+            0 | 1 if self.has(Feature::LeaseReads) => Consistency::Lease,
             2 => Consistency::AsOf { arrived: Instant::now() },
             _ => Consistency::Linearizable,
         };
@@ -59,6 +60,9 @@ impl Workload {
                 return false;
             }
         };
+        if consistency == Consistency::Lease && self.world.has_lease_reads(node) {
+            self.findings.uses(Feature::LeaseReads);
+        }
         let caller = &invocation.caller;
         // Keep the `Instant` out of the trace, because it prints differently in every process.
         let consistency = if is_as_of { "AsOf".to_owned() } else { format!("{consistency:?}") };

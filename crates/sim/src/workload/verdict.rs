@@ -7,8 +7,7 @@ use super::super::group::Observer;
 use super::super::history::{Action, Call, Response, Step, StepResult, ValueId};
 use super::super::recorder::Recorder;
 use super::super::timeline::{KeyChange, Timeline};
-use super::super::timeline_recorder::TimelineRecorder;
-use super::counters::is_counter;
+use super::matrix;
 use super::{Ttl, Workload};
 use crate::totals;
 use conuredb::actors::messages::{ChangeKind, Consistency};
@@ -56,17 +55,17 @@ impl Workload {
     }
 
     /// Checks the clients' observations against the timeline, and for linearizability.
-    pub fn verify(&self, timeline: &Timeline, timeline_recorder: &TimelineRecorder) {
-        if let Err(message) = timeline.check() {
+    pub fn verify(&self, timeline: &Timeline) {
+        if let Err(message) = timeline.check().and_then(|()| self.reference.check_calls()) {
             self.violation(message);
         }
         self.check_values(timeline);
         self.check_reads(timeline);
-        self.check_expiries(timeline, timeline_recorder);
-        self.check_leases(timeline, timeline_recorder);
+        self.check_expiries(timeline);
+        self.check_leases(timeline);
         self.check_permissions(timeline);
         self.check_etcd(timeline);
-        self.check_counters(timeline, timeline_recorder);
+        self.check_revocations(timeline);
         for group in 0..self.options.groups {
             self.check_responses(timeline, group);
             self.check_group(timeline, group);
@@ -77,7 +76,11 @@ impl Workload {
     fn check_values(&self, timeline: &Timeline) {
         let state = self.state.borrow();
         let mut put = BTreeSet::new();
-        for change in timeline.changes().iter().filter(|change| !is_counter(&change.key)) {
+        for change in timeline
+            .changes()
+            .iter()
+            .filter(|change| !change.key.as_bytes().starts_with(matrix::PREFIX.as_bytes()))
+        {
             let Some(record) = change.record else { continue };
             if state.values.get(record.value as usize) != Some(&change.key) {
                 self.violation(format!(
@@ -130,13 +133,13 @@ impl Workload {
     }
 
     /// Checks that no record expired before its TTL had passed.
-    fn check_expiries(&self, timeline: &Timeline, timeline_recorder: &TimelineRecorder) {
+    fn check_expiries(&self, timeline: &Timeline) {
         let state = self.state.borrow();
         for change in timeline.changes().iter().filter(|change| change.kind == ChangeKind::Expire) {
             let ttl = change.previous.and_then(|previous| state.ttls.get(&previous.value));
             let Some(Ttl { earliest_expiry_ms, .. }) = ttl else { continue };
             self.findings.checked(1);
-            let seen_ms = timeline_recorder.seen_ms(change.revision);
+            let seen_ms = self.reference.applied_ms(change.revision);
             if seen_ms < *earliest_expiry_ms {
                 self.violation(format!("a record expired at {seen_ms} ms, before its earliest expiry at {earliest_expiry_ms} ms: {change:?}"));
             }

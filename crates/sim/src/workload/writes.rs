@@ -1,13 +1,17 @@
 //! Client writes: sending, retrying and checking the responses.
 
-use super::super::client::{key_of, view, write};
+use super::super::client::{key_of, view};
 use super::super::group::Observer;
 use super::super::history::{ObservedRecord, Slot, ValueId};
 use super::super::plans::{self, Plan, Write, Writer};
 use super::super::recorder::{Recorder, SendResult};
+use super::outcomes::is_same_outcome;
+use super::routes::{IdempotencyKey, Route};
 use super::{Ttl, Workload};
+use crate::coverage::Condition;
+use crate::reference::WriteCall;
 use conuredb::actors::messages::{Applied, Consistency, RequestError};
-use conuredb::types::{Expiry, Lease, Lifetime, Operation, Outcome, Record, RequestId, TxnResult};
+use conuredb::types::{Lifetime, Operation, Outcome};
 
 /// Record TTLs. Some expire while a request is in flight, and some outlast a crash.
 const TTL_MS: std::ops::Range<u64> = 20..2_500;
@@ -29,7 +33,7 @@ impl Workload {
         let plan = Plan::generate(write, &keys, &mut GroupWriter { workload: self, client, group });
         let Plan { action, operation } = plan;
         // Most writes carry an idempotency key.
-        let request_id = (self.below(3) > 0).then(|| self.request_id(client));
+        let request_id = (self.below(3) > 0).then(|| self.idempotency_key(client));
         let description = format!("{action:?} of group {group}");
         let invocation = self.invoke(format!("c{client} at {node}"), Some(client), group);
         let sent = self.send(client, node, &description, operation, request_id).await;
@@ -39,8 +43,8 @@ impl Workload {
 
     /// Writes a write-once key.
     pub(super) async fn put_once(&self, client: usize, node: &str) {
-        let request_id = self.request_id(client);
-        let name = format!("once/{client}/{}", request_id.sequence);
+        let request_id = self.idempotency_key(client);
+        let name = format!("once/{client}/{}", request_id.request_id().sequence);
         let key = key_of(&name);
         let value = self.new_value(&key);
         let description = format!("put of {name}");
@@ -85,22 +89,26 @@ impl Workload {
         node: &str,
         description: &str,
         operation: Operation,
-        request_id: Option<RequestId>,
+        key: Option<IdempotencyKey>,
     ) -> Result<Option<Outcome>, RequestError> {
+        let (route, request_id) =
+            (self.choose_route(&operation, key.as_ref()), key.map(|it| it.request_id()));
         let attempts = if request_id.is_some() { ATTEMPTS } else { 1 };
         let id = request_id.as_ref().map_or(0, |id| id.sequence);
+        let call = self.reference.invoke(operation, request_id, self.world.now_ms());
         let mut node = node.to_string();
         let mut is_unknown = false;
         for _ in 0..attempts {
-            let result = write(&self.world, &node, operation.clone(), request_id.clone()).await;
+            self.findings.meets_if(Condition::RetriedOnOtherNode, is_unknown);
+            let result = Box::pin(self.attempt(&route, &node, &call)).await;
             self.world.trace(format_args!(
                 "c{client}:{id} {description} at {node}: {}",
                 format_result(&result)
             ));
             match result {
                 Ok(outcome) => {
-                    if request_id.is_some() && self.world.random.below(RESEND_ONE_IN) == 0 {
-                        self.resend(description, operation, request_id, &outcome).await;
+                    if call.request_id.is_some() && self.world.random.below(RESEND_ONE_IN) == 0 {
+                        Box::pin(self.resend(description, &route, &call, &outcome)).await;
                     }
                     return Ok(Some(outcome));
                 }
@@ -110,46 +118,16 @@ impl Workload {
             }
             node = self.random_node();
         }
+        self.reference.leave_in_doubt(call);
         Ok(None)
     }
 
     /// Resends an acknowledged write, and checks that it gets the same response, possibly without its read results.
-    async fn resend(
-        &self,
-        description: &str,
-        operation: Operation,
-        request_id: Option<RequestId>,
-        first: &Outcome,
-    ) {
+    async fn resend(&self, description: &str, route: &Route, call: &WriteCall, first: &Outcome) {
         let node = self.random_node();
-        let Ok(again) = write(&self.world, &node, operation, request_id).await else { return };
-        self.findings.checked(1);
-        let is_same = match (first, &again) {
-            (
-                Outcome::Txn { succeeded, revision, results },
-                Outcome::Txn {
-                    succeeded: second_succeeded,
-                    revision: second_revision,
-                    results: second,
-                },
-            ) => {
-                (succeeded, revision, results.len())
-                    == (second_succeeded, second_revision, second.len())
-                    && results
-                        .iter()
-                        .zip(second)
-                        .all(|(first, second)| is_same_result(first, second))
-            }
-            (Outcome::Lease(lease), Outcome::Lease(second)) => {
-                *lease == Lease { expires_at_ms: lease.expires_at_ms, ..*second }
-                    && is_same_time(lease.expires_at_ms, second.expires_at_ms)
-            }
-            (Outcome::Modified(first), Outcome::Modified(second)) => {
-                first.ttl_ms == second.ttl_ms && is_same_record(&first.record, &second.record)
-            }
-            _ => *first == again,
-        };
-        if !is_same {
+        let Ok(again) = self.attempt(route, &node, call).await else { return };
+        self.findings.meets(Condition::RequestSentTwice);
+        if !is_same_outcome(first, &again, CLOCK_TOLERANCE_MS) {
             let message = format!(
                 "{description} returned {}, but {} when resent",
                 format_result(&Ok(first.clone())),
@@ -165,40 +143,6 @@ fn to_send_result(sent: Result<Option<Outcome>, RequestError>) -> SendResult {
         Ok(Some(outcome)) => SendResult::Completed(outcome),
         Ok(None) => SendResult::Unknown,
         Err(_) => SendResult::Refused,
-    }
-}
-
-/// Compares deadlines with a tolerance: they are in wall-clock time, whose offset from the log clock may have been
-/// remeasured.
-fn is_same_time(ms: u64, second_ms: u64) -> bool {
-    ms.abs_diff(second_ms) <= CLOCK_TOLERANCE_MS
-}
-
-fn is_same_record(record: &Record, second: &Record) -> bool {
-    match (record.end, second.end) {
-        (Expiry::At { ms }, Expiry::At { ms: second_ms }) => {
-            is_same_time(ms, second_ms) && *record == Record { end: record.end, ..second.clone() }
-        }
-        _ => record == second,
-    }
-}
-
-/// Returns whether an operation of a resent transaction has the same result as the first time. Read results may have
-/// been dropped.
-fn is_same_result(first: &TxnResult, second: &TxnResult) -> bool {
-    match (first, second) {
-        (_, TxnResult::Forgotten) => true,
-        (
-            TxnResult::Found { items, has_more },
-            TxnResult::Found { items: second, has_more: second_has_more },
-        ) => {
-            let mut pairs = items.iter().zip(second);
-            (items.len(), has_more) == (second.len(), second_has_more)
-                && pairs.all(|((key, record), (second_key, second))| {
-                    key == second_key && is_same_record(record, second)
-                })
-        }
-        _ => first == second,
     }
 }
 

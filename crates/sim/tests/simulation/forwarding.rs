@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use conure_simulation::client::{
-    get_record, key_of, leader, put, transfer, wait_for, wait_for_voters, write,
+    get_record, key_of, leader, put, send, transfer, wait_for, wait_for_voters, write,
 };
 use conure_simulation::environment::options;
 use conure_simulation::grpc::{Caller, unary};
@@ -13,7 +13,7 @@ use conuredb::actors::messages::RequestError;
 use conuredb::actors::node::NodeOptions;
 use conuredb::actors::raft::context::RaftTiming;
 use conuredb::etcd::proto::{PutRequest, PutResponse};
-use conuredb::types::{KeyRange, Level, Lifetime, NEWEST_LEVEL, Operation, Outcome};
+use conuredb::types::{KeyRange, Level, Lifetime, NEWEST_LEVEL, Operation, Outcome, RequestId};
 use conuredb::types::{Txn, TxnOp, TxnResult};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
@@ -236,5 +236,24 @@ fn outcome_stays_unknown_while_a_member_runs_the_previous_release() {
         let written = while_leader_dies(&world, ROUND_TRIP * 4 / 3, request).await;
         assert!(matches!(written, Err(RequestError::OutcomeUnknown { .. })), "{written:?}");
         assert_eq!(version(&world, "n2", "once").await, 1);
+    });
+}
+
+#[test]
+fn retry_under_new_access_rules_does_not_deny_the_first_attempt() {
+    World::run(1, |world| async move {
+        start(&world, &NAMES).await;
+        let operation = Operation::DeleteRange { range: KeyRange::default() };
+        let id = RequestId { client: "c".into(), sequence: 1 };
+        world.network.cut("n1", "n2");
+        let lose_response = async {
+            sleep(3 * ROUND_TRIP).await;
+            super::add_first_user(&world, "n1").await.expect("write failed");
+            world.network.reset("n1", "n2");
+            world.network.heal();
+        };
+        let (result, ()) = tokio::join!(send(&world, "n2", operation, Some(id)), lose_response);
+        assert_eq!(version(&world, "n1", "k").await, 0);
+        assert!(matches!(result, Err(RequestError::OutcomeUnknown { .. })), "{result:?}");
     });
 }

@@ -42,6 +42,8 @@ const TABLE: &[(Condition, Verdict, Option<u64>, &str)] = &[
     (SlowDisks { ms: 700 }, Degraded, Some(0), "election_too_slow n2, election_too_slow n3"),
     (StoreStalled(&["n1"]), Degraded, Some(0), "member_not_storing n1"),
     (StoreStalled(&["n1", "n3"]), Degraded, Some(0), "member_not_storing n1, member_not_storing n3"),
+    (FullBesideStalledStore, Degraded, Some(0), "disk_full n2, member_not_storing n3"),
+    (RefusedByLeader, Unknown, None, "cut_off n2, member_down n1, member_not_ready n2"),
     (Empty(&["n1", "n3"]), Unavailable, Some(0), "no_quorum, member_empty n1, member_not_ready n2, member_empty n3"),
     (Empty(&["n2", "n3"]), Unavailable, Some(0), "no_quorum, member_empty n2, member_empty n3"),
     (SecretChanged, Degraded, Some(1), "cannot_restart n3"),

@@ -7,6 +7,7 @@ mod batches;
 mod bootstrap;
 mod clocks;
 mod corruption;
+mod etcd_calls;
 mod fast_failover;
 mod fence;
 mod forwarding;

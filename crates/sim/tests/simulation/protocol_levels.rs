@@ -7,9 +7,10 @@ use conure_simulation::client::{
 };
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
+use conuredb::actors::messages::RequestError;
 use conuredb::actors::node::NodeOptions;
-use conuredb::types::{FIRST_LEVEL, Level, NEWEST_LEVEL, Outcome};
-use tokio::time::sleep;
+use conuredb::types::{FIRST_LEVEL, KeyRange, Level, NEWEST_LEVEL, Operation, Outcome};
+use tokio::time::{Instant, sleep};
 
 use super::NAMES;
 
@@ -191,5 +192,31 @@ fn members_publish_etcd_urls_once_after_all_are_upgraded() {
         let last = status(&world, "n1").await.expect("status request failed").last_log_index;
         sleep(LEVEL_CHECK_WAIT).await;
         assert_eq!(status(&world, "n1").await.expect("status request failed").last_log_index, last);
+    });
+}
+
+#[test]
+fn node_that_does_not_know_the_level_blames_no_older_release() {
+    World::run(6, |world| async move {
+        let write = async |node| {
+            let operation = Operation::DeleteRangeUpTo { range: KeyRange::default(), limit: 1 };
+            clients::write(&world, node, operation, None).await
+        };
+        start_old(&world, "n1", &[]).await;
+        world.start("n2", &["n1"]).await;
+        world.start("n3", &["n1"]).await;
+        wait_for_voters(&world, &NAMES, 3).await;
+        assert!(matches!(write("n3").await, Err(RequestError::Refused { .. })));
+
+        world.stall_store("n3", Instant::now() + Duration::from_secs(60));
+        world.start("joining", &["absent"]).await;
+        clients::transfer(&world, "n1", "n2").await.expect("transfer failed");
+        world.kill("n1");
+        world.start("n1", &[]).await;
+        wait_for_level(&world, &["n2"], NEWEST_LEVEL).await;
+        for node in ["n3", "joining"] {
+            let error = write(node).await.expect_err("the node cannot catch up");
+            assert!(!matches!(error, RequestError::Refused { .. }), "{node}: {error}");
+        }
     });
 }

@@ -161,3 +161,20 @@ fn heartbeats_of_a_leader_without_quorum_do_not_make_a_follower_fresh() {
         assert_eq!(read(&world, "n2").await, None);
     });
 }
+
+#[test]
+fn leader_with_a_stalled_store_honors_max_stale() {
+    World::run(1, |world| async move {
+        start_with_default_timeouts(&world, &NAMES).await;
+        clients::put(&world, "n1", "k", b"old", None).await.expect("write failed");
+        world.stall_store("n1", Instant::now() + 5 * MAX_STALE);
+        let check = async {
+            sleep(2 * MAX_STALE).await;
+            assert_eq!(read(&world, "n2").await, Some(Some(b"new".to_vec())));
+            assert!(world.is_leader("n1"));
+            assert_eq!(read(&world, "n1").await, None);
+        };
+        tokio::join!(clients::put(&world, "n1", "k", b"new", None), check).0.expect("write failed");
+        assert_eq!(read(&world, "n1").await, Some(Some(b"new".to_vec())));
+    });
+}

@@ -3,7 +3,9 @@
 use std::num::NonZero;
 use std::path::PathBuf;
 
+use clap::builder::PossibleValuesParser;
 use clap::{Args, Parser, Subcommand};
+use conure_simulation::features::Overrides;
 
 use crate::crash::{CrashArgs, FlipsArgs};
 use crate::rules::RulesArgs;
@@ -32,11 +34,11 @@ pub enum Command {
     Flips(FlipsArgs),
     /// Runs nodes of an eventually consistent store under faults
     Replicas(RunArgs),
-    /// Runs a cluster with continuous backup and encryption under faults, and restores it
+    /// The same as --with backup
     Backups(RunArgs),
     /// Checks the replication rules of the eventually consistent store on map-based model nodes
     Rules(RulesArgs),
-    /// Runs seeds and prints a line of JSON for each (used internally by the other commands)
+    /// Runs a seed and prints its report as JSON (used internally by the other commands)
     #[command(hide = true)]
     Worker(WorkerArgs),
 }
@@ -61,8 +63,45 @@ pub struct RunArgs {
     /// Enables this planted bug (requires a build with the planted-bugs feature)
     #[arg(long, value_name = "NAME")]
     pub plant: Option<String>,
+    /// Counts the pairs of a feature and a condition, and fails if one never occurred (default from 2000 seeds on)
+    #[arg(long, conflicts_with = "seed")]
+    pub pairs: bool,
+    /// Number of failed seeds whose smallest set of features is searched
+    #[arg(long, default_value_t = 3, value_name = "N")]
+    pub shrink: usize,
+    #[command(flatten)]
+    pub selection: Selection,
     #[command(flatten)]
     pub jobs: Jobs,
+}
+
+#[derive(Args, Clone, Default)]
+pub struct Selection {
+    /// Gives every seed these features or kinds of faults, as docs/TESTING.md names them
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = names(), hide_possible_values = true)]
+    pub with: Vec<String>,
+    /// Gives no seed these features or kinds of faults
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = names(), hide_possible_values = true)]
+    pub without: Vec<String>,
+}
+
+impl Selection {
+    pub fn overrides(&self) -> Overrides {
+        let mut overrides = Overrides::default();
+        (overrides.with, overrides.without) = (self.with.clone(), self.without.clone());
+        overrides
+    }
+
+    /// Returns the arguments that make this selection.
+    pub fn arguments(&self) -> Vec<String> {
+        let lists = [("with", &self.with), ("without", &self.without)];
+        let given = lists.iter().filter(|(_, names)| !names.is_empty());
+        given.map(|(flag, names)| format!("--{flag}={}", names.join(","))).collect()
+    }
+}
+
+fn names() -> PossibleValuesParser {
+    PossibleValuesParser::new(Overrides::names())
 }
 
 #[derive(Args)]
@@ -115,22 +154,15 @@ impl Jobs {
 #[derive(Args)]
 pub struct WorkerArgs {
     #[arg(long)]
-    pub from: u64,
-    /// End of the seed range (exclusive)
-    #[arg(long)]
-    pub end: u64,
-    /// Runs every nth seed
-    #[arg(long)]
-    pub step: NonZero<u64>,
+    pub seed: u64,
     /// Enables this planted bug
     #[arg(long)]
     pub plant: Option<String>,
     /// Runs nodes of an eventually consistent store
     #[arg(long)]
     pub replicas: bool,
-    /// Runs a cluster with a continuous backup
-    #[arg(long)]
-    pub backups: bool,
+    #[command(flatten)]
+    pub selection: Selection,
 }
 
 #[cfg(test)]

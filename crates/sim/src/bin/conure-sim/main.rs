@@ -6,6 +6,7 @@
 //! worker   one such process
 //! seeds    `--seeds N`: many seeds, with totals and failures
 //! one      `--seed N`: one seed, with its trace
+//! failure  the configuration of a failed seed, and its smallest set of features
 //! repeat   runs each seed twice, in separate processes
 //! planted  checks that every planted bug is detected
 //! rules    checks the KVS replication rules on model nodes (the `replicas` subcommand uses real nodes)
@@ -21,6 +22,7 @@
 
 mod cli;
 mod crash;
+mod failure;
 mod one;
 mod planted;
 mod pool;
@@ -37,6 +39,10 @@ use env_logger::Env;
 
 use cli::{Cli, Command, RunArgs};
 use worker::Scenario;
+
+/// A seed spends a tenth of its time in the system allocator.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     // Injected faults flood the log, so it is off unless `RUST_LOG` is set.
@@ -56,10 +62,18 @@ fn main() -> ExitCode {
         Some(Command::Crash(args)) => return crash::run(&args),
         Some(Command::Flips(args)) => return crash::flip(&args),
         Some(Command::Rules(args)) => rules::run(&args),
-        Some(Command::Backups(args)) => simulate(&args, Scenario::Backups),
+        Some(Command::Backups(mut args)) => {
+            args.selection.with.push("backup".into());
+            simulate(&args, Scenario::Cluster(args.selection.clone()))
+        }
+        Some(Command::Replicas(args)) if args.pairs || !args.selection.arguments().is_empty() => {
+            Err(io::Error::other(
+                "--with, --without and --pairs apply only to Raft clusters; leave them out",
+            ))
+        }
         Some(Command::Replicas(args)) => simulate(&args, Scenario::Replicas),
         Some(Command::Worker(args)) => Ok(worker::run(&args)),
-        None => simulate(&cli.run, Scenario::Cluster),
+        None => simulate(&cli.run, Scenario::Cluster(cli.run.selection.clone())),
     };
     match result {
         Ok(passed) => ExitCode::from(u8::from(!passed)),
@@ -77,7 +91,7 @@ fn simulate(args: &RunArgs, scenario: Scenario) -> io::Result<bool> {
         planted::plant_by_name(name)?;
     }
     match args.seed {
-        Some(seed) => Ok(one::run(seed, args.trace, scenario)),
-        None => seeds::run(args, scenario),
+        Some(seed) => one::run(seed, args, &scenario),
+        None => seeds::run(args, &scenario),
     }
 }

@@ -28,13 +28,15 @@ mod built {
 
     use conuredb::planted_bugs::PlantedBug;
 
-    use crate::cli::PlantedArgs;
+    use crate::cli::{PlantedArgs, Selection};
     use crate::pool::{Pool, PoolOptions};
     use crate::repeat::REPORT_TIMEOUT;
     use crate::worker::Scenario;
 
     fn all() -> impl Iterator<Item = PlantedBug> {
-        [&PlantedBug::ALL, PlantedBug::OF_BACKUPS, PlantedBug::OF_TOTALS].concat().into_iter()
+        [&PlantedBug::ALL, PlantedBug::OF_BACKUPS, PlantedBug::OF_TOTALS, PlantedBug::OF_RELEASES]
+            .concat()
+            .into_iter()
     }
 
     /// Searches for each bug, and returns whether all were detected.
@@ -108,8 +110,10 @@ mod built {
     ) -> io::Result<Option<(u64, String)>> {
         let scenario = match bug.is_of_replicas() {
             true => Scenario::Replicas,
-            false if PlantedBug::OF_BACKUPS.contains(&bug) => Scenario::Backups,
-            false => Scenario::Cluster,
+            false if PlantedBug::OF_BACKUPS.contains(&bug) => {
+                Scenario::Cluster(Selection { with: vec!["backup".into()], without: Vec::new() })
+            }
+            false => Scenario::Cluster(Selection::default()),
         };
         let work = PoolOptions {
             from: seeds.start,

@@ -1,7 +1,8 @@
 //! A pool of worker processes that run seeds.
 //!
-//! Each of n workers runs every nth seed. If a worker dies without a report or hangs, its current seed is reported as
-//! failed and the worker is restarted at its next seed.
+//! Each of n workers runs every nth seed, each in a new process. The epochs of the page cache are shared by a whole
+//! process, so an earlier seed would change which reads reach the disk. If a process dies without a report or hangs, its
+//! seed is reported as failed.
 
 use std::io::{self, BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -13,7 +14,7 @@ use conure_simulation::report::SeedReport;
 
 use crate::worker::Scenario;
 
-/// The timeout of one seed. A seed takes under a second, or a few seconds in a debug build on a busy machine.
+/// The timeout of one seed. A seed takes about a second, or several seconds in a debug build on a busy machine.
 const SEED_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The seeds to run, and their options.
@@ -65,13 +66,14 @@ impl Pool {
         Ok(pool)
     }
 
-    fn spawn(&self, worker: usize, from: u64) -> io::Result<Child> {
-        let PoolOptions { end, jobs, plant, scenario, .. } = &self.options;
+    fn spawn(&self, worker: usize, seed: u64) -> io::Result<Child> {
+        let PoolOptions { plant, scenario, .. } = &self.options;
         let mut command = Command::new(std::env::current_exe()?);
-        command.args(["worker", &format!("--from={from}"), &format!("--end={end}")]);
-        command.arg(format!("--step={jobs}"));
-        command.args((*scenario == Scenario::Replicas).then_some("--replicas"));
-        command.args((*scenario == Scenario::Backups).then_some("--backups"));
+        command.args(["worker", &format!("--seed={seed}")]);
+        match scenario {
+            Scenario::Cluster(selection) => command.args(selection.arguments()),
+            Scenario::Replicas => command.arg("--replicas"),
+        };
         command.args(plant.iter().map(|name| format!("--plant={name}")));
         let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
         let (pid, out) = (child.id(), child.stdout.take().expect("stdout is piped"));
@@ -131,12 +133,8 @@ impl Pool {
         }
         let status = worker.child.wait()?;
         let mut report = None;
-        if status.success() {
-            worker.is_done = true;
-            return Ok(None);
-        }
         // Exit code 101 means a panic, which was already reported and counted.
-        if status.code() != Some(101) && worker.seed < end {
+        if !matches!(status.code(), Some(0 | 101)) && worker.seed < end {
             let reason = format!("worker process exited unexpectedly: {status}");
             report = Some(SeedReport::aborted(worker.seed, reason));
             worker.seed += jobs;

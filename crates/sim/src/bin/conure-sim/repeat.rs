@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
-use crate::cli::RepeatArgs;
+use crate::cli::{RepeatArgs, Selection};
 use crate::pool::{Pool, PoolOptions};
 use crate::worker::Scenario;
 
@@ -13,23 +13,10 @@ pub const REPORT_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// Runs the seeds twice, and returns whether every trace was reproduced.
 pub fn run(args: &RepeatArgs) -> io::Result<bool> {
     let end = args.from + args.seeds;
-    // The second run has one more worker, so that each seed has other predecessors in its process. This exposes state
-    // that leaks from one seed to the next.
-    let jobs = args.jobs.count();
-    let first = digests(PoolOptions {
-        from: args.from,
-        end,
-        jobs,
-        plant: None,
-        scenario: Scenario::Cluster,
-    })?;
-    let second = digests(PoolOptions {
-        from: args.from,
-        end,
-        jobs: jobs + 1,
-        plant: None,
-        scenario: Scenario::Cluster,
-    })?;
+    let scenario = Scenario::Cluster(Selection::default());
+    let options =
+        PoolOptions { from: args.from, end, jobs: args.jobs.count(), plant: None, scenario };
+    let (first, second) = (digests(options.clone())?, digests(options)?);
     let diverged: Vec<u64> = (args.from..end)
         .filter(|seed| first.get(seed).is_none_or(|digest| second.get(seed) != Some(digest)))
         .collect();

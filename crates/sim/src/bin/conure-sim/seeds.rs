@@ -3,20 +3,30 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use conure_simulation::report::{SeedReport, Totals};
+use conure_simulation::coverage;
+use conure_simulation::report::Totals;
 
 use crate::cli::RunArgs;
+use crate::failure;
 use crate::pool::{Pool, PoolOptions};
 use crate::worker::Scenario;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The number of seeds in which every possible pair of a feature and a condition must occur.
+const LONG_RUN_SEEDS: u64 = 2_000;
+
 /// Runs the seeds, and returns whether all passed.
-pub fn run(args: &RunArgs, scenario: Scenario) -> io::Result<bool> {
+pub fn run(args: &RunArgs, scenario: &Scenario) -> io::Result<bool> {
     let started_at = Instant::now();
     let (from, end) = (args.from, args.from + args.seeds);
-    let options =
-        PoolOptions { from, end, jobs: args.jobs.count(), plant: args.plant.clone(), scenario };
+    let options = PoolOptions {
+        from,
+        end,
+        jobs: args.jobs.count(),
+        plant: args.plant.clone(),
+        scenario: scenario.clone(),
+    };
     let mut pool = Pool::start(options)?;
     let mut totals = Totals::default();
     let mut failed = Vec::new();
@@ -25,7 +35,13 @@ pub fn run(args: &RunArgs, scenario: Scenario) -> io::Result<bool> {
         if let Ok(report) = next {
             totals.add(&report);
             if report.failed() {
-                print_failure(&report, scenario, args.plant.as_deref());
+                println!("seed {} FAILED: {}", report.seed, report.summary());
+                failure::explain(
+                    report.seed,
+                    scenario,
+                    args.plant.as_deref(),
+                    failed.len() < args.shrink,
+                )?;
                 failed.push(report.seed);
             }
         }
@@ -35,25 +51,23 @@ pub fn run(args: &RunArgs, scenario: Scenario) -> io::Result<bool> {
         }
     }
     summarize(&totals, started_at.elapsed(), &mut failed);
+    let is_long = args.seeds >= LONG_RUN_SEEDS
+        && matches!(scenario, Scenario::Cluster(selection) if selection.arguments().is_empty());
+    let lacks_pairs = (args.pairs || is_long) && !check_pairs(&totals);
     if args.json {
         println!("{}", serde_json::to_string(&totals).expect("failed to serialize the totals"));
     }
-    Ok(!totals.failed())
+    Ok(!totals.failed() && !lacks_pairs)
 }
 
-/// Prints a failed seed and the command that replays it.
-fn print_failure(report: &SeedReport, scenario: Scenario, plant: Option<&str>) {
-    println!("seed {} FAILED: {}", report.seed, report.summary());
-    println!("  replay it with: {}", replay_command(report.seed, scenario, plant));
-}
-
-fn replay_command(seed: u64, scenario: Scenario, plant: Option<&str>) -> String {
-    let (features, plant) = match plant {
-        Some(name) => (" --features planted-bugs", format!(" --plant {name}")),
-        None => ("", String::new()),
-    };
-    let command = scenario.command();
-    format!("cargo run --release -p conure-sim{features} -- {command}--seed {seed}{plant} --trace")
+/// Prints the number of seeds that had each pair, and returns whether all possible pairs occurred.
+fn check_pairs(totals: &Totals) -> bool {
+    println!("{}", coverage::table(&totals.pairs));
+    let empty = coverage::empty_pairs(&totals.pairs);
+    if !empty.is_empty() {
+        println!("FAILED: these pairs never occurred: {}", empty.join(", "));
+    }
+    empty.is_empty()
 }
 
 fn format_totals(totals: &Totals) -> String {
@@ -83,22 +97,5 @@ fn summarize(totals: &Totals, elapsed: Duration, failed: &mut [u64]) {
     failed.sort_unstable();
     if !failed.is_empty() {
         println!("failed seeds: {failed:?}");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn replay_command_enables_the_planted_bug() {
-        assert_eq!(
-            replay_command(7, Scenario::Cluster, None),
-            "cargo run --release -p conure-sim -- --seed 7 --trace"
-        );
-        assert_eq!(
-            replay_command(7, Scenario::Replicas, Some("bug")),
-            "cargo run --release -p conure-sim --features planted-bugs -- replicas --seed 7 --plant bug --trace"
-        );
     }
 }

@@ -1,50 +1,36 @@
-//! The worker process, which runs seeds and prints a line of JSON for each.
+//! The worker process, which runs one seed and prints its report as a line of JSON.
 //!
 //! Any panic fails the seed. The panic hook prints the seed's report and exits the process, even in builds where panics
-//! unwind and a task's panic would be caught. The pool then continues with the next seed in a new process.
+//! unwind and a task's panic would be caught.
 
 use std::io::Write;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use conure_simulation::report::SeedReport;
 use conure_simulation::world::TraceListener;
-use conure_simulation::{backups, replicas, scenario};
+use conure_simulation::{replicas, scenario};
 
-use crate::cli::WorkerArgs;
+use crate::cli::{Selection, WorkerArgs};
 use crate::planted::plant_by_name;
-
-/// The seed currently running.
-static SEED: AtomicU64 = AtomicU64::new(0);
 
 /// The exit code after a panic.
 const PANIC_EXIT_CODE: i32 = 101;
 
 /// The system that a seed simulates.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Clone)]
 pub enum Scenario {
     /// A Raft cluster.
-    Cluster,
+    Cluster(Selection),
     /// Nodes of an eventually consistent store.
     Replicas,
-    /// A Raft cluster with a continuous backup.
-    Backups,
 }
 
 impl Scenario {
-    pub fn run(self, seed: u64, listener: TraceListener) -> SeedReport {
+    pub fn run(&self, seed: u64, listener: TraceListener) -> SeedReport {
         match self {
-            Scenario::Cluster => scenario::run(seed, listener),
-            Scenario::Backups => backups::run(seed, listener),
+            Scenario::Cluster(selection) => {
+                scenario::run_with(seed, &selection.overrides(), listener)
+            }
             Scenario::Replicas => replicas::run(seed, listener),
-        }
-    }
-
-    /// Returns the subcommand that selects this scenario.
-    pub fn command(self) -> &'static str {
-        match self {
-            Scenario::Cluster => "",
-            Scenario::Backups => "backups ",
-            Scenario::Replicas => "replicas ",
         }
     }
 }
@@ -56,34 +42,26 @@ pub fn run(args: &WorkerArgs) -> bool {
         eprintln!("conure-sim: {error}");
         return false;
     }
-    std::panic::set_hook(Box::new(|panic| {
+    let seed = args.seed;
+    std::panic::set_hook(Box::new(move |panic| {
         let backtrace = match std::env::var_os("RUST_BACKTRACE") {
             Some(_) => format!("\n{}", std::backtrace::Backtrace::force_capture()),
             None => String::new(),
         };
-        let report =
-            SeedReport::aborted(SEED.load(Ordering::Relaxed), format!("{panic}{backtrace}"));
+        let report = SeedReport::aborted(seed, format!("{panic}{backtrace}"));
         print(&report);
         std::process::exit(PANIC_EXIT_CODE);
     }));
-    let scenario = if args.replicas {
-        Scenario::Replicas
-    } else if args.backups {
-        Scenario::Backups
-    } else {
-        Scenario::Cluster
-    };
-    for seed in (args.from..args.end).step_by(args.step.get() as usize) {
-        SEED.store(seed, Ordering::Relaxed);
-        print(&scenario.run(seed, |_| {}));
-    }
+    let scenario =
+        if args.replicas { Scenario::Replicas } else { Scenario::Cluster(args.selection.clone()) };
+    print(&scenario.run(seed, |_| {}));
     true
 }
 
 fn print(report: &SeedReport) {
     let line = serde_json::to_string(report).expect("failed to serialize the report");
     let mut out = std::io::stdout().lock();
-    // If the parent has closed the pipe, no one needs the remaining results.
+    // If the parent has closed the pipe, no one needs the result.
     if writeln!(out, "{line}").and_then(|()| out.flush()).is_err() {
         std::process::exit(1);
     }

@@ -177,7 +177,7 @@ impl Workload {
     }
 
     /// Returns a put of a value that no other write has.
-    pub(super) fn new_put(&self, key: &str) -> PutRequest {
+    pub(in crate::workload) fn new_put(&self, key: &str) -> PutRequest {
         let key = key_of(key);
         let value = values::body(self.new_value(&key)).into();
         PutRequest { key: key.into_bytes(), value, ..Default::default() }

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::model::key_value;
 use super::{WATCH, admin, kv, prefix_bounds};
+use crate::features::Feature;
 use crate::group::Observer;
 use crate::grpc::{Call, DEFAULT_WINDOW_BYTES, Status};
 use crate::timeline::{KeyChange, Timeline};
@@ -181,7 +182,7 @@ impl Workload {
         };
         let revision = response.header.as_ref().map_or(0, |header| header.revision as Revision);
         let (id, watches) = (response.watch_id, &mut self.state.borrow_mut().etcd.watches);
-        if response.canceled && self.options.has_users && is_auth_error(&response.cancel_reason) {
+        if response.canceled && self.has(Feature::Users) && is_auth_error(&response.cancel_reason) {
             // The stream was opened before authentication was enabled.
             return Ok(ControlFlow::Break(()));
         }
@@ -343,7 +344,7 @@ impl Watch {
     }
 }
 
-pub(super) fn event_revision(event: &Event) -> Revision {
+pub fn event_revision(event: &Event) -> Revision {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision as Revision)
 }
 

@@ -45,6 +45,10 @@ pub enum Condition {
         ms: u64,
     },
     StoreStalled(Names),
+    /// The disk of `n2` is full, and the store of `n3` has stalled.
+    FullBesideStalledStore,
+    /// A firewall rejects the connections between `n1` and `n2`.
+    RefusedByLeader,
     Empty(Names),
     /// The next start of `n3` finds another cluster secret.
     SecretChanged,
@@ -146,6 +150,13 @@ impl Site {
                 let _ = clients::put(world, "n2", "k", b"v", None).await;
                 sleep(Duration::from_secs(6)).await;
             }
+            FullBesideStalledStore => {
+                world.stall_store("n3", in_an_hour());
+                clients::put(world, "n1", "k", b"v", None).await.unwrap();
+                fill_disks(world, &["n2"]).await;
+                sleep(Duration::from_secs(6)).await;
+            }
+            RefusedByLeader => world.network.refuse("n1", "n2"),
             Empty(names) => {
                 names.iter().for_each(|name| world.kill(name));
                 for name in names {

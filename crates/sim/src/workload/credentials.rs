@@ -1,12 +1,13 @@
 //! Credentials that are revoked while requests are in flight.
 //!
 //! Each round creates a user, starts puts, a range and watch streams as that user on random nodes, and revokes the
-//! user's access meanwhile. Each request body is sent some time after its headers, so requests pass authentication
+//! user's access meanwhile. Each body of an etcd request is sent some time after its headers, so requests pass authentication
 //! before the revocation and execute after it. A login with the old password races with a password change.
 //!
 //! Once the revocation is acknowledged, an admin writes a marker key. From the marker's revision on, the user must not
 //! have written or seen anything, whichever node served the request and however far that node lagged.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use argon2::password_hash::PasswordHasher;
@@ -16,27 +17,32 @@ use base64::engine::general_purpose::STANDARD;
 use futures_util::future::{join, join3, join5};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::streams::event_revision;
-use super::{RANGE, WATCH, prefix_bounds};
+use super::etcd::streams::event_revision;
+use super::etcd::{RANGE, WATCH, prefix_bounds};
 use crate::client::{self, ADMIN_USER, key_of};
+use crate::coverage::Condition;
+use crate::features::Feature;
 use crate::group::Observer;
 use crate::grpc::{Call, Caller, DEFAULT_WINDOW_BYTES};
 use crate::history::ValueId;
+use crate::http::{Method, Reply, Request};
 use crate::timeline::Timeline;
 use crate::values;
 use crate::workload::Workload;
 use crate::workload::verdict::revisions_by_value;
-use crate::world::etcd::TOKEN_IDLE_TIME;
+use crate::world::servers::TOKEN_IDLE_TIME;
 use conuredb::api::access::Role;
 use conuredb::etcd::proto::{
     AuthenticateRequest, AuthenticateResponse, PutResponse, RangeRequest, RangeResponse,
     WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use conuredb::types::{ADMIN, AccessChange, Outcome, Revision, hash_of};
+use conuredb::types::{ADMIN, AccessChange, Operation, Outcome, Revision, hash_of};
 
 /// Watches per round, on two streams.
 pub(super) const WATCHES: usize = 2 * WATCHES_PER_STREAM;
 const WATCHES_PER_STREAM: usize = 2;
+
+const CLIENT: usize = 300;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
@@ -72,7 +78,7 @@ pub(super) struct Revocation {
 
 impl Workload {
     pub(super) async fn run_revocations(&self) {
-        if !self.options.has_users {
+        if !self.has(Feature::Users) || !self.has(Feature::Etcd) && !self.has(Feature::Http) {
             return;
         }
         sleep(self.duration_below(1_000)).await;
@@ -85,6 +91,18 @@ impl Workload {
             }
             sleep(self.duration_below(400)).await;
         }
+    }
+
+    /// Issues a token that does not expire. Returns whether that was acknowledged.
+    async fn add_token(&self, user: &str, token: &str) -> bool {
+        let (hash, user) = (hash_of(token), user.to_owned());
+        self.change_access(AccessChange::AddToken { hash, user, ttl_ms: 0 }).await
+    }
+
+    /// Sends a change of users, roles or tokens once. Returns whether it was acknowledged.
+    async fn change_access(&self, change: AccessChange) -> bool {
+        let operation = Operation::Access(Box::new(change));
+        client::write(&self.world, &self.random_node(), operation, None).await == Ok(Outcome::None)
     }
 
     async fn create_admin_and_role(&self) -> bool {
@@ -102,6 +120,14 @@ impl Workload {
         {
             return;
         }
+        self.findings.meets(Condition::OnePrefixOnly);
+        if self.below(5) == 0 {
+            self.change_access(AccessChange::SetRate {
+                name: user.clone(),
+                rate: NonZeroU32::new(1),
+            })
+            .await;
+        }
         let kinds = [
             RevocationKind::TokenRevoked,
             RevocationKind::PasswordChanged,
@@ -115,7 +141,7 @@ impl Workload {
         let second_caller = if kind == RevocationKind::TokenRevoked {
             by_token.clone()
         } else if kind == RevocationKind::PasswordChanged && self.below(2) == 0 {
-            caller(format!("Basic {}", STANDARD.encode(format!("{user}:{OLD_PASSWORD}"))))
+            caller(basic_authorization(&user))
         } else {
             self.log_in(&user, &by_token).await.map_or(by_token.clone(), bearer)
         };
@@ -156,7 +182,7 @@ impl Workload {
         }
         self.findings.record_coverage(kind.name());
         let revocation = Revocation { user, kind, marker, puts: vec![one, other, third, fourth] };
-        self.state.borrow_mut().etcd.revocations.push(revocation);
+        self.state.borrow_mut().revocations.push(revocation);
     }
 
     /// Uses the token of a login at random nodes, until it is valid only if it was extended.
@@ -178,9 +204,13 @@ impl Workload {
             RevocationKind::RoleRevoked => set_user(user, Some(&[]), None),
             RevocationKind::UserRemoved => AccessChange::RemoveUser { name: user.to_owned() },
         };
-        if !self.change_access(change).await {
+        let operation = Operation::Access(Box::new(change));
+        if self.send(CLIENT, &self.random_node(), kind.name(), operation, None).await
+            != Ok(Some(Outcome::None))
+        {
             return None;
         }
+        self.findings.meets(Condition::AccessJustRevoked);
         let key = format!("{PREFIX}marker");
         let value = values::body(self.new_value(&key_of(&key)));
         let outcome = client::put(&self.world, &self.random_node(), &key, &value, None).await;
@@ -193,6 +223,11 @@ impl Workload {
 
     /// Logs in with the old password and returns the token.
     async fn log_in(&self, user: &str, caller: &Caller) -> Option<String> {
+        if self.chooses_http() {
+            let caller = Caller { authorization: basic_authorization(user), ..*caller };
+            let reply = self.request_as(&caller, Request::new(Method::POST, "/login")).await?;
+            return reply.json["token"].as_str().map(str::to_owned);
+        }
         let request = AuthenticateRequest { name: user.into(), password: OLD_PASSWORD.into() };
         let node = self.random_node();
         let response = self.call(&node, caller, AUTHENTICATE, &request, Duration::ZERO).await;
@@ -202,7 +237,15 @@ impl Workload {
     /// Attempts a put and returns its value.
     async fn put_as(&self, caller: &Caller, delay: Duration) -> ValueId {
         let request = self.new_put(&format!("{PREFIX}put"));
-        let _ = self.call::<PutResponse>(&self.random_node(), caller, PUT, &request, delay).await;
+        if self.chooses_http() {
+            sleep(delay).await;
+            let put =
+                Request::new(Method::PUT, format!("/kv/{PREFIX}put")).body(request.value.clone());
+            self.request_as(caller, put).await;
+        } else {
+            let _ =
+                self.call::<PutResponse>(&self.random_node(), caller, PUT, &request, delay).await;
+        }
         values::parse(&request.value).expect("the value was just generated")
     }
 
@@ -210,6 +253,15 @@ impl Workload {
     async fn read_as(&self, caller: &Caller) -> Revision {
         let (key, range_end) = prefix_bounds(PREFIX);
         let serializable = self.below(2) == 0;
+        if self.chooses_http() {
+            sleep(self.duration_below(200)).await;
+            let scan = Request::get(format!("/kv?prefix={PREFIX}&stale={serializable}"));
+            return self
+                .request_as(caller, scan)
+                .await
+                .and_then(|reply| reply.revision)
+                .unwrap_or(0);
+        }
         let request = RangeRequest { key, range_end, serializable, ..Default::default() };
         let (node, delay) = (self.random_node(), self.duration_below(500));
         let response = self.call::<RangeResponse>(&node, caller, RANGE, &request, delay).await;
@@ -219,6 +271,9 @@ impl Workload {
     /// Watches until the node cancels the watches. Returns the revision of the newest event, or 0.
     async fn watch_as(&self, caller: &Caller) -> Revision {
         let node = self.random_node();
+        if self.chooses_http() {
+            return self.watch_by_http_as(&node, caller).await;
+        }
         let opened = Call::open(&self.world, &node, caller, WATCH, DEFAULT_WINDOW_BYTES).await;
         let Ok(mut call) = opened else { return 0 };
         let (key, range_end) = prefix_bounds(PREFIX);
@@ -238,9 +293,34 @@ impl Workload {
         newest
     }
 
+    async fn watch_by_http_as(&self, node: &str, caller: &Caller) -> Revision {
+        let request = Request::get(format!("/watch?prefix={PREFIX}&initial={}", self.below(2)));
+        let mut newest = 0;
+        let listen = async {
+            let Ok(mut response) = request.open(&self.world, node, caller).await else { return };
+            while let Some(event) = response.next_event().await {
+                newest = newest.max(event.data["mod_revision"].as_u64().unwrap_or(0));
+            }
+        };
+        let _ = timeout(WATCH_TIMEOUT, listen).await;
+        newest
+    }
+
+    /// Sends an HTTP request to a random node, and returns the response if it succeeds.
+    async fn request_as(&self, caller: &Caller, request: Request) -> Option<Reply> {
+        let reply = self.request(&self.random_node(), caller, &request).await.ok()?;
+        let is_rate = reply.json["detail"].as_str().is_some_and(|it| it.contains("per second"));
+        self.findings.meets_if(Condition::RateLimited, is_rate);
+        (reply.status == 200).then_some(reply)
+    }
+
+    pub(super) fn chooses_http(&self) -> bool {
+        self.has(Feature::Http) && (!self.has(Feature::Etcd) || self.below(2) == 0)
+    }
+
     pub(super) fn check_revocations(&self, timeline: &Timeline) {
         let revisions = revisions_by_value(timeline);
-        for Revocation { user, kind, marker, puts } in &self.state.borrow().etcd.revocations {
+        for Revocation { user, kind, marker, puts } in &self.state.borrow().revocations {
             self.findings.checked(puts.len() as u64);
             let newest = puts.iter().filter_map(|value| revisions.get(value)).max();
             if let Some(revision) = newest.filter(|revision| *revision > marker) {
@@ -262,6 +342,10 @@ impl RevocationKind {
             RevocationKind::UserRemoved => "user_removed_in_flight",
         }
     }
+}
+
+fn basic_authorization(user: &str) -> String {
+    format!("Basic {}", STANDARD.encode(format!("{user}:{OLD_PASSWORD}")))
 }
 
 fn set_user(name: &str, roles: Option<&[&str]>, password: Option<&str>) -> AccessChange {

@@ -1,0 +1,175 @@
+//! The trial of a cluster under faults that do not heal.
+//!
+//! Random faults end within seconds, which hides a cluster that merely waits for their end. Here up to two faults last.
+//! While the other voters are a majority, writes, expiry and the backup must make progress. Then a node gives its
+//! verdict, and what that promises is tried: a put, the loss of members, and a restart.
+
+mod lasting;
+
+use conuredb::api::health::{ClusterHealth, Verdict};
+use conuredb::types::since;
+use futures_util::future::join;
+use tokio::time::{Duration, sleep};
+
+pub use self::lasting::FOREVER;
+use self::lasting::LastingFault;
+use crate::features::{Choose, Feature};
+use crate::http::{Method, Request};
+use crate::operator::Operator;
+use crate::operator::changes::{raise_quota, restart};
+use crate::operator::convergence::{CONVERGENCE_TIMEOUT, converge};
+use crate::probe::{PREFIX, Probe};
+use crate::reference::Reference;
+
+/// The time for which the faults last before a verdict counts. It covers the detection of a stalled store.
+const SETTLING_TIME: Duration = Duration::from_secs(10);
+
+struct Trial<'a> {
+    operator: &'a Operator,
+    reference: &'a Reference,
+    probe: Probe<'a>,
+    faults: Vec<LastingFault>,
+}
+
+/// Runs the trial on a healthy cluster, and leaves it healthy.
+pub async fn run(operator: &Operator, reference: &Reference) -> Result<(), String> {
+    let random = &operator.world.random;
+    let has_quota = operator.names().iter().any(|name| operator.settings(name).quota_bytes > 0);
+    let keeps_quota = has_quota && random.one_in(2);
+    if !keeps_quota {
+        raise_quota(operator);
+    }
+    let faults = Vec::from_iter(
+        (0..random.pick(&[0, 1, 1, 1, 1, 2, 2])).map(|_| LastingFault::choose(operator)),
+    );
+    faults.iter().for_each(|fault| fault.inject(operator));
+    let probe = Probe::new(operator, reference.model().revision());
+    let trial = Trial { operator, reference, probe, faults };
+    let checks = async {
+        join(trial.check_progress(keeps_quota), sleep(SETTLING_TIME)).await.0?;
+        trial.check_verdict().await
+    };
+    operator
+        .supervise_while(checks)
+        .await
+        .map_err(|message| format!("{message}, under {:?}", trial.faults))?;
+
+    for fault in trial.faults.iter().filter(|fault| fault.needs_restart()) {
+        operator.take_down(&fault.member, true, Duration::ZERO);
+    }
+    operator.repair_faults();
+    operator.start_all().await;
+    converge(operator, CONVERGENCE_TIMEOUT, "the trial").await
+}
+
+impl Trial<'_> {
+    async fn check_progress(&self, may_reach_quota: bool) -> Result<(), String> {
+        let Trial { operator, probe, .. } = self;
+        let mut healthy = operator.voters();
+        healthy.retain(|name| self.faults.iter().all(|fault| fault.member != *name));
+        if healthy.len() <= operator.voters().len() / 2 || may_reach_quota {
+            // A store can be found stalled only while it has something to apply.
+            let _ = probe.put_anywhere(&operator.names(), "first").await;
+            return Ok(());
+        }
+        probe
+            .until("a put", async || probe.put_anywhere(&healthy, "expiring?ttl=300ms").await)
+            .await?;
+        let grant = Request::new(Method::POST, "/leases?ttl=1s");
+        let _ = probe.send(&operator.world.random.pick(&healthy), grant).await;
+        let has_expired = async || {
+            let (model, key) = (self.reference.model(), format!("{PREFIX}expiring"));
+            let is_left =
+                model.current().contains_key(key.as_bytes()) || !model.leases().is_empty();
+            if is_left { Err("a key or a lease is left".to_owned()) } else { Ok(()) }
+        };
+        probe.until("the expiry", has_expired).await?;
+        if operator.features.has(Feature::Backup) {
+            let revision = self.reference.model().revision();
+            probe.until("the backup", async || operator.backup.check_reached(revision)).await?;
+        }
+        operator.findings.record_coverage("progress_despite_lasting_faults");
+        Ok(())
+    }
+
+    async fn check_verdict(&self) -> Result<(), String> {
+        let Trial { operator, probe, .. } = self;
+        let (world, names) = (&operator.world, operator.names());
+        let node = world.random.pick(&names);
+        if !world.is_running(&node) || world.network.is_paused(&node) {
+            return Ok(());
+        }
+        let first = probe.health(&node).await?;
+        let put = match first.verdict {
+            // The node that was asked may be the one with the warning.
+            Verdict::Degraded => probe.put_anywhere(&names, "verdict").await,
+            _ => probe.put(&node, "verdict").await,
+        };
+        let health = probe.health(&node).await?;
+        if (first.verdict, first.failures_tolerated) != (health.verdict, health.failures_tolerated)
+        {
+            operator.findings.record_coverage("verdict_unstable");
+            return Ok(());
+        }
+        let is_right = match health.verdict {
+            Verdict::Healthy | Verdict::Degraded => put.is_ok(),
+            Verdict::Unavailable => put.is_err(),
+            _ => {
+                self.faults.iter().any(LastingFault::hides_members)
+                    || operator.level() < since::REPORTS
+            }
+        };
+        let context = |error| format!("{node} said {:?}, but {error}", health.summary);
+        if !is_right {
+            return Err(context(format!("a put returned {put:?}")));
+        }
+        operator.findings.record_coverage("verdict_tried");
+        match health.verdict {
+            Verdict::Healthy | Verdict::Degraded if world.random.one_in(2) => {
+                self.try_failures(&health).await.map_err(context)
+            }
+            Verdict::Healthy | Verdict::Degraded => {
+                self.try_restart(&health).await.map_err(context)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Cuts the power of as many voters as the verdict promises to survive.
+    async fn try_failures(&self, health: &ClusterHealth) -> Result<(), String> {
+        let (operator, mut lost) = (self.operator, Vec::new());
+        for _ in 0..health.failures_tolerated.unwrap_or(0) {
+            let mut running = operator.voters();
+            running.retain(|name| operator.world.is_running(name));
+            let name = operator.world.random.pick(&running);
+            operator.take_down(&name, true, FOREVER);
+            operator.findings.record_coverage("tolerated_failure_tried");
+            lost.push(name);
+        }
+        self.until_put(&format!("a put without {lost:?}")).await
+    }
+
+    /// Restarts a member if `conuresh spare` would approve that.
+    async fn try_restart(&self, health: &ClusterHealth) -> Result<(), String> {
+        let Trial { operator, probe, .. } = self;
+        let member = operator.world.random.pick(&health.members);
+        let name = &member.id;
+        if health.check_restarts(std::slice::from_ref(name)).is_err() {
+            return Ok(());
+        }
+        operator.findings.record_coverage("approved_restart_tried");
+        restart(operator, name, FOREVER).await;
+        self.until_put(&format!("a put during the approved restart of {name}")).await?;
+        operator.take_down(name, false, Duration::ZERO);
+        if member.in_service == Some(true) {
+            let goal = format!("the return of {name} from its approved restart");
+            probe.until(&goal, async || probe.send(name, Request::get("/readyz")).await).await?;
+        }
+        Ok(())
+    }
+
+    async fn until_put(&self, goal: &str) -> Result<(), String> {
+        let put = async || self.probe.put_anywhere(&self.operator.names(), "verdict").await;
+        self.probe.until(goal, put).await.map(drop)
+    }
+}

@@ -1,0 +1,59 @@
+//! Calls of the etcd API that outlast their timeout or their caller's access.
+
+use conure_simulation::client::{get, wait_for};
+use conure_simulation::grpc::{Caller, Status, unary};
+use conure_simulation::world::World;
+use conuredb::etcd::proto::{
+    LeaseGrantRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, LockRequest,
+};
+use prost::Message;
+use tokio::time::{Duration, sleep};
+
+use super::{add_first_user, start_two_nodes};
+
+/// The time between the headers of a call and its message.
+const DELAY: Duration = Duration::from_millis(500);
+
+async fn call(world: &World, path: &str, request: impl Message) -> Result<(), Status> {
+    unary(world, "n1", &Caller { authorization: String::new(), host: 1 }, path, &request, DELAY)
+        .await
+}
+
+async fn lock(world: &World, lease: i64) -> Result<(), Status> {
+    call(world, "/etcdserverpb.Lease/LeaseGrant", LeaseGrantRequest { ttl: 600, id: lease })
+        .await?;
+    call(world, "/v3lockpb.Lock/Lock", LockRequest { name: "lock".into(), lease }).await
+}
+
+#[test]
+fn waiter_leaves_the_queue_at_the_timeout_of_its_call() {
+    World::run(1, |world| async move {
+        start_two_nodes(&world).await;
+        lock(&world, 1).await.unwrap();
+        assert_eq!(lock(&world, 2).await.unwrap_err().message, "context deadline exceeded");
+        let is_gone =
+            async |world: &World| get(world, "n1", "lock/2").await.ok().filter(Option::is_none);
+        wait_for(&world, "the waiter to leave", is_gone).await;
+    });
+}
+
+#[test]
+fn reads_of_leases_fail_if_authentication_is_enabled_meanwhile() {
+    World::run(1, |world| async move {
+        start_two_nodes(&world).await;
+        lock(&world, 1).await.unwrap();
+        let (one, all, _) = tokio::join!(
+            call(
+                &world,
+                "/etcdserverpb.Lease/LeaseTimeToLive",
+                LeaseTimeToLiveRequest { id: 1, keys: true }
+            ),
+            call(&world, "/etcdserverpb.Lease/LeaseLeases", LeaseLeasesRequest {}),
+            async {
+                sleep(DELAY / 2).await;
+                add_first_user(&world, "n1").await.unwrap()
+            },
+        );
+        assert!(one.is_err() && all.is_err(), "{one:?}, {all:?}");
+    });
+}
