@@ -101,8 +101,8 @@ pub async fn mark_if_applied_earlier(
     };
     let request_id = match trace::permissions() {
         Some(permissions) => request_id.of_user(permissions.caller().who.name()),
-        None if access_control::is_auth_disabled(state) => request_id,
-        None => return problem,
+        // Authentication is off, or was enabled after the first attempt.
+        None => request_id,
     };
     match look_up_session(&request_id, None, STALE, state).await {
         None | Some(Outcome::NotOwner(_)) => problem,

@@ -171,6 +171,17 @@ async fn retried_put_is_recognized_despite_rate_limit_or_lost_permission() {
 }
 
 #[tokio::test]
+async fn retry_is_not_denied_after_authentication_is_enabled() {
+    let node = start_node("node1", &["--cluster-secret=open sesame"]).await;
+    assert_eq!(put_once(&node, "", "c:1", "v").await.0, 200);
+    Admin::create(&node).await;
+    for (key, applied) in [("c:1", "unknown"), ("c:2", "no")] {
+        let (status, problem) = put_once(&node, "", key, "v").await;
+        assert_eq!((status, &problem["applied"]), (401, &applied.into()), "{key}");
+    }
+}
+
+#[tokio::test]
 async fn a_removed_member_closes_its_port_until_it_rejoins() {
     let nodes = leader_first(start_three_nodes().await).await;
     let address = nodes[2].etcd_addr().unwrap();

@@ -70,6 +70,8 @@ pub struct Model {
 /// The newest write of a client.
 #[derive(Clone, Debug)]
 struct LastWrite {
+    /// The log index of the write.
+    index: u64,
     sequence: u64,
     /// Not recorded at the first protocol level.
     operation: Option<Operation>,
@@ -123,8 +125,8 @@ impl Model {
         self.trim(base, matches!(operation, Operation::Retain(_)));
         if let Some(RequestId { client, sequence }) = command.request_id.clone() {
             let operation = (self.level > FIRST_LEVEL).then(|| operation.clone());
-            self.last_writes
-                .insert(client, LastWrite { sequence, operation, outcome: as_stored(&outcome) });
+            let (index, outcome) = (entry.id.index, as_stored(&outcome));
+            self.last_writes.insert(client, LastWrite { index, sequence, operation, outcome });
         }
         outcome
     }
@@ -132,13 +134,15 @@ impl Model {
     /// Returns the outcome of a command whose request id is not new.
     fn replay(&self, command: &Command) -> Option<Outcome> {
         let id = command.request_id.as_ref()?;
-        if self.level >= 11 && !self.last_writes.contains_key(&id.client) {
-            let anonymous = self.last_writes.get(id.client_without_user()?)?;
-            let is_retry = anonymous.sequence == id.sequence
-                && anonymous.operation.as_ref() == Some(&command.operation);
-            return is_retry.then(|| anonymous.outcome.clone());
-        }
-        let last = self.last_writes.get(&id.client).filter(|last| last.sequence >= id.sequence)?;
+        let own = self.last_writes.get(&id.client);
+        let anonymous = id.client_without_user().and_then(|client| self.last_writes.get(client));
+        let anonymous = anonymous.filter(|last| {
+            let is_same_write = last.operation.as_ref() == Some(&command.operation);
+            self.level >= 11
+                && own.is_none_or(|own| own.index < last.index)
+                && (last.sequence != id.sequence || is_same_write)
+        });
+        let last = own.into_iter().chain(anonymous).find(|last| last.sequence >= id.sequence)?;
         Some(if last.sequence > id.sequence {
             Outcome::Superseded { last_sequence: last.sequence }
         } else if last.operation.as_ref().is_some_and(|first| *first != command.operation) {

@@ -69,9 +69,9 @@ pub(super) fn replay(
     find_outcome(|client| load(txn, client), level, request_id, digest)
 }
 
-/// Looks for a request in its own session, and then in the session that its client had while authentication was off.
+/// Looks for a request in its own session, and then in a newer one that its client had while authentication was off.
 ///
-/// Any user may have had that one, so only the identical write counts there. Its outcome is no secret: the store was
+/// Any user may have had that one, so a different write with its number is new. Its outcome is no secret: the store was
 /// open then.
 fn find_outcome(
     load: impl Fn(&str) -> Result<Option<Session>, StorageError>,
@@ -79,14 +79,19 @@ fn find_outcome(
     request_id: &RequestId,
     digest: Option<u32>,
 ) -> Result<Option<Outcome>, StorageError> {
-    if let Some(session) = load(&request_id.client)? {
-        return Ok(stored_outcome(session, request_id, digest));
+    let own = load(&request_id.client)?;
+    let own_used_at = own.as_ref().map(|session| session.used_at);
+    if let Some(outcome) = own.and_then(|session| stored_outcome(session, request_id, digest)) {
+        return Ok(Some(outcome));
     }
     let client = request_id.client_without_user().filter(|_| level >= since::ANONYMOUS_RETRIES);
-    let is_same_write = |session: &Session| {
-        session.sequence == request_id.sequence && (digest.is_none() || session.digest == digest)
-    };
-    Ok(client.map_or(Ok(None), load)?.filter(is_same_write).map(|session| session.outcome))
+    let Some(anonymous) = client.map_or(Ok(None), load)? else { return Ok(None) };
+    let is_different_write =
+        anonymous.sequence == request_id.sequence && digest.is_some() && anonymous.digest != digest;
+    if is_different_write || Some(anonymous.used_at) <= own_used_at {
+        return Ok(None);
+    }
+    Ok(stored_outcome(anonymous, request_id, digest))
 }
 
 /// Returns the outcome that a session prescribes for a request, or `None` if the request is new.

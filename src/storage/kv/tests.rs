@@ -192,11 +192,33 @@ fn retry_of_a_user_finds_only_the_same_anonymous_write() {
             level > 10
         );
 
-        for (id, value) in [(("bob c", 5), "2"), (("eve c", 4), "1")] {
-            let outcome = driver.apply_with_request_id(Some(id), put("a", value, Condition::None));
-            assert!(matches!(outcome, Outcome::Put { .. }) && outcome != first, "{outcome:?}");
-        }
+        let other =
+            driver.apply_with_request_id(Some(("bob c", 5)), put("a", "2", Condition::None));
+        assert!(matches!(other, Outcome::Put { .. }) && other != first, "{other:?}");
     }
+}
+
+#[test]
+fn user_continues_an_anonymous_session_only_if_it_is_newer() {
+    let mut driver = Driver::new();
+    driver.apply(Operation::Raise { level: NEWEST_LEVEL });
+    let mut write = |id| driver.apply_with_request_id(Some(id), put("a", "1", Condition::None));
+    write(("ada c", 1));
+    let first = write(("c", 3));
+    assert_eq!(write(("ada c", 2)), Outcome::Superseded { last_sequence: 3 });
+    assert_eq!(write(("ada c", 3)), first);
+    assert!(matches!(write(("ada c", 4)), Outcome::Put { version: 3, .. }));
+}
+
+#[test]
+fn sequence_that_a_user_began_at_level_10_continues() {
+    let (mut driver, write) = (Driver::new(), || put("a", "1", Condition::None));
+    driver.apply(Operation::Raise { level: 10 });
+    driver.apply_with_request_id(Some(("c", 100)), write());
+    driver.apply_with_request_id(Some(("ada c", 1)), write());
+    driver.apply(Operation::Raise { level: NEWEST_LEVEL });
+    let outcome = driver.apply_with_request_id(Some(("ada c", 2)), write());
+    assert!(matches!(outcome, Outcome::Put { version: 3, .. }), "{outcome:?}");
 }
 
 #[test]

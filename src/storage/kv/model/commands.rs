@@ -77,7 +77,8 @@ impl Generator<'_> {
                 _ => id.sequence += 1,
             }
         }
-        command.request_id = Some(id);
+        let is_of_user = self.model.level >= 11 && self.below(3) == 0;
+        command.request_id = Some(if is_of_user { id.of_user(self.user) } else { id });
     }
 
     /// Generates an operation that the model's level allows.
