@@ -22,6 +22,7 @@
 //! key_check      refuses a node that lacks the key of the backup
 //! log_match      tells the cluster's timelines from those of a copy
 //! shipping       uploads and merges log entries
+//! borrowing      reads purged entries from other members
 //! snapshots      uploads snapshots
 //! audit          notices lost objects and other writers, and starts repairs
 //! verification   reads back the newest snapshot and the log after it
@@ -31,6 +32,7 @@
 
 mod archive;
 mod audit;
+mod borrowing;
 mod catalog;
 mod eras;
 mod key_check;

@@ -8,7 +8,7 @@ use super::catalog::{Catalog, Timeline};
 use super::names::TimelineId;
 use super::ownership::MAX_HEADERS;
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::storage::log::Log;
+use crate::storage::log::{Log, LogEntry};
 
 /// The number of objects at the end of a timeline that are examined.
 pub(super) const COMPARED_OBJECTS: usize = 4;
@@ -35,7 +35,7 @@ impl Archive {
             .filter(|timeline| timeline.id.cluster == cluster && timeline.last_index().is_some())
             .collect();
         for timeline in candidates.iter().rev().take(MAX_HEADERS) {
-            let is_own = match self.matches_log(timeline, log).await? {
+            let is_own = match self.matches_log(timeline, log, None).await? {
                 LogMatch::Equal => true,
                 LogMatch::Different => false,
                 // Without a sign that a copy has written here, the timeline can only be of this cluster.
@@ -53,11 +53,12 @@ impl Archive {
         Ok(None)
     }
 
-    /// Compares the last objects of a timeline with a log.
+    /// Compares the last objects of a timeline with a log, and with an entry that the log has purged.
     pub(super) async fn matches_log(
         &self,
         timeline: &Timeline,
         log: &Log,
+        borrowed: Option<&LogEntry>,
     ) -> Result<LogMatch, ArchiveError> {
         let last_objects = || timeline.logs().rev().take(COMPARED_OBJECTS);
         let mut downloads = self.download(last_objects().map(|(_, object)| object.clone()));
@@ -74,7 +75,7 @@ impl Archive {
                 if planted(PlantedBug::ObjectEndsWithBlank) && index < range.last {
                     continue;
                 }
-                match compare_entry(log, index, &frame)? {
+                match compare_entry(log, borrowed, index, &frame)? {
                     LogMatch::Equal => result = LogMatch::Equal,
                     LogMatch::Different => return Ok(LogMatch::Different),
                     LogMatch::Unknown => {}
@@ -85,11 +86,16 @@ impl Archive {
     }
 }
 
-fn compare_entry(log: &Log, index: u64, uploaded: &[u8]) -> Result<LogMatch, ArchiveError> {
+fn compare_entry(
+    log: &Log,
+    borrowed: Option<&LogEntry>,
+    index: u64,
+    uploaded: &[u8],
+) -> Result<LogMatch, ArchiveError> {
     let entries = log
         .read(index..index + 1, 0)
         .map_err(|error| ArchiveError::Unavailable(error.to_string()))?;
-    let Some(own) = entries.iter().find(|entry| entry.id.index == index) else {
+    let Some(own) = entries.iter().chain(borrowed).find(|entry| entry.id.index == index) else {
         let is_purged = log.state().purged.is_some_and(|purged| purged.index >= index);
         return Ok(if is_purged { LogMatch::Unknown } else { LogMatch::Different });
     };

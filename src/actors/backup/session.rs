@@ -166,15 +166,19 @@ impl<'a> Session<'a> {
     /// Returns the entry from which this node's log continues a timeline. Damaged objects at its end are left out, so
     /// that their entries are uploaded again.
     async fn find_fork(&self, mut timeline: Timeline) -> Result<Option<u64>, ArchiveError> {
-        let is_in_log = |index: &u64| {
-            *index < *self.context.applied.borrow()
-                && self.log.state().purged.is_none_or(|purged| purged.index < *index)
-        };
         timeline.objects.retain(|(name, _)| matches!(name, Name::Log(_)));
-        let end = timeline.last_index().filter(is_in_log);
+        let mut end = None;
         for _ in 0..=COMPARED_OBJECTS {
-            let Some(last) = timeline.last_index().filter(is_in_log) else { break };
-            match self.archive.matches_log(&timeline, &self.log).await? {
+            let applied_end = *self.context.applied.borrow();
+            let Some(last) = timeline.last_index().filter(|last| *last < applied_end) else {
+                break;
+            };
+            let borrowed = self.borrow_entries(last).await.into_iter().next();
+            if borrowed.is_none() && last < self.first_kept_index() {
+                break;
+            }
+            end.get_or_insert(last);
+            match self.archive.matches_log(&timeline, &self.log, borrowed.as_ref()).await? {
                 LogMatch::Equal => return Ok(Some(last)),
                 LogMatch::Different => return Ok(None),
                 LogMatch::Unknown if planted(PlantedBug::DenialTakenForDamage) => return Ok(None),

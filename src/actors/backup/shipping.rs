@@ -46,7 +46,7 @@ pub(super) fn last_command(log: &Log, end: u64) -> Option<u64> {
 }
 
 impl Session<'_> {
-    /// Uploads entries until one that the location lacks has been purged.
+    /// Uploads entries until no member can provide one that the location lacks.
     pub async fn ship(&self, to_merge: mpsc::Sender<SmallObjects>) {
         let mut shipment = Shipment { uploaded_at: None, small: SmallObjects::default(), to_merge };
         let mut applied = self.context.applied.clone();
@@ -78,13 +78,21 @@ impl Session<'_> {
             && self.is_idle(point, end)?;
         let (mut entries, mut next) = (Vec::new(), self.next_index.get());
         while next < end && !can_wait {
-            let more = self.read_log(next, end)?;
+            let mut more = self.read_log(next, end)?;
+            if more.is_empty() {
+                more = self.borrow_entries(next).await;
+            }
             let Some(last) = more.last() else { return Ok(ControlFlow::Break(())) };
             next = last.id.index + 1;
             entries.extend(more);
             if let Some(position) = entries.iter().rposition(has_commands) {
                 let rest = entries.split_off(position + 1);
-                let is_last = last_command(&self.log, end) == Some(entries[position].id.index);
+                let is_last = match last_command(&self.log, end) {
+                    Some(index) => index == entries[position].id.index,
+                    None => {
+                        next == self.first_kept_index() && end <= next + MAX_BLANK_ENTRIES as u64
+                    }
+                };
                 let end = Some(point).filter(|point| is_last && point.revision > 0);
                 self.upload(std::mem::replace(&mut entries, rest), end, shipment).await?;
             }

@@ -27,7 +27,7 @@ use crate::actors::messages::internal::Close;
 use crate::actors::raft::archive::Leadership;
 use crate::actors::raft::context::Context;
 use crate::metrics::{BackupState, BackupStatus};
-use crate::types::Revision;
+use crate::types::{NodeId, Revision};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The lag beyond `backup.interval` from which the backup is behind.
@@ -85,6 +85,8 @@ pub(super) struct Progress {
     pub errors: BTreeMap<Activity, ArchiveError>,
     /// The reason why the last delete failed.
     pub delete_error: Option<String>,
+    /// The consecutive failures of each member to provide purged entries.
+    pub failed_reads: BTreeMap<NodeId, u32>,
     warned_at: Option<Instant>,
 }
 

@@ -12,6 +12,7 @@
 //! * [`mod@read`] and [`freshness`]: the read path;
 //! * `check_in` and `full_disks`: what followers and the leader tell each other periodically;
 //! * [`services`]: the entry points of reads and writes;
+//! * `applied_log`: applied entries that the backup reads from other members;
 //! * `pinned`: pinned states for reads and backups;
 //! * [`rpc`] and [`serve`]: the RPCs between peers, and their handlers;
 //! * [`replication`]: the links that carry those RPCs;
@@ -30,6 +31,7 @@
 pub use crate::compat::names::actors_raft::*;
 
 pub mod actor;
+mod applied_log;
 pub(super) mod archive;
 pub mod batching;
 mod check_in;

@@ -139,6 +139,11 @@ pub enum Request {
     },
     /// Asks whether the node could connect to the voters, and start again. From protocol version 11 on.
     Outlook(Depth),
+    /// Requests the first log entries of a range that the node has applied. From protocol version 11 on.
+    ReadApplied {
+        first: u64,
+        end: u64,
+    },
 }
 
 /// The response to the corresponding [`Request`].
@@ -207,6 +212,8 @@ pub enum Response {
     },
     /// The node's outlook, in JSON.
     Outlook(String),
+    /// The terms and payloads of consecutive log entries.
+    Entries(Vec<(u64, Bytes)>),
 }
 
 /// The result of a membership query.

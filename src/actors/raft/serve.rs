@@ -22,7 +22,7 @@ use super::replication::transfer;
 use super::rpc::{MemberStanding, Request, Response};
 use super::tracker::ProposalTag;
 use super::types::TypeConfig;
-use super::{check_in, outlook, relay, write};
+use super::{applied_log, check_in, outlook, relay, write};
 use crate::actors::messages::{Join, Remove, RequestError, Transfer, Write};
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
 use crate::actors::peer::listener::Serve;
@@ -239,6 +239,7 @@ impl PeerService {
             Request::AskApplied { is_stalled } => {
                 apply_stall::serve(&self.context, info.node_id, is_stalled)
             }
+            Request::ReadApplied { first, end } => applied_log::serve(&self.context, first..end),
             Request::AskTerm => quorum::handle_term_query(&self.context),
             Request::AskGone { leader } => {
                 takeover::handle_failure_query(&self.context, leader).await

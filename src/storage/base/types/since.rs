@@ -81,6 +81,8 @@ pub const RETIRED_NAMES: Level = 10;
 
 /// The retry of a user is recognized although its first attempt was applied before authentication was enabled.
 pub const ANONYMOUS_RETRIES: Level = 11;
+/// `Request::ReadApplied`.
+pub const APPLIED_LOG: Level = 11;
 /// `Request::AskApplied`.
 pub const APPLIED_QUERY: Level = 11;
 /// A put needs no access to a lease that its key already has.
