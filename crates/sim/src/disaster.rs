@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use conuredb::actors::messages::Consistency;
 use conuredb::api::health::Verdict;
 use conuredb::storage::kv::model::State;
-use conuredb::types::{ClusterId, Expiry, NEWEST_LEVEL, Record};
+use conuredb::types::{ClusterId, Expiry, NEWEST_LEVEL};
 use tokio::time::{Duration, sleep};
 
 use crate::backups::restores::records_of;
@@ -17,6 +17,8 @@ use crate::client;
 use crate::coverage::Condition;
 use crate::faults::{Faults, Plan};
 use crate::features::{Choose, Feature};
+use crate::final_state::check_no_plaintext;
+use crate::http::{Method, Request};
 use crate::operator::Operator;
 use crate::operator::convergence::{CONVERGENCE_TIMEOUT, converge};
 use crate::probe::{PREFIX, Probe};
@@ -24,6 +26,22 @@ use crate::recovery;
 use crate::restores::{self, BackupFile};
 use crate::timeline::Timeline;
 use crate::trial::FOREVER;
+
+/// The prefix of the keys whose TTL or lease outlasts the run.
+const LONG_LIVED: &str = "long-lived/";
+
+/// Writes a key with a TTL and one with a lease, which a new cluster must keep.
+pub async fn write_long_lived_keys(operator: &Operator) -> Result<(), String> {
+    let (probe, node) = (Probe::new(operator, 0), &operator.names()[0]);
+    let send = async |method: Method, target: String| {
+        let request = Request::new(method, target).body("");
+        probe.until("a write", async || probe.send(node, request.clone()).await).await
+    };
+    let granted = send(Method::POST, "/leases?ttl=1h".into()).await?;
+    let lease = granted.json["id"].as_str().ok_or("a new lease has no ID")?;
+    send(Method::PUT, format!("/kv/{LONG_LIVED}leased?lease={lease}")).await?;
+    send(Method::PUT, format!("/kv/{LONG_LIVED}expiring?ttl=1h")).await.map(drop)
+}
 
 pub struct Disaster<'a> {
     operator: &'a Operator,
@@ -189,6 +207,7 @@ impl<'a> Disaster<'a> {
         for name in operator.names() {
             self.check_records(&name, expected)?;
         }
+        check_no_plaintext(operator, expected)?;
         if is_only_writer && operator.settings(&operator.names()[0]).has_backup {
             operator.backup.check_new_cluster(operator).await?;
         }
@@ -206,9 +225,10 @@ impl<'a> Disaster<'a> {
             let lacks_backup =
                 operator.features.has(Feature::Backup) && !operator.settings(&node).has_backup;
             operator.findings.meets_if(Condition::SettingMissingAfterRestore, lacks_backup);
-            operator
-                .findings
-                .meets_if(Condition::SettingLeftOver, operator.features.has(Feature::MemberList));
+            // The list describes how to found the lost cluster, unless the operator wrote it for the restore.
+            let has_old_list = operator.is_in_initial_cluster(&node)
+                && !operator.settings(&node).restores_if_empty;
+            operator.findings.meets_if(Condition::SettingLeftOver, has_old_list);
             if self.probe.put(&node, &number.to_string()).await.is_ok() {
                 self.written.borrow_mut().push(format!("{PREFIX}{number}"));
                 self.probe.read(&node).await;
@@ -219,10 +239,7 @@ impl<'a> Disaster<'a> {
     fn check_records(&self, name: &str, expected: &State) -> Result<(), String> {
         let state = self.operator.world.state(name).ok_or("a node has stopped")?;
         let records = records_of(&state)?;
-        let is_lasting = |(key, record): &(&Vec<u8>, &Record)| {
-            record.end == Expiry::Never && !key.starts_with(PREFIX.as_bytes())
-        };
-        if !records.iter().filter(is_lasting).eq(expected.iter().filter(is_lasting)) {
+        if lasting_records(&records) != lasting_records(expected) {
             return Err(format!("{name} of the new cluster has other records than its source"));
         }
         match self.written.borrow().iter().find(|key| !records.contains_key(key.as_bytes())) {
@@ -234,4 +251,17 @@ impl<'a> Disaster<'a> {
     fn cluster_of(&self, name: &str) -> Option<ClusterId> {
         Some((self.operator.world.gateway(name)?.state)().cluster_id)
     }
+}
+
+/// Returns the clients' records that cannot have expired. A new cluster may move their deadlines.
+fn lasting_records(state: &State) -> State {
+    let mut records = state.clone();
+    records.retain(|key, record| {
+        if let Expiry::At { ms } = &mut record.end {
+            *ms = 0;
+        }
+        key.starts_with(LONG_LIVED.as_bytes())
+            || record.end == Expiry::Never && !key.starts_with(PREFIX.as_bytes())
+    });
+    records
 }

@@ -16,7 +16,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep_until};
 
 use self::plan::{BucketFault, Kind};
-pub use self::plan::{Plan, kind_names};
+pub use self::plan::{Plan, kind_names, needs_feature, needs_majority};
 use super::client::transfer;
 use super::coverage::Condition;
 use super::features::{Choose, Feature, random_for};

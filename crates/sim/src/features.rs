@@ -104,7 +104,22 @@ impl Overrides {
     pub fn describe(&self, seed: u64) -> String {
         let features = Features::choose(seed, self);
         let plan = faults::Plan::generate(seed, self, features);
-        format!("features: {}; faults: {}", features.names().join(" "), plan.describe())
+        format!("features: {}; faults: {}", features.names().join(" "), plan.names().join(" "))
+    }
+
+    /// Checks that every seed gets all of `with`.
+    ///
+    /// # Errors
+    /// Names an entry that the others exclude.
+    pub fn check(&self) -> Result<(), String> {
+        let features = Features::choose(0, self);
+        let given = [features.names(), faults::Plan::generate(0, self, features).names()].concat();
+        match self.with.iter().find(|name| !given.contains(&name.as_str())) {
+            Some(name) => Err(format!(
+                "a run cannot have {name} with the rest of --with and --without; see docs/TESTING.md, and leave one of them out"
+            )),
+            None => Ok(()),
+        }
     }
 
     pub(crate) fn adds(&self, name: &str) -> bool {
@@ -122,14 +137,25 @@ pub(crate) struct Features(u32);
 
 impl Features {
     pub fn choose(seed: u64, overrides: &Overrides) -> Features {
-        let chosen = FEATURES.iter().filter(|(_, name, percentage)| {
+        let is_forced = |feature: Feature| {
+            overrides.adds(feature.name())
+                || faults::needs_feature(overrides, feature)
+                || feature == Feature::Backup && overrides.adds(Feature::BackupScript.name())
+        };
+        let chosen = FEATURES.iter().filter(|(feature, name, percentage)| {
             let is_drawn = random_for(seed, name).below(100) < *percentage;
-            (is_drawn || overrides.adds(name)) && !overrides.removes(name)
+            (is_drawn || is_forced(*feature)) && !overrides.removes(name)
         });
-        let features = Features(chosen.map(|(feature, ..)| 1 << *feature as u32).sum());
+        let features = Features(chosen.map(|(feature, ..)| 1 << *feature as u32).sum())
+            .without_if(Feature::FiveNodes, is_forced(Feature::SingleNode));
+        // A script would ignore all other features and faults.
+        let forces_more = overrides.with.iter().any(|name| !name.starts_with("backup"));
         features
-            .without_if(Feature::SingleNode, features.has(Feature::FiveNodes))
-            .without_if(Feature::BackupScript, !features.has(Feature::Backup))
+            .without_if(
+                Feature::SingleNode,
+                features.has(Feature::FiveNodes) || faults::needs_majority(overrides),
+            )
+            .without_if(Feature::BackupScript, !features.has(Feature::Backup) || forces_more)
     }
 
     pub fn has(self, feature: Feature) -> bool {
@@ -188,6 +214,39 @@ mod tests {
             expected.insert("quota");
             expected.remove("users");
             assert_eq!(BTreeSet::from_iter(overrides.features_of(seed)), expected);
+        }
+    }
+
+    #[test]
+    fn every_seed_gets_what_is_added() {
+        for name in Overrides::names() {
+            let overrides = Overrides { with: vec![name.into()], without: Vec::new() };
+            for seed in 0..100 {
+                let description = overrides.describe(seed);
+                assert!(
+                    description.split([' ', ';']).any(|it| it == name),
+                    "{name}: {description}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn contradictions_are_refused() {
+        let check = |with: &str, without: &str| {
+            let names = |list: &str| list.split_whitespace().map(str::to_owned).collect();
+            Overrides { with: names(with), without: names(without) }.check()
+        };
+        assert_eq!(check("single_node denied_downloads", "users"), Ok(()));
+        for (with, without) in [
+            ("users", "users"),
+            ("five_nodes single_node", ""),
+            ("single_node disk_lost", ""),
+            ("scale_down disk_lost", ""),
+            ("denied_downloads", "backup"),
+            ("backup_script users", ""),
+        ] {
+            assert!(check(with, without).is_err(), "{with} without {without}");
         }
     }
 

@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 
 use conuredb::actors::messages::Consistency;
 use conuredb::storage::backup::Export;
+use conuredb::storage::kv::model::State;
 use memchr::memmem;
 use sha2::{Digest, Sha256};
 use tokio::time::{Duration, Instant, sleep};
 
 use crate::client::{status, view};
 use crate::environment::etcd_url;
+use crate::features::Feature;
 use crate::operator::Operator;
 use crate::operator::convergence::{CONVERGENCE_TIMEOUT, POLL_INTERVAL, are_caught_up, converge};
 use crate::reference::Reference;
@@ -134,16 +136,21 @@ pub async fn read_timeline(
     Err("failed to read the final states of the nodes".into())
 }
 
-/// Checks that no file and no object of an encrypted cluster shows a key.
-pub fn check_no_plaintext(operator: &Operator) -> Result<(), String> {
+/// Checks that no file and no object of an encrypted cluster shows a key, or the end of the largest value of `state`.
+pub fn check_no_plaintext(operator: &Operator, state: &State) -> Result<(), String> {
+    if !operator.features.has(Feature::Encryption) {
+        return Ok(());
+    }
+    let largest = state.values().map(|record| &record.value).max_by_key(|value| value.len());
+    let value_end = largest.and_then(|value| value.last_chunk::<32>()).map(|end| &end[..]);
+    let texts = Vec::from_iter(PLAINTEXT.map(str::as_bytes).into_iter().chain(value_end));
     let objects = operator.backup.bucket.state().objects.clone();
     let disks = operator.machines().into_iter().flat_map(|name| operator.world.disks(&name));
     let mut files = disks
         .flat_map(|disk| disk.contents())
         .chain(objects.into_iter().map(|(name, bytes)| (name, bytes.into())));
-    let leak = files.find(|(_, bytes)| {
-        PLAINTEXT.iter().any(|text| memmem::find(bytes, text.as_bytes()).is_some())
-    });
+    let leak =
+        files.find(|(_, bytes)| texts.iter().any(|text| memmem::find(bytes, text).is_some()));
     leak.map_or(Ok(()), |(name, _)| Err(format!("{name} contains plaintext")))
 }
 

@@ -217,6 +217,17 @@ impl SimNetwork {
         self.lock().cuts.iter().any(|link| link.0 == from && link.1 == to)
     }
 
+    /// Returns whether two hosts can exchange data, however slowly.
+    pub(crate) fn is_connected(&self, one: &str, other: &str) -> bool {
+        let state = self.lock();
+        [(one, other), (other, one)].iter().all(|(from, to)| {
+            let link = (from.to_string(), to.to_string());
+            !(state.cuts.contains(&link)
+                || state.refused.contains(&link)
+                || state.paused.contains(*from))
+        })
+    }
+
     /// Heals all links that are cut or degraded, or that refuse connections.
     pub fn heal(&self) {
         self.change(|state| {

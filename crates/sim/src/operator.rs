@@ -138,6 +138,10 @@ impl Operator {
         *self.initial_cluster.borrow_mut() = names.iter().map(|name| raft_addr(name)).collect();
     }
 
+    pub fn is_in_initial_cluster(&self, name: &str) -> bool {
+        self.initial_cluster.borrow().contains(&raft_addr(name))
+    }
+
     /// Makes the member list name the current machines, if the nodes have such a list.
     pub fn update_initial_cluster(&self) {
         if !self.initial_cluster.borrow().is_empty() {
@@ -259,9 +263,13 @@ impl Operator {
     }
 
     pub fn fill_disk(&self, name: &str, free_bytes: u64) {
-        self.backup.note_full_disk();
         limit_free_space(&self.random_disk(name), Some(free_bytes));
         self.with_machine(name, |machine| machine.is_full = true);
+    }
+
+    /// Returns whether a disk is filled, or its node has not yet noticed the free space.
+    pub fn lacks_space(&self, name: &str) -> bool {
+        self.with_machine(name, |machine| machine.is_full) || self.world.is_disk_full(name)
     }
 
     pub fn free_disks(&self, name: &str) {

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use super::backups::oracle::Backup;
 use super::backups::scripts;
-use super::disaster::Disaster;
+use super::disaster::{self, Disaster};
 use super::faults::{Faults, Plan};
 use super::features::{Choose, Feature, Features, Overrides, random_for};
 use super::http::Request;
@@ -92,25 +92,43 @@ async fn scenario(operator: &Operator, seed: u64, plan: Plan) -> Result<(), Stri
     let (reference, subscription) = Reference::follow(world, findings);
     bootstrap(operator, Settings::choose(*features, &*random)).await?;
 
-    let file =
-        OptionFuture::from(features.has(Feature::Restore).then(|| BackupFile::take(operator)));
+    let (file, timeline) = tokio::select! {
+        biased;
+        result = Box::pin(run_first_cluster(operator, &reference, load, &plan)) => result?,
+        message = Box::pin(backup.check_after_each_damage(operator, &reference)) => return Err(message),
+    };
+    // The model knows only one cluster.
+    drop(subscription);
+    Box::pin(lose_cluster(operator, &reference, &plan, file, &timeline)).await
+}
+
+/// Runs the phases up to the loss of the cluster. Returns the backup file that was taken under load, and the history.
+async fn run_first_cluster(
+    operator: &Operator,
+    reference: &Reference,
+    load: WorkloadOptions,
+    plan: &Plan,
+) -> Result<(Option<BackupFile>, Timeline), String> {
+    let has = |feature| operator.features.has(feature);
+    let file = OptionFuture::from(has(Feature::Restore).then(|| BackupFile::take(operator)));
     let (timeline, file) =
-        join(Box::pin(load_under_faults(operator, &reference, load, &plan)), file).await;
+        join(Box::pin(load_under_faults(operator, reference, load, plan)), file).await;
     let timeline = timeline?;
     checkpoints::check_postponed(operator, &timeline).await;
     tidy_up(operator).await?;
-    if features.has(Feature::Trial) {
-        Box::pin(trial::run(operator, &reference)).await?;
+    if has(Feature::Trial) {
+        Box::pin(trial::run(operator, reference)).await?;
     }
-    if features.has(Feature::Backup) {
-        Box::pin(backup.verify(operator, &reference)).await?;
+    if has(Feature::Restore) || has(Feature::Recovery) {
+        changes::raise_quota(operator);
+        disaster::write_long_lived_keys(operator).await?;
+        converge(operator, CONVERGENCE_TIMEOUT, "the last write").await?;
     }
-    if features.has(Feature::Encryption) {
-        final_state::check_no_plaintext(operator)?;
+    if has(Feature::Backup) {
+        Box::pin(operator.backup.verify(operator, reference)).await?;
     }
-    // The model knows only one cluster.
-    drop(subscription);
-    Box::pin(lose_cluster(operator, &reference, &plan, file.flatten(), &timeline)).await
+    final_state::check_no_plaintext(operator, reference.model().current())?;
+    Ok((file.flatten(), timeline))
 }
 
 /// Ends at the first violation, because the later ones are mostly its consequences.
@@ -231,7 +249,6 @@ async fn lose_cluster(
     let newest = reference.model().revision();
     let (disaster, current) =
         (Disaster::new(operator, plan, Probe::new(operator, newest)), reference.state_at(newest)?);
-    changes::raise_quota(operator);
     if features.has(Feature::Restore) && features.has(Feature::Backup) && !random.one_in(4) {
         disaster.restore_continuous_backup(&current).await?;
     } else if let Some(file) = file.filter(|_| !features.has(Feature::Recovery)) {

@@ -7,7 +7,7 @@
 mod lasting;
 
 use conuredb::api::health::{ClusterHealth, Verdict};
-use conuredb::types::since;
+use conuredb::types::{Revision, since};
 use futures_util::future::join;
 use tokio::time::{Duration, sleep};
 
@@ -63,10 +63,15 @@ pub async fn run(operator: &Operator, reference: &Reference) -> Result<(), Strin
 }
 
 impl Trial<'_> {
+    fn healthy_voters(&self) -> Vec<String> {
+        let mut voters = self.operator.voters();
+        voters.retain(|name| self.faults.iter().all(|fault| fault.member != *name));
+        voters
+    }
+
     async fn check_progress(&self, may_reach_quota: bool) -> Result<(), String> {
         let Trial { operator, probe, .. } = self;
-        let mut healthy = operator.voters();
-        healthy.retain(|name| self.faults.iter().all(|fault| fault.member != *name));
+        let healthy = self.healthy_voters();
         if healthy.len() <= operator.voters().len() / 2 || may_reach_quota {
             // A store can be found stalled only while it has something to apply.
             let _ = probe.put_anywhere(&operator.names(), "first").await;
@@ -75,8 +80,11 @@ impl Trial<'_> {
         probe
             .until("a put", async || probe.put_anywhere(&healthy, "expiring?ttl=300ms").await)
             .await?;
-        let grant = Request::new(Method::POST, "/leases?ttl=1s");
-        let _ = probe.send(&operator.world.random.pick(&healthy), grant).await;
+        let grant = async || {
+            let request = Request::new(Method::POST, "/leases?ttl=1s");
+            probe.send(&operator.world.random.pick(&healthy), request).await
+        };
+        probe.until("a lease", grant).await?;
         let has_expired = async || {
             let (model, key) = (self.reference.model(), format!("{PREFIX}expiring"));
             let is_left =
@@ -99,18 +107,9 @@ impl Trial<'_> {
         if !world.is_running(&node) || world.network.is_paused(&node) {
             return Ok(());
         }
-        let first = probe.health(&node).await?;
-        let put = match first.verdict {
-            // The node that was asked may be the one with the warning.
-            Verdict::Degraded => probe.put_anywhere(&names, "verdict").await,
-            _ => probe.put(&node, "verdict").await,
-        };
-        let health = probe.health(&node).await?;
-        if (first.verdict, first.failures_tolerated) != (health.verdict, health.failures_tolerated)
-        {
-            operator.findings.record_coverage("verdict_unstable");
-            return Ok(());
-        }
+        let (health, put) = probe
+            .until("a stable verdict", async || self.put_between_verdicts(&node).await)
+            .await?;
         let is_right = match health.verdict {
             Verdict::Healthy | Verdict::Degraded => put.is_ok(),
             Verdict::Unavailable => put.is_err(),
@@ -135,12 +134,34 @@ impl Trial<'_> {
         }
     }
 
-    /// Cuts the power of as many voters as the verdict promises to survive.
+    /// Returns the verdict of a node and the result of a put, or an error if the verdict changed meanwhile.
+    async fn put_between_verdicts(
+        &self,
+        node: &str,
+    ) -> Result<(ClusterHealth, Result<Revision, String>), String> {
+        let before = self.probe.health(node).await?;
+        let put = match before.verdict {
+            // The node that was asked may be the one with the warning.
+            Verdict::Degraded => self.probe.put_anywhere(&self.operator.names(), "verdict").await,
+            _ => self.probe.put(node, "verdict").await,
+        };
+        let after = self.probe.health(node).await?;
+        if (before.verdict, before.failures_tolerated) != (after.verdict, after.failures_tolerated)
+        {
+            return Err(format!("{node} said {:?}, and then {:?}", before.summary, after.summary));
+        }
+        Ok((after, put))
+    }
+
+    /// Cuts the power of as many healthy voters as the verdict promises to survive.
     async fn try_failures(&self, health: &ClusterHealth) -> Result<(), String> {
         let (operator, mut lost) = (self.operator, Vec::new());
         for _ in 0..health.failures_tolerated.unwrap_or(0) {
-            let mut running = operator.voters();
+            let mut running = self.healthy_voters();
             running.retain(|name| operator.world.is_running(name));
+            if running.is_empty() {
+                break;
+            }
             let name = operator.world.random.pick(&running);
             operator.take_down(&name, true, FOREVER);
             operator.findings.record_coverage("tolerated_failure_tried");

@@ -73,6 +73,12 @@ impl Applications {
         self.is_stopped.store(true, SeqCst);
         running.join_all().await;
         until("a last add", DEFAULT_TIMEOUT, async || self.increment(false).await).await?;
+        // Under faults any call may fail, so only these show that etcd's API works at all.
+        until("a last transaction of etcd's API", DEFAULT_TIMEOUT, async || {
+            self.increment(true).await
+        })
+        .await?;
+        until("a renewed lease", DEFAULT_TIMEOUT, async || self.renew_new_lease().await).await?;
         let prefix = format!("{}session/", self.prefix);
         let are_gone = async || scan(fleet, 0, &prefix).await.ok().filter(|it| it.items.is_empty());
         until("all keys with a TTL or a lease to expire", DEFAULT_TIMEOUT, are_gone).await?;
@@ -140,12 +146,7 @@ impl Applications {
     async fn hold_session(&self) -> Option<()> {
         let path = format!("/kv/{}session/{:x}", self.prefix, rand::random::<u64>());
         let mut extended_at = Instant::now();
-        let lease = if rand::random() {
-            let granted = self.call_etcd("lease/grant", json!({"TTL": TTL_SECONDS})).await?;
-            Some(granted["ID"].as_str()?.parse::<u64>().ok()?)
-        } else {
-            None
-        };
+        let lease = if rand::random() { Some(self.grant_lease().await?) } else { None };
         let lifetime = lease.map_or(format!("ttl={TTL_SECONDS}s"), |id| format!("lease={id:016x}"));
         self.send(Method::PUT, &format!("{path}?{lifetime}"))
             .await
@@ -173,13 +174,25 @@ impl Applications {
         let target = match lease {
             None => format!("{path}?ttl={TTL_SECONDS}s"),
             Some(id) if rand::random() => format!("/leases/{id:016x}/keepalive"),
-            Some(id) => {
-                let renewed =
-                    self.call_etcd("lease/keepalive", json!({"ID": id.to_string()})).await;
-                return renewed.is_some_and(|it| it["result"]["TTL"].is_string());
-            }
+            Some(id) => return self.renew_lease(id).await,
         };
         self.send(Method::POST, &target).await.is_ok_and(|reply| reply.status == 200)
+    }
+
+    async fn grant_lease(&self) -> Option<u64> {
+        self.call_etcd("lease/grant", json!({"TTL": TTL_SECONDS})).await?["ID"]
+            .as_str()?
+            .parse()
+            .ok()
+    }
+
+    async fn renew_lease(&self, id: u64) -> bool {
+        let renewed = self.call_etcd("lease/keepalive", json!({"ID": id.to_string()})).await;
+        renewed.is_some_and(|it| it["result"]["TTL"].is_string())
+    }
+
+    async fn renew_new_lease(&self) -> Option<()> {
+        self.renew_lease(self.grant_lease().await?).await.then_some(())
     }
 
     async fn send(&self, method: Method, target: &str) -> Result<Reply, SendError> {

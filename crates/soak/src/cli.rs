@@ -66,7 +66,7 @@ pub struct SoakArgs {
     #[arg(long, default_value_t = 50_000)]
     pub ops: u64,
     /// Runs for this many seconds instead of a fixed number of faults and operations
-    #[arg(long, value_name = "S", conflicts_with_all = ["faults", "ops"])]
+    #[arg(long, value_name = "S", conflicts_with_all = ["faults", "ops"], value_parser = clap::value_parser!(u64).range(1..))]
     pub seconds: Option<u64>,
     /// Number of concurrent clients
     #[arg(long, default_value_t = 24, value_parser = clap::value_parser!(u16).range(1..=64))]

@@ -96,6 +96,11 @@ pub async fn run(common: &CommonArgs, args: &SoakArgs) -> Result<bool, Failure> 
     findings.log(format_args!("seed {seed}, {count} nodes, {} clients", args.clients));
     let tools = Tools::detect();
     let kinds = supported_kinds(args, &tools, &findings);
+    if kinds.is_empty() {
+        return Err(
+            "none of these kinds of faults can be injected; choose others with --kinds".into()
+        );
+    }
     let mut env = FaultEnvironment {
         network: Some(Network::open(count).await?),
         ..FaultEnvironment::default()
@@ -231,7 +236,7 @@ impl Soak<'_> {
             wait_for_operations(workload, ops * number / faults).await?;
             let Some(kind) = deck.draw(rng) else { break };
             if goal.is_expired() {
-                return Ok(());
+                return upgrade.advance(fleet, findings, 1.0).await;
             }
             upgrade.advance(fleet, findings, goal.progress(findings.summary().faults)).await?;
             let kind = if upgrade.forbids(kind) { Kind::Terminate } else { kind };
@@ -254,6 +259,9 @@ impl Soak<'_> {
                 seconds.0,
                 seconds.1
             ));
+        }
+        if round + 1 == goal.rounds() {
+            upgrade.advance(fleet, findings, 1.0).await?;
         }
         wait_for_operations(workload, ops).await
     }

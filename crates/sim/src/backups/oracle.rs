@@ -2,13 +2,14 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use conuredb::actors::backup::BackupOptions;
 use conuredb::actors::messages::archive::{Inventory, Target};
 use conuredb::config::BackupSettings;
 use conuredb::env::Random;
-use conuredb::types::{KeyRange, Revision, since};
+use conuredb::types::{KeyRange, NEWEST_LEVEL, Revision, since};
 use tokio::time::{Duration, Instant, sleep};
 
 use super::bucket::Bucket;
@@ -18,7 +19,9 @@ use crate::client::status;
 use crate::environment::{START_UNIX_MS, keyring};
 use crate::features::{Choose, Feature};
 use crate::operator::Operator;
+use crate::operator::convergence::POLL_INTERVAL;
 use crate::reference::Reference;
+use crate::world::World;
 
 /// The number of random revisions of each range, and of random times, that are restored.
 const SAMPLES: usize = 2;
@@ -30,8 +33,13 @@ pub struct Backup {
     pub bucket: Bucket,
     pub options: BackupOptions,
     has_damage: Cell<bool>,
-    /// Whether something happened for which docs/BACKUP.md allows a gap.
-    may_have_gap: Cell<bool>,
+    /// Whether no revision was restored since the last damage.
+    has_new_damage: Cell<bool>,
+    /// The revision of the cluster at the last observation.
+    revision: Cell<Revision>,
+    /// The revisions during which something happened for which docs/BACKUP.md allows a gap.
+    gap_causes: RefCell<Vec<RangeInclusive<Revision>>>,
+    logs: RefCell<BTreeMap<String, ObservedLog>>,
     /// For each node and start, the number of verifications from which one has begun after the last damage.
     trusted_from: RefCell<BTreeMap<(String, u64), u64>>,
     /// The revisions that a leader reported as backed up.
@@ -39,6 +47,14 @@ pub struct Backup {
     was_reported_shared: Cell<bool>,
     /// Whether the clocks were wrong at a protocol level that does not record their steps.
     has_unrecorded_step: Cell<bool>,
+}
+
+/// The log of a node.
+#[derive(Default)]
+struct ObservedLog {
+    last: Option<u64>,
+    /// The revision of the cluster when a snapshot last replaced the log.
+    replaced_at: Option<Revision>,
 }
 
 impl Backup {
@@ -59,18 +75,18 @@ impl Backup {
         options.object_bytes = random.pick(&[16_000, 100_000, 4 << 20]);
         options.merge_count = random.pick(&[3, 8, 1_000]);
         options.rival_interval = Duration::from_secs(2);
-        let may_have_gap = Cell::new(options.settings.max_log_bytes == 0);
-        let (has_damage, trusted_from, reported, was_reported_shared, has_unrecorded_step) =
-            Default::default();
         Backup {
             bucket,
             options,
-            has_damage,
-            may_have_gap,
-            trusted_from,
-            reported,
-            was_reported_shared,
-            has_unrecorded_step,
+            has_damage: Cell::default(),
+            has_new_damage: Cell::default(),
+            revision: Cell::default(),
+            gap_causes: RefCell::default(),
+            logs: RefCell::default(),
+            trusted_from: RefCell::default(),
+            reported: RefCell::default(),
+            was_reported_shared: Cell::default(),
+            has_unrecorded_step: Cell::default(),
         }
     }
 
@@ -84,9 +100,8 @@ impl Backup {
             if settings.level < since::CLOCK_STEPS && operator.had_wrong_clock.get() {
                 self.has_unrecorded_step.set(true);
             }
-            let cannot_upload = !settings.has_backup || settings.key < operator.newest_key();
-            self.may_have_gap.update(|may| may || cannot_upload && operator.world.is_leader(&name));
         }
+        self.observe_gap_causes(operator);
         let mut bucket = self.bucket.state();
         if std::mem::take(&mut bucket.requests) > 0 {
             operator.findings.uses(Feature::Backup);
@@ -96,13 +111,54 @@ impl Backup {
             .for_each(|it| operator.findings.meets(it));
     }
 
-    /// Records that a node may give up the log that it keeps for the backup.
-    pub fn note_full_disk(&self) {
-        self.may_have_gap.set(true);
+    fn observe_gap_causes(&self, operator: &Operator) {
+        let (world, names, before) = (&operator.world, operator.names(), self.revision.get());
+        let revisions = names.iter().filter_map(|name| Some(world.state(name)?.revision()));
+        self.revision.set(revisions.fold(before, Revision::max));
+        let may_lose_log = |name: &String| {
+            let settings = operator.settings(name);
+            let cannot_upload = !settings.has_backup || settings.key < operator.newest_key();
+            operator.lacks_space(name) || cannot_upload && world.is_leader(name)
+        };
+        names.iter().for_each(|name| self.observe_log(world, name));
+        if names.iter().any(|name| may_lose_log(name) || self.leads_without_log(operator, name)) {
+            self.gap_causes.borrow_mut().push(before..=self.revision.get());
+        }
+    }
+
+    fn observe_log(&self, world: &World, name: &str) {
+        let Some(state) = world.log_state(name) else { return };
+        let mut logs = self.logs.borrow_mut();
+        let log = logs.entry(name.to_owned()).or_default();
+        if state.purged.map(|id| id.index) > log.last {
+            log.replaced_at = Some(self.revision.get());
+        }
+        log.last = state.last.map(|id| id.index);
+    }
+
+    /// Returns whether a node leads, and neither it nor a member that it reaches has the log that the location lacks.
+    fn leads_without_log(&self, operator: &Operator, leader: &str) -> bool {
+        let (world, reported) = (&operator.world, self.reported.borrow().last().copied());
+        let lacks_log =
+            |name: &str| self.logs.borrow().get(name).is_none_or(|log| log.replaced_at >= reported);
+        let can_provide = |name: &String| {
+            let level = operator.settings(name).level.min(operator.settings(leader).level);
+            let state = world.state(name).zip(world.state(leader));
+            let has_applied = state.is_some_and(|(own, other)| {
+                let needed = self.logs.borrow().get(leader).and_then(|log| log.replaced_at);
+                Some(own.revision()) >= needed.min(Some(other.revision()))
+            });
+            level == NEWEST_LEVEL
+                && has_applied
+                && !lacks_log(name)
+                && world.network.is_connected(leader, name)
+        };
+        world.is_leader(leader) && lacks_log(leader) && !operator.names().iter().any(can_provide)
     }
 
     pub fn note_damage(&self, operator: &Operator) {
         self.has_damage.set(true);
+        self.has_new_damage.set(true);
         for name in operator.names() {
             // The next verification to end may have read the object already.
             let count = operator.world.metrics(&name).map_or(0, |it| it.backup_verifications.get());
@@ -120,18 +176,48 @@ impl Backup {
         }
     }
 
+    /// Returns the revision that a node reports as backed up, if its state is `ok` and verified since the last damage.
+    fn verified_revision(&self, world: &World, name: &str) -> Option<Revision> {
+        let (metrics, start) = (world.metrics(name)?, (name.to_owned(), world.start_count(name)));
+        let needed = self.trusted_from.borrow().get(&start).copied().unwrap_or(1);
+        let is_verified = metrics.backup_state.get() == OK
+            && metrics.backup_verifications.get() >= needed
+            && metrics.backup_verified_timestamp.get() > 0;
+        is_verified.then(|| metrics.backup_revision.get())
+    }
+
+    /// Restores the reported revision as soon as it is verified after a damage, before a later snapshot could hide a false
+    /// `ok`. Returns only with a violation.
+    pub async fn check_after_each_damage(
+        &self,
+        operator: &Operator,
+        reference: &Reference,
+    ) -> String {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let leader = operator.leader().filter(|_| self.has_new_damage.get());
+            let Some(revision) = leader.and_then(|it| self.verified_revision(&operator.world, &it))
+            else {
+                continue;
+            };
+            self.has_new_damage.set(false);
+            operator.findings.record_coverage("restore_after_damage");
+            let restore = async {
+                let restores = self.restores(operator, Truth::Model(reference.clone())).await?;
+                restores.check(Target::Revision(revision), None).await
+            };
+            if let Err(error) = restore.await {
+                return format!("the backup was verified as ok after a damage, but {error}");
+            }
+        }
+    }
+
     /// Waits until the leader has backed up everything, and verified it since the last damage. Returns its name.
     pub async fn settle(&self, operator: &Operator) -> Result<String, String> {
         let (world, started_at) = (&operator.world, Instant::now());
         let has_settled = |name: &String| {
-            let needed =
-                self.trusted_from.borrow().get(&(name.clone(), world.start_count(name))).copied();
-            world.metrics(name).zip(world.state(name)).is_some_and(|(metrics, state)| {
-                metrics.backup_state.get() == OK
-                    && metrics.backup_verifications.get() >= needed.unwrap_or(1)
-                    && metrics.backup_verified_timestamp.get() > 0
-                    && metrics.backup_revision.get() == state.revision()
-            })
+            let revision = world.state(name).map(|state| state.revision());
+            revision.is_some() && self.verified_revision(world, name) == revision
         };
         while started_at.elapsed() < SETTLING_TIMEOUT {
             if let Some(leader) = operator.leader().filter(has_settled) {
@@ -222,15 +308,17 @@ impl Backup {
         if !inventory.problems.is_empty() {
             return Err(format!("the location is incomplete: {:?}", inventory.problems));
         }
-        let gap = inventory
-            .ranges
-            .windows(2)
-            .find(|pair| pair[0].last_revision + 1 < pair[1].first_revision);
-        if let Some(pair) = gap.filter(|_| !self.may_have_gap.get()) {
-            return Err(format!(
-                "the backup has a gap without a documented cause, from revision {} to {}",
-                pair[0].last_revision, pair[1].first_revision
-            ));
+        for pair in inventory.ranges.windows(2) {
+            let (from, to) = (pair[0].last_revision, pair[1].first_revision);
+            let overlaps =
+                |cause: &RangeInclusive<Revision>| from <= *cause.end() && *cause.start() <= to;
+            let has_cause = self.options.settings.max_log_bytes == 0
+                || self.gap_causes.borrow().iter().any(overlaps);
+            if from + 1 < to && !has_cause {
+                return Err(format!(
+                    "the backup has a gap without a documented cause, from revision {from} to {to}"
+                ));
+            }
         }
         let cutoff_ms = match self.options.settings.retention.as_millis() as u64 {
             0 => 0,

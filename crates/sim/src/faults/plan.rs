@@ -167,6 +167,20 @@ pub fn kind_names() -> impl Iterator<Item = &'static str> {
     KINDS.iter().map(|(_, name)| *name)
 }
 
+/// Returns whether `overrides` add a kind of fault that needs this feature.
+pub fn needs_feature(overrides: &Overrides, feature: Feature) -> bool {
+    is_forced(overrides, |kind| kind.required_feature() == Some(feature))
+}
+
+/// Returns whether `overrides` add a kind of fault that the other members must outvote.
+pub fn needs_majority(overrides: &Overrides) -> bool {
+    is_forced(overrides, Kind::needs_all_members)
+}
+
+fn is_forced(overrides: &Overrides, is_of_class: impl Fn(Kind) -> bool) -> bool {
+    KINDS.iter().any(|(kind, name)| is_of_class(*kind) && overrides.adds(name))
+}
+
 /// The fault plan of a seed.
 #[derive(Clone)]
 pub struct Plan {
@@ -183,11 +197,8 @@ pub struct Plan {
 impl Plan {
     pub fn generate(seed: u64, overrides: &Overrides, features: Features) -> Plan {
         let random = random_for(seed, "plan");
-        let is_forced = |is_of_class: fn(Kind) -> bool| {
-            KINDS.iter().any(|(kind, name)| is_of_class(*kind) && overrides.adds(name))
-        };
-        let removes = (random.one_in(3) || is_forced(Kind::removes_member))
-            && !is_forced(Kind::needs_all_members);
+        let removes = (random.one_in(3) || is_forced(overrides, Kind::removes_member))
+            && !needs_majority(overrides);
         let one_in = random.pick(&[2, 2, 5]);
         let is_chosen = |(kind, name): &(Kind, &str)| {
             let is_drawn = random.one_in(if kind.weight() > 1 { 2 } else { one_in });
@@ -238,7 +249,7 @@ impl Plan {
         self.kinds.iter().any(|(kind, _)| *kind == Kind::DiskFull)
     }
 
-    pub fn describe(&self) -> String {
-        self.kinds.iter().map(|(_, name)| *name).collect::<Vec<_>>().join(" ")
+    pub fn names(&self) -> Vec<&'static str> {
+        self.kinds.iter().map(|(_, name)| *name).collect()
     }
 }

@@ -101,7 +101,7 @@ impl Operator {
     pub(super) fn node_options(&self, name: &str) -> NodeOptions {
         let (settings, is_etcd_mode) = (self.settings(name), self.features.has(Feature::EtcdMode));
         let mut options = options(name, &[]);
-        if self.initial_cluster.borrow().contains(&options.raft_addr) {
+        if self.is_in_initial_cluster(name) {
             options.cluster = self.initial_cluster.borrow().clone();
         } else {
             let others =

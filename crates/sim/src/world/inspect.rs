@@ -2,6 +2,7 @@
 
 use super::World;
 use conuredb::storage::kv::KvSnapshot;
+use conuredb::storage::log::LogState;
 
 /// The resource usage of a node.
 pub struct ResourceUsage {
@@ -20,6 +21,10 @@ impl World {
     pub fn state(&self, name: &str) -> Option<KvSnapshot> {
         let machines = self.machines.borrow();
         machines.get(name)?.running.as_ref().map(|running| running.reader.snapshot())
+    }
+
+    pub(crate) fn log_state(&self, name: &str) -> Option<LogState> {
+        self.with_running(name, |running| Some((running.log)()?.state()))?
     }
 
     /// Returns whether the node on a machine has detected corruption.

@@ -3,7 +3,7 @@
 use std::num::NonZero;
 use std::path::PathBuf;
 
-use clap::builder::PossibleValuesParser;
+use clap::builder::{PossibleValuesParser, RangedU64ValueParser};
 use clap::{Args, Parser, Subcommand};
 use conure_simulation::features::Overrides;
 
@@ -46,7 +46,7 @@ pub enum Command {
 #[derive(Args)]
 pub struct RunArgs {
     /// Number of seeds to run
-    #[arg(long, default_value_t = 100, value_name = "N")]
+    #[arg(long, default_value_t = 100, value_name = "N", value_parser = at_least_one())]
     pub seeds: u64,
     /// First seed to run
     #[arg(long, default_value_t = 0, value_name = "S")]
@@ -55,7 +55,7 @@ pub struct RunArgs {
     #[arg(long, value_name = "N", conflicts_with_all = ["seeds", "from", "json", "jobs"])]
     pub seed: Option<u64>,
     /// Prints the trace of the seed
-    #[arg(long, requires = "seed")]
+    #[arg(long, requires = "seed", conflicts_with_all = ["seeds", "from", "json", "jobs"])]
     pub trace: bool,
     /// Ends the output with one line of JSON
     #[arg(long)]
@@ -77,7 +77,7 @@ pub struct RunArgs {
 
 #[derive(Args, Clone, Default)]
 pub struct Selection {
-    /// Gives every seed these features or kinds of faults, as docs/TESTING.md names them
+    /// Gives every seed these features or kinds of faults, as docs/TESTING.md names them, and what they need
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = names(), hide_possible_values = true)]
     pub with: Vec<String>,
     /// Gives no seed these features or kinds of faults
@@ -100,6 +100,10 @@ impl Selection {
     }
 }
 
+fn at_least_one() -> RangedU64ValueParser {
+    RangedU64ValueParser::new().range(1..)
+}
+
 fn names() -> PossibleValuesParser {
     PossibleValuesParser::new(Overrides::names())
 }
@@ -107,7 +111,7 @@ fn names() -> PossibleValuesParser {
 #[derive(Args)]
 pub struct PlantedArgs {
     /// Number of seeds within which each bug must be detected
-    #[arg(long, default_value_t = 2000, value_name = "N")]
+    #[arg(long, default_value_t = 2000, value_name = "N", value_parser = at_least_one())]
     pub seeds: u64,
     /// Tests only this bug
     #[arg(long, value_name = "NAME")]
@@ -125,7 +129,7 @@ pub struct PlantedArgs {
 #[derive(Args)]
 pub struct RepeatArgs {
     /// Number of seeds to run twice
-    #[arg(long, default_value_t = 50, value_name = "N")]
+    #[arg(long, default_value_t = 50, value_name = "N", value_parser = at_least_one())]
     pub seeds: u64,
     /// First seed to run
     #[arg(long, default_value_t = 0, value_name = "S")]

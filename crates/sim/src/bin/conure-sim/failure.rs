@@ -18,7 +18,9 @@ pub fn explain(
     let Scenario::Cluster(selection) = scenario else { return Ok(()) };
     println!("  {}", selection.overrides().describe(seed));
     if shrinks {
-        let smallest = shrink(seed, selection.clone(), |candidate| fails(seed, candidate, plant))?;
+        let smallest = shrink(seed, selection.clone(), |candidate| {
+            fails(seed, Scenario::Cluster(candidate.clone()), plant)
+        })?;
         println!(
             "  it still fails with only the features {:?}:",
             smallest.overrides().features_of(seed)
@@ -37,9 +39,11 @@ fn shrink(
     loop {
         let removed = selection.without.len();
         for feature in selection.overrides().features_of(seed) {
-            selection.without.push(feature.to_owned());
-            if !fails(&selection)? {
-                selection.without.pop();
+            let mut smaller = selection.clone();
+            smaller.with.retain(|name| name != feature);
+            smaller.without.push(feature.to_owned());
+            if smaller.overrides().check().is_ok() && fails(&smaller)? {
+                selection = smaller;
             }
         }
         if selection.without.len() == removed {
@@ -48,8 +52,9 @@ fn shrink(
     }
 }
 
-fn fails(seed: u64, selection: &Selection, plant: Option<&str>) -> io::Result<bool> {
-    let (plant, scenario) = (plant.map(str::to_owned), Scenario::Cluster(selection.clone()));
+/// Runs a seed in a new process, and returns whether it failed.
+pub fn fails(seed: u64, scenario: Scenario, plant: Option<&str>) -> io::Result<bool> {
+    let plant = plant.map(str::to_owned);
     let mut pool =
         Pool::start(PoolOptions { from: seed, end: seed + 1, jobs: 1, plant, scenario })?;
     Ok(matches!(pool.next(Instant::now() + REPORT_TIMEOUT)?, Some(Ok(report)) if report.failed()))

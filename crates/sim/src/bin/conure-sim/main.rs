@@ -86,6 +86,9 @@ fn main() -> ExitCode {
 
 /// Runs one seed in this process or many in workers, and returns whether all passed.
 fn simulate(args: &RunArgs, scenario: Scenario) -> io::Result<bool> {
+    if let Scenario::Cluster(selection) = &scenario {
+        selection.overrides().check().map_err(io::Error::other)?;
+    }
     // Workers plant the bug themselves, but an invalid name must fail before they start.
     if let Some(name) = &args.plant {
         planted::plant_by_name(name)?;

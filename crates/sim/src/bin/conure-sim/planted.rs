@@ -29,6 +29,7 @@ mod built {
     use conuredb::planted_bugs::PlantedBug;
 
     use crate::cli::{PlantedArgs, Selection};
+    use crate::failure::fails;
     use crate::pool::{Pool, PoolOptions};
     use crate::repeat::REPORT_TIMEOUT;
     use crate::worker::Scenario;
@@ -39,15 +40,19 @@ mod built {
             .into_iter()
     }
 
+    fn find_bug(name: &str) -> io::Result<PlantedBug> {
+        all().find(|bug| bug.name() == name).ok_or_else(|| {
+            let names = Vec::from_iter(all().map(PlantedBug::name)).join(", ");
+            io::Error::other(format!("unknown planted bug {name}; expected one of {names}"))
+        })
+    }
+
     /// Searches for each bug, and returns whether all were detected.
     pub fn run(args: &PlantedArgs) -> io::Result<bool> {
-        let is_selected =
-            |bug: &PlantedBug| args.only.as_ref().is_none_or(|name| bug.name() == name);
-        let bugs: Vec<PlantedBug> = all().filter(is_selected).collect();
-        if let (Some(name), []) = (&args.only, bugs.as_slice()) {
-            let names = Vec::from_iter(all().map(PlantedBug::name)).join(", ");
-            return Err(io::Error::other(format!("unknown bug {name}; expected one of {names}")));
-        }
+        let bugs = match &args.only {
+            Some(name) => vec![find_bug(name)?],
+            None => all().collect(),
+        };
         let mut known_seeds =
             args.known_seeds.as_deref().map(read_seeds).transpose()?.unwrap_or_default();
         let mut found = 0;
@@ -102,7 +107,7 @@ mod built {
         })
     }
 
-    /// Returns the first seed that detects a bug, and the summary of its failure.
+    /// Returns the first seed that fails only with a bug, and the summary of its failure.
     fn find_detecting_seed(
         bug: PlantedBug,
         seeds: Range<u64>,
@@ -115,17 +120,18 @@ mod built {
             }
             false => Scenario::Cluster(Selection::default()),
         };
-        let work = PoolOptions {
+        let (jobs, plant) = (args.jobs.count(), Some(bug.name().into()));
+        let mut pool = Pool::start(PoolOptions {
             from: seeds.start,
             end: seeds.end,
-            jobs: args.jobs.count(),
-            plant: Some(bug.name().into()),
-            scenario,
-        };
-        let mut pool = Pool::start(work)?;
+            jobs,
+            plant,
+            scenario: scenario.clone(),
+        })?;
         while let Some(next) = pool.next(Instant::now() + REPORT_TIMEOUT)? {
             if let Ok(report) = next
                 && report.failed()
+                && !fails(report.seed, scenario.clone(), None)?
             {
                 return Ok(Some((report.seed, report.summary())));
             }
@@ -135,9 +141,7 @@ mod built {
 
     /// Plants a bug in this thread. Fails if the name is unknown.
     pub fn plant_by_name(name: &str) -> io::Result<()> {
-        let bug = all().find(|bug| bug.name() == name);
-        let bug = bug.ok_or_else(|| io::Error::other(format!("unknown planted bug {name}")))?;
-        conuredb::planted_bugs::plant(Some(bug));
+        conuredb::planted_bugs::plant(Some(find_bug(name)?));
         Ok(())
     }
 }

@@ -65,7 +65,11 @@ fn check_pairs(totals: &Totals) -> bool {
     println!("{}", coverage::table(&totals.pairs));
     let empty = coverage::empty_pairs(&totals.pairs);
     if !empty.is_empty() {
-        println!("FAILED: these pairs never occurred: {}", empty.join(", "));
+        println!(
+            "FAILED: {} pairs never occurred, such as {}; the table shows them as 0",
+            empty.len(),
+            empty[0]
+        );
     }
     empty.is_empty()
 }
