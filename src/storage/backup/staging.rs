@@ -39,6 +39,13 @@ impl StagingStore {
         number: u64,
     ) -> Result<StagingStore, StorageError> {
         let name = temp_file_name(number);
+        // An earlier attempt may have failed to remove its file, whose records would then join the new ones.
+        if let Err(source) = disk.remove(&name)
+            && source.kind() != io::ErrorKind::NotFound
+        {
+            let action = "remove the file of an earlier attempt";
+            return Err(StorageError::Io { file: disk.locate(&name), action, offset: 0, source });
+        }
         let file = TempFile { disk: disk.clone(), name: Some(name.clone()) };
         Ok(StagingStore { store: Store::open(disk, &name, options)?, file })
     }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::Export;
 use super::file::{Backup, BackupError, verify};
+use super::replay::Replay;
 use super::restore::{NewNode, RestoreError, Restored, restore};
 use crate::storage::disk::{Disk, MemDisk, PowerCut};
 use crate::storage::identity::{Identity, Standing};
@@ -337,4 +339,20 @@ fn revisions_from_before_a_restore_are_refused_and_never_reused() {
         .expect("the current revision is readable");
     let versions: Vec<_> = versions.map(|version| version.unwrap().revision).collect();
     assert_eq!(versions, [first + 1, 2]);
+}
+
+#[test]
+fn import_does_not_build_on_a_file_that_was_left_behind() {
+    let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
+    let mut first = Replay::import(&disk, OPTIONS).unwrap();
+    let mut export = Export::new(populated_state());
+    for (sequence, chunk) in (0..).zip(std::iter::from_fn(|| export.next_chunk().unwrap())) {
+        first.apply_chunk(sequence, chunk.into()).unwrap();
+    }
+    first.finish().unwrap();
+    // The same as a failed removal.
+    std::mem::forget(first);
+
+    let second = Replay::import(&disk, OPTIONS).unwrap();
+    assert_eq!(KvSnapshot::new(second.staging.store.snapshot()).applied(), None);
 }
