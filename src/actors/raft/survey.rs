@@ -177,7 +177,14 @@ async fn ask_peer(context: &Context, member: &Member, limit: Duration) -> Answer
         Ok(_) => request()
             .await
             .map_or_else(|error| Answer::Unreachable(error.to_string()), Answer::Report),
-        Err(DialError::Io(error)) if error.kind() == ErrorKind::ConnectionRefused => Answer::Down,
+        Err(DialError::Io(error)) if error.kind() == ErrorKind::ConnectionRefused => {
+            // A firewall may refuse only new connections.
+            if context.peers.is_connected(member.node_id) {
+                Answer::Unreachable("its port refuses new connections, but others are open".into())
+            } else {
+                Answer::Down
+            }
+        }
         Err(error) => Answer::Unreachable(error.to_string()),
     }
 }

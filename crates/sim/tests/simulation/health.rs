@@ -82,6 +82,20 @@ fn verdict_and_predictions_hold_in_etcd_mode() {
     check_table(true, conure_harness::test_size(false, true));
 }
 
+#[test]
+fn node_whose_open_connections_work_reports_no_lost_quorum() {
+    World::run(1, async |world| {
+        Site::create(world.clone(), Intact, false).await;
+        clients::put(&world, "n2", "k", b"v", None).await.unwrap();
+        for other in other_nodes("n2") {
+            world.network.refuse_new("n2", other);
+        }
+        let health = world.gateway("n2").unwrap().health().await;
+        assert_eq!(health.verdict, Unknown, "{health:?}");
+        clients::put(&world, "n2", "k", b"v", None).await.unwrap();
+    });
+}
+
 fn check_table(is_etcd_mode: bool, tries_predictions: bool) {
     for &(condition, verdict, tolerated, problems) in TABLE {
         World::run(1, async |world| {

@@ -164,6 +164,12 @@ impl Peers {
         links.get(&(node_id, Lane::Heartbeat))?.version()
     }
 
+    /// Returns whether any link to a member has an open connection.
+    pub(crate) fn is_connected(&self, node_id: NodeId) -> bool {
+        let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        links.iter().any(|((id, _), link)| *id == node_id && link.version().is_some())
+    }
+
     /// Makes the next heartbeat reconnect and renegotiate the protocol version.
     pub fn ask_version_again(&self, node_id: NodeId) {
         if let Some(link) = self.close(node_id, Lane::Heartbeat) {
