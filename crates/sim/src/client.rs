@@ -22,7 +22,7 @@ use conuredb::types::{
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The timeout of a membership change.
-const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout of [`wait_for`].
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -136,7 +136,8 @@ pub async fn send(
     let timeout = REQUEST_TIMEOUT;
     let write = Write { operation, request_id, timeout, forward: true, trace: None };
     let Some(gateway) = world.gateway(node) else { return Err(not_running()) };
-    request(Some(gateway.write), write, REQUEST_TIMEOUT).await.unwrap_or(Err(outcome_unknown()))
+    let outcome = request(Some(gateway.write), write, REQUEST_TIMEOUT);
+    world.while_running(node, outcome).await.unwrap_or(Err(outcome_unknown()))
 }
 
 /// Returns a read view with the given consistency.
@@ -147,7 +148,8 @@ pub async fn view(
 ) -> Result<ReadView, RequestError> {
     let read = Read { consistency, timeout: REQUEST_TIMEOUT, forward: true };
     let recipient = world.gateway(node).map(|gateway| gateway.read);
-    let view = request(recipient, read, REQUEST_TIMEOUT).await.unwrap_or(Err(not_running()))?;
+    let view = request(recipient, read, REQUEST_TIMEOUT);
+    let view = world.while_running(node, view).await.unwrap_or(Err(not_running()))?;
     world.wait_for_read(node).await.then_some(view).ok_or_else(not_running)
 }
 

@@ -239,8 +239,15 @@ impl<'a> Disaster<'a> {
     fn check_records(&self, name: &str, expected: &State) -> Result<(), String> {
         let state = self.operator.world.state(name).ok_or("a node has stopped")?;
         let records = records_of(&state)?;
-        if lasting_records(&records) != lasting_records(expected) {
-            return Err(format!("{name} of the new cluster has other records than its source"));
+        let (found, expected) = (lasting_records(&records), lasting_records(expected));
+        let mut keys = found.keys().chain(expected.keys());
+        if let Some(key) = keys.find(|key| found.get(*key) != expected.get(*key)) {
+            return Err(format!(
+                "{name} of the new cluster has {:?} for {}, but its source had {:?}",
+                found.get(key),
+                key.escape_ascii(),
+                expected.get(key)
+            ));
         }
         match self.written.borrow().iter().find(|key| !records.contains_key(key.as_bytes())) {
             Some(key) => Err(format!("{name} of the new cluster lacks the acknowledged key {key}")),

@@ -80,6 +80,8 @@ pub struct Operator {
     initial_cluster: Rc<RefCell<Vec<String>>>,
     /// The time of the last machine replacement.
     replaced_at: Rc<RefCell<Option<Instant>>>,
+    /// The time until which a removal without a response may still be executed.
+    removal_deadline: Rc<Cell<Option<Instant>>>,
 }
 
 impl Operator {
@@ -95,6 +97,7 @@ impl Operator {
             names: Rc::default(),
             initial_cluster: Rc::default(),
             replaced_at: Rc::default(),
+            removal_deadline: Rc::default(),
         }
     }
 

@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
+use tokio::sync::watch;
 use tokio::task::LocalSet;
 use tokio::time::Instant;
 
@@ -87,6 +88,8 @@ struct RunningNode {
     is_paused: bool,
     log_stalled_until: Option<Instant>,
     slow_reads: Arc<SlowReads>,
+    /// Dropped with the node.
+    lifetime: watch::Sender<()>,
 }
 
 /// The fatal error of a node, with the machine's start count when that node was started.
@@ -312,6 +315,7 @@ impl World {
             is_paused: false,
             log_stalled_until: None,
             slow_reads: Arc::default(),
+            lifetime: watch::Sender::default(),
         });
         Ok(())
     }
@@ -356,6 +360,20 @@ impl World {
             let _context = running.actors.enter();
             running.node.as_mut().map(action)
         });
+    }
+
+    /// Runs code of a node in the caller's task. Drops it and returns `None` when the node's process ends.
+    pub(crate) async fn while_running<T>(
+        &self,
+        name: &str,
+        code: impl Future<Output = Option<T>>,
+    ) -> Option<T> {
+        let mut lifetime = self.with_running(name, |running| running.lifetime.subscribe())?;
+        tokio::select! {
+            biased;
+            _ = lifetime.changed() => None,
+            result = code => result,
+        }
     }
 
     fn with_running<T>(&self, name: &str, action: impl FnOnce(&mut RunningNode) -> T) -> Option<T> {

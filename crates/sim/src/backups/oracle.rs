@@ -9,6 +9,7 @@ use conuredb::actors::backup::BackupOptions;
 use conuredb::actors::messages::archive::{Inventory, Target};
 use conuredb::config::BackupSettings;
 use conuredb::env::Random;
+use conuredb::storage::kv::clock_steps::ClockStep;
 use conuredb::types::{KeyRange, NEWEST_LEVEL, Revision, since};
 use tokio::time::{Duration, Instant, sleep};
 
@@ -27,6 +28,8 @@ use crate::world::World;
 const SAMPLES: usize = 2;
 /// The deviation of the log clock from the wall clock that a leader tolerates, and its margin after an outage.
 const CLOCK_TOLERANCE_MS: u64 = 750;
+/// The timeout of a clock query, with the longest election timeouts of a run.
+const MAX_CLOCK_LAG_MS: u64 = 2_500;
 const SETTLING_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub struct Backup {
@@ -223,6 +226,9 @@ impl Backup {
             if let Some(leader) = operator.leader().filter(has_settled) {
                 return Ok(leader);
             }
+            if started_at.elapsed() > SETTLING_TIMEOUT / 2 {
+                self.follow_remedy(operator).await;
+            }
             operator.supervise().await;
             sleep(Duration::from_millis(100)).await;
         }
@@ -233,6 +239,16 @@ impl Backup {
             "the backup did not catch up with revision {revision:?}: {:?}",
             health.problems
         ))
+    }
+
+    /// Makes archived objects readable if the leader asks for that, because it cannot tell their key otherwise.
+    async fn follow_remedy(&self, operator: &Operator) {
+        let leader = operator.leader().filter(|_| !self.bucket.state().unreadable.is_empty());
+        let Some(gateway) = leader.and_then(|name| operator.world.gateway(&name)) else { return };
+        let problems = gateway.health().await.problems;
+        if problems.iter().any(|problem| problem.detail.contains("make it readable")) {
+            self.bucket.state().unreadable.clear();
+        }
     }
 
     /// Restores revisions and times, and compares them with the model.
@@ -362,7 +378,14 @@ impl Backup {
         {
             check(first, last)?;
         }
+        // A new leader's log clock lags by the delay of its last clock query, which is recorded like a step of the clocks.
+        let steps = world.state(leader).and_then(|it| it.clock_steps().ok()).unwrap_or_default();
+        let is_lag = |step: &ClockStep| {
+            (step.from_ms..step.from_ms + MAX_CLOCK_LAG_MS).contains(&step.to_ms)
+        };
+        let has_lagged = !steps.is_empty() && steps.iter().all(is_lag);
         match restores.attempt(Target::Time(time_ms), None).await? {
+            Err(error) if has_lagged && error.to_string().contains("ambiguous") => Ok(()),
             Ok(restored) => check(restored, restored),
             Err(_)
                 if time_ms < first_ms

@@ -6,7 +6,7 @@ use tokio::time::{Duration, Instant, sleep, timeout};
 
 use super::settings::{AMPLE_QUOTA_BYTES, Settings};
 use super::{Operator, RESTART_DELAY};
-use crate::client::{join_request, remove, send_join};
+use crate::client::{MEMBERSHIP_TIMEOUT, join_request, remove, send_join};
 use crate::coverage::Condition;
 use crate::features::Choose;
 
@@ -69,7 +69,14 @@ pub async fn add_member(operator: &Operator, via: &str, name: &str) -> Result<()
 }
 
 pub async fn remove_member(operator: &Operator, via: &str, name: &str) -> Result<(), RequestError> {
-    let result = remove(&operator.world, via, name).await;
+    let (world, deadline) = (&operator.world, Instant::now() + MEMBERSHIP_TIMEOUT);
+    let process = || world.is_running(via).then(|| world.start_count(via));
+    let (first_process, result) = (process(), remove(world, via, name).await);
+    let is_in_doubt =
+        process() != first_process || matches!(result, Err(RequestError::OutcomeUnknown { .. }));
+    if is_in_doubt && operator.names().iter().any(|wanted| wanted == name) {
+        operator.removal_deadline.update(|earlier| earlier.max(Some(deadline)));
+    }
     operator.world.trace(format_args!("remove {name}: {result:?}"));
     operator.findings.meets_if(Condition::MemberRemoved, result.is_ok());
     result

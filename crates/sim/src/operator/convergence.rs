@@ -18,12 +18,16 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Waits until all nodes are healthy, restarting them as needed. Replacing a node restarts the timeout. `event` is what
 /// the cluster must recover from.
 pub async fn converge(operator: &Operator, timeout: Duration, event: &str) -> Result<(), String> {
-    let (timeout, started_at) = (adjust_deadline(&operator.world, timeout), Instant::now());
+    let (timeout, mut started_at) = (adjust_deadline(&operator.world, timeout), Instant::now());
     loop {
         operator.supervise().await;
         if !operator.awaits_repair() && are_ready(operator).await && are_caught_up(operator) {
-            operator.world.trace("all nodes are healthy");
-            return Ok(());
+            if operator.removal_deadline.get() < Some(Instant::now()) {
+                operator.world.trace("all nodes are healthy");
+                return Ok(());
+            }
+            // The member may yet be removed, and must then be added again.
+            started_at = Instant::now();
         }
         let since = operator.replaced_at().map_or(started_at, |at| at.max(started_at));
         if since.elapsed() > timeout {
