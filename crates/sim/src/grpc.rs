@@ -28,6 +28,7 @@ const PREFIX_BYTES: usize = 5;
 
 /// The gRPC status codes that the workload distinguishes.
 pub mod code {
+    pub const UNKNOWN: u8 = 2;
     pub const INVALID_ARGUMENT: u8 = 3;
     pub const NOT_FOUND: u8 = 5;
     pub const PERMISSION_DENIED: u8 = 7;
@@ -53,7 +54,7 @@ impl Status {
     pub fn is_refusal(&self) -> bool {
         match self.code {
             code::UNAVAILABLE => self.message.ends_with("no leader"),
-            code::INTERNAL | code::DATA_LOSS => false,
+            code::UNKNOWN | code::INTERNAL | code::DATA_LOSS => false,
             _ => true,
         }
     }

@@ -324,10 +324,15 @@ impl Backup {
         if !inventory.problems.is_empty() {
             return Err(format!("the location is incomplete: {:?}", inventory.problems));
         }
-        for pair in inventory.ranges.windows(2) {
+        for (position, pair) in inventory.ranges.windows(2).enumerate() {
             let (from, to) = (pair[0].last_revision, pair[1].first_revision);
-            let overlaps =
-                |cause: &RangeInclusive<Revision>| from <= *cause.end() && *cause.start() <= to;
+            // Snapshots that were ahead of the log split a gap, whose cause may thus lie beyond them.
+            let mut later = inventory.ranges[position + 1..].iter();
+            let with_log = later.find(|range| range.first_revision < range.last_revision);
+            let resumed = with_log.map_or(Revision::MAX, |range| range.first_revision);
+            let overlaps = |cause: &RangeInclusive<Revision>| {
+                from <= *cause.end() && *cause.start() <= resumed
+            };
             let has_cause = self.options.settings.max_log_bytes == 0
                 || self.gap_causes.borrow().iter().any(overlaps);
             if from + 1 < to && !has_cause {

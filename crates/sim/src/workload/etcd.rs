@@ -87,6 +87,9 @@ impl Workload {
         let message_contains = |text| status.message.contains(text);
         let is_expected = match status.code {
             code::UNAVAILABLE | code::RESOURCE_EXHAUSTED => true,
+            code::UNKNOWN => {
+                message_contains("the write was applied") && message_contains("too many requests")
+            }
             code::NOT_FOUND => message_contains("lease not found"),
             code::DATA_LOSS => return self.findings.record_storage_error(node, start_count),
             code::UNAUTHENTICATED | code::PERMISSION_DENIED => self.has(Feature::Users),
