@@ -220,3 +220,23 @@ fn node_that_does_not_know_the_level_blames_no_older_release() {
         }
     });
 }
+
+#[test]
+fn replacement_of_the_last_older_member_keeps_the_level() {
+    World::run(1, |world| async move {
+        start_old(&world, "n1", &[]).await;
+        world.start("n2", &["n1"]).await;
+        world.start("n3", &["n1"]).await;
+        wait_for_voters(&world, &NAMES, 3).await;
+        let level = world.state("n2").unwrap().level();
+        clients::transfer(&world, "n1", "n2").await.expect("transfer failed");
+        // The removal then takes longer than the leader's interval between checks of the members' versions.
+        world.network.set_round_trip("n2", "n3", Duration::from_millis(150));
+        world.kill("n1");
+        world.lose_disk("n1");
+        start_old(&world, "n1", &["n2"]).await;
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(world.state("n2").unwrap().level(), level);
+        wait_for_voters(&world, &NAMES, 3).await;
+    });
+}

@@ -9,6 +9,7 @@
 //! has checked its version but before it receives the entry that raises the level. It then stops at that entry without
 //! losing data, and resumes once it is upgraded again.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +36,10 @@ const RENEGOTIATE_INTERVAL: Duration = Duration::from_secs(60);
 /// The time to wait for a proposal before checking again.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The time after a removal in which the level does not rise. A node that is replaced is first removed and then added, and
+/// could not return if it runs the previous release.
+const DELAY_AFTER_REMOVAL: Duration = Duration::from_secs(10);
+
 impl Context {
     /// Returns the protocol level that entries and peer requests may use. It never decreases.
     pub fn level(&self) -> Level {
@@ -58,8 +63,14 @@ impl Upgrade<'_> {
     async fn run(&self, admin: &Admin) {
         let newest = self.peers.dialer().versions.newest();
         let mut last_negotiated = Instant::now();
+        let (mut members, mut earliest) = (BTreeSet::new(), Instant::now());
         while self.raft.is_running() && self.raft.level() < newest {
-            if self.raft.leads() {
+            // Followers notice removals too, since one of them may have to complete the replacement.
+            let current = self.raft.members().iter().map(|member| member.node_id).collect();
+            if !std::mem::replace(&mut members, current).is_subset(&members) {
+                earliest = Instant::now() + DELAY_AFTER_REMOVAL;
+            }
+            if self.raft.leads() && Instant::now() >= earliest {
                 let peers = admin.peers();
                 let supported =
                     self.highest_common_version(&peers, admin.response_timeout()).min(newest);
