@@ -8,6 +8,7 @@
 //! Disk calls are synchronous, so a slow disk is modelled by not polling the actors that use it.
 
 mod disks;
+mod exits;
 mod inspect;
 pub(crate) mod servers;
 mod slow_reads;
@@ -22,8 +23,6 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use rand::SeedableRng;
-use rand::rngs::SmallRng;
 use tokio::sync::watch;
 use tokio::task::LocalSet;
 use tokio::time::Instant;
@@ -41,7 +40,7 @@ use conuredb::actors::scrub::CurrentLog;
 use conuredb::env::Random;
 use conuredb::knobs::{self, Knobs};
 use conuredb::metrics::Metrics;
-use conuredb::storage::disk::{MemDisk, PowerCut};
+use conuredb::storage::disk::MemDisk;
 use conuredb::storage::identity::IdentityError;
 use conuredb::storage::kv::KvReader;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -330,30 +329,6 @@ impl World {
         Some(self.machines.borrow().get(name)?.running.as_ref()?.relay.clone())
     }
 
-    /// Cuts a machine's power. Unsynced writes are randomly kept, lost or torn.
-    pub fn crash(&self, name: &str) {
-        self.trace(format_args!("crash {name}"));
-        let mut rng = SmallRng::seed_from_u64(self.random.next_u64());
-        self.stop(name, |disk| disk.crash(PowerCut::ByChance(&mut rng)));
-    }
-
-    /// Kills a node's process. The operating system keeps unsynced writes.
-    pub fn kill(&self, name: &str) {
-        self.trace(format_args!("kill {name}"));
-        self.stop(name, |disk| disk.restart_process());
-    }
-
-    /// Shuts a node down as SIGTERM does. The caller must then end its process.
-    pub(crate) async fn shut_down(&self, name: &str) {
-        self.trace(format_args!("shut down {name}"));
-        let close = |running: &mut RunningNode| {
-            Some(running.servers.tasks.spawn_local(running.node.take()?.close()))
-        };
-        if let Some(closing) = self.with_running(name, close).flatten() {
-            let _ = closing.await;
-        }
-    }
-
     /// Calls `action` on a running node, as its program would.
     pub(crate) fn with_node(&self, name: &str, action: impl FnOnce(&mut Node)) {
         self.with_running(name, |running| {
@@ -362,32 +337,8 @@ impl World {
         });
     }
 
-    /// Runs code of a node in the caller's task. Drops it and returns `None` when the node's process ends.
-    pub(crate) async fn while_running<T>(
-        &self,
-        name: &str,
-        code: impl Future<Output = Option<T>>,
-    ) -> Option<T> {
-        let mut lifetime = self.with_running(name, |running| running.lifetime.subscribe())?;
-        tokio::select! {
-            biased;
-            _ = lifetime.changed() => None,
-            result = code => result,
-        }
-    }
-
     fn with_running<T>(&self, name: &str, action: impl FnOnce(&mut RunningNode) -> T) -> Option<T> {
         self.machines.borrow_mut().get_mut(name)?.running.as_mut().map(action)
-    }
-
-    fn stop(&self, name: &str, mut disk_after: impl FnMut(&MemDisk) -> MemDisk) {
-        self.gateways.lock().expect("mutex poisoned").remove(name);
-        self.network.kill(name);
-        let mut machines = self.machines.borrow_mut();
-        let Some(machine) = machines.get_mut(name) else { return };
-        machine.disk = disk_after(&machine.disk);
-        machine.log_disk = machine.log_disk.as_ref().map(disk_after);
-        machine.running = None;
     }
 
     /// Suspends or resumes the actors of a machine, which simulates a slow disk.

@@ -1,0 +1,61 @@
+//! A change of the leader while the location is down. The backup must continue without a gap.
+
+use conuredb::actors::messages::archive::Target;
+
+use super::{OK, script};
+use crate::client;
+
+#[test]
+fn followers_keep_the_log_through_an_outage_and_a_failover() {
+    script(
+        |_| {},
+        async |run| {
+            run.write_for(1).await;
+            run.bucket.state().is_down = true;
+            run.write_for(15).await;
+            let puts = run.puts.borrow().len();
+            // About half of the 160 operations are puts.
+            assert!(puts > 55, "the outage must not delay writes, but only {puts} succeeded");
+            run.world.kill("n1");
+            run.bucket.state().is_down = false;
+            run.write_for(15).await;
+            run.restores().await.unwrap().check(Target::Revision(20), None).await.unwrap();
+            for name in ["n2", "n3"] {
+                assert!(client::status(&run.world, name).await.unwrap().first_log_index > 100);
+            }
+        },
+    );
+}
+
+#[test]
+fn leader_that_joined_during_an_outage_reads_the_log_of_another_member() {
+    for (is_idle, is_leader_lost) in [(false, false), (false, true), (true, false)] {
+        script(
+            |run| run.options.object_bytes = 4_000,
+            async |run| {
+                let world = &run.world;
+                // The log is purged, so that the new member needs a snapshot.
+                run.write_for(15).await;
+                run.settle(&run.names, OK).await.unwrap();
+                run.bucket.state().is_down = true;
+                run.write_for(15).await;
+                run.start("n4").await.unwrap();
+                client::wait_for_voters(world, &["n1", "n2", "n3", "n4"], 4).await;
+                client::transfer(world, "n1", "n4").await.unwrap();
+                if is_leader_lost {
+                    world.network.hang("n1");
+                }
+                run.write_for(if is_idle { 0 } else { 2 }).await;
+                run.bucket.state().is_down = false;
+                run.settle(&["n4"], OK).await.unwrap();
+                let restores = run.restores().await.unwrap();
+                let inventory = restores.catalog.inventory(&restores.archive);
+                assert_eq!(inventory.ranges.len(), 1, "{inventory:?}");
+                let newest = world.state("n4").unwrap().revision();
+                for revision in (newest / 2..newest).step_by(10).chain([newest]) {
+                    restores.check(Target::Revision(revision), None).await.unwrap();
+                }
+            },
+        );
+    }
+}
