@@ -7,7 +7,7 @@
 //! The commit index in a heartbeat gives no such bound: the heartbeat may have waited in a socket while this process was
 //! suspended, or come from a leader that has already been replaced.
 //!
-//! A leader knows the commit index, but its followers may apply an entry and serve it before the leader does ([`ApplyLag`]).
+//! A leader knows the commit index, but its followers may apply an entry and serve it before the leader does (`ApplyLag`).
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
