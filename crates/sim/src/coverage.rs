@@ -106,7 +106,7 @@ fn pair_name((feature, condition): (Feature, Condition)) -> String {
     format!("{} + {condition:?}", feature.name())
 }
 
-/// What happened in each half second of a run.
+/// The features and conditions that occurred in each half second of a run.
 #[derive(Default)]
 pub(crate) struct Coverage {
     started_at: Option<Instant>,

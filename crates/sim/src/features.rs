@@ -70,7 +70,7 @@ const FEATURES: [(Feature, &str, u64); 26] = [
     (Feature::Trial, "trial", 40),
     (Feature::Restore, "restore", 20),
     (Feature::Recovery, "recovery", 20),
-    (Feature::BackupScript, "backup_script", 4),
+    (Feature::BackupScript, "backup_script", 10),
 ];
 
 impl Feature {

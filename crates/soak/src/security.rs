@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::Failure;
 use crate::http::Http;
 
-/// What a client needs to use a cluster. The default suits an open one.
+/// The TLS settings and credentials of a client. The default suits a cluster without TLS and users.
 #[derive(Clone, Default)]
 pub struct Access {
     /// The certificate of the CA, as PEM.

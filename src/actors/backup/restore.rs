@@ -83,7 +83,7 @@ impl Plan {
             format!("revision {first} (if the latest clock is right){rest}")
         };
         ArchiveError::Refused(format!(
-            "{} is ambiguous, because the cluster's clock was changed: it may mean {choices}; choose one with --revision",
+            "{} is ambiguous, because the cluster's clock was changed or fell behind in a slow failover: it may mean {choices}; choose one with --revision",
             self.target
         ))
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! confirmation   a recovered node checks once that the predecessor was lost, so that a rehearsal replaces nothing
-//! old_member     a node stops for good when it finds a confirmed successor at the address of one of its members
+//! old_member     a node stops permanently when it finds a confirmed successor at the address of one of its members
 //! ```
 //!
 //! No node can tell another to stop. An old member dials the address itself, with the usual handshake, so a copy that

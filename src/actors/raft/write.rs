@@ -117,7 +117,7 @@ pub async fn write(context: &Context, write: &Write) -> Result<Outcome, RequestE
 /// Waits briefly for the protocol level that a write needs, since a new or just upgraded cluster is about to reach it.
 ///
 /// # Errors
-/// Refuses the write for good only after catching up with the leader. Until then this node may not know the level of its
+/// Refuses the write permanently only after catching up with the leader. Until then this node may not know the level of its
 /// cluster, so the error is retryable, as for any other write.
 async fn require_level(
     context: &Context,

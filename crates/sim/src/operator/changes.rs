@@ -82,7 +82,7 @@ pub async fn remove_member(operator: &Operator, via: &str, name: &str) -> Result
     result
 }
 
-/// Removes a member for good, unless the cluster would then have fewer voters than at its start. Its node keeps running.
+/// Removes a member permanently, unless the cluster would then have fewer voters than at its start. Its node keeps running.
 pub async fn retire(operator: Operator, via: String, name: String) {
     let is_spare = || {
         operator.voters().iter().filter(|it| **it != name).count() >= operator.features.machines()

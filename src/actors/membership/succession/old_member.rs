@@ -63,6 +63,6 @@ fn describe(disk: &dyn Disk, evidence: &str) -> String {
          To export its later writes, first run `conure-db recover --data-dir DIR --into COPY --quorum-is-lost`, start COPY on \
          other ports without `cluster`, `seeds` or `backup_to`, and run `conuresh export` there. \
          To rejoin, move its files away and start it empty; in etcd mode, run `etcdctl member add` first. \
-         To reverse the recovery, stop all nodes of the new cluster for good, delete {marker}, and start this node again"
+         To reverse the recovery, permanently stop all nodes of the new cluster, delete {marker}, and start this node again"
     )
 }

@@ -26,7 +26,7 @@ pub enum EtcdWrite {
     Revoke(LeaseRevokeRequest),
 }
 
-/// What a response tells about the outcome.
+/// The part of an outcome that a response contains.
 #[derive(Debug)]
 enum Response {
     Put(Revision),
