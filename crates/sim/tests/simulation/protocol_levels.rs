@@ -230,12 +230,14 @@ fn replacement_of_the_last_older_member_keeps_the_level() {
         wait_for_voters(&world, &NAMES, 3).await;
         let level = world.state("n2").unwrap().level();
         clients::transfer(&world, "n1", "n2").await.expect("transfer failed");
-        // The removal then takes longer than the leader's interval between checks of the members' versions.
-        world.network.set_round_trip("n2", "n3", Duration::from_millis(150));
         world.kill("n1");
         world.lose_disk("n1");
         start_old(&world, "n1", &["n2"]).await;
-        sleep(Duration::from_secs(20)).await;
+        // With a slow log, the leader gets heartbeat responses and checks the versions before the removal commits.
+        for _ in 0..50 {
+            world.stall_log("n3", Instant::now() + Duration::from_millis(399));
+            sleep(Duration::from_millis(400)).await;
+        }
         assert_eq!(world.state("n2").unwrap().level(), level);
         wait_for_voters(&world, &NAMES, 3).await;
     });
