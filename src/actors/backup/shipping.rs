@@ -76,30 +76,39 @@ impl Session<'_> {
         let end = uncommitted.map_or(index, |last| last.index) + 1;
         let can_wait = shipment.uploaded_at.is_some_and(|at| at.elapsed() < IDLE_INTERVAL)
             && self.is_idle(point, end)?;
-        let (mut entries, mut next) = (Vec::new(), self.next_index.get());
-        while next < end && !can_wait {
-            let mut more = self.read_log(next, end)?;
-            if more.is_empty() {
-                more = self.borrow_entries(next).await;
-            }
-            let Some(last) = more.last() else { return Ok(ControlFlow::Break(())) };
-            next = last.id.index + 1;
-            entries.extend(more);
-            if let Some(position) = entries.iter().rposition(has_commands) {
-                let rest = entries.split_off(position + 1);
-                let is_last = match last_command(&self.log, end) {
-                    Some(index) => index == entries[position].id.index,
-                    None => {
-                        next == self.first_kept_index() && end <= next + MAX_BLANK_ENTRIES as u64
-                    }
-                };
-                let end = Some(point).filter(|point| is_last && point.revision > 0);
-                self.upload(std::mem::replace(&mut entries, rest), end, shipment).await?;
-            }
+        if !can_wait && self.upload_until(end, point, shipment).await?.is_break() {
+            return Ok(ControlFlow::Break(()));
         }
         let mut progress = self.progress.borrow_mut();
         (progress.handled_end, progress.log_revision) = (end, point.revision);
         progress.pending_since = Some(pinned_at);
+        Ok(ControlFlow::Continue(()))
+    }
+
+    /// Uploads the commands before `end`, which lead to `point`. Breaks at an entry that no member can provide.
+    async fn upload_until(
+        &self,
+        end: u64,
+        point: Point,
+        shipment: &mut Shipment,
+    ) -> Result<ControlFlow<()>, ArchiveError> {
+        // Entries are held back until it is known whether more commands follow, because only the last object names the point.
+        let (mut entries, mut next) = (Vec::new(), self.next_index.get());
+        while next < end {
+            let mut more = self.read_log(next, end)?;
+            if more.is_empty() {
+                more = self.borrow_entries(next).await;
+                // During the last upload, this node may have purged entries beyond `end`.
+                more.retain(|entry| entry.id.index < end);
+            }
+            if more.is_empty() || more.iter().any(has_commands) {
+                self.upload(&mut entries, None, shipment).await?;
+            }
+            let Some(last) = more.last() else { return Ok(ControlFlow::Break(())) };
+            next = last.id.index + 1;
+            entries.extend(more);
+        }
+        self.upload(&mut entries, Some(point).filter(|point| point.revision > 0), shipment).await?;
         Ok(ControlFlow::Continue(()))
     }
 
@@ -124,12 +133,15 @@ impl Session<'_> {
         })
     }
 
+    /// Removes the entries up to the last command from `pending`, and uploads them as one object.
     async fn upload(
         &self,
-        entries: Vec<LogEntry>,
+        pending: &mut Vec<LogEntry>,
         end: Option<Point>,
         shipment: &mut Shipment,
     ) -> Result<(), ArchiveError> {
+        let Some(position) = pending.iter().rposition(has_commands) else { return Ok(()) };
+        let entries = Vec::from_iter(pending.drain(..=position));
         let first = self.next_index.get();
         let range = LogRange { first, last: first + entries.len() as u64 - 1, end };
         let mut body =

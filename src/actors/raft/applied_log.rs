@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::archive::has_commands;
 use super::context::Context;
 use super::members::admin::peer_node;
 use super::replication::peers::{Lane, PeerError};
@@ -54,16 +53,7 @@ fn read(context: &Context, range: Range<u64>) -> Result<Vec<LogEntry>, LogError>
     let Some(log) = context.log.load_full().filter(|_| is_applied && !range.is_empty()) else {
         return Ok(Vec::new());
     };
-    let mut entries = log.read(range.clone(), MAX_RESPONSE_BYTES)?;
-    if entries.first().is_none_or(|entry| entry.id.index != range.start) {
-        return Ok(Vec::new());
-    }
-    // The caller can then tell that a command is the last one, because its response completes the range.
-    for index in range.skip(entries.len()) {
-        match log.read(index..index + 1, 0)?.pop() {
-            Some(entry) if !has_commands(&entry) => entries.push(entry),
-            _ => break,
-        }
-    }
-    Ok(entries)
+    let entries = log.read(range.clone(), MAX_RESPONSE_BYTES)?;
+    let has_first = entries.first().is_some_and(|entry| entry.id.index == range.start);
+    Ok(if has_first { entries } else { Vec::new() })
 }

@@ -26,11 +26,12 @@ pub async fn run(operator: &Operator) -> Result<(), String> {
         ..Run::new(world)
     };
     run.key.set(run.below(2));
-    match run.below(6) {
+    match run.below(7) {
         0 => run.corrupt_snapshot().await,
         1 => run.equal_blank_entries().await,
         2 => run.wrong_key_and_flipped_bits().await,
         3 => run.stray_key().await,
+        4 => run.purge_during_uploads().await,
         _ => run.copied_cluster().await,
     }
 }
@@ -119,6 +120,29 @@ impl Run {
         self.findings.record_fault("corrupt_snapshot");
         self.write_for(13).await;
         self.restores().await?.check(Target::Revision(revision), None).await.map(drop)
+    }
+
+    /// The leader purges its log while it uploads it, and continues with the entries of its followers.
+    pub(super) async fn purge_during_uploads(&mut self) -> Result<(), String> {
+        (self.options.settings, self.options.object_bytes) = (Default::default(), 200);
+        let usual_bytes = std::mem::take(&mut self.options.settings.max_log_bytes);
+        self.start("n1").await?;
+        self.options.settings.max_log_bytes = usual_bytes;
+        self.start("n2").await?;
+        self.start("n3").await?;
+        client::wait_for_voters(&self.world, &self.names, 3).await;
+        self.settle(&self.names, OK).await?;
+        self.findings.record_fault("purge_during_uploads");
+        self.bucket.state().is_slow = true;
+        self.write_for(30).await;
+        self.bucket.heal();
+        self.settle(&self.names, OK).await?;
+        let restores = self.restores().await?;
+        let newest = self.world.state("n1").map_or(0, |state| state.revision());
+        for revision in (2..newest).step_by(20).chain([newest]) {
+            restores.check(Target::Revision(revision), None).await?;
+        }
+        Ok(())
     }
 
     /// A node is rolled back, and reaches the same blank entry by another write.

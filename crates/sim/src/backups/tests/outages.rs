@@ -1,9 +1,10 @@
-//! A change of the leader while the location is down. The backup must continue without a gap.
+//! A location that is down or slow while the leader changes or purges its log. The backup must continue without a gap.
 
 use conuredb::actors::messages::archive::Target;
 
-use super::{OK, script};
+use super::{OK, Run, script};
 use crate::client;
+use crate::world::World;
 
 #[test]
 fn followers_keep_the_log_through_an_outage_and_a_failover() {
@@ -58,4 +59,9 @@ fn leader_that_joined_during_an_outage_reads_the_log_of_another_member() {
             },
         );
     }
+}
+
+#[test]
+fn entries_of_other_members_end_at_the_revision_that_their_object_names() {
+    World::run(1, async |world| Run::new(world).purge_during_uploads().await.unwrap());
 }
