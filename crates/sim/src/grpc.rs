@@ -20,6 +20,10 @@ use super::world::World;
 /// The time that a node gets for a unary call. The client waits twice as long, because the node may be paused.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The time in which a renewal must end. Its stream ignores the call's timeout, and begins new attempts for one write timeout and
+/// four election timeouts.
+const RENEWAL_LIMIT: Duration = Duration::from_secs(9);
+
 /// The initial flow-control window of HTTP/2.
 pub const DEFAULT_WINDOW_BYTES: u32 = 65_535;
 
@@ -117,7 +121,8 @@ pub async fn unary<A: Message + Default>(
             _ => Err(Status::internal("a unary call did not return exactly one message")),
         }
     };
-    let result = world.within_deadline(node, path, 2 * CALL_TIMEOUT, exchange).await;
+    let limit = if path.ends_with("/LeaseKeepAlive") { RENEWAL_LIMIT } else { 2 * CALL_TIMEOUT };
+    let result = world.within_deadline(node, path, limit, exchange).await;
     result.ok_or_else(|| Status::unavailable("no response"))?
 }
 
