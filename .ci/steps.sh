@@ -275,7 +275,7 @@ step_soak() {
     may_mount || note_skipped 'full disks and power cuts need root'
     build_release
     "$RELEASE/conure-soak" --faults 60 --ops 50000 --json
-    "$RELEASE/conure-soak" --production --upgrade-from "$(tests/compatibility/build-release.sh 0.5.0)" --seconds 1200 --json
+    "$RELEASE/conure-soak" --production --upgrade-from "$(tests/compatibility/build-release.sh 0.5.0 release)" --seconds 1200 --json
 }
 
 step_partitions() {
