@@ -11,6 +11,7 @@ use conure_simulation::world::World;
 use conuredb::actors::backup::BackupOptions;
 use conuredb::actors::messages::Join;
 use conuredb::actors::node::{NodeOptions, Protection, Secret};
+use conuredb::actors::raft::state_machine::stored_members;
 use conuredb::storage::disk::Disk;
 use conuredb::types::AskedBy;
 use tokio::time::sleep;
@@ -115,6 +116,34 @@ fn returning_members_stop_for_good_and_rejoin_empty() {
         }
         site.start(&NAMES).await;
         site.assert_serves(&NAMES, "new").await;
+    });
+}
+
+#[test]
+fn node_that_crashed_while_joining_does_not_take_itself_for_the_recovered_one() {
+    in_both_modes(async |site, world| {
+        site.crash(&NAMES);
+        recover(world, "n1", "n4").unwrap();
+        site.start_copy("n4", "n4").await;
+        put_eventually(world, "n4", "owner", b"new").await;
+        // The snapshot arrives first, and has the recovered node as the only member.
+        world.network.set_round_trip("n3", "n4", Duration::from_millis(50));
+        world.lose_disk("n3");
+        world.start("n3", &["n4"]).await;
+        let members = || stored_members(&world.state("n3").unwrap()).unwrap();
+        while members().is_empty() {
+            sleep(Duration::from_millis(1)).await;
+        }
+        assert_eq!(members().len(), 1);
+        site.crash(&["n3", "n4"]);
+
+        site.start(&["n1", "n2"]).await;
+        put_eventually(world, "n2", "owner", b"later").await;
+        world.start("n3", &["n4"]).await;
+        sleep(SETTLE_TIME).await;
+        site.start_copy("n4", "n4").await;
+        sleep(SETTLE_TIME).await;
+        assert_eq!(clients::get(world, "n3", "owner").await.unwrap().unwrap(), "new");
     });
 }
 

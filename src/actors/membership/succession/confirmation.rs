@@ -60,7 +60,9 @@ impl Confirmation {
             predecessors: Vec::new(),
             holds_requests: false,
         };
-        if this.admin.applied_members().len() == 1 && this.load() {
+        // A node that has joined may still have the state in which the recovered node was the only member.
+        let members = this.admin.applied_members();
+        if matches!(&members[..], [only] if only.node_id == this.admin.own_id()) && this.load() {
             let reason = "this node was recovered, and is checking that the old cluster is lost";
             this.admin.refuse_requests(this.cluster_id, reason.into());
             this.holds_requests = true;
