@@ -6,13 +6,15 @@
 
 mod lasting;
 
+use conuredb::actors::raft::write::inner_timeout;
 use conuredb::api::health::{ClusterHealth, Verdict};
 use conuredb::types::{Revision, since};
 use futures_util::future::join;
-use tokio::time::{Duration, sleep};
+use tokio::time::{Duration, Instant, sleep};
 
 pub use self::lasting::FOREVER;
 use self::lasting::LastingFault;
+use crate::client::REQUEST_TIMEOUT;
 use crate::features::{Choose, Feature};
 use crate::http::{Method, Request};
 use crate::operator::Operator;
@@ -29,6 +31,13 @@ struct Trial<'a> {
     reference: &'a Reference,
     probe: Probe<'a>,
     faults: Vec<LastingFault>,
+}
+
+/// A verdict, and the result and duration of a put during which it held.
+struct TriedVerdict {
+    health: ClusterHealth,
+    put: Result<Revision, String>,
+    put_time: Duration,
 }
 
 /// Runs the trial on a healthy cluster, and leaves it healthy.
@@ -107,12 +116,15 @@ impl Trial<'_> {
         if !world.is_running(&node) || world.network.is_paused(&node) {
             return Ok(());
         }
-        let (health, put) = probe
+        let TriedVerdict { health, put, put_time } = probe
             .until("a stable verdict", async || self.put_between_verdicts(&node).await)
             .await?;
+        // The member that forwarded the put finds its outcome in its own log when the leader's time is up.
+        let has_outlasted_leader = put_time >= inner_timeout(REQUEST_TIMEOUT)
+            && health.problems.iter().any(|problem| problem.code == "leader_stalled");
         let is_right = match health.verdict {
             Verdict::Healthy | Verdict::Degraded => put.is_ok(),
-            Verdict::Unavailable => put.is_err(),
+            Verdict::Unavailable => put.is_err() || has_outlasted_leader,
             _ => {
                 self.faults.iter().any(LastingFault::hides_members)
                     || operator.level() < since::REPORTS
@@ -135,22 +147,21 @@ impl Trial<'_> {
     }
 
     /// Returns the verdict of a node and the result of a put, or an error if the verdict changed meanwhile.
-    async fn put_between_verdicts(
-        &self,
-        node: &str,
-    ) -> Result<(ClusterHealth, Result<Revision, String>), String> {
+    async fn put_between_verdicts(&self, node: &str) -> Result<TriedVerdict, String> {
         let before = self.probe.health(node).await?;
+        let sent_at = Instant::now();
         let put = match before.verdict {
             // The node that was asked may be the one with the warning.
             Verdict::Degraded => self.probe.put_anywhere(&self.operator.names(), "verdict").await,
             _ => self.probe.put(node, "verdict").await,
         };
+        let put_time = sent_at.elapsed();
         let after = self.probe.health(node).await?;
         if (before.verdict, before.failures_tolerated) != (after.verdict, after.failures_tolerated)
         {
             return Err(format!("{node} said {:?}, and then {:?}", before.summary, after.summary));
         }
-        Ok((after, put))
+        Ok(TriedVerdict { health: after, put, put_time })
     }
 
     /// Cuts the power of as many healthy voters as the verdict promises to survive.

@@ -233,6 +233,11 @@ fn add_leader_problems(survey: &Survey, problems: &mut Problems) {
         |it: &Report| it.is_behind && it.store_error.is_none() && it.store_disk_error.is_none();
     let are_all_busy = survey.reports().count() > 1 && survey.reports().all(|(_, it)| is_busy(it));
     problems.add_of_leader(name, leadership, are_all_busy);
+    // Members of earlier releases give no report, but tell the leader about their disks.
+    let is_reported = survey.reports().any(|(member, report)| member.voter && report.is_full);
+    if leadership.quorum_lacks_space && !is_reported {
+        problems.add_full_quorum();
+    }
     problems.add_of_quota(name, report, Critical);
     for (member, other) in survey.reports().filter(|(_, it)| it.quota_bytes != report.quota_bytes) {
         problems.add_of_quota(&member.name, other, Warning);

@@ -205,6 +205,10 @@ impl Problems {
         }
     }
 
+    pub fn add_full_quorum(&mut self) {
+        self.add("disk_full", Critical, "No quorum has free disk space".into(), DISK_REMEDY);
+    }
+
     /// Adds the problems of the node that accepts the writes and runs the backup. `are_all_busy` is whether the other
     /// members have not applied the committed entries either.
     pub fn add_of_leader(&mut self, name: &str, leadership: &Leadership, are_all_busy: bool) {

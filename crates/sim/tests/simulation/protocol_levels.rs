@@ -9,7 +9,8 @@ use conure_simulation::environment::options;
 use conure_simulation::world::World;
 use conuredb::actors::messages::RequestError;
 use conuredb::actors::node::NodeOptions;
-use conuredb::types::{FIRST_LEVEL, KeyRange, Level, NEWEST_LEVEL, Operation, Outcome};
+use conuredb::api::health::Verdict;
+use conuredb::types::{FIRST_LEVEL, KeyRange, Level, NEWEST_LEVEL, Operation, Outcome, since};
 use tokio::time::{Instant, sleep};
 
 use super::NAMES;
@@ -240,5 +241,27 @@ fn replacement_of_the_last_older_member_keeps_the_level() {
         }
         assert_eq!(world.state("n2").unwrap().level(), level);
         wait_for_voters(&world, &NAMES, 3).await;
+    });
+}
+
+#[test]
+fn verdict_knows_the_full_disk_of_an_older_member() {
+    World::run(1, |world| async move {
+        for (name, seeds) in [("n2", &[][..]), ("n3", &["n2"])] {
+            let old = NodeOptions { newest_level: since::REPORTS - 1, ..options(name, seeds) };
+            world.try_start(name, old).await.expect("node failed to start");
+        }
+        world.start("n1", &["n2"]).await;
+        wait_for_voters(&world, &NAMES, 3).await;
+        clients::transfer(&world, "n2", "n1").await.expect("transfer failed");
+        world.kill("n3");
+        world.set_free_space("n2", Some(0));
+        wait_for(&world, "a refused put", async |world| {
+            let result = put(world, "n1", "k", &[0; 2_000], None).await;
+            matches!(result, Err(RequestError::StorageFull { .. })).then_some(())
+        })
+        .await;
+        let health = world.gateway("n1").unwrap().health().await;
+        assert_eq!(health.verdict, Verdict::Unavailable, "{health:?}");
     });
 }
