@@ -48,6 +48,7 @@ use super::state_machine::StateMachine;
 use super::timing::{clock_sync, expiry, retention};
 use super::tracker::ProposalTracker;
 use super::types::Raft;
+use super::uncancellable::uncancellable;
 #[doc(hidden)] // Its path in release 0.1.
 pub use crate::actors::identity_store::IdentityStore;
 use crate::actors::log::LogActor;
@@ -251,8 +252,10 @@ impl Shared {
 
     pub(super) async fn stop(&self) {
         let Some(raft) = self.context.raft.swap(None) else { return };
+        // If its shutdown is cancelled, openraft panics in the next request that notices the stop.
+        let stopping = uncancellable(async move { raft.shutdown().await });
         // Raft does not process the shutdown while it waits for space on a full disk to save a vote.
-        match timeout(STOP_TIMEOUT, raft.shutdown()).await {
+        match timeout(STOP_TIMEOUT, stopping).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => log::warn!("Raft did not shut down cleanly: {error}"),
             Err(_) => log::warn!("Raft shutdown timed out after {STOP_TIMEOUT:?}"),

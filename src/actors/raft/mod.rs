@@ -65,4 +65,5 @@ pub(super) mod survey;
 pub mod timing;
 mod tracker;
 pub mod types;
+mod uncancellable;
 pub mod write;

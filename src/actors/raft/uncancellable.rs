@@ -1,0 +1,18 @@
+//! Futures that must run to their end once they have started.
+
+use scopeguard::{ScopeGuard, guard};
+use tokio::runtime::Handle;
+
+/// Runs `work` in the caller's task. If the caller stops waiting, it continues in a task of its own.
+pub(super) async fn uncancellable<T: Send + 'static>(
+    work: impl Future<Output = T> + Send + 'static,
+) -> T {
+    let mut pending = guard(Box::pin(work), |rest| {
+        if let Ok(runtime) = Handle::try_current() {
+            runtime.spawn(rest);
+        }
+    });
+    let output = pending.as_mut().await;
+    drop(ScopeGuard::into_inner(pending));
+    output
+}
