@@ -6,12 +6,12 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use conuredb::actors::backup::BackupOptions;
-use conuredb::actors::messages::archive::{Inventory, Target};
+use conuredb::actors::messages::archive::{Inventory, RestorableRange, Target};
 use conuredb::config::BackupSettings;
 use conuredb::env::Random;
 use conuredb::storage::kv::clock_steps::ClockStep;
 use conuredb::types::{KeyRange, NEWEST_LEVEL, Revision, since};
-use tokio::time::{Duration, Instant, sleep};
+use tokio::time::{Duration, Instant, sleep, timeout};
 
 use super::bucket::Bucket;
 use super::restores::{Restores, Truth};
@@ -258,14 +258,9 @@ impl Backup {
         sleep(2 * self.options.settings.interval).await;
         let leader = self.settle(operator).await?;
         let (world, newest) = (&operator.world, reference.model().revision());
-        let restores = self.restores(operator, Truth::Model(reference.clone())).await?;
-        let inventory = restores.catalog.inventory(&restores.archive);
-        world.trace(format_args!("{inventory:?}"));
+        let (restores, inventory) = self.complete_inventory(operator, reference).await?;
         if inventory.shared || self.was_reported_shared.get() {
             return Err("the location was reported as shared, but has one writer".into());
-        }
-        if !self.has_damage.get() {
-            self.check_complete(&inventory, &restores, reference, world.now_ms())?;
         }
         for range in &inventory.ranges {
             let (first, last) = (range.first_revision, range.last_revision);
@@ -313,6 +308,35 @@ impl Backup {
         Restores::new(&self.bucket, keys, truth).await
     }
 
+    /// Lists the location, and checks that it is complete. A gap counts only once the log has stopped growing, because a long
+    /// log, or an upload that hangs, may be overtaken by snapshots.
+    async fn complete_inventory(
+        &self,
+        operator: &Operator,
+        reference: &Reference,
+    ) -> Result<(Restores, Inventory), String> {
+        let newest_log =
+            || self.bucket.state().objects.keys().rfind(|name| name.contains("/log/")).cloned();
+        loop {
+            let listed_log = newest_log();
+            let restores = self.restores(operator, Truth::Model(reference.clone())).await?;
+            let inventory = restores.catalog.inventory(&restores.archive);
+            operator.world.trace(format_args!("{inventory:?}"));
+            let now_ms = operator.world.now_ms();
+            match self.check_complete(&inventory, &restores, reference, now_ms) {
+                Err(error) if !self.has_damage.get() => {
+                    let has_grown = async {
+                        while newest_log() == listed_log {
+                            sleep(Duration::from_secs(1)).await;
+                        }
+                    };
+                    timeout(SETTLING_TIMEOUT, has_grown).await.map_err(|_| error)?;
+                }
+                _ => return Ok((restores, inventory)),
+            }
+        }
+    }
+
     /// Checks that there is no gap without a cause, and that reported revisions stay restorable for the retention.
     fn check_complete(
         &self,
@@ -326,12 +350,13 @@ impl Backup {
         }
         for (position, pair) in inventory.ranges.windows(2).enumerate() {
             let (from, to) = (pair[0].last_revision, pair[1].first_revision);
-            // Snapshots that were ahead of the log split a gap, whose cause may thus lie beyond them.
-            let mut later = inventory.ranges[position + 1..].iter();
-            let with_log = later.find(|range| range.first_revision < range.last_revision);
-            let resumed = with_log.map_or(Revision::MAX, |range| range.first_revision);
+            // Snapshots that were ahead of the log split a gap, whose cause may thus lie on either side of them.
+            let (earlier, later) = inventory.ranges.split_at(position + 1);
+            let has_log = |range: &&RestorableRange| range.first_revision < range.last_revision;
+            let ended = earlier.iter().rfind(has_log).map_or(0, |range| range.last_revision);
+            let resumed = later.iter().find(has_log).map_or(Revision::MAX, |it| it.first_revision);
             let overlaps = |cause: &RangeInclusive<Revision>| {
-                from <= *cause.end() && *cause.start() <= resumed
+                ended <= *cause.end() && *cause.start() <= resumed
             };
             let has_cause = self.options.settings.max_log_bytes == 0
                 || self.gap_causes.borrow().iter().any(overlaps);
