@@ -131,9 +131,38 @@ impl Catalog {
         let is_other =
             |it: &&Timeline| it.id.cluster != newest.id.cluster && it.last_index().is_some();
         let other = self.timelines.values().rfind(is_other);
+        // A store claims a location again if it finds it emptied, and its descendant may have inherited either claim.
+        let is_unrelated = |other: &Timeline| {
+            let mut own = self.timelines.values().filter(|it| it.id.cluster == other.id.cluster);
+            newest.header.is_unrelated_to(other.header.claimed_at_ms)
+                && own.all(|it| it.header.claimed_at_ms != newest.header.claimed_at_ms)
+        };
         newest.header.shared_at_ms.is_some()
-            || other.is_some_and(|it| {
-                newest.header.is_unrelated_to(it.header.claimed_at_ms) || newest.overlaps(it)
-            })
+            || other.is_some_and(|other| is_unrelated(other) || newest.overlaps(other))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn timeline(number: u64, cluster: u128, claimed_at_ms: u64, name: Name) -> Timeline {
+        let id = TimelineId { number, term: 1, cluster, random: 0 };
+        let header = Header { claimed_at_ms: Some(claimed_at_ms), ..Header::default() };
+        Timeline { id, header, objects: vec![(name, Listed { name: id.path(name), bytes: 1 })] }
+    }
+
+    #[test]
+    fn descendant_may_have_the_claim_of_a_timeline_without_data() {
+        let log = Name::Log(LogRange { first: 1, last: 1, end: None });
+        for (claimed_at_ms, is_shared) in [(10, false), (20, false), (30, true)] {
+            let timelines = [
+                timeline(1, 1, 20, log),
+                timeline(2, 1, 10, Name::Begin),
+                timeline(3, 2, claimed_at_ms, log),
+            ];
+            let timelines = timelines.into_iter().map(|it| (it.id, it)).collect();
+            assert_eq!(Catalog { timelines, ..Catalog::default() }.is_shared(), is_shared);
+        }
     }
 }
