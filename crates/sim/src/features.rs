@@ -213,6 +213,8 @@ mod tests {
             let mut expected = BTreeSet::from_iter(Overrides::default().features_of(seed));
             expected.insert("quota");
             expected.remove("users");
+            // A script would ignore the added feature.
+            expected.remove("backup_script");
             assert_eq!(BTreeSet::from_iter(overrides.features_of(seed)), expected);
         }
     }
