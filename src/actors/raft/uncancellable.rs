@@ -16,3 +16,20 @@ pub(super) async fn uncancellable<T: Send + 'static>(
     drop(ScopeGuard::into_inner(pending));
     output
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn work_ends_although_its_caller_has_stopped_waiting() {
+        let ((resume, resumed), (finish, finished)) = (oneshot::channel(), oneshot::channel());
+        let work = uncancellable(async move { finish.send(resumed.await) });
+        assert!(work.now_or_never().is_none());
+        resume.send(7).unwrap();
+        assert_eq!(finished.await, Ok(Ok(7)));
+    }
+}

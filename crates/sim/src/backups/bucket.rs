@@ -39,6 +39,8 @@ pub struct State {
     pub page_names: usize,
     /// Whether each request takes a second longer.
     pub(crate) is_slow: bool,
+    /// The additional delay of the next upload that begins a timeline.
+    pub(crate) next_begin_delay_ms: u64,
     /// The conditions that requests have met.
     pub(crate) conditions: BTreeSet<Condition>,
 }
@@ -103,6 +105,14 @@ impl Bucket {
         &self,
         effect: impl FnOnce(&mut State) -> Result<T, &'static str> + Send + 'static,
     ) -> Request<T> {
+        self.delayed_request(0, effect)
+    }
+
+    fn delayed_request<T: Send + 'static>(
+        &self,
+        added_ms: u64,
+        effect: impl FnOnce(&mut State) -> Result<T, &'static str> + Send + 'static,
+    ) -> Request<T> {
         let mut state = self.state();
         state.requests += 1;
         let fault = state.is_flaky.then(|| self.random.below(30));
@@ -121,7 +131,7 @@ impl Bucket {
         };
         let bucket = self.clone();
         let task = tokio::spawn(async move {
-            sleep(Duration::from_millis(delay_ms)).await;
+            sleep(Duration::from_millis(delay_ms + added_ms)).await;
             effect(&mut bucket.state()).map_err(|why| LocationError::Permanent(why.into()))
         });
         match fault {
@@ -175,7 +185,11 @@ fn page(objects: &Objects, listing: &Listing, max_names: usize) -> Page {
 impl Location for Bucket {
     fn put(&self, name: &str, bytes: Bytes) -> Pending<()> {
         let (name, is_read_only) = (name.to_owned(), self.is_read_only);
-        with_text_error(self.request(move |state| {
+        let added_ms = match name.ends_with("/begin") {
+            true => std::mem::take(&mut self.state().next_begin_delay_ms),
+            false => 0,
+        };
+        with_text_error(self.delayed_request(added_ms, move |state| {
             if is_read_only {
                 return Err("access denied");
             }

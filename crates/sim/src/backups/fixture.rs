@@ -101,6 +101,13 @@ impl Run {
         Ok(())
     }
 
+    pub fn isolate(&self, name: &str) {
+        for other in self.names.iter().filter(|other| **other != name) {
+            self.world.network.cut(name, other);
+            self.world.network.cut(other, name);
+        }
+    }
+
     pub async fn write_for(&self, seconds: u64) {
         let _ = timeout(Duration::from_secs(seconds), self.write()).await;
     }

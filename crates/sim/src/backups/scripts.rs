@@ -12,6 +12,7 @@ use super::{OK, REFUSED, SHARED};
 use crate::client;
 use crate::environment::{keyring, options};
 use crate::operator::Operator;
+use crate::world::World;
 
 /// A key that the operator does not have.
 const STRAY_KEY: u64 = 999;
@@ -32,6 +33,7 @@ pub async fn run(operator: &Operator) -> Result<(), String> {
         2 => run.wrong_key_and_flipped_bits().await,
         3 => run.stray_key().await,
         4 => run.purge_during_uploads().await,
+        5 => run.late_timeline().await,
         _ => run.copied_cluster().await,
     }
 }
@@ -141,6 +143,38 @@ impl Run {
         let newest = self.world.state("n1").map_or(0, |state| state.revision());
         for revision in (2..newest).step_by(20).chain([newest]) {
             restores.check(Target::Revision(revision), None).await?;
+        }
+        Ok(())
+    }
+
+    /// A leader's timeline appears only after its successor has chosen the same number. It must not pass for the newer one.
+    pub(super) async fn late_timeline(&mut self) -> Result<(), String> {
+        self.start_all().await?;
+        self.write_for(3).await;
+        self.findings.record_fault("late_timeline");
+        for _ in 0..2 {
+            self.settle(&self.names, OK).await?;
+            let first = client::leader(&self.world, &self.names).await;
+            let second = *self.names.iter().find(|name| **name != first).expect("there are three");
+            self.bucket.state().next_begin_delay_ms = 5_000;
+            client::transfer(&self.world, &first, second)
+                .await
+                .map_err(|error| error.to_string())?;
+            let has_begun =
+                async |_: &World| (self.bucket.state().next_begin_delay_ms == 0).then_some(());
+            client::wait_for(&self.world, "the upload that begins a timeline", has_begun).await;
+            self.isolate(second);
+            self.write_for(15).await;
+            let mut metrics = self.names.iter().filter_map(|name| self.world.metrics(name));
+            if metrics.any(|it| it.backup_state.get() == SHARED) {
+                return Err("a deposed leader was taken for a copy of the cluster".into());
+            }
+            self.world.network.heal();
+            self.settle(&self.names, OK).await?;
+            let restored = self.restores().await?.check(Target::Newest, None).await?;
+            if self.puts.borrow().keys().any(|acknowledged| *acknowledged > restored) {
+                return Err(format!("the newest state was restored as revision {restored}"));
+            }
         }
         Ok(())
     }

@@ -125,13 +125,6 @@ impl Run {
             .for_each(|clock| clock.jump(step_ms));
     }
 
-    fn isolate(&self, name: &str) {
-        for other in self.names.iter().filter(|other| **other != name) {
-            self.world.network.cut(name, other);
-            self.world.network.cut(other, name);
-        }
-    }
-
     /// Writes a key, and returns its revision and a time at which that was current.
     async fn mark(&self) -> (u64, Target) {
         client::leader(&self.world, &self.names).await;

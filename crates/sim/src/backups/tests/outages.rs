@@ -65,3 +65,18 @@ fn leader_that_joined_during_an_outage_reads_the_log_of_another_member() {
 fn entries_of_other_members_end_at_the_revision_that_their_object_names() {
     World::run(1, async |world| Run::new(world).purge_during_uploads().await.unwrap());
 }
+
+#[test]
+fn late_timeline_of_a_deposed_leader_sorts_below_that_of_its_successor() {
+    World::run(1, async |world| {
+        let mut run = Run::new(world);
+        run.late_timeline().await.unwrap();
+        let mut timelines =
+            Vec::from_iter(run.bucket.state().objects.keys().filter_map(|name| {
+                name.split_once("/log/").map(|(timeline, _)| timeline.to_owned())
+            }));
+        timelines.dedup();
+        let has_tie = timelines.windows(2).any(|pair| pair[0][..8] == pair[1][..8]);
+        assert!(has_tie, "no two timelines with data have the same number: {timelines:?}");
+    });
+}
