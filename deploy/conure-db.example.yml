@@ -140,7 +140,7 @@ limits:
   # Maximum value size, 1KiB to 64MiB. Larger values get 413.
   #max_value_bytes: 8MiB
 
-  # Maximum number of writes in flight. Further writes get 429.
+  # Maximum number of writes in flight. A few more may wait; beyond that, heavy clients get 429.
   #max_inflight_writes: 1024
 
   # Maximum number of reads in flight. Further reads get 429.

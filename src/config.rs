@@ -172,7 +172,7 @@ pub enum FollowerMode {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
     pub max_value_bytes: usize,
-    /// Writes beyond this are refused with 429.
+    /// Writes beyond this wait, or are refused with 429.
     pub max_inflight_writes: usize,
     /// Reads beyond this are refused with 429.
     pub max_inflight_reads: usize,

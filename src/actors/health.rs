@@ -30,6 +30,7 @@ use super::raft::members::admin::Admin;
 use super::raft::outlook;
 use super::raft::report::Report;
 use super::raft::survey::Survey;
+use crate::actors::admission::WriteQueue;
 use crate::actors::messages::RequestError;
 use crate::api::health::{ClusterHealth, Verdict};
 use crate::storage::identity::Standing;
@@ -123,6 +124,10 @@ impl Diagnostics for NodeDiagnostics {
 
     fn moved_to(&self) -> Option<String> {
         self.context.moved_to()
+    }
+
+    fn write_queue(&self) -> Arc<WriteQueue> {
+        self.context.peers.write_queue.clone()
     }
 
     fn election_timeout(&self) -> Duration {

@@ -24,6 +24,7 @@ use tokio::time::Instant;
 #[doc(hidden)]
 pub use crate::compat::names::actors::*;
 
+mod admission;
 #[doc(hidden)]
 pub mod backup;
 mod fatal_cause;

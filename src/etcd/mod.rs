@@ -48,6 +48,7 @@ use std::time::Duration;
 use tokio::sync::{self, Semaphore};
 use tokio_rustls::TlsAcceptor;
 
+use crate::actors::messages::Capacity;
 #[doc(hidden)]
 pub use crate::compat::names::etcd::*;
 use crate::frontend::Frontend;
@@ -65,6 +66,9 @@ pub use transport::server::Server;
 /// The concurrent calls, including queued ones, that are allowed beyond one for each permitted connection. Clients open a
 /// thousand at once and expect them to be queued; etcd refuses beyond 5,000 writes.
 const EXTRA_CALLS: usize = 8_192;
+
+/// The calls that the writes of heavy clients leave to other clients.
+const RESERVED_CALLS: usize = 1_024;
 
 /// The options of the etcd API, in addition to those shared with the other protocols.
 #[derive(Debug, Clone)]
@@ -85,6 +89,7 @@ pub struct Etcd {
     policy: Policy,
     call_permits: Semaphore,
     waiter_permits: Semaphore,
+    write_capacity: Capacity,
     page_counts: PageCounts,
     grpc_metrics: GrpcMetrics,
     acknowledged_revision: AcknowledgedRevision,
@@ -108,6 +113,11 @@ impl Etcd {
         };
         let call_permits = permits(options.max_connections);
         let waiter_permits = permits(frontend.options.limits.max_watchers);
+        let write_capacity = Capacity {
+            in_flight: frontend.options.limits.max_inflight_writes,
+            total: call_permits.available_permits() - RESERVED_CALLS,
+            reserve: RESERVED_CALLS,
+        };
         let acknowledged = AcknowledgedRevision::default();
         Etcd {
             frontend,
@@ -115,6 +125,7 @@ impl Etcd {
             policy: Policy::default(),
             call_permits,
             waiter_permits,
+            write_capacity,
             page_counts: PageCounts::default(),
             grpc_metrics: GrpcMetrics::new(rpc::endpoint::grpc_methods()),
             acknowledged_revision: acknowledged,

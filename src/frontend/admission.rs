@@ -1,37 +1,37 @@
 //! Admission control: permits, which limit the number of concurrent requests, and the *byte budget*, which limits the
-//! memory of all request and response bodies. A request's share of that budget is a [`MemoryHold`].
+//! memory of their bodies (`byte_budget`). The permits of writes come from the node's write queue
+//! ([`super::node::write`]).
 //!
 //! Actor mailboxes give no backpressure here (their limit is per sender, and each request is a sender), so the limits
-//! are enforced before a request is sent to an actor. HTTP requests never wait for a permit: a saturated node responds
+//! are enforced before a request is sent to an actor. Other HTTP requests never wait for a permit: a saturated node responds
 //! with 429 at once, and the client decides whether to retry. etcd clients open many calls at once and expect queueing,
-//! so their calls wait in FIFO order (`queue_write`, `queue_read`).
+//! so their calls wait in FIFO order (`queue_read`).
 //!
-//! A write holds its permit from proposal to outcome, and a read from requesting a view until the response is built.
-//! Permits are acquired after the body has arrived, so that slow senders cannot exhaust them. The byte budget covers a
-//! body from its first byte: a request body until the node has responded, and a response body until it is handed to the
-//! socket. Bodies up to [`UNCOUNTED_BYTES`] are not counted; the limits on permits and connections bound those.
+//! A read holds its permit from requesting a view until the response is built. Permits are acquired after the body
+//! has arrived, so that slow senders cannot exhaust them.
 //!
 //! The responses of the etcd API have a separate budget, for which they wait ([`super::responses`]).
 //!
 //! Traffic between the members of an eventually consistent store also has its own budget, so that members and clients
 //! cannot starve each other.
 
+mod byte_budget;
+
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
+use self::byte_budget::ByteBudget;
+pub use self::byte_budget::{MemoryHold, STEP_BYTES, UNCOUNTED_BYTES};
 use super::options::Options;
 use super::refusal::Refusal;
 use super::responses::{Reservation, ResponseBudget};
 use crate::codec::MAX_ENCODED_BYTES;
 use crate::metrics::{Limit, Metrics};
 
-/// Bodies up to this size are not charged to the byte budget, so most requests never touch the shared counter.
-pub const UNCOUNTED_BYTES: usize = 16 * 1024;
-
-/// The granularity in which a growing body acquires budget.
-pub const STEP_BYTES: usize = 64 * 1024;
+/// The reserve of the byte budget is one in this many bytes. The rest holds the JSON response with the largest value.
+const RESERVE_DIVISOR: usize = 8;
 
 /// The maximum number of concurrent cluster changes. They are rare and serialized by the leader. A separate limit lets
 /// a broken member be removed while writes are being refused.
@@ -53,14 +53,13 @@ pub type Permit = OwnedSemaphorePermit;
 
 /// The permits and the byte budget of one server, shared by its workers.
 pub struct Admission {
-    writes: Arc<Semaphore>,
     reads: Arc<Semaphore>,
     admin: Arc<Semaphore>,
     watchers: Arc<Semaphore>,
     backups: Arc<Semaphore>,
     auth_reads: Arc<Semaphore>,
-    bytes: Arc<Semaphore>,
-    member_bytes: Arc<Semaphore>,
+    bytes: Arc<ByteBudget>,
+    member_bytes: Arc<ByteBudget>,
     responses: Arc<ResponseBudget>,
     metrics: Arc<Metrics>,
 }
@@ -69,34 +68,26 @@ impl Admission {
     pub fn new(options: &Options, metrics: Arc<Metrics>) -> Admission {
         // `Semaphore::new` panics above `MAX_PERMITS`.
         let permits = |count: usize| Arc::new(Semaphore::new(count.min(Semaphore::MAX_PERMITS)));
+        let budget_bytes = options.max_body_bytes_in_flight as usize;
+        let reserve_bytes = budget_bytes / RESERVE_DIVISOR / STEP_BYTES * STEP_BYTES;
         Admission {
-            writes: permits(options.limits.max_inflight_writes),
             reads: permits(options.limits.max_inflight_reads),
             admin: permits(MAX_INFLIGHT_ADMIN),
             watchers: permits(options.limits.max_watchers),
             backups: permits(MAX_BACKUPS),
             auth_reads: permits(MAX_AUTH_READS),
-            bytes: permits(options.max_body_bytes_in_flight as usize),
-            member_bytes: permits(MAX_MEMBER_BYTES),
+            bytes: ByteBudget::new(budget_bytes, reserve_bytes, metrics.clone()),
+            member_bytes: ByteBudget::new(MAX_MEMBER_BYTES, 0, metrics.clone()),
             responses: ResponseBudget::new(options.max_body_bytes_in_flight, metrics.clone()),
             metrics,
         }
-    }
-
-    pub fn write(&self) -> Result<Permit, Refusal> {
-        self.permit(&self.writes, Limit::Writes)
     }
 
     pub fn read(&self) -> Result<Permit, Refusal> {
         self.permit(&self.reads, Limit::Reads)
     }
 
-    /// Waits in FIFO order for a write permit, at most until `deadline`. The caller must limit the number of waiters.
-    pub async fn queue_write(&self, deadline: Instant) -> Result<Permit, Refusal> {
-        self.queue(&self.writes, Limit::Writes, deadline).await
-    }
-
-    /// Waits in FIFO order for a read permit, at most until `deadline`.
+    /// Waits in FIFO order for a read permit, at most until `deadline`. The caller must limit the number of waiters.
     pub async fn queue_read(&self, deadline: Instant) -> Result<Permit, Refusal> {
         self.queue(&self.reads, Limit::Reads, deadline).await
     }
@@ -140,7 +131,7 @@ impl Admission {
         }
     }
 
-    fn overloaded(&self, limit: Limit) -> Refusal {
+    pub(super) fn overloaded(&self, limit: Limit) -> Refusal {
         self.metrics.limit_reached(limit);
         Refusal::Overloaded(format!(
             "this node has reached its limit on concurrent requests ({}); try again later",
@@ -150,7 +141,7 @@ impl Admission {
 
     /// Creates an empty share of the byte budget, which grows with a body.
     pub fn hold(&self) -> MemoryHold {
-        MemoryHold { permit: None, budget: self.bytes.clone(), metrics: self.metrics.clone() }
+        self.bytes.hold()
     }
 
     /// Creates an empty reservation in the response budget of the etcd API ([`super::responses`]).
@@ -160,69 +151,7 @@ impl Admission {
 
     /// Creates an empty share of the byte budget for replication requests.
     pub fn member_hold(&self) -> MemoryHold {
-        MemoryHold {
-            permit: None,
-            budget: self.member_bytes.clone(),
-            metrics: self.metrics.clone(),
-        }
-    }
-}
-
-/// A share of the byte budget, released on drop.
-pub struct MemoryHold {
-    permit: Option<OwnedSemaphorePermit>,
-    budget: Arc<Semaphore>,
-    metrics: Arc<Metrics>,
-}
-
-impl MemoryHold {
-    /// Creates another, empty share of the same budget.
-    pub fn new_empty(&self) -> MemoryHold {
-        MemoryHold { permit: None, budget: self.budget.clone(), metrics: self.metrics.clone() }
-    }
-
-    pub fn held_bytes(&self) -> usize {
-        self.permit.as_ref().map_or(0, |permit| permit.num_permits())
-    }
-
-    /// Grows the share to cover a body of `len_bytes`. Returns `false` and changes nothing if the budget is exhausted.
-    pub fn try_grow(&mut self, len_bytes: usize) -> bool {
-        let held = self.held_bytes();
-        if len_bytes <= UNCOUNTED_BYTES.max(held) {
-            return true;
-        }
-        let additional = len_bytes.next_multiple_of(STEP_BYTES) - held;
-        let Ok(count) = u32::try_from(additional) else { return false };
-        let Ok(more) = self.budget.clone().try_acquire_many_owned(count) else { return false };
-        match &mut self.permit {
-            Some(permit) => permit.merge(more),
-            None => self.permit = Some(more),
-        }
-        self.metrics.http_body_bytes.inc_by(i64::from(count));
-        true
-    }
-
-    /// Calls [`MemoryHold::try_grow`], and turns a failure into the error that clients see.
-    pub fn grow(&mut self, len_bytes: usize) -> Result<(), Refusal> {
-        if self.try_grow(len_bytes) {
-            return Ok(());
-        }
-        self.metrics.limit_reached(Limit::BodyBytes);
-        let detail = "this node has reached its memory limit for request and response bodies; try again later";
-        Err(Refusal::Overloaded(detail.to_owned()))
-    }
-
-    /// Releases all bytes, so that the share can cover another body.
-    pub fn release(&mut self) {
-        let held = i64::try_from(self.held_bytes()).unwrap_or(i64::MAX);
-        self.metrics.http_body_bytes.dec_by(held);
-        self.permit = None;
-    }
-}
-
-impl Drop for MemoryHold {
-    fn drop(&mut self) {
-        self.release();
+        self.member_bytes.hold()
     }
 }
 

@@ -40,7 +40,7 @@ mod write_summary;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use crate::actors::messages::{Gateway, Security};
+use crate::actors::messages::{Gateway, Security, WriteQueue};
 #[doc(hidden)]
 pub use crate::compat::names::frontend::*;
 use crate::logs::RejectionLog;
@@ -67,6 +67,7 @@ pub struct Frontend {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) options: Options,
     pub(crate) admission: Admission,
+    write_queue: Arc<WriteQueue>,
     descriptors: DescriptorBudget,
     pub(crate) reads: Reads,
     pub(crate) request_ids: RequestIds,
@@ -100,6 +101,7 @@ impl Frontend {
             has_users_file: false,
             has_caught_up: AtomicBool::new(false),
             admission: Admission::new(&options, metrics.clone()),
+            write_queue: gateway.write_queue(),
             descriptors: DescriptorBudget::new(usize::MAX, false),
             reads: Reads::new(options.timeouts.request, None),
             request_ids: RequestIds::new(options.request_id_base),

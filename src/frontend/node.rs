@@ -6,7 +6,7 @@
 //!
 //! Admission control must not depend on clients staying connected. The protocol layer drops a handler when its
 //! connection breaks. The call then continues in a task of its own, and keeps its permit and its share of the byte
-//! budget until the node has responded.
+//! budget until the node has responded. A write that is still waiting for its permit is withdrawn instead.
 
 use std::time::Duration;
 
@@ -21,8 +21,8 @@ use super::{Frontend, eventual, trace};
 use crate::actors::messages::diagnostics::Depth;
 use crate::actors::messages::replica::{GetLives, OriginHistory};
 use crate::actors::messages::{
-    Backup, Consistency, EtcdFile, GetMembers, GetStatus, Members, Read, ReadView, RequestError,
-    Status, TakeBackup, TakeEtcdFile, Watch, Watching, Write,
+    Backup, Capacity, Consistency, EtcdFile, GetMembers, GetStatus, Members, NoPermit, Read,
+    ReadView, RequestError, Status, TakeBackup, TakeEtcdFile, Watch, Watching, Write,
 };
 use crate::api::health::{ClusterHealth, HealthProblem, Severity};
 use crate::metrics::Limit;
@@ -87,18 +87,40 @@ pub fn outcome_unknown(reason: String) -> RequestError {
     RequestError::OutcomeUnknown { reason }
 }
 
-/// Authorizes and proposes a write, forwarding it to the leader if `forward` is set, and waits up to `timeout` for its
-/// outcome. `hold` covers the value's bytes.
+/// The terms on which a protocol submits a write.
+pub struct WriteTerms {
+    /// Whether a follower forwards the write to the leader.
+    pub forward: bool,
+    /// The time by which the write must be done, including the wait for its permit.
+    pub deadline: Instant,
+    pub capacity: Capacity,
+}
+
+impl WriteTerms {
+    /// Returns the terms for clients that expect an overloaded node to refuse them.
+    pub fn with_short_queue(state: &Frontend, forward: bool) -> WriteTerms {
+        let in_flight = state.options.limits.max_inflight_writes;
+        // A few writes must be able to wait, because they show which clients are heavy.
+        let total = in_flight.saturating_add(in_flight / 16);
+        let capacity = Capacity { in_flight, total, reserve: in_flight };
+        WriteTerms { forward, deadline: Instant::now() + state.options.timeouts.write, capacity }
+    }
+}
+
+/// Waits for the permit of a write, authorizes and proposes it, and waits for its outcome. `hold` covers the value's bytes.
 pub async fn write(
     state: &Frontend,
     mut operation: Operation,
     mut request_id: Option<RequestId>,
-    forward: bool,
-    timeout: Duration,
-    permit: Permit,
+    WriteTerms { forward, deadline, capacity }: WriteTerms,
     hold: MemoryHold,
-) -> Result<Outcome, RequestError> {
+) -> Result<Outcome, Refusal> {
     eventual::check_operation(&operation, state)?;
+    let entering = state.write_queue.enter(&operation, trace::client, Some(capacity), deadline);
+    let permit = trace::time_node_call(entering).await;
+    let permit = permit.map_err(|NoPermit| state.admission.overloaded(Limit::Writes))?;
+    let time_left = deadline.saturating_duration_since(Instant::now());
+    let timeout = state.options.timeouts.write.min(time_left);
     let mut held = (permit, hold);
     loop {
         // The write is copied for a retry only if authentication is on.
@@ -113,8 +135,8 @@ pub async fn write(
             forward,
             trace: trace::id(),
         };
-        let (outcome, returned) =
-            wait(state.gateway.write.send(message), timeout, held, outcome_unknown).await?;
+        let response = state.gateway.write.send_from(trace::connection(), message);
+        let (outcome, returned) = wait(response, timeout, held, outcome_unknown).await?;
         held = returned;
         if let Some(limit) = exceeded_limit(&outcome) {
             state.metrics.limit_reached(limit);
@@ -135,7 +157,7 @@ pub async fn write(
             _ => {
                 let reason =
                     "permissions changed while the request was in flight; retry it".to_owned();
-                return Err(RequestError::NotReady { reason });
+                return Err(RequestError::NotReady { reason }.into());
             }
         }
     }

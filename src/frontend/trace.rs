@@ -7,15 +7,17 @@
 //! The context is task-local, so handlers do not have to pass it around.
 
 use std::fmt::Write;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::access_control::{AuthenticatedCaller, ClientCertificate, Permissions};
+use super::access_control::{AuthenticatedCaller, ClientCertificate, Permissions, Principal};
 use super::access_log::LogField;
 use super::write_summary::WriteSummary;
+use crate::actors::messages::{ClientId, ConnectionId};
 use crate::types::Plan;
 
 /// The maximum length of a client-supplied request id.
@@ -50,6 +52,7 @@ impl RequestIds {
 /// The context of a request in progress.
 pub struct RequestContext {
     pub id: Arc<str>,
+    connection: ConnectionId,
     body: PhaseTime,
     node: PhaseTime,
     caller: OnceLock<Permissions>,
@@ -79,11 +82,16 @@ impl PhaseTime {
 impl RequestContext {
     /// Creates a context with the request id that the client sent, or with a generated one if that is missing or
     /// invalid.
-    pub fn new(client_request_id: Option<&str>, ids: &RequestIds) -> Arc<RequestContext> {
+    pub fn new(
+        client: Option<SocketAddr>,
+        client_request_id: Option<&str>,
+        ids: &RequestIds,
+    ) -> Arc<RequestContext> {
         let id =
             client_request_id.filter(|id| is_safe_id(id)).map_or_else(|| ids.next(), Arc::from);
         Arc::new(RequestContext {
             id,
+            connection: client.map(ConnectionId::from).unwrap_or_default(),
             body: PhaseTime::default(),
             node: PhaseTime::default(),
             caller: OnceLock::new(),
@@ -132,6 +140,18 @@ pub fn with_current_context<F: Future>(work: F) -> impl Future<Output = F::Outpu
 /// Returns the id of the current request.
 pub fn id() -> Option<Arc<str>> {
     CURRENT.try_with(|context| context.id.clone()).ok()
+}
+
+/// Returns the connection of the current request.
+pub(super) fn connection() -> ConnectionId {
+    CURRENT.try_with(|context| context.connection).unwrap_or_default()
+}
+
+/// Returns the holder of the share to which the current request counts.
+pub(super) fn client() -> ClientId {
+    let caller = caller();
+    let user = (caller.who != Principal::Unauthenticated).then(|| caller.who.name());
+    ClientId::new(user, connection())
 }
 
 /// Records the caller, which is authenticated once per request.
@@ -199,7 +219,7 @@ mod tests {
     #[test]
     fn valid_id_is_kept_and_invalid_id_is_replaced() {
         let ids = RequestIds::new(0xabc);
-        let id = |client_id: &str| RequestContext::new(Some(client_id), &ids).id.to_string();
+        let id = |client_id: &str| RequestContext::new(None, Some(client_id), &ids).id.to_string();
         let longest = "x".repeat(MAX_ID_BYTES);
         for client_id in ["7f3a", "req-1.2:3/4", &longest] {
             assert_eq!(id(client_id), client_id);
@@ -212,7 +232,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn wait_time_is_attributed_to_the_current_request() {
-        let context = RequestContext::new(None, &RequestIds::new(1));
+        let context = RequestContext::new(None, None, &RequestIds::new(1));
         let second = Duration::from_secs(1);
         context
             .clone()

@@ -226,16 +226,13 @@ pub async fn execute_write(
     state: &State,
 ) -> Result<Outcome, Problem> {
     let retry_operation = request_id.is_some().then(|| operation.clone());
-    let problem =
-        match replay::check_deferred_refusal(request).and_then(|()| state.admission.write()) {
-            Ok(permit) => {
-                match node::write(state, operation, request_id, forward, permit, hold).await {
-                    Ok(outcome) => return Ok(outcome),
-                    Err(error) => Problem::from_node(error, request),
-                }
-            }
-            Err(refusal) => refusal.into(),
-        };
+    let problem = match replay::check_deferred_refusal(request) {
+        Ok(()) => match node::write(state, operation, request_id, forward, hold, request).await {
+            Ok(outcome) => return Ok(outcome),
+            Err(problem) => problem,
+        },
+        Err(refusal) => refusal.into(),
+    };
     let Some(operation) = retry_operation else { return Err(problem) };
     let earlier_outcome =
         Box::pin(replay::stored_outcome(&problem, &operation, request, state)).await;

@@ -119,11 +119,9 @@ async fn put(
     let mut hold = state.admission.hold();
     let limit = SizeLimit::for_values(&state.options);
     let value = body.read(limit, state.options.timeouts.request, &mut hold).await?;
-    let permit = state.admission.write()?;
     let (condition, lifetime) = (Condition::default(), Lifetime::Unbounded);
     let operation = Operation::Put { key, value, condition, lifetime };
-    let outcome = node::write(state, operation, None, true, permit, hold).await;
-    match outcome.map_err(|error| Problem::from_node(error, request))?.unstamped() {
+    match node::write(state, operation, None, true, hold, request).await?.unstamped() {
         Outcome::Put { .. } => Ok(Reply::no_content()),
         outcome => Err(kv::outcome_to_problem(outcome)),
     }

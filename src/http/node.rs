@@ -6,9 +6,10 @@ use super::admission::{MemoryHold, Permit};
 use super::error::Problem;
 use super::protocol::target::Params;
 use super::{State, access_control};
-use crate::actors::messages::{Consistency, Read, ReadView, RequestError};
+use crate::actors::messages::{Consistency, Read, ReadView};
 use crate::frontend::node;
 pub use crate::frontend::node::*;
+use crate::frontend::refusal::Refusal;
 use crate::types::{Operation, Outcome, RequestId};
 
 /// Builds a read request from the parameters `consistency`, `stale`, `max_stale` and `redirect`.
@@ -44,11 +45,14 @@ pub async fn write(
     operation: Operation,
     request_id: Option<RequestId>,
     forward: bool,
-    permit: Permit,
     hold: MemoryHold,
-) -> Result<Outcome, RequestError> {
-    let timeout = state.options.timeouts.write;
-    node::write(state, operation, request_id, forward, timeout, permit, hold).await
+    request: &HttpRequest,
+) -> Result<Outcome, Problem> {
+    let terms = WriteTerms::with_short_queue(state, forward);
+    node::write(state, operation, request_id, terms, hold).await.map_err(|refusal| match refusal {
+        Refusal::Node(error) => Problem::from_node(error, request),
+        refusal => refusal.into(),
+    })
 }
 
 /// Returns a view of the keys that the caller may read, and a read permit to hold until the response is built.

@@ -60,7 +60,7 @@ fn why_impossible(feature: Feature, condition: Condition) -> Option<&'static str
         (_, ThroughProxy | Tls) => "it needs real sockets",
         (_, DiskMountedLate | EmptyVariable) => "the program handles it before a node starts",
         (_, Threads | Fork) => "it concerns the client libraries",
-        (_, IdleForMonth | ManyRepetitions | ThousandsOfCalls | Overload) => {
+        (_, IdleForMonth | ManyRepetitions | ThousandsOfCalls) => {
             "it costs more CPU time than a seed has"
         }
         (

@@ -37,6 +37,7 @@ pub(crate) enum Feature {
     PostponedCheckpoints,
     ChunkedCheckpoints,
     Scrub,
+    NoisyClient,
     Trial,
     Restore,
     Recovery,
@@ -44,7 +45,7 @@ pub(crate) enum Feature {
 }
 
 /// Each feature, its name, and the percentage of the seeds that have it.
-const FEATURES: [(Feature, &str, u64); 26] = [
+const FEATURES: [(Feature, &str, u64); 27] = [
     (Feature::Http, "http", 60),
     (Feature::Etcd, "etcd", 50),
     (Feature::Users, "users", 35),
@@ -67,6 +68,7 @@ const FEATURES: [(Feature, &str, u64); 26] = [
     (Feature::PostponedCheckpoints, "postponed_checkpoints", 25),
     (Feature::ChunkedCheckpoints, "chunked_checkpoints", 33),
     (Feature::Scrub, "scrub", 20),
+    (Feature::NoisyClient, "noisy_client", 25),
     (Feature::Trial, "trial", 40),
     (Feature::Restore, "restore", 20),
     (Feature::Recovery, "recovery", 20),

@@ -70,6 +70,7 @@ mod http;
 mod invariants;
 pub mod linearizable;
 pub mod net;
+mod noisy_client;
 mod operator;
 pub mod plans;
 mod probe;

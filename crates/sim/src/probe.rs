@@ -79,6 +79,11 @@ impl<'a> Probe<'a> {
         }
     }
 
+    /// Requests a node's status. If that fails for lack of a token, the next request has one.
+    pub async fn status(&self, node: &str) -> Result<Reply, String> {
+        self.send(node, Request::get("/status")).await
+    }
+
     /// Asks a node for its verdict, as `conuresh spare` does.
     pub async fn health(&self, node: &str) -> Result<ClusterHealth, String> {
         let reply = self.send(node, Request::get("/cluster/health?restart=true")).await?;

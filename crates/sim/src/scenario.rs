@@ -3,7 +3,7 @@
 //! 1. The seed chooses the features and the kinds of faults, and the nodes bootstrap a cluster.
 //! 2. Clients load it while faults are injected and the operator changes it. The reference model follows its log.
 //! 3. All faults end. The cluster must become healthy, and its nodes equal. All observations are checked.
-//! 4. In some runs, faults that last put its progress and its verdict on trial.
+//! 4. In some runs, a noisy client overloads it, and faults that last put its progress and its verdict on trial.
 //! 5. The continuous backup is restored at several revisions and times.
 //! 6. In some runs the cluster is lost, and is restored or recovered.
 
@@ -18,7 +18,6 @@ use super::backups::scripts;
 use super::disaster::{self, Disaster};
 use super::faults::{Faults, Plan};
 use super::features::{Choose, Feature, Features, Overrides, random_for};
-use super::http::Request;
 use super::invariants::Invariants;
 use super::operator::convergence::{CONVERGENCE_TIMEOUT, converge};
 use super::operator::settings::Settings;
@@ -31,7 +30,7 @@ use super::timeline::Timeline;
 use super::watchers::Watchers;
 use super::workload::{Workload, WorkloadOptions};
 use super::world::{TraceListener, World, join_tasks};
-use super::{bounds, checkpoints, final_state, slow_links, trial};
+use super::{bounds, checkpoints, final_state, noisy_client, slow_links, trial};
 use conuredb::env::Random;
 use conuredb::knobs::{self, Knobs};
 
@@ -84,6 +83,7 @@ async fn scenario(operator: &Operator, seed: u64, plan: Plan) -> Result<(), Stri
     let knobs = Knobs {
         fragment_bytes: Some(FRAGMENT_BYTES),
         hashes_inline: true,
+        write_cost_factor: features.has(Feature::NoisyClient).then_some(noisy_client::COST_FACTOR),
         ..checkpoints::choose_knobs(*features, &*random)
     };
     knobs::set(knobs);
@@ -116,6 +116,9 @@ async fn run_first_cluster(
     let timeline = timeline?;
     checkpoints::check_postponed(operator, &timeline).await;
     tidy_up(operator).await?;
+    if has(Feature::NoisyClient) {
+        Box::pin(noisy_client::run(operator)).await?;
+    }
     if has(Feature::Trial) {
         Box::pin(trial::run(operator, reference)).await?;
     }
@@ -219,7 +222,13 @@ async fn load_under_faults(
 /// Removes what the faults have left behind and the later phases do not expect: wrong clocks, corruption that no node has
 /// noticed, and members that cannot run the backup.
 async fn tidy_up(operator: &Operator) -> Result<(), String> {
-    let later_phases = [Feature::Trial, Feature::Backup, Feature::Restore, Feature::Recovery];
+    let later_phases = [
+        Feature::NoisyClient,
+        Feature::Trial,
+        Feature::Backup,
+        Feature::Restore,
+        Feature::Recovery,
+    ];
     if !later_phases.into_iter().any(|feature| operator.features.has(feature)) {
         return Ok(());
     }
@@ -229,7 +238,7 @@ async fn tidy_up(operator: &Operator) -> Result<(), String> {
     }
     converge(operator, CONVERGENCE_TIMEOUT, "a replacement").await?;
     let (probe, node) = (Probe::new(operator, 0), &operator.names()[0]);
-    probe.until("a login", async || probe.send(node, Request::get("/status")).await).await?;
+    probe.until("a login", async || probe.status(node).await).await?;
     if operator.features.has(Feature::Backup) {
         changes::align_protection(operator).await;
         converge(operator, CONVERGENCE_TIMEOUT, "a change of its settings").await?;

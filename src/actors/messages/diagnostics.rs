@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use super::replica::{Mode, ReplicaReport, Replicas};
-use super::{Gateway, RequestError};
+use super::{Gateway, RequestError, WriteQueue};
 use crate::api::health::ClusterHealth;
 use crate::metrics::{BackupStatus, Limit, Metrics};
 use crate::types::{MemberAttributes, NodeId, Revision};
@@ -58,6 +58,7 @@ pub(crate) trait Diagnostics: Send + Sync {
     fn backlog(&self) -> Backlog;
     fn storage(&self) -> StorageState;
     fn election_timeout(&self) -> Duration;
+    fn write_queue(&self) -> Arc<WriteQueue>;
     /// Returns this node's Raft address, if the membership has another one.
     fn moved_to(&self) -> Option<String>;
     fn member_attributes(&self)
@@ -118,6 +119,11 @@ impl Gateway {
     /// Returns the longest election timeout, unless this is not the gateway of a node.
     pub(crate) fn election_timeout(&self) -> Option<Duration> {
         self.read.diagnostics.as_ref().map(|node| node.election_timeout())
+    }
+
+    /// Returns the node's write queue, or a new one if this is not the gateway of a node.
+    pub(crate) fn write_queue(&self) -> Arc<WriteQueue> {
+        self.read.diagnostics.as_ref().map(|node| node.write_queue()).unwrap_or_default()
     }
 
     pub(crate) fn diagnostics(&self) -> Option<Arc<dyn Diagnostics>> {

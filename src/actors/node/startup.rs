@@ -13,6 +13,7 @@ use super::gateway::{Actors, Subscriptions, gateway};
 use super::open::{self, Opened};
 use super::{Environment, Node, NodeError, NodeOptions, Protection, Threads};
 use crate::actors::OnFatal;
+use crate::actors::admission::WriteQueue;
 use crate::actors::fatal_cause::FatalCause;
 use crate::actors::identity_store::IdentityStore;
 use crate::actors::log::LogActor;
@@ -273,7 +274,8 @@ impl Startup {
             retention: self.options.retention,
             raft: ArcSwapOption::empty(),
             peers: Peers::new(self.dialer(subscriptions))
-                .with_fatal_cause(self.fatal_cause.clone()),
+                .with_fatal_cause(self.fatal_cause.clone())
+                .with_write_queue(WriteQueue::new(self.reader.clone())),
             rounds,
             identity: self.identity.clone(),
             storage: storage.clone(),

@@ -46,8 +46,9 @@ pub const MAX_CONNECTIONS: usize = 256;
 /// The maximum number of concurrent handshakes.
 pub const MAX_HANDSHAKES: usize = 64;
 
-/// The maximum number of concurrent requests per connection.
-pub const MAX_IN_FLIGHT: usize = 1024;
+/// The maximum number of concurrent requests per connection. It exceeds the writes and renewals that a follower has in flight by
+/// default, so that they wait in the leader's fair queue, and not in the connection.
+pub const MAX_IN_FLIGHT: usize = 4096;
 
 /// The maximum payload bytes in progress per connection. A single larger request is served alone.
 pub const MAX_IN_FLIGHT_BYTES: usize = 64 * 1024 * 1024;

@@ -28,7 +28,7 @@ use openraft_rt::deterministic_rng::DeterministicRng;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
-use super::batching::propose::{BatchSequence, RaftHandle};
+use super::batching::propose::{BatchSequence, ProposalObservers, RaftHandle};
 use super::check_in;
 use super::context::Context;
 use super::leadership;
@@ -195,13 +195,14 @@ impl Shared {
         let created = self.spawner.runtime().spawn(seeded).await;
         let raft =
             created.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-        let raft = Arc::new(RaftHandle::with_tracker(
+        let write_queue = self.context.peers.write_queue.clone();
+        let raft = Arc::new(RaftHandle::with_observers(
             raft,
             &log,
             batch_sequence,
             hurry_until,
             catch_ups,
-            tracker,
+            ProposalObservers { tracker, write_queue },
             &self.spawner,
         ));
         self.context.raft.store(Some(raft.clone()));

@@ -144,6 +144,16 @@ pub enum Request {
         first: u64,
         end: u64,
     },
+    /// A forwarded write, with the client's connection, by which the leader shares its capacity. `tracking` is the `id` and the
+    /// `term` of a `TrackedWrite`. From protocol level 11 on.
+    ClientWrite {
+        operation: Operation,
+        request_id: Option<RequestId>,
+        tracking: Option<(ProposalId, u64)>,
+        connection: u64,
+        timeout_ms: u64,
+        trace: Trace,
+    },
 }
 
 /// The response to the corresponding [`Request`].
@@ -233,9 +243,9 @@ impl Request {
             + match self {
                 Request::Append(rpc) => expected_bytes(&rpc.entries),
                 Request::SnapshotPiece { piece, .. } => piece.len(),
-                Request::Write { operation, .. } | Request::TrackedWrite { operation, .. } => {
-                    operation.payload_bytes()
-                }
+                Request::Write { operation, .. }
+                | Request::TrackedWrite { operation, .. }
+                | Request::ClientWrite { operation, .. } => operation.payload_bytes(),
                 _ => 0,
             }
     }
@@ -246,6 +256,7 @@ impl Request {
             self,
             Request::Write { .. }
                 | Request::TrackedWrite { .. }
+                | Request::ClientWrite { .. }
                 | Request::ReadIndex { .. }
                 | Request::ReadIndexInTerm { .. }
                 | Request::CheckIn { .. }

@@ -23,7 +23,8 @@ use super::rpc::{MemberStanding, Request, Response};
 use super::tracker::ProposalTag;
 use super::types::TypeConfig;
 use super::{applied_log, check_in, outlook, relay, write};
-use crate::actors::messages::{Join, Remove, RequestError, Transfer, Write};
+use crate::actors::messages::entry::ProposalId;
+use crate::actors::messages::{ConnectionId, Join, Remove, RequestError, Transfer, Write};
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
 use crate::actors::peer::listener::Serve;
 use crate::codec;
@@ -122,6 +123,10 @@ impl PeerService {
         if purpose != Purpose::Introduction {
             callers::check(&self.context, info, &request)?;
         }
+        let forwarded = |operation, request_id, timeout_ms, trace| {
+            let timeout = Duration::from_millis(timeout_ms).min(MAX_REQUEST_TIMEOUT);
+            Write { operation, request_id, timeout, forward: false, trace }
+        };
         match request {
             Request::Append(rpc) => self.append(rpc).await.map(Response::Append),
             Request::Heartbeat(rpc) => {
@@ -161,15 +166,22 @@ impl PeerService {
                 finishing.await.inspect_err(|error| log_snapshot_failure(info, error))
             }
             Request::Write { operation, request_id, timeout_ms, trace } => {
-                let timeout = Duration::from_millis(timeout_ms).min(MAX_REQUEST_TIMEOUT);
-                let write = Write { operation, request_id, timeout, forward: false, trace };
-                write::serve(&self.context, write, &info.name).await
+                self.write(info, 0, forwarded(operation, request_id, timeout_ms, trace), None).await
             }
             Request::TrackedWrite { operation, id, term, timeout_ms, trace } => {
-                let timeout = Duration::from_millis(timeout_ms).min(MAX_REQUEST_TIMEOUT);
-                let write = Write { operation, request_id: None, timeout, forward: false, trace };
-                let tag = Some(ProposalTag { id, term });
-                write::serve_tagged(&self.context, write, tag, &info.name).await
+                let write = forwarded(operation, None, timeout_ms, trace);
+                self.write(info, 0, write, Some((id, term))).await
+            }
+            Request::ClientWrite {
+                operation,
+                request_id,
+                tracking,
+                connection,
+                timeout_ms,
+                trace,
+            } => {
+                let write = forwarded(operation, request_id, timeout_ms, trace);
+                self.write(info, connection, write, tracking).await
             }
             Request::ReadIndex { timeout_ms } => self.serve_read_index(None, timeout_ms).await,
             Request::ReadIndexInTerm { term, timeout_ms } => {
@@ -249,6 +261,19 @@ impl PeerService {
                 takeover::vote(&self.context, leader, vote).await.map(Response::Vote)
             }
         }
+    }
+
+    async fn write(
+        &self,
+        sender: &PeerInfo,
+        connection: u64,
+        write: Write,
+        tracking: Option<(ProposalId, u64)>,
+    ) -> Result<Response, RequestError> {
+        // Each member numbers its connections by itself. Its id is random, and keeps them apart.
+        let connection = ConnectionId(connection ^ sender.node_id);
+        let tag = tracking.map(|(id, term)| ProposalTag { id, term });
+        write::serve_from(&self.context, connection, write, tag, &sender.name).await
     }
 
     async fn append(

@@ -11,40 +11,40 @@ use actix::{Addr, MailboxError, Message};
 use super::actor::RaftActor;
 use super::context::Context;
 use super::{pinned, write};
-use crate::actors::messages::{Read, Service, Write};
+use crate::actors::messages::{ConnectionId, Read, Service, Write};
 use crate::actors::storage::ClockOffset;
 use crate::metrics::InFlight;
 
 pub fn writes(context: &Arc<Context>, actor: &Addr<RaftActor>) -> Service<Write> {
-    service(context, actor, async |context, message| {
-        let outcome = write::write(&context, &message).await?;
+    service(context, actor, async |context, message, connection| {
+        let outcome = write::write_from(&context, connection, &message).await?;
         Ok(ClockOffset(context.log_clock.ahead_ms()).outcome(outcome))
     })
 }
 
 pub fn reads(context: &Arc<Context>, actor: &Addr<RaftActor>) -> Service<Read> {
-    service(context, actor, pinned::view)
+    service(context, actor, |context, message, _| pinned::view(context, message))
 }
 
 /// Creates a service that runs `handler` in the caller's task, as long as the actor is alive.
 fn service<M, F>(
     context: &Arc<Context>,
     actor: &Addr<RaftActor>,
-    handler: impl Fn(Arc<Context>, M) -> F + Copy + Send + Sync + 'static,
+    handler: impl Fn(Arc<Context>, M, ConnectionId) -> F + Copy + Send + Sync + 'static,
 ) -> Service<M>
 where
     M: Message<Result: Send> + Send + 'static,
     F: Future<Output = M::Result> + Send + 'static,
 {
     let (context, actor) = (context.clone(), actor.clone());
-    Service::new(move |message| {
+    Service::with_connection(move |message, connection| {
         if !actor.connected() {
             return Box::pin(ready(Err(MailboxError::Closed)));
         }
         let context = context.clone();
         Box::pin(async move {
             let _in_flight = InFlight::new(&context.metrics.raft_requests);
-            Ok(handler(context, message).await)
+            Ok(handler(context, message, connection).await)
         })
     })
 }

@@ -16,7 +16,9 @@ use super::replication::peers::{Lane, PeerError};
 use super::rpc::{Request, Response};
 use super::tracker::{ProposalTag, Resolution, TrackedProposal};
 use super::types::PeerNode;
-use crate::actors::messages::{Consistency, Read, RequestError, Write, request_id_for_log};
+use crate::actors::messages::{
+    ClientId, ConnectionId, Consistency, Read, RequestError, Write, request_id_for_log,
+};
 use crate::codec::CodecError;
 use crate::metrics::InFlight;
 use crate::planted_bugs::{PlantedBug, planted};
@@ -51,6 +53,15 @@ impl Attempt {
 
 /// Executes a client write, with retries, within its timeout.
 pub async fn write(context: &Context, write: &Write) -> Result<Outcome, RequestError> {
+    write_from(context, ConnectionId::default(), write).await
+}
+
+/// Like [`write()`], for a write that has arrived on `connection`.
+pub(super) async fn write_from(
+    context: &Context,
+    connection: ConnectionId,
+    write: &Write,
+) -> Result<Outcome, RequestError> {
     let started = Instant::now();
     let deadline = started + write.timeout;
     // While no leader has accepted the write, an early and certain "not applied" is more useful than waiting out the
@@ -70,7 +81,7 @@ pub async fn write(context: &Context, write: &Write) -> Result<Outcome, RequestE
     let mut first_failure = None;
     loop {
         let attempted = match context.raft() {
-            Ok(raft) => attempt(context, &raft, write, deadline).await,
+            Ok(raft) => attempt(context, &raft, connection, write, deadline).await,
             Err(RequestError::NoLeader { reason }) => Attempt::NotTaken { reason },
             Err(error) => Attempt::Refused(error),
         };
@@ -157,16 +168,13 @@ async fn require_level(
 
 /// Returns whether a write may be sent again after an attempt whose outcome is unknown.
 fn is_repeatable(write: &Write) -> bool {
-    write.request_id.is_some()
-        || matches!(
-            write.operation.unwrapped(),
-            Operation::LeaseKeepAlive { .. } | Operation::LeaseKeepAliveBatch { .. }
-        )
+    write.request_id.is_some() || write.operation.is_renewal()
 }
 
 async fn attempt(
     context: &Context,
     raft: &RaftHandle,
+    connection: ConnectionId,
     write: &Write,
     deadline: Instant,
 ) -> Attempt {
@@ -184,7 +192,7 @@ async fn attempt(
         }),
         // Boxed, so that the forwarding state does not enlarge the future of every write on the leader.
         Some((leader, node)) => {
-            Box::pin(forward(context, raft, leader, &node, write, deadline)).await
+            Box::pin(forward(context, raft, leader, &node, connection, write, deadline)).await
         }
     }
 }
@@ -235,12 +243,16 @@ async fn forward(
     raft: &RaftHandle,
     leader: NodeId,
     node: &PeerNode,
+    connection: ConnectionId,
     write: &Write,
     deadline: Instant,
 ) -> Attempt {
+    context.peers.write_queue.limit_as_follower();
     let tracked = if is_repeatable(write) { None } else { raft.track() };
     let tag = tracked.as_ref().map(|tracked| tracked.tag);
-    match (send(context, raft, leader, node, write, tag, deadline).await, tracked) {
+    let request = request_for(context, connection, write, tag, deadline);
+    let may_abandon = tag.is_some() || is_repeatable(write);
+    match (send(context, raft, leader, node, &request, may_abandon, deadline).await, tracked) {
         (Attempt::Unknown { reason }, Some(tracked)) => {
             match resolve(context, raft, tracked, deadline).await {
                 Resolution::Applied(mut outcomes) => {
@@ -282,32 +294,45 @@ async fn resolve(
     }
 }
 
-/// Sends a write to the leader and waits for the response.
+/// Returns the request that forwards a write, in the newest form that the cluster's protocol level allows.
+fn request_for(
+    context: &Context,
+    ConnectionId(connection): ConnectionId,
+    write: &Write,
+    tag: Option<ProposalTag>,
+    deadline: Instant,
+) -> Request {
+    let timeout = deadline.saturating_duration_since(Instant::now());
+    let timeout_ms = inner_timeout(timeout).as_millis() as u64;
+    let (operation, request_id, trace) =
+        (write.operation.clone(), write.request_id.clone(), write.trace.clone());
+    match tag {
+        _ if context.level() >= since::CLIENT_CONNECTIONS => {
+            let tracking = tag.map(|tag| (tag.id, tag.term));
+            Request::ClientWrite { operation, request_id, tracking, connection, timeout_ms, trace }
+        }
+        Some(ProposalTag { id, term }) => {
+            Request::TrackedWrite { operation, id, term, timeout_ms, trace }
+        }
+        None => Request::Write { operation, request_id, timeout_ms, trace },
+    }
+}
+
+/// Sends a write to the leader and waits for the response. `may_abandon` is whether its outcome can be learned without one.
 async fn send(
     context: &Context,
     raft: &RaftHandle,
     leader: NodeId,
     node: &PeerNode,
-    write: &Write,
-    tag: Option<ProposalTag>,
+    request: &Request,
+    may_abandon: bool,
     deadline: Instant,
 ) -> Attempt {
     let timeout = deadline.saturating_duration_since(Instant::now());
-    let timeout_ms = inner_timeout(timeout).as_millis() as u64;
-    let (operation, trace) = (write.operation.clone(), write.trace.clone());
-    let request = match tag {
-        Some(ProposalTag { id, term }) => {
-            Request::TrackedWrite { operation, id, term, timeout_ms, trace }
-        }
-        None => {
-            Request::Write { operation, request_id: write.request_id.clone(), timeout_ms, trace }
-        }
-    };
     // Connecting to a dead machine hangs instead of failing, and a new leader may be elected in the meantime.
     let send_within = Some(context.timing.heartbeat_interval);
     let response =
-        context.peers.ask_soon(leader, node, Lane::Forward, &request, send_within, timeout);
-    let may_abandon = tag.is_some() || is_repeatable(write);
+        context.peers.ask_soon(leader, node, Lane::Forward, request, send_within, timeout);
     match unless_replaced(context, raft, leader, may_abandon, response).await {
         Ok(Response::Written(outcome)) => Attempt::Done(outcome),
         Ok(_) => Attempt::Unknown { reason: PeerError::Mismatch.to_string() },
@@ -335,18 +360,19 @@ pub fn inner_timeout(timeout: Duration) -> Duration {
 
 /// Handles a write forwarded by a peer. It is proposed here or refused, never forwarded again.
 pub async fn serve(context: &Context, write: Write, from: &str) -> Result<Response, RequestError> {
-    serve_tagged(context, write, None, from).await
+    serve_from(context, ConnectionId::default(), write, None, from).await
 }
 
-/// Like `serve`, for a write that the peer may be tracking.
-pub(super) async fn serve_tagged(
+/// Like `serve`, for a write that has arrived on `connection`, and that the peer may be tracking.
+pub(super) async fn serve_from(
     context: &Context,
+    connection: ConnectionId,
     write: Write,
     tag: Option<ProposalTag>,
     from: &str,
 ) -> Result<Response, RequestError> {
     let started = Instant::now();
-    let served = propose_forwarded(context, &write, tag).await;
+    let served = propose_forwarded(context, connection, &write, tag).await;
     if log::log_enabled!(log::Level::Debug) {
         let result = match &served {
             Ok(_) => "was applied".to_owned(),
@@ -363,17 +389,32 @@ pub(super) async fn serve_tagged(
 
 async fn propose_forwarded(
     context: &Context,
+    connection: ConnectionId,
     write: &Write,
     tag: Option<ProposalTag>,
 ) -> Result<Response, RequestError> {
-    let raft = context.raft()?;
+    let leading_raft = || {
+        let raft = context.raft()?;
+        // openraft checks the term again when it appends, but would then refuse the other commands of the entry too.
+        if !context.leads(&raft) || tag.is_some_and(|tag| tag.term != raft.term()) {
+            let reason = "the contacted node is not the leader".into();
+            return Err(RequestError::NoLeader { reason });
+        }
+        Ok(raft)
+    };
+    // The queue of a node that does not lead may be full of writes that wait for the sender.
+    leading_raft()?;
     let deadline = Instant::now() + write.timeout;
-    // openraft checks the term again when it appends, but would then refuse the other commands of the entry too.
-    if !context.leads(&raft) || tag.is_some_and(|tag| tag.term != raft.term()) {
-        return Err(RequestError::NoLeader {
-            reason: "the contacted node is not the leader".into(),
-        });
-    }
+    let user = match &write.operation {
+        Operation::Judged(authorized) => Some(authorized.caller.user.as_str()),
+        _ => None,
+    };
+    let client = || ClientId::new(user, connection);
+    let permit = context.peers.write_queue.enter(&write.operation, client, None, deadline).await;
+    let _permit = permit.map_err(|_| RequestError::TimedOut {
+        waiting_for: "its turn among the writes at the leader".into(),
+    })?;
+    let raft = leading_raft()?;
     match propose_tagged(context, &raft, write, tag, deadline).await {
         Attempt::Done(outcome) => Ok(Response::Written(outcome)),
         Attempt::NotTaken { reason } => Err(RequestError::NoLeader { reason }),

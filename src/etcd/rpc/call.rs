@@ -18,6 +18,7 @@ use crate::etcd::error::{self, EtcdError};
 use crate::etcd::proto::ResponseHeader;
 use crate::frontend::admission::{MemoryHold, Permit, UNCOUNTED_BYTES};
 use crate::frontend::eventual::Need;
+use crate::frontend::node::WriteTerms;
 use crate::frontend::responses::Reservation;
 use crate::frontend::{Frontend, node};
 use crate::metrics::{GrpcCall, Limit};
@@ -298,12 +299,11 @@ impl Call {
         let request = lock(&self.request_hold).take();
         let mut hold = request.unwrap_or_else(|| frontend.admission.hold());
         hold.grow(operation.payload_bytes()).map_err(error::from_refusal)?;
-        let permit = frontend.admission.queue_write(self.deadline).await;
-        let permit = permit.map_err(error::from_refusal)?;
-        let timeout = frontend.options.timeouts.write.min(self.time_left());
+        let capacity = self.etcd.write_capacity;
+        let terms = WriteTerms { forward: true, deadline: self.deadline, capacity };
         let needs_local_apply = needs_local_apply(&operation);
-        let written = node::write(frontend, operation, None, true, timeout, permit, hold).await;
-        let outcome = written.map_err(error::from_node_error)?.unstamped();
+        let written = node::write(frontend, operation, None, terms, hold).await;
+        let outcome = written.map_err(error::from_refusal)?.unstamped();
         self.etcd.acknowledged_revision.record(&outcome);
         if needs_local_apply {
             self.catch_up_after_change().await;

@@ -61,7 +61,7 @@ pub async fn serve(
     let is_grpc = is_grpc(&request, endpoint);
     let client_request_id = request.headers().get(&REQUEST_ID).and_then(|id| id.to_str().ok());
     let (context, has_client_request_id) = (
-        RequestContext::new(client_request_id, &frontend.request_ids),
+        RequestContext::new(Some(client.address), client_request_id, &frontend.request_ids),
         client_request_id.is_some(),
     );
     let max_timeout = endpoint.max_timeout(&frontend.options);

@@ -21,7 +21,6 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rcgen::{KeyPair, SigningKey};
-use tokio::time::Instant;
 
 use super::super::refusal::Refusal;
 use super::super::{Frontend, node, trace};
@@ -350,10 +349,11 @@ fn add_token_change(hash: TokenHash, user: &str, ttl_ms: u64) -> AccessChange {
 
 /// Proposes a change, and waits until this node has applied it.
 async fn register(change: AccessChange, state: &Frontend) -> Result<Outcome, Refusal> {
-    let timeout = state.options.timeouts.write;
-    let permit = state.admission.queue_write(Instant::now() + timeout).await?;
+    // The number of logins is limited already, and each has cost a password hash.
+    let mut terms = node::WriteTerms::with_short_queue(state, true);
+    terms.capacity.total = usize::MAX;
     let (operation, hold) = (Operation::Access(Box::new(change)), state.admission.hold());
-    let outcome = node::write(state, operation, None, true, timeout, permit, hold).await?;
+    let outcome = node::write(state, operation, None, terms, hold).await?;
     node::catch_up(state).await?;
     Ok(outcome.unstamped())
 }

@@ -19,6 +19,8 @@ pub struct Knobs {
     pub fragment_bytes: Option<usize>,
     /// Whether to hash passwords on the calling thread, because the timing of another thread is not deterministic.
     pub hashes_inline: bool,
+    /// Multiplies the estimated cost of every write.
+    pub write_cost_factor: Option<u32>,
 }
 
 thread_local! {

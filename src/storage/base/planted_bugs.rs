@@ -128,6 +128,8 @@ pub enum PlantedBug {
     DenialTakenForDamage,
     /// A member that has lost its disk counts as unreachable, so the verdict on a lost quorum is `unknown`.
     EmptyMemberUnreachable,
+    /// Writes are served in the order of their arrival, whoever sends them.
+    WritesWaitInOrder,
 }
 
 impl PlantedBug {
@@ -202,6 +204,7 @@ impl PlantedBug {
         PlantedBug::RecoveredNodeYields,
         PlantedBug::DenialTakenForDamage,
         PlantedBug::EmptyMemberUnreachable,
+        PlantedBug::WritesWaitInOrder,
     ];
 
     /// Returns whether the bug is in the eventually consistent store.
@@ -279,6 +282,7 @@ impl PlantedBug {
             PlantedBug::RecoveredNodeYields => "recovered-node-yields",
             PlantedBug::DenialTakenForDamage => "denial-taken-for-damage",
             PlantedBug::EmptyMemberUnreachable => "empty-member-unreachable",
+            PlantedBug::WritesWaitInOrder => "writes-wait-in-order",
         }
     }
 }

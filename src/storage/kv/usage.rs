@@ -105,6 +105,12 @@ impl Kv {
 }
 
 impl KvSnapshot {
+    /// Returns the number of keys in `range`, unless the tree lacks totals.
+    #[doc(hidden)]
+    pub fn count_from_totals(&self, range: &KeyRange) -> Result<Option<u64>, StorageError> {
+        Ok(self.snapshot.totals(range)?.map(|totals| totals.keys))
+    }
+
     /// Advances a measurement of the state before `change`, which must be retained. Returns the result, or `None` after about a
     /// millisecond of work.
     #[doc(hidden)]

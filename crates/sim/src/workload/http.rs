@@ -55,7 +55,11 @@ impl Workload {
             "refused"
                 if self.has(Feature::MixedLevels)
                     && problem.to_string().contains("older release") => {}
-            "overloaded" if self.has(Feature::SmallLimits) || self.has(Feature::OddMember) => {
+            "overloaded"
+                if [Feature::SmallLimits, Feature::OddMember, Feature::NoisyClient]
+                    .into_iter()
+                    .any(|feature| self.has(feature)) =>
+            {
                 self.findings.meets(Condition::AtLimit)
             }
             "unauthorized" if self.has(Feature::Users) => {

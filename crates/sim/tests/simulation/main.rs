@@ -5,6 +5,7 @@ mod addresses;
 mod autopilot;
 mod batches;
 mod bootstrap;
+mod busy_store;
 mod clocks;
 mod corruption;
 mod etcd_calls;

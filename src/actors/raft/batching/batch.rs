@@ -65,7 +65,11 @@ impl Batch {
 
     /// Returns whether the batch is large enough to propose without waiting, given `uncommitted` commands in flight.
     pub fn is_large_enough(&self, uncommitted: usize) -> bool {
-        self.len() >= uncommitted.min(MAX_ENTRY_COMMANDS) || self.payload.len() >= LARGE_BATCH_BYTES
+        self.len() >= uncommitted.min(MAX_ENTRY_COMMANDS) || self.is_large()
+    }
+
+    pub(super) fn is_large(&self) -> bool {
+        self.payload.len() >= LARGE_BATCH_BYTES
     }
 
     /// Estimates how many more commands of the current average size would make `is_large_enough` true.
@@ -82,8 +86,9 @@ impl Batch {
     /// Like `add`, for a command that the node which forwarded it may be tracking.
     pub(super) fn add_tagged(&mut self, proposal: Proposal, tag: Option<ProposalTag>) {
         let Proposal { command, reply } = proposal;
-        // The caller has given up and reported an unknown outcome, so the command can be dropped.
-        if reply.is_closed() {
+        // The caller has given up and reported an unknown outcome, so the command can be dropped. A renewal
+        // still shows that the holder was alive.
+        if reply.is_closed() && !command.operation.is_renewal() {
             return;
         }
         let before = self.payload.len();

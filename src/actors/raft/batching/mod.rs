@@ -1,6 +1,7 @@
 //! Group commit: batching of commands into log entries.
 //!
-//! * [`propose`]: the proposer task;
+//! * [`propose`] and `proposer`: the proposer's interface and its task;
+//! * `progress`: the time that entries take to commit and to be applied;
 //! * `queue`: the commands waiting for the proposer;
 //! * [`batch`]: the commands of one entry and their reply channels;
 //! * [`window`]: the adaptive batching window.
@@ -9,7 +10,9 @@
 pub use crate::compat::names::actors_raft_batching::*;
 
 pub mod batch;
+mod progress;
 pub mod propose;
+mod proposer;
 mod queue;
 mod reply;
 pub mod window;

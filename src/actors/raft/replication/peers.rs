@@ -17,8 +17,8 @@ use tokio::time::Instant;
 use super::addresses::Addresses;
 use super::round_trips::RoundTrips;
 use crate::actors::fatal_cause::FatalCause;
-use crate::actors::messages::RequestError;
 use crate::actors::messages::relay::HandlerSlot;
+use crate::actors::messages::{RequestError, WriteQueue};
 use crate::actors::peer::dial::Dialer;
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
 use crate::actors::peer::link::{Link, LinkError};
@@ -65,6 +65,7 @@ pub struct Peers {
     pub(crate) stalls: Arc<Stalls>,
     pub(crate) sources: Arc<Sources>,
     pub(crate) fatal_cause: FatalCause,
+    pub(crate) write_queue: Arc<WriteQueue>,
 }
 
 /// The error of a peer request.
@@ -94,6 +95,7 @@ impl Peers {
         Peers {
             dialer,
             fatal_cause: FatalCause::default(),
+            write_queue: Arc::default(),
             links: Arc::default(),
             addresses: Arc::default(),
             round_trips: Arc::default(),
@@ -107,6 +109,10 @@ impl Peers {
 
     pub(crate) fn with_fatal_cause(self, fatal_cause: FatalCause) -> Peers {
         Peers { fatal_cause, ..self }
+    }
+
+    pub(crate) fn with_write_queue(self, write_queue: WriteQueue) -> Peers {
+        Peers { write_queue: Arc::new(write_queue), ..self }
     }
 
     /// Returns the address at which to dial a member.

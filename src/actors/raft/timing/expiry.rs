@@ -24,6 +24,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::outages::OutageDetector;
+use crate::actors::messages::WriteQueue;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::instance::Instance;
@@ -53,6 +54,7 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
         raft: Instance::new(&context, &raft),
         reader: &context.reader,
         applied: &context.applied,
+        write_queue: &context.peers.write_queue,
         metrics: &context.metrics,
     };
     task.run().await;
@@ -63,6 +65,7 @@ struct Expiry<'a> {
     raft: Instance<'a>,
     reader: &'a KvReader,
     applied: &'a watch::Receiver<u64>,
+    write_queue: &'a WriteQueue,
     metrics: &'a crate::metrics::Metrics,
 }
 
@@ -255,13 +258,13 @@ impl Term<'_> {
             return None;
         }
         let grace = if is_new_leader { GRACE.max(ack_age) } else { ack_age };
-        let grace_ms = if self.task.raft.level() >= since::OUTAGE_GRACE {
-            grace.as_millis() as u64
+        // A renewal that is still waiting for its permit may have arrived in time.
+        let grace_ms = grace.max(self.task.write_queue.renewal_delay()).as_millis() as u64;
+        let (expire, grace_ms) = if self.task.raft.level() >= since::OUTAGE_GRACE {
+            (Operation::ExpireWithGrace { grace_ms }, grace_ms)
         } else {
-            0
+            (Operation::Expire, 0)
         };
-        let expire =
-            if grace_ms == 0 { Operation::Expire } else { Operation::ExpireWithGrace { grace_ms } };
         self.task.has_passed(|state| state.next_deadline_with_grace_ms(grace_ms)).then_some(expire)
     }
 }

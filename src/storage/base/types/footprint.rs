@@ -24,6 +24,8 @@ pub struct KeyUse<'a> {
     /// Whether the client learns something about the records, which needs permission to read them.
     pub reads: bool,
     pub writes: bool,
+    /// The most keys of a range that applying the write visits.
+    pub max_keys: u64,
     pub(crate) is_put: bool,
     /// Whether it is a put that does not depend on the record that it replaces.
     pub(crate) is_blind: bool,
@@ -83,6 +85,7 @@ impl<'a> Step<'a> {
             keys,
             reads: true,
             writes: false,
+            max_keys: u64::MAX,
             is_put: false,
             is_blind: false,
             value_bytes,
@@ -105,11 +108,16 @@ impl<'a> Step<'a> {
             Step::Delete { key, condition } => {
                 visit(write(Keys::One(key), *condition != Condition::None))
             }
-            Step::DeleteRange { range, with_previous, .. } => {
-                visit(write(Keys::Range(range), *with_previous))
+            Step::DeleteRange { range, limit, with_previous } => {
+                let max_keys = limit.unwrap_or(u64::MAX);
+                visit(KeyUse { max_keys, ..write(Keys::Range(range), *with_previous) })
             }
-            Step::Read(request) => visit(read(request.keys, 0)),
-            Step::DeferredRead { range, .. } => visit(read(Keys::Range(range), 0)),
+            Step::Read(request) => {
+                visit(KeyUse { max_keys: request.limit as u64, ..read(request.keys, 0) })
+            }
+            Step::DeferredRead { range, .. } => {
+                visit(KeyUse { max_keys: 0, ..read(Keys::Range(range), 0) })
+            }
             Step::Branch { guards, success, failure } => {
                 for guard in guards {
                     visit(match guard {

@@ -66,6 +66,15 @@ impl Operation {
         if let Operation::Judged(authorized) = self { &authorized.operation } else { self }
     }
 
+    /// Returns whether this operation only renews leases.
+    #[doc(hidden)]
+    pub fn is_renewal(&self) -> bool {
+        matches!(
+            self.unwrapped(),
+            Operation::LeaseKeepAlive { .. } | Operation::LeaseKeepAliveBatch { .. }
+        )
+    }
+
     /// Returns whether an eventually consistent store ignores this operation. It replicates keys independently, which
     /// rules out transactions, leases and range deletes.
     #[doc(hidden)]

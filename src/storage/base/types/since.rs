@@ -85,6 +85,8 @@ pub const ANONYMOUS_RETRIES: Level = 11;
 pub const APPLIED_LOG: Level = 11;
 /// `Request::AskApplied`.
 pub const APPLIED_QUERY: Level = 11;
+/// `Request::ClientWrite`.
+pub const CLIENT_CONNECTIONS: Level = 11;
 /// A put needs no access to a lease that its key already has.
 pub const KEPT_LEASE: Level = 11;
 /// A cluster can have a user and a role for each of its machines, with their names. Tokens can be extended.

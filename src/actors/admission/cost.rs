@@ -1,0 +1,60 @@
+//! The cost of a write: an estimate of the time for which it occupies the log and the store of each member.
+//!
+//! The constants are those of a fast machine with a warm cache. A slower one waits longer for the same cost, which keeps
+//! it busy, whereas too high an estimate would leave a fast one idle.
+
+use std::cell::LazyCell;
+use std::time::Duration;
+
+use crate::actors::messages::without_blocking;
+use crate::knobs;
+use crate::storage::kv::{KvReader, KvSnapshot};
+use crate::types::{KeyRange, Operation};
+
+/// The lookup or write of a key that the request names.
+const KEY_NANOS: u64 = 5_000;
+/// A byte of the request, which is replicated, logged and stored.
+const BYTE_NANOS: u64 = 4;
+const SCANNED_KEY_NANOS: u64 = 100;
+const DELETED_KEY_NANOS: u64 = 2_000;
+
+/// The number of keys that is assumed if counting them would need the disk or a scan.
+const UNKNOWN_KEYS: u64 = 1_000;
+
+/// The most ranges of a write whose keys are counted. Each count takes two descents of the tree.
+const MAX_COUNTED_RANGES: usize = 512;
+
+/// Returns the cost of `operation` in the current state. Never waits for the disk.
+pub(super) fn estimate(operation: &Operation, reader: Option<&KvReader>) -> Duration {
+    let state = LazyCell::new(|| reader.map(KvReader::snapshot));
+    let (mut nanos, mut ranges) = (0, 0);
+    match (operation.unwrapped(), operation.plan()) {
+        (_, Some(plan)) => plan.visit_footprint(|used| {
+            nanos += KEY_NANOS;
+            if let Some(range) = used.keys.as_wide_range().filter(|_| used.max_keys > 0) {
+                let key_nanos = if used.writes { DELETED_KEY_NANOS } else { SCANNED_KEY_NANOS };
+                ranges += 1;
+                let state = if ranges <= MAX_COUNTED_RANGES { state.as_ref() } else { None };
+                nanos += count_keys(state, range).min(used.max_keys) * key_nanos;
+            }
+        }),
+        (Operation::LeaseKeepAliveBatch { ids }, _) => nanos = ids.len() as u64 * KEY_NANOS,
+        (Operation::LeaseRevoke { id }, _) => {
+            let keys = match state.as_ref().and_then(|state| without_blocking(|| state.lease(*id)))
+            {
+                Some(Ok(lease)) => lease.map_or(0, |lease| lease.keys),
+                None | Some(Err(_)) => UNKNOWN_KEYS,
+            };
+            nanos = KEY_NANOS + keys * DELETED_KEY_NANOS;
+        }
+        _ => {}
+    }
+    let nanos = nanos.max(KEY_NANOS) + operation.payload_bytes() as u64 * BYTE_NANOS;
+    Duration::from_nanos(nanos) * knobs::get().write_cost_factor.unwrap_or(1)
+}
+
+/// Ignores errors, which the state machine reports if it reads the same pages.
+fn count_keys(state: Option<&KvSnapshot>, range: &KeyRange) -> u64 {
+    let counted = state.and_then(|state| without_blocking(|| state.count_from_totals(range)));
+    counted.and_then(Result::ok).flatten().unwrap_or(UNKNOWN_KEYS)
+}

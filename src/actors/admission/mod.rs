@@ -1,0 +1,14 @@
+//! Fair admission: one client cannot take a node from the others.
+//!
+//! * `write_queue`: the limit on the writes in flight, and the order of those that wait;
+//! * `cost`: the estimate of a write's work;
+//! * `fair_queue`: fair queueing by cost;
+//! * `shares`: the rule for which clients may use the reserve of an exhausted resource.
+
+mod cost;
+mod fair_queue;
+mod shares;
+mod write_queue;
+
+pub(crate) use self::shares::{ClientId, ConnectionId, Shares};
+pub(crate) use self::write_queue::{Capacity, NoPermit, WriteQueue};

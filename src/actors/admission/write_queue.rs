@@ -1,0 +1,264 @@
+//! The queue in which the writes of clients wait for a permit to be proposed or forwarded.
+//!
+//! The log cannot be reordered, so a write waits for all that were proposed before it. A node therefore keeps only as much work
+//! in flight as the log and the store need to stay busy. The rest waits here, and is served fairly by cost: among users, and
+//! within a user's share among its connections. The writes of one connection keep their order.
+//!
+//! A forwarded write passes the queues of both nodes. That of the follower keeps the connection to the leader free.
+//!
+//! Renewals have a lane of their own, with the same limits. The cluster's own commands, such as expiry, do not wait here.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+use super::cost;
+use super::fair_queue::{FairQueue, Fifo, Queue};
+use super::shares::{ClientId, Shares};
+use crate::planted_bugs::{PlantedBug, planted};
+use crate::storage::kv::KvReader;
+use crate::types::Operation;
+
+/// The cost that a leader keeps in flight if entries commit at once.
+const LEADER_LIMIT: Duration = Duration::from_millis(25);
+
+/// That limit grows by this many commit latencies, which keeps a long link full.
+const COMMIT_LATENCIES: u32 = 2;
+
+/// The cost that a follower keeps in flight. It is 50 MB of values, less than the leader reads ahead from a connection.
+const FOLLOWER_LIMIT: Duration = Duration::from_millis(200);
+
+/// A write is ranked by at most this cost. A huge one would otherwise time out while others use their equal shares.
+const MAX_RANKED_COST: Duration = Duration::from_millis(250);
+
+#[derive(Default)]
+pub(crate) struct WriteQueue {
+    reader: Option<KvReader>,
+    /// The cost that may be in flight beyond [`LEADER_LIMIT`].
+    added_limit_micros: AtomicU64,
+    writes: Mutex<Lane>,
+    renewals: Mutex<Lane>,
+}
+
+/// The limits on the number of writes of this node's own clients.
+#[derive(Clone, Copy)]
+pub(crate) struct Capacity {
+    pub in_flight: usize,
+    /// The writes that are in flight or wait. Beyond this, only light clients are accepted ([`Shares::reserve_for`]).
+    pub total: usize,
+    /// The further writes that light clients may have.
+    pub reserve: usize,
+}
+
+/// The error of a write that was neither proposed nor forwarded, because the queue was full or its time ran out.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct NoPermit;
+
+/// A write that waits or is in flight. Dropping it makes room for others.
+pub(crate) struct WritePermit {
+    queue: Arc<WriteQueue>,
+    load: Load,
+    is_renewal: bool,
+    uses_reserve: bool,
+    /// The place in the queue, until the write is known to have left it.
+    place: Option<(ClientId, u64)>,
+}
+
+/// What a write counts toward the limits of its lane.
+#[derive(Clone, Copy)]
+struct Load {
+    cost: Duration,
+    /// [`Capacity::in_flight`], or `None` for a forwarded write, which counts on the node of its client.
+    max_own_writes: Option<usize>,
+}
+
+#[derive(Default)]
+struct Lane {
+    waiting: FairQueue<FairQueue<Fifo<Waiter>>>,
+    /// The cost of the waiting writes, in nanoseconds.
+    shares: Shares,
+    last_number: u64,
+    cost_in_flight: Duration,
+    own_in_flight: usize,
+    own_total: usize,
+    reserve_in_use: usize,
+}
+
+struct Waiter {
+    client: ClientId,
+    load: Load,
+    since: Instant,
+    start: oneshot::Sender<()>,
+}
+
+impl WriteQueue {
+    pub fn new(reader: KvReader) -> WriteQueue {
+        WriteQueue { reader: Some(reader), ..WriteQueue::default() }
+    }
+
+    /// Waits for the permit of a write that must be done by `deadline`. `capacity` is `None` for a forwarded write. Dropping the
+    /// future withdraws the write.
+    pub async fn enter(
+        self: &Arc<Self>,
+        operation: &Operation,
+        client: impl FnOnce() -> ClientId,
+        capacity: Option<Capacity>,
+        deadline: Instant,
+    ) -> Result<WritePermit, NoPermit> {
+        let load = Load {
+            cost: cost::estimate(operation, self.reader.as_ref()),
+            max_own_writes: capacity.map(|capacity| capacity.in_flight),
+        };
+        let (mut permit, start) = self.join(load, operation.is_renewal(), client, capacity)?;
+        if let Some(start) = start {
+            // A write that began just before its deadline would end with an unknown outcome.
+            let latest_start = deadline - deadline.saturating_duration_since(Instant::now()) / 10;
+            // Boxed, so that the future of a write that does not wait has no timer.
+            let started = Box::pin(timeout_at(latest_start, start)).await;
+            started.ok().and_then(Result::ok).ok_or(NoPermit)?;
+            permit.place = None;
+        }
+        Ok(permit)
+    }
+
+    /// Sets the limit of a leader whose entries take `latency` to commit if they wait for no others.
+    pub fn limit_as_leader(&self, latency: Duration) {
+        self.set_added_limit(COMMIT_LATENCIES * latency);
+    }
+
+    pub fn limit_as_follower(&self) {
+        self.set_added_limit(FOLLOWER_LIMIT - LEADER_LIMIT);
+    }
+
+    /// Returns the longest time for which a renewal has been waiting.
+    pub fn renewal_delay(&self) -> Duration {
+        let lane = self.lane(true);
+        let connections = lane.waiting.flows().flat_map(FairQueue::flows);
+        let oldest = connections.filter_map(|fifo| Some(fifo.peek()?.1.since)).min();
+        oldest.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Starts a write, or queues it and returns the signal of its start.
+    fn join(
+        self: &Arc<Self>,
+        load: Load,
+        is_renewal: bool,
+        client: impl FnOnce() -> ClientId,
+        capacity: Option<Capacity>,
+    ) -> Result<(WritePermit, Option<oneshot::Receiver<()>>), NoPermit> {
+        let permit = |uses_reserve, place| WritePermit {
+            queue: self.clone(),
+            load,
+            is_renewal,
+            uses_reserve,
+            place,
+        };
+        let (mut lane, limit) = (self.lane(is_renewal), self.limit());
+        if lane.shares.total() == 0 && lane.has_room_for(load, limit) {
+            lane.own_total += load.own_writes();
+            lane.start(load);
+            return Ok((permit(false, None), None));
+        }
+        let client =
+            if planted(PlantedBug::WritesWaitInOrder) { ClientId::default() } else { client() };
+        let exceeded = capacity.filter(|capacity| lane.own_total >= capacity.total);
+        if exceeded.is_some_and(|capacity| {
+            lane.reserve_in_use >= lane.shares.reserve_for(client, load.nanos(), capacity.reserve)
+        }) {
+            return Err(NoPermit);
+        }
+        lane.own_total += load.own_writes();
+        lane.reserve_in_use += usize::from(exceeded.is_some());
+        let (start, started) = oneshot::channel();
+        let number = lane.push(Waiter { client, load, since: Instant::now(), start });
+        lane.start_waiters(limit);
+        Ok((permit(exceeded.is_some(), Some((client, number))), Some(started)))
+    }
+
+    fn limit(&self) -> Duration {
+        LEADER_LIMIT + Duration::from_micros(self.added_limit_micros.load(Ordering::Relaxed))
+    }
+
+    fn set_added_limit(&self, added: Duration) {
+        self.added_limit_micros.store(added.as_micros() as u64, Ordering::Relaxed);
+    }
+
+    fn lane(&self, is_renewal: bool) -> MutexGuard<'_, Lane> {
+        let lane = if is_renewal { &self.renewals } else { &self.writes };
+        lane.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for WritePermit {
+    fn drop(&mut self) {
+        let mut lane = self.queue.lane(self.is_renewal);
+        let was_waiting = self.place.is_some_and(|(client, number)| lane.withdraw(client, number));
+        if !was_waiting {
+            lane.cost_in_flight -= self.load.cost;
+            lane.own_in_flight -= self.load.own_writes();
+        }
+        lane.own_total -= self.load.own_writes();
+        lane.reserve_in_use -= usize::from(self.uses_reserve);
+        lane.start_waiters(self.queue.limit());
+    }
+}
+
+impl Load {
+    fn own_writes(self) -> usize {
+        usize::from(self.max_own_writes.is_some())
+    }
+
+    fn nanos(self) -> u64 {
+        self.cost.as_nanos() as u64
+    }
+}
+
+impl Lane {
+    /// Returns whether a write may start. It may then exceed the limit, or an expensive one would never start.
+    fn has_room_for(&self, load: Load, limit: Duration) -> bool {
+        self.cost_in_flight < limit
+            && load.max_own_writes.is_none_or(|max_writes| self.own_in_flight < max_writes)
+    }
+
+    fn start(&mut self, load: Load) {
+        self.cost_in_flight += load.cost;
+        self.own_in_flight += load.own_writes();
+    }
+
+    fn start_waiters(&mut self, limit: Duration) {
+        while self.waiting.peek().is_some_and(|(_, next)| self.has_room_for(next.load, limit))
+            && let Some(waiter) = self.waiting.pop()
+        {
+            self.shares.remove(waiter.client, waiter.load.nanos());
+            self.start(waiter.load);
+            // If the caller has just gone, its `WritePermit` is about to be dropped.
+            let _ = waiter.start.send(());
+        }
+    }
+
+    /// Queues a write, and returns the number by which it can be withdrawn.
+    fn push(&mut self, waiter: Waiter) -> u64 {
+        self.last_number += 1;
+        let (client, number) = (waiter.client, self.last_number);
+        self.shares.add(client, waiter.load.nanos());
+        let entry = (waiter.load.cost.min(MAX_RANKED_COST), waiter);
+        self.update(client, |fifo| fifo.insert(number, entry));
+        number
+    }
+
+    /// Removes a write from the queue. Returns `false` if it has already started.
+    fn withdraw(&mut self, client: ClientId, number: u64) -> bool {
+        let withdrawn = self.update(client, |fifo| fifo.remove(&number));
+        withdrawn.map(|(_, waiter)| self.shares.remove(client, waiter.load.nanos())).is_some()
+    }
+
+    fn update<T>(&mut self, client: ClientId, change: impl FnOnce(&mut Fifo<Waiter>) -> T) -> T {
+        self.waiting.update(client.user, |user| user.update(client.connection, change))
+    }
+}
+
+#[cfg(test)]
+mod tests;

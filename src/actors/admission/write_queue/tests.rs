@@ -1,0 +1,128 @@
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+
+use super::*;
+use crate::actors::admission::ConnectionId;
+use crate::types::{Condition, Key, LeaseId, Lifetime};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The size of a value whose put exceeds the limit of a leader by itself.
+const HUGE_BYTES: usize = 8 << 20;
+
+type Entering = BoxFuture<'static, Result<WritePermit, NoPermit>>;
+
+fn put(len_bytes: usize) -> Operation {
+    let (key, value) = (Key::new("key").unwrap(), vec![0; len_bytes].into());
+    Operation::Put { key, value, condition: Condition::None, lifetime: Lifetime::Unbounded }
+}
+
+fn renewal() -> Operation {
+    Operation::LeaseKeepAlive { id: LeaseId::new(1).unwrap() }
+}
+
+struct Fixture {
+    queue: Arc<WriteQueue>,
+    capacity: Option<Capacity>,
+}
+
+impl Fixture {
+    fn new(in_flight: usize, total: usize, reserve: usize) -> Fixture {
+        Fixture { queue: Arc::default(), capacity: Some(Capacity { in_flight, total, reserve }) }
+    }
+
+    /// Returns the result if there is one at once, and otherwise the future of the waiting write.
+    fn enter(
+        &self,
+        user: &str,
+        connection: u64,
+        operation: Operation,
+    ) -> Result<Result<WritePermit, NoPermit>, Entering> {
+        let client = ClientId::new(Some(user), ConnectionId(connection));
+        let (queue, capacity, deadline) =
+            (self.queue.clone(), self.capacity, Instant::now() + TIMEOUT);
+        let mut entering =
+            async move { queue.enter(&operation, || client, capacity, deadline).await }.boxed();
+        (&mut entering).now_or_never().ok_or(entering)
+    }
+
+    fn start(&self, operation: Operation) -> WritePermit {
+        self.enter("first", 0, operation).ok().expect("the write waits").unwrap()
+    }
+
+    fn queue(&self, user: &str, connection: u64, operation: Operation) -> Entering {
+        self.enter(user, connection, operation).err().expect("the write does not wait")
+    }
+
+    fn assert_idle(&self) {
+        let lane = self.queue.lane(false);
+        assert!(lane.waiting.peek().is_none() && lane.cost_in_flight.is_zero());
+        let counts = [lane.own_in_flight, lane.own_total, lane.reserve_in_use];
+        assert_eq!((lane.shares.total(), counts), (0, [0; 3]));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn users_share_equally_whatever_their_connections() {
+    let fixture = Fixture::new(1, 100, 0);
+    let mut running = fixture.start(put(1));
+    let clients = [1, 1, 2, 2, 3, 3].map(|connection| ("noisy", connection));
+    let mut waiting = Vec::from_iter(
+        (clients.into_iter().chain([("quiet", 4); 2]))
+            .map(|(user, connection)| (connection, fixture.queue(user, connection, put(1)))),
+    );
+    for expected in [1, 4, 2, 4, 3, 1, 2, 3] {
+        drop(running);
+        let position = waiting.iter().position(|(connection, _)| *connection == expected).unwrap();
+        running = waiting.remove(position).1.now_or_never().expect("another went first").unwrap();
+    }
+    drop(running);
+    fixture.assert_idle();
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewals_wait_only_for_each_other() {
+    let fixture = Fixture::new(1, 100, 0);
+    let _running = [fixture.start(put(HUGE_BYTES)), fixture.start(renewal())];
+    let _waiting = [fixture.queue("noisy", 1, put(1)), fixture.queue("quiet", 2, renewal())];
+    tokio::time::advance(TIMEOUT / 2).await;
+    assert_eq!(fixture.queue.renewal_delay(), TIMEOUT / 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn limit_on_cost_grows_with_the_link_and_covers_forwarded_writes() {
+    let fixture = Fixture { queue: Arc::default(), capacity: None };
+    let _first = fixture.start(put(HUGE_BYTES));
+    drop(fixture.queue("other", 1, put(1)));
+    fixture.queue.limit_as_leader(Duration::from_millis(10));
+    let _second = fixture.start(put(HUGE_BYTES));
+    drop(fixture.queue("other", 1, put(1)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_queue_refuses_the_heavy_client_and_accepts_light_ones() {
+    let fixture = Fixture::new(1, 5, 2);
+    let running = fixture.start(put(1));
+    let noisy = Vec::from_iter((0..4).map(|number| fixture.queue("noisy", number, put(100_000))));
+    let is_refused = |user, connection, len_bytes| {
+        matches!(fixture.enter(user, connection, put(len_bytes)), Ok(Err(NoPermit)))
+    };
+    assert!(is_refused("noisy", 9, 100_000));
+    let light_connection = fixture.queue("noisy", 10, put(1));
+    assert!(is_refused("noisy", 11, 1));
+    let light_user = fixture.queue("quiet", 12, put(1));
+    assert!(is_refused("other", 13, 1));
+    drop((running, noisy, light_connection, light_user));
+    fixture.assert_idle();
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_leaves_the_queue_when_its_caller_or_most_of_its_time_has_gone() {
+    let fixture = Fixture::new(1, 2, 0);
+    let (running, began) = (fixture.start(put(1)), Instant::now());
+    drop(fixture.queue("gone", 1, put(1)));
+    assert_eq!(fixture.queue("late", 2, put(1)).await.err(), Some(NoPermit));
+    assert_eq!(began.elapsed(), TIMEOUT * 9 / 10);
+    let started_unnoticed = fixture.queue("gone", 1, put(1));
+    drop((running, started_unnoticed));
+    fixture.assert_idle();
+}
