@@ -5,9 +5,11 @@
 //!
 //! ```text
 //! top.rs        the loop: sampling, keyboard input, the alternate screen
+//! requests.rs   the requests that count as reads and writes
 //! sample.rs     a sample of all members, and the difference between two samples
 //! ```
 
+mod requests;
 mod sample;
 
 use std::io::{self, Write};

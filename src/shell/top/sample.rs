@@ -8,6 +8,7 @@ use futures_util::future::{join_all, maybe_done};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
+use super::requests::DataRequest;
 use crate::client::{Client, ClientError, Member, Members, Observation, Samples};
 use crate::compat::fallbacks;
 use crate::shell::membership;
@@ -23,9 +24,6 @@ const PEER_STORAGE_FULL: &str = "conuredb_peer_storage_full";
 
 /// The note on a metaStore node without `--http-addr`, which has no status to show.
 const KEY_API_ONLY: &str = "key API only";
-
-/// The routes that serve data, as opposed to status requests about the node.
-const DATA_ROUTES: [&str; 2] = ["route=\"kv\"", "route=\"txn\""];
 
 /// A sample: the response of each member, in membership order.
 pub struct ClusterSample {
@@ -127,15 +125,15 @@ impl ClusterSample {
                     let pair = earlier
                         .get(member.id.as_str())
                         .and_then(|earlier| SamplePair::new(earlier, now));
-                    let rate = |reads| pair.as_ref().map(|pair| pair.rate(reads));
+                    let rate = |kind| pair.as_ref().map(|pair| pair.rate(kind));
                     let latency = |quantile| pair.as_ref()?.latency(quantile);
                     Row {
                         role: now.status.role.clone(),
                         term: now.status.term,
                         applied_index: now.status.applied_index,
                         revision: now.status.revision,
-                        reads_per_second: rate(true),
-                        writes_per_second: rate(false),
+                        reads_per_second: rate(DataRequest::Read),
+                        writes_per_second: rate(DataRequest::Write),
                         p50: latency(0.5),
                         p99: latency(0.99),
                         disk_bytes: now.status.db_bytes + now.stats.log_bytes,
@@ -199,17 +197,12 @@ impl<'a> SamplePair<'a> {
         })
     }
 
-    /// Returns the reads per second if `reads` is set, and otherwise the writes per second.
-    fn rate(&self, reads: bool) -> f64 {
+    /// Returns the requests of a kind per second.
+    fn rate(&self, kind: DataRequest) -> f64 {
         let count = |samples: &Samples| -> f64 {
-            let matches_kind = |labels: &[&str]| {
-                let is_read =
-                    labels.contains(&"method=\"GET\"") || labels.contains(&"method=\"HEAD\"");
-                is_data_route(labels) && is_read == reads
-            };
             samples
                 .series(REQUESTS)
-                .filter(|(labels, _)| matches_kind(labels))
+                .filter(|(labels, _)| DataRequest::of(labels) == Some(kind))
                 .map(|(_, value)| value)
                 .sum()
         };
@@ -222,7 +215,7 @@ impl<'a> SamplePair<'a> {
         let counts = |samples: &Samples| -> Vec<(f64, f64)> {
             let mut counts: Vec<(f64, f64)> = Vec::new();
             for (labels, value) in
-                samples.series(LATENCY).filter(|(labels, _)| is_data_route(labels))
+                samples.series(LATENCY).filter(|(labels, _)| DataRequest::of(labels).is_some())
             {
                 let Some(bound) = labels.iter().find_map(|label| bucket_bound(label)) else {
                     continue;
@@ -246,10 +239,6 @@ impl<'a> SamplePair<'a> {
         let (bound, _) = now.iter().find(|(_, count)| *count >= all * quantile)?;
         bound.is_finite().then(|| Duration::from_secs_f64(*bound))
     }
-}
-
-fn is_data_route(labels: &[&str]) -> bool {
-    labels.iter().any(|label| DATA_ROUTES.contains(label))
 }
 
 /// Parses the upper bound of a bucket from its label.
