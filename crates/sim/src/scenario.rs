@@ -83,10 +83,12 @@ async fn scenario(operator: &Operator, seed: u64, plan: Plan) -> Result<(), Stri
     let knobs = Knobs {
         fragment_bytes: Some(FRAGMENT_BYTES),
         hashes_inline: true,
-        write_cost_factor: features.has(Feature::NoisyClient).then_some(noisy_client::COST_FACTOR),
         ..checkpoints::choose_knobs(*features, &*random)
     };
     knobs::set(knobs);
+    if features.has(Feature::NoisyClient) {
+        knobs::set_write_cost_factor(noisy_client::COST_FACTOR);
+    }
     let load = random_load(*features, &plan, &*random);
     world.trace(format_args!("{load:?}, {knobs:?}, {:?}", backup.options.settings));
     let (reference, subscription) = Reference::follow(world, findings);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::actors::messages::without_blocking;
 use crate::knobs;
 use crate::storage::kv::{KvReader, KvSnapshot};
-use crate::types::{KeyRange, Operation};
+use crate::types::{KeyRange, LeaseId, Operation};
 
 /// The lookup or write of a key that the request names.
 const KEY_NANOS: u64 = 5_000;
@@ -28,8 +28,8 @@ const MAX_COUNTED_RANGES: usize = 512;
 pub(super) fn estimate(operation: &Operation, reader: Option<&KvReader>) -> Duration {
     let state = LazyCell::new(|| reader.map(KvReader::snapshot));
     let (mut nanos, mut ranges) = (0, 0);
-    match (operation.unwrapped(), operation.plan()) {
-        (_, Some(plan)) => plan.visit_footprint(|used| {
+    if let Some(plan) = operation.plan() {
+        plan.visit_footprint(|used| {
             nanos += KEY_NANOS;
             if let Some(range) = used.keys.as_wide_range().filter(|_| used.max_keys > 0) {
                 let key_nanos = if used.writes { DELETED_KEY_NANOS } else { SCANNED_KEY_NANOS };
@@ -37,24 +37,25 @@ pub(super) fn estimate(operation: &Operation, reader: Option<&KvReader>) -> Dura
                 let state = if ranges <= MAX_COUNTED_RANGES { state.as_ref() } else { None };
                 nanos += count_keys(state, range).min(used.max_keys) * key_nanos;
             }
-        }),
-        (Operation::LeaseKeepAliveBatch { ids }, _) => nanos = ids.len() as u64 * KEY_NANOS,
-        (Operation::LeaseRevoke { id }, _) => {
-            let keys = match state.as_ref().and_then(|state| without_blocking(|| state.lease(*id)))
-            {
-                Some(Ok(lease)) => lease.map_or(0, |lease| lease.keys),
-                None | Some(Err(_)) => UNKNOWN_KEYS,
-            };
-            nanos = KEY_NANOS + keys * DELETED_KEY_NANOS;
-        }
-        _ => {}
+        });
+    } else if let Operation::LeaseKeepAliveBatch { ids } = operation.unwrapped() {
+        nanos = ids.len() as u64 * KEY_NANOS;
+    } else if let Operation::LeaseRevoke { id } = operation.unwrapped() {
+        nanos = KEY_NANOS + count_leased_keys(state.as_ref(), *id) * DELETED_KEY_NANOS;
     }
     let nanos = nanos.max(KEY_NANOS) + operation.payload_bytes() as u64 * BYTE_NANOS;
-    Duration::from_nanos(nanos) * knobs::get().write_cost_factor.unwrap_or(1)
+    Duration::from_nanos(nanos) * knobs::write_cost_factor()
 }
 
 /// Ignores errors, which the state machine reports if it reads the same pages.
 fn count_keys(state: Option<&KvSnapshot>, range: &KeyRange) -> u64 {
     let counted = state.and_then(|state| without_blocking(|| state.count_from_totals(range)));
     counted.and_then(Result::ok).flatten().unwrap_or(UNKNOWN_KEYS)
+}
+
+fn count_leased_keys(state: Option<&KvSnapshot>, id: LeaseId) -> u64 {
+    match state.and_then(|state| without_blocking(|| state.lease(id))) {
+        Some(Ok(lease)) => lease.map_or(0, |lease| lease.keys),
+        None | Some(Err(_)) => UNKNOWN_KEYS,
+    }
 }

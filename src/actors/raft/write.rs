@@ -405,9 +405,10 @@ async fn propose_forwarded(
     // The queue of a node that does not lead may be full of writes that wait for the sender.
     leading_raft()?;
     let deadline = Instant::now() + write.timeout;
-    let user = match &write.operation {
-        Operation::Judged(authorized) => Some(authorized.caller.user.as_str()),
-        _ => None,
+    let user = if let Operation::Judged(authorized) = &write.operation {
+        Some(authorized.caller.user.as_str())
+    } else {
+        None
     };
     let client = || ClientId::new(user, connection);
     let permit = context.peers.write_queue.enter(&write.operation, client, None, deadline).await;

@@ -19,18 +19,18 @@ pub struct Knobs {
     pub fragment_bytes: Option<usize>,
     /// Whether to hash passwords on the calling thread, because the timing of another thread is not deterministic.
     pub hashes_inline: bool,
-    /// Multiplies the estimated cost of every write.
-    pub write_cost_factor: Option<u32>,
 }
 
 thread_local! {
     static KNOBS: Cell<Knobs> = Cell::default();
+    static WRITE_COST_FACTOR: Cell<u32> = const { Cell::new(1) };
     static PROBES: RefCell<BTreeMap<&'static str, u64>> = RefCell::default();
 }
 
 /// Sets the knobs of this thread and resets its probes.
 pub fn set(knobs: Knobs) {
     KNOBS.set(knobs);
+    WRITE_COST_FACTOR.set(1);
     PROBES.take();
 }
 
@@ -38,6 +38,18 @@ pub fn set(knobs: Knobs) {
 #[inline]
 pub fn get() -> Knobs {
     KNOBS.get()
+}
+
+/// Multiplies the estimated cost of every write, until the next [`set`]. The fields of [`Knobs`] are released and cannot change.
+#[doc(hidden)]
+pub fn set_write_cost_factor(factor: u32) {
+    WRITE_COST_FACTOR.set(factor);
+}
+
+#[doc(hidden)]
+#[inline]
+pub fn write_cost_factor() -> u32 {
+    WRITE_COST_FACTOR.get()
 }
 
 /// Returns how often this thread has passed each probe since [`set`].
