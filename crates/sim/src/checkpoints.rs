@@ -56,7 +56,7 @@ pub async fn check_postponed(operator: &Operator, timeline: &Timeline) {
             return;
         }
     }
-    let deadline = Instant::now() + CHECKPOINT_TIMEOUT;
+    let mut deadline = Instant::now() + CHECKPOINT_TIMEOUT;
     // Skip corrupted nodes: these writes may be the first to touch their corrupted data.
     for name in names.iter().filter(|name| !operator.is_corrupted(name)) {
         while world.resource_usage(name).is_some_and(|load| load.checkpoint_index <= before) {
@@ -64,7 +64,13 @@ pub async fn check_postponed(operator: &Operator, timeline: &Timeline) {
                 let problem = format!("{name} did not take a postponed checkpoint after the load");
                 return operator.findings.violation(world, problem);
             }
+            let purged = || world.log_state(name).and_then(|state| state.purged);
+            let purged_before = purged();
             sleep(Duration::from_millis(100)).await;
+            // The threshold for a load is scaled down so far that the record of a purge can reach it.
+            if purged() != purged_before {
+                deadline = Instant::now() + CHECKPOINT_TIMEOUT;
+            }
         }
     }
 }
