@@ -30,6 +30,7 @@ mod restarts;
 mod restored_members;
 mod rival_clusters;
 mod rollback;
+mod skipped_snapshot;
 mod slow_disk;
 mod slow_links;
 mod snapshot_space;

@@ -16,7 +16,9 @@ use std::time::Duration;
 use actix::Addr;
 use bytes::Bytes;
 use openraft::alias::SnapshotOf;
-use openraft::raft::SnapshotResponse;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::RaftError;
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
@@ -198,8 +200,7 @@ pub async fn end(
     let received =
         map_storage_error(storage.send(FinishReceive { transfer }).await.map_err(unavailable)?)?;
     let response = if received.last.map(raft_log_id) == meta.last_log_id {
-        let snapshot = openraft::Snapshot { meta, snapshot: SnapshotData::Received { transfer } };
-        raft.install_full_snapshot(vote, snapshot).await.map_err(unavailable)
+        install(raft, transfer, vote, meta).await.map_err(unavailable)
     } else {
         let detail = format!(
             "snapshot mismatch: its metadata ends at {:?}, but its data ends at {:?}",
@@ -209,4 +210,28 @@ pub async fn end(
     };
     storage.do_send(DropReceived { transfer });
     Ok(Response::SnapshotEnd(response?))
+}
+
+/// Has Raft install a received snapshot, and returns once this node would still have its state after a crash.
+async fn install(
+    raft: &Raft,
+    transfer: u64,
+    vote: Vote,
+    meta: SnapshotMeta,
+) -> Result<SnapshotResponse<TypeConfig>, RaftError<TypeConfig>> {
+    let last = meta.last_log_id;
+    let snapshot = openraft::Snapshot { meta, snapshot: SnapshotData::Received { transfer } };
+    let response = raft.install_full_snapshot(vote, snapshot).await?;
+    // openraft skips a snapshot whose entries are in its log, although they may not be flushed yet. An append waits for that.
+    if raft.metrics().borrow_watched().snapshot < last {
+        let (prev_log_id, entries) = (last, Vec::new());
+        raft.append_entries(AppendEntriesRequest {
+            vote,
+            prev_log_id,
+            entries,
+            leader_commit: None,
+        })
+        .await?;
+    }
+    Ok(response)
 }
