@@ -9,7 +9,8 @@ mod lasting;
 use conuredb::actors::raft::write::inner_timeout;
 use conuredb::api::health::{ClusterHealth, Verdict};
 use conuredb::types::{Revision, since};
-use futures_util::future::join;
+use futures_util::FutureExt;
+use futures_util::future::{join, select_ok};
 use tokio::time::{Duration, Instant, sleep};
 
 pub use self::lasting::FOREVER;
@@ -90,8 +91,9 @@ impl Trial<'_> {
             .until("a put", async || probe.put_anywhere(&healthy, "expiring?ttl=300ms").await)
             .await?;
         let grant = async || {
-            let request = Request::new(Method::POST, "/leases?ttl=1s");
-            probe.send(&operator.world.random.pick(&healthy), request).await
+            // The far end of a failed link is among the healthy voters, but may be cut off from the leader.
+            let send = |node| probe.send(node, Request::new(Method::POST, "/leases?ttl=1s"));
+            select_ok(healthy.iter().map(|node| send(node).boxed_local())).await.map(drop)
         };
         probe.until("a lease", grant).await?;
         let has_expired = async || {

@@ -370,6 +370,7 @@ impl Startup {
             transfer: membership.clone().recipient(),
         };
         let joins = JoinRecipients {
+            invitation: raft.clone().recipient(),
             assign_id: raft.clone().recipient(),
             self_join: membership.clone().recipient(),
         };

@@ -9,14 +9,6 @@
 //!   └─ removed, corrupt, or lost acknowledged  ◀─ notified   └── invited: wipe, new incarnation
 //!      entries: no Raft, stale reads only (super::members::removal)
 //! ```
-//!
-//! When it is invited, a node wipes its data and starts a new incarnation only if that loses nothing, which is the case
-//! if one of these holds:
-//!
-//! * Its store is empty, and it is the only member of its cluster.
-//! * It was removed from its cluster, or its log has regressed.
-//! * A confirmed leader of the inviting cluster reports that it is not a member.
-//! * Its data is corrupt, and its leader has demoted it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -34,7 +26,6 @@ use super::context::Context;
 use super::leadership;
 use super::leadership::{apply_stall, first_election, heartbeats, stall};
 use super::log_store::LogStore;
-use super::members::admin::Admin;
 use super::members::{level, removal};
 use super::monitor;
 use super::purge::CatchUps;
@@ -42,8 +33,6 @@ use super::read_ahead::ReadAheadSender;
 use super::replay;
 use super::replication::network::NetworkFactory;
 use super::replication::pipeline::Signals;
-use super::rpc::MemberStanding;
-use super::serve::AcceptInvitation;
 use super::state_machine::StateMachine;
 use super::timing::{clock_sync, expiry, retention};
 use super::tracker::ProposalTracker;
@@ -58,7 +47,7 @@ use crate::actors::messages::{GetMembers, GetStatus, RequestError};
 use crate::actors::peer::Spawner;
 #[doc(hidden)]
 pub use crate::compat::names::actors_raft_actor::*;
-use crate::storage::identity::{Identity, Standing};
+use crate::storage::identity::Standing;
 use crate::types::{ClusterId, NodeId};
 
 /// The time that a leader waits at shutdown for another node to take over.
@@ -69,9 +58,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout for one snapshot chunk, including the installation of the snapshot.
 const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// The time that an invitation waits for this node's log to be fully applied.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The actor that starts, stops and resets this node's Raft instance.
 pub struct RaftActor {
@@ -263,89 +249,6 @@ impl Shared {
         }
     }
 
-    /// Accepts or refuses an invitation. Returns the incarnation that joins.
-    async fn accept(self, invitation: AcceptInvitation) -> Result<NodeId, RequestError> {
-        let AcceptInvitation { cluster_id, replaces } = invitation;
-        let _guard = self.lifecycle_lock.lock().await;
-        let identity = self.identity_store.identity();
-        let status = identity.standing;
-        let has_empty_log =
-            self.context.log.load_full().is_none_or(|log| log.state().last.is_none());
-        let same_cluster = identity.cluster_id == cluster_id;
-        let is_same_or_no_cluster = same_cluster || !identity.cluster_id.is_some();
-        if replaces == Some(identity.node_id) && is_same_or_no_cluster && self.context.is_damaged()
-        {
-            return self.start_new_incarnation(cluster_id).await;
-        }
-        if has_empty_log && status.takes_part() && is_same_or_no_cluster {
-            if !same_cluster {
-                self.identity_store.change(|identity| {
-                    identity.cluster_id = cluster_id;
-                    identity.standing = Standing::Invited;
-                })?;
-                log::info!("joining cluster {cluster_id} at its leader's request");
-            }
-            return Ok(identity.node_id);
-        }
-        match (status, same_cluster) {
-            (Standing::Removed | Standing::LogRegressed, _) => {}
-            (_, true) => self.refuse_unless_non_member(&identity).await?,
-            (_, false) => self.refuse_unless_empty(&identity).await?,
-        }
-        self.start_new_incarnation(cluster_id).await
-    }
-
-    /// Refuses to discard a log of the inviting cluster unless a confirmed leader reports that this node is not a
-    /// member. The inviter may have lost leadership, and this node's vote may still count.
-    async fn refuse_unless_non_member(&self, identity: &Identity) -> Result<(), RequestError> {
-        match Admin::new(self.context.clone()).query_own_membership().await {
-            MemberStanding::NotMember => Ok(()),
-            MemberStanding::Member | MemberStanding::Unknown => Err(RequestError::NotReady {
-                reason: format!(
-                    "{} has a log of this cluster, and no leader has confirmed that it is no longer a member",
-                    identity.name
-                ),
-            }),
-        }
-    }
-
-    /// Refuses to abandon this node's own cluster unless it is empty. That is known only once the whole log is applied,
-    /// which takes a moment after each entry.
-    async fn refuse_unless_empty(&self, identity: &Identity) -> Result<(), RequestError> {
-        let covers_whole_log = |applied: &u64| {
-            let last = self.context.log.load_full().and_then(|log| log.state().last);
-            last.is_none_or(|last| last.index < *applied)
-        };
-        let mut applied = self.context.applied.clone();
-        let _ = timeout(APPLY_TIMEOUT, applied.wait_for(covers_whole_log)).await;
-        // Evaluate the state only now, so that writes made during the wait are included.
-        let status = self.context.status();
-        if self.context.reader.snapshot().is_unwritten() && status.member_count <= 1 {
-            if self.context.raft.load().is_some()
-                && covers_whole_log(&self.context.applied.borrow())
-            {
-                return Ok(());
-            }
-            return Err(RequestError::NotReady {
-                reason: format!(
-                    "{} is still applying its log and cannot determine yet whether it holds data; retry the request",
-                    identity.name
-                ),
-            });
-        }
-        Err(RequestError::NodeConflict {
-            detail: format!(
-                "{} already belongs to cluster {}, with {} member(s) and data up to revision {}; to discard \
-                 that data, stop the node, move its data directory away and restart it",
-                identity.name, identity.cluster_id, status.member_count, status.revision
-            ),
-        })
-    }
-
-    async fn start_new_incarnation(&self, cluster_id: ClusterId) -> Result<NodeId, RequestError> {
-        self.start_incarnation(cluster_id, self.context.random.next_u64()).await
-    }
-
     /// Wipes the log and the store and joins `cluster_id` as `node_id`. After a crash, the next start repeats
     /// the steps: see [`Standing::Resetting`].
     pub(super) async fn start_incarnation(
@@ -398,20 +301,6 @@ impl Handler<GetMembers> for RaftActor {
 
     fn handle(&mut self, _: GetMembers, _: &mut Self::Context) -> Self::Result {
         MessageResult(self.context.members())
-    }
-}
-
-impl Handler<AcceptInvitation> for RaftActor {
-    type Result = ResponseActFuture<Self, Result<NodeId, RequestError>>;
-
-    fn handle(&mut self, message: AcceptInvitation, _: &mut Self::Context) -> Self::Result {
-        let accepting = self.shared().accept(message).into_actor(self);
-        Box::pin(accepting.map(|accepted, actor, _| {
-            if let Err(RequestError::Storage { detail }) = &accepted {
-                (actor.context.on_fatal)(detail.clone());
-            }
-            accepted
-        }))
     }
 }
 

@@ -44,6 +44,14 @@ pub struct AcceptInvitation {
     pub replaces: Option<NodeId>,
 }
 
+/// An [`AcceptInvitation`] with its sender.
+#[derive(Message)]
+#[rtype(result = "Result<NodeId, RequestError>")]
+pub(crate) struct Invitation {
+    pub terms: AcceptInvitation,
+    pub inviter: Option<PeerInfo>,
+}
+
 /// A [`Request::SelfJoin`] with its sender.
 #[derive(Message)]
 #[rtype(result = "Result<(), RequestError>")]
@@ -54,8 +62,9 @@ pub(crate) struct SelfJoin {
     pub is_initial: bool,
 }
 
-/// The actors for the join requests of protocol level 9. The fields of [`PeerService`] are released and cannot change.
+/// More actors for join requests. The fields of [`PeerService`] are released and cannot change.
 pub(crate) struct JoinRecipients {
+    pub invitation: Recipient<Invitation>,
     pub assign_id: Recipient<AssignId>,
     pub self_join: Recipient<SelfJoin>,
 }
@@ -211,7 +220,12 @@ impl PeerService {
                 send_to_actor(&self.transfer, Transfer { timeout, ..transfer }).await
             }
             Request::Invite { cluster_id, replaces } => {
-                let result = self.invitation.send(AcceptInvitation { cluster_id, replaces }).await;
+                let (terms, inviter) =
+                    (AcceptInvitation { cluster_id, replaces }, Some(info.clone()));
+                let result = match joins() {
+                    Ok(joins) => joins.invitation.send(Invitation { terms, inviter }).await,
+                    Err(_) => self.invitation.send(terms).await,
+                };
                 Ok(Response::Invited { node_id: result.map_err(|_| RequestError::closing())?? })
             }
             Request::AssignId { claimant, node_id } => {

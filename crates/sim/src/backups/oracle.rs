@@ -358,7 +358,9 @@ impl Backup {
             let overlaps = |cause: &RangeInclusive<Revision>| {
                 ended <= *cause.end() && *cause.start() <= resumed
             };
+            let was_starting = self.reported.borrow().range(1..to).next().is_none();
             let has_cause = self.options.settings.max_log_bytes == 0
+                || was_starting
                 || self.gap_causes.borrow().iter().any(overlaps);
             if from + 1 < to && !has_cause {
                 return Err(format!(

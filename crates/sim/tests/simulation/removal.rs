@@ -13,7 +13,7 @@ use conuredb::actors::membership::autopilot::Rules;
 use conuredb::actors::messages::RequestError;
 use conuredb::actors::node::NodeOptions;
 use conuredb::types::AskedBy;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::membership::{id_of, members, names};
 use super::{NAMES, isolate, other_nodes, start_three_nodes, start_two_nodes};
@@ -51,6 +51,43 @@ fn removed_node_stops_serving_reports_why_and_can_rejoin() {
             get(&world, target, "k").await.expect("read failed").as_deref(),
             Some(&b"before"[..])
         );
+    });
+}
+
+#[test]
+fn node_whose_join_was_lost_can_join_after_all_members_that_it_knew_have_left() {
+    World::run(4, |world| async move {
+        start_three_nodes(&world).await;
+        transfer(&world, "n1", "n1").await.expect("transfer failed");
+        put(&world, "n1", "k", b"before", None).await.expect("write failed");
+        for name in ["n2", "n3"] {
+            world.stall_log(name, Instant::now() + Duration::from_secs(1));
+        }
+        world.start("n4", &["n1"]).await;
+        let has_log =
+            async |world: &World| (status(world, "n4").await?.member_count == 4).then_some(());
+        timeout(Duration::from_millis(500), wait_for(&world, "a log", has_log)).await.unwrap();
+        sleep(Duration::from_millis(200)).await;
+        ["n1", "n2", "n3", "n4"].into_iter().for_each(|name| world.crash(name));
+
+        for name in ["n2", "n3"] {
+            world.start(name, &["n1"]).await;
+        }
+        let via = leader(&world, &["n2", "n3"]).await;
+        assert_eq!(names(&world, &via).await, NAMES, "the join must be lost");
+        remove(&world, &via, "n1").await.expect("removal failed");
+        world.start("n5", &[&via]).await;
+        wait_for_voters(&world, &["n2", "n3", "n5"], 3).await;
+        transfer(&world, "n5", "n5").await.expect("transfer failed");
+        for name in ["n2", "n3"] {
+            remove(&world, "n5", name).await.expect("removal failed");
+            world.crash(name);
+        }
+
+        world.start("n4", &["n1"]).await;
+        join(&world, "n5", "n4").await.expect("join failed");
+        wait_for_voters(&world, &["n4", "n5"], 2).await;
+        assert_eq!(get(&world, "n4", "k").await.unwrap().as_deref(), Some(&b"before"[..]));
     });
 }
 

@@ -8,6 +8,7 @@
 //! * [`not_ready`]: reasons outside Raft for which a node does not serve;
 //! * [`removal`]: nodes that must stop participating;
 //! * [`recover`]: recovery from one survivor after a permanent loss of quorum;
+//! * `invitation`: when a node may discard its data to join;
 //! * `lineage`: the clusters from which this one was recovered.
 
 #[doc(hidden)]
@@ -18,6 +19,7 @@ pub(crate) mod assigned_id;
 pub mod bootstrap;
 pub mod callers;
 pub mod etcd;
+mod invitation;
 pub mod level;
 pub(crate) mod lineage;
 pub mod not_ready;

@@ -210,6 +210,17 @@ impl Admin {
         MemberStanding::Unknown
     }
 
+    /// Like [`Admin::query_own_membership`], but asks one node, at the address that it advertises.
+    pub(crate) async fn query_own_membership_at(&self, node: &PeerInfo) -> MemberStanding {
+        let purpose = Purpose::Member { expect: node.node_id };
+        let link = Link::open(self.context.peers.dialer().clone(), &node.raft_addr, purpose);
+        let request = Request::Standing { node_id: self.context.own_id() };
+        match ask(&link, &request, RPC_TIMEOUT).await {
+            Ok(Response::Standing(status)) => status,
+            _ => MemberStanding::Unknown,
+        }
+    }
+
     async fn send_to_member(
         &self,
         member: &Member,
