@@ -18,6 +18,7 @@ use tonic::Status;
 use super::error::{EtcdError, from_rejected_write};
 use super::rpc::call::Call;
 use crate::frontend::node::log_range_delete;
+use crate::frontend::trace;
 
 use super::proto::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
@@ -43,12 +44,12 @@ pub fn key_range(key: &Bytes, end: &Bytes) -> Result<KeyRange, Status> {
 }
 
 pub async fn range(request: RangeRequest, call: Arc<Call>) -> Result<RangeResponse, Status> {
-    let _ = call.key.set(request.key.clone());
+    trace::record_key(&request.key);
     ResponseBuilder::for_read(request.serializable, &call).await?.range(&request).await
 }
 
 pub async fn put(request: PutRequest, call: Arc<Call>) -> Result<PutResponse, Status> {
-    let _ = call.key.set(request.key.clone());
+    trace::record_key(&request.key);
     match convert::from_put(&request, &call)? {
         TxnPart::Put {
             key,
@@ -89,7 +90,7 @@ async fn delete_keys(
     request: DeleteRangeRequest,
     call: Arc<Call>,
 ) -> Result<DeleteRangeResponse, Status> {
-    let _ = call.key.set(request.key.clone());
+    trace::record_key(&request.key);
     let range = key_range(&request.key, &request.range_end)?;
     if request.prev_kv {
         let part = TxnPart::Delete { range, with_previous: true };

@@ -12,15 +12,15 @@
 //! refused unauthenticated clients, because they would let anyone fill the disk. The next line that is written reports
 //! how many were suppressed. The metrics count every request.
 
-use std::net::SocketAddr;
-use std::sync::Mutex;
-use std::sync::PoisonError;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::Frontend;
 use super::access_control::{Principal, RequiredPermission};
+use super::request_key::RequestKey;
+use super::top::{OpenRequest, Registration};
 use super::trace::RequestContext;
 use crate::logs::{AUDIT, Audit};
 use crate::metrics::InFlight;
@@ -45,37 +45,45 @@ const ACCESS_TARGET: &str = "conuredb::http::access";
 const SLOW_TARGET: &str = "conuredb::http::slow";
 
 /// The properties of a request that are known before it is handled.
-pub struct RequestInfo<'a, K> {
-    pub context: &'a RequestContext,
+pub struct RequestInfo<'a> {
+    pub context: &'a Arc<RequestContext>,
     pub started: Instant,
     pub method: &'static str,
     pub route: &'static str,
-    /// A function that formats the key or range prefix, called only if a line is written.
-    pub key: K,
-    /// The name of the log field that holds `key`.
+    /// The name of the log field that holds the context's key.
     pub key_field: &'static str,
-    pub client: Option<SocketAddr>,
     /// The permission that the request required.
     pub required: RequiredPermission,
     /// Whether the request concerns users, roles or tokens, including logins.
     pub is_access_control: bool,
+    /// Whether the request waits for other clients, as for a lock. That time is no load.
+    pub waits_for_other_clients: bool,
 }
 
-/// A guard that counts a request as in flight, and logs it when it ends.
+/// A guard that counts a request as in flight, shows it to `top`, and logs it when it ends.
 ///
 /// A server drops the handler's future when the client disconnects. A tracker that is dropped before
 /// [`RequestTracker::finish`] therefore logs the status [`CLIENT_CLOSED_REQUEST`].
-pub struct RequestTracker<'a, K: Fn() -> LogField> {
-    request: RequestInfo<'a, K>,
+pub struct RequestTracker<'a> {
+    request: RequestInfo<'a>,
     frontend: &'a Frontend,
     is_finished: bool,
     _in_flight: InFlight,
+    _registration: Option<Registration<'a>>,
 }
 
-impl<'a, K: Fn() -> LogField> RequestTracker<'a, K> {
-    pub fn start(frontend: &'a Frontend, request: RequestInfo<'a, K>) -> Self {
+impl<'a> RequestTracker<'a> {
+    pub fn start(frontend: &'a Frontend, request: RequestInfo<'a>) -> Self {
         let _in_flight = InFlight::new(&frontend.metrics.http_in_flight);
-        RequestTracker { request, frontend, is_finished: false, _in_flight }
+        // The requests for samples are among those that only admins can send.
+        let _registration = (request.required != RequiredPermission::Admin).then(|| {
+            frontend.sampler.register(OpenRequest {
+                context: request.context.clone(),
+                busy_since: (!request.waits_for_other_clients).then_some(request.started),
+                names_key: request.key_field == "key",
+            })
+        });
+        RequestTracker { request, frontend, is_finished: false, _in_flight, _registration }
     }
 
     /// Records the response in the metrics and the logs.
@@ -87,7 +95,7 @@ impl<'a, K: Fn() -> LogField> RequestTracker<'a, K> {
     }
 }
 
-impl<K: Fn() -> LogField> Drop for RequestTracker<'_, K> {
+impl Drop for RequestTracker<'_> {
     fn drop(&mut self) {
         if !self.is_finished {
             let (request, elapsed) = (&self.request, self.request.started.elapsed());
@@ -97,13 +105,13 @@ impl<K: Fn() -> LogField> Drop for RequestTracker<'_, K> {
 }
 
 /// A request and its result.
-struct FinishedRequest<'a, K> {
-    request: &'a RequestInfo<'a, K>,
+struct FinishedRequest<'a> {
+    request: &'a RequestInfo<'a>,
     status: u16,
     elapsed: Duration,
 }
 
-impl<K: Fn() -> LogField> FinishedRequest<'_, K> {
+impl FinishedRequest<'_> {
     /// Writes the request to each log that applies to it.
     fn log(&self, state: &Frontend) {
         if self.is_audited(state.options.audit) {
@@ -165,10 +173,14 @@ impl<K: Fn() -> LogField> FinishedRequest<'_, K> {
 
     fn write_line(&self, target: &str, level: log::Level, event: &str, state: &Frontend) {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let client = self.request.client.map_or_else(String::new, |address| address.to_string());
+        let client =
+            self.request.context.client.map_or_else(String::new, |address| address.to_string());
         // `about` describes a change of access, and a login must not look like one because it stores a token.
         let write = self.request.context.write.get().filter(|_| !self.request.is_access_control);
-        let key = match ((self.request.key)(), write.and_then(|write| write.first_key())) {
+        let key = match (
+            LogField::from_key(self.request.context.key.get()),
+            write.and_then(|it| it.keys().next()),
+        ) {
             (LogField { len_bytes: 0, .. }, Some(first)) => LogField::from_bytes(first),
             (key, _) => key,
         };
@@ -232,13 +244,13 @@ impl LogField {
         field.into()
     }
 
-    /// Formats the key in the request's path or query string.
-    pub fn from_target(in_path: Option<&str>, query: Option<&str>) -> LogField {
-        let in_query = || {
-            let mut pairs = query.unwrap_or_default().split('&');
-            pairs.find_map(|pair| pair.strip_prefix("key=").or(pair.strip_prefix("prefix=")))
+    /// Formats a key in the encoding of its request.
+    fn from_key(key: Option<&RequestKey>) -> LogField {
+        let raw = match key {
+            None => "",
+            Some(RequestKey::Raw(key)) => return LogField::from_bytes(key),
+            Some(RequestKey::InPath(raw) | RequestKey::InQuery(raw)) => raw,
         };
-        let raw = in_path.or_else(in_query).unwrap_or_default();
         // Estimate the decoded length instead of decoding, because the percent-encoding may be invalid.
         let escapes = raw.bytes().filter(|byte| *byte == b'%').count();
         let mut text = raw.chars().take(MAX_KEY_CHARS).flat_map(char::escape_default).collect();
@@ -284,7 +296,8 @@ mod tests {
     #[test]
     fn key_prefix_and_length_are_logged_but_never_values() {
         let field = |in_path, query| {
-            let LogField { text, len_bytes } = LogField::from_target(in_path, query);
+            let LogField { text, len_bytes } =
+                LogField::from_key(RequestKey::from_target(in_path, query).as_ref());
             (text, len_bytes)
         };
         let expected = |text: &str, len_bytes| (text.to_owned(), len_bytes);

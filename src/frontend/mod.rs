@@ -13,10 +13,11 @@
 //! | `access_control` | all authentication and authorization |
 //! | `eventual` | what a node of an eventually consistent store can serve |
 //! | `origin`, `host` | protection against cross-site requests and DNS rebinding |
-//! | `write_summary` | the action and the keys of a write, for the logs |
+//! | `request_key`, `write_summary` | the key of a request, and the action and the keys of a write, for the logs and `top` |
 //! | `node` | calls to the node's actors, with timeouts |
 //! | `reads` | reads of a view that do not block a worker |
 //! | `trace`, `access_log` | request ids; the access, slow-request and audit logs |
+//! | `top` | samples of who causes the load |
 //! | `tls` | TLS for client connections, and client certificates |
 //! | `refusal` | the protocol-independent error type |
 
@@ -32,14 +33,17 @@ pub mod options;
 pub(crate) mod origin;
 pub(crate) mod reads;
 pub(crate) mod refusal;
+pub(crate) mod request_key;
 pub(crate) mod responses;
 pub mod tls;
+pub(crate) mod top;
 pub(crate) mod trace;
 mod write_summary;
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 
+use crate::actors::messages::relay::Relay;
 use crate::actors::messages::{Gateway, Security, WriteQueue};
 #[doc(hidden)]
 pub use crate::compat::names::frontend::*;
@@ -59,6 +63,7 @@ use admission::Admission;
 use connections::DescriptorBudget;
 use options::Options;
 use reads::{ReadDelay, Reads};
+use top::Sampler;
 use trace::RequestIds;
 
 /// The state shared by all requests to a node.
@@ -71,6 +76,9 @@ pub struct Frontend {
     descriptors: DescriptorBudget,
     pub(crate) reads: Reads,
     pub(crate) request_ids: RequestIds,
+    sampler: Sampler,
+    /// The way to the other members. The HTTP layer sets it, because it answers their requests.
+    pub(crate) relay: OnceLock<Relay>,
     pub(crate) slow_log_limiter: LineLimiter,
     pub(crate) unauthenticated_log_limiter: LineLimiter,
     pub(crate) tls_rejection_log: RejectionLog,
@@ -105,6 +113,8 @@ impl Frontend {
             descriptors: DescriptorBudget::new(usize::MAX, false),
             reads: Reads::new(options.timeouts.request, None),
             request_ids: RequestIds::new(options.request_id_base),
+            sampler: Sampler::default(),
+            relay: OnceLock::new(),
             slow_log_limiter: LineLimiter::default(),
             unauthenticated_log_limiter: LineLimiter::default(),
             tls_rejection_log: RejectionLog::default(),

@@ -12,10 +12,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::access_control::{AuthenticatedCaller, ClientCertificate, Permissions, Principal};
 use super::access_log::LogField;
+use super::request_key::RequestKey;
 use super::write_summary::WriteSummary;
 use crate::actors::messages::{ClientId, ConnectionId};
 use crate::types::Plan;
@@ -52,16 +54,20 @@ impl RequestIds {
 /// The context of a request in progress.
 pub struct RequestContext {
     pub id: Arc<str>,
-    connection: ConnectionId,
+    pub(super) client: Option<SocketAddr>,
     body: PhaseTime,
     node: PhaseTime,
+    /// The size of the request and its response, as far as it is known.
+    bytes: AtomicU64,
     caller: OnceLock<Permissions>,
     certificate: OnceLock<Arc<ClientCertificate>>,
     /// For the log: the member, user, role or lease that the request changes.
     pub subject: OnceLock<Box<str>>,
     /// For the log: the user name of a password login.
     pub login_user: OnceLock<Box<str>>,
-    /// For the log: the first write of the request.
+    /// For the log and `top`: the key that the request names, or the lease in its path.
+    pub key: OnceLock<RequestKey>,
+    /// For the log and `top`: the first write of the request.
     pub(super) write: OnceLock<WriteSummary>,
 }
 
@@ -91,13 +97,15 @@ impl RequestContext {
             client_request_id.filter(|id| is_safe_id(id)).map_or_else(|| ids.next(), Arc::from);
         Arc::new(RequestContext {
             id,
-            connection: client.map(ConnectionId::from).unwrap_or_default(),
+            client,
             body: PhaseTime::default(),
             node: PhaseTime::default(),
+            bytes: AtomicU64::new(0),
             caller: OnceLock::new(),
             certificate: OnceLock::new(),
             subject: OnceLock::new(),
             login_user: OnceLock::new(),
+            key: OnceLock::new(),
             write: OnceLock::new(),
         })
     }
@@ -110,6 +118,14 @@ impl RequestContext {
     /// Returns the time spent waiting for the node.
     pub fn node_time(&self) -> Duration {
         self.node.total()
+    }
+
+    pub fn add_bytes(&self, len_bytes: usize) {
+        self.bytes.fetch_add(len_bytes as u64, Ordering::Relaxed);
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the caller, which is unauthenticated until one has been recorded.
@@ -144,7 +160,8 @@ pub fn id() -> Option<Arc<str>> {
 
 /// Returns the connection of the current request.
 pub(super) fn connection() -> ConnectionId {
-    CURRENT.try_with(|context| context.connection).unwrap_or_default()
+    let client = CURRENT.try_with(|context| context.client).ok().flatten();
+    client.map(ConnectionId::from).unwrap_or_default()
 }
 
 /// Returns the holder of the share to which the current request counts.
@@ -177,6 +194,16 @@ pub fn record_subject(subject: &str) {
 /// Records the action and the keys of a write, which may yet be refused.
 pub fn record_write(action: &'static str, plan: Option<&Plan<'_>>) {
     let _ = CURRENT.try_with(|context| context.write.set(WriteSummary::new(action, plan)).is_ok());
+}
+
+/// Records the key of the request, or the start of its range.
+pub fn record_key(key: &Bytes) {
+    let _ = CURRENT.try_with(|context| context.key.set(RequestKey::Raw(key.clone())).is_ok());
+}
+
+/// Adds to the size of the current request and its response.
+pub fn record_bytes(len_bytes: usize) {
+    let _ = CURRENT.try_with(|context| context.add_bytes(len_bytes));
 }
 
 /// Records the user name of a password login, which may yet fail.

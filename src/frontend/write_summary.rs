@@ -39,9 +39,9 @@ impl WriteSummary {
         summary
     }
 
-    /// Returns the first key that is written, or else read.
-    pub fn first_key(&self) -> Option<&[u8]> {
-        self.writes.first().or(self.reads.first()).map(|keys| keys.borrow().start())
+    /// Returns the keys and the starts of the ranges, first those that are written.
+    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.writes.iter().chain(&self.reads).map(|keys| keys.borrow().start())
     }
 }
 

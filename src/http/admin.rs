@@ -8,4 +8,5 @@ pub(crate) mod health;
 pub(crate) mod log_level;
 pub(crate) mod permissions;
 pub(crate) mod relay;
+pub(crate) mod top;
 pub(crate) mod users;

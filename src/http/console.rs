@@ -56,6 +56,7 @@ static FILES: &[(&str, &str)] = embed![
     "pages/cluster/actions.js",
     "pages/cluster/charts.js",
     "pages/cluster/diagram.js",
+    "pages/cluster/top.js",
     "pages/keys.js",
     "pages/keys/copy.js",
     "pages/keys/editor.js",

@@ -88,7 +88,6 @@ pub struct State {
     /// The state of the eventually consistent store that runs alongside the cluster, served under `/eventual`.
     eventual: Option<Box<State>>,
     replica_admin: Option<ReplicaAdmin>,
-    relay: Option<Relay>,
     backups: Backups,
 }
 
@@ -115,7 +114,6 @@ impl State {
             served_by: node_name_header(&options.node_name),
             eventual: None,
             replica_admin: None,
-            relay: None,
             backups: Backups::default(),
             frontend,
         }
@@ -158,7 +156,8 @@ impl State {
     /// Panics outside of an actix system.
     pub fn with_relay(self, relay: Relay) -> State {
         admin::relay::start_handler(&relay, &self);
-        State { relay: Some(relay), ..self }
+        self.frontend.relay.get_or_init(|| relay);
+        self
     }
 
     /// Like [`State::with_relay`], for the store that [`State::with_eventual`] has added.

@@ -9,13 +9,14 @@
 
 use std::sync::Arc;
 
+use actix_web::body::{BodySize, MessageBody};
 use actix_web::http::header::{self, HeaderValue};
 use actix_web::http::{ConnectionType, Method};
 use actix_web::{HttpRequest, HttpResponse, web};
 use tokio::time::Instant;
 
 use super::access_control::{self, ClientCertificate, Credentials, RequiredPermission};
-use super::access_log::{LogField, RequestInfo, RequestTracker};
+use super::access_log::{RequestInfo, RequestTracker};
 use super::admin::{cluster, log_level, users};
 use super::contract::{self, Endpoint, Resource};
 use super::error::{Code, HandlerResult, Problem};
@@ -29,6 +30,7 @@ use super::{
     txn, watch,
 };
 use crate::frontend::refusal::Refusal;
+use crate::frontend::request_key::RequestKey;
 use crate::frontend::trace;
 
 /// Health probes, which need no client certificate because a kubelet cannot present one.
@@ -58,6 +60,9 @@ pub async fn serve(
         None if state.gateway.replica.is_some() => (kvs::label(path), "key", None),
         None => ("none", "key", None),
     };
+    if let Some(key) = RequestKey::from_target(path_param, request.uri().query()) {
+        context.key.get_or_init(|| key);
+    }
     let tracker = RequestTracker::start(
         state,
         RequestInfo {
@@ -65,11 +70,10 @@ pub async fn serve(
             started,
             method: method_label(request.method()),
             route,
-            key: || LogField::from_target(path_param, request.uri().query()),
             key_field,
-            client: request.peer_addr(),
             required,
             is_access_control: ["login", "access"].contains(&route),
+            waits_for_other_clients: false,
         },
     );
     let certificate = request.conn_data::<Arc<ClientCertificate>>();
@@ -161,6 +165,10 @@ pub async fn serve(
     }
     if let Some(allowed_origin) = allowed_origin {
         cors::add_cors_headers(allowed_origin, &mut response);
+    }
+    context.add_bytes(request.uri().path_and_query().map_or(0, |target| target.as_str().len()));
+    if let BodySize::Sized(len_bytes) = response.body().size() {
+        context.add_bytes(len_bytes as usize);
     }
     tracker.finish(response.status().as_u16(), started.elapsed());
     response

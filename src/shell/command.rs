@@ -20,6 +20,7 @@ use super::formats::writer::Writer;
 use super::import::ImportOptions;
 use super::lexer::{Word, escape};
 use super::spec::{self, Parser};
+use crate::api::top::{Grouping, Measure};
 use crate::client::{CopyOptions, Join, ReadOptions, Scan, Watch};
 use crate::types::{Condition, ExtendedTxn, Increment, Lifetime, Revision};
 
@@ -179,6 +180,18 @@ pub enum Command {
         once: bool,
         interval: Duration,
     },
+    /// Shows a live view of who or what causes the load.
+    TopBy(Ranking),
+}
+
+/// The options of `top --by`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Ranking {
+    pub(super) by: Grouping,
+    pub(super) sort: Measure,
+    pub(super) once: bool,
+    pub(super) interval: Duration,
 }
 
 /// The source of a value.

@@ -104,6 +104,7 @@ impl Session {
                     | Command::WatchWithInitialKeys(_)
                     | Command::Observe { .. }
                     | Command::Top { .. }
+                    | Command::TopBy(_)
             )
         );
         let is_import = matches!(&invocation.action, Action::BuiltIn(Command::Import(options)) if !options.is_dry_run);
@@ -126,6 +127,7 @@ impl Session {
                     | Command::Members
                     | Command::CheckRestartOrder { .. }
                     | Command::Top { .. }
+                    | Command::TopBy(_)
                     | Command::Backup { .. }
                     | Command::Export { .. }
                     | Command::Compact { .. }
@@ -297,6 +299,7 @@ impl Session {
             },
             Command::Exit => Ok(()),
             Command::Top { once, interval: every } => self.top(once, every).await,
+            Command::TopBy(ranking) => self.top_by(ranking).await,
         }
     }
 

@@ -5,10 +5,12 @@
 //!
 //! ```text
 //! top.rs        the loop: sampling, keyboard input, the alternate screen
+//! ranking.rs    `top --by`: who or what causes the load
 //! requests.rs   the requests that count as reads and writes
 //! sample.rs     a sample of all members, and the difference between two samples
 //! ```
 
+mod ranking;
 mod requests;
 mod sample;
 
@@ -59,30 +61,40 @@ impl Session {
             let document = json!({ "members": rows.iter().map(Row::json).collect::<Vec<_>>() });
             return self.print_with_health(table(&rows), document, health?.as_ref());
         }
+        let mut previous: Option<ClusterSample> = None;
+        let render = async || {
+            let (sample, health) = try_join(
+                ClusterSample::collect(&self.client, RESPONSE_TIMEOUT),
+                health::fetch(&self.client),
+            )
+            .await?;
+            let rows = sample.rows_since(previous.as_ref().unwrap_or(&sample));
+            previous = Some(sample);
+            Ok(format!("{}\n{}", table(&rows), health::rows(health.as_ref())))
+        };
+        self.show_live(interval, "", render).await
+    }
+
+    /// Shows `placeholder`, and then the result of `render` at most once per `interval`, until the user quits.
+    async fn show_live(
+        &self,
+        interval: Duration,
+        placeholder: &str,
+        mut render: impl AsyncFnMut() -> Result<String, Failure>,
+    ) -> Result<(), Failure> {
         if self.output == Output::Json || !self.is_terminal {
             return Err(Failure::NoTerminal);
         }
         let screen = Screen::enter()?;
         let mut keys = KeyReader::spawn();
-        let mut previous: Option<ClusterSample> = None;
+        screen.draw(placeholder)?;
         loop {
             let next = Instant::now() + interval;
-            let sample = try_join(
-                ClusterSample::collect(&self.client, RESPONSE_TIMEOUT),
-                health::fetch(&self.client),
-            );
-            let sample = tokio::select! {
-                sample = sample => sample,
+            let text = tokio::select! {
+                text = render() => text,
                 () = keys.wait_for_quit() => return Ok(()),
             };
-            match sample {
-                Ok((sample, health)) => {
-                    let rows = sample.rows_since(previous.as_ref().unwrap_or(&sample));
-                    screen.draw(&format!("{}\n{}", table(&rows), health::rows(health.as_ref())))?;
-                    previous = Some(sample);
-                }
-                Err(error) => screen.draw(&format!("{error}\n"))?,
-            }
+            screen.draw(&text.unwrap_or_else(|error| format!("{error}\n")))?;
             tokio::select! {
                 () = sleep_until(next) => {}
                 () = keys.wait_for_quit() => return Ok(()),

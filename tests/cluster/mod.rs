@@ -92,6 +92,7 @@ mod stream;
 mod tls;
 #[cfg_attr(feature = "rocksdb", expect(dead_code))]
 mod tools;
+mod top;
 mod txn;
 mod users;
 mod watch;

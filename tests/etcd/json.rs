@@ -208,6 +208,7 @@ async fn programs_may_name_any_host_but_rebinding_pages_may_not() {
         (http.get(url("/v3/kv/range")), 403),
         (http.get(url("/metrics")), 403),
         (http.get(url("/cluster/health")), 403),
+        (http.get(url("/cluster/top")), 403),
     ] {
         let response = request.header("host", "etcd.example.com").send().await.unwrap();
         assert_eq!(response.status(), status, "{}", response.url());

@@ -11,6 +11,7 @@ import { badge, button, card, facts, icon, pageHeader, prose, rowButton, table }
 import { addMember, manage } from "./cluster/actions.js";
 import { charts } from "./cluster/charts.js";
 import { diagram } from "./cluster/diagram.js";
+import { topPanel } from "./cluster/top.js";
 
 /** @import {Member} from "../lib/health.js" */
 
@@ -26,7 +27,7 @@ export function clusterPage(root, signal) {
     pageHeader("Cluster", session.permissions.operate && button("Add member", addMember)),
     summary,
     problems,
-    body,
+    h("div", "stack", body, session.permissions.admin && topPanel(signal)),
   );
   offer({
     title: "List the members",

@@ -36,6 +36,18 @@ test("short: the verdict of a node that hangs is withdrawn", async (t) => {
   await tab.see("Healthy");
 });
 
+test("short: the load panel names a busy prefix of another member", async (t) => {
+  const nodes = await startCluster(t, { size: 2 });
+  const tab = await openConsole(t, nodes[0]);
+  await tab.press("Prefix");
+  await until(async () => {
+    await nodes[1].json("GET", "/kv?prefix=%3Cb%3Ebusy/");
+    return tab.role("row", /^<b>busy\/ /).isVisible();
+  });
+  await tab.press("Off");
+  await tab.see("Choose what to rank.");
+});
+
 test("an operator maintains other members", async (t) => {
   const nodes = await startCluster(t, { size: 2, spares: 1 });
   const tab = await openConsole(t, nodes[0]);

@@ -152,6 +152,7 @@ pub use api::cluster::{Compacting, Health, Join, Member, Members, Peer, Stats, S
 pub use api::health::{ClusterHealth, HealthProblem, MemberHealth, Severity, Verdict};
 pub use api::item::{BadItem, History, Item, Page, Version, VersionKind};
 pub use api::lease::{LeaseInfo, LeaseKeys, LeasePage};
+pub use api::top::{Grouping, MissingMember, Top, TopEntry};
 pub use api::txn::{ExtendedOpResult, ExtendedTxnDone, TxnDone, TxnOpResult};
 pub use api::usage::{PrefixUsage, Usage};
 pub use api::write::{DeletedBatch, DeletedRange, Written};

@@ -12,6 +12,10 @@ use super::error::ClientError;
 use super::servers::base_url;
 use crate::api::cluster::{Members, Stats, Status};
 use crate::api::health::ClusterHealth;
+use crate::api::top::{Grouping, Top};
+
+/// The longest time for which a server waits for another member.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A node's status, Raft statistics and metrics at one point in time.
 #[derive(Clone, Debug)]
@@ -140,6 +144,20 @@ impl Client {
         timeout: Duration,
     ) -> Result<ClusterHealth, ClientError> {
         self.get_once(&self.current_server(), "/cluster/health?restart=true", timeout).await?.json()
+    }
+
+    /// Samples the requests of all members for `duration`, and returns who or what causes the most load.
+    ///
+    /// # Errors
+    ///
+    /// Needs the `admin` permission. Refused with `not_found` by releases before 0.6. Also fails with the
+    /// [common errors](ClientError#common-errors).
+    pub async fn top(&self, by: Grouping, duration: Duration) -> Result<Top, ClientError> {
+        let target = format!("/cluster/top?by={}&duration={}ms", by.name(), duration.as_millis());
+        let duration = duration.min(Top::MAX_DURATION) + MEMBER_TIMEOUT;
+        let attempt_timeout = Some(self.shared.options.attempt_timeout + duration);
+        let call = Call { attempt_timeout, ..Call::get(target) };
+        self.until(self.deadline() + duration).call(&call).await?.json()
     }
 
     /// Checks that `server` is ready to serve requests. Makes one attempt, which fails after `timeout`.

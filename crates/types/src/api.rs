@@ -3,6 +3,7 @@
 //! ```text
 //! cluster.rs   status, members, Raft statistics, membership changes
 //! health.rs    the verdict on a cluster, and its problems
+//! top.rs       the users, clients, prefixes or keys that cause the most load
 //! item.rs      keys, values, pages and histories
 //! txn.rs       transaction results
 //! lease.rs     leases and their keys
@@ -23,6 +24,7 @@ pub mod health;
 pub mod item;
 pub mod lease;
 pub mod problem;
+pub mod top;
 pub mod txn;
 pub mod usage;
 pub mod write;

@@ -67,7 +67,7 @@ pub(crate) struct WritePermit {
     place: Option<(ClientId, u64)>,
 }
 
-/// What a write counts toward the limits of its lane.
+/// The load that a write adds to its lane.
 #[derive(Clone, Copy)]
 struct Load {
     cost: Duration,

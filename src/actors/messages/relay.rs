@@ -1,11 +1,13 @@
 //! Requests that concern one particular node, and the relay that carries them to another member.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use actix::Message;
 use serde::{Deserialize, Serialize};
 
 use super::{RequestError, Service};
+use crate::api::top::{Grouping, Top};
 
 /// A request that a node answers from its own state. The response is a document of the HTTP API, so a member can relay
 /// fields that its own release does not know.
@@ -22,9 +24,22 @@ pub enum NodeRequest {
     Compact,
     LogFilter,
     SetLogFilter(String),
+    /// A sample of the node's requests.
+    Top {
+        by: Grouping,
+        duration: Duration,
+    },
 }
 
 impl NodeRequest {
+    /// Returns the time that the node spends on the request by design, which extends its timeout.
+    pub(crate) fn duration(&self) -> Duration {
+        match self {
+            NodeRequest::Top { duration, .. } => Top::MAX_DURATION.min(*duration),
+            _ => Duration::ZERO,
+        }
+    }
+
     /// Answers this request of another member.
     pub(crate) async fn answer_with(self, handler: &HandlerSlot) -> Result<String, RequestError> {
         let starting = || RequestError::NotReady { reason: "it does not serve clients yet".into() };

@@ -46,11 +46,18 @@ impl Sender {
     async fn send(&self, message: RelayRequest) -> Result<String, RelayError> {
         let link = self.link(&message.node)?;
         let unreachable = |reason, was_sent| Err(RelayError::Unreachable { reason, was_sent });
-        if self.context.level() < since::RELAY {
-            let reason = "requests are relayed only once all members run release 0.4 or later";
-            return unreachable(reason.to_owned(), false);
+        let (level, release) = match message.request {
+            NodeRequest::Top { .. } => (since::TOP, "0.6"),
+            _ => (since::RELAY, "0.4"),
+        };
+        if self.context.level() < level {
+            let reason = format!(
+                "this request is relayed only once all members run release {release} or later"
+            );
+            return unreachable(reason, false);
         }
-        match ask(&link, &Request::Relayed(message.request), RELAY_TIMEOUT).await {
+        let timeout = RELAY_TIMEOUT + message.request.duration();
+        match ask(&link, &Request::Relayed(message.request), timeout).await {
             Ok(Response::Relayed(document)) => Ok(document),
             Ok(_) => unreachable(PeerError::Mismatch.to_string(), true),
             // To a client, these errors would mean that it should leave this node.

@@ -115,9 +115,10 @@ impl Core {
         body: SyncRequestBody,
         options: &SendOptions,
     ) -> Result<SyncReply, CallError> {
-        let limit = match body {
+        let limit = match &body {
             SyncRequestBody::Hello => HELLO_TIMEOUT,
-            SyncRequestBody::Report(_) | SyncRequestBody::Relayed(_) => QUERY_TIMEOUT,
+            SyncRequestBody::Report(_) => QUERY_TIMEOUT,
+            SyncRequestBody::Relayed(request) => QUERY_TIMEOUT + request.duration(),
             _ => DATA_TIMEOUT,
         };
         let encoded = self.encode_request(replica, to, body.clone(), options)?;

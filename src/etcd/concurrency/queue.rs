@@ -74,7 +74,7 @@ impl Waiter {
         call: &Call,
     ) -> Result<(Waiter, Option<Bytes>), Status> {
         let key = queue.key_for(lease)?;
-        let _ = call.key.set(key.clone().into_bytes());
+        trace::record_key(&key.clone().into_bytes());
         // A client that cannot read the other keys could never learn that it has reached the head.
         access_control::check_read(call.frontend(), &queue.0).map_err(from_node_error)?;
         let put = TxnOp::Put { key: key.clone(), value, lifetime: Lifetime::Lease(lease) };

@@ -22,6 +22,7 @@ use crate::etcd::rpc::call::Call;
 use crate::etcd::rpc::stream::ResponseStream;
 use crate::etcd::transport::body::{SLICE_BYTES, Slices};
 use crate::frontend::admission::UNCOUNTED_BYTES;
+use crate::frontend::trace;
 
 /// Larger responses are encoded on another thread, so that the worker keeps serving its other connections.
 const MAX_INLINE_BYTES: usize = 8 * 1024 * 1024;
@@ -75,6 +76,7 @@ where
     A: Message + Json + 'static,
 {
     let len_bytes = message.encoded_len();
+    trace::record_bytes(len_bytes);
     if len_bytes > UNCOUNTED_BYTES {
         return Box::pin(encode_large(message, len_bytes, format, false, call)).await;
     }

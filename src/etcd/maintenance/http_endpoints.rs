@@ -1,4 +1,5 @@
-//! The plain HTTP endpoints on the etcd port: `/version`, `/health`, `/cluster/health`, `/metrics`, `/debug/vars` and the probes.
+//! The plain HTTP endpoints on the etcd port: `/version`, `/health`, `/cluster/health`, `/cluster/top`, `/metrics`,
+//! `/debug/vars` and the probes.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use super::probes;
 use crate::etcd::cluster::members::{self, CLUSTER_VERSION, VERSION};
 use crate::etcd::error::http_status;
 use crate::etcd::rpc::call::Call;
-use crate::frontend::node;
+use crate::frontend::{node, top};
 use crate::metrics;
 
 pub const JSON: &str = "application/json";
@@ -35,9 +36,7 @@ pub async fn serve(request: &Parts, call: Arc<Call>) -> Response<Body> {
         matches!(path, "/version" | "/health" | "/metrics" | "/cluster/health" | "/debug/vars")
             || !checks.is_empty();
     if is_known_path && !matches!(*method, Method::GET | Method::HEAD) {
-        let mut refusal = text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use GET");
-        refusal.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
-        return refusal;
+        return wrong_method();
     }
     match path {
         "/version" => {
@@ -104,6 +103,34 @@ pub async fn serve(request: &Parts, call: Arc<Call>) -> Response<Body> {
              the supported calls",
         ),
     }
+}
+
+/// Serves `/cluster/top`. It is apart from [`serve`], which a port for monitoring uses for every path without a login.
+pub async fn top(request: &Parts, call: Arc<Call>) -> Response<Body> {
+    if !matches!(request.method, Method::GET | Method::HEAD) {
+        return wrong_method();
+    }
+    let parameters = request.uri.query().unwrap_or_default().split_terminator('&');
+    let parameters = parameters.map(|it| it.split_once('=').unwrap_or((it, "")));
+    let unknown = parameters.clone().find(|(name, _)| !["by", "duration"].contains(name));
+    let lookup = |name: &str| Some(parameters.clone().find(|it| it.0 == name)?.1.to_owned());
+    let query = match unknown {
+        Some((name, _)) => Err((name, "unknown parameter; use by or duration".to_owned())),
+        None => top::Query::parse(lookup),
+    };
+    match query {
+        Ok(query) => {
+            let top = top::of_cluster(query, call.frontend()).await;
+            reply(StatusCode::OK, JSON, full_body(json!(top).to_string()))
+        }
+        Err((name, detail)) => text(StatusCode::BAD_REQUEST, &format!("{name}: {detail}")),
+    }
+}
+
+fn wrong_method() -> Response<Body> {
+    let mut refusal = text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use GET");
+    refusal.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
+    refusal
 }
 
 /// Returns whether the query contains `name=value`. No name or value used here needs percent-decoding.

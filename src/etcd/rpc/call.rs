@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use http::HeaderMap;
 use tokio::time::Instant;
 use tonic::Status;
@@ -55,8 +54,6 @@ pub struct Call {
     finished_bytes: AtomicUsize,
     /// The size of the reservation that [`Call::reserve`] failed to get, or 0.
     shortfall_bytes: AtomicUsize,
-    /// The key of the request, for the log.
-    pub key: OnceLock<Bytes>,
     /// The call's entry in the metrics, if it is a gRPC method.
     pub observation: OnceLock<GrpcCall>,
 }
@@ -84,7 +81,6 @@ impl Call {
             response_reservation: Mutex::new(etcd.frontend.admission.reservation()),
             finished_bytes: AtomicUsize::new(0),
             shortfall_bytes: AtomicUsize::new(0),
-            key: OnceLock::new(),
             observation: OnceLock::new(),
             etcd,
         })

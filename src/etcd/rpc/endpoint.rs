@@ -5,6 +5,7 @@ use std::time::Duration;
 use http::Version;
 
 use super::gateway;
+use crate::api::top::Top;
 use crate::etcd::Policy;
 use crate::frontend::access_control::{RequiredPermission, passwords};
 use crate::frontend::eventual::{NO_LEADER, NO_TXNS_OR_LEASES, Need};
@@ -68,6 +69,7 @@ pub enum Endpoint {
     HealthWatch,
     Metrics,
     ClusterHealth,
+    ClusterTop,
     /// A plain HTTP request that is not an RPC.
     Plain,
     Unknown,
@@ -175,7 +177,7 @@ impl Endpoint {
                 Need::Nothing
             }
             Watch | Compact | MemberList | Status | Alarm | Defragment | Health | HealthWatch
-            | Metrics | ClusterHealth | Plain | Unknown => Need::Nothing,
+            | Metrics | ClusterHealth | ClusterTop | Plain | Unknown => Need::Nothing,
         }
     }
 
@@ -194,6 +196,7 @@ impl Endpoint {
         match path {
             "/metrics" | "/debug/vars" => Endpoint::Metrics,
             "/cluster/health" => Endpoint::ClusterHealth,
+            "/cluster/top" => Endpoint::ClusterTop,
             "/version" | "/health" | "/livez" | "/readyz" => Endpoint::Plain,
             // These paths must not be treated as unknown gRPC methods. That error has the HTTP status 200, which a
             // probe would take for success.
@@ -208,6 +211,9 @@ impl Endpoint {
             Endpoint::Metrics => &(Endpoint::Metrics, "/metrics", "", RequiredPermission::Monitor),
             Endpoint::ClusterHealth => {
                 &(Endpoint::ClusterHealth, "/cluster/health", "", RequiredPermission::Monitor)
+            }
+            Endpoint::ClusterTop => {
+                &(Endpoint::ClusterTop, "/cluster/top", "", RequiredPermission::Admin)
             }
             Endpoint::Plain => &(Endpoint::Plain, "/health", "", RequiredPermission::Nothing),
             endpoint => CALLS
@@ -234,10 +240,13 @@ impl Endpoint {
     /// and clients rely on a member's revision never falling.
     pub fn needs_current_state(self) -> bool {
         use Endpoint::*;
-        !matches!(
-            self,
-            Authenticate | Health | HealthWatch | Metrics | ClusterHealth | Plain | Unknown
-        )
+        !(self.is_plain_http() || matches!(self, Authenticate | Health | HealthWatch | Unknown))
+    }
+
+    /// Returns whether the endpoint is neither a gRPC method nor its form in the JSON gateway.
+    pub fn is_plain_http(self) -> bool {
+        use Endpoint::*;
+        matches!(self, Metrics | ClusterHealth | ClusterTop | Plain)
     }
 
     /// Returns whether the call belongs to the `Auth` service, which includes logins.
@@ -263,6 +272,7 @@ impl Endpoint {
             | Endpoint::HashKv
             | Endpoint::RangeStream
             | Endpoint::Snapshot => FULL_SCAN_TIMEOUT,
+            Endpoint::ClusterTop => 2 * Top::MAX_DURATION,
             Endpoint::Authenticate => passwords::MAX_WAIT + options.timeouts.write,
             _ => options.timeouts.request.max(options.timeouts.write),
         }

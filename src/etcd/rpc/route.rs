@@ -29,7 +29,7 @@ use crate::etcd::maintenance::{defragment, hash, http_endpoints, probes, snapsho
 use crate::etcd::transport::body::RequestBody;
 use crate::etcd::{Etcd, concurrency, watch};
 use crate::frontend::access_control::{self, CertificateRefusal, ClientCertificate, Credentials};
-use crate::frontend::access_log::{LogField, RequestInfo, RequestTracker};
+use crate::frontend::access_log::{RequestInfo, RequestTracker};
 use crate::frontend::eventual::Obstacle;
 use crate::frontend::refusal::Refusal;
 use crate::frontend::trace::RequestContext;
@@ -78,11 +78,10 @@ pub async fn serve(
             started,
             method: if *request.method() == Method::GET { "GET" } else { "POST" },
             route: endpoint.label(),
-            key: || LogField::from_bytes(call.key.get().map_or(&[], |key| &key[..])),
             key_field: "key",
-            client: Some(client.address),
             required: endpoint.required_permission(&call.etcd.policy),
             is_access_control: endpoint.is_auth_call(),
+            waits_for_other_clients: endpoint.waits_for_other_clients(),
         },
     );
 
@@ -130,6 +129,7 @@ fn select_endpoint(request: &Request<RequestBody>, client: &Client, etcd: &Etcd)
         || !etcd.policy.has_json_gateway && gateway::is_gateway_request(request);
     match Endpoint::from_path(request.version(), request.uri().path()) {
         endpoint @ (Endpoint::Metrics | Endpoint::ClusterHealth) => endpoint,
+        endpoint @ Endpoint::ClusterTop if !client.is_for_monitoring => endpoint,
         _ if is_disabled => Endpoint::Plain,
         endpoint => endpoint,
     }
@@ -158,7 +158,9 @@ async fn handle(
 ) -> Response<Body> {
     if let Err(refusal) = admit(&request, endpoint, client, &call).await {
         return match endpoint {
-            Endpoint::Metrics | Endpoint::ClusterHealth => http_endpoints::error_response(&refusal),
+            Endpoint::Metrics | Endpoint::ClusterHealth | Endpoint::ClusterTop => {
+                http_endpoints::error_response(&refusal)
+            }
             _ => refusal.into_http(),
         };
     }
@@ -234,6 +236,9 @@ fn dispatch(
         Endpoint::Plain | Endpoint::Metrics | Endpoint::ClusterHealth => {
             Box::pin(async move { http_endpoints::serve(&request.into_parts().0, call).await })
         }
+        Endpoint::ClusterTop => {
+            Box::pin(async move { http_endpoints::top(&request.into_parts().0, call).await })
+        }
         Endpoint::Unknown => {
             let path = request.uri().path();
             let message =
@@ -244,8 +249,7 @@ fn dispatch(
 }
 
 fn is_grpc(request: &Request<RequestBody>, endpoint: Endpoint) -> bool {
-    !matches!(endpoint, Endpoint::Plain | Endpoint::Metrics | Endpoint::ClusterHealth)
-        && !gateway::is_gateway_request(request)
+    !endpoint.is_plain_http() && !gateway::is_gateway_request(request)
 }
 
 /// Runs the checks that precede every handler: origin, TLS, certificate, authorization and, if requested, the presence

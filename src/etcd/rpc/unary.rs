@@ -117,6 +117,7 @@ where
     let _slot = admit(&call, queue)?;
     let (message, hold) = reader(framing, body, &call).read_unary().await?;
     call.keep_request_hold(hold);
+    trace::record_bytes(Message::encoded_len(&message));
     let response = handler(message, call.clone()).await?;
     let slices = encode::message(response, Format::Grpc, &call).await?;
     Ok(encode::grpc_response(Body::new(UnaryBody { slices, has_trailers: true })))
@@ -144,6 +145,7 @@ where
         }
     };
     call.keep_request_hold(hold);
+    trace::record_bytes(Message::encoded_len(&message));
     let response = handler(message, call.clone()).await?;
     let slices = encode::message(response, Format::Json, &call).await?;
     let body = Body::new(UnaryBody { slices, has_trailers: false });

@@ -11,7 +11,7 @@ use super::{cluster, compact, health, log_level};
 use crate::actors::messages::RequestError;
 use crate::actors::messages::relay::{NodeRequest, Relay, RelayError};
 use crate::actors::messages::replica::ReplicaAdmin;
-use crate::frontend::Frontend;
+use crate::frontend::{Frontend, top};
 use crate::http::error::{Code, HandlerResult, Problem};
 use crate::http::protocol::reply::Reply;
 use crate::http::protocol::target::Params;
@@ -28,7 +28,7 @@ pub async fn execute(
         return document.map_err(Problem::without_request);
     };
     let name = String::from_utf8_lossy(&name);
-    let Some(relay) = &state.relay else {
+    let Some(relay) = state.relay.get() else {
         let detail = "this server does not relay requests; ask that node directly";
         return Err(Problem::parameter("node", detail));
     };
@@ -73,6 +73,9 @@ async fn execute_here(
         // Writing to a string cannot fail.
         NodeRequest::Metrics => state.metrics.encode().unwrap_or_default(),
         NodeRequest::Compact => compact::start(state).await?.to_string(),
+        NodeRequest::Top { by, duration } => {
+            serde_json::json!(top::of_node(top::Query { by, duration }, state).await?).to_string()
+        }
         NodeRequest::LogFilter => state.options.log.filter(),
         NodeRequest::SetLogFilter(filter) => log_level::set(&filter, state)?,
     })

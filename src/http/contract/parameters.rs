@@ -4,6 +4,7 @@
 
 use serde_json::{Value, json};
 
+use crate::api::top::Grouping;
 use crate::types::MAX_KEY_BYTES;
 
 /// A parameter of a query or a path.
@@ -34,6 +35,8 @@ pub enum Kind {
     Lease,
     /// The consistency level of a read.
     Consistency,
+    /// The property by which requests are ranked.
+    Grouping,
 }
 
 impl Kind {
@@ -49,6 +52,7 @@ impl Kind {
                 json!({ "type": "string", "examples": ["500ms", "30s", "1h 30m"], "minLength": 2 })
             }
             Kind::Consistency => json!({ "type": "string", "enum": ["linearizable", "lease"] }),
+            Kind::Grouping => json!({ "type": "string", "enum": Grouping::NAMES }),
             Kind::Lease => json!({ "type": "string", "pattern": "^[0-9A-Fa-f]{1,16}$" }),
         }
     }
@@ -261,6 +265,15 @@ pub(crate) const CLUSTER_HEALTH: &[Parameter] = &[parameter(
     Kind::Flag,
     "Adds the costly checks of whether each member could start again, such as its key command.",
 )];
+
+pub(crate) const CLUSTER_TOP: &[Parameter] = &[
+    parameter("by", Kind::Grouping, "What to rank. The default is `user`."),
+    parameter(
+        "duration",
+        Kind::Duration,
+        "The length of the sample, from 100ms to 60s. The default is 1s.",
+    ),
+];
 
 pub const READYZ: &[Parameter] = &[parameter("verbose", Kind::Flag, "Returns details as JSON.")];
 

@@ -66,7 +66,7 @@ pub fn of_operation(id: &str, store: Store) -> Option<Support> {
         "changeAccess" => Support::Refused(Code::NotFound, USERS_ARE_IN_FILE),
         "login" | "whoAmI" | "access" | "permissions" => ALWAYS,
         "status" | "health" | "clusterHealth" | "livez" | "metrics" | "openapi" => ALWAYS,
-        "logLevel" | "setLogLevel" | "compact" | "backups" => ALWAYS,
+        "logLevel" | "setLogLevel" | "compact" | "backups" | "clusterTop" => ALWAYS,
         _ => return None,
     })
 }
@@ -89,7 +89,7 @@ pub fn of_parameter(name: &str, operation: &str) -> Option<Support> {
         "revision" | "from_revision" | "at" | "cursor" => ALWAYS,
         // A read with one of these is a range request, which `check` guards.
         "prefix" | "start" | "end" | "limit" | "reverse" | "keys_only" | "contains" => ALWAYS,
-        "count_only" | "usage" | "delimiter" => ALWAYS,
+        "count_only" | "usage" | "delimiter" | "by" | "duration" => ALWAYS,
         "key" | "value" | "ttl" | "prev" | "plain" | "node" | "user" | "verbose" => ALWAYS,
         _ => return None,
     })

@@ -80,6 +80,7 @@ impl RequestBody {
                 hold.grow(len_bytes)?;
                 body.extend_from_slice(&chunk);
             }
+            trace::record_bytes(body.len());
             Ok(body.freeze())
         };
         let Ok(body) = trace::time_body_read(tokio::time::timeout(timeout, receive)).await else {

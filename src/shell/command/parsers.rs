@@ -7,6 +7,7 @@ use glob::Pattern;
 
 use super::args::{CommandArgs, path_from_bytes};
 use super::{Command, GetOutput, Limit, UsageError};
+use crate::api::top::{Grouping, Measure, Top};
 use crate::client::{CopyOptions, Join, Keys, Moment, Scan, Watch};
 use crate::shell::formats::Format;
 use crate::shell::formats::table::Layout;
@@ -360,7 +361,25 @@ pub fn top(args: &mut CommandArgs) -> ParseResult {
     if interval < MIN_TOP_INTERVAL {
         return Err(args.usage_error(format!("--every must be at least {MIN_TOP_INTERVAL:?}")));
     }
-    Ok(Command::Top { once: args.flag("--once"), interval })
+    let once = args.flag("--once");
+    let text = |name| args.value(name).map(|it| String::from_utf8_lossy(&it).into_owned());
+    let Some(by) = text("--by") else {
+        return match text("--sort") {
+            Some(_) => Err(args.usage_error("--sort needs --by".to_owned())),
+            None => Ok(Command::Top { once, interval }),
+        };
+    };
+    let by = Grouping::from_name(&by)
+        .ok_or_else(|| args.usage_error("--by must be user, client, prefix or key".to_owned()))?;
+    let sort = text("--sort").unwrap_or(Measure::Time.name().to_owned());
+    let sort = Measure::ALL.into_iter().find(|it| it.name() == sort);
+    let sort =
+        sort.ok_or_else(|| args.usage_error("--sort must be time, requests or bytes".to_owned()))?;
+    if interval > Top::MAX_DURATION {
+        let problem = format!("with --by, --every must be at most {:?}", Top::MAX_DURATION);
+        return Err(args.usage_error(problem));
+    }
+    Ok(Command::TopBy(super::Ranking { by, sort, once, interval }))
 }
 
 /// Pops the last argument. Returns no bytes if none is left.

@@ -81,9 +81,21 @@ pub const TOP: Spec = Spec {
     about: "show live statistics of all members: role, term, lag, requests, latency and disk usage. Press \
         q or Ctrl-C to quit",
     options: &[
+        option(
+            "--by",
+            "WHAT",
+            "rank the load by user, client, prefix or key instead (admins only)",
+        ),
+        option("--sort", "COLUMN", "with --by: time (default), requests or bytes"),
         flag("--once", "measure one interval, print one table and exit"),
         option("--every", "DURATION", "refresh interval (default: 1s)"),
     ],
     arguments: 0..=0,
-    examples: &["top", "top --every 5s", "top --once", "top --once -o json"],
+    examples: &[
+        "top",
+        "top --every 5s",
+        "top --once -o json",
+        "top --by user",
+        "top --by prefix --sort bytes",
+    ],
 };

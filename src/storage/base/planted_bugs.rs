@@ -128,7 +128,7 @@ pub enum PlantedBug {
     DenialTakenForDamage,
     /// A member that has lost its disk counts as unreachable, so the verdict on a lost quorum is `unknown`.
     EmptyMemberUnreachable,
-    /// Writes are served in the order of their arrival, whoever sends them.
+    /// Waiting writes are served first come, first served, instead of fairly among clients.
     WritesWaitInOrder,
 }
 

@@ -45,8 +45,11 @@ async fn offline_member_lags_and_blocks_tombstone_purge() {
     let health = nodes.get(1, "/cluster/health").await;
     assert_eq!(health["members"][1]["reachable"], false, "{health}");
     assert_ne!(health["verdict"], "healthy");
+    const TOP: &str = "/cluster/top?duration=100ms";
+    assert_eq!(nodes.get(1, TOP).await["missing"][0]["id"], "node2");
 
     nodes.start(2);
+    nodes.wait_for(1, TOP, |top| top["missing"] == json!([])).await;
     wait_for_metric(&nodes, 1, LAG, |seconds| seconds == Some(0)).await;
     wait_for_metric(&nodes, 1, "unsent_changes", |count| count == Some(0)).await;
     nodes.wait_for(1, "/cluster/health", |health| health["verdict"] == "healthy").await;

@@ -75,6 +75,7 @@ async fn each_permission_allows_only_its_requests() {
         ("GET /backup", None, &["backup"]),
         ("GET /backups", None, &["backup"]),
         ("GET /backups/keys?revision=1", None, &["backup"]),
+        ("GET /cluster/top", None, &[]),
         ("GET /access", None, &[]),
         ("POST /access", Some(r#"{"remove_user":{"name":"ada"}}"#), &[]),
         ("POST /login", Some(r#"{"user":"ada"}"#), &[]),

@@ -2,7 +2,9 @@
 //! server: each `# Name` line names a type of document and is followed by requests, each with its response below it.
 //! Client and server share the types of [`conuredb::api`], so without these tests a renamed field would go unnoticed.
 
-use conuredb::api::{cluster::*, health::*, item::*, lease::*, problem::*, txn::*, write::*};
+use conuredb::api::{
+    cluster::*, health::*, item::*, lease::*, problem::*, top::*, txn::*, write::*,
+};
 use conuredb::client::txn_document;
 use conuredb::types::{
     Compare, Key, KeyRange, LeaseId, Lifetime, Operand, Operation, Relation, Txn, TxnOp,
@@ -66,6 +68,7 @@ fn documents_round_trip_through_their_types() {
             "RaftStats" => round_trip::<RaftStats>(&document),
             "Health" => round_trip::<Health>(&document),
             "ClusterHealth" => round_trip::<ClusterHealth>(&document),
+            "Top" => round_trip::<Top>(&document),
             "Compacting" => round_trip::<Compacting>(&document),
             "Problem" => round_trip::<ProblemDocument>(&document),
             "Item" => round_trip::<Item>(&document),

@@ -32,6 +32,7 @@ impl TestRequest {
             "grantLease" => ("/leases", Some(r#"{"ttl":"30s"}"#)),
             "lease" | "revokeLease" => ("/leases/a0", None),
             "keepLeaseAlive" => ("/leases/a0/keepalive", None),
+            "clusterTop" => ("/cluster/top?duration=100ms", None),
             "watch" => ("/watch?key=k", None),
             "pastKeys" => ("/backups/keys?revision=2", None),
             "login" => ("/login", Some(r#"{"user":"ada"}"#)),

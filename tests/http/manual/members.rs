@@ -23,6 +23,7 @@ cases! {
     "| `GET /readyz` |" => readyz_reports_ready,
     "| `GET /health` |" => health_identifies_node,
     "| `GET /cluster/health` |" => cluster_health_gives_a_verdict,
+    "| `GET /cluster/top?by=user&duration=1s` |" => top_includes_all_members,
     "| `GET /metrics` |" => metrics_use_openmetrics_format,
 }
 
@@ -53,6 +54,23 @@ async fn status_reports_node_and_leader(fixture: &Fixture) {
         document.as_object().unwrap().keys().cloned().collect()
     };
     assert_eq!(fields(&shell_status), fields(&status));
+}
+
+async fn top_includes_all_members(fixture: &Fixture) {
+    until("a sample with a read", async || {
+        let read = async {
+            loop {
+                fixture.get_json("/kv?prefix=top+sample/").await;
+            }
+        };
+        let top = tokio::select! {
+            top = fixture.get_json("/cluster/top?by=prefix&duration=100ms") => top,
+            () = read => unreachable!(),
+        };
+        let has_read = top["entries"].as_array()?.iter().any(|it| it["name"] == "top sample/");
+        (has_read && top["missing"] == json!([])).then_some(())
+    })
+    .await;
 }
 
 async fn cluster_health_gives_a_verdict(fixture: &Fixture) {

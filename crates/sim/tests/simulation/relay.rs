@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use conure_simulation::client::wait_for_voters;
+use conure_simulation::client::{wait_for, wait_for_voters};
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
 use conuredb::actors::messages::relay::{NodeRequest, RelayError};
@@ -54,6 +54,35 @@ fn hung_member_times_out_and_responds_again() {
         set_hung(&world, "n3", false);
         sleep(Duration::from_secs(1)).await;
         assert_eq!(status(&world, "n2", "n3").await.unwrap(), "Status of n3");
+    });
+}
+
+#[test]
+fn sample_may_outlast_the_timeout_but_needs_level_eleven() {
+    World::run(3, |world| async move {
+        let start_sampler = || {
+            let sampler = Service::new(|_| {
+                Box::pin(async {
+                    sleep(Duration::from_secs(5)).await;
+                    Ok(Ok("[]".to_owned()))
+                })
+            });
+            world.relay("n1").unwrap().set_handler(sampler);
+        };
+        let request = NodeRequest::Top { by: Default::default(), duration: Duration::from_secs(5) };
+        let sample = async || world.relay("n2").unwrap().send("n1", request.clone()).await;
+        world
+            .try_start("n1", NodeOptions { newest_level: 10, ..options("n1", &[]) })
+            .await
+            .unwrap();
+        world.start("n2", &["n1"]).await;
+        wait_for_voters(&world, &["n1", "n2"], 2).await;
+        start_sampler();
+        assert!(sample().await.unwrap_err().to_string().contains("release 0.6"));
+        world.kill("n1");
+        world.start("n1", &["n2"]).await;
+        start_sampler();
+        wait_for(&world, "a sample", async |_| sample().await.ok()).await;
     });
 }
 

@@ -3,6 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::{flag, list, number, object, one_of, or_null, text};
+use crate::api::top::Grouping;
 
 pub fn add_to(schemas: &mut Map<String, Value>) {
     let role = || one_of(&["leader", "follower", "candidate", "learner"]);
@@ -65,6 +66,12 @@ pub fn add_to(schemas: &mut Map<String, Value>) {
         failures_tolerated: or_null(number()), problems: list(object(problem)), members: list(object(member)),
     };
     add("ClusterHealth", cluster_health);
+    let entry = fields! { name: text(), requests: number(), bytes: number(), time_us: number() };
+    let top = fields! {
+        by: one_of(&Grouping::NAMES), duration_ms: number(), entries: list(object(entry)),
+        missing: list(object(fields! { id: text(), reason: text() })),
+    };
+    add("Top", top);
     let compacting = fields! {
         begun: flag(), node_id: text(), db_bytes: number(), db_bytes_live: number(), db_bytes_free: number(),
     };

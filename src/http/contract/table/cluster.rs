@@ -5,7 +5,7 @@ use super::{
     json_body,
 };
 use crate::http::access_control::RequiredPermission;
-use crate::http::admin::{cluster, health};
+use crate::http::admin::{cluster, health, top};
 use crate::http::contract::{Endpoint, Operation, Path, Resource, Success, Verb, parameters};
 use crate::http::error::Code;
 
@@ -60,6 +60,22 @@ pub static RESOURCES: &[Resource] = &[
                     "The result, whatever the verdict is.",
                     &[content(JSON, "ClusterHealth")],
                 )],
+                &[COMMON_ERRORS],
+            )
+        }],
+    },
+    Resource {
+        path: Path::Exact("/cluster/top"),
+        label: "cluster_top",
+        operations: &[Operation {
+            parameters: &[parameters::CLUSTER_TOP],
+            ..get_operation(
+                Endpoint::Plain(RequiredPermission::Admin, |params, _, state| {
+                    Box::pin(top::top(params, state))
+                }),
+                "clusterTop",
+                "Sample the requests of all members, and get who or what causes the most load",
+                &[document("The sample has ended.", &[content(JSON, "Top")])],
                 &[COMMON_ERRORS],
             )
         }],

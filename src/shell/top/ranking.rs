@@ -1,0 +1,71 @@
+//! `top --by`: the users, clients, prefixes or keys that cause the most load.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::sample::format_size;
+use crate::api::top::{Top, TopEntry};
+use crate::shell::command::Ranking;
+use crate::shell::exit::Failure;
+use crate::shell::output::Output;
+use crate::shell::run::Session;
+use crate::shell::{columns, print};
+
+const MAX_ROWS: usize = 20;
+
+const NO_SAMPLES: &str = "this server does not rank its load; `top --by` needs release 0.6, and the HTTP API or a client \
+    port of etcd's API";
+
+impl Session {
+    pub(in crate::shell) async fn top_by(&self, ranking: Ranking) -> Result<(), Failure> {
+        let sample = async || {
+            let mut top = match self.client.top(ranking.by, ranking.interval).await {
+                Err(error) if error.problem().is_some_and(|problem| problem.status == 404) => {
+                    return Err(Failure::Extra(NO_SAMPLES.to_owned()));
+                }
+                result => result?,
+            };
+            ranking.sort.sort(&mut top.entries);
+            top.entries.truncate(MAX_ROWS);
+            Ok(top)
+        };
+        if !ranking.once {
+            let render = async || sample().await.map(|top| describe(&top));
+            let placeholder = format!("Sampling for {:?}…", ranking.interval);
+            return self.show_live(ranking.interval, &placeholder, render).await;
+        }
+        let top = sample().await?;
+        let text = || if self.output == Output::Table { describe(&top) } else { table(&top) };
+        self.print_result(text, || json!(top))?;
+        if self.output == Output::Plain {
+            warnings(&top).for_each(|warning| print::note(&warning));
+        }
+        Ok(())
+    }
+}
+
+fn describe(top: &Top) -> String {
+    let table = if top.entries.is_empty() { "No requests.\n".to_owned() } else { table(top) };
+    warnings(top).fold(table, |text, warning| text + &warning + "\n")
+}
+
+fn table(top: &Top) -> String {
+    let seconds = Duration::from_millis(top.duration_ms.max(1)).as_secs_f64();
+    let cells = |entry: &TopEntry| {
+        vec![
+            format!("{:.1}", entry.requests as f64 / seconds),
+            format_size((entry.bytes as f64 / seconds) as u64),
+            format!("{:.1?}", Duration::from_micros((entry.time_us as f64 / seconds) as u64)),
+            print::sanitize(&entry.name),
+        ]
+    };
+    let headings = ["REQUESTS/S", "BYTES/S", "TIME/S", &top.by.name().to_uppercase()];
+    columns::table(&headings, &Vec::from_iter(top.entries.iter().map(cells)))
+}
+
+fn warnings(top: &Top) -> impl Iterator<Item = String> {
+    top.missing
+        .iter()
+        .map(|it| print::sanitize(&format!("{} is not included: {}", it.id, it.reason)))
+}
