@@ -11,6 +11,7 @@ use crate::cluster::floor::FloorArgs;
 use crate::engines::EngineKind;
 use crate::kubernetes::args::KubernetesArgs;
 use crate::kvs::KvsArgs;
+use crate::neighbors::args::NeighborsArgs;
 use crate::rights::RightsArgs;
 use crate::storage::workloads::Workload;
 
@@ -30,6 +31,8 @@ pub enum Command {
     Cluster(ClusterArgs),
     /// Measure background workloads and their effect on writing clients
     Beside(BesideArgs),
+    /// Measure the latency of a quiet user while a noisy one overloads the cluster
+    Neighbors(NeighborsArgs),
     /// Run a Kubernetes workload through the etcd API: conditional updates, watches and lists
     Kubernetes(KubernetesArgs),
     /// Measure the convergence time and overhead of an eventually consistent store

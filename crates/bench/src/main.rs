@@ -12,6 +12,7 @@
 //! storage     benchmark of the storage engines
 //! cluster     benchmark of whole clusters under load
 //! beside      benchmark of how background workloads slow down clients
+//! neighbors   benchmark of what a quiet user sees beside a noisy one
 //! kubernetes  benchmark with the workload of Kubernetes API servers
 //! kvs         benchmark of the convergence of eventually consistent nodes
 //! bulk        benchmark of import, export and backup
@@ -47,6 +48,7 @@ mod json;
 mod kubernetes;
 mod kvs;
 mod memory;
+mod neighbors;
 mod results;
 mod rights;
 mod stats;
@@ -74,6 +76,7 @@ fn main() -> ExitCode {
         Command::Storage(args) => storage::run(&args),
         Command::Cluster(args) => cluster::run(&args).map_err(BenchError::Cluster),
         Command::Beside(args) => beside::run(&args).map_err(BenchError::Cluster),
+        Command::Neighbors(args) => neighbors::run(&args).map_err(BenchError::Cluster),
         Command::Kubernetes(args) => kubernetes::run(&args).map_err(BenchError::Cluster),
         Command::Kvs(args) => kvs::run(&args).map_err(BenchError::Cluster),
         Command::Bulk(args) => bulk::run(&args).map_err(BenchError::Cluster),

@@ -332,6 +332,23 @@ fn objects_are_updated_watched_and_listed_as_kubernetes_does() {
 }
 
 #[test]
+fn quiet_user_is_measured_beside_a_noisy_one_via_both_apis() {
+    for via in ["grpc", "http"] {
+        with_growing_timeout_blocking(Duration::from_secs(1), |duration| {
+            let seconds = format!("--seconds={}", duration.as_secs());
+            let options = "neighbors --loads=full-lists --keys=1000 --rounds=1 --json --via";
+            let mut command = Command::new(env!("CARGO_BIN_EXE_conure-bench"));
+            let output = command.args(options.split(' ')).args([via, &seconds]).output().unwrap();
+            assert!(output.status.success(), "{}", text(&output.stderr));
+            let last = text(&output.stdout).lines().last().unwrap();
+            let row = serde_json::from_str::<Value>(last).unwrap()["results"][0].take();
+            assert_eq!(row["p99_ms"].as_array().unwrap().len(), 3);
+            too_slow_if(row["top"] != serde_json::json!(["noisy", "noisy/"]), "the noisy user")
+        });
+    }
+}
+
+#[test]
 fn all_keys_are_imported_exported_and_backed_up() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_conure-bench"));
     let output = command.args(["bulk", "--keys=1000", "--rounds=2", "--json"]).output();

@@ -45,13 +45,16 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 pub struct Connection {
     address: Arc<str>,
     authority: Authority,
+    token: Option<HeaderValue>,
     sender: SendRequest<Bytes>,
 }
 
 impl Connection {
-    /// Connects to `host:port`, with or without the scheme.
+    /// Connects to `host:port`, with or without the scheme and the prefix `token@`.
     pub async fn open(address: &str) -> Result<Connection, ClientError> {
         let address = address.strip_prefix(SCHEME).unwrap_or(address);
+        let (token, address) = address.split_once('@').unwrap_or(("", address));
+        let token = HeaderValue::from_str(token).ok().filter(|token| !token.is_empty());
         let failed = |source| ClientError::Io { address: address.to_owned(), source };
         let stream = TcpStream::connect(address).await.map_err(failed)?;
         stream.set_nodelay(true).map_err(failed)?;
@@ -65,7 +68,7 @@ impl Connection {
         // Connection errors are reported through the requests.
         tokio::spawn(async move { drop(connection.await) });
         let authority = address.parse().map_err(|error| failed(io::Error::other(error)))?;
-        Ok(Connection { address: address.into(), authority, sender })
+        Ok(Connection { address: address.into(), authority, token, sender })
     }
 
     pub async fn put(&self, key: &str, value: Bytes) -> Result<(), ClientError> {
@@ -160,11 +163,14 @@ impl Connection {
     ) -> Result<(ResponseFuture, SendStream<Bytes>), ClientError> {
         let uri = Uri::builder().scheme(Scheme::HTTP).authority(self.authority.clone());
         let uri = uri.path_and_query(PathAndQuery::from_static(method)).build();
-        let request = http::Request::post(uri.map_err(|error| self.protocol_error(error))?)
+        let mut request = http::Request::post(uri.map_err(|error| self.protocol_error(error))?)
             .header(CONTENT_TYPE, const { HeaderValue::from_static("application/grpc") })
             .header(TE, const { HeaderValue::from_static("trailers") })
             .body(())
             .map_err(|error| self.protocol_error(error))?;
+        if let Some(token) = &self.token {
+            request.headers_mut().insert("token", token.clone());
+        }
         let mut sender =
             self.sender.clone().ready().await.map_err(|error| self.http2_error(error))?;
         let (response, mut stream) =
