@@ -111,6 +111,8 @@ impl<'a> Disaster<'a> {
         operator.findings.record_fault("restored_from_backup");
         self.start_first(&first).await?;
         self.rebuild(|_| true, expected, true).await?;
+        // A disk that was full counts as such for a moment longer.
+        self.probe.until("a put", async || self.probe.put(&first, "next").await).await?;
         restores::check_remembered_revisions(
             world,
             [&first, &names[0]],
