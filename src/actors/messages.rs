@@ -45,7 +45,9 @@ pub use self::view::{
 };
 pub(crate) use self::view::{Measurement, Usage, without_blocking};
 pub use self::watch::{Batch, Event, Feed, Watch, WatchStream, Watching};
-pub(crate) use super::admission::{Capacity, ClientId, ConnectionId, NoPermit, Shares, WriteQueue};
+pub(crate) use super::admission::{
+    Capacity, ClientId, ConnectionId, NoPermit, Origin, Shares, Ticket, WriteQueue,
+};
 pub use crate::api::problem::Applied;
 #[doc(hidden)]
 pub use crate::compat::names::actors_messages::*;

@@ -169,7 +169,6 @@ pub fn authorize(
     operation: Operation,
     request_id: Option<RequestId>,
 ) -> Result<AuthorizedWrite, RequestError> {
-    trace::record_write(operation.action(), operation.plan().as_ref());
     check_certificate_not_revoked()?;
     let Some(permissions) = Permissions::current(state) else {
         return Ok(AuthorizedWrite {

@@ -90,6 +90,7 @@ impl<'a> RequestTracker<'a> {
     pub fn finish(mut self, status: u16, elapsed: Duration) {
         self.is_finished = true;
         let request = &self.request;
+        let elapsed = elapsed.saturating_sub(request.context.sampling_time());
         self.frontend.metrics.observe_request(request.route, request.method, status, elapsed);
         FinishedRequest { request, status, elapsed }.log(self.frontend);
     }

@@ -6,7 +6,7 @@
 //!
 //! Admission control must not depend on clients staying connected. The protocol layer drops a handler when its
 //! connection breaks. The call then continues in a task of its own, and keeps its permit and its share of the byte
-//! budget until the node has responded. A write that is still waiting for its permit is withdrawn instead.
+//! budget until the node has responded. A write that is still waiting for a permit, here or at the leader, is withdrawn instead.
 
 use std::time::Duration;
 
@@ -21,8 +21,8 @@ use super::{Frontend, eventual, trace};
 use crate::actors::messages::diagnostics::Depth;
 use crate::actors::messages::replica::{GetLives, OriginHistory};
 use crate::actors::messages::{
-    Backup, Capacity, Consistency, EtcdFile, GetMembers, GetStatus, Members, NoPermit, Read,
-    ReadView, RequestError, Status, TakeBackup, TakeEtcdFile, Watch, Watching, Write,
+    Backup, Capacity, Consistency, EtcdFile, GetMembers, GetStatus, Members, NoPermit, Origin,
+    Read, ReadView, RequestError, Status, TakeBackup, TakeEtcdFile, Watch, Watching, Write,
 };
 use crate::api::health::{ClusterHealth, HealthProblem, Severity};
 use crate::metrics::Limit;
@@ -115,6 +115,7 @@ pub async fn write(
     WriteTerms { forward, deadline, capacity }: WriteTerms,
     hold: MemoryHold,
 ) -> Result<Outcome, Refusal> {
+    trace::record_write(operation.action(), operation.plan().as_ref());
     eventual::check_operation(&operation, state)?;
     let entering = state.write_queue.enter(&operation, trace::client, Some(capacity), deadline);
     let permit = trace::time_node_call(entering).await;
@@ -135,7 +136,8 @@ pub async fn write(
             forward,
             trace: trace::id(),
         };
-        let response = state.gateway.write.send_from(trace::connection(), message);
+        let (origin, _caller) = Origin::new(trace::connection());
+        let response = state.gateway.write.send_from(origin, message);
         let (outcome, returned) = wait(response, timeout, held, outcome_unknown).await?;
         held = returned;
         if let Some(limit) = exceeded_limit(&outcome) {

@@ -18,7 +18,7 @@ use futures_util::future::join_all;
 
 pub(super) use self::sampler::{OpenRequest, Registration, Sampler};
 use self::totals::Totals;
-use super::{Frontend, node};
+use super::{Frontend, node, trace};
 use crate::actors::messages::RequestError;
 use crate::actors::messages::relay::NodeRequest;
 use crate::actors::messages::replica::GetReplicas;
@@ -54,15 +54,23 @@ impl Query {
 /// Samples the requests of all members at the same time, and adds them up.
 pub async fn of_cluster(query: Query, state: &Frontend) -> Top {
     let own = &state.options.node_name;
+    let (mut top, mut totals) = (Top::default(), Totals::default());
     let mut names = member_names(state).await;
+    if names.is_empty() {
+        let reason = format!("{own} does not know the members of its cluster");
+        top.missing.push(MissingMember::new("*".to_owned(), reason));
+    }
     names.retain(|name| name != own);
     names.insert(0, own.clone());
-    let samples = join_all(names.iter().map(|name| of_member(name, query, state))).await;
-    let (mut top, mut totals) = (Top::default(), Totals::default());
+    let samples = join_all(names.iter().map(|name| of_member(name, query, state)));
+    let samples = trace::time_sampling(samples).await;
     (top.by, top.duration_ms) = (query.by, query.duration.as_millis() as u64);
     for (name, sample) in names.into_iter().zip(samples) {
         match sample {
-            Ok(entries) => entries.iter().for_each(|entry| totals.add(&entry.name, entry)),
+            Ok(entries) => {
+                entries.iter().for_each(|entry| totals.add(&entry.name, entry));
+                top.included.push(name);
+            }
             Err(reason) => top.missing.push(MissingMember::new(name, reason)),
         }
     }

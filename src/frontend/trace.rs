@@ -57,6 +57,7 @@ pub struct RequestContext {
     pub(super) client: Option<SocketAddr>,
     body: PhaseTime,
     node: PhaseTime,
+    sampling: PhaseTime,
     /// The size of the request and its response, as far as it is known.
     bytes: AtomicU64,
     caller: OnceLock<Permissions>,
@@ -100,6 +101,7 @@ impl RequestContext {
             client,
             body: PhaseTime::default(),
             node: PhaseTime::default(),
+            sampling: PhaseTime::default(),
             bytes: AtomicU64::new(0),
             caller: OnceLock::new(),
             certificate: OnceLock::new(),
@@ -118,6 +120,11 @@ impl RequestContext {
     /// Returns the time spent waiting for the node.
     pub fn node_time(&self) -> Duration {
         self.node.total()
+    }
+
+    /// Returns the time spent on a sample for `top`, which is no latency.
+    pub(super) fn sampling_time(&self) -> Duration {
+        self.sampling.total()
     }
 
     pub fn add_bytes(&self, len_bytes: usize) {
@@ -229,6 +236,11 @@ pub async fn time_node_call<F: Future>(call: F) -> F::Output {
 /// Awaits the request's body, and adds the wait to its body time.
 pub async fn time_body_read<F: Future>(body: F) -> F::Output {
     timed(body, |context| &context.body).await
+}
+
+/// Awaits a sample for `top`, and adds the wait to the request's sampling time.
+pub(super) async fn time_sampling<F: Future>(sample: F) -> F::Output {
+    timed(sample, |context| &context.sampling).await
 }
 
 async fn timed<F: Future>(wait: F, phase: fn(&RequestContext) -> &PhaseTime) -> F::Output {

@@ -64,6 +64,7 @@ pub async fn stored_outcome(
     if problem.is(Code::NotLeader) {
         return None;
     }
+    trace::record_write(operation.action(), operation.plan().as_ref());
     let authorized =
         access_control::authorize(state, operation.clone(), idempotency_key(request)).ok()?;
     let request_id = authorized.request_id?;

@@ -74,7 +74,8 @@ async fn admin_sees_the_load_of_both_apis_on_other_members() {
             wait_for_entry(&url, "key", r"http/\x1b", 1_000).await;
             wait_for_entry(&url, "client", "127.0.0.1", 0).await;
             let refused = top_as("bob", &url, "--by key").await;
-            assert!(refused.status.code() == Some(1) && refused.stdout.is_empty(), "{refused:?}");
+            let names_admin = String::from_utf8_lossy(&refused.stderr).contains("admin");
+            assert!(refused.status.code() == Some(1) && names_admin, "{refused:?}");
         }
     };
     tokio::select! {

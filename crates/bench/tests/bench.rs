@@ -336,7 +336,7 @@ fn quiet_user_is_measured_beside_a_noisy_one_via_both_apis() {
     for via in ["grpc", "http"] {
         with_growing_timeout_blocking(Duration::from_secs(1), |duration| {
             let seconds = format!("--seconds={}", duration.as_secs());
-            let options = "neighbors --loads=full-lists --keys=1000 --rounds=1 --json --via";
+            let options = "neighbors --loads=transactions --keys=1000 --rounds=1 --json --via";
             let mut command = Command::new(env!("CARGO_BIN_EXE_conure-bench"));
             let output = command.args(options.split(' ')).args([via, &seconds]).output().unwrap();
             assert!(output.status.success(), "{}", text(&output.stderr));

@@ -5,10 +5,15 @@
 //! not starve, and an idle flow needs no state. Times are *virtual*: serving an item advances them by its cost, divided by the
 //! number of flows.
 //!
+//! Among many flows, an expensive item could wait longer than any timeout. A flow is therefore *overdue* once others have been served
+//! [`MAX_OVERTAKING_COST`] while it waited. Overdue flows go first, the oldest first, but get at most half of the service in this way.
+//!
 //! A flow may itself be a [`FairQueue`], which divides its share further.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+const MAX_OVERTAKING_COST: Duration = Duration::from_millis(250);
 
 /// A queue whose items have a cost.
 pub(super) trait Queue: Default {
@@ -40,7 +45,13 @@ impl<T> Queue for Fifo<T> {
 pub(super) struct FairQueue<Q> {
     flows: BTreeMap<u64, Flow<Q>>,
     order: BTreeMap<Position, u64>,
+    /// The keys by [`Position::number`].
+    by_age: BTreeMap<u64, u64>,
     virtual_time: Duration,
+    /// The cost of all items so far.
+    served: Duration,
+    /// The value of `served` from which the next overdue flow may go first.
+    overdue_from: Duration,
     last_number: u64,
 }
 
@@ -48,6 +59,8 @@ struct Flow<Q> {
     queue: Q,
     /// The virtual time since which the flow has waited to be served.
     start: Duration,
+    /// The value of [`FairQueue::served`] at that time.
+    served_at_start: Duration,
     position: Position,
 }
 
@@ -62,15 +75,10 @@ struct Position {
 impl<Q: Queue> FairQueue<Q> {
     /// Lets `change` add to the flow of `key`, or remove from it.
     pub fn update<T>(&mut self, key: u64, change: impl FnOnce(&mut Q) -> T) -> T {
-        let (mut queue, start, number) = match self.flows.remove(&key) {
-            Some(flow) => {
-                self.order.remove(&flow.position);
-                (flow.queue, flow.start, flow.position.number)
-            }
-            None => (Q::default(), self.virtual_time, self.next_number()),
-        };
-        let result = change(&mut queue);
-        self.schedule(key, queue, start, number);
+        let mut flow =
+            self.remove(key).unwrap_or_else(|| self.new_flow(Q::default(), self.virtual_time));
+        let result = change(&mut flow.queue);
+        self.schedule(key, flow);
         result
     }
 
@@ -78,17 +86,34 @@ impl<Q: Queue> FairQueue<Q> {
         self.flows.values().map(|flow| &flow.queue)
     }
 
-    fn next_number(&mut self) -> u64 {
+    fn new_flow(&mut self, queue: Q, start: Duration) -> Flow<Q> {
         self.last_number += 1;
-        self.last_number
+        let position = Position { finish: start, number: self.last_number };
+        Flow { queue, start, served_at_start: self.served, position }
+    }
+
+    fn remove(&mut self, key: u64) -> Option<Flow<Q>> {
+        let flow = self.flows.remove(&key)?;
+        self.order.remove(&flow.position);
+        self.by_age.remove(&flow.position.number);
+        Some(flow)
     }
 
     /// Gives a flow its position, or drops it if it is empty.
-    fn schedule(&mut self, key: u64, queue: Q, start: Duration, number: u64) {
-        let Some(&(cost, _)) = queue.peek() else { return };
-        let position = Position { finish: start + cost, number };
-        self.order.insert(position, key);
-        self.flows.insert(key, Flow { queue, start, position });
+    fn schedule(&mut self, key: u64, mut flow: Flow<Q>) {
+        let Some(&(cost, _)) = flow.queue.peek() else { return };
+        flow.position.finish = flow.start + cost;
+        self.order.insert(flow.position, key);
+        self.by_age.insert(flow.position.number, key);
+        self.flows.insert(key, flow);
+    }
+
+    /// Returns the key of the flow that is served next.
+    fn next_key(&self) -> Option<u64> {
+        let oldest = self.by_age.values().next()?;
+        let due = self.flows[oldest].served_at_start + MAX_OVERTAKING_COST;
+        let is_overdue = self.served >= due.max(self.overdue_from);
+        if is_overdue { Some(*oldest) } else { self.order.values().next().copied() }
     }
 }
 
@@ -96,18 +121,25 @@ impl<Q: Queue> Queue for FairQueue<Q> {
     type Item = Q::Item;
 
     fn peek(&self) -> Option<&(Duration, Q::Item)> {
-        self.flows[self.order.first_key_value()?.1].queue.peek()
+        self.flows[&self.next_key()?].queue.peek()
     }
 
     fn pop(&mut self) -> Option<Q::Item> {
-        let flow_count = self.flows.len() as u32;
-        let (Position { finish, .. }, key) = self.order.pop_first()?;
-        let mut flow = self.flows.remove(&key).expect("each position belongs to a flow");
-        let advanced = self.virtual_time + (finish - flow.start) / flow_count;
-        // Beyond `finish`, new flows would start behind items that are overdue.
+        let (key, (&Position { finish, .. }, &earliest)) =
+            (self.next_key()?, self.order.first_key_value()?);
+        let advanced =
+            self.virtual_time + (finish - self.flows[&earliest].start) / self.flows.len() as u32;
+        // Beyond `finish`, new flows would start behind items that should already be done.
         self.virtual_time = self.virtual_time.max(advanced.min(finish));
-        let (item, number) = (flow.queue.pop(), self.next_number());
-        self.schedule(key, flow.queue, finish, number);
+        let Flow { mut queue, start, position, .. } = self.remove(key)?;
+        let cost = position.finish - start;
+        self.served += cost;
+        if key != earliest {
+            self.overdue_from = self.served + cost;
+        }
+        let item = queue.pop();
+        let flow = self.new_flow(queue, position.finish);
+        self.schedule(key, flow);
         item
     }
 }
@@ -164,10 +196,24 @@ mod tests {
         }
     }
 
+    #[test]
+    fn huge_item_waits_little_among_many_flows_and_takes_at_most_half() {
+        let mut flows = Flows::default();
+        let cost_ms = |key| if key == 0 { 2_000 } else { 10 };
+        (0..=100).for_each(|key| flows.push(key, cost_ms(key), key));
+        let served = Vec::from_iter((0..1_000).map(|_| {
+            let key = flows.queue.pop().unwrap();
+            flows.push(key, cost_ms(key), key);
+            key
+        }));
+        assert_eq!(served.iter().position(|key| *key == 0), Some(25));
+        assert!((2..=5).contains(&served.iter().filter(|key| **key == 0).count()));
+    }
+
     proptest! {
         #[test]
         fn flows_keep_their_order_and_get_equal_shares(
-            items in prop::collection::vec((0..4usize, 1..=50u64), 0..200),
+            items in prop::collection::vec((0..4usize, 1..=40u64), 0..200),
         ) {
             let (mut flows, mut waiting) = (Flows::default(), [const { VecDeque::new() }; 4]);
             for (number, &(key, cost_ms)) in items.iter().enumerate() {

@@ -3,12 +3,15 @@
 //! * `write_queue`: the limit on the writes in flight, and the order of those that wait;
 //! * `cost`: the estimate of a write's work;
 //! * `fair_queue`: fair queueing by cost;
-//! * `shares`: the rule for which clients may use the reserve of an exhausted resource.
+//! * `shares`: the rule for which clients may use the reserve of an exhausted resource;
+//! * `withdrawals`: forwarded writes whose caller has gone.
 
 mod cost;
 mod fair_queue;
 mod shares;
+mod withdrawals;
 mod write_queue;
 
 pub(crate) use self::shares::{ClientId, ConnectionId, Shares};
+pub(crate) use self::withdrawals::{Origin, Ticket};
 pub(crate) use self::write_queue::{Capacity, NoPermit, WriteQueue};

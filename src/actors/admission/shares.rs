@@ -1,7 +1,7 @@
 //! The amounts of a resource that users and their connections hold, and the rule for who is refused when it runs out.
 //!
-//! Each resource has a reserve that heavy clients cannot use. A user is *light* if it holds at most half as much as the average
-//! user, and a connection if it holds at most half as much as the average connection of its user. A light user may use the
+//! Each resource has a reserve that heavy clients cannot use. A user is *light* if it holds nothing yet, or at most half as much as
+//! the average user, and a connection if it holds at most half as much as the average connection of its user. A light user may use the
 //! whole reserve. A light connection of a heavy user may use half of it, so that more connections gain a user little.
 
 use std::collections::BTreeMap;
@@ -89,7 +89,7 @@ impl Shares {
             holders > 0 && held + amount <= total / holders as u64 / 2
         };
         let user = self.users.get(&client.user);
-        if is_light(user.map_or(0, |user| user.total), self.total, self.users.len()) {
+        if user.map_or(self.total > 0, |user| is_light(user.total, self.total, self.users.len())) {
             return reserve;
         }
         let has_light_connection = user.is_some_and(|user| {
@@ -113,8 +113,11 @@ mod tests {
         let mut shares = Shares::default();
         assert_eq!(shares.reserve_for(client("noisy", 0), 1, 8), 0);
         (0..10).for_each(|connection| shares.add(client("noisy", connection), 100));
+        assert_eq!(shares.reserve_for(client("quiet", 10), 10_000, 8), 8);
+        shares.add(client("quiet", 10), 200);
         assert_eq!(shares.reserve_for(client("quiet", 10), 100, 8), 8);
-        assert_eq!(shares.reserve_for(client("quiet", 10), 501, 8), 0);
+        assert_eq!(shares.reserve_for(client("quiet", 10), 101, 8), 0);
+        shares.remove(client("quiet", 10), 200);
         assert_eq!(shares.reserve_for(client("noisy", 10), 50, 8), 4);
         assert_eq!(shares.reserve_for(client("noisy", 10), 100, 8), 0);
         assert_eq!(shares.reserve_for(client("noisy", 0), 1, 8), 0);

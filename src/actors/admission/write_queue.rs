@@ -8,7 +8,7 @@
 //!
 //! Renewals have a lane of their own, with the same limits. The cluster's own commands, such as expiry, do not wait here.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use super::cost;
 use super::fair_queue::{FairQueue, Fifo, Queue};
 use super::shares::{ClientId, Shares};
+use super::withdrawals::Withdrawals;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::kv::KvReader;
 use crate::types::Operation;
@@ -31,14 +32,17 @@ const COMMIT_LATENCIES: u32 = 2;
 /// The cost that a follower keeps in flight. It is 50 MB of values, less than the leader reads ahead from a connection.
 const FOLLOWER_LIMIT: Duration = Duration::from_millis(200);
 
-/// A write is ranked by at most this cost. A huge one would otherwise time out while others use their equal shares.
-const MAX_RANKED_COST: Duration = Duration::from_millis(250);
+/// The most that a follower counts for a write, beyond its bytes. An expensive write may wait long at the leader, and must not
+/// keep other clients from reaching that queue.
+const MAX_FORWARDED_WORK: Duration = Duration::from_millis(1);
 
 #[derive(Default)]
 pub(crate) struct WriteQueue {
     reader: Option<KvReader>,
     /// The cost that may be in flight beyond [`LEADER_LIMIT`].
     added_limit_micros: AtomicU64,
+    is_forwarding: AtomicBool,
+    pub withdrawals: Withdrawals,
     writes: Mutex<Lane>,
     renewals: Mutex<Lane>,
 }
@@ -70,7 +74,10 @@ pub(crate) struct WritePermit {
 /// The load that a write adds to its lane.
 #[derive(Clone, Copy)]
 struct Load {
+    /// The cost by which it is ranked.
     cost: Duration,
+    /// The part of the cost that counts while it is in flight.
+    held_cost: Duration,
     /// [`Capacity::in_flight`], or `None` for a forwarded write, which counts on the node of its client.
     max_own_writes: Option<usize>,
 }
@@ -108,10 +115,13 @@ impl WriteQueue {
         capacity: Option<Capacity>,
         deadline: Instant,
     ) -> Result<WritePermit, NoPermit> {
-        let load = Load {
-            cost: cost::estimate(operation, self.reader.as_ref()),
-            max_own_writes: capacity.map(|capacity| capacity.in_flight),
+        let cost = cost::estimate(operation, self.reader.as_ref());
+        let held_cost = match capacity.is_some() && self.is_forwarding.load(Ordering::Relaxed) {
+            true => cost.min(cost::of_bytes(operation) + MAX_FORWARDED_WORK),
+            false => cost,
         };
+        let load =
+            Load { cost, held_cost, max_own_writes: capacity.map(|capacity| capacity.in_flight) };
         let (mut permit, start) = self.join(load, operation.is_renewal(), client, capacity)?;
         if let Some(start) = start {
             // A write that began just before its deadline would end with an unknown outcome.
@@ -126,10 +136,12 @@ impl WriteQueue {
 
     /// Sets the limit of a leader whose entries take `latency` to commit if they wait for no others.
     pub fn limit_as_leader(&self, latency: Duration) {
+        self.is_forwarding.store(false, Ordering::Relaxed);
         self.set_added_limit(COMMIT_LATENCIES * latency);
     }
 
     pub fn limit_as_follower(&self) {
+        self.is_forwarding.store(true, Ordering::Relaxed);
         self.set_added_limit(FOLLOWER_LIMIT - LEADER_LIMIT);
     }
 
@@ -197,7 +209,7 @@ impl Drop for WritePermit {
         let mut lane = self.queue.lane(self.is_renewal);
         let was_waiting = self.place.is_some_and(|(client, number)| lane.withdraw(client, number));
         if !was_waiting {
-            lane.cost_in_flight -= self.load.cost;
+            lane.cost_in_flight -= self.load.held_cost;
             lane.own_in_flight -= self.load.own_writes();
         }
         lane.own_total -= self.load.own_writes();
@@ -224,7 +236,7 @@ impl Lane {
     }
 
     fn start(&mut self, load: Load) {
-        self.cost_in_flight += load.cost;
+        self.cost_in_flight += load.held_cost;
         self.own_in_flight += load.own_writes();
     }
 
@@ -244,7 +256,7 @@ impl Lane {
         self.last_number += 1;
         let (client, number) = (waiter.client, self.last_number);
         self.shares.add(client, waiter.load.nanos());
-        let entry = (waiter.load.cost.min(MAX_RANKED_COST), waiter);
+        let entry = (waiter.load.cost, waiter);
         self.update(client, |fifo| fifo.insert(number, entry));
         number
     }

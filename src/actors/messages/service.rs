@@ -5,7 +5,7 @@ use std::sync::Arc;
 use actix::{MailboxError, Message, Recipient};
 use futures_util::future::BoxFuture;
 
-use super::ConnectionId;
+use super::Origin;
 use super::diagnostics::Diagnostics;
 
 /// The future response to a message, or an error if its actor has stopped.
@@ -14,29 +14,29 @@ pub type Answer<M> = BoxFuture<'static, Result<<M as Message>::Result, MailboxEr
 /// A message sink like [`Recipient`] that may handle messages in the sender's own task. The response must therefore be
 /// awaited, and dropping it cancels the work at its current point.
 pub struct Service<M: Message> {
-    serve: Arc<dyn Fn(M, ConnectionId) -> Answer<M> + Send + Sync>,
+    serve: Arc<dyn Fn(M, Origin) -> Answer<M> + Send + Sync>,
     /// See `Gateway::with_diagnostics`.
     pub(super) diagnostics: Option<Arc<dyn Diagnostics>>,
 }
 
 impl<M: Message> Service<M> {
     pub fn new(serve: impl Fn(M) -> Answer<M> + Send + Sync + 'static) -> Service<M> {
-        Service::with_connection(move |message, _| serve(message))
+        Service::with_origin(move |message, _| serve(message))
     }
 
-    /// Creates a service that also learns the connection on which each request has arrived.
-    pub(crate) fn with_connection(
-        serve: impl Fn(M, ConnectionId) -> Answer<M> + Send + Sync + 'static,
+    /// Creates a service that also learns the client of each request.
+    pub(crate) fn with_origin(
+        serve: impl Fn(M, Origin) -> Answer<M> + Send + Sync + 'static,
     ) -> Service<M> {
         Service { serve: Arc::new(serve), diagnostics: None }
     }
 
     pub fn send(&self, message: M) -> Answer<M> {
-        self.send_from(ConnectionId::default(), message)
+        self.send_from(Origin::default(), message)
     }
 
-    pub(crate) fn send_from(&self, connection: ConnectionId, message: M) -> Answer<M> {
-        (self.serve)(message, connection)
+    pub(crate) fn send_from(&self, origin: Origin, message: M) -> Answer<M> {
+        (self.serve)(message, origin)
     }
 }
 

@@ -151,8 +151,14 @@ pub enum Request {
         request_id: Option<RequestId>,
         tracking: Option<(ProposalId, u64)>,
         connection: u64,
+        /// The name of the write in a `Withdraw`.
+        number: u64,
         timeout_ms: u64,
         trace: Trace,
+    },
+    /// Withdraws a `ClientWrite` whose caller has gone, if it still waits for its permit. From protocol level 11 on.
+    Withdraw {
+        number: u64,
     },
 }
 
@@ -257,6 +263,7 @@ impl Request {
             Request::Write { .. }
                 | Request::TrackedWrite { .. }
                 | Request::ClientWrite { .. }
+                | Request::Withdraw { .. }
                 | Request::ReadIndex { .. }
                 | Request::ReadIndexInTerm { .. }
                 | Request::CheckIn { .. }

@@ -175,22 +175,28 @@ impl PeerService {
                 finishing.await.inspect_err(|error| log_snapshot_failure(info, error))
             }
             Request::Write { operation, request_id, timeout_ms, trace } => {
-                self.write(info, 0, forwarded(operation, request_id, timeout_ms, trace), None).await
+                self.write(info, None, forwarded(operation, request_id, timeout_ms, trace), None)
+                    .await
             }
             Request::TrackedWrite { operation, id, term, timeout_ms, trace } => {
                 let write = forwarded(operation, None, timeout_ms, trace);
-                self.write(info, 0, write, Some((id, term))).await
+                self.write(info, None, write, Some((id, term))).await
             }
             Request::ClientWrite {
                 operation,
                 request_id,
                 tracking,
                 connection,
+                number,
                 timeout_ms,
                 trace,
             } => {
                 let write = forwarded(operation, request_id, timeout_ms, trace);
-                self.write(info, connection, write, tracking).await
+                self.write(info, Some((connection, number)), write, tracking).await
+            }
+            Request::Withdraw { number } => {
+                self.context.peers.write_queue.withdrawals.withdraw((info.node_id, number));
+                Ok(Response::Done)
             }
             Request::ReadIndex { timeout_ms } => self.serve_read_index(None, timeout_ms).await,
             Request::ReadIndexInTerm { term, timeout_ms } => {
@@ -280,14 +286,17 @@ impl PeerService {
     async fn write(
         &self,
         sender: &PeerInfo,
-        connection: u64,
+        connection_and_number: Option<(u64, u64)>,
         write: Write,
         tracking: Option<(ProposalId, u64)>,
     ) -> Result<Response, RequestError> {
+        let (connection, number) = connection_and_number.unzip();
         // Each member numbers its connections by itself. Its id is random, and keeps them apart.
-        let connection = ConnectionId(connection ^ sender.node_id);
+        let connection = ConnectionId(connection.unwrap_or(0) ^ sender.node_id);
         let tag = tracking.map(|(id, term)| ProposalTag { id, term });
-        write::serve_from(&self.context, connection, write, tag, &sender.name).await
+        let source =
+            write::Source { connection, tag, ticket: number.map(|it| (sender.node_id, it)) };
+        write::serve_from(&self.context, source, write, &sender.name).await
     }
 
     async fn append(

@@ -11,13 +11,13 @@ use actix::{Addr, MailboxError, Message};
 use super::actor::RaftActor;
 use super::context::Context;
 use super::{pinned, write};
-use crate::actors::messages::{ConnectionId, Read, Service, Write};
+use crate::actors::messages::{Origin, Read, Service, Write};
 use crate::actors::storage::ClockOffset;
 use crate::metrics::InFlight;
 
 pub fn writes(context: &Arc<Context>, actor: &Addr<RaftActor>) -> Service<Write> {
-    service(context, actor, async |context, message, connection| {
-        let outcome = write::write_from(&context, connection, &message).await?;
+    service(context, actor, async |context, message, origin| {
+        let outcome = write::write_from(&context, origin, &message).await?;
         Ok(ClockOffset(context.log_clock.ahead_ms()).outcome(outcome))
     })
 }
@@ -30,21 +30,21 @@ pub fn reads(context: &Arc<Context>, actor: &Addr<RaftActor>) -> Service<Read> {
 fn service<M, F>(
     context: &Arc<Context>,
     actor: &Addr<RaftActor>,
-    handler: impl Fn(Arc<Context>, M, ConnectionId) -> F + Copy + Send + Sync + 'static,
+    handler: impl Fn(Arc<Context>, M, Origin) -> F + Copy + Send + Sync + 'static,
 ) -> Service<M>
 where
     M: Message<Result: Send> + Send + 'static,
     F: Future<Output = M::Result> + Send + 'static,
 {
     let (context, actor) = (context.clone(), actor.clone());
-    Service::with_connection(move |message, connection| {
+    Service::with_origin(move |message, origin| {
         if !actor.connected() {
             return Box::pin(ready(Err(MailboxError::Closed)));
         }
         let context = context.clone();
         Box::pin(async move {
             let _in_flight = InFlight::new(&context.metrics.raft_requests);
-            Ok(handler(context, message, connection).await)
+            Ok(handler(context, message, origin).await)
         })
     })
 }

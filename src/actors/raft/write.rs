@@ -4,10 +4,14 @@
 //! once, or if it only renews leases. If the response to any other write is lost, this node's own log shows whether it
 //! was applied (`super::tracker`). Only if that fails too is the result [`RequestError::OutcomeUnknown`].
 
+mod forwarded;
+
+use std::future::pending;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
+pub(super) use self::forwarded::{Source, serve_from};
 use super::batching::propose::RaftHandle;
 use super::context::Context;
 use super::leadership::unless_replaced;
@@ -16,13 +20,11 @@ use super::replication::peers::{Lane, PeerError};
 use super::rpc::{Request, Response};
 use super::tracker::{ProposalTag, Resolution, TrackedProposal};
 use super::types::PeerNode;
-use crate::actors::messages::{
-    ClientId, ConnectionId, Consistency, Read, RequestError, Write, request_id_for_log,
-};
+use crate::actors::messages::{Consistency, Origin, Read, RequestError, Write, request_id_for_log};
 use crate::codec::CodecError;
 use crate::metrics::InFlight;
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::{Command, FIRST_LEVEL, Level, NodeId, Operation, Outcome, since};
+use crate::types::{Command, FIRST_LEVEL, Level, NodeId, Outcome, since};
 
 /// The time in which a leader normally raises the protocol level after the last member was upgraded.
 const LEVEL_RAISE_WAIT: Duration = Duration::from_millis(500);
@@ -53,13 +55,13 @@ impl Attempt {
 
 /// Executes a client write, with retries, within its timeout.
 pub async fn write(context: &Context, write: &Write) -> Result<Outcome, RequestError> {
-    write_from(context, ConnectionId::default(), write).await
+    write_from(context, Origin::default(), write).await
 }
 
-/// Like [`write()`], for a write that has arrived on `connection`.
+/// Like [`write()`], for a write of a known client.
 pub(super) async fn write_from(
     context: &Context,
-    connection: ConnectionId,
+    mut origin: Origin,
     write: &Write,
 ) -> Result<Outcome, RequestError> {
     let started = Instant::now();
@@ -81,7 +83,7 @@ pub(super) async fn write_from(
     let mut first_failure = None;
     loop {
         let attempted = match context.raft() {
-            Ok(raft) => attempt(context, &raft, connection, write, deadline).await,
+            Ok(raft) => attempt(context, &raft, &mut origin, write, deadline).await,
             Err(RequestError::NoLeader { reason }) => Attempt::NotTaken { reason },
             Err(error) => Attempt::Refused(error),
         };
@@ -174,7 +176,7 @@ fn is_repeatable(write: &Write) -> bool {
 async fn attempt(
     context: &Context,
     raft: &RaftHandle,
-    connection: ConnectionId,
+    origin: &mut Origin,
     write: &Write,
     deadline: Instant,
 ) -> Attempt {
@@ -192,7 +194,7 @@ async fn attempt(
         }),
         // Boxed, so that the forwarding state does not enlarge the future of every write on the leader.
         Some((leader, node)) => {
-            Box::pin(forward(context, raft, leader, &node, connection, write, deadline)).await
+            Box::pin(forward(context, raft, leader, &node, origin, write, deadline)).await
         }
     }
 }
@@ -243,16 +245,33 @@ async fn forward(
     raft: &RaftHandle,
     leader: NodeId,
     node: &PeerNode,
-    connection: ConnectionId,
+    origin: &mut Origin,
     write: &Write,
     deadline: Instant,
 ) -> Attempt {
     context.peers.write_queue.limit_as_follower();
     let tracked = if is_repeatable(write) { None } else { raft.track() };
     let tag = tracked.as_ref().map(|tracked| tracked.tag);
-    let request = request_for(context, connection, write, tag, deadline);
+    let number = context.peers.write_queue.withdrawals.next_number();
+    let request = request_for(context, origin, number, write, tag, deadline);
     let may_abandon = tag.is_some() || is_repeatable(write);
-    match (send(context, raft, leader, node, &request, may_abandon, deadline).await, tracked) {
+    let withdraw = async {
+        origin.until_gone().await;
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let withdrawal = Request::Withdraw { number };
+        // The response to the write tells whether this was in time.
+        let _ = context.peers.ask(leader, node, Lane::Forward, &withdrawal, timeout).await;
+        pending().await
+    };
+    // A renewal that has arrived in time must count, although its caller has timed out.
+    let may_withdraw =
+        matches!(request, Request::ClientWrite { .. }) && !write.operation.is_renewal();
+    let attempt = tokio::select! {
+        biased;
+        attempt = send(context, raft, leader, node, &request, may_abandon, deadline) => attempt,
+        never = withdraw, if may_withdraw => never,
+    };
+    match (attempt, tracked) {
         (Attempt::Unknown { reason }, Some(tracked)) => {
             match resolve(context, raft, tracked, deadline).await {
                 Resolution::Applied(mut outcomes) => {
@@ -297,7 +316,8 @@ async fn resolve(
 /// Returns the request that forwards a write, in the newest form that the cluster's protocol level allows.
 fn request_for(
     context: &Context,
-    ConnectionId(connection): ConnectionId,
+    origin: &Origin,
+    number: u64,
     write: &Write,
     tag: Option<ProposalTag>,
     deadline: Instant,
@@ -308,8 +328,16 @@ fn request_for(
         (write.operation.clone(), write.request_id.clone(), write.trace.clone());
     match tag {
         _ if context.level() >= since::CLIENT_CONNECTIONS => {
-            let tracking = tag.map(|tag| (tag.id, tag.term));
-            Request::ClientWrite { operation, request_id, tracking, connection, timeout_ms, trace }
+            let (tracking, connection) = (tag.map(|tag| (tag.id, tag.term)), origin.connection.0);
+            Request::ClientWrite {
+                operation,
+                request_id,
+                tracking,
+                connection,
+                number,
+                timeout_ms,
+                trace,
+            }
         }
         Some(ProposalTag { id, term }) => {
             Request::TrackedWrite { operation, id, term, timeout_ms, trace }
@@ -360,66 +388,5 @@ pub fn inner_timeout(timeout: Duration) -> Duration {
 
 /// Handles a write forwarded by a peer. It is proposed here or refused, never forwarded again.
 pub async fn serve(context: &Context, write: Write, from: &str) -> Result<Response, RequestError> {
-    serve_from(context, ConnectionId::default(), write, None, from).await
-}
-
-/// Like `serve`, for a write that has arrived on `connection`, and that the peer may be tracking.
-pub(super) async fn serve_from(
-    context: &Context,
-    connection: ConnectionId,
-    write: Write,
-    tag: Option<ProposalTag>,
-    from: &str,
-) -> Result<Response, RequestError> {
-    let started = Instant::now();
-    let served = propose_forwarded(context, connection, &write, tag).await;
-    if log::log_enabled!(log::Level::Debug) {
-        let result = match &served {
-            Ok(_) => "was applied".to_owned(),
-            Err(error) => format!("failed: {error}"),
-        };
-        log::debug!(
-            "write forwarded by {from} {result} request_id={} ms={}",
-            request_id_for_log(&write.trace),
-            started.elapsed().as_millis()
-        );
-    }
-    served
-}
-
-async fn propose_forwarded(
-    context: &Context,
-    connection: ConnectionId,
-    write: &Write,
-    tag: Option<ProposalTag>,
-) -> Result<Response, RequestError> {
-    let leading_raft = || {
-        let raft = context.raft()?;
-        // openraft checks the term again when it appends, but would then refuse the other commands of the entry too.
-        if !context.leads(&raft) || tag.is_some_and(|tag| tag.term != raft.term()) {
-            let reason = "the contacted node is not the leader".into();
-            return Err(RequestError::NoLeader { reason });
-        }
-        Ok(raft)
-    };
-    // The queue of a node that does not lead may be full of writes that wait for the sender.
-    leading_raft()?;
-    let deadline = Instant::now() + write.timeout;
-    let user = if let Operation::Judged(authorized) = &write.operation {
-        Some(authorized.caller.user.as_str())
-    } else {
-        None
-    };
-    let client = || ClientId::new(user, connection);
-    let permit = context.peers.write_queue.enter(&write.operation, client, None, deadline).await;
-    let _permit = permit.map_err(|_| RequestError::TimedOut {
-        waiting_for: "its turn among the writes at the leader".into(),
-    })?;
-    let raft = leading_raft()?;
-    match propose_tagged(context, &raft, write, tag, deadline).await {
-        Attempt::Done(outcome) => Ok(Response::Written(outcome)),
-        Attempt::NotTaken { reason } => Err(RequestError::NoLeader { reason }),
-        Attempt::Unknown { reason } => Err(RequestError::OutcomeUnknown { reason }),
-        Attempt::Refused(error) => Err(error),
-    }
+    serve_from(context, Source::default(), write, from).await
 }

@@ -72,7 +72,9 @@ impl Sampler {
     pub(super) fn start(&self, by: Grouping) -> Result<Sample<'_>, RequestError> {
         let mut samples = lock(&self.samples);
         let Some(slot) = samples.iter().position(Option::is_none) else {
-            let detail = format!("it is already taking {MAX_SAMPLES} samples; close another `top`");
+            let detail = format!(
+                "it is already taking {MAX_SAMPLES} samples; retry when one of them has ended"
+            );
             return Err(RequestError::Refused { detail });
         };
         samples[slot] = Some(Counts { by, started: Instant::now(), totals: Totals::default() });

@@ -6,6 +6,7 @@ use serde_json::json;
 
 use super::sample::format_size;
 use crate::api::top::{Top, TopEntry};
+use crate::client::ClientError;
 use crate::shell::command::Ranking;
 use crate::shell::exit::Failure;
 use crate::shell::output::Output;
@@ -17,15 +18,16 @@ const MAX_ROWS: usize = 20;
 const NO_SAMPLES: &str = "this server does not rank its load; `top --by` needs release 0.6, and the HTTP API or a client \
     port of etcd's API";
 
+const NO_ADMIN: &str =
+    "`top --by` needs an admin: set CONURE_USER and CONURE_PASSWORD, or use a client certificate";
+
 impl Session {
     pub(in crate::shell) async fn top_by(&self, ranking: Ranking) -> Result<(), Failure> {
         let sample = async || {
-            let mut top = match self.client.top(ranking.by, ranking.interval).await {
-                Err(error) if error.problem().is_some_and(|problem| problem.status == 404) => {
-                    return Err(Failure::Extra(NO_SAMPLES.to_owned()));
-                }
-                result => result?,
-            };
+            let mut top = self.client.top(ranking.by, ranking.interval).await.map_err(explain)?;
+            if top.included.is_empty() {
+                return Err(Failure::Extra(Vec::from_iter(warnings(&top)).join("\n")));
+            }
             ranking.sort.sort(&mut top.entries);
             top.entries.truncate(MAX_ROWS);
             Ok(top)
@@ -42,6 +44,15 @@ impl Session {
             warnings(&top).for_each(|warning| print::note(&warning));
         }
         Ok(())
+    }
+}
+
+/// Replaces the refusals of older releases, and those of the etcd port, which are plain text.
+fn explain(error: ClientError) -> Failure {
+    match error.problem().map(|problem| (problem.status, &*problem.code)) {
+        Some((404, _)) => Failure::Extra(NO_SAMPLES.to_owned()),
+        Some((401 | 403, "")) => Failure::Extra(format!("{error}; {NO_ADMIN}")),
+        _ => error.into(),
     }
 }
 

@@ -20,15 +20,23 @@ async fn exists(world: &World, id: LeaseId) -> bool {
 /// The client waits for each response, so it sends nothing while the store is busy. Another client keeps writing.
 #[test]
 fn lease_outlasts_a_busy_store_if_its_renewal_has_reached_the_leader() {
+    check_lease(3_000, 500, 20_000);
+    // The renewal may precede the pause of the proposer, and the stall may be too short to cause one.
+    for (first_renewal_ms, stall_ms) in [(10, 5_000), (300, 5_000), (10, 900)] {
+        check_lease(1_000, first_renewal_ms, stall_ms);
+    }
+}
+
+fn check_lease(ttl_ms: u64, first_renewal_ms: u64, stall_ms: u64) {
     World::run(2, |world| async move {
         world.start("n1", &[]).await;
         clients::wait_for_voters(&world, &["n1"], 1).await;
         sleep(Duration::from_secs(3)).await;
-        let (id, abandoned) = (grant(&world, 3_000).await, grant(&world, 3_000).await);
-        world.stall_store("n1", Instant::now() + Duration::from_secs(20));
+        let (id, abandoned) = (grant(&world, ttl_ms).await, grant(&world, ttl_ms).await);
+        world.stall_store("n1", Instant::now() + Duration::from_millis(stall_ms));
         let renewals = async {
-            for _ in 0..10 {
-                sleep(Duration::from_millis(500)).await;
+            for delay_ms in [first_renewal_ms].into_iter().chain([ttl_ms / 3; 12]) {
+                sleep(Duration::from_millis(delay_ms)).await;
                 let (operation, timeout) =
                     (Operation::LeaseKeepAlive { id }, Duration::from_secs(60));
                 let write =
@@ -37,8 +45,8 @@ fn lease_outlasts_a_busy_store_if_its_renewal_has_reached_the_leader() {
                 assert!(matches!(renewed, Ok(Outcome::Lease(_))), "{renewed:?}");
             }
         };
-        let puts = futures_util::future::join_all((0..50).map(async |number| {
-            sleep(Duration::from_millis(400) * number).await;
+        let puts = futures_util::future::join_all((0..stall_ms / 400).map(async |number| {
+            sleep(Duration::from_millis(400 * number)).await;
             let _ = clients::put(&world, "n1", "other", b"", None).await;
         }));
         tokio::join!(renewals, puts);

@@ -4,10 +4,11 @@ use conure_simulation::client::{get, wait_for};
 use conure_simulation::grpc::{Caller, Status, unary};
 use conure_simulation::world::World;
 use conuredb::etcd::proto::{
-    LeaseGrantRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, LockRequest,
+    LeaseGrantRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, LockRequest, PutRequest,
 };
+use conuredb::knobs;
 use prost::Message;
-use tokio::time::{Duration, sleep};
+use tokio::time::{Duration, Instant, sleep, timeout};
 
 use super::{add_first_user, start_two_nodes};
 
@@ -34,6 +35,29 @@ fn waiter_leaves_the_queue_at_the_timeout_of_its_call() {
         let is_gone =
             async |world: &World| get(world, "n1", "lock/2").await.ok().filter(Option::is_none);
         wait_for(&world, "the waiter to leave", is_gone).await;
+    });
+}
+
+#[test]
+fn cancelled_write_is_withdrawn_from_the_queue_of_the_leader() {
+    World::run(1, |world| async move {
+        start_two_nodes(&world).await;
+        // The leader then keeps one write in flight.
+        knobs::set_write_cost_factor(10_000);
+        let put = async |node, key: &'static str, after_ms| {
+            sleep(Duration::from_millis(after_ms)).await;
+            let (caller, path) =
+                (Caller { authorization: String::new(), host: 1 }, "/etcdserverpb.KV/Put");
+            let request = PutRequest { key: key.into(), ..Default::default() };
+            unary::<()>(&world, node, &caller, path, &request, Duration::ZERO).await.unwrap();
+        };
+        put("n2", "first", 0).await;
+        world.stall_store("n1", Instant::now() + DELAY);
+        let cancelled = timeout(DELAY / 2, put("n2", "cancelled", 50));
+        let ((), cancelled, ()) =
+            tokio::join!(put("n1", "slow", 0), cancelled, put("n2", "last", 100));
+        assert!(cancelled.is_err() && get(&world, "n1", "last").await.unwrap().is_some());
+        assert_eq!(get(&world, "n1", "cancelled").await.unwrap(), None);
     });
 }
 

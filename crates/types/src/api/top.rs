@@ -16,7 +16,9 @@ pub struct Top {
     pub duration_ms: u64,
     /// The entries that lead in time, requests or bytes. The one with the most time is first.
     pub entries: Vec<TopEntry>,
-    /// The members whose requests are not included.
+    /// The names of the members whose requests are included.
+    pub included: Vec<String>,
+    /// The other members.
     pub missing: Vec<MissingMember>,
 }
 
@@ -56,7 +58,7 @@ pub struct TopEntry {
 #[serde(default)]
 #[non_exhaustive]
 pub struct MissingMember {
-    /// The member's name.
+    /// The member's name, or `*` if the server does not know the members.
     pub id: String,
     /// The cause, for display.
     pub reason: String,

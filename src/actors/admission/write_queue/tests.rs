@@ -3,7 +3,7 @@ use futures_util::future::BoxFuture;
 
 use super::*;
 use crate::actors::admission::ConnectionId;
-use crate::types::{Condition, Key, LeaseId, Lifetime};
+use crate::types::{Condition, Key, KeyRange, LeaseId, Lifetime, Txn, TxnOp};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The size of a value whose put exceeds the limit of a leader by itself.
@@ -96,6 +96,19 @@ async fn limit_on_cost_grows_with_the_link_and_covers_forwarded_writes() {
     fixture.queue.limit_as_leader(Duration::from_millis(10));
     let _second = fixture.start(put(HUGE_BYTES));
     drop(fixture.queue("other", 1, put(1)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn follower_is_held_up_by_bytes_but_not_by_an_expensive_write() {
+    let fixture = Fixture::new(1_000, 1_000, 0);
+    fixture.queue.limit_as_follower();
+    // Without a store, a range counts as 1,000 keys, whose deletion takes 2 ms.
+    let deletes = vec![TxnOp::Delete { range: KeyRange::prefix("old/") }; 128];
+    let expensive = Operation::Txn(Txn::new(Vec::new(), deletes, Vec::new()).unwrap());
+    let mut running = vec![fixture.start(expensive)];
+    running.extend((0..6).map(|_| fixture.start(put(HUGE_BYTES))));
+    drop((fixture.queue("other", 1, put(1)), running));
+    fixture.assert_idle();
 }
 
 #[tokio::test(start_paused = true)]

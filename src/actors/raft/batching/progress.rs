@@ -22,6 +22,8 @@ pub(super) struct Progress {
     /// limit on the work in flight would otherwise grow with the load that it permits.
     sampled_turn: u64,
     commit_latencies: VecDeque<Duration>,
+    /// The last time at which an entry was applied late.
+    busy_until: Option<Instant>,
 }
 
 impl Progress {
@@ -39,12 +41,18 @@ impl Progress {
 
     /// Records that an entry was applied, or has failed.
     pub fn note_finished(&mut self, turn: u64) {
-        self.unapplied.remove(&turn);
+        if self.unapplied.remove(&turn).is_some_and(|at| at.elapsed() >= MAX_APPLY_DELAY) {
+            self.busy_until = Some(Instant::now());
+        }
     }
 
     /// Returns the time in which an entry commits if it waits for no other.
     pub fn commit_latency(&self) -> Duration {
         self.commit_latencies.iter().copied().min().unwrap_or_default()
+    }
+
+    pub fn was_store_busy_within(&self, time: Duration) -> bool {
+        self.busy_until.is_some_and(|until| until.elapsed() < time)
     }
 
     pub fn is_store_busy(&self) -> bool {

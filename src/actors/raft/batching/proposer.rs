@@ -26,6 +26,10 @@ use crate::types::Operation;
 /// The interval at which a proposer that waits for its log or its store checks whether this node is still the leader.
 const LEADERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The time after a busy store in which its clients may renew their leases, and the time by which these may be overdue meanwhile.
+/// It exceeds what the lease clock counts of a slow entry.
+const RENEWAL_GRACE: Duration = Duration::from_secs(2);
+
 /// A command on its way to the log.
 pub(super) struct Queued {
     pub proposal: Proposal,
@@ -181,6 +185,11 @@ impl Proposer {
             }
             let mut queued = self.queue.pop().expect("`peek` has just returned an item");
             queued.restamp(self.resumed_at);
+            if let Operation::ExpireWithGrace { grace_ms } = &mut queued.proposal.command.operation
+                && self.progress.was_store_busy_within(RENEWAL_GRACE)
+            {
+                *grace_ms = (*grace_ms).max(RENEWAL_GRACE.as_millis() as u64);
+            }
             batch.add_tagged(queued.proposal, queued.tag);
         }
         false

@@ -239,6 +239,10 @@ impl Term<'_> {
                 let Attempt::Done(Outcome::Expired { keys, leases, .. }) = attempt else { break };
                 self.task.metrics.expired_keys.inc_by(keys);
                 self.task.metrics.expired_leases.inc_by(leases);
+                // The proposer may have extended the grace period.
+                if keys + leases == 0 {
+                    break;
+                }
             }
             if self.task.raft.leads() && self.task.needs_tick(is_new_leader) {
                 self.task.raft.submit(Operation::Tick, self.task.raft.timing.leader_lease()).await;

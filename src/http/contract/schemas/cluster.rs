@@ -69,7 +69,7 @@ pub fn add_to(schemas: &mut Map<String, Value>) {
     let entry = fields! { name: text(), requests: number(), bytes: number(), time_us: number() };
     let top = fields! {
         by: one_of(&Grouping::NAMES), duration_ms: number(), entries: list(object(entry)),
-        missing: list(object(fields! { id: text(), reason: text() })),
+        included: list(text()), missing: list(object(fields! { id: text(), reason: text() })),
     };
     add("Top", top);
     let compacting = fields! {

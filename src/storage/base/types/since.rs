@@ -85,7 +85,7 @@ pub const ANONYMOUS_RETRIES: Level = 11;
 pub const APPLIED_LOG: Level = 11;
 /// `Request::AskApplied`.
 pub const APPLIED_QUERY: Level = 11;
-/// `Request::ClientWrite`.
+/// `Request::ClientWrite` and `Request::Withdraw`.
 pub const CLIENT_CONNECTIONS: Level = 11;
 /// A put needs no access to a lease that its key already has.
 pub const KEPT_LEASE: Level = 11;
