@@ -41,7 +41,8 @@ pub(crate) struct WriteQueue {
     reader: Option<KvReader>,
     /// The cost that may be in flight beyond [`LEADER_LIMIT`].
     added_limit_micros: AtomicU64,
-    is_forwarding: AtomicBool,
+    /// Whether writes are forwarded to a leader that ranks them by their connections.
+    has_fair_leader: AtomicBool,
     pub withdrawals: Withdrawals,
     writes: Mutex<Lane>,
     renewals: Mutex<Lane>,
@@ -116,7 +117,7 @@ impl WriteQueue {
         deadline: Instant,
     ) -> Result<WritePermit, NoPermit> {
         let cost = cost::estimate(operation, self.reader.as_ref());
-        let held_cost = match capacity.is_some() && self.is_forwarding.load(Ordering::Relaxed) {
+        let held_cost = match capacity.is_some() && self.has_fair_leader.load(Ordering::Relaxed) {
             true => cost.min(cost::of_bytes(operation) + MAX_FORWARDED_WORK),
             false => cost,
         };
@@ -136,12 +137,13 @@ impl WriteQueue {
 
     /// Sets the limit of a leader whose entries take `latency` to commit if they wait for no others.
     pub fn limit_as_leader(&self, latency: Duration) {
-        self.is_forwarding.store(false, Ordering::Relaxed);
+        self.has_fair_leader.store(false, Ordering::Relaxed);
         self.set_added_limit(COMMIT_LATENCIES * latency);
     }
 
-    pub fn limit_as_follower(&self) {
-        self.is_forwarding.store(true, Ordering::Relaxed);
+    /// Sets the limit of a follower. If its leader cannot tell its connections apart, this queue is the only fair one.
+    pub fn limit_as_follower(&self, is_leader_fair: bool) {
+        self.has_fair_leader.store(is_leader_fair, Ordering::Relaxed);
         self.set_added_limit(FOLLOWER_LIMIT - LEADER_LIMIT);
     }
 

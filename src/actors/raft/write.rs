@@ -249,7 +249,7 @@ async fn forward(
     write: &Write,
     deadline: Instant,
 ) -> Attempt {
-    context.peers.write_queue.limit_as_follower();
+    context.peers.write_queue.limit_as_follower(context.level() >= since::CLIENT_CONNECTIONS);
     let tracked = if is_repeatable(write) { None } else { raft.track() };
     let tag = tracked.as_ref().map(|tracked| tracked.tag);
     let number = context.peers.write_queue.withdrawals.next_number();

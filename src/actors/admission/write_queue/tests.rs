@@ -101,13 +101,16 @@ async fn limit_on_cost_grows_with_the_link_and_covers_forwarded_writes() {
 #[tokio::test(start_paused = true)]
 async fn follower_is_held_up_by_bytes_but_not_by_an_expensive_write() {
     let fixture = Fixture::new(1_000, 1_000, 0);
-    fixture.queue.limit_as_follower();
+    fixture.queue.limit_as_follower(true);
     // Without a store, a range counts as 1,000 keys, whose deletion takes 2 ms.
     let deletes = vec![TxnOp::Delete { range: KeyRange::prefix("old/") }; 128];
     let expensive = Operation::Txn(Txn::new(Vec::new(), deletes, Vec::new()).unwrap());
-    let mut running = vec![fixture.start(expensive)];
+    let mut running = vec![fixture.start(expensive.clone())];
     running.extend((0..6).map(|_| fixture.start(put(HUGE_BYTES))));
     drop((fixture.queue("other", 1, put(1)), running));
+    // An older leader would serve the follower's writes in order.
+    fixture.queue.limit_as_follower(false);
+    drop((fixture.start(expensive), fixture.queue("other", 1, put(1))));
     fixture.assert_idle();
 }
 
