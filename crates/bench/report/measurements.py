@@ -69,6 +69,8 @@ MEASUREMENTS = {
     "memory/200,000 puts to 20,000 keys": f"{MEMORY} --clients 256 --keys 20000 --ops 200000",
     "memory/a million puts to a million keys": f"{MEMORY} --op txn --clients 16 --keys 1000000 --ops 10000",
     "kubernetes/update, 64 clients": "conure-bench kubernetes --json --vs etcd --objects 20000 --seconds 3",
+    "counter/one key, 64 clients": f"{CLUSTER} --vs etcd --keys 20000 --rounds 5 --op add",
+    "neighbors": "conure-bench neighbors --json --vs etcd --rounds 1",
     "feature/TLS": f"{FEATURE} --vs tls",
     "feature/tokens": f"{FEATURE} --vs users",
     "feature/continuous backup to a directory": f"{FEATURE} --vs backup",

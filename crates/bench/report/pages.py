@@ -109,6 +109,32 @@ def kubernetes(results: Results) -> str:
     return table(["ConureDB / etcd", "Operations/s", "×", "p50, ms", "p99, ms", "List page, p50", "MiB"], rows)
 
 
+def counters(results: Results) -> str:
+    rows: list[list[str | float]] = [
+        [label, *rate(result), *latency(result)] for label, result in group(results, "counter").items()
+    ]
+    return table(["ConureDB / etcd", "Increments/s", "×", "p50, ms", "p99, ms"], rows)
+
+
+def neighbors(results: Results) -> str:
+    labels = {
+        "idle": "nothing",
+        "large-puts": "puts of 1 MB",
+        "transactions": "transactions of 128 puts",
+        "full-lists": "lists of all keys",
+        "sorted-lists": "sorted lists",
+        "range-compares": "transactions that compare all keys",
+        "lists-in-writes": "transactions that put and sort",
+    }
+    rows: list[list[str | float]] = []
+    for load, label in labels.items():
+        pair = [row for row in results["neighbors"]["results"] if row["load"] == load]
+        latencies = (" / ".join(number(row["p99_ms"][probe]) for row in pair) for probe in range(3))
+        failures = (" / ".join(str(row[field]) for row in pair) for field in ["errors", "lost_leases"])
+        rows.append([label, both({"results": pair}, "noisy_per_s"), *latencies, *failures])
+    return table(["The noisy user sends", "Its requests/s", "Put", "Get", "Renewal", "Errors", "Lost leases"], rows)
+
+
 def features(results: Results) -> str:
     rows: list[list[str | float]] = []
     for label, result in group(results, "feature").items():
@@ -232,6 +258,8 @@ PAGES: dict[str, list[Callable[[Results], str]]] = {
         cold,
         memory,
         kubernetes,
+        counters,
+        neighbors,
         features,
         background,
         failover,
