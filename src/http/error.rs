@@ -126,6 +126,14 @@ impl Problem {
         self
     }
 
+    /// Returns a more precise error for the same request, which keeps what is known about the request's effect.
+    pub(crate) fn replace_with(self, cause: Problem) -> Problem {
+        match self.applied {
+            Applied::No => cause,
+            Applied::Unknown => cause.hint("the write may have been applied").outcome_unknown(),
+        }
+    }
+
     /// Reports that this attempt was refused, but that an earlier one with the same `Idempotency-Key` was processed.
     pub fn applied_earlier(mut self) -> Problem {
         self.applied = Applied::Unknown;

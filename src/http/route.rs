@@ -184,14 +184,15 @@ fn explain_forbidden(
     if !problem.is(Code::Forbidden) || required == RequiredPermission::Nothing {
         return problem;
     }
-    match Problem::of_lapse(&access_control::StreamAuth::capture(state)) {
-        None => problem,
+    let cause = match Problem::of_lapse(&access_control::StreamAuth::capture(state)) {
+        None => return problem,
         // The credentials were ignored, and may be valid.
         Some(_) if trace::permissions().is_none() && has_credentials(request) => {
             Problem::new(Code::NotReady, "authentication has just been enabled; retry the request")
         }
         Some(lapse) => lapse,
-    }
+    };
+    problem.replace_with(cause)
 }
 
 async fn check_host(request: &HttpRequest, state: &State) -> Result<(), Problem> {

@@ -47,6 +47,8 @@ pub struct Fake {
     pub fault: Mutex<Option<RequestError>>,
     /// While set, the outcome of every write.
     outcome: Mutex<Option<Outcome>>,
+    /// The access rules that take effect just before the next write responds.
+    pub access_after_write: Mutex<Option<Arc<Access>>>,
     pub status: Mutex<Status>,
     /// The oldest retained revision.
     pub oldest: Mutex<Revision>,
@@ -130,6 +132,7 @@ impl Fake {
             backups: Mutex::default(),
             fault: Mutex::new(None),
             outcome: Mutex::new(None),
+            access_after_write: Mutex::new(None),
             status: Mutex::new(status),
             oldest: Mutex::new(0),
             generation: AtomicU64::default(),
@@ -259,6 +262,9 @@ impl Handler<Write> for Node {
         Box::pin(async move {
             fake.writes.lock().unwrap().push(write.clone());
             fake.admit().await?;
+            if let Some(rules) = fake.access_after_write.lock().unwrap().take() {
+                fake.access.send_replace(rules);
+            }
             let forced_outcome = fake.outcome.lock().unwrap().clone();
             Ok(forced_outcome.unwrap_or_else(|| fake.store().apply(write)))
         })

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use conuredb::actors::messages::RequestError;
 use conuredb::api::access::Role;
+use conuredb::types::{Access, Expiry, Modified, Outcome, Record};
 use serde_json::json;
 
 use crate::http::contract::authorization;
-use crate::http::contract::server::Server;
+use crate::http::contract::server::{Reply, Server};
 
 #[actix_web::test]
 async fn everything_is_permitted_without_users() {
@@ -100,4 +101,40 @@ async fn revocation_during_a_request_is_marked() {
     };
     let (reply, ()) = tokio::join!(get(), revoke);
     assert_eq!(reply.assert_problem(401, "unauthorized")["revoked"], true);
+}
+
+/// Sends a touch whose value must be read back, and replaces the access rules while the node applies it.
+async fn touch_during_change(server: &Server, headers: &[&str], rules: Arc<Access>) -> Reply {
+    let value = bytes::Bytes::new();
+    let record =
+        Record { create_revision: 1, mod_revision: 1, version: 1, end: Expiry::Never, value };
+    let mut modified = Modified::from(record);
+    modified.has_value = false;
+    server.fake.respond_with(Outcome::Modified(Box::new(modified)));
+    *server.fake.access_after_write.lock().unwrap() = Some(rules);
+    server.request("POST", "/kv/a?ttl=1m", headers, None).await
+}
+
+#[actix_web::test]
+async fn applied_touch_is_not_reported_as_refused_when_the_rules_change() {
+    let admin = [("eve", Role { admin: true, ..Role::default() })];
+    let powerless = [("eve", Role::default())];
+    let eve = &["Authorization: Bearer eve"][..];
+    for (has_users, headers, roles_after, status, code) in [
+        (true, eve, &[][..], 401, "unauthorized"),
+        (true, eve, &powerless[..], 403, "forbidden"),
+        (false, &[][..], &admin[..], 401, "unauthorized"),
+        (false, eve, &admin[..], 503, "not_ready"),
+    ] {
+        let server = Server::start();
+        if has_users {
+            server.fake.access.send_replace(authorization::users(&admin));
+        }
+        let mut rules = authorization::users(roles_after);
+        Arc::make_mut(&mut rules).epoch += 1;
+        let reply = touch_during_change(&server, headers, rules).await;
+        let problem = reply.assert_problem(status, code);
+        assert_eq!(problem["applied"], "unknown", "{problem}");
+        assert_eq!(problem["retryable"], false, "{problem}");
+    }
 }
