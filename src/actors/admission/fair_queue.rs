@@ -13,6 +13,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::planted_bugs::{PlantedBug, planted};
+
 const MAX_OVERTAKING_COST: Duration = Duration::from_millis(250);
 
 /// A queue whose items have a cost.
@@ -112,7 +114,8 @@ impl<Q: Queue> FairQueue<Q> {
     fn next_key(&self) -> Option<u64> {
         let oldest = self.by_age.values().next()?;
         let due = self.flows[oldest].served_at_start + MAX_OVERTAKING_COST;
-        let is_overdue = self.served >= due.max(self.overdue_from);
+        let is_overdue = self.served >= due.max(self.overdue_from)
+            && !planted(PlantedBug::ExpensiveWriteStarves);
         if is_overdue { Some(*oldest) } else { self.order.values().next().copied() }
     }
 }

@@ -130,6 +130,8 @@ pub enum PlantedBug {
     EmptyMemberUnreachable,
     /// Waiting writes are served first come, first served, instead of fairly among clients.
     WritesWaitInOrder,
+    /// An expensive write waits until every other client has had as much service, however many they are.
+    ExpensiveWriteStarves,
 }
 
 impl PlantedBug {
@@ -197,7 +199,7 @@ impl PlantedBug {
     /// The bugs of the tree's totals, in addition to [`PlantedBug::ALL`].
     pub const OF_TOTALS: &[PlantedBug] = &[PlantedBug::TombstonesCounted];
 
-    /// The faults that a release has had, in addition to [`PlantedBug::ALL`].
+    /// The faults that ConureDB has really had, in addition to [`PlantedBug::ALL`].
     pub const OF_RELEASES: &[PlantedBug] = &[
         PlantedBug::GuardSeesOverdueKey,
         PlantedBug::StalledStoreKeepsLeading,
@@ -205,6 +207,7 @@ impl PlantedBug {
         PlantedBug::DenialTakenForDamage,
         PlantedBug::EmptyMemberUnreachable,
         PlantedBug::WritesWaitInOrder,
+        PlantedBug::ExpensiveWriteStarves,
     ];
 
     /// Returns whether the bug is in the eventually consistent store.
@@ -283,6 +286,7 @@ impl PlantedBug {
             PlantedBug::DenialTakenForDamage => "denial-taken-for-damage",
             PlantedBug::EmptyMemberUnreachable => "empty-member-unreachable",
             PlantedBug::WritesWaitInOrder => "writes-wait-in-order",
+            PlantedBug::ExpensiveWriteStarves => "expensive-write-starves",
         }
     }
 }
