@@ -125,7 +125,7 @@ async fn run_first_cluster(
         Box::pin(trial::run(operator, reference)).await?;
     }
     if has(Feature::Restore) || has(Feature::Recovery) {
-        changes::raise_quota(operator);
+        changes::raise_quota(operator).await;
         disaster::write_long_lived_keys(operator).await?;
         converge(operator, CONVERGENCE_TIMEOUT, "the last write").await?;
     }

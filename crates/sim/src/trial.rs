@@ -47,7 +47,7 @@ pub async fn run(operator: &Operator, reference: &Reference) -> Result<(), Strin
     let has_quota = operator.names().iter().any(|name| operator.settings(name).quota_bytes > 0);
     let keeps_quota = has_quota && random.one_in(2);
     if !keeps_quota {
-        raise_quota(operator);
+        raise_quota(operator).await;
     }
     let faults = Vec::from_iter(
         (0..random.pick(&[0, 1, 1, 1, 1, 2, 2])).map(|_| LastingFault::choose(operator)),

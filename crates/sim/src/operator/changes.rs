@@ -50,10 +50,12 @@ pub async fn align_protection(operator: &Operator) {
 }
 
 /// Raises the quota of all nodes that have one, so that it no longer refuses puts.
-pub fn raise_quota(operator: &Operator) {
+pub async fn raise_quota(operator: &Operator) {
     for name in operator.names().iter().filter(|name| operator.settings(name).quota_bytes > 0) {
         operator.change_settings(name, |settings| settings.quota_bytes = AMPLE_QUOTA_BYTES);
         operator.world.set_quota(name, AMPLE_QUOTA_BYTES);
+        // The storage actor must handle the message before a fault can stall it.
+        sleep(Duration::from_millis(1)).await;
     }
 }
 
