@@ -17,7 +17,6 @@ use super::names::{Begin, DataLabel, Name, SnapshotEnd, TimelineId};
 use super::shipping::last_command;
 use super::uploader::{Activity, Shared};
 use crate::actors::raft::archive::Leadership;
-use crate::actors::storage::ClockOffset;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::kv::KvSnapshot;
 use crate::storage::log::Log;
@@ -254,7 +253,7 @@ impl<'a> Session<'a> {
     /// Returns the wall-clock time on which the cluster agrees.
     pub fn wall_ms(&self) -> u64 {
         let log_ms = self.context.log_ms();
-        ClockOffset(self.context.log_clock.ahead_ms()).wall_ms(log_ms)
+        self.context.clock_offset().wall_ms(log_ms)
     }
 
     /// Returns the applied state and its index. Fails if the node may meanwhile belong to another cluster.

@@ -12,7 +12,7 @@ use crate::actors::messages::{
     Backup, Chunks, EtcdFile, Read, ReadView, RequestError, TakeBackup, TakeEtcdFile, View,
     request_id_for_log,
 };
-use crate::actors::storage::{ClockOffset, PinnedView};
+use crate::actors::storage::PinnedView;
 use crate::storage::backup::file;
 use crate::storage::bolt::write;
 use crate::storage::error::StorageError;
@@ -24,7 +24,7 @@ pub async fn view(context: Arc<Context>, message: Read) -> Result<ReadView, Requ
     let view: Arc<dyn View> = Arc::new(PinnedView(state.observed_at(now_ms)));
     #[cfg(feature = "planted-bugs")]
     let view = super::planted::alter_view(view, now_ms);
-    let clock_offset = ClockOffset(context.log_clock.ahead_ms());
+    let clock_offset = context.clock_offset();
     let (view, now_ms) = (clock_offset.view(view), clock_offset.wall_ms(now_ms));
     Ok(ReadView { view, life: generation, stale_for, now_ms })
 }

@@ -52,6 +52,8 @@ pub(super) async fn clear_backlog(context: Arc<Context>, raft: Arc<RaftHandle>) 
     let mut applied = applied.clone();
     while raft.is_running() {
         if raft.staleness().is_some() {
+            // The requests that have waited need the clock offset of the state that has just arrived.
+            context.load_log_clock();
             return hindrance.set_backlog(Backlog::Nothing);
         }
         tokio::select! {

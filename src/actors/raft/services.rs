@@ -7,23 +7,42 @@ use std::future::ready;
 use std::sync::Arc;
 
 use actix::{Addr, MailboxError, Message};
+use tokio::time::Instant;
 
 use super::actor::RaftActor;
 use super::context::Context;
+use super::read::read;
 use super::{pinned, write};
-use crate::actors::messages::{Origin, Read, Service, Write};
+use crate::actors::messages::diagnostics::Backlog;
+use crate::actors::messages::{Consistency, Origin, Read, RequestError, Service, Write};
 use crate::actors::storage::ClockOffset;
 use crate::metrics::InFlight;
 
 pub fn writes(context: &Arc<Context>, actor: &Addr<RaftActor>) -> Service<Write> {
-    service(context, actor, async |context, message, origin| {
+    service(context, actor, async |context, message: Write, origin| {
+        let deadline = Instant::now() + message.timeout;
         let outcome = write::write_from(&context, origin, &message).await?;
-        Ok(ClockOffset(context.log_clock.ahead_ms()).outcome(outcome))
+        if !ClockOffset::applies_to(&outcome) {
+            return Ok(outcome);
+        }
+        if context.hindrance.backlog() == Backlog::Everything {
+            Box::pin(await_clock_offset(&context, deadline)).await?;
+        }
+        Ok(context.clock_offset().outcome(outcome))
     })
 }
 
 pub fn reads(context: &Arc<Context>, actor: &Addr<RaftActor>) -> Service<Read> {
     service(context, actor, |context, message, _| pinned::view(context, message))
+}
+
+/// Waits until a joining node has the cluster's state. It can forward a write earlier, but not convert the deadlines in the outcome.
+async fn await_clock_offset(context: &Context, deadline: Instant) -> Result<(), RequestError> {
+    let timeout = deadline.saturating_duration_since(Instant::now());
+    let query = Read { consistency: Consistency::Linearizable, timeout, forward: true };
+    read(context, query).await.map(drop).map_err(|error| RequestError::OutcomeUnknown {
+        reason: format!("this node is still joining, and cannot report the result: {error}"),
+    })
 }
 
 /// Creates a service that runs `handler` in the caller's task, as long as the actor is alive.

@@ -43,6 +43,20 @@ impl ClockOffset {
         Lease { expires_at_ms: self.wall_ms(lease.expires_at_ms), ..lease }
     }
 
+    /// Returns whether an outcome has a deadline that [`ClockOffset::outcome`] converts.
+    pub(crate) fn applies_to(outcome: &Outcome) -> bool {
+        let expires = |record: &Record| record.expires_at_ms().is_some();
+        match outcome {
+            Outcome::Lease(_) => true,
+            Outcome::Txn { results, .. } => results.iter().any(|result| match result {
+                TxnResult::Found { items, .. } => items.iter().any(|(_, record)| expires(record)),
+                _ => false,
+            }),
+            Outcome::Modified(modified) => expires(&modified.record),
+            _ => false,
+        }
+    }
+
     pub fn outcome(self, outcome: Outcome) -> Outcome {
         match outcome {
             Outcome::Lease(lease) => Outcome::Lease(self.lease(lease)),

@@ -100,7 +100,6 @@ impl Workload {
         let mut is_unknown = false;
         for _ in 0..attempts {
             self.findings.meets_if(Condition::RetriedOnOtherNode, is_unknown);
-            let tolerance_ms = self.clock_tolerance_ms(&route, &node);
             let result = Box::pin(self.attempt(&route, &node, &call)).await;
             self.world.trace(format_args!(
                 "c{client}:{id} {description} at {node}: {}",
@@ -109,8 +108,7 @@ impl Workload {
             match result {
                 Ok(outcome) => {
                     if call.request_id.is_some() && self.world.random.below(RESEND_ONE_IN) == 0 {
-                        Box::pin(self.resend(description, &route, &call, &outcome, tolerance_ms))
-                            .await;
+                        Box::pin(self.resend(description, &route, &call, &outcome)).await;
                     }
                     return Ok(Some(outcome));
                 }
@@ -124,27 +122,12 @@ impl Workload {
         Ok(None)
     }
 
-    /// Returns the error that the deadlines in a node's response may have. A node that is still joining does not know the
-    /// cluster's clock. Its APIs make requests wait, but its gateway does not.
-    fn clock_tolerance_ms(&self, route: &Route, node: &str) -> u64 {
-        let has_joined = self.world.gateway(node).is_some_and(|gateway| gateway.has_access_rules());
-        if has_joined || !matches!(route, Route::Gateway) { CLOCK_TOLERANCE_MS } else { u64::MAX }
-    }
-
     /// Resends an acknowledged write, and checks that it gets the same response, possibly without its read results.
-    async fn resend(
-        &self,
-        description: &str,
-        route: &Route,
-        call: &WriteCall,
-        first: &Outcome,
-        first_tolerance_ms: u64,
-    ) {
+    async fn resend(&self, description: &str, route: &Route, call: &WriteCall, first: &Outcome) {
         let node = self.random_node();
-        let tolerance_ms = first_tolerance_ms.max(self.clock_tolerance_ms(route, &node));
         let Ok(again) = self.attempt(route, &node, call).await else { return };
         self.findings.meets(Condition::RequestSentTwice);
-        if !is_same_outcome(first, &again, tolerance_ms) {
+        if !is_same_outcome(first, &again, CLOCK_TOLERANCE_MS) {
             let message = format!(
                 "{description} returned {}, but {} when resent",
                 format_result(&Ok(first.clone())),

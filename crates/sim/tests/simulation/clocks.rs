@@ -5,8 +5,9 @@ use std::time::Duration;
 use conure_simulation::client::{self as clients, key_of};
 use conure_simulation::net::LinkQuality;
 use conure_simulation::world::World;
+use conuredb::env::Clock;
 use conuredb::types::{Condition, Lease, LeaseId, Lifetime, Operation, Outcome};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{
     FIVE_NAMES, NAMES, other_nodes, set_hung, start_three_nodes, start_with_default_timeouts,
@@ -182,4 +183,65 @@ fn second_full_restart_does_not_shorten_a_ttl() {
         sleep(MAX_UNCOUNTED_TIME).await;
         assert!(!key_exists().await, "expired late");
     });
+}
+
+/// Starts a cluster whose log clock is nine days behind the wall clocks. Returns the wall-clock deadline of its key `k`.
+async fn start_with_clock_offset(world: &World) -> u64 {
+    start_three_nodes(world).await;
+    set_clocks(world, [9, 9, 9]);
+    sleep(Duration::from_secs(3)).await;
+    let lifetime = Lifetime::Ttl { ms: DAY_MS as u64 };
+    let put = Operation::Put {
+        key: key_of("k"),
+        value: "v".into(),
+        condition: Condition::None,
+        lifetime,
+    };
+    clients::write(world, "n1", put, None).await.expect("write failed");
+    world.clock("n1").expect("unknown machine").unix_ms() + DAY_MS as u64
+}
+
+/// Repeats a request without delay, and checks the deadline in its first response.
+async fn assert_first_deadline(expected_ms: u64, request: impl AsyncFn() -> Option<u64>) {
+    for _ in 0..10_000 {
+        if let Some(ms) = request().await {
+            return assert!(ms.abs_diff(expected_ms) < 60_000, "{ms} instead of {expected_ms}");
+        }
+        sleep(Duration::from_millis(1)).await;
+    }
+    panic!("no request succeeded");
+}
+
+#[test]
+fn first_write_at_a_joining_node_reports_a_wall_clock_deadline() {
+    for seed in 0..4 {
+        World::run(seed, |world| async move {
+            let expected_ms = start_with_clock_offset(&world).await;
+            world.start("n4", &["n1"]).await;
+            let grant = Operation::LeaseGrant { ttl_ms: DAY_MS as u64 };
+            let request = async || match clients::write(&world, "n4", grant.clone(), None).await {
+                Ok(Outcome::Lease(lease)) => Some(lease.expires_at_ms),
+                _ => None,
+            };
+            assert_first_deadline(expected_ms, request).await;
+        });
+    }
+}
+
+/// The stall lets the node synchronize its log clock before it has the offset.
+#[test]
+fn first_read_at_a_joining_node_reports_a_wall_clock_deadline() {
+    for seed in 0..4 {
+        World::run(seed, |world| async move {
+            let expected_ms = start_with_clock_offset(&world).await;
+            world.start("n4", &["n1"]).await;
+            while clients::status(&world, "n4").await.is_none_or(|status| status.term == 0) {
+                sleep(Duration::from_millis(1)).await;
+            }
+            world.stall_store("n4", Instant::now() + Duration::from_millis(520));
+            let request =
+                async || clients::get_record(&world, "n4", "k").await.ok()??.expires_at_ms();
+            assert_first_deadline(expected_ms, request).await;
+        });
+    }
 }

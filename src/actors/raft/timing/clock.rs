@@ -105,6 +105,10 @@ impl LogClock {
         reading.is_synchronized.then(|| reading.now_ms())
     }
 
+    pub(crate) fn is_synchronized(&self) -> bool {
+        self.is_wall || self.reading.load().is_synchronized
+    }
+
     /// Synchronizes with another node's log clock, which read `ms`.
     pub fn follow(&self, ms: u64) {
         self.change(|reading| {

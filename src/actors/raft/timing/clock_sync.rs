@@ -18,12 +18,14 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
 use super::clock::LogClock;
+use crate::actors::messages::diagnostics::Backlog;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::instance::Instance;
 use crate::actors::raft::replication::peers::{Lane, Peers};
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::types::{Metrics, PeerNode};
+use crate::actors::storage::ClockOffset;
 #[doc(hidden)]
 pub use crate::compat::names::actors_raft_timing_clock_sync::*;
 use crate::env::Clock;
@@ -56,12 +58,26 @@ impl Context {
         if let Some(synchronized_ms) = self.log_clock.synchronized_ms() {
             return synchronized_ms;
         }
+        self.load_log_clock();
+        self.log_clock.now_ms()
+    }
+
+    /// Returns the offset that converts deadlines to wall-clock time.
+    pub(crate) fn clock_offset(&self) -> ClockOffset {
+        // On a node that is starting or catching up, the periodic check may not have seen the cluster's offset yet.
+        if !self.log_clock.is_synchronized() || self.hindrance.backlog() != Backlog::Nothing {
+            self.load_log_clock();
+        }
+        ClockOffset(self.log_clock.ahead_ms())
+    }
+
+    /// Updates the log clock and its offset from the applied state.
+    pub(crate) fn load_log_clock(&self) {
         let state = self.reader.snapshot();
         // A read error needs no handling here: the store records an unreadable page as corruption.
         if let Ok(ahead_ms) = state.clock_ahead_ms() {
             self.log_clock.apply(state.clock_ms(), ahead_ms);
         }
-        self.log_clock.now_ms()
     }
 }
 
@@ -112,7 +128,7 @@ impl<'a> ClockSync<'a> {
             self.log_clock.apply(state.clock_ms(), ahead_ms);
             let was_stepped =
                 step_detector.detect_step(self.clock).inspect(|ms| warn_about_step(*ms)).is_some();
-            let is_synchronized = self.log_clock.synchronized_ms().is_some();
+            let is_synchronized = self.log_clock.is_synchronized();
             let Some((leader, node)) = self.raft.leader() else { continue };
             let was_queried_recently = last_query
                 .is_some_and(|(at, queried)| queried == leader && at.elapsed() < QUERY_INTERVAL);
