@@ -21,7 +21,7 @@ pub fn judge(name: &str, survey: &Survey, prediction: &Prediction<'_>) -> Cluste
     let (mut problems, mut of_members, mut members) =
         (Problems::default(), Problems::default(), Vec::new());
     for member in &survey.members {
-        let mut health = judge_member(member, survey, &mut of_members);
+        let mut health = judge_member(member, survey, prediction, &mut of_members);
         prediction.judge_member(member, &mut health, &mut of_members);
         members.push(health);
     }
@@ -117,7 +117,7 @@ fn judge_writes(
             "Upgrading: the leader runs a release before 0.5, which does not report its state.";
         return Writes::Unknown { summary: summary.into() };
     }
-    if followed.is_some() || may_commit_elsewhere(survey) {
+    if followed.is_some() || may_commit_elsewhere(survey, prediction) {
         let unseen = if followed.is_some() { "the leader" } else { "a quorum" };
         let remedy = "Ask another member. Either the unreachable members hang, or the network of this one has failed.";
         problems.of(name)("cut_off", Warning, format!("{name} cannot reach {unseen}"), remedy);
@@ -154,19 +154,26 @@ fn followed_leader(survey: &Survey, prediction: &Prediction<'_>) -> Option<NodeI
 }
 
 /// Returns whether the voters that gave no report may be part of a working quorum.
-fn may_commit_elsewhere(survey: &Survey) -> bool {
+fn may_commit_elsewhere(survey: &Survey, prediction: &Prediction<'_>) -> bool {
     let is_unseen =
         |id| matches!(survey.answers.get(&id), Some(Answer::Unreachable(_) | Answer::OlderRelease));
     let other_leader = survey.leader().filter(|(leader, ..)| leader.node_id != survey.own_id);
     is_majority(&survey.voters(), is_unseen)
         || other_leader.is_some_and(|(_, _, it)| {
             is_majority(&it.voters, |id| {
-                survey.can_store(id) || is_unseen(id) && it.lags.contains_key(&id)
+                survey.can_store(id)
+                    || prediction.serves_unseen(id)
+                    || is_unseen(id) && it.lags.contains_key(&id)
             })
         })
 }
 
-fn judge_member(member: &Member, survey: &Survey, problems: &mut Problems) -> MemberHealth {
+fn judge_member(
+    member: &Member,
+    survey: &Survey,
+    prediction: &Prediction<'_>,
+    problems: &mut Problems,
+) -> MemberHealth {
     let Member { name, node_id, raft_addr, voter, .. } = member;
     let mut in_service = Some(survey.can_store(*node_id));
     let mut add_absence = |code, reason: &str| {
@@ -189,22 +196,36 @@ fn judge_member(member: &Member, survey: &Survey, problems: &mut Problems) -> Me
                 problems.add_not_ready(name, Warning, NOT_ACKNOWLEDGING);
             }
         }
-        Some(Answer::Report(report)) => add_member_problems(member, report, survey, problems),
+        Some(Answer::Report(report)) => {
+            let severity = if stops_puts(member, survey, prediction) { Critical } else { Warning };
+            problems.add_of_member(name, report, severity);
+            add_readiness_problems(member, report, survey, problems);
+        }
     }
     MemberHealth::new(name.clone(), *voter, survey.has_responded(*node_id), in_service)
 }
 
-fn add_member_problems(member: &Member, report: &Report, survey: &Survey, problems: &mut Problems) {
-    let (name, leader) = (&member.name, survey.leader());
-    let stops_puts = leader.is_some_and(|(leader, _, leadership)| {
+/// Returns whether a full disk on this member makes puts fail.
+fn stops_puts(member: &Member, survey: &Survey, prediction: &Prediction<'_>) -> bool {
+    survey.leader().is_some_and(|(leader, _, leadership)| {
         let logs_puts = |id| {
             survey.has_space(id)
                 || survey.logs_despite_stall(id) && survey.report(id).is_some_and(|it| !it.is_full)
+                // If its disk is full, the leader knows.
+                || prediction.serves_unseen(id)
         };
         let lacks_space = !is_majority(&leadership.voters, logs_puts);
         leader == member || member.voter && (lacks_space || leadership.quorum_lacks_space)
-    });
-    problems.add_of_member(name, report, if stops_puts { Critical } else { Warning });
+    })
+}
+
+fn add_readiness_problems(
+    member: &Member,
+    report: &Report,
+    survey: &Survey,
+    problems: &mut Problems,
+) {
+    let (name, leader) = (&member.name, survey.leader());
     if report.store_error.is_some()
         || report.split.is_some() && member.node_id == survey.own_id
         || report.not_ready.is_empty() && survey.can_store(member.node_id)

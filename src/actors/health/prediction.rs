@@ -103,6 +103,13 @@ impl<'a> Prediction<'a> {
         self.survey.has_responded(node_id) || self.outlooks.iter().any(reaches_it)
     }
 
+    /// Returns whether a voter that this node cannot reach is running, and acknowledges the leader.
+    pub fn serves_unseen(&self, node_id: NodeId) -> bool {
+        let acknowledges =
+            self.survey.leader().is_some_and(|(_, _, it)| it.lags.contains_key(&node_id));
+        acknowledges && !self.survey.has_responded(node_id) && self.is_running(node_id)
+    }
+
     fn link_error(&self, from: NodeId, to: NodeId) -> Option<&String> {
         self.outlooks.get(&from)?.link_errors.get(&to)
     }

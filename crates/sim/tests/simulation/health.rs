@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::conditions::Condition::{self, *};
 use self::conditions::Site;
-use super::{NAMES, other_nodes};
+use super::{NAMES, other_nodes, set_hung};
 
 /// The time within which puts must resume after a failure, and a restarted member must be ready.
 const RECOVERY_TIME: Duration = Duration::from_secs(10);
@@ -94,6 +94,37 @@ fn node_whose_open_connections_work_reports_no_lost_quorum() {
         assert_eq!(health.verdict, Unknown, "{health:?}");
         clients::put(&world, "n2", "k", b"v", None).await.unwrap();
     });
+}
+
+/// Returns the verdict of `n2` when it has a disk fault and has lost `n3`, and whether a put at the leader succeeds.
+fn verdict_without_n3(disk_fault: Condition, lose_n3: fn(&World)) -> (Verdict, bool) {
+    let check = async |world: World| {
+        Site::create(world.clone(), disk_fault, false).await;
+        lose_n3(&world);
+        let verdict = world.gateway("n2").unwrap().health().await.verdict;
+        (verdict, clients::put(&world, "n1", "k", b"v", None).await.is_ok())
+    };
+    World::run(1, check).0
+}
+
+#[test]
+fn follower_with_a_full_disk_counts_a_voter_that_only_it_cannot_reach() {
+    let full = Full(&["n2"]);
+    assert_eq!(verdict_without_n3(full, |it| it.network.cut("n2", "n3")), (Degraded, true));
+    assert_eq!(verdict_without_n3(full, |it| it.network.refuse("n2", "n3")), (Degraded, true));
+}
+
+#[test]
+fn follower_with_a_stalled_disk_reports_no_lost_quorum_behind_a_firewall() {
+    let stalled = Stalled(&["n2"]);
+    assert_eq!(verdict_without_n3(stalled, |it| it.network.refuse("n2", "n3")), (Unknown, true));
+}
+
+#[test]
+fn follower_with_a_disk_fault_does_not_count_a_voter_that_has_just_failed() {
+    assert_eq!(verdict_without_n3(Full(&["n2"]), |it| it.kill("n3")).0, Unavailable);
+    assert_eq!(verdict_without_n3(Full(&["n2"]), |it| set_hung(it, "n3", true)).0, Unavailable);
+    assert_eq!(verdict_without_n3(Stalled(&["n2"]), |it| it.kill("n3")).0, Unavailable);
 }
 
 fn check_table(is_etcd_mode: bool, tries_predictions: bool) {
