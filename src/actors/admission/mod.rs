@@ -14,4 +14,4 @@ mod write_queue;
 
 pub(crate) use self::shares::{ClientId, ConnectionId, Shares};
 pub(crate) use self::withdrawals::{Origin, Ticket};
-pub(crate) use self::write_queue::{Capacity, NoPermit, WriteQueue};
+pub(crate) use self::write_queue::{Capacity, Destination, NoPermit, WriteQueue};

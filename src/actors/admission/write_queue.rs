@@ -8,7 +8,7 @@
 //!
 //! Renewals have a lane of their own, with the same limits. The cluster's own commands, such as expiry, do not wait here.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -39,13 +39,30 @@ const MAX_FORWARDED_WORK: Duration = Duration::from_millis(1);
 #[derive(Default)]
 pub(crate) struct WriteQueue {
     reader: Option<KvReader>,
-    /// The cost that may be in flight beyond [`LEADER_LIMIT`].
-    added_limit_micros: AtomicU64,
-    /// Whether writes are forwarded to a leader that ranks them by their connections.
-    has_fair_leader: AtomicBool,
+    commit_latency_micros: AtomicU64,
+    /// The [`Destination`] of the last write.
+    destination: AtomicU8,
     pub withdrawals: Withdrawals,
     writes: Mutex<Lane>,
     renewals: Mutex<Lane>,
+}
+
+/// The next stage of the writes that leave the queue, which determines how many may be in flight.
+#[derive(Clone, Copy)]
+pub(crate) enum Destination {
+    /// This node is the leader.
+    OwnLog,
+    /// A leader that ranks forwarded writes by their connections.
+    FairLeader,
+    /// A leader that cannot tell this node's connections apart, so that this queue is the only fair one.
+    OlderLeader,
+}
+
+/// The limit on the writes in flight.
+#[derive(Clone, Copy)]
+enum Limit {
+    Cost(Duration),
+    ForwardingCost(Duration),
 }
 
 /// The limits on the number of writes of this node's own clients.
@@ -77,8 +94,8 @@ pub(crate) struct WritePermit {
 struct Load {
     /// The cost by which it is ranked.
     cost: Duration,
-    /// The part of the cost that counts while it is in flight.
-    held_cost: Duration,
+    /// The part of the cost that counts while it is in flight to a [`Destination::FairLeader`].
+    forwarding_cost: Duration,
     /// [`Capacity::in_flight`], or `None` for a forwarded write, which counts on the node of its client.
     max_own_writes: Option<usize>,
 }
@@ -89,7 +106,9 @@ struct Lane {
     /// The cost of the waiting writes, in nanoseconds.
     shares: Shares,
     last_number: u64,
+    /// Both sums are kept, because an election changes which one counts, also for the writes that have already started.
     cost_in_flight: Duration,
+    forwarding_cost_in_flight: Duration,
     own_in_flight: usize,
     own_total: usize,
     reserve_in_use: usize,
@@ -117,12 +136,11 @@ impl WriteQueue {
         deadline: Instant,
     ) -> Result<WritePermit, NoPermit> {
         let cost = cost::estimate(operation, self.reader.as_ref());
-        let held_cost = match capacity.is_some() && self.has_fair_leader.load(Ordering::Relaxed) {
-            true => cost.min(cost::of_bytes(operation) + MAX_FORWARDED_WORK),
-            false => cost,
+        let load = Load {
+            cost,
+            forwarding_cost: cost.min(cost::of_bytes(operation) + MAX_FORWARDED_WORK),
+            max_own_writes: capacity.map(|capacity| capacity.in_flight),
         };
-        let load =
-            Load { cost, held_cost, max_own_writes: capacity.map(|capacity| capacity.in_flight) };
         let (mut permit, start) = self.join(load, operation.is_renewal(), client, capacity)?;
         if let Some(start) = start {
             // A write that began just before its deadline would end with an unknown outcome.
@@ -135,16 +153,20 @@ impl WriteQueue {
         Ok(permit)
     }
 
-    /// Sets the limit of a leader whose entries take `latency` to commit if they wait for no others.
-    pub fn limit_as_leader(&self, latency: Duration) {
-        self.has_fair_leader.store(false, Ordering::Relaxed);
-        self.set_added_limit(COMMIT_LATENCIES * latency);
+    /// Records the time in which this node's entries commit if they wait for no others.
+    pub fn set_commit_latency(&self, latency: Duration) {
+        self.commit_latency_micros.store(latency.as_micros() as u64, Ordering::Relaxed);
     }
 
-    /// Sets the limit of a follower. If its leader cannot tell its connections apart, this queue is the only fair one.
-    pub fn limit_as_follower(&self, is_leader_fair: bool) {
-        self.has_fair_leader.store(is_leader_fair, Ordering::Relaxed);
-        self.set_added_limit(FOLLOWER_LIMIT - LEADER_LIMIT);
+    /// Records where a write is being sent. Each write reports that, so the limit follows the role of the node.
+    pub fn set_destination(&self, destination: Destination) {
+        if self.has_destination(destination) {
+            return;
+        }
+        self.destination.store(destination as u8, Ordering::Relaxed);
+        for is_renewal in [true, false] {
+            self.lane(is_renewal).start_waiters(self.limit());
+        }
     }
 
     /// Returns the longest time for which a renewal has been waiting.
@@ -192,12 +214,19 @@ impl WriteQueue {
         Ok((permit(exceeded.is_some(), Some((client, number))), Some(started)))
     }
 
-    fn limit(&self) -> Duration {
-        LEADER_LIMIT + Duration::from_micros(self.added_limit_micros.load(Ordering::Relaxed))
+    fn limit(&self) -> Limit {
+        if self.has_destination(Destination::OwnLog) {
+            let latency = Duration::from_micros(self.commit_latency_micros.load(Ordering::Relaxed));
+            Limit::Cost(LEADER_LIMIT + COMMIT_LATENCIES * latency)
+        } else if self.has_destination(Destination::FairLeader) {
+            Limit::ForwardingCost(FOLLOWER_LIMIT)
+        } else {
+            Limit::Cost(FOLLOWER_LIMIT)
+        }
     }
 
-    fn set_added_limit(&self, added: Duration) {
-        self.added_limit_micros.store(added.as_micros() as u64, Ordering::Relaxed);
+    fn has_destination(&self, destination: Destination) -> bool {
+        self.destination.load(Ordering::Relaxed) == destination as u8
     }
 
     fn lane(&self, is_renewal: bool) -> MutexGuard<'_, Lane> {
@@ -211,8 +240,7 @@ impl Drop for WritePermit {
         let mut lane = self.queue.lane(self.is_renewal);
         let was_waiting = self.place.is_some_and(|(client, number)| lane.withdraw(client, number));
         if !was_waiting {
-            lane.cost_in_flight -= self.load.held_cost;
-            lane.own_in_flight -= self.load.own_writes();
+            lane.finish(self.load);
         }
         lane.own_total -= self.load.own_writes();
         lane.reserve_in_use -= usize::from(self.uses_reserve);
@@ -232,17 +260,28 @@ impl Load {
 
 impl Lane {
     /// Returns whether a write may start. It may then exceed the limit, or an expensive one would never start.
-    fn has_room_for(&self, load: Load, limit: Duration) -> bool {
-        self.cost_in_flight < limit
+    fn has_room_for(&self, load: Load, limit: Limit) -> bool {
+        let is_below_limit = match limit {
+            Limit::Cost(max) => self.cost_in_flight < max,
+            Limit::ForwardingCost(max) => self.forwarding_cost_in_flight < max,
+        };
+        is_below_limit
             && load.max_own_writes.is_none_or(|max_writes| self.own_in_flight < max_writes)
     }
 
     fn start(&mut self, load: Load) {
-        self.cost_in_flight += load.held_cost;
+        self.cost_in_flight += load.cost;
+        self.forwarding_cost_in_flight += load.forwarding_cost;
         self.own_in_flight += load.own_writes();
     }
 
-    fn start_waiters(&mut self, limit: Duration) {
+    fn finish(&mut self, load: Load) {
+        self.cost_in_flight -= load.cost;
+        self.forwarding_cost_in_flight -= load.forwarding_cost;
+        self.own_in_flight -= load.own_writes();
+    }
+
+    fn start_waiters(&mut self, limit: Limit) {
         while self.waiting.peek().is_some_and(|(_, next)| self.has_room_for(next.load, limit))
             && let Some(waiter) = self.waiting.pop()
         {

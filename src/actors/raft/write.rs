@@ -20,7 +20,9 @@ use super::replication::peers::{Lane, PeerError};
 use super::rpc::{Request, Response};
 use super::tracker::{ProposalTag, Resolution, TrackedProposal};
 use super::types::PeerNode;
-use crate::actors::messages::{Consistency, Origin, Read, RequestError, Write, request_id_for_log};
+use crate::actors::messages::{
+    Consistency, Destination, Origin, Read, RequestError, Write, request_id_for_log,
+};
 use crate::codec::CodecError;
 use crate::metrics::InFlight;
 use crate::planted_bugs::{PlantedBug, planted};
@@ -216,6 +218,7 @@ async fn propose_tagged(
     tag: Option<ProposalTag>,
     deadline: Instant,
 ) -> Attempt {
+    context.peers.write_queue.set_destination(Destination::OwnLog);
     let has_alarm = context.etcd.borrow().has_no_space();
     if let Some(refusal) = context.space.refuses(&write.operation, has_alarm) {
         return Attempt::Refused(refusal);
@@ -249,7 +252,12 @@ async fn forward(
     write: &Write,
     deadline: Instant,
 ) -> Attempt {
-    context.peers.write_queue.limit_as_follower(context.level() >= since::CLIENT_CONNECTIONS);
+    let destination = if context.level() >= since::CLIENT_CONNECTIONS {
+        Destination::FairLeader
+    } else {
+        Destination::OlderLeader
+    };
+    context.peers.write_queue.set_destination(destination);
     let tracked = if is_repeatable(write) { None } else { raft.track() };
     let tag = tracked.as_ref().map(|tracked| tracked.tag);
     let number = context.peers.write_queue.withdrawals.next_number();

@@ -1,12 +1,13 @@
 //! Calls of the etcd API that outlast their timeout or their caller's access.
 
-use conure_simulation::client::{get, wait_for};
+use conure_simulation::client::{get, transfer, wait_for};
 use conure_simulation::grpc::{Caller, Status, unary};
 use conure_simulation::world::World;
 use conuredb::etcd::proto::{
     LeaseGrantRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, LockRequest, PutRequest,
 };
 use conuredb::knobs;
+use futures_util::future::join_all;
 use prost::Message;
 use tokio::time::{Duration, Instant, sleep, timeout};
 
@@ -58,6 +59,30 @@ fn cancelled_write_is_withdrawn_from_the_queue_of_the_leader() {
             tokio::join!(put("n1", "slow", 0), cancelled, put("n2", "last", 100));
         assert!(cancelled.is_err() && get(&world, "n1", "last").await.unwrap().is_some());
         assert_eq!(get(&world, "n1", "cancelled").await.unwrap(), None);
+    });
+}
+
+#[test]
+fn new_leader_does_not_keep_the_limit_of_a_follower() {
+    World::run(1, |world| async move {
+        start_two_nodes(&world).await;
+        // A leader then keeps one write in flight, and a follower all of them.
+        knobs::set_write_cost_factor(10_000);
+        let put = async || {
+            let request = PutRequest { key: "k".into(), ..Default::default() };
+            let caller = Caller { authorization: String::new(), host: 1 };
+            let path = "/etcdserverpb.KV/Put";
+            unary::<()>(&world, "n2", &caller, path, &request, Duration::ZERO).await.unwrap();
+        };
+        put().await;
+        transfer(&world, "n1", "n2").await.unwrap();
+        world.stall_store("n2", Instant::now() + DELAY);
+        let count_proposals = async {
+            sleep(DELAY / 2).await;
+            world.metrics("n2").unwrap().proposals_pending.get()
+        };
+        let (_, proposals) = tokio::join!(join_all((0..20).map(|_| put())), count_proposals);
+        assert_eq!(proposals, 1);
     });
 }
 

@@ -16,6 +16,12 @@ fn put(len_bytes: usize) -> Operation {
     Operation::Put { key, value, condition: Condition::None, lifetime: Lifetime::Unbounded }
 }
 
+fn expensive() -> Operation {
+    // Without a store, a range counts as 1,000 keys, whose deletion takes 2 ms.
+    let deletes = vec![TxnOp::Delete { range: KeyRange::prefix("old/") }; 128];
+    Operation::Txn(Txn::new(Vec::new(), deletes, Vec::new()).unwrap())
+}
+
 fn renewal() -> Operation {
     Operation::LeaseKeepAlive { id: LeaseId::new(1).unwrap() }
 }
@@ -56,6 +62,7 @@ impl Fixture {
     fn assert_idle(&self) {
         let lane = self.queue.lane(false);
         assert!(lane.waiting.peek().is_none() && lane.cost_in_flight.is_zero());
+        assert!(lane.forwarding_cost_in_flight.is_zero());
         let counts = [lane.own_in_flight, lane.own_total, lane.reserve_in_use];
         assert_eq!((lane.shares.total(), counts), (0, [0; 3]));
     }
@@ -93,7 +100,7 @@ async fn limit_on_cost_grows_with_the_link_and_covers_forwarded_writes() {
     let fixture = Fixture { queue: Arc::default(), capacity: None };
     let _first = fixture.start(put(HUGE_BYTES));
     drop(fixture.queue("other", 1, put(1)));
-    fixture.queue.limit_as_leader(Duration::from_millis(10));
+    fixture.queue.set_commit_latency(Duration::from_millis(10));
     let _second = fixture.start(put(HUGE_BYTES));
     drop(fixture.queue("other", 1, put(1)));
 }
@@ -101,16 +108,13 @@ async fn limit_on_cost_grows_with_the_link_and_covers_forwarded_writes() {
 #[tokio::test(start_paused = true)]
 async fn follower_is_held_up_by_bytes_but_not_by_an_expensive_write() {
     let fixture = Fixture::new(1_000, 1_000, 0);
-    fixture.queue.limit_as_follower(true);
-    // Without a store, a range counts as 1,000 keys, whose deletion takes 2 ms.
-    let deletes = vec![TxnOp::Delete { range: KeyRange::prefix("old/") }; 128];
-    let expensive = Operation::Txn(Txn::new(Vec::new(), deletes, Vec::new()).unwrap());
-    let mut running = vec![fixture.start(expensive.clone())];
+    fixture.queue.set_destination(Destination::FairLeader);
+    let mut running = vec![fixture.start(expensive())];
     running.extend((0..6).map(|_| fixture.start(put(HUGE_BYTES))));
     drop((fixture.queue("other", 1, put(1)), running));
     // An older leader would serve the follower's writes in order.
-    fixture.queue.limit_as_follower(false);
-    drop((fixture.start(expensive), fixture.queue("other", 1, put(1))));
+    fixture.queue.set_destination(Destination::OlderLeader);
+    drop((fixture.start(expensive()), fixture.queue("other", 1, put(1))));
     fixture.assert_idle();
 }
 
@@ -140,5 +144,18 @@ async fn write_leaves_the_queue_when_its_caller_or_most_of_its_time_has_gone() {
     assert_eq!(began.elapsed(), TIMEOUT * 9 / 10);
     let started_unnoticed = fixture.queue("gone", 1, put(1));
     drop((running, started_unnoticed));
+    fixture.assert_idle();
+}
+
+#[tokio::test(start_paused = true)]
+async fn change_of_role_applies_to_the_writes_that_have_already_entered() {
+    let fixture = Fixture::new(1_000, 1_000, 0);
+    let first = fixture.start(expensive());
+    let second = fixture.queue("other", 1, expensive());
+    fixture.queue.set_destination(Destination::FairLeader);
+    drop((second.now_or_never().expect("a follower has room").unwrap(), first));
+    let forwarded = fixture.start(expensive());
+    fixture.queue.set_destination(Destination::OwnLog);
+    drop((fixture.queue("other", 1, put(1)), forwarded));
     fixture.assert_idle();
 }

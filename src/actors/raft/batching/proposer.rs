@@ -119,7 +119,7 @@ impl Proposer {
                         let waiting = next_batch.len() + self.queue.waiting();
                         window.committed(entry.waiting.len(), entry.commit_latency, uncommitted, waiting);
                         self.progress.note_committed(turn, entry.commit_latency);
-                        self.observers.write_queue.limit_as_leader(self.progress.commit_latency());
+                        self.observers.write_queue.set_commit_latency(self.progress.commit_latency());
                     }
                     replying.push(reply(turn, entry));
                 }
