@@ -1,6 +1,6 @@
 //! `GET /cluster/top`: the users, clients, prefixes or keys that cause the most load.
 //!
-//! It works like a profiler: each member counts its requests only while somebody asks, and keeps nothing afterwards.
+//! It works like a profiler: each member counts its requests only while a sample is being taken, and keeps nothing afterwards.
 //!
 //! ```text
 //! sampler.rs  the requests in flight, and the samples that this node is taking

@@ -22,7 +22,7 @@ const LEASE_TTL_S: i64 = 3;
 const KEY: &str = "quiet/a";
 const VALUE: Bytes = Bytes::from_static(&[b'v'; 100]);
 
-/// What the quiet user saw.
+/// The measurements of the quiet user's requests.
 pub struct Experience {
     /// The p99 of its puts, gets and renewals.
     pub p99_ms: Vec<f64>,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[serde(default)]
 #[non_exhaustive]
 pub struct Top {
-    /// What the entries name.
+    /// The attribute by which requests are grouped.
     pub by: Grouping,
     /// The length of the sample.
     pub duration_ms: u64,

@@ -12,7 +12,7 @@ use crate::actors::raft::tracker::ProposalTag;
 use crate::knobs;
 use crate::types::Operation;
 
-/// What the sender of a write has told about it.
+/// The identifiers that a follower sends with a forwarded write.
 #[derive(Default)]
 pub struct Source {
     pub connection: ConnectionId,
