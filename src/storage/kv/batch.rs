@@ -4,6 +4,7 @@
 //! one (`super::history`). A deleted key leaves a tombstone, so that its history stays reachable from its entry in the
 //! `KV` tree. Conditions, counts and reads treat a tombstone as an absent key.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -37,6 +38,8 @@ pub(super) struct Batch<'a> {
     pub(super) tombstones_added: i64,
     /// The size of the values that this commit has written although its entries do not contain them.
     pub(super) copied_bytes: usize,
+    /// The number of keys that this commit has visited in ranges.
+    pub(super) scanned_keys: Cell<usize>,
     pub(super) command: CommandProgress,
     /// The next change to append to history.
     pub(super) change: ChangeBuffer,

@@ -22,9 +22,13 @@ pub(super) type AccessListener = Box<dyn Fn(&Arc<Access>) + Send + Sync>;
 /// not limit its dirty pages.
 const MAX_COPIED_BYTES: usize = 16 << 20;
 
+/// The number of scanned keys after which a commit ends: a few milliseconds of work. A read on a follower that has a backlog
+/// would otherwise also wait for the expensive entries after its read index.
+pub(super) const MAX_SCANNED_KEYS: usize = 50_000;
+
 enum CommitAttempt {
     Committed(Vec<Outcome>),
-    /// The first entries were committed, and have reached [`MAX_COPIED_BYTES`].
+    /// The first entries were committed, and have reached [`MAX_COPIED_BYTES`] or [`MAX_SCANNED_KEYS`].
     Full(Vec<Outcome>),
     /// Nothing was applied. Only this many entries may share the commit.
     Split(usize),
@@ -44,7 +48,8 @@ impl Kv {
         Ok(outcomes)
     }
 
-    /// Works like [`Kv::apply`], but stops after a log entry if a checkpoint may be due. Only the applied entries get outcomes.
+    /// Works like [`Kv::apply`], but stops after a log entry if a checkpoint may be due or readers have waited long enough.
+    /// Only the applied entries get outcomes.
     #[doc(hidden)]
     pub fn apply_some(&mut self, entries: &[Entry]) -> Result<Vec<Outcome>, StorageError> {
         let (mut outcomes, mut end) = (Vec::new(), entries.len());
@@ -86,6 +91,7 @@ impl Kv {
             trimmed_through: 0,
             tombstones_added: self.tombstones.added,
             copied_bytes: 0,
+            scanned_keys: 0.into(),
             command: CommandProgress::default(),
             change: ChangeBuffer::new(),
             replica: self.replica.clone(),
@@ -103,9 +109,9 @@ impl Kv {
             // Applying is bound by memory latency, and the keys are known in advance.
             batch.prefetch(plans)?;
             for (entry, plan) in window.iter().zip(plans) {
-                if batch.copied_bytes >= MAX_COPIED_BYTES
-                    && batch.metadata.applied != Some(entry.id)
-                {
+                let is_full = batch.copied_bytes >= MAX_COPIED_BYTES
+                    || batch.scanned_keys.get() >= MAX_SCANNED_KEYS;
+                if is_full && batch.metadata.applied != Some(entry.id) {
                     break 'entries;
                 }
                 if metadata.applied.is_some_and(|last| entry.id.index <= last.index)

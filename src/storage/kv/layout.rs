@@ -287,7 +287,7 @@ pub fn decode_record_head(bytes: &mut impl Buf) -> Result<StoredRecord, BadBytes
 }
 
 /// Decodes a record head and, in an eventually consistent store, its stamp.
-#[inline]
+#[inline(always)]
 pub fn decode_stamped_head(
     bytes: &mut impl Buf,
 ) -> Result<(StoredRecord, Option<Stamp>), BadBytes> {
@@ -309,7 +309,7 @@ pub fn decode_stamped_head(
     let (create_revision, mod_revision, version) = if has(FLAG_WIDE) {
         (bytes.get_u64_le(), bytes.get_u64_le(), bytes.get_u64_le())
     } else {
-        let create_revision = bytes.get_uint_le(6);
+        let create_revision = u64::from(bytes.get_u32_le()) | u64::from(bytes.get_u16_le()) << 32;
         let mod_revision = create_revision + u64::from(bytes.get_u32_le());
         (create_revision, mod_revision, bytes.get_u16_le().into())
     };

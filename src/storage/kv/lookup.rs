@@ -86,6 +86,7 @@ impl Batch<'_> {
             return Ok(false);
         }
         let step = |entry: EntryRef<'_>| {
+            self.scanned_keys.update(|count| count + 1);
             let value_len = record_head::value_len(entry.head(), entry.value_len());
             match value_len.map(|value_len| visit(entry, value_len)) {
                 None | Some(Ok(true)) => ControlFlow::Continue(()),
@@ -101,7 +102,14 @@ impl Batch<'_> {
         let mut has_keys = false;
         let has_failed = self.visit_live(&compare.range, false, |entry, _| {
             has_keys = true;
-            Ok(compare.holds(Some(&decode(&entry, compare.reads_values())?)))
+            if compare.reads_values() {
+                return Ok(compare.holds(Some(&decode(&entry, true)?)));
+            }
+            // Decoded in place: moving each record through `decode` takes as long as the scan.
+            match &layout::decode_stamped_head(&mut entry.head()) {
+                Ok((stored, _)) => Ok(compare.holds(Some(&stored.record))),
+                Err(error) => Err(bad_value(BadBytes(error.0))),
+            }
         })?;
         Ok(if has_keys { !has_failed } else { compare.holds(None) })
     }

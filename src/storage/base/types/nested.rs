@@ -145,6 +145,7 @@ impl TxnPart {
 
 impl RangeCompare {
     /// Evaluates the comparison for one key's `record`.
+    #[inline]
     pub fn holds(&self, record: Option<&Record>) -> bool {
         let number = |field: fn(&Record) -> u64, operand: &i64| {
             self.is.holds(&(record.map_or(0, field) as i64), operand)

@@ -1,5 +1,6 @@
 //! Adds, touches and copies. `tests/http/manual` has their ordinary cases, and the simulator checks them against a model.
 
+use crate::storage::kv::commit::MAX_SCANNED_KEYS;
 use crate::storage::kv::leases::LEGACY_MAX_LEASE_KEYS;
 use std::time::Duration;
 
@@ -151,4 +152,22 @@ fn touches_of_large_values_are_applied_in_several_steps() {
     assert_eq!(driver.kv.apply_some(&entries).unwrap().len(), 4);
     assert_eq!(driver.kv.apply(entries[4..].to_vec()).unwrap().len(), 5);
     assert_eq!(driver.snapshot().get(&key("large")).unwrap().unwrap().version, 10);
+}
+
+#[test]
+fn comparisons_of_large_ranges_are_applied_in_several_steps() {
+    let mut driver = Driver::new();
+    for number in 0..1_000 {
+        driver.apply(put(&format!("k{number}"), "", Condition::None));
+    }
+    let all = RangeCompare {
+        range: KeyRange::prefix("k"),
+        is: Relation::Equal,
+        to: RangeOperand::Version(1),
+    };
+    let txn = NestedTxn { compare: vec![all; MAX_SCANNED_KEYS / 2_000], ..NestedTxn::default() };
+    let operation = Operation::Nested(Box::new(TxnPart::Txn(txn)));
+    let entries: Vec<_> = (0..5).map(|_| driver.entry(None, operation.clone())).collect();
+    assert_eq!(driver.kv.apply_some(&entries).unwrap().len(), 2);
+    assert_eq!(driver.kv.apply(entries[2..].to_vec()).unwrap().len(), 3);
 }
