@@ -59,6 +59,19 @@ pub fn check(config: &Config, errors: &mut Vec<ConfigError>) {
         ),
         _ => {}
     }
+    for (key, is_set) in [
+        ("raft_advertise_addr", config.raft_advertise_addr.is_some()),
+        ("cluster", !config.cluster.is_empty()),
+    ] {
+        if is_set && config.raft_addr.port == 0 {
+            conflict(
+                &["raft_addr", key],
+                "peers would be given a fixed port, but port 0 lets the system choose one"
+                    .to_owned(),
+                "give raft_addr a fixed port, or remove the other setting and join with seeds",
+            );
+        }
+    }
     if let Some(addr) = config.http_advertise_addr.as_ref().filter(|addr| addr.at.is_wildcard()) {
         conflict(
             &["http_advertise_addr"],
@@ -268,5 +281,5 @@ pub fn check(config: &Config, errors: &mut Vec<ConfigError>) {
 /// Returns whether two listen addresses conflict. Two names for the same host are not detected: the second bind then
 /// fails with an error.
 pub fn overlap(a: &HostPort, b: &HostPort) -> bool {
-    a.port == b.port && (a.host == b.host || a.is_wildcard() || b.is_wildcard())
+    a.port != 0 && a.port == b.port && (a.host == b.host || a.is_wildcard() || b.is_wildcard())
 }

@@ -18,7 +18,9 @@ impl Config {
         Config::load_with(cli, variables())
     }
 
-    pub(super) fn load_with(
+    /// Works like [`Config::load`], with these environment variables.
+    #[doc(hidden)]
+    pub fn load_with(
         cli: &Cli,
         environment: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Config, ConfigErrors> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use config::ValueKind;
 
 use super::value::{self, Problem, Yaml};
-use super::{Config, paths};
+use super::{Config, HttpAddr, paths};
 
 /// One setting.
 pub struct Setting {
@@ -106,7 +106,7 @@ static TOP_LEVEL: &[Setting] = &[
     setting!(
         "raft_addr",
         raft_addr,
-        value::parsed,
+        value::listener,
         "a host and port to listen on for peers, such as 127.0.0.1:7001"
     ),
     optional!(
@@ -114,18 +114,18 @@ static TOP_LEVEL: &[Setting] = &[
         raft_advertise_addr,
         value::parsed,
         "the host and port at which peers reach this node, such as node1:7001",
-        |config| Some(config.raft_advertise().yaml())
+        |config| Some(config.raft_advertise()).filter(|at| at.port != 0).map(|at| at.yaml())
     ),
     setting!(
         "http_addr",
         http_addr,
-        value::parsed,
+        value::listener,
         "a host and port to serve HTTP on, such as :8081 (all interfaces)"
     ),
     optional!(
         "https_addr",
         https_addr,
-        value::parsed,
+        value::listener,
         "a host and port to serve HTTPS on, such as :8443",
         |config| config.https_addr.as_ref().map(Yaml::yaml)
     ),
@@ -144,12 +144,12 @@ static TOP_LEVEL: &[Setting] = &[
         http_advertise_addr,
         value::parsed,
         "the URL at which clients reach this node, such as http://node1:8081",
-        |config| Some(config.http_advertise().yaml())
+        |config| known_url(config.http_advertise())
     ),
     optional!(
         "bare_http_addr",
         bare_http_addr,
-        value::parsed,
+        value::listener,
         "a host and port to serve the bare-key API on, such as :9121",
         |config| config.bare_http_addr.as_ref().map(Yaml::yaml)
     ),
@@ -157,7 +157,7 @@ static TOP_LEVEL: &[Setting] = &[
         key: "etcd_addr",
         expected: "a host and port to serve the etcd API on, such as :2379, or none",
         set: |config, raw| {
-            config.etcd_addr = value::parsed_or_none(raw)?;
+            config.etcd_addr = value::listener_or_none(raw)?;
             Ok(())
         },
         // Printing the default would make it an explicit, mandatory address when the output is read back.
@@ -168,7 +168,7 @@ static TOP_LEVEL: &[Setting] = &[
         etcd_advertise_url,
         value::parsed,
         "the URL at which etcd clients reach this node, such as http://node1:2379",
-        |config| config.etcd_advertise().map(|url| url.yaml())
+        |config| config.etcd_advertise().and_then(known_url)
     ),
     setting!(
         "http_origins",
@@ -288,3 +288,8 @@ static TOP_LEVEL: &[Setting] = &[
         |config| config.encryption_key_command.as_ref().map(Yaml::yaml)
     ),
 ];
+
+/// Formats an advertised URL, unless its port is chosen only when the node starts.
+fn known_url(url: HttpAddr) -> Option<String> {
+    (url.at.port != 0).then(|| url.yaml())
+}

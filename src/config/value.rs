@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use config::ValueKind;
 
-use super::{Audit, Config, FollowerMode, LogFormat, Secret};
+use super::{Audit, Config, FollowerMode, HostPort, LogFormat, Secret};
 use crate::logs::{self, FilterError};
 use crate::text::{self, DurationError, unquoted};
 use crate::types::is_node_name;
@@ -44,12 +44,15 @@ pub fn parsed<T: FromStr<Err: Display>>(raw: &ValueKind) -> Result<T, Problem> {
     text.parse().map_err(|why| format!("is {text:?}: {why}"))
 }
 
-/// Parses like `parsed`, but returns `None` for the text `none`.
-pub fn parsed_or_none<T: FromStr<Err: Display>>(raw: &ValueKind) -> Result<Option<T>, Problem> {
-    match text(raw)?.eq_ignore_ascii_case("none") {
-        true => Ok(None),
-        false => parsed(raw).map(Some),
-    }
+/// Parses an address to listen on, which may have port 0.
+pub fn listener(raw: &ValueKind) -> Result<HostPort, Problem> {
+    let text = text(raw)?;
+    HostPort::parse_listener(&text).map_err(|why| format!("is {text:?}: {why}"))
+}
+
+/// Parses like `listener`, but returns `None` for the text `none`.
+pub fn listener_or_none(raw: &ValueKind) -> Result<Option<HostPort>, Problem> {
+    if text(raw)?.eq_ignore_ascii_case("none") { Ok(None) } else { listener(raw).map(Some) }
 }
 
 /// Parses a count or a byte size: 1048576, or 1MiB.
@@ -269,7 +272,7 @@ impl Yaml for PathBuf {
     }
 }
 
-impl Yaml for super::HostPort {
+impl Yaml for HostPort {
     fn yaml(&self) -> String {
         quoted(self)
     }

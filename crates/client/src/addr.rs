@@ -52,6 +52,15 @@ pub enum AddrError {
 }
 
 impl HostPort {
+    /// Parses an address to listen on, in which port 0 lets the system choose.
+    #[doc(hidden)]
+    pub fn parse_listener(text: &str) -> Result<HostPort, AddrError> {
+        match text.strip_suffix(":0") {
+            Some(host) => Ok(HostPort { port: 0, ..format!("{host}:1").parse()? }),
+            None => text.parse(),
+        }
+    }
+
     /// Returns whether the host is a wildcard (all interfaces), which another machine cannot connect to.
     pub fn is_wildcard(&self) -> bool {
         matches!(self.host.as_str(), "" | "0.0.0.0" | "::")
@@ -103,8 +112,7 @@ impl FromStr for HostPort {
         if !text.starts_with('[') && !host.bytes().all(name_byte) {
             return Err(AddrError::BadHost(host.to_owned()));
         }
-        // Port 0 would select an ephemeral port, but other nodes store this address, so it must be stable. The digits
-        // are checked separately because `u16::from_str` accepts "+1".
+        // Nothing can connect to port 0. The digits are checked separately because `u16::from_str` accepts "+1".
         match port.parse::<u16>() {
             Ok(number) if number > 0 && port.bytes().all(|byte| byte.is_ascii_digit()) => {
                 Ok(HostPort { host: host.to_owned(), port: number })

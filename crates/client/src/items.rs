@@ -11,6 +11,9 @@ use super::kv::{Scan, range_target};
 use crate::api::item::{Item, Page};
 use crate::types::Revision;
 
+/// The page size of a limited iteration whose scan sets none.
+const DEFAULT_PAGE_ITEMS: usize = 100;
+
 /// An iterator over the items of a range, returned by [`Client::items`].
 pub struct Items {
     client: Client,
@@ -19,12 +22,14 @@ pub struct Items {
     revision: Option<Revision>,
     is_done: bool,
     substring: Option<Bytes>,
+    /// The number of items that may still be fetched.
+    remaining: Option<usize>,
 }
 
 impl Client {
     /// Iterates over a range, fetching pages on demand. All pages are read at the same revision.
     ///
-    /// `scan.limit` is the page size, not the total.
+    /// `scan.limit` is the page size; [`Items::limit`] sets the total.
     ///
     /// # Examples
     ///
@@ -41,7 +46,15 @@ impl Client {
     /// ```
     pub fn items(&self, scan: Scan) -> Items {
         let (client, page) = (self.clone(), VecDeque::new());
-        Items { client, scan, page, revision: None, is_done: false, substring: None }
+        Items {
+            client,
+            scan,
+            page,
+            revision: None,
+            is_done: false,
+            substring: None,
+            remaining: None,
+        }
     }
 
     /// Works like [`Client::scan`], for the keys that contain `substring`. A page can be empty although more follow;
@@ -61,6 +74,11 @@ impl Items {
         Items { substring: Some(substring.into()), ..self }
     }
 
+    /// Restricts a new iterator to the first `count` items, and fetches no more than those.
+    pub fn limit(self, count: usize) -> Items {
+        Items { remaining: Some(count), ..self }
+    }
+
     /// Returns the revision at which the range is read, or `None` before the first page has arrived.
     pub fn revision(&self) -> Option<Revision> {
         self.revision
@@ -72,7 +90,11 @@ impl Items {
     ///
     /// Fails if a page cannot be fetched; with `revision_trimmed` if the scan's revision is no longer retained.
     pub async fn next(&mut self) -> Result<Option<Item>, ClientError> {
-        while self.page.is_empty() && !self.is_done {
+        while self.page.is_empty() && !self.is_done && self.remaining != Some(0) {
+            if let Some(remaining) = self.remaining {
+                self.scan.limit =
+                    Some(remaining.min(self.scan.limit.unwrap_or(DEFAULT_PAGE_ITEMS)));
+            }
             self.is_done = true; // stays set if the request fails
             let page = match &self.substring {
                 Some(substring) => self.client.search(&self.scan, substring).await?,
@@ -82,6 +104,7 @@ impl Items {
             self.scan.cursor = page.next;
             self.revision = Some(page.revision);
             self.scan.read.revision = None; // the cursor encodes the revision
+            self.remaining = self.remaining.map(|count| count.saturating_sub(page.items.len()));
             self.page = page.items.into();
         }
         Ok(self.page.pop_front())

@@ -15,7 +15,6 @@ use super::Client;
 use super::call::{Call, Reply, Retry};
 use super::error::ClientError;
 use crate::api::item::{Item, Page};
-use crate::api::usage::Usage;
 use crate::api::write::{DeletedBatch, DeletedRange, Written};
 use crate::types::{Condition, LeaseId, Revision};
 
@@ -269,19 +268,6 @@ impl Client {
         let target =
             Target::new().param("prefix", prefix).param("limit", limit.to_string().as_bytes());
         self.write(write_call(Method::DELETE, target)).await?.json()
-    }
-
-    /// Returns the number and the size of the keys that `scan` describes and, with a `delimiter`, one page of their folders.
-    ///
-    /// # Errors
-    ///
-    /// Refused by a server older than release 0.5. Pages and other errors are the same as for [`Client::scan`].
-    pub async fn usage(&self, scan: &Scan, delimiter: Option<&[u8]>) -> Result<Usage, ClientError> {
-        let mut target = range_target(scan).param("usage", b"true");
-        if let Some(delimiter) = delimiter {
-            target = target.param("delimiter", delimiter);
-        }
-        self.call(&Call::get(target)).await?.json()
     }
 
     /// Returns one page of the range that `scan` describes.

@@ -24,6 +24,7 @@
 //! |---|---|
 //! | Read and write keys | [`Client::get`], [`Client::put`], [`Client::update`], [`Client::delete`] |
 //! | Read a range | [`Client::scan`], [`Client::items`], [`Client::stream`] |
+//! | Measure a range | [`Client::count`], [`Client::usage`], [`Client::folders`] |
 //! | Change several keys atomically | [`Client::txn`] |
 //! | Count, or extend a TTL | [`Client::add`], [`Client::extended_txn`], [`Client::touch`] |
 //! | Keep a local copy of a prefix | [`Client::mirror`] |
@@ -33,6 +34,7 @@
 //! | Authenticate | [`Client::with_credentials`], [`Client::login`] |
 //! | Operate a cluster | [`Client::status`], [`Client::members`], [`Client::backup`] |
 //! | Handle failures | [`ClientError`] |
+//! | Test an application | [`testing::TemporaryNode`] |
 //!
 //! # Failover and retries
 //!
@@ -56,6 +58,7 @@
 //! add, touch, copy   modify.rs    writes derived from the current value
 //! mirror             mirror.rs    a live copy of a prefix
 //! items              items.rs     a whole range, page by page
+//! count, folders     usage.rs     the number and the size of keys
 //! stream             stream.rs    a whole range as one response, split by lines.rs
 //! history            history.rs   the versions of a key
 //! txn                txn.rs       transactions
@@ -76,6 +79,7 @@
 //!   watch.rs         resumable watches; events.rs parses the event stream
 //!   call.rs          requests, size-limited responses, classification of failures
 //!   error.rs         error types
+//!   testing.rs       a temporary node for tests
 //!
 //!   addr.rs          addresses, shared with the server; it imports no other module of this crate
 //! ```
@@ -116,10 +120,12 @@ mod replicas;
 mod servers;
 mod sessions;
 mod stream;
+pub mod testing;
 mod tls;
 mod transport;
 mod txn;
 mod update;
+mod usage;
 mod watch;
 
 #[doc(inline)]
@@ -144,6 +150,8 @@ pub use tls::Tls;
 #[cfg(feature = "tls")]
 pub use tls::crypto;
 pub use txn::txn_document;
+pub use update::UpdateOptions;
+pub use usage::Folders;
 #[doc(hidden)]
 pub use watch::initial::{InitialWatcher, Update};
 pub use watch::{Event, EventKind, Keys, Watch, WatchCloser, Watcher};
@@ -255,6 +263,7 @@ struct Shared {
 
 impl Client {
     /// Creates a client with an initial list of servers, each `http://host:port`, `https://host:port` or `host:port`.
+    /// A path may follow, as for a proxy; the client then discovers no other members.
     ///
     /// With any [`Tls`] setting, `host:port` means `https://`. No connection is opened until the first request.
     ///

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::error::ClientError;
 use super::tls::Tls;
-use crate::addr::HttpAddr;
+use crate::addr::{AddrError, HttpAddr};
 
 /// The maximum number of discovered servers. Clusters have 3 to 9 nodes, and a response that lists thousands must not
 /// grow the server list without limit.
@@ -94,9 +94,12 @@ impl Servers {
 
     /// Replaces the discovered servers with `urls`. An empty list, which comes from a node outside any cluster, is
     /// ignored. So are plain HTTP addresses, if all configured servers use TLS.
+    ///
+    /// Nothing is discovered if a configured server has a path. That may select another store than the members' own URLs.
     pub fn set_discovered<'a>(&self, urls: impl Iterator<Item = &'a str>) {
         let mut urls = urls.peekable();
-        if urls.peek().is_none() {
+        let has_path = self.configured.iter().any(|url| !split_path(url).1.is_empty());
+        if urls.peek().is_none() || has_path {
             return;
         }
         let allows_plain = self.configured.iter().any(|url| !HttpAddr::is_https(url));
@@ -125,14 +128,31 @@ impl Servers {
     }
 }
 
-/// Parses a server address and normalizes it to `http://host:port` or `https://host:port`.
+/// Parses a server address and normalizes it to `http://host:port` or `https://host:port`, followed by its path if it has
+/// one. An address with a scheme may omit the port.
 pub fn base_url(text: &str) -> Result<String, ClientError> {
     let bad = |reason: String| ClientError::BadServer { server: text.to_owned(), why: reason };
-    let addr: HttpAddr = text.trim().parse().map_err(|reason| bad(format!("{reason}")))?;
-    match addr.at.is_wildcard() {
-        true => Err(bad("cannot connect to a wildcard address".to_owned())),
-        false => Ok(addr.to_string()),
+    let (origin, path) = split_path(text.trim());
+    let addr = match origin.parse::<HttpAddr>() {
+        Err(AddrError::NoPort) if origin.contains("://") => {
+            format!("{origin}:{}", if HttpAddr::is_https(origin) { 443 } else { 80 }).parse()
+        }
+        parsed => parsed,
+    };
+    let addr = addr.map_err(|reason| bad(reason.to_string()))?;
+    if addr.at.is_wildcard() {
+        return Err(bad("cannot connect to a wildcard address".to_owned()));
     }
+    if path.contains(['?', '#']) || path.contains(char::is_whitespace) {
+        return Err(bad("remove the query, fragment or space from its path".to_owned()));
+    }
+    Ok(format!("{addr}{}", path.trim_end_matches('/')))
+}
+
+/// Splits a server address before its path, which may be empty.
+fn split_path(url: &str) -> (&str, &str) {
+    let host_start = url.find("://").map_or(0, |at| at + "://".len());
+    url.split_at(url[host_start..].find('/').map_or(url.len(), |at| host_start + at))
 }
 
 #[cfg(test)]
@@ -154,6 +174,13 @@ mod tests {
         assert_eq!(servers.all(), ["http://a:1", "http://b:1", "http://d:1"]);
         servers.set_discovered([].into_iter());
         assert_eq!(servers.all(), ["http://a:1", "http://b:1", "http://d:1"]);
+    }
+
+    #[test]
+    fn server_with_a_path_is_never_bypassed() {
+        let servers = servers(&["a:1/db/", "https://b/apps/db", "http://[::1]"]);
+        servers.set_discovered(["http://c:1"].into_iter());
+        assert_eq!(servers.all(), ["http://a:1/db", "https://b:443/apps/db", "http://[::1]:80"]);
     }
 
     #[test]
@@ -216,7 +243,9 @@ mod tests {
     #[test]
     fn invalid_server_addresses_are_rejected() {
         let tls = Tls::default();
-        for server in ["", "node1", "ftp://a:1", "http://a:1/kv", "0.0.0.0:8081"] {
+        for server in
+            ["", "node1", "ftp://a:1", "http://a:1/kv?key=k", "http://a:1#b", "0.0.0.0:8081"]
+        {
             assert!(Servers::new(&[server.to_owned()], &tls).is_err(), "{server}");
         }
         assert!(matches!(Servers::new(&[], &tls), Err(ClientError::NoServers)));

@@ -300,10 +300,11 @@ impl Client {
     pub(super) fn request(&self, server: &str, call: &Call) -> RequestBuilder {
         // The eventually consistent store has the members and the users of its Raft cluster.
         let is_for_cluster = |path: &&str| call.target.starts_with(path);
-        let is_eventual = self.is_eventual
+        let base = server.strip_suffix("/eventual").unwrap_or(server);
+        let is_eventual = (self.is_eventual || base != server)
             && !["/raft/", "/login", "/whoami", "/access"].iter().any(is_for_cluster);
         let path = if is_eventual { "/eventual" } else { "" };
-        let url = format!("{server}{path}{}", call.target);
+        let url = format!("{base}{path}{}", call.target);
         let mut request = self.shared.http.request(call.method.clone(), url);
         if call.method != Method::GET {
             // reqwest omits `Content-Length` for an empty body, which the server could not distinguish from a missing

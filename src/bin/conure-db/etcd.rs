@@ -268,7 +268,7 @@ impl Member {
             actix::spawn(compaction::run(running.node.gateway(), kept));
         }
         actix::spawn(service::announce_readiness(running.node.gateway()));
-        serve::serve_until_shutdown(running, &config, hangup).await
+        serve::serve_until_shutdown(running, &config, hangup, std::future::pending()).await
     }
 
     /// Imports a restored snapshot or forces a new cluster, and answers probes meanwhile.

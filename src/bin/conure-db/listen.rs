@@ -167,53 +167,61 @@ pub fn client_tls(tls: &Arc<Tls>) -> ClientTls {
     }
 }
 
-/// Binds the sockets for HTTP and for etcd's API.
+/// Binds the sockets for HTTP and for etcd's API, and replaces each port 0 in `config` by the bound one.
 pub fn listen(
-    config: &Config,
+    config: &mut Config,
     tls: Option<&Arc<Tls>>,
     is_eventual: bool,
 ) -> Result<Listeners, String> {
     // An eventually consistent (KVS) node and the bare-key API have no separate HTTPS port, so their one port must use
     // TLS when client certificates are required.
-    let tls_if_required = || tls.filter(|_| config.client_cert_auth).map(client_tls);
+    let required_tls = tls.filter(|_| config.client_cert_auth).map(client_tls);
+    let serves_only_bare = config.serves_only_bare();
     let mut http = Vec::new();
-    if !config.serves_only_bare() {
+    if !serves_only_bare {
         http.push(Socket {
-            listener: bind("http_addr", &config.http_addr)?,
-            tls: tls_if_required().filter(|_| is_eventual),
+            listener: bind_and_resolve("http_addr", &mut config.http_addr)?,
+            tls: required_tls.clone().filter(|_| is_eventual),
         });
     }
-    if let (Some(addr), Some(tls)) = (&config.https_addr, tls) {
-        http.push(Socket { listener: bind("https_addr", addr)?, tls: Some(client_tls(tls)) });
+    if let (Some(addr), Some(tls)) = (&mut config.https_addr, tls) {
+        let listener = bind_and_resolve("https_addr", addr)?;
+        http.push(Socket { listener, tls: Some(client_tls(tls)) });
     }
     let mut bare_addr = None;
-    if let Some(bare) = &config.bare_http_addr {
-        let listener = bind("bare_http_addr", bare)?;
+    if let Some(bare) = &mut config.bare_http_addr {
+        let listener = bind_and_resolve("bare_http_addr", bare)?;
         bare_addr = Some(listener.local_addr().map_err(|error| error.to_string())?);
-        http.push(Socket { listener, tls: tls_if_required() });
+        http.push(Socket { listener, tls: required_tls });
+        if serves_only_bare {
+            config.http_addr = bare.clone();
+        }
     }
+    let etcd_socket = listen_for_etcd(config)?;
     let api = EtcdApi {
         urls: config.etcd_advertise().map(|url| url.to_string()).unwrap_or_default(),
         tls: tls.map(client_tls),
         peers_have_tls: tls.is_some(),
         policy: Policy::default(),
     };
-    let etcd = listen_for_etcd(config)?.map(|socket| (vec![(socket, PortPolicy::default())], api));
+    let etcd = etcd_socket.map(|socket| (vec![(socket, PortPolicy::default())], api));
     Ok(Listeners { http, bare_addr, advertises_http: true, etcd })
 }
 
 /// Binds the socket for etcd's API. If that fails and the API was not explicitly requested, the node continues without
 /// it.
-fn listen_for_etcd(config: &Config) -> Result<Option<TcpListener>, String> {
-    let Some(addr) = &config.etcd_addr else { return Ok(None) };
-    let bound = match config.is_etcd_port_taken() {
+fn listen_for_etcd(config: &mut Config) -> Result<Option<TcpListener>, String> {
+    let (is_taken, is_required) = (config.is_etcd_port_taken(), config.requires_etcd());
+    let Some(addr) = &mut config.etcd_addr else { return Ok(None) };
+    let bound = if is_taken {
         // Another listener of this node is configured on this port and has priority.
-        true => Err(format!("port {} is used by another listener of this node", addr.port)),
-        false => bind("etcd_addr", addr),
+        Err(format!("port {} is used by another listener of this node", addr.port))
+    } else {
+        bind_and_resolve("etcd_addr", addr)
     };
     match bound {
         Ok(listener) => Ok(Some(listener)),
-        Err(why) if config.requires_etcd() => Err(why),
+        Err(why) if is_required => Err(why),
         Err(why) => {
             log::warn!(
                 "{} is not serving the etcd API: {why}. etcd clients that connect to {addr} will not reach this node",
@@ -249,6 +257,13 @@ impl EtcdApi {
         log::info!("{} serves the etcd API on {addr}, advertised as {url}", config.node_id);
         Ok(server)
     }
+}
+
+/// Binds an address, and replaces its port 0 by the one that the system has chosen.
+fn bind_and_resolve(key: &str, addr: &mut HostPort) -> Result<TcpListener, String> {
+    let listener = bind(key, addr)?;
+    addr.port = listener.local_addr().map_err(|error| format!("{key}: {error}"))?.port();
+    Ok(listener)
 }
 
 /// Binds the first usable address that a setting expands to.

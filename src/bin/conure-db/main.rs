@@ -7,6 +7,8 @@
 //! preparation       answers probes during long work before a node starts
 //! start_check       checks that a running node could start again
 //! listen            binds the client ports of a node
+//! bound_network     binds the ports for peers before the node starts
+//! parent            reports the addresses to a parent process, and sets up a temporary node
 //! etcd_port         keeps the etcd port open only while the node is a cluster member
 //! directory_checks  refuses to start a node on the wrong kind of data directory
 //! options           derives the node's options from the settings and the machine's memory
@@ -34,6 +36,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod backup;
+mod bound_network;
 mod capacity;
 mod cert;
 mod check;
@@ -51,6 +54,7 @@ mod location;
 mod metastore;
 mod offline;
 mod options;
+mod parent;
 mod preparation;
 mod recover;
 mod replica_restore;
@@ -80,6 +84,8 @@ static ALLOCATOR: Allocator = Allocator;
 struct Program {
     #[command(flatten)]
     node: Cli,
+    #[command(flatten)]
+    parent: parent::ParentFlags,
     #[command(subcommand)]
     command: Option<Command>,
 }
@@ -127,8 +133,8 @@ fn parse() -> Program {
 
 fn run(program: Program) -> ExitCode {
     match program.command {
-        None => serve::run(&program.node),
-        Some(_) if program.node.has_flags() => {
+        None => serve::run(&program.node, program.parent),
+        Some(_) if program.node.has_flags() || program.parent != Default::default() => {
             eprintln!(
                 "conure-db: node flags cannot be combined with a subcommand; put the subcommand's own flags after its name"
             );

@@ -68,7 +68,7 @@ pub struct Args {
 
 pub fn run(args: &Args) -> ExitCode {
     match settings(args) {
-        Ok(cli) => serve::run(&cli),
+        Ok(cli) => serve::run(&cli, Default::default()),
         Err(reason) => {
             eprintln!("{NAME}: {reason}");
             ExitCode::from(2)

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use actix::System;
 use conuredb::actors::node::{NextStart, Protection, StartCheck};
 use conuredb::actors::peer::net::{Network, NoNetwork};
-use conuredb::config::{Cli, Config};
+use conuredb::config::{Cli, Config, HostPort};
 use conuredb::logs::LogSwitch;
 use conuredb::os::net::TcpNetwork;
 use conuredb::os::tls::{Tls, TlsNetwork};
@@ -17,12 +17,14 @@ use conuredb::storage::disk::{self, Disk};
 use conuredb::storage::engine::IS_ROCKSDB;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use crate::bound_network::BoundNetwork;
 use crate::directory_checks::{check_not_etcd, check_not_other_kind};
 use crate::eventual::EventualSettings;
 use crate::from_etcd::is_etcd_directory;
 use crate::keys::{KeyError, KeySource};
 use crate::listen::{listen, open_tls, warn_about_exposure};
 use crate::options::{backup_options, peer_secret};
+use crate::parent::{self, ParentFlags};
 use crate::running::{NodeSetup, RunningNode};
 use crate::start_check::{self, Settings};
 use crate::{capacity, workers};
@@ -31,7 +33,10 @@ use crate::{capacity, workers};
 pub const EVENTUAL_DIR: &str = "eventual";
 
 /// Runs a node with the settings from the flags, the environment and the configuration file.
-pub fn run(cli: &Cli) -> ExitCode {
+pub fn run(cli: &Cli, parent: ParentFlags) -> ExitCode {
+    if parent.temporary {
+        return run_temporary(cli, parent);
+    }
     let mut config = match Config::load(cli) {
         Ok(config) => config,
         Err(errors) => {
@@ -56,14 +61,27 @@ pub fn run(cli: &Cli) -> ExitCode {
     }
     run_with_logger(config, async |config, log, protection| {
         let check = start_check(cli, &config, &protection);
-        serve(config, log, protection, check, None).await
+        serve(config, log, protection, check, None, parent).await
     })
+}
+
+fn run_temporary(cli: &Cli, parent: ParentFlags) -> ExitCode {
+    match parent::temporary_config(cli) {
+        Ok((config, _)) if cli.check_config => print_checked(&config, &config.to_yaml()),
+        Ok((config, _directory)) => run_with_logger(config, async |config, log, protection| {
+            serve(config, log, protection, None, None, parent).await
+        }),
+        Err(reason) => {
+            eprintln!("conure-db: {reason}");
+            ExitCode::from(2)
+        }
+    }
 }
 
 /// Runs a node of an eventually consistent store.
 pub fn run_replica(config: Config, settings: EventualSettings) -> ExitCode {
     run_with_logger(config, async |config, log, protection| {
-        serve(config, log, protection, None, Some(settings)).await
+        serve(config, log, protection, None, Some(settings), ParentFlags::default()).await
     })
 }
 
@@ -157,11 +175,12 @@ impl Directories {
 }
 
 async fn serve(
-    config: Config,
+    mut config: Config,
     log: LogSwitch,
     mut protection: Protection,
     start_check: Option<StartCheck>,
     eventual: Option<EventualSettings>,
+    parent: ParentFlags,
 ) -> Result<(), String> {
     let has_users_file = eventual.as_ref().is_some_and(|it| it.users.is_some());
     let is_eventual = eventual.is_some();
@@ -180,19 +199,21 @@ async fn serve(
     let setup = NodeSetup {
         start_check,
         disk: directories.open()?,
-        listeners: listen(&config, tls.as_ref(), is_eventual)?,
+        listeners: listen(&mut config, tls.as_ref(), is_eventual)?,
         log,
         protection,
         network: if is_eventual {
             Arc::new(NoNetwork)
         } else {
-            peer_network(tls.as_ref(), config.tls_mixed)
+            resolve_peer_port(peer_network(tls.as_ref(), config.tls_mixed), &mut config.raft_addr)
+                .await?
         },
         tls,
         eventual,
         companion_disk: config.eventual.then(|| companion.open()).transpose()?,
         on_fatal: Arc::new(exit_after_fatal_error),
     };
+    let addresses = parent::addresses(&config, setup.listeners.etcd.is_some());
     let hangup = catch_hangup()?;
     let running = RunningNode::start(&config, setup).await?;
     let has_users = has_users_file
@@ -217,7 +238,23 @@ async fn serve(
             log::info!("{} serves the web console at {advertised}/ui/", config.node_id);
         }
     }
-    serve_until_shutdown(running, &config, hangup).await
+    serve_until_shutdown(running, &config, hangup, parent.report_and_wait(addresses)).await
+}
+
+/// Binds `address` at once if its port is 0, and replaces that by the port that the system has chosen.
+async fn resolve_peer_port(
+    network: Arc<dyn Network>,
+    address: &mut HostPort,
+) -> Result<Arc<dyn Network>, String> {
+    if address.port != 0 {
+        return Ok(network);
+    }
+    let listener = network.listen(&address.to_string()).await.map_err(|error| {
+        format!("raft_addr: cannot listen on {address}: {error}; choose an address of this machine")
+    })?;
+    let bound = BoundNetwork::new(network, vec![listener]);
+    address.port = bound.port()?;
+    Ok(Arc::new(bound))
 }
 
 pub fn peer_network(tls: Option<&Arc<Tls>>, is_mixed: bool) -> Arc<dyn Network> {
@@ -252,14 +289,18 @@ fn signal_error(error: io::Error) -> String {
     format!("failed to install signal handlers: {error}")
 }
 
-/// Waits for a signal, or for the node's removal if it exits then, and shuts it down.
+/// Waits for a signal, for `released`, or for the node's removal if it exits then, and shuts it down.
 pub async fn serve_until_shutdown(
     running: RunningNode,
     config: &Config,
     hangup: Signal,
+    released: impl Future<Output = ()>,
 ) -> Result<(), String> {
     tokio::select! {
+        // The signal handlers are installed before a parent learns that the node runs.
+        biased;
         signal = wait_for_shutdown_signal(hangup) => signal.map_err(signal_error)?,
+        () = released => {}
         () = running.node.until_removed(), if config.exit_when_removed => {
             log::info!("this node was removed from its cluster; exiting because exit_when_removed is set");
         }

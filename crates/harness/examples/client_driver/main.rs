@@ -1,6 +1,7 @@
 //! The Rust driver of the clients' conformance suite. `clients/conformance/driver.py` describes the protocol.
 #![allow(clippy::disallowed_methods, reason = "a test program with real files and randomness")]
 
+mod ranges;
 mod recipes;
 
 use std::cell::Cell;
@@ -8,6 +9,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use conure_client::testing::TemporaryNode;
 use conure_client::types::{
     Compare, Condition, Key, KeyRange, Lifetime, Operand, Relation, Txn, TxnOp,
 };
@@ -30,6 +32,7 @@ async fn main() {
         watcher: None,
         lock: None,
         leadership: None,
+        node: None,
     };
     let mut mirror = None;
     for request in lines {
@@ -96,6 +99,7 @@ struct Driver {
     watcher: Option<Watcher>,
     lock: Option<Lock>,
     leadership: Option<Leadership>,
+    node: Option<TemporaryNode>,
 }
 
 impl Driver {
@@ -121,6 +125,18 @@ impl Driver {
             }
             "delete" => json!(db.delete(&key, condition).await?.existed),
             "delete_prefix" => json!(db.delete_prefix(&key).await?.deleted),
+            op @ ("count" | "usage" | "folders" | "delete_batches") => {
+                ranges::execute(db, op, Scan { prefix: key.into(), read, ..Scan::default() }, count)
+                    .await?
+            }
+            "append" => recipes::append(db, request).await?,
+            "start_node" => {
+                let node =
+                    self.node.insert(TemporaryNode::start(&["--node-id=temporary"]).unwrap());
+                self.db = node.client().clone();
+                json!([node.url(), node.etcd_url()])
+            }
+            "stop_node" => json!(self.node.take().is_some()),
             "increment" => {
                 json!(try_join_all((0..count).map(|_| increment(db, &key))).await?.len())
             }
@@ -134,9 +150,8 @@ impl Driver {
             }
             "contend" => json!(contend(db, &key, ttl.unwrap(), count).await?),
             "watch" => {
-                self.watcher = Some(
-                    db.watch(Watch { from: revision, ..Watch::new(Keys::Prefix(key.into())) }),
-                );
+                let (keys, previous) = (Keys::Prefix(key.into()), request.0["previous"] == true);
+                self.watcher = Some(db.watch(Watch { keys, from: revision, previous }));
                 Value::Null
             }
             "position" => json!(self.watcher.as_ref().unwrap().position().unwrap().to_string()),
@@ -204,6 +219,10 @@ impl Driver {
                 });
                 let items = match request.parsed::<String>("contains") {
                     Some(substring) => items.containing(substring),
+                    None => items,
+                };
+                let items = match request.0["limit"].as_u64() {
+                    Some(limit) => items.limit(limit as usize),
                     None => items,
                 };
                 stream::try_unfold(items, async |mut items| {
@@ -291,9 +310,16 @@ async fn contend(
 async fn take(watcher: &mut Watcher, count: usize) -> Result<Value, ClientError> {
     let mut events = Vec::new();
     while events.len() < count
-        && let Some(Event { kind, item, .. }) = watcher.next().await.transpose()?
+        && let Some(Event { kind, item, previous }) = watcher.next().await.transpose()?
     {
-        events.push(record(&item.key, item.value.as_deref(), item.mod_revision, kind.name()));
+        let mut event = record(&item.key, item.value.as_deref(), item.mod_revision, kind.name());
+        event["previous"] = json!(previous.map(|old| record(
+            &item.key,
+            old.value.as_deref(),
+            old.mod_revision,
+            "put"
+        )));
+        events.push(event);
     }
     Ok(events.into())
 }

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use conure_client::types::{Condition, ExtendedOp, ExtendedTxn, Increment, Key, parse_counter};
-use conure_client::{AddError, Client, ClientError, CopyOptions, Mirror, MirrorError, Snapshot};
+use conure_client::{
+    AddError, Client, ClientError, CopyOptions, Mirror, MirrorError, Snapshot, UpdateOptions,
+};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
@@ -59,6 +61,14 @@ pub async fn modify(db: &Client, op: &str, request: &Request) -> Result<Value, C
         "copy" => Ok(json!(db.copy(&key, &to, options).await?.revision.to_string())),
         _ => Ok(json!(db.rename(&key, &to, options).await?.revision.to_string())),
     }
+}
+
+pub async fn append(db: &Client, request: &Request) -> Result<Value, ClientError> {
+    let options = UpdateOptions::default().create(request.0["existing"] != true);
+    let options = request.seconds("ttl").map_or(options, |ttl| options.with_ttl(ttl));
+    let change = |old: Option<&[u8]>| [old.unwrap_or_default(), &request.bytes("value")].concat();
+    let value = db.update_with(&request.bytes("key"), options, change).await?;
+    Ok(json!(value.as_deref().map(String::from_utf8_lossy)))
 }
 
 /// Returns the response, unless the request is for another operation.

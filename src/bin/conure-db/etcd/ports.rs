@@ -1,18 +1,16 @@
 //! The sockets for etcd's lists of listen URLs.
 
-use std::io;
 use std::sync::Arc;
 
-use conuredb::actors::peer::net::{Incoming, Listener, Network, Stream};
+use conuredb::actors::peer::net::Network;
 use conuredb::config::{HostPort, HttpAddr};
 use conuredb::etcd::{Policy, PortPolicy};
 use conuredb::frontend::tls::ClientTls;
 use conuredb::http::Socket;
-use futures_util::future::{BoxFuture, select_all};
-use tokio::sync::{Mutex, watch};
 
 use super::security::Certificates;
 use super::topology::Topology;
+use crate::bound_network::BoundNetwork;
 use crate::listen::{EtcdApi, Listeners, bind, client_tls};
 use crate::serve::peer_network;
 
@@ -87,16 +85,9 @@ pub async fn for_peers(
             format!("--listen-peer-urls: cannot listen on {url}: {error}; choose a free address")
         })?);
     }
-    if let Ok(bound) = listeners[0].local_address().parse::<HostPort>() {
-        topology.resolve_peer_port(bound.port);
-    }
-    Ok(Arc::new(BoundNetwork {
-        network,
-        listener: MergedListener {
-            address: listeners[0].local_address(),
-            sockets: Arc::new(Mutex::new(listeners)),
-        },
-    }))
+    let network = BoundNetwork::new(network, listeners);
+    topology.resolve_peer_port(network.port()?);
+    Ok(Arc::new(network))
 }
 
 /// Returns the address that a Go program would bind: both IP families for a wildcard, and IPv4 for `localhost`.
@@ -107,49 +98,4 @@ fn listen_address(url: &HttpAddr) -> HostPort {
         host => host,
     };
     HostPort { host: host.to_owned(), port: url.at.port }
-}
-
-/// A network whose only listener is bound already. It stays bound from the rendezvous of a restore to the node.
-struct BoundNetwork {
-    network: Arc<dyn Network>,
-    listener: MergedListener,
-}
-
-impl Network for BoundNetwork {
-    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
-        self.network.connect(address)
-    }
-
-    fn probe(&self, address: &str) -> BoxFuture<'static, io::Result<()>> {
-        self.network.probe(address)
-    }
-
-    fn listen(&self, _: &str) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
-        let listener: Box<dyn Listener> = Box::new(self.listener.clone());
-        Box::pin(async { Ok(listener) })
-    }
-
-    fn renewals(&self) -> watch::Receiver<u64> {
-        self.network.renewals()
-    }
-}
-
-#[derive(Clone)]
-struct MergedListener {
-    address: String,
-    sockets: Arc<Mutex<Vec<Box<dyn Listener>>>>,
-}
-
-impl Listener for MergedListener {
-    fn accept(&mut self) -> BoxFuture<'_, io::Result<Incoming>> {
-        Box::pin(async {
-            select_all(self.sockets.lock().await.iter_mut().map(|listener| listener.accept()))
-                .await
-                .0
-        })
-    }
-
-    fn local_address(&self) -> String {
-        self.address.clone()
-    }
 }

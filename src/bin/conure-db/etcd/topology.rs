@@ -207,11 +207,7 @@ pub fn parse_url(text: &str) -> Result<HttpAddr, String> {
     else {
         return Err("the scheme must be http or https".to_owned());
     };
-    let at = match rest.strip_suffix(":0") {
-        // The parser of a node's settings refuses port 0.
-        Some(host) => format!("{host}:1").parse().map(|at| HostPort { port: 0, ..at }),
-        None => rest.parse(),
-    };
+    let at = HostPort::parse_listener(rest);
     at.map(|at| HttpAddr { is_https: scheme == "https", at }).map_err(|why| why.to_string())
 }
 
