@@ -6,6 +6,10 @@ are decimal strings. Most operations are those of the library. The others are:
 
 * `scan` (in pages of three), `watch`, `history` and `observe` open an iterator, and `take` reads `count` items of it.
 * `increment` runs `count` updates of a counter concurrently, and `burst` as many puts. It returns how many failed.
+* `append` adds `value` to the end of a value with `update`. With `existing`, it creates no key.
+* `usage` returns the count and the bytes, and `folders` also the prefix of each folder that ends with a colon.
+* `delete_batches` deletes a prefix, `count` keys at a time.
+* `start_node` switches to a temporary node, and returns its URLs. `stop_node` closes it.
 * `add` adds the number in `value`, with a minimum of 0. `order` does that to the key and to `to` in a transaction.
   Both return text, and for a crossed bound the key and its value.
 * `buy` takes 1 in `count` threads, and returns the sums.
@@ -40,7 +44,7 @@ COMMANDS = {
     "rust": [BIN / "examples/client_driver"],
 }
 
-Item = namedtuple("Item", "key value revision kind lease", defaults=["put", None])
+Item = namedtuple("Item", "key value revision kind lease previous", defaults=["put", None, None])
 
 
 class Failure(Exception):
@@ -50,14 +54,15 @@ class Failure(Exception):
 def decode(it):
     if "key" not in it:
         return it
-    return Item(b64decode(it["key"]), b64decode(it["value"]), it["revision"], it["kind"], it.get("lease") or None)
+    key, value = b64decode(it["key"]), b64decode(it["value"])
+    return Item(key, value, it["revision"], it["kind"], it.get("lease") or None, it.get("previous"))
 
 
 class Driver:
-    def __init__(self, library, servers, timeout=60, command=None, **config):
+    def __init__(self, library, servers, timeout=60, command=None, variables=(), **config):
         self.library = library
         env = {"GORACE": "halt_on_error=1", "PATH": os.environ["PATH"], "NODE_EXTRA_CA_CERTS": config.get("ca", "")}
-        env["PYTHONPATH"] = INSTALLED / "python"
+        env.update(variables, PYTHONPATH=INSTALLED / "python")
         self.process = subprocess.Popen(
             command or COMMANDS[library], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=env
         )

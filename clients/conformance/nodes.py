@@ -140,7 +140,10 @@ def running(directory, size=3, secure=False, kvs=False, flags=(), env=()):
 
 @contextlib.contextmanager
 def nginx(nodes):
-    """Yields the URL of nginx, which accepts large requests, never shuns a node, and hides the members' addresses."""
+    """Yields the URL of nginx, which accepts large requests, never shuns a node, and hides the members' addresses.
+
+    It serves the cluster below a path.
+    """
     address, directory = free_address(), nodes[0].directory
     temp_paths = "".join(f"{it}_temp_path {it};" for it in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
     (directory / "nginx.conf").write_text(f"""
@@ -148,12 +151,16 @@ def nginx(nodes):
         http {{
             access_log off; client_max_body_size 0; large_client_header_buffers 4 32k; {temp_paths}
             upstream nodes {{ {"".join(f"server {node.http} max_fails=0;" for node in nodes)} }}
-            server {{ listen {address}; location / {{ proxy_pass http://nodes; }} location /raft/ {{ return 404; }} }}
+            server {{
+                listen {address};
+                location /apps/db/ {{ proxy_pass http://nodes/; }}
+                location /apps/db/raft/ {{ return 404; }}
+            }}
         }}""")
     with subprocess.Popen(["nginx", "-p", directory, "-e", "nginx.log", "-c", "nginx.conf"]) as process:
         try:
-            until(lambda: HTTP.get(f"http://{address}/readyz").is_success)
-            yield f"http://{address}"
+            until(lambda: HTTP.get(f"http://{address}/apps/db/readyz").is_success)
+            yield f"http://{address}/apps/db"
         finally:
             process.kill()
 

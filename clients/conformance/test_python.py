@@ -152,6 +152,44 @@ config.wait_for(db.put({key}, "parent"))
     run_program(cluster, program)
 
 
+def test_first_read_of_a_forked_child_catches_up(cluster, key):
+    program = f"""
+conuredb._sync.mirror._CATCH_UP_TIMEOUT = 120
+config = db.mirror({key})
+if os.fork() == 0:
+    db.put({key}, "new")
+    sys.exit(config.get({key}).text != "new")
+assert os.wait()[1] == 0
+"""
+    run_program(cluster, program)
+
+
+def test_forked_child_reads_its_mirror_during_an_outage(cluster):
+    program = """
+from conuredb.testing import TemporaryNode
+with TemporaryNode() as node:
+    node.client.put("k", "old")
+    config = conuredb.Client(node.url).mirror("k")
+if os.fork() == 0:
+    sys.exit(config.get("k").text != "old" or config.is_current)
+assert os.wait()[1] == 0
+"""
+    run_program(cluster, program)
+
+
+def test_asyncio_mirror_is_refused_in_a_forked_child(cluster):
+    program = f"""
+import asyncio, pytest
+config = asyncio.new_event_loop().run_until_complete(conuredb.AsyncClient({cluster.urls}).mirror("fork"))
+if os.fork() == 0:
+    with pytest.raises(RuntimeError, match="after the fork"):
+        config.get("fork")
+    os._exit(0)
+assert os.wait()[1] == 0 and config.revision
+"""
+    run_program(cluster, program)
+
+
 def test_mirror_ends_when_it_is_closed_or_dropped(db, cluster, key):
     with ThreadPoolExecutor() as pool, db.mirror(key) as config:
         changes = config.changes()

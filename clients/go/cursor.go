@@ -35,7 +35,7 @@ type cursor struct {
 }
 
 // next returns the next event, or nil if the server has only reported the position.
-func (c *cursor) next(ctx context.Context) (*Event, error) {
+func (c *cursor) next(ctx context.Context) (*Change, error) {
 	for ctx.Err() == nil {
 		if c.reader == nil {
 			if err := c.connect(ctx); err != nil {
@@ -101,15 +101,15 @@ func (c *cursor) Read(p []byte) (int, error) {
 }
 
 // accept advances the position, and returns the event of a block unless that was delivered before.
-func (c *cursor) accept(block map[string]string) (event *Event, _ *Error) {
+func (c *cursor) accept(block map[string]string) (event *Change, _ *Error) {
 	if data := []byte(block["data"]); len(data) > 0 {
-		var change record
-		if block["event"] == "error" || json.Unmarshal(data, &change) != nil {
+		var changed record
+		if block["event"] == "error" || json.Unmarshal(data, &changed) != nil {
 			return nil, responseError(c.call.server.url, http.StatusOK, data)
 		}
 		if c.received++; c.received > c.delivered {
 			c.delivered++
-			event = &Event{change.item(), EventKind(block["event"])}
+			event = changed.change(EventKind(block["event"]))
 		}
 	}
 	if id := block["id"]; id != "" && id != c.lastID {

@@ -29,6 +29,13 @@ type Event struct {
 	Kind EventKind
 }
 
+// Change is an event together with the key as it was before.
+type Change struct {
+	Event
+	// Previous is set if the key existed and the watch has [WithPrevious].
+	Previous *Item
+}
+
 // EventKind tells how a key has changed.
 type EventKind string
 
@@ -44,6 +51,7 @@ type record struct {
 	Key, Value, Lease string
 	Kind              EventKind
 	Revision, Version uint64
+	Previous          *record
 	KeyBytes          []byte `json:"key_base64"`
 	ValueBytes        []byte `json:"value_base64"`
 	ModRevision       uint64 `json:"mod_revision"`
@@ -59,4 +67,13 @@ func (r record) item() Item {
 		Version:        r.Version,
 		Lease:          r.Lease,
 	}
+}
+
+func (r record) change(kind EventKind) *Change {
+	change := &Change{Event: Event{r.item(), kind}}
+	if r.Previous != nil {
+		previous := r.Previous.item()
+		previous.Key, change.Previous = change.Key, &previous
+	}
+	return change
 }

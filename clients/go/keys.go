@@ -64,51 +64,22 @@ func (c *Client) DeletePrefix(ctx context.Context, prefix string) (int, error) {
 	return result.Deleted, err
 }
 
-// Update replaces a value with the result of change atomically, keeping its expiry. The old value is nil if the
-// key does not exist. A conflict calls change again.
-func (c *Client) Update(ctx context.Context, key string, change func(old []byte) ([]byte, error)) ([]byte, error) {
-	deadline := c.deadline(ctx)
-	for conflicts := 0; ; conflicts++ {
-		started := time.Now()
-		old, err := c.Get(withDeadline(ctx, deadline), key)
-		if err != nil && !errors.Is(err, ErrNotFound) {
-			return nil, err
+// DeleteInBatches is like [Client.DeletePrefix], but each write deletes only batchSize keys. That is not atomic, but lets
+// other requests run. After an error, the number covers the batches that are known to be deleted.
+func (c *Client) DeleteInBatches(ctx context.Context, prefix string, batchSize int) (deleted int, _ error) {
+	for {
+		var batch struct {
+			Deleted int
+			More    bool
 		}
-		readAt := time.Now()
-		value, err := change(old.Value)
-		if err != nil {
-			return nil, err
+		err := c.write(ctx, newCall(http.MethodDelete, "/kv", url.Values{"prefix": {prefix}}, &batch, PageSize(batchSize)))
+		if failure := (*Error)(nil); deleted > 0 && errors.As(err, &failure) {
+			failure.Applied = AppliedUnknown
 		}
-		changeTime, pause := time.Since(readAt), backoff(conflicts, 5*time.Millisecond)
-		deadline = deadline.Add(changeTime)
-		if _, err = c.replace(withDeadline(ctx, deadline), key, value, old, readAt); err == nil {
-			return value, nil
+		if deleted += batch.Deleted; err != nil || !batch.More {
+			return deleted, err
 		}
-		// A round that the deadline cuts off would have an unknown outcome.
-		hasTime := pause+2*(time.Since(started)-changeTime) < time.Until(deadline)
-		if !hasTime || !wasRefused(err, "condition_failed", "lease_not_found") {
-			return nil, err
-		}
-		sleep(ctx, pause)
 	}
-}
-
-func (c *Client) replace(ctx context.Context, key string, value []byte, old Item, readAt time.Time) (uint64, error) {
-	condition := IfRevision(old.Revision)
-	if old.Revision == 0 {
-		condition = IfAbsent()
-	}
-	if old.Lease == "" && old.TTL == 0 {
-		return c.Put(ctx, key, value, condition)
-	}
-	// These two codes mean that a member is older than release 0.5.
-	if revision, err := c.Put(ctx, key, value, condition, KeepTTL()); !wasRefused(err, "bad_parameter", "refused") {
-		return revision, err
-	}
-	if old.Lease != "" {
-		return c.Put(ctx, key, value, condition, WithLease(old.Lease))
-	}
-	return c.Put(ctx, key, value, condition, WithTTL(max(old.TTL-time.Since(readAt), time.Millisecond)))
 }
 
 // Revision returns the revision of the store. The prefix is any that the user may read.
@@ -121,18 +92,27 @@ func (c *Client) Revision(ctx context.Context, prefix string) (uint64, error) {
 // Scan yields the keys with a prefix in order, all as of one revision. An error ends the sequence.
 func (c *Client) Scan(ctx context.Context, prefix string, options ...Option) iter.Seq2[Item, error] {
 	return func(yield func(Item, error) bool) {
-		for cursor := []Option(nil); ; {
+		var cursor []Option
+		for yielded := 0; ; {
 			var page struct {
 				Items []record
 				Next  string
 			}
 			query := url.Values{"prefix": {prefix}, "limit": {"1000"}}
-			if err := c.send(ctx, newCall(http.MethodGet, "/kv", query, &page, slices.Concat(options, cursor)...)); err != nil {
+			r := newCall(http.MethodGet, "/kv", query, &page, slices.Concat(options, cursor)...)
+			if r.maxItems != nil {
+				if yielded == *r.maxItems {
+					return
+				}
+				pageSize, _ := strconv.Atoi(query.Get("limit"))
+				PageSize(min(pageSize, *r.maxItems-yielded))(r)
+			}
+			if err := c.send(ctx, r); err != nil {
 				yield(Item{}, err)
 				return
 			}
 			for _, found := range page.Items {
-				if !yield(found.item(), nil) {
+				if yielded++; !yield(found.item(), nil) {
 					return
 				}
 			}

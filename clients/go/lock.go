@@ -13,7 +13,7 @@ import (
 
 var leaseID = regexp.MustCompile(`^-?[0-9a-fA-F]{1,16}$`)
 
-// Lock is a lock or a leadership: the head of a queue that docs/RECIPES.md describes.
+// Lock is a lock or a leadership: the head of a queue that docs/design/clients.md describes.
 type Lock struct {
 	*Lease
 	Key string

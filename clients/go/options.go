@@ -63,11 +63,20 @@ func Reverse() Option { return parameter("reverse", true) }
 // KeysOnly omits the values of a scan.
 func KeysOnly() Option { return parameter("keys_only", true) }
 
+// Limit sets the most keys that a scan reads in total.
+func Limit(keys int) Option { return func(r *call) { r.maxItems = &keys } }
+
+// Delimiter sets the end of a folder's name for [Client.Folders]. The default is "/".
+func Delimiter(text string) Option { return parameter("delimiter", text) }
+
 // PageSize sets the number of keys that a scan fetches at a time.
 func PageSize(keys int) Option { return parameter("limit", keys) }
 
 // FromRevision sets the first revision that a watch delivers.
 func FromRevision(revision uint64) Option { return parameter("from_revision", revision) }
+
+// WithPrevious makes [Watcher.Changes] report each key as it was before the change.
+func WithPrevious() Option { return parameter("prev", true) }
 
 // MaxBytes limits the keys and values of a mirror, plus 256 bytes per key. The default is 64 MiB.
 func MaxBytes(limit int) Option { return func(r *call) { r.maxBytes = limit } }

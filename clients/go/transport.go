@@ -38,7 +38,8 @@ type call struct {
 	result       any           // receives the JSON response
 	isStream     bool
 	isWrite      bool
-	maxBytes     int // of a mirror
+	maxBytes     int  // of a mirror
+	maxItems     *int // of a scan
 	lane         lane
 
 	applied  Applied

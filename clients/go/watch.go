@@ -46,11 +46,18 @@ type Watcher struct {
 // Events yields the changes that were not delivered yet. The sequence ends only with an error, or after [Watcher.Close].
 func (w *Watcher) Events() iter.Seq2[Event, error] {
 	return func(yield func(Event, error) bool) {
+		w.Changes()(func(change Change, err error) bool { return yield(change.Event, err) })
+	}
+}
+
+// Changes is like [Watcher.Events], with the previous values of a watch that has [WithPrevious].
+func (w *Watcher) Changes() iter.Seq2[Change, error] {
+	return func(yield func(Change, error) bool) {
 		for {
 			event, err := w.step()
 			if err != nil {
 				if context.Cause(w.ctx) != errClosed {
-					yield(Event{}, err)
+					yield(Change{}, err)
 				}
 				return
 			}
@@ -83,7 +90,7 @@ func (w *Watcher) open() (*Watcher, error) {
 	return w, nil
 }
 
-func (w *Watcher) step() (event *Event, _ error) {
+func (w *Watcher) step() (event *Change, _ error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.err == nil {

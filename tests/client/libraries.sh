@@ -15,7 +15,7 @@ cd "$(dirname "$0")/../.."
 . tests/conformance/env.sh
 # shellcheck source=tests/harness/python.sh
 . tests/harness/python.sh
-readonly CLIENTS=$PWD/clients
+readonly CLIENTS=$PWD/clients SHOP=$PWD/examples/shop
 CONURE_INSTALLED=$(mktemp -d "${TMPDIR:-/tmp}/conuredb-clients.XXXXXX")
 trap 'rm -rf "$CONURE_INSTALLED"' EXIT
 export CONURE_BIN CONURE_INSTALLED PYTHONDONTWRITEBYTECODE=1 PIP_DISABLE_PIP_VERSION_CHECK=1 RUFF_NO_CACHE=true
@@ -23,13 +23,13 @@ export npm_config_audit=false npm_config_fund=false npm_config_loglevel=error np
 cd "$CONURE_INSTALLED"
 
 use_python_environment "$CLIENTS/conformance/requirements.txt"
-export PYTHONPATH=$PWD/python
+export PYTHONPATH=$PWD/python PATH=$CONURE_BIN:$PATH
 pip wheel --quiet --no-deps "$CLIENTS/python"
 pip install --quiet --no-deps --target python conuredb-*.whl
 pip check
-ruff check --quiet "$CLIENTS"/{python,conformance}
-ruff format --quiet --check "$CLIENTS"/{python,conformance}
-mypy --strict --no-error-summary "$CLIENTS/python/src"
+ruff check --quiet "$CLIENTS"/{python,conformance} "$SHOP"
+ruff format --quiet --check "$CLIENTS"/{python,conformance} "$SHOP"
+mypy --strict --no-error-summary "$CLIENTS/python/src" "$SHOP/shop.py"
 
 (cd "$CLIENTS/typescript" && npm ci --ignore-scripts && npm run --silent lint)
 echo '{}' >package.json
@@ -37,7 +37,7 @@ npm install "./$(npm pack --silent "$CLIENTS/typescript")" undici@6.21.3
 cp "$CLIENTS/conformance/drivers/typescript.mjs" .
 
 diff /dev/null <(gofmt -l "$CLIENTS"/{go,conformance})
-go vet -C "$CLIENTS/conformance/drivers/go" . conuredb
+go vet -C "$CLIENTS/conformance/drivers/go" . conuredb/...
 race=true
 [[ ${1:-} != speed ]] || race=false
 CGO_ENABLED=1 go build -C "$CLIENTS/conformance/drivers/go" -race="$race" -o "$PWD/go-driver"

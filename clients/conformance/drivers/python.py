@@ -10,6 +10,7 @@ import threading
 import time
 from base64 import b64decode, b64encode
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import astuple
 
 import conuredb  # for the names that release 0.4 lacks, with which one test runs this driver
 import httpx
@@ -50,6 +51,7 @@ def encode(item):
         "revision": str(item.revision),
         "kind": getattr(item, "kind", "put"),
         "lease": item.lease,
+        "previous": getattr(item, "previous", None),
     }
 
 
@@ -91,6 +93,28 @@ class Driver:
                 return await done(db.delete(key, if_revision=revision))
             case "delete_prefix":
                 return await done(db.delete_prefix(key))
+            case "delete_batches":
+                return await done(db.delete_prefix(key, batch_size=count))
+            case "count":
+                return await done(db.count(key, revision=revision))
+            case "usage":
+                return astuple(await done(db.usage(key, revision=revision)))[1:]
+            case "folders":
+                folders = db.folders(key, delimiter=":", revision=revision)
+                return [astuple(it) async for it in folders] if IS_ASYNC else [astuple(it) for it in folders]
+            case "append":
+                new = await done(
+                    db.update(key, lambda old: (old or b"") + value, ttl=ttl, create="existing" not in flags)
+                )
+                return new and new.decode()
+            case "start_node":
+                from conuredb.testing import TemporaryNode
+
+                self.node = TemporaryNode("--node-id=temporary")
+                self.db = AsyncClient(self.node.url) if IS_ASYNC else self.node.client
+                return self.node.url, self.node.etcd_url
+            case "stop_node":
+                self.node.close()
             case "increment":
                 args = key, lambda old: str(int(old or 0) + 1)
                 await asyncio.gather(
@@ -143,7 +167,9 @@ class Driver:
             case "scan":
                 self.items = db.scan(key, page_size=3, revision=revision, **flags)
             case "watch":
-                self.items = db.watch(prefix=key, from_revision=revision)
+                self.items = db.watch(
+                    prefix=key, from_revision=revision, **({"previous": True} if "previous" in flags else {})
+                )
             case "history" | "observe":
                 self.items = getattr(db, op)(key)
             case "take":

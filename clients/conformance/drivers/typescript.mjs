@@ -3,8 +3,9 @@
 import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { Client, ConureError, OutOfBounds, txn } from "conuredb";
+import { startNode } from "conuredb/testing";
 
-let config, db, items, held, mirror, first, totals;
+let config, db, items, held, mirror, first, totals, node;
 
 const base64 = (bytes) => Buffer.from(bytes).toString("base64");
 
@@ -36,6 +37,23 @@ const operations = {
     db.put(key, value, { ttl, lease, ifRevision: revision, ifAbsent: absent, keepTtl: keep }),
   delete: ({ key, revision }) => db.delete(key, { ifRevision: revision }),
   delete_prefix: ({ key }) => db.deletePrefix(key),
+  delete_batches: ({ key, count }) => db.deletePrefix(key, { batchSize: count }),
+  count: ({ key, revision }) => db.count(key, { revision }),
+  usage: ({ key, revision }) => db.usage(key, { revision }).then((it) => [it.count, it.bytes]),
+  async folders({ key, revision }) {
+    const found = [];
+    for await (const it of db.folders(key, { delimiter: ":", revision }))
+      found.push([base64(it.prefix), it.count, it.bytes]);
+    return found;
+  },
+  append: ({ key, value, ttl, existing }) =>
+    db.update(key, (old) => (old?.text ?? "") + value, { ttl, create: !existing }),
+  async start_node() {
+    node = await startNode("--node-id=temporary");
+    db = node.client;
+    return [node.url, node.etcdUrl];
+  },
+  stop_node: () => node.close(),
   increment: ({ key, count }) =>
     Promise.all(Array.from({ length: count }, () => db.update(key, (old) => `${(old?.json() ?? 0) + 1}`))),
   async txn({ key, value, revision, keep }) {
@@ -82,9 +100,9 @@ const operations = {
       totals: [...totals],
     };
   },
-  scan: ({ key, revision, reverse, contains }) =>
-    void (items = db.scan({ prefix: key, pageSize: 3, contains, revision, reverse })),
-  watch: ({ key, revision }) => void (items = db.watch({ prefix: key, fromRevision: revision })),
+  scan: ({ key, revision, reverse, contains, limit }) =>
+    void (items = db.scan({ prefix: key, pageSize: 3, contains, revision, reverse, limit })),
+  watch: ({ key, revision, previous }) => void (items = db.watch({ prefix: key, fromRevision: revision, previous })),
   history: ({ key }) => void (items = db.history(key)),
   observe: ({ key }) => void (items = db.observe(key)),
   async take({ count }) {

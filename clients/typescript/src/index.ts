@@ -10,10 +10,20 @@ export {
   Unavailable,
 } from "./errors.js";
 export type { Applied } from "./errors.js";
-export type { AddOptions, CopyOptions, PutOptions, ReadOptions, ScanOptions, WatchOptions } from "./keys.js";
+export type {
+  AddOptions,
+  CopyOptions,
+  DeletePrefixOptions,
+  FolderOptions,
+  PutOptions,
+  ReadOptions,
+  ScanOptions,
+  UpdateOptions,
+  WatchOptions,
+} from "./keys.js";
 export type { Lease, Lock } from "./lease.js";
 export type { Mirror, MirrorOptions } from "./mirror.js";
-export type { Change, Data, Item, Options } from "./model.js";
+export type { Bounds, Change, Data, Item, Lifetime, Options, Usage } from "./model.js";
 export type { Snapshot } from "./replica.js";
 export type { ClientOptions } from "./transport.js";
 export * as txn from "./txn.js";

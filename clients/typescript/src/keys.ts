@@ -1,6 +1,6 @@
 // The calls on keys.
 
-import { hasCode } from "./errors.js";
+import { ConureError, hasCode } from "./errors.js";
 import {
   type Bounds,
   type Change,
@@ -9,7 +9,9 @@ import {
   Item,
   type Lifetime,
   type Options,
+  type Usage,
   type Wire,
+  type WireUsage,
   base64,
   bounds,
   duration,
@@ -20,10 +22,11 @@ import {
   target,
   toBytes,
   toChange,
+  toUsage,
 } from "./model.js";
 import { type ClientOptions, type Reply, Transport } from "./transport.js";
 import type { Compare, Op, Result } from "./txn.js";
-import { backoffMs, sleep } from "./waiting.js";
+import { update } from "./update.js";
 import { type Watch, openWatch } from "./watch.js";
 
 export interface ReadOptions extends Options {
@@ -57,14 +60,34 @@ export interface ScanOptions extends ReadOptions {
   contains?: Data;
   reverse?: boolean;
   keysOnly?: boolean;
+  /** The most keys to read in total. */
+  limit?: number;
   pageSize?: number;
 }
 
-export type WatchOptions = Options & { fromRevision?: bigint } & (
+export interface FolderOptions extends ReadOptions {
+  /** The end of a folder's name. Default: "/". */
+  delimiter?: Data;
+}
+
+export interface DeletePrefixOptions extends Options {
+  /** Deletes only this many keys in each write. That is not atomic, but lets other requests run. */
+  batchSize?: number;
+}
+
+export interface UpdateOptions extends Options {
+  /** The seconds after which the key expires, if the update creates it. */
+  ttl?: number;
+  /** With false, a missing key stays missing, and the result is null. */
+  create?: boolean;
+}
+
+export type WatchOptions = Options & { fromRevision?: bigint; previous?: boolean } & (
     { key: Data; prefix?: never } | { prefix: Data; key?: never }
   );
 
 type Page = { items: Wire[]; next: string | null; revision: string };
+type UsagePage = WireUsage & { common_prefixes: WireUsage[]; next: string | null };
 type WireResult = {
   item?: Wire;
   items?: Wire[];
@@ -125,10 +148,19 @@ export class Keys {
   }
 
   /** Deletes the keys with a prefix in one write, and returns their number. */
-  async deletePrefix(prefix: Data, { signal }: Options = {}): Promise<number> {
-    return JSON.parse(
-      (await this.transport.write({ method: "DELETE", target: target("/kv", { prefix }), signal })).text,
-    ).deleted;
+  async deletePrefix(prefix: Data, { batchSize, signal }: DeletePrefixOptions = {}): Promise<number> {
+    const range = target("/kv", { prefix, limit: batchSize });
+    let deleted = 0;
+    try {
+      for (;;) {
+        const batch = JSON.parse((await this.transport.write({ method: "DELETE", target: range, signal })).text);
+        deleted += batch.deleted;
+        if (!batch.more) return deleted;
+      }
+    } catch (error) {
+      if (deleted && error instanceof ConureError) error.applied = "unknown";
+      throw error;
+    }
   }
 
   /** Adds to a counter atomically and returns the sum, or throws `OutOfBounds`. A missing key counts as 0. */
@@ -153,39 +185,42 @@ export class Keys {
     return revisionOf(await this.#modify({ key, rename_to: toBytes(to), overwrite: options.overwrite }, options));
   }
 
-  /** Replaces a value with `change(old)` atomically, keeping its expiry. A conflict calls `change` again. */
-  async update<T extends Data>(
+  /** Updates a key only if it exists, and otherwise returns null. */
+  update<T extends Data>(
+    key: Data,
+    change: (old: Item) => T | Promise<T>,
+    options: UpdateOptions & { create: false },
+  ): Promise<T | null>;
+  /**
+   * Replaces a value with `change(old)` atomically, keeps its expiry, and returns the new value. `change` is called
+   * again if the value changes meanwhile.
+   */
+  update<T extends Data>(
     key: Data,
     change: (old: Item | null) => T | Promise<T>,
-    { signal }: Options = {},
-  ): Promise<T> {
-    let { deadline } = this.transport;
-    for (let conflicts = 0; ; conflicts++) {
-      const started = performance.now();
-      const old = await this.get(key, { signal, [DEADLINE]: deadline });
-      const readAt = performance.now();
-      const value = await change(old);
-      const [changeMs, pauseMs] = [performance.now() - readAt, backoffMs(conflicts, 5)];
-      deadline += changeMs;
-      try {
-        await this.#replace(key, value, old, readAt, { signal, [DEADLINE]: deadline });
-        return value;
-      } catch (error) {
-        if (!hasCode(error, "condition_failed", "lease_not_found") || error.applied !== "no") throw error;
-        // A round that the deadline cuts off would have an unknown outcome.
-        if (performance.now() + pauseMs + 2 * (performance.now() - started - changeMs) >= deadline) throw error;
-      }
-      await sleep(pauseMs, [signal, this.transport.closed]);
-    }
+    options?: UpdateOptions & { create?: true },
+  ): Promise<T>;
+  update<T extends Data>(
+    key: Data,
+    change: (old: Item | null) => T | Promise<T>,
+    options: UpdateOptions,
+  ): Promise<T | null>;
+  update<T extends Data>(
+    key: Data,
+    change: (old: Item) => T | Promise<T>,
+    options: UpdateOptions = {},
+  ): Promise<T | null> {
+    return update(this, key, change as (old: Item | null) => T | Promise<T>, options);
   }
 
   /** Runs `then` if all comparisons hold, and `otherwise` if not, as one atomic write. */
-  async txn(compare: Compare[], then: Op[], otherwise: Op[] = [], { signal }: Options = {}): Promise<Result> {
+  async txn(compare: Compare[], then: Op[], otherwise: Op[] = [], options: Options = {}): Promise<Result> {
     const { text } = await this.transport.write({
       method: "POST",
       target: "/txn",
       body: stringify({ compare, success: then, failure: otherwise }),
-      signal,
+      signal: options.signal,
+      deadline: options[DEADLINE],
     });
     const done = parse<{ succeeded: boolean; revision: string; results: WireResult[] }>(text);
     const results = done.results.map(
@@ -209,18 +244,44 @@ export class Keys {
     if (typeof options !== "object" || ArrayBuffer.isView(options))
       throw new TypeError('scan takes options, such as { prefix: "app/" }');
     const { prefix = "", start, end, contains, reverse, keysOnly, pageSize = 1000 } = options;
-    for (let query: object = { prefix, start, end, contains, reverse, keys_only: keysOnly }; ;) {
-      const { items, next } = await this.#page({ ...reading(options), ...query, limit: pageSize }, options);
+    let remaining = options.limit ?? Infinity;
+    if (remaining < 0 || Math.floor(remaining) !== remaining)
+      throw new TypeError("the limit of a scan must be a whole number; omit it to read all keys");
+    for (let query: object = { prefix, start, end, contains, reverse, keys_only: keysOnly }; remaining > 0;) {
+      const limit = Math.min(pageSize, remaining);
+      const { items, next } = await this.#page({ ...reading(options), ...query, limit }, options);
+      remaining -= items.length;
       for (const item of items) yield new Item(item);
       if (!next) return;
       query = { cursor: next, revision: undefined };
     }
   }
 
+  /** Returns the number of keys with a prefix, without reading them. */
+  async count(prefix: Data = "", options: ReadOptions = {}): Promise<number> {
+    return (await this.usage(prefix, options)).count;
+  }
+
+  /** Returns the number and the size of the keys with a prefix. */
+  async usage(prefix: Data = "", options: ReadOptions = {}): Promise<Usage> {
+    return toUsage(await this.#page<UsagePage>({ prefix, usage: true, ...reading(options) }, options), toBytes(prefix));
+  }
+
+  /** Yields the usage of each folder in order. A folder ends with the first delimiter after the prefix. */
+  async *folders(prefix: Data = "", options: FolderOptions = {}): AsyncGenerator<Usage, void> {
+    const query = { prefix, usage: true, delimiter: options.delimiter ?? "/", ...reading(options) };
+    for (let position = {}; ;) {
+      const page = await this.#page<UsagePage>({ ...query, ...position }, options);
+      for (const folder of page.common_prefixes) yield toUsage(folder);
+      if (!page.next) return;
+      position = { cursor: page.next, revision: undefined };
+    }
+  }
+
   /** Yields the retained versions of a key, newest first. */
   async *history(key: Data, { signal }: Options = {}): AsyncGenerator<Change, void> {
     for (let revision: string | null | undefined; revision !== null;) {
-      const page = await this.#page({ key, history: true, revision }, { signal });
+      const page: Page = await this.#page({ key, history: true, revision }, { signal });
       for (const item of page.items) yield toChange({ ...item, key_base64: base64(key) });
       revision = page.next;
     }
@@ -230,8 +291,11 @@ export class Keys {
    * Yields each change of a key or prefix once, from `fromRevision` or from the time at which it opens. This client's
    * writes wait for that, and so does `ready`.
    */
-  watch({ key, prefix, fromRevision, signal }: WatchOptions): Watch {
-    const cursor = { target: target("/watch", { key, prefix, from_revision: fromRevision }), position: fromRevision };
+  watch({ key, prefix, fromRevision, previous, signal }: WatchOptions): Watch {
+    const cursor = {
+      target: target("/watch", { key, prefix, from_revision: fromRevision, prev: previous }),
+      position: fromRevision,
+    };
     return openWatch(this.transport, cursor, signal);
   }
 
@@ -240,29 +304,12 @@ export class Keys {
     this.transport.close();
   }
 
-  async #replace(key: Data, value: Data, old: Item | null, readAt: number, options: Options): Promise<bigint> {
-    const put = (kept: Lifetime) =>
-      this.put(key, value, { ...options, ...kept, ifRevision: old?.revision, ifAbsent: !old });
-    if (!old || (old.ttl === undefined && !old.lease)) return put({});
-    try {
-      return await put({ keepTtl: true });
-    } catch (error) {
-      // These two codes mean that a member is older than release 0.5.
-      if (!hasCode(error, "bad_parameter", "refused") || error.applied !== "no") throw error;
-    }
-    return put(
-      old.ttl === undefined
-        ? { lease: old.lease }
-        : { ttl: Math.max(old.ttl - (performance.now() - readAt) / 1000, 0.001) },
-    );
-  }
-
   #modify(query: Parameters<typeof target>[1], options: PutOptions): Promise<Reply> {
     const headers = { Accept: "application/json", ...condition(options) };
     return this.transport.write({ method: "POST", target: target("/kv", query), headers, signal: options.signal });
   }
 
-  async #page(query: Parameters<typeof target>[1], { signal, [DEADLINE]: deadline }: Options): Promise<Page> {
+  async #page<T = Page>(query: Parameters<typeof target>[1], { signal, [DEADLINE]: deadline }: Options): Promise<T> {
     return parse((await this.transport.send({ target: target("/kv", query), signal, deadline })).text);
   }
 }

@@ -1,4 +1,4 @@
-// Leases that renew themselves, and the queue of locks and elections (docs/RECIPES.md).
+// Leases that renew themselves, and the queue of locks and elections (docs/design/clients.md).
 
 import { ConureError, HistoryTrimmed, LeaseLost, aborted, hasCode } from "./errors.js";
 import type { Keys, WatchOptions } from "./keys.js";

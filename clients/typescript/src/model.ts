@@ -25,7 +25,7 @@ export type Wire = Partial<
     | "create_revision",
     string
   >
-> & { version?: number };
+> & { version?: number; previous?: Wire | null };
 
 const encoder = new TextEncoder();
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
@@ -66,10 +66,36 @@ export class Item {
   }
 }
 
-/** A change of a key. Unless it is a put, only `key` and `revision` are meaningful. */
-export type Change = Item & { readonly kind: "put" | "delete" | "expire" };
+/** A change of a key. Unless it is a put, only `key`, `revision` and `previous` are meaningful. */
+export type Change = Item & {
+  readonly kind: "put" | "delete" | "expire";
+  /** The key before the change, if it existed and the watch has `previous: true`. */
+  readonly previous?: Item;
+};
 
-export const toChange = (wire: Wire, kind = wire.kind): Change => Object.assign(new Item(wire), { kind }) as Change;
+export function toChange(wire: Wire, kind = wire.kind): Change {
+  const { key, key_base64, previous } = wire;
+  return Object.assign(
+    new Item(wire),
+    { kind },
+    previous && { previous: new Item({ ...previous, key, key_base64 }) },
+  ) as Change;
+}
+
+/** The keys with a prefix. */
+export interface Usage {
+  prefix: Uint8Array;
+  prefixText: string;
+  count: number;
+  /** The length of the keys and their values. */
+  bytes: number;
+}
+
+export type WireUsage = { prefix?: string; prefix_base64?: string; count: number; bytes: number };
+
+export function toUsage(wire: WireUsage, prefix = fromField(wire.prefix, wire.prefix_base64)): Usage {
+  return { prefix, prefixText: decoder.decode(prefix), count: wire.count, bytes: wire.bytes };
+}
 
 // Revisions pass through JSON as strings, because a number has only 53 bits. The patterns cannot match inside a JSON
 // string, where quotes are escaped.

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"conuredb"
+	"conuredb/conuredbtest"
 )
 
 type request struct {
@@ -30,7 +31,8 @@ type request struct {
 	TTL, Wait, Timeout                                       float64
 	Count                                                    int
 	Stale, Absent, Reverse, Bare, Keep, Canceled, Handle     bool
-	Overwrite                                                bool
+	Limit                                                    *int
+	Overwrite, Existing, Previous                            bool
 }
 
 type object = map[string]any
@@ -99,6 +101,24 @@ func execute(r request) (result any, err error) {
 		return db.Delete(ctx, key, r.options(conuredb.IfRevision)...)
 	case "delete_prefix":
 		return db.DeletePrefix(ctx, key)
+	case "delete_batches":
+		return db.DeleteInBatches(ctx, key, r.Count)
+	case "count":
+		return db.Count(ctx, key, r.options(conuredb.AtRevision)...)
+	case "usage":
+		usage, err := db.Usage(ctx, key, r.options(conuredb.AtRevision)...)
+		return []any{usage.Count, usage.Bytes}, err
+	case "folders":
+		found := []any{}
+		for folder, failure := range db.Folders(ctx, key, append(r.options(conuredb.AtRevision), conuredb.Delimiter(":"))...) {
+			found, err = append(found, []any{[]byte(folder.Prefix), folder.Count, folder.Bytes}), failure
+		}
+		result = found
+	case "start_node":
+		node := conuredbtest.Start(&test, "--node-id=temporary")
+		db, result = node.Client, []string{node.URL, node.EtcdURL}
+	case "stop_node":
+		test.end()
 	case "increment":
 		err = increment(key, r.Count)
 	case "txn":
@@ -113,9 +133,9 @@ func execute(r request) (result any, err error) {
 			return event.Key, err
 		}
 	case "watch":
-		if r.Handle {
+		if r.Handle || r.Previous {
 			watch = must(db.OpenWatchPrefix(ctx, key, r.options(conuredb.FromRevision)...))
-			open(watch.Events(), event)
+			open(watch.Changes(), change)
 			break
 		}
 		open(db.WatchPrefix(ctx, key, r.options(conuredb.FromRevision)...), event)
@@ -201,6 +221,10 @@ func (r request) options(withRevision func(uint64) conuredb.Option) (options []c
 	add(r.Reverse, conuredb.Reverse())
 	add(r.Overwrite, conuredb.Overwrite())
 	add(r.Contains != "", conuredb.Contains(r.Contains))
+	add(r.Previous, conuredb.WithPrevious())
+	if r.Limit != nil {
+		options = append(options, conuredb.Limit(*r.Limit))
+	}
 	return options
 }
 
@@ -286,6 +310,14 @@ func item(i conuredb.Item) object { return event(conuredb.Event{Item: i, Kind: c
 
 func event(e conuredb.Event) object {
 	return object{"key": []byte(e.Key), "value": e.Value, "revision": fmt.Sprint(e.Revision), "kind": e.Kind, "lease": e.Lease}
+}
+
+func change(c conuredb.Change) object {
+	encoded := event(c.Event)
+	if c.Previous != nil {
+		encoded["previous"] = item(*c.Previous)
+	}
+	return encoded
 }
 
 func seconds(count float64) time.Duration { return time.Duration(count * float64(time.Second)) }

@@ -31,6 +31,13 @@ func executeRecipe(key string, r request) (result any, err error) {
 			sums = append(sums, fmt.Sprint(result.Value))
 		}
 		return unlessCrossed(sums, err)
+	case "append":
+		change := func(old []byte) ([]byte, error) { return append(old, r.Value...), nil }
+		value, err := db.UpdateWith(ctx, key, conuredb.UpdateOptions{TTL: seconds(r.TTL), MustExist: r.Existing}, change)
+		if errors.Is(err, conuredb.ErrNotFound) {
+			return nil, nil
+		}
+		return string(value), err
 	case "buy":
 		return buy(key, r.Count)
 	case "touch":

@@ -13,7 +13,7 @@ from ._async.mirror import AsyncMirror
 from ._async.watch import AsyncWatch
 from ._errors import AccessDenied, ConditionFailed, Error, HistoryTrimmed, LeaseLost, OutOfBounds, Unavailable
 from ._mirror import Snapshot
-from ._model import Event, Item
+from ._model import Event, Item, Usage
 from ._sync.client import Client
 from ._sync.lease import Lease, Lock
 from ._sync.mirror import Mirror
@@ -39,6 +39,7 @@ __all__ = [
     "OutOfBounds",
     "Snapshot",
     "Unavailable",
+    "Usage",
     "Watch",
     "txn",
 ]

@@ -1,19 +1,39 @@
 """The calls on keys, without I/O. A `Plan` yields requests, and is sent each response or error."""
 
 import json
+import math
+import operator
 import time
 from collections.abc import Callable, Generator, Iterable
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import httpx
 
+from . import txn as operations
 from ._cluster import UNBOUNDED, Call, Scope, backoff
-from ._errors import ConditionFailed, Error, LeaseLost
-from ._model import Data, Document, Event, Item, Ttl, duration, integer, item_fields, target, to_bytes
+from ._errors import ConditionFailed, Error, LeaseLost, Unavailable
+from ._model import (
+    Data,
+    Document,
+    Event,
+    Item,
+    Ttl,
+    Usage,
+    bytes_field,
+    duration,
+    integer,
+    item_fields,
+    target,
+    to_bytes,
+    to_event,
+)
 from .txn import Compare, Op, OpResult, Result
 
 T = TypeVar("T")
 Plan = Generator[Call, httpx.Response, T]
+
+# The largest sum of the old and the new value that an update sends. Proxies commonly accept bodies of 1 MiB.
+_MAX_COMPARED_BYTES = 512 << 10
 
 
 def reading(revision: int | None, stale: bool, max_stale: float | None) -> Document:
@@ -66,8 +86,21 @@ def delete(key: Data, if_revision: int | None) -> Plan[bool]:
     return response.headers["x-conure-deleted"] != "0"
 
 
-def delete_prefix(prefix: Data) -> Plan[int]:
-    return int((yield Call("DELETE", target("/kv", prefix=prefix), is_write=True)).json()["deleted"])
+class Deletion:
+    """The batches in which a prefix is deleted."""
+
+    def __init__(self, prefix: Data, batch_size: int | None) -> None:
+        self._target = target("/kv", prefix=prefix, limit=integer(batch_size))
+        self.deleted, self.has_more = 0, True
+
+    def batch(self) -> Plan[None]:
+        try:
+            batch = (yield Call("DELETE", self._target, is_write=True)).json()
+        except Error as error:
+            if self.deleted:
+                error.applied = "unknown"
+            raise
+        self.deleted, self.has_more = self.deleted + batch["deleted"], batch.get("more", False)
 
 
 def txn(compare: Iterable[Compare], then: Iterable[Op], otherwise: Iterable[Op]) -> Plan[Result]:
@@ -80,18 +113,41 @@ def revision(prefix: Data) -> Plan[int]:
     return int((yield Call("GET", target("/kv", prefix=prefix, keys_only=True, limit=1))).json()["revision"])
 
 
-class Scan:
-    """The pages of a range, all as of `revision`."""
+def usage(prefix: Data, options: Document) -> Plan[Usage]:
+    total = (yield Call("GET", target("/kv", prefix=prefix, usage=True, **options))).json()
+    return Usage(to_bytes(prefix), total["count"], total["bytes"])
 
-    def __init__(self, selection: Document, page_size: int, options: Document) -> None:
+
+class Scan:
+    """The pages of a range, all as of `revision`, with at most `limit` keys in total."""
+
+    def __init__(self, selection: Document, page_size: int, options: Document, limit: int | None = None) -> None:
+        if limit is not None and operator.index(limit) < 0:
+            raise ValueError("the limit of a scan must not be negative; omit it to read all keys")
         self._selection, self._options = selection, {**options, "limit": page_size}
-        self.revision, self.has_more = 0, True
+        self._remaining = math.inf if limit is None else limit
+        self.revision, self.has_more = 0, limit != 0
 
     def page(self) -> Plan[list[Item]]:
+        self._options["limit"] = min(self._options["limit"], self._remaining)
         page = (yield Call("GET", target("/kv", **self._selection, **self._options))).json()
         self._selection, self._options["revision"] = {"cursor": page["next"]}, None
-        self.revision, self.has_more = page["revision"], bool(page["next"])
+        self._remaining -= len(page["items"])
+        self.revision, self.has_more = page["revision"], bool(page["next"]) and self._remaining > 0
         return [Item(**item_fields(it)) for it in page["items"]]
+
+
+class Folders:
+    """The pages of the folders below a prefix, all as of one revision."""
+
+    def __init__(self, prefix: Data, delimiter: Data, options: Document) -> None:
+        self._query, self.has_more = {"prefix": prefix, "usage": True, "delimiter": delimiter, **options}, True
+
+    def page(self) -> Plan[list[Usage]]:
+        page = (yield Call("GET", target("/kv", **self._query))).json()
+        self._query.update(cursor=page["next"], revision=None)
+        self.has_more = bool(page["next"])
+        return [Usage(bytes_field(it, "prefix"), it["count"], it["bytes"]) for it in page["common_prefixes"]]
 
 
 class History:
@@ -104,31 +160,43 @@ class History:
     def page(self) -> Plan[list[Event]]:
         page = (yield Call("GET", target("/kv", key=self._key, history=True, revision=self._next))).json()
         self._next, self.has_more = page["next"], bool(page["next"])
-        return [Event(**item_fields({**it, "key": self._key}), kind=it["kind"]) for it in page["items"]]
+        return [to_event({**it, "key": self._key}, it["kind"]) for it in page["items"]]
 
 
 class Update:
-    """The rounds of a read-modify-write. They share one timeout, which excludes the time in the user's function."""
+    """The rounds of a read-modify-write. They share one timeout, which excludes the time in the user's function.
 
-    def __init__(self, key: Data, timeout: float) -> None:
-        self._key, self._conflicts, self._started = key, 0, 0.0
+    The write normally requires the revision that was read. A touch changes that revision too, so after a conflict that
+    has left the value as it was, a transaction compares the value instead.
+    """
+
+    def __init__(self, key: Data, ttl: float | None, timeout: float) -> None:
+        self._key, self._ttl, self._conflicts, self._started = key, ttl, 0, 0.0
+        self._old: Item | None = None
         self.scope = UNBOUNDED.within(timeout)
         self.value = b""
 
-    def read(self) -> Plan[None]:
-        self._started = time.monotonic()
+    def read(self) -> Plan[bool]:
+        """Returns whether the key exists."""
+        self._started, earlier = time.monotonic(), self._old
         self._old = yield from get(self._key, {})
+        self._is_unchanged = bool(earlier and self._old and earlier.value == self._old.value)
+        return self._old is not None
 
-    def apply(self, change: Callable[[bytes | None], Data]) -> None:
+    def apply(self, change: Callable[[Any], Data]) -> None:
         self._read_at = time.monotonic()
-        self.value = to_bytes(change(self._old.value if self._old else None))
+        if not self._is_unchanged:
+            self.value = to_bytes(change(self._old.value if self._old else None))
         change_time = time.monotonic() - self._read_at
         self.scope, self._started = Scope(self.scope.deadline + change_time), self._started + change_time
 
     def write(self) -> Plan[float | None]:
         """Returns the pause before the next round, if there was a conflict."""
         try:
-            yield from self._replace(self._old)
+            if not self._old:
+                yield from put(self._key, self.value, self._ttl, None, None, if_absent=True)
+            elif not (self._is_unchanged and (yield from self._swap_value(self._old.value))):
+                yield from self._replace(self._old)
             return None
         except (ConditionFailed, LeaseLost) as error:
             pause, self._conflicts = backoff(self._conflicts, 0.005), self._conflicts + 1
@@ -137,9 +205,21 @@ class Update:
                 raise
             return pause
 
-    def _replace(self, old: Item | None) -> Plan[int]:
-        if not old or (old.ttl is None and not old.lease):
-            return (yield from put(self._key, self.value, None, None, old.revision if old else None, not old))
+    def _swap_value(self, old: bytes) -> Plan[bool]:
+        """Returns False if the key has another value, or if the store refuses the transaction, as a KVS node does."""
+        if len(old) + len(self.value) > _MAX_COMPARED_BYTES:
+            return False
+        compare, write = operations.value(self._key, "=", old), operations.put(self._key, self.value, ttl="keep")
+        try:
+            return (yield from txn([compare], [write], [])).succeeded
+        except Error as error:
+            if error.applied != "no" or isinstance(error, Unavailable):
+                raise
+            return False
+
+    def _replace(self, old: Item) -> Plan[int]:
+        if old.ttl is None and not old.lease:
+            return (yield from put(self._key, self.value, None, None, old.revision))
         try:
             return (yield from put(self._key, self.value, "keep", None, old.revision))
         except Error as error:

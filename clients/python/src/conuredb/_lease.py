@@ -1,4 +1,4 @@
-"""Leases, and the queue of locks and elections (docs/RECIPES.md), without I/O."""
+"""Leases, and the queue of locks and elections (docs/design/clients.md), without I/O."""
 
 import math
 import os

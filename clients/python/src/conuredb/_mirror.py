@@ -194,7 +194,7 @@ class Reads:
 
     def _behind(self, revision: int) -> Unavailable:
         return Unavailable(
-            f"the mirror is at revision {self.revision}, and has not reached {revision} in time", "unreachable"
+            f"the mirror is at revision {self._replica.revision}, and has not reached {revision} in time", "unreachable"
         )
 
 

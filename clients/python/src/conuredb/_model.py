@@ -1,5 +1,6 @@
 """Records, and their representation in the HTTP API."""
 
+import builtins
 import json
 import math
 import operator
@@ -27,26 +28,45 @@ class Item:
 
     @property
     def text(self) -> str:
+        """The value, decoded as UTF-8."""
         return self.value.decode()
 
     def json(self) -> Any:
+        """Parses the value as JSON."""
         return json.loads(self.value)
 
 
 @dataclass(frozen=True, slots=True)
 class Event(Item):
-    """A change of a key. Unless it is a put, only `key` and `revision` are meaningful."""
+    """A change of a key. Unless it is a put, only `key`, `revision` and `previous` are meaningful."""
 
     kind: Literal["put", "delete", "expire"] = "put"
+    previous: Item | None = None
+    """The key before the change, if it existed and the watch has `previous=True`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Usage:
+    """The number of keys with a prefix, and the length of those keys and their values."""
+
+    prefix: builtins.bytes
+    count: int
+    bytes: int
+
+
+def bytes_field(document: Document, name: str) -> bytes:
+    return to_bytes(document[name]) if name in document else b64decode(document.get(f"{name}_base64", ""))
+
+
+def to_event(document: Document, kind: Literal["put", "delete", "expire"]) -> Event:
+    fields, old = item_fields(document), document.get("previous")
+    return Event(**fields, kind=kind, previous=Item(**item_fields({**old, "key": fields["key"]})) if old else None)
 
 
 def item_fields(document: Document) -> Document:
-    def data(name: str) -> bytes:
-        return to_bytes(document[name]) if name in document else b64decode(document.get(f"{name}_base64", ""))
-
     return {
-        "key": data("key"),
-        "value": data("value"),
+        "key": bytes_field(document, "key"),
+        "value": bytes_field(document, "value"),
         "revision": document.get("mod_revision") or document["revision"],
         "create_revision": document.get("create_revision", 0),
         "version": document.get("version", 0),

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from ._cluster import Call, Cluster, Exchange, Scope, backoff
 from ._errors import AccessDenied, Unavailable, from_response
-from ._model import Data, Document, Event, item_fields, target
+from ._model import Data, Document, Event, target, to_event
 
 # The errors of a stream after which the next request logs in again, finds another server, or reports a lasting cause.
 RESUMABLE = (Unavailable, AccessDenied)
@@ -21,9 +21,11 @@ _CLUSTER_ID = "x-conure-cluster-id"
 
 
 class Cursor:
-    def __init__(self, key: Data | None, prefix: Data | None, from_revision: int | None) -> None:
+    def __init__(
+        self, key: Data | None, prefix: Data | None, from_revision: int | None, previous: bool = False
+    ) -> None:
         self.events: deque[Event] = deque()
-        self._target = target("/watch", key=key, prefix=prefix, from_revision=from_revision)
+        self._target = target("/watch", key=key, prefix=prefix, from_revision=from_revision, prev=previous)
         self._next, self._last_id, self._cluster_id = from_revision, "", ""
         # A watch resumes at the start of a revision, so the events since `_last_id` arrive again.
         self._delivered, self._failures = 0, 0
@@ -60,7 +62,7 @@ class Cursor:
             if "data" in block:
                 self._received += 1
                 if self._received > self._delivered:
-                    self.events.append(Event(**item_fields(json.loads(block["data"])), kind=block["event"]))
+                    self.events.append(to_event(json.loads(block["data"]), block["event"]))
                     self._delivered += 1
             if block.get("id", self._last_id) != self._last_id:
                 self._last_id, self._delivered, self._received = block["id"], 0, 0

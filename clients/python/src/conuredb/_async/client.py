@@ -4,12 +4,13 @@ import asyncio
 import ssl
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from contextlib import suppress
+from typing import Any, Literal, overload
 
 from .. import _calls
 from .._cluster import DEFAULT_SERVER, Cluster
 from .._lease import LEAVE_TIMEOUT, Election, election_prefix, lock_prefix, read_queue
 from .._mirror import DEFAULT_MAX_BYTES, Replica
-from .._model import Data, Event, Item, Ttl
+from .._model import Data, Event, Item, Ttl, Usage
 from .._watch import Cursor
 from ..txn import Compare, Op, Result
 from .lease import AsyncLease, AsyncLock, Holding
@@ -70,9 +71,15 @@ class AsyncClient:
         """Deletes a key, and returns whether it existed."""
         return await self._transport.run(_calls.delete(key, if_revision))
 
-    async def delete_prefix(self, prefix: Data) -> int:
-        """Deletes the keys with a prefix in one write, and returns their number."""
-        return await self._transport.run(_calls.delete_prefix(prefix))
+    async def delete_prefix(self, prefix: Data, *, batch_size: int | None = None) -> int:
+        """Deletes the keys with a prefix in one write, and returns their number.
+
+        With `batch_size`, each write deletes only that many keys. That is not atomic, but lets other requests run.
+        """
+        deletion = _calls.Deletion(prefix, batch_size)
+        while deletion.has_more:
+            await self._transport.run(deletion.batch())
+        return deletion.deleted
 
     async def add(
         self, key: Data, delta: int = 1, *, min: int | None = None, max: int | None = None, ttl: float | None = None
@@ -92,11 +99,29 @@ class AsyncClient:
         """Like `copy`, and deletes `key` in the same revision."""
         return await self._transport.run(_calls.copy(key, if_revision, rename_to=to, overwrite=overwrite))
 
-    async def update(self, key: Data, change: Callable[[bytes | None], Data]) -> bytes:
-        """Replaces a value with `change(old)` atomically, keeping its expiry. A conflict calls `change` again."""
-        update = _calls.Update(key, self._transport.cluster.timeout)
+    @overload
+    async def update(self, key: Data, change: Callable[[bytes | None], Data], *, ttl: float | None = None) -> bytes: ...
+
+    @overload
+    async def update(self, key: Data, change: Callable[[bytes], Data], *, create: Literal[False]) -> bytes | None: ...
+
+    @overload
+    async def update(
+        self, key: Data, change: Callable[[bytes | None], Data], *, ttl: float | None = None, create: bool
+    ) -> bytes | None: ...
+
+    async def update(
+        self, key: Data, change: Callable[[Any], Data], *, ttl: float | None = None, create: bool = True
+    ) -> bytes | None:
+        """Replaces a value with `change(old)` atomically, keeps its expiry, and returns the new value.
+
+        `old` is bytes, or None for a missing key, which is then created with `ttl`. With `create=False`, a missing key
+        stays missing, and the result is None. `change` is called again if the value changes meanwhile.
+        """
+        update = _calls.Update(key, ttl, self._transport.cluster.timeout)
         while True:
-            await self._transport.run(update.read(), update.scope)
+            if not await self._transport.run(update.read(), update.scope) and not create:
+                return None
             update.apply(change)
             if (pause := await self._transport.run(update.write(), update.scope)) is None:
                 return update.value
@@ -121,12 +146,16 @@ class AsyncClient:
         contains: Data | None = None,
         reverse: bool = False,
         keys_only: bool = False,
+        limit: int | None = None,
         page_size: int = 1000,
         revision: int | None = None,
         stale: bool = False,
         max_stale: float | None = None,
     ) -> AsyncGenerator[Item, None]:
-        """Yields keys in order, all as of one revision. `end` is exclusive, and `contains` is a part of the key."""
+        """Yields keys in order, all as of one revision, and at most `limit` of them.
+
+        `end` is exclusive, and `contains` is a part of the key.
+        """
         selection = {
             "prefix": prefix,
             "start": start,
@@ -135,10 +164,38 @@ class AsyncClient:
             "reverse": reverse,
             "keys_only": keys_only,
         }
-        pages = _calls.Scan(selection, page_size, _calls.reading(revision, stale, max_stale))
+        pages = _calls.Scan(selection, page_size, _calls.reading(revision, stale, max_stale), limit)
         while pages.has_more:
             for item in await self._transport.run(pages.page()):
                 yield item
+
+    async def count(
+        self, prefix: Data = "", *, revision: int | None = None, stale: bool = False, max_stale: float | None = None
+    ) -> int:
+        """Returns the number of keys with a prefix, without reading them."""
+        usage = await self.usage(prefix, revision=revision, stale=stale, max_stale=max_stale)
+        return usage.count
+
+    async def usage(
+        self, prefix: Data = "", *, revision: int | None = None, stale: bool = False, max_stale: float | None = None
+    ) -> Usage:
+        """Returns the number and the size of the keys with a prefix."""
+        return await self._transport.run(_calls.usage(prefix, _calls.reading(revision, stale, max_stale)))
+
+    async def folders(
+        self,
+        prefix: Data = "",
+        *,
+        delimiter: Data = "/",
+        revision: int | None = None,
+        stale: bool = False,
+        max_stale: float | None = None,
+    ) -> AsyncGenerator[Usage, None]:
+        """Yields the usage of each folder in order. A folder ends with the first `delimiter` after the prefix."""
+        pages = _calls.Folders(prefix, delimiter, _calls.reading(revision, stale, max_stale))
+        while pages.has_more:
+            for folder in await self._transport.run(pages.page()):
+                yield folder
 
     async def history(self, key: Data) -> AsyncGenerator[Event, None]:
         """Yields the retained versions of a key, newest first."""
@@ -148,13 +205,18 @@ class AsyncClient:
                 yield item
 
     def watch(
-        self, key: Data | None = None, *, prefix: Data | None = None, from_revision: int | None = None
+        self,
+        key: Data | None = None,
+        *,
+        prefix: Data | None = None,
+        from_revision: int | None = None,
+        previous: bool = False,
     ) -> AsyncWatch:
         """Yields each change of a key or prefix once, from `from_revision` or from the time at which it opens.
 
         This client's writes wait for that, and so does `async with`.
         """
-        return AsyncWatch(self._transport, Cursor(key, prefix, from_revision))
+        return AsyncWatch(self._transport, Cursor(key, prefix, from_revision, previous))
 
     def mirror(self, prefix: Data, *, max_bytes: int = DEFAULT_MAX_BYTES) -> AsyncMirror:
         """Returns a live copy of the keys with a prefix. `async with` or `await` loads it."""

@@ -1,6 +1,7 @@
 """A mirror that a task keeps current."""
 
 import asyncio
+import os
 from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import aclosing, suppress
 from typing import Any
@@ -17,6 +18,7 @@ class AsyncMirror(Reads):
     def __init__(self, transport: Transport, replica: Replica) -> None:
         self._transport, self._replica, self._updated = transport, replica, asyncio.Event()
         self._task: asyncio.Task[None] | None = None
+        self._pid = 0
 
     async def wait_for(self, revision: int, timeout: float | None = None) -> None:
         """Waits until the mirror includes a revision. Raises `Unavailable` after `timeout`, or that of the client."""
@@ -53,7 +55,8 @@ class AsyncMirror(Reads):
 
     async def __aenter__(self) -> "AsyncMirror":
         self._replica.check_open()
-        self._task = self._task or _start(self._transport, self._replica, self._updated)
+        if not self._task:
+            self._task, self._pid = _start(self._transport, self._replica, self._updated), os.getpid()
         try:
             await self._wait(lambda: self._replica.generation > 0)
         except BaseException:
@@ -72,6 +75,8 @@ class AsyncMirror(Reads):
     def _live(self) -> Replica:
         if not self._replica.generation:
             raise RuntimeError("the mirror is not loaded; use `async with` or `await`")
+        if self._pid != os.getpid() and not self._replica.is_closed:
+            raise RuntimeError("the event loop of this mirror runs in the parent process; load it after the fork")
         return self._replica
 
     async def _wait(self, is_reached: Callable[[], bool]) -> None:

@@ -11,12 +11,16 @@ from .._mirror import LOCK, Reads, Replica, Snapshot
 from .transport import Transport
 from .watch import follow
 
+# The longest time for which the first reads of a forked child wait for its mirror. An outage must not block them.
+_CATCH_UP_TIMEOUT = 3.0
+
 
 class Mirror(Reads):
     """A local copy of the keys with a prefix. Threads and forked processes may share it."""
 
     def __init__(self, transport: Transport, replica: Replica) -> None:
         self._transport, self._replica, self._pid = transport, replica, 0
+        self._catch_up_deadline = 0.0
         self._updated = threading.Condition(LOCK)
         try:
             self._wait(lambda: replica.generation > 0)
@@ -32,7 +36,7 @@ class Mirror(Reads):
 
     def changes(self) -> Generator[Snapshot, None, None]:
         """Yields the current state, and again after each change until `close`. A slow reader skips states."""
-        replica, seen = self._replica, 0
+        replica, seen = self._live(), 0
 
         def has_news() -> bool:
             return replica.is_closed or replica.generation > seen
@@ -58,16 +62,28 @@ class Mirror(Reads):
         self._replica.is_closed = True
 
     def _live(self) -> Replica:
+        """Waits briefly in a forked child, whose inherited state may be arbitrarily old."""
+        with self._updated:
+            replica = self._started()
+            if self._catch_up_deadline:
+                time_left = self._catch_up_deadline - time.monotonic()
+                self._updated.wait_for(lambda: replica.is_closed or replica.confirmed_at > -math.inf, time_left)
+                self._catch_up_deadline = 0.0
+            return replica
+
+    def _started(self) -> Replica:
         """Starts the thread of this process. A forked child resumes from the state that it has inherited."""
         with LOCK:
             if self._pid != os.getpid():
+                if self._pid:
+                    self._catch_up_deadline = time.monotonic() + _CATCH_UP_TIMEOUT
                 self._pid, self._replica.confirmed_at = os.getpid(), -math.inf
                 args = self._transport, self._replica, self._updated
                 threading.Thread(target=_run, args=args, name="conuredb-mirror", daemon=True).start()
         return self._replica
 
     def _wait(self, is_reached: Callable[[], bool], timeout: float | None = None) -> bool:
-        replica = self._live()
+        replica = self._started()
 
         def has_ended() -> bool:
             if is_reached():

@@ -1,0 +1,56 @@
+"""A temporary node for the tests of an application.
+
+With pytest, the fixture `conure_node` is a new `TemporaryNode` for each test, and `conure_db` is its client.
+"""
+
+import json
+import subprocess
+
+from ._sync.client import Client
+
+__all__ = ["TemporaryNode"]
+
+
+class TemporaryNode:
+    """An empty node on free local ports, run from the `conure-db` on the PATH with these further flags.
+
+    It exits and deletes its data when it is closed, which a `with` block does, or when this process ends in any way.
+    """
+
+    url: str
+    """The URL of the HTTP API."""
+    etcd_url: str | None
+    """The URL of the etcd API, unless a flag has disabled that."""
+    client: Client
+
+    def __init__(self, *flags: str) -> None:
+        command = ["conure-db", "--temporary", *flags]
+        try:
+            self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        except FileNotFoundError:
+            raise FileNotFoundError("cannot find conure-db; add its directory to PATH") from None
+        try:
+            if not (line := self._process.stdout and self._process.stdout.readline()):
+                raise RuntimeError("conure-db did not start; see its error output. It must be release 0.6 or newer")
+            addresses = json.loads(line)
+            self.url, self.etcd_url = addresses["http"], addresses["etcd"]
+            self.client = Client(self.url)
+        except BaseException:
+            self._stop()
+            raise
+
+    def close(self) -> None:
+        """Closes the client, and waits until the node has exited."""
+        self.client.close()
+        self._stop()
+
+    def __enter__(self) -> "TemporaryNode":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _stop(self) -> None:
+        # Closing the node's input is not enough while a forked child has the pipe too.
+        with self._process:
+            self._process.terminate()

@@ -1,0 +1,77 @@
+// Atomic read-modify-write of one key.
+//
+// The write normally requires the revision that was read. A touch changes that revision too, so after a conflict that has
+// left the value as it was, a transaction compares the value instead.
+
+import { ConureError, Unavailable, hasCode } from "./errors.js";
+import type { Keys, UpdateOptions } from "./keys.js";
+import { DEADLINE, type Data, type Item, type Lifetime, type Options, toBytes } from "./model.js";
+import * as txn from "./txn.js";
+import { backoffMs, sleep } from "./waiting.js";
+
+/** The largest sum of the old and the new value in such a transaction. Proxies commonly accept bodies of 1 MiB. */
+const MAX_COMPARED_BYTES = 512 << 10;
+
+export async function update<T extends Data>(
+  db: Keys,
+  key: Data,
+  change: (old: Item | null) => T | Promise<T>,
+  { ttl, create = true, signal }: UpdateOptions,
+): Promise<T | null> {
+  let { deadline } = db.transport;
+  // The last call of `change`. Its input is a copy, because the function may modify its argument.
+  let last: { input?: Uint8Array; value: T } | undefined;
+  for (let conflicts = 0; ; conflicts++) {
+    const started = performance.now();
+    const old = await db.get(key, { signal, [DEADLINE]: deadline });
+    if (!old && !create) return null;
+    const readAt = performance.now();
+    const isUnchanged = Boolean(old && last?.input && areEqual(old.value, last.input));
+    if (!last || !isUnchanged) last = { input: old?.value.slice(), value: await change(old) };
+    const [changeMs, pauseMs] = [performance.now() - readAt, backoffMs(conflicts, 5)];
+    deadline += changeMs;
+    const options = { signal, [DEADLINE]: deadline };
+    try {
+      if (!old) await db.put(key, last.value, { ...options, ttl, ifAbsent: true });
+      else if (!(isUnchanged && (await swapValue(db, old, last.value, options))))
+        await replace(db, old, last.value, readAt, options);
+      return last.value;
+    } catch (error) {
+      if (!hasCode(error, "condition_failed", "lease_not_found") || error.applied !== "no") throw error;
+      // A round that the deadline cuts off would have an unknown outcome.
+      if (performance.now() + pauseMs + 2 * (performance.now() - started - changeMs) >= deadline) throw error;
+    }
+    await sleep(pauseMs, [signal, db.transport.closed]);
+  }
+}
+
+const areEqual = (one: Uint8Array, other: Uint8Array): boolean =>
+  one.length === other.length && one.every((byte, at) => byte === other[at]);
+
+/** Returns false if the key has another value, or if the store refuses the transaction, as a KVS node does. */
+async function swapValue(db: Keys, old: Item, value: Data, options: Options): Promise<boolean> {
+  if (old.value.length + toBytes(value).length > MAX_COMPARED_BYTES) return false;
+  const [compare, write] = [txn.value(old.key, "=", old.value), txn.put(old.key, value, { keepTtl: true })];
+  try {
+    return (await db.txn([compare], [write], [], options)).succeeded;
+  } catch (error) {
+    if (error instanceof ConureError && error.applied === "no" && !(error instanceof Unavailable)) return false;
+    throw error;
+  }
+}
+
+async function replace(db: Keys, old: Item, value: Data, readAt: number, options: Options): Promise<bigint> {
+  const put = (kept: Lifetime) => db.put(old.key, value, { ...options, ...kept, ifRevision: old.revision });
+  if (old.ttl === undefined && !old.lease) return put({});
+  try {
+    return await put({ keepTtl: true });
+  } catch (error) {
+    // These two codes mean that a member is older than release 0.5.
+    if (!hasCode(error, "bad_parameter", "refused") || error.applied !== "no") throw error;
+  }
+  return put(
+    old.ttl === undefined
+      ? { lease: old.lease }
+      : { ttl: Math.max(old.ttl - (performance.now() - readAt) / 1000, 0.001) },
+  );
+}
