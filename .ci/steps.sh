@@ -98,7 +98,7 @@ step_python_lints() {
     python3 -c 'import ensurepip, venv' || skip 'Python cannot create a virtual environment (see .ci/setup)'
     cd tests/deployment/charts || exit
     use_python_environment requirements.txt
-    local sources=(. ../../conformance/patroni.py ../../compatibility/rust_api ../../../crates/bench/report)
+    local sources=(. ../../conformance/patroni.py ../../compatibility/rust_api ../../../crates/bench/report ../../../deploy/manual)
     ruff check --quiet --no-cache --config pyproject.toml "${sources[@]}" ../installers
     ruff format --quiet --no-cache --config pyproject.toml --check "${sources[@]}" ../installers
     mypy --no-error-summary "${sources[@]}"
@@ -365,8 +365,19 @@ step_containers() {
     tests/deployment/compose.sh "$RELEASE"
 }
 
+needs_manual_tools() {
+    needs python3 npm go
+    command -v mdbook >/dev/null || conda_packages mdbook mdbook mdbook=0.5.2
+}
+
+step_manual() {
+    needs_manual_tools
+    deploy/manual.sh
+}
+
 step_artifacts() {
-    needs cargo-deb python3 npm
+    needs cargo-deb
+    needs_manual_tools
     command -v helm >/dev/null || conda_packages helm helm kubernetes-helm
     build_release
     tests/deployment/artifacts.sh "$RELEASE"

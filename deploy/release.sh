@@ -15,10 +15,13 @@
 # ones instead: their directory, or an archive. Without access to an image registry, set CONURE_BASE_IMAGE to a local Debian
 # image whose C library is at least as new as this machine's. If RELEASE_TAG is set, it must be vVERSION.
 #
+# The archive includes the book of deploy/manual.sh, if that can run. CONURE_MANUAL names a prebuilt one instead.
+#
 # The archive is also built on macOS, with Bash 3.2 and BSD tools.
 set -euo pipefail
 
 [[ ${CONURE_PROGRAMS:-/} == /* ]] || CONURE_PROGRAMS=$PWD/$CONURE_PROGRAMS
+[[ ${CONURE_MANUAL:-/} == /* ]] || CONURE_MANUAL=$PWD/$CONURE_MANUAL
 [[ ${RELEASE_DIR:-/} == /* ]] || RELEASE_DIR=$PWD/$RELEASE_DIR
 cd "$(dirname "$0")/.."
 readonly OUT=${RELEASE_DIR:-target/download}
@@ -87,6 +90,17 @@ prepare_programs() {
     done
 }
 
+copy_book() {
+    if [[ ${CONURE_MANUAL:-} ]]; then
+        cp -R "$CONURE_MANUAL" "$1"
+    elif deploy/manual.sh --check; then
+        deploy/manual.sh
+        cp -R "${CARGO_TARGET_DIR:-target}/manual" "$1"
+    else
+        printf 'release: the archive has the manual only as Markdown\n' >&2
+    fi
+}
+
 build_archive() {
     local name=conuredb-$VERSION-$MACHINE-$SYSTEM options=(--owner=0 --group=0 --sort=name)
     local dir=$WORK/$name
@@ -94,7 +108,9 @@ build_archive() {
     prepare_programs
     deploy/pages.sh "$PROGRAMS" "$dir/share"
     cp -R "$PROGRAMS" "$dir/bin"
-    mkdir "$dir/deploy" "$dir/.github"
+    copy_book "$dir/manual"
+    mkdir -p "$dir/deploy" "$dir/.github" "$dir/examples/shop"
+    cp examples/shop/*.{md,py} "$dir/examples/shop"
     cp -RL docs charts LICENSE ./*.md Procfile deploy/conure-db.example.yml "$dir"
     cp -R deploy/{conure-db.example.yml,grafana,kvs,prometheus,systemd} "$dir/deploy"
     cp .github/SECURITY.md "$dir/.github"

@@ -12,7 +12,27 @@ env:
   RELEASE_TAG: ${{ github.ref_name }}
 
 jobs:
+  manual:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    env:
+      RUSTUP_TOOLCHAIN: "1.95"
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: cargo install mdbook --version 0.5.2 --locked
+      - run: deploy/manual.sh
+      - uses: actions/upload-artifact@v4
+        with:
+          name: manual
+          path: target/manual
+          include-hidden-files: true
+          if-no-files-found: error
+
   linux:
+    needs: manual
     strategy:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
@@ -25,7 +45,11 @@ jobs:
         with:
           persist-credentials: false
       - run: .ci/setup release
-      - run: deploy/release.sh archive deb
+      - uses: actions/download-artifact@v4
+        with:
+          name: manual
+          path: target/manual
+      - run: CONURE_MANUAL=target/manual deploy/release.sh archive deb
       - run: tests/deployment/archive.sh target/download/*-linux.tar.gz
       - uses: actions/upload-artifact@v4
         with:
@@ -56,6 +80,7 @@ jobs:
           if-no-files-found: error
 
   macos:
+    needs: manual
     runs-on: macos-15
     timeout-minutes: 60
     env:
@@ -65,7 +90,11 @@ jobs:
         with:
           persist-credentials: false
       - run: .ci/setup release
-      - run: deploy/release.sh archive
+      - uses: actions/download-artifact@v4
+        with:
+          name: manual
+          path: target/manual
+      - run: CONURE_MANUAL=target/manual deploy/release.sh archive
       - run: tests/deployment/archive.sh target/download/*-macos.tar.gz
       - uses: actions/upload-artifact@v4
         with:
@@ -100,6 +129,7 @@ jobs:
       - uses: actions/download-artifact@v4
         with:
           path: target/download
+          pattern: "{linux-*,image-*,macos,packages}"
           merge-multiple: true
       - run: deploy/publish.sh "$RELEASE_TAG" target/download
         env:

@@ -13,5 +13,6 @@ if command -v ldd >/dev/null && ldd bin/* | grep '=>' | grep -vE 'lib(c|m|gcc_s)
     printf 'archive: the binaries need the libraries above, which a minimal system lacks\n' >&2
     exit 1
 fi
+ls manual/index.html manual/reference
 env -i PATH="$PWD/bin" conuresh --version
 printf 'put color blue\nkill 1\nget color\n' | env -i PATH="$PWD/bin" TMPDIR="$PWD" conure-db demo | grep -x blue

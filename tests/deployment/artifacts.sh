@@ -3,7 +3,7 @@
 #
 #   tests/deployment/artifacts.sh DIR       DIR contains conure-db and conuresh
 #
-# Needs cargo-deb, Helm, Python and Node.js.
+# Needs cargo-deb, Helm, mdBook, Go, Python and Node.js.
 set -euo pipefail
 
 CONURE_PROGRAMS=$(realpath "${1:?pass the directory of the binaries}")

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs ConureDB in place of etcd: under kubeadm with a real API server, under Prometheus, and through the migration
-# runbook of docs/ETCD.md with a real etcd.
+# runbook of docs/guides/migrating-from-etcd.md with a real etcd.
 #
 #   tests/deployment/installers.sh DIR [ARGUMENT…]     DIR contains conure-db. Arguments go to pytest, such as `-k kubeadm`.
 #

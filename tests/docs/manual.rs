@@ -184,7 +184,16 @@ fn anchors(page: &str) -> BTreeSet<String> {
 fn links_and_anchors_resolve() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut pages = Vec::new();
-    for folder in [".", ".github", "charts", "crates/bench", "docs", "docs/design"] {
+    for folder in [
+        ".",
+        ".github",
+        "charts",
+        "crates/bench",
+        "docs",
+        "docs/design",
+        "docs/guides",
+        "examples/shop",
+    ] {
         let entries = fs::read_dir(root.join(folder)).expect(folder);
         pages.extend(entries.map(|entry| entry.unwrap().path()));
     }
@@ -216,4 +225,18 @@ fn links_and_anchors_resolve() {
         }
     }
     assert!(broken.is_empty(), "{broken:#?}");
+}
+
+#[test]
+fn table_of_contents_lists_every_page() {
+    let contents = include_str!("../../docs/SUMMARY.md");
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
+    for folder in ["", "design/", "guides/"] {
+        for entry in fs::read_dir(docs.join(folder)).expect(folder) {
+            let page = format!("{folder}{}", entry.unwrap().file_name().display());
+            if page.ends_with(".md") && page != "SUMMARY.md" {
+                assert!(contents.contains(&format!("]({page})")), "docs/SUMMARY.md lacks {page}");
+            }
+        }
+    }
 }

@@ -207,7 +207,9 @@ def storage(results: Results) -> str:
         for row in result["results"]:
             if row["engine"] == "conure":
                 work = row["work"]
-                ratio = result["ratios"].get(work, {}).get("lmdb", "")
+                # Rates are better if higher, and times and sizes if lower.
+                exponent = 1 if row["unit"].endswith("/s") else -1
+                ratio = (row["value"] / lmdb[work]) ** exponent if row["value"] and lmdb.get(work) else ""
                 rows.append([f"`{work}`", size, row["unit"], row["value"], lmdb.get(work, ""), ratio])
     return table(["Workload", "Values", "Unit", "ConureDB", "LMDB", "×"], rows)
 

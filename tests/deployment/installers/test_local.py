@@ -58,7 +58,7 @@ def test_alert_fires_only_when_the_quorum_is_lost(servers):
 
 
 def test_runbook_moves_a_cluster_from_etcd_and_back(servers, monkeypatch):
-    page = (Path(__file__).parents[3] / "docs/ETCD.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/guides/migrating-from-etcd.md").read_text()
     rehearse, verify, save, restore, compare, restore_back = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
     # The operator's shell keeps its functions and variables.
     save, compare = f"{save}\n{{ declare -f; declare -p REV KEYS; }} >shell", f". ./shell\n{compare}"
