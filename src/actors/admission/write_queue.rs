@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::cost;
 use super::fair_queue::{FairQueue, Fifo, Queue};
@@ -35,6 +35,12 @@ const FOLLOWER_LIMIT: Duration = Duration::from_millis(200);
 /// The most that a follower counts for a write, beyond its bytes. An expensive write may wait long at the leader, and must not
 /// keep other clients from reaching that queue.
 const MAX_FORWARDED_WORK: Duration = Duration::from_millis(1);
+
+/// The duration of a pause for a slow follower. Writes up to the leader's limit start between two pauses.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// The cost from which a write waits for the end of a pause: that of 50 keys, or of a value of about 60 KB.
+const MIN_PAUSED_COST: Duration = Duration::from_micros(250);
 
 #[derive(Default)]
 pub(crate) struct WriteQueue {
@@ -112,6 +118,7 @@ struct Lane {
     own_in_flight: usize,
     own_total: usize,
     reserve_in_use: usize,
+    is_paused: bool,
 }
 
 struct Waiter {
@@ -167,6 +174,23 @@ impl WriteQueue {
         for is_renewal in [true, false] {
             self.lane(is_renewal).start_waiters(self.limit());
         }
+    }
+
+    /// Holds back expensive writes for a moment, so that a follower can catch up. A pause is never extended, and begins only
+    /// in an overload, when writes are already waiting.
+    pub fn pause_expensive_writes(self: &Arc<Self>) {
+        let mut lane = self.lane(false);
+        if lane.is_paused || lane.shares.total() == 0 {
+            return;
+        }
+        lane.is_paused = true;
+        let queue = self.clone();
+        tokio::spawn(async move {
+            sleep(PAUSE).await;
+            let mut lane = queue.lane(false);
+            lane.is_paused = false;
+            lane.start_waiters(queue.limit());
+        });
     }
 
     /// Returns the longest time for which a renewal has been waiting.
@@ -266,6 +290,7 @@ impl Lane {
             Limit::ForwardingCost(max) => self.forwarding_cost_in_flight < max,
         };
         is_below_limit
+            && !(self.is_paused && load.cost >= MIN_PAUSED_COST)
             && load.max_own_writes.is_none_or(|max_writes| self.own_in_flight < max_writes)
     }
 

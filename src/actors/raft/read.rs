@@ -4,8 +4,10 @@
 //! has applied that index and reads the local state. One confirmation round serves many reads ([`rounds`]), and usually
 //! contacts only as many voters as necessary ([`quorum`]).
 //!
-//! A lease read skips the round while the leader's read lease is valid (`lease`).
+//! A lease read skips the round while the leader's read lease is valid (`lease`). A follower that falls behind slows
+//! the leader down (`backpressure`).
 
+pub(super) mod backpressure;
 pub(crate) mod lease;
 pub mod quorum;
 pub mod rounds;
@@ -63,7 +65,7 @@ pub async fn read(context: &Context, read: Read) -> Result<Pinned, RequestError>
     if read.consistency == Consistency::Lease
         && let Some(index) = Box::pin(lease::read_index(context)).await
     {
-        wait_applied(context, index, deadline).await?;
+        wait_for_read_index(context, index, deadline).await?;
         return Ok(pin(context, None));
     }
     // Planted bug: pin the current state as if it had already reached the read index.
@@ -79,7 +81,7 @@ pub async fn read(context: &Context, read: Read) -> Result<Pinned, RequestError>
                 if let Some(early) = early {
                     return Ok(early);
                 }
-                wait_applied(context, index, deadline).await?;
+                wait_for_read_index(context, index, deadline).await?;
                 return Ok(pin(context, None));
             }
             Ok(Err(error @ RequestError::NoLeader { .. })) => {
@@ -104,6 +106,19 @@ fn refuse_unless_leader(context: &Context, raft: &Raft) -> Result<(), RequestErr
             leader_http: node.http_addr,
         }),
         _ => Ok(()),
+    }
+}
+
+async fn wait_for_read_index(
+    context: &Context,
+    index: u64,
+    deadline: Instant,
+) -> Result<(), RequestError> {
+    tokio::select! {
+        biased;
+        applied = wait_applied(context, index, deadline) => applied,
+        // Boxed on the first poll, so that a read which does not wait stays small and allocates nothing.
+        never = async { Box::pin(backpressure::report_delay(context, index)).await } => never,
     }
 }
 

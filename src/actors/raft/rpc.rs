@@ -160,6 +160,10 @@ pub enum Request {
     Withdraw {
         number: u64,
     },
+    /// Reports that a read has waited long for the sender to apply this index. From protocol level 11 on.
+    ReadDelayed {
+        index: u64,
+    },
 }
 
 /// The response to the corresponding [`Request`].
@@ -264,6 +268,7 @@ impl Request {
                 | Request::TrackedWrite { .. }
                 | Request::ClientWrite { .. }
                 | Request::Withdraw { .. }
+                | Request::ReadDelayed { .. }
                 | Request::ReadIndex { .. }
                 | Request::ReadIndexInTerm { .. }
                 | Request::CheckIn { .. }

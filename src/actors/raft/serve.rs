@@ -15,6 +15,7 @@ use super::leadership::{apply_stall, takeover};
 use super::members::assigned_id::AssignId;
 use super::members::callers;
 use super::members::removal::{NoteLogRegression, NoteRemoval};
+use super::read::backpressure;
 use super::read::quorum::{self, TermReport};
 use super::read::rounds::{Round, confirm};
 use super::replication::peers::Lane;
@@ -198,6 +199,7 @@ impl PeerService {
                 self.context.peers.write_queue.withdrawals.withdraw((info.node_id, number));
                 Ok(Response::Done)
             }
+            Request::ReadDelayed { index } => backpressure::serve(&self.context, index),
             Request::ReadIndex { timeout_ms } => self.serve_read_index(None, timeout_ms).await,
             Request::ReadIndexInTerm { term, timeout_ms } => {
                 let report = TermReport { node_id: info.node_id, term };

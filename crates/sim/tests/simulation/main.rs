@@ -32,6 +32,7 @@ mod rival_clusters;
 mod rollback;
 mod skipped_snapshot;
 mod slow_disk;
+mod slow_follower;
 mod slow_links;
 mod snapshot_space;
 mod snapshot_transfer;

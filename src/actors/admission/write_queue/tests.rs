@@ -159,3 +159,20 @@ async fn change_of_role_applies_to_the_writes_that_have_already_entered() {
     drop((fixture.queue("other", 1, put(1)), forwarded));
     fixture.assert_idle();
 }
+
+#[tokio::test(start_paused = true)]
+async fn pause_holds_back_only_expensive_writes_and_is_not_extended() {
+    let (fixture, started) = (Fixture::new(100, 100, 0), Instant::now());
+    // Without waiting writes, this has no effect.
+    fixture.queue.pause_expensive_writes();
+    let running = fixture.start(expensive());
+    let waiting = fixture.queue("noisy", 1, expensive());
+    fixture.queue.pause_expensive_writes();
+    drop(running);
+    drop((fixture.start(put(1)), fixture.start(renewal())));
+    sleep(PAUSE / 2).await;
+    fixture.queue.pause_expensive_writes();
+    drop(waiting.await.unwrap());
+    assert_eq!(started.elapsed(), PAUSE);
+    fixture.assert_idle();
+}

@@ -21,6 +21,7 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::backpressure::DelayReports;
 use super::no_leader;
 use super::quorum::{Quorum, TermReport, term_to_report};
 use crate::actors::messages::RequestError;
@@ -54,6 +55,7 @@ pub struct Rounds {
     /// The start time and read index of the last successful round.
     last: Mutex<Option<(Instant, u64)>>,
     quorum: Mutex<Quorum>,
+    pub(super) delay_reports: DelayReports,
 }
 
 /// The receiving end of the read queue.
@@ -85,7 +87,8 @@ struct OpenRound {
 impl Rounds {
     pub fn new() -> (Rounds, WaitingReads) {
         let (queue, receiver) = mpsc::channel(QUEUE_READS);
-        (Rounds { queue, last: Mutex::default(), quorum: Mutex::default() }, WaitingReads(receiver))
+        let (last, quorum, delay_reports) = Default::default();
+        (Rounds { queue, last, quorum, delay_reports }, WaitingReads(receiver))
     }
 
     /// Returns the result of a round that begins after this call.

@@ -101,5 +101,7 @@ pub const OPAQUE_KEYS: Level = 11;
 pub const OUTLOOK: Level = 11;
 /// A write first expires the overdue keys that it names.
 pub const OVERDUE_KEYS: Level = 11;
+/// `Request::ReadDelayed`.
+pub const READ_BACKPRESSURE: Level = 11;
 /// `NodeRequest::Top`.
 pub const TOP: Level = 11;
