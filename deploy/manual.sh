@@ -22,7 +22,7 @@ trap 'rm -rf "$WORK"' EXIT
 
 python3 -m venv "$WORK/python"
 "$WORK/python/bin/pip" install --quiet --disable-pip-version-check --requirement deploy/manual/requirements.txt clients/python
-"$WORK/python/bin/pdoc" --no-show-source --output-directory "$REFERENCES/python" conuredb conuredb.testing
+"$WORK/python/bin/python" deploy/manual/python_reference.py "$REFERENCES/python"
 
 (cd clients/typescript && npx --yes --package "$TYPEDOC" --package "$TYPESCRIPT" typedoc --logLevel Warn \
     --excludeInternal --excludeExternals --disableSources --readme none --out "$REFERENCES/typescript" src/index.ts src/testing.ts)

@@ -61,3 +61,12 @@ def test_job_returns_when_its_lease_ends(queue, pool, conure_node):
     HTTP.delete(f"{conure_node.url}/leases/{lease}").raise_for_status()
     worker.result()
     assert done == ["next", "abandoned"]
+
+
+def test_failing_job_does_not_block_the_others(queue):
+    queue.submit("no number")
+    queue.submit("1")
+    with pytest.raises(ValueError):
+        queue.work_once(int)
+    queue.work_once(int)
+    assert [it.text for it in queue.db.scan("queue/")] == ["no number"]

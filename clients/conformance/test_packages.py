@@ -44,6 +44,17 @@ def test_documented_program_survives_a_killed_leader(language, source, cluster):
     assert output.splitlines() == re.findall(r"(?:#|//) prints (.*)", source) != []
 
 
+# An overload of `update` would break the subclass.
+COMMON_JS_TYPES = """
+import db = require("conuredb");
+import testing = require("conuredb/testing");
+class Logged extends db.Client {
+  update<T extends db.Data>(key: db.Data, change: (old: db.Item | null) => T | Promise<T>, options?: db.Options) {
+    return super.update(key, change, options);
+  }
+}
+testing.startNode().then((node) => new Logged(node.url).close());
+"""
 COMMON_JS = """
 const { Client } = require("conuredb");
 const assert = require("node:assert");
@@ -65,7 +76,7 @@ globalThis.test ? test("client", main, 60000) : main();
 @pytest.mark.parametrize("runner", ["node", pytest.param("npx --yes jest@29.7.0", marks=pytest.mark.long)])
 def test_common_js_program_exits_after_close(runner, cluster):
     (INSTALLED / "client.test.js").write_text(COMMON_JS)
-    (INSTALLED / "types.cts").write_text('import db = require("conuredb"); new db.Client().close();')
+    (INSTALLED / "types.cts").write_text(COMMON_JS_TYPES)
     command = f"'{TSC}' --strict --module node16 types.cts && SERVER={cluster[0].url} {runner} client.test.js"
     subprocess.run(command, shell=True, cwd=INSTALLED, check=True)
 

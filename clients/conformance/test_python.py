@@ -154,11 +154,14 @@ config.wait_for(db.put({key}, "parent"))
 
 def test_first_read_of_a_forked_child_catches_up(cluster, key):
     program = f"""
-conuredb._sync.mirror._CATCH_UP_TIMEOUT = 120
+conuredb._sync.mirror._CONTACT_TIMEOUT = 120
 config = db.mirror({key})
 if os.fork() == 0:
-    db.put({key}, "new")
-    sys.exit(config.get({key}).text != "new")
+    for value in "missed", "new":
+        db.put({key}, value)
+    assert config.get({key}).text == "new"
+    assert config._replica.generation == 2, "it has replayed the changes, of which there can be any number"
+    sys.exit()
 assert os.wait()[1] == 0
 """
     run_program(cluster, program)

@@ -23,6 +23,7 @@ def test_count_usage_and_folders(connect, library, node_with_small_pages, key):
     for options in {}, {"revision": revision}:
         assert (db.count(key, **options), db.usage(key, **options)) == (6, [6, 60])
         assert [(b64decode(prefix), *size) for prefix, *size in db.folders(key, **options)] == folders
+        assert library != "go" or len(db.folders(key, limit=3, **options)) == 3
         db.delete_prefix(key)
     assert (db.count(key), db.usage(key), db.folders(key)) == (0, [0, 0], [])
 

@@ -3,6 +3,7 @@
 import json
 import os
 import subprocess
+import sys
 
 import httpx
 import pytest
@@ -31,6 +32,19 @@ def test_nodes_are_separate_and_leave_nothing(connect, library, tmp_path, ending
     if ending == "kill":
         until(lambda: not any(tmp_path.iterdir()))
     assert not any(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("kill", ["os.kill(os.getpid(), 9)", "os.killpg(os.getpid(), 9)"])
+def test_killed_test_with_a_forked_child_leaves_nothing(tmp_path, kill):
+    program = f"""
+import os, conuredb.testing
+node = conuredb.testing.TemporaryNode()
+{kill} if os.fork() else os.read(0, 1)
+"""
+    command, env = [sys.executable, "-c", program], {**os.environ, "TMPDIR": tmp_path}
+    with subprocess.Popen(command, env=env, stdin=subprocess.PIPE, start_new_session=True) as test:
+        assert test.wait() == -9
+        until(lambda: not any(tmp_path.iterdir()))
 
 
 def test_url_with_a_path(connect, library):

@@ -38,6 +38,12 @@ def test_update_succeeds_between_touches(disturbed, cluster, key):
     assert len(touches) == 3 and hours_left(cluster[0], key) == 5
 
 
+@pytest.mark.parametrize("library", ["typescript"])
+def test_function_that_reads_metadata_is_called_again(disturbed, key):
+    """Only this library passes the function more than the value."""
+    assert disturbed([TOUCH] * 2).store_version(key) == "3"
+
+
 def test_write_after_a_touch_is_not_lost(disturbed, key):
     db = disturbed([TOUCH, ("PUT", "&value=other")])
     assert db.append(key, b"+pen") == db.get(key).value.decode() == "other+pen"

@@ -63,7 +63,7 @@ func Reverse() Option { return parameter("reverse", true) }
 // KeysOnly omits the values of a scan.
 func KeysOnly() Option { return parameter("keys_only", true) }
 
-// Limit sets the most keys that a scan reads in total.
+// Limit sets the most keys that a scan reads in total, or the most folders.
 func Limit(keys int) Option { return func(r *call) { r.maxItems = &keys } }
 
 // Delimiter sets the end of a folder's name for [Client.Folders]. The default is "/".

@@ -32,6 +32,7 @@ func (c *Client) Usage(ctx context.Context, prefix string, options ...Option) (U
 // after the prefix. An error ends the sequence.
 func (c *Client) Folders(ctx context.Context, prefix string, options ...Option) iter.Seq2[Usage, error] {
 	return func(yield func(Usage, error) bool) {
+		yielded := 0
 		for query := (url.Values{"prefix": {prefix}, "usage": {"true"}, "delimiter": {"/"}}); ; {
 			var page struct {
 				Folders []struct {
@@ -40,11 +41,15 @@ func (c *Client) Folders(ctx context.Context, prefix string, options ...Option) 
 				} `json:"common_prefixes"`
 				Next string
 			}
-			if err := c.send(ctx, newCall(http.MethodGet, "/kv", query, &page, options...)); err != nil {
+			r := newCall(http.MethodGet, "/kv", query, &page, options...)
+			if err := c.send(ctx, r); err != nil {
 				yield(Usage{}, err)
 				return
 			}
 			for _, folder := range page.Folders {
+				if yielded++; r.maxItems != nil && yielded > *r.maxItems {
+					return
+				}
 				if folder.Prefix += string(folder.PrefixBytes); !yield(folder.Usage, nil) {
 					return
 				}

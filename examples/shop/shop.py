@@ -71,6 +71,7 @@ class Shop:
                 raise Refusal(HTTPStatus.CONFLICT, "the cart is full")
             return json.dumps(cart)
 
+        self.cart(token)  # extends the session
         if not self.db.get(f"stock/{product}"):
             raise Refusal(HTTPStatus.NOT_FOUND, f"there is no product {product}")
         # Without create=False, a request that overlaps a logout would bring the session back.

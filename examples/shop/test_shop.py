@@ -45,6 +45,12 @@ def test_double_click_orders_once(shop):
     assert http.get("/cart").json() == {} and shop.stock()["pen"] == 2
 
 
+def test_shopping_extends_the_session(shop, conure_db):
+    conure_db.put("session/old", "{}", ttl=300)
+    shop.add_to_cart("old", "pen")
+    assert conure_db.get("session/old").ttl > 300
+
+
 def test_logout_is_final(shop, conure_db):
     http = customer(shop, "pen")
     http.delete("/session")

@@ -47,7 +47,8 @@ const operations = {
     return found;
   },
   append: ({ key, value, ttl, existing }) =>
-    db.update(key, (old) => (old?.text ?? "") + value, { ttl, create: !existing }),
+    db[existing ? "updateExisting" : "update"](key, (old) => (old?.text ?? "") + value, { ttl }),
+  store_version: ({ key }) => db.update(key, (old) => `${old.version}`),
   async start_node() {
     node = await startNode("--node-id=temporary");
     db = node.client;

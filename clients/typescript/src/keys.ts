@@ -78,8 +78,6 @@ export interface DeletePrefixOptions extends Options {
 export interface UpdateOptions extends Options {
   /** The seconds after which the key expires, if the update creates it. */
   ttl?: number;
-  /** With false, a missing key stays missing, and the result is null. */
-  create?: boolean;
 }
 
 export type WatchOptions = Options & { fromRevision?: bigint; previous?: boolean } & (
@@ -185,32 +183,25 @@ export class Keys {
     return revisionOf(await this.#modify({ key, rename_to: toBytes(to), overwrite: options.overwrite }, options));
   }
 
-  /** Updates a key only if it exists, and otherwise returns null. */
-  update<T extends Data>(
-    key: Data,
-    change: (old: Item) => T | Promise<T>,
-    options: UpdateOptions & { create: false },
-  ): Promise<T | null>;
   /**
    * Replaces a value with `change(old)` atomically, keeps its expiry, and returns the new value. `change` is called
-   * again if the value changes meanwhile.
+   * again if the value changes meanwhile. If it has read metadata such as `version`, any write of the key counts.
    */
-  update<T extends Data>(
+  async update<T extends Data>(
     key: Data,
     change: (old: Item | null) => T | Promise<T>,
-    options?: UpdateOptions & { create?: true },
-  ): Promise<T>;
-  update<T extends Data>(
-    key: Data,
-    change: (old: Item | null) => T | Promise<T>,
-    options: UpdateOptions,
-  ): Promise<T | null>;
-  update<T extends Data>(
+    options: UpdateOptions = {},
+  ): Promise<T> {
+    return (await update(this, key, change, { ...options, create: true })) as T;
+  }
+
+  /** Like `update`, but a missing key stays missing, and the result is then null. */
+  async updateExisting<T extends Data>(
     key: Data,
     change: (old: Item) => T | Promise<T>,
-    options: UpdateOptions = {},
+    { signal }: Options = {},
   ): Promise<T | null> {
-    return update(this, key, change as (old: Item | null) => T | Promise<T>, options);
+    return update(this, key, (old) => change(old as Item), { signal, create: false });
   }
 
   /** Runs `then` if all comparisons hold, and `otherwise` if not, as one atomic write. */

@@ -12,22 +12,24 @@ import { backoffMs, sleep } from "./waiting.js";
 /** The largest sum of the old and the new value in such a transaction. Proxies commonly accept bodies of 1 MiB. */
 const MAX_COMPARED_BYTES = 512 << 10;
 
+/** A result of the user's function. `input` is the old value, if the result depends on nothing else of the key. */
+type Computed<T> = { value: T; input?: Uint8Array };
+
 export async function update<T extends Data>(
   db: Keys,
   key: Data,
   change: (old: Item | null) => T | Promise<T>,
-  { ttl, create = true, signal }: UpdateOptions,
+  { ttl, create, signal }: UpdateOptions & { create: boolean },
 ): Promise<T | null> {
   let { deadline } = db.transport;
-  // The last call of `change`. Its input is a copy, because the function may modify its argument.
-  let last: { input?: Uint8Array; value: T } | undefined;
+  let last: Computed<T> | undefined;
   for (let conflicts = 0; ; conflicts++) {
     const started = performance.now();
     const old = await db.get(key, { signal, [DEADLINE]: deadline });
     if (!old && !create) return null;
     const readAt = performance.now();
     const isUnchanged = Boolean(old && last?.input && areEqual(old.value, last.input));
-    if (!last || !isUnchanged) last = { input: old?.value.slice(), value: await change(old) };
+    if (!last || !isUnchanged) last = await compute(change, old);
     const [changeMs, pauseMs] = [performance.now() - readAt, backoffMs(conflicts, 5)];
     deadline += changeMs;
     const options = { signal, [DEADLINE]: deadline };
@@ -43,6 +45,23 @@ export async function update<T extends Data>(
     }
     await sleep(pauseMs, [signal, db.transport.closed]);
   }
+}
+
+/** Calls `change`, and notes whether it reads metadata, which a comparison of the value does not cover. */
+async function compute<T>(change: (old: Item | null) => T | Promise<T>, old: Item | null): Promise<Computed<T>> {
+  if (!old) return { value: await change(old) };
+  // A copy, because the function may modify its argument.
+  let input: Uint8Array | undefined = old.value.slice();
+  for (const name of ["revision", "createRevision", "version", "lease", "ttl"] as const) {
+    const field = old[name];
+    const get = () => {
+      input = undefined;
+      return field;
+    };
+    Object.defineProperty(old, name, { get });
+  }
+  const value = await change(old);
+  return { value, input };
 }
 
 const areEqual = (one: Uint8Array, other: Uint8Array): boolean =>

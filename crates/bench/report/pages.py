@@ -207,9 +207,11 @@ def storage(results: Results) -> str:
         for row in result["results"]:
             if row["engine"] == "conure":
                 work = row["work"]
-                # Rates are better if higher, and times and sizes if lower.
-                exponent = 1 if row["unit"].endswith("/s") else -1
-                ratio = (row["value"] / lmdb[work]) ** exponent if row["value"] and lmdb.get(work) else ""
+                ratio = result["ratios"].get(work, {}).get("lmdb", "")
+                # A rate is better if it is higher, and a time or size if it is lower.
+                is_ahead = (row["value"] > lmdb.get(work, 0)) == row["unit"].endswith("/s")
+                if ratio and round(ratio, 2) != 1 and is_ahead != (ratio > 1):
+                    ratio = f"{number(ratio)} (inconclusive)"
                 rows.append([f"`{work}`", size, row["unit"], row["value"], lmdb.get(work, ""), ratio])
     return table(["Workload", "Values", "Unit", "ConureDB", "LMDB", "×"], rows)
 

@@ -1,6 +1,6 @@
 //! Support for a program that starts a node: the report of its addresses, and a temporary node for tests.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::{env, future, thread};
 
 use conuredb::config::{Cli, Config, HostPort};
@@ -35,6 +35,10 @@ pub struct ParentFlags {
 impl ParentFlags {
     /// Reports the addresses if that was requested, and waits until the parent no longer needs the node.
     pub async fn report_and_wait(self, addresses: Value) {
+        if self.temporary && !io::stdin().is_terminal() {
+            // If the test's whole process group is killed, the node survives to delete its data. A session leader cannot leave.
+            let _ = rustix::process::setpgid(None, None);
+        }
         if (self.print_addresses || self.temporary)
             && let Err(error) = writeln!(io::stdout(), "{addresses}")
         {

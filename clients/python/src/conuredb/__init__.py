@@ -3,7 +3,7 @@
     db = Client(["http://node1:8081", "http://node2:8081"])
     db.put("app/color", "blue", ttl=30)
 
-Keys and values are bytes; text is encoded as UTF-8. Durations are seconds.
+Keys and values are bytes; text is encoded as UTF-8. Durations are seconds. `conuredb.testing` starts nodes for tests.
 """
 
 from . import txn

@@ -67,6 +67,10 @@ class Replica(Cursor):
             self._is_shared = True
             return Snapshot(self.items, self.revision)
 
+    def reload(self) -> None:
+        """Makes the next connection load all keys. Reads show the present state until then."""
+        self._last_id, self.confirmed_at, self.is_live, self.error = _LOADING, -math.inf, False, None
+
     def check_open(self) -> None:
         if self.is_closed:
             raise Error("the mirror is closed", "closed")

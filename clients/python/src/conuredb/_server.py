@@ -26,7 +26,7 @@ class Server:
         try:
             parsed = httpx.URL(self.url)
             if parsed.scheme not in ("http", "https") or not parsed.host or parsed.userinfo or parsed.query:
-                raise httpx.InvalidURL("expected only a scheme, host and port")
+                raise httpx.InvalidURL("expected only a scheme, host, port and path")
         except httpx.InvalidURL as error:
             raise ValueError(f"invalid server address: {error}; give a URL such as http://node1:8081") from None
         self._tls = tls

@@ -1,14 +1,30 @@
 """A temporary node for the tests of an application.
 
-With pytest, the fixture `conure_node` is a new `TemporaryNode` for each test, and `conure_db` is its client.
+With pytest, the fixture `conure_node` is a new `TemporaryNode` for each test, and `conure_db` is its client. To pass
+flags, define your own `conure_node` that yields a `TemporaryNode`.
 """
 
 import json
+import os
 import subprocess
+from weakref import WeakSet
 
 from ._sync.client import Client
 
 __all__ = ["TemporaryNode"]
+
+_processes: WeakSet[subprocess.Popen[bytes]] = WeakSet()
+
+
+def _close_inherited_pipes() -> None:
+    """A node runs while any process has its input open, so a forked child must not keep that."""
+    for process in _processes:
+        if process.stdin:
+            process.stdin.close()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_close_inherited_pipes)
 
 
 class TemporaryNode:
@@ -29,6 +45,7 @@ class TemporaryNode:
             self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         except FileNotFoundError:
             raise FileNotFoundError("cannot find conure-db; add its directory to PATH") from None
+        _processes.add(self._process)
         try:
             if not (line := self._process.stdout and self._process.stdout.readline()):
                 raise RuntimeError("conure-db did not start; see its error output. It must be release 0.6 or newer")
@@ -51,6 +68,5 @@ class TemporaryNode:
         self.close()
 
     def _stop(self) -> None:
-        # Closing the node's input is not enough while a forked child has the pipe too.
         with self._process:
             self._process.terminate()

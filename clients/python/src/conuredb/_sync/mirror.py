@@ -11,8 +11,8 @@ from .._mirror import LOCK, Reads, Replica, Snapshot
 from .transport import Transport
 from .watch import follow
 
-# The longest time for which the first reads of a forked child wait for its mirror. An outage must not block them.
-_CATCH_UP_TIMEOUT = 3.0
+# The time for which the first reads of a forked child wait for a server. An outage must not block them for long.
+_CONTACT_TIMEOUT = 3.0
 
 
 class Mirror(Reads):
@@ -20,7 +20,7 @@ class Mirror(Reads):
 
     def __init__(self, transport: Transport, replica: Replica) -> None:
         self._transport, self._replica, self._pid = transport, replica, 0
-        self._catch_up_deadline = 0.0
+        self._reloading_since: float | None = None
         self._updated = threading.Condition(LOCK)
         try:
             self._wait(lambda: replica.generation > 0)
@@ -62,22 +62,26 @@ class Mirror(Reads):
         self._replica.is_closed = True
 
     def _live(self) -> Replica:
-        """Waits briefly in a forked child, whose inherited state may be arbitrarily old."""
+        """Waits for the reload in a forked child, whose inherited state may be arbitrarily old."""
         with self._updated:
             replica = self._started()
-            if self._catch_up_deadline:
-                time_left = self._catch_up_deadline - time.monotonic()
-                self._updated.wait_for(lambda: replica.is_closed or replica.confirmed_at > -math.inf, time_left)
-                self._catch_up_deadline = 0.0
+            while self._reloading_since is not None:
+                timeout = self._transport.cluster.timeout if replica.is_live else _CONTACT_TIMEOUT
+                time_left = self._reloading_since + timeout - time.monotonic()
+                if time_left <= 0 or replica.is_closed or replica.error or replica.confirmed_at > -math.inf:
+                    self._reloading_since = None
+                else:
+                    self._updated.wait(min(time_left, threading.TIMEOUT_MAX))
             return replica
 
     def _started(self) -> Replica:
-        """Starts the thread of this process. A forked child resumes from the state that it has inherited."""
+        """Starts the thread of this process. A forked child reloads, because it may have missed many changes."""
         with LOCK:
             if self._pid != os.getpid():
                 if self._pid:
-                    self._catch_up_deadline = time.monotonic() + _CATCH_UP_TIMEOUT
-                self._pid, self._replica.confirmed_at = os.getpid(), -math.inf
+                    self._replica.reload()
+                    self._reloading_since = time.monotonic()
+                self._pid = os.getpid()
                 args = self._transport, self._replica, self._updated
                 threading.Thread(target=_run, args=args, name="conuredb-mirror", daemon=True).start()
         return self._replica
