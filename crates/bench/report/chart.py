@@ -16,6 +16,8 @@ GROUPS = {
 TITLE = "ConureDB's throughput as a multiple of etcd's"
 WIDTH, ROW_HEIGHT, TOP = 720, 20, 56
 PLOT_LEFT, PLOT_WIDTH = 280, 390
+# The width of a label such as "0.0625×".
+MIN_TICK_SPACING = 55
 
 
 def text(x: float, y: float, content: str, attributes: str = "") -> str:
@@ -38,7 +40,8 @@ def chart(results: Results) -> str:
         return PLOT_LEFT + PLOT_WIDTH * (math.log2(ratio) - low) / (high - low)
 
     shapes = ['<rect width="100%" height="100%" fill="white"/>', text(12, 24, TITLE, 'font-size="16"')]
-    for tick in (2.0**exponent for exponent in range(low, high + 1)):
+    step = math.ceil(MIN_TICK_SPACING * (high - low) / PLOT_WIDTH)
+    for tick in (2.0**exponent for exponent in range(low, high + 1) if exponent % step == 0):
         shapes.append(f'<path d="M{position(tick):.0f} {TOP}V{bottom}" stroke="{"#333" if tick == 1 else "#ddd"}"/>')
         shapes.append(text(position(tick), TOP - 6, f"{tick:g}×", 'text-anchor="middle"'))
     for index, (label, ratio) in enumerate(rows):
