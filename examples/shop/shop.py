@@ -98,8 +98,7 @@ class Shop:
         return order
 
     def stock(self) -> Cart:
-        items = self.db.scan("stock/", limit=MAX_PRODUCTS)
-        return {item.key.decode().removeprefix("stock/"): int(item.value) for item in items}
+        return {item.key.decode().removeprefix("stock/"): int(item.value) for item in self.db.scan("stock/")}
 
     def route(self, method: str, path: str, token: str) -> object:
         match method, path.strip("/").split("/"):
@@ -121,9 +120,11 @@ class Shop:
 
     def __call__(self, request: dict[str, Any], start_response: Callable[..., object]) -> list[bytes]:
         token = request.get("HTTP_AUTHORIZATION", "").removeprefix("Bearer ")
+        # WSGI decodes the path as Latin-1, but browsers send UTF-8.
+        path = request["PATH_INFO"].encode("latin-1").decode(errors="replace")
         try:
             self.limit_rate(request["REMOTE_ADDR"])
-            status, body = HTTPStatus.OK, self.route(request["REQUEST_METHOD"], request["PATH_INFO"], token)
+            status, body = HTTPStatus.OK, self.route(request["REQUEST_METHOD"], path, token)
         except Refusal as refusal:
             status, body = refusal.status, {"error": str(refusal)}
         except Unavailable:

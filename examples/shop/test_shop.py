@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import httpx
 import pytest
 
-from shop import Shop
+from shop import MAX_PRODUCTS, Shop
 
 
 @pytest.fixture
@@ -43,6 +43,19 @@ def test_double_click_orders_once(shop):
     http = customer(shop, "pen")
     assert order_at_once([http, http]) == [200, 409]
     assert http.get("/cart").json() == {} and shop.stock()["pen"] == 2
+
+
+def test_stock_lists_more_products_than_a_cart_holds(shop, conure_db):
+    for number in range(MAX_PRODUCTS):
+        conure_db.put(f"stock/item-{number}", "1")
+    assert len(customer(shop).get("/stock").json()) == MAX_PRODUCTS + 2
+
+
+def test_product_name_is_utf8(shop, conure_db):
+    conure_db.put("stock/café", "1")
+    # Unlike a WSGI server, httpx does not decode the path as Latin-1.
+    path = "/cart/café".encode().decode("latin-1")
+    assert customer(shop).post(path).json() == {"café": 1}
 
 
 def test_shopping_extends_the_session(shop, conure_db):
