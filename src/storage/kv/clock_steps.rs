@@ -70,8 +70,8 @@ pub fn readings(steps: &[ClockStep], unix_ms: u64) -> Vec<Reading> {
     while let Some((clock, precedes_trusted)) = next {
         let reading = eras.read(clock, unix_ms);
         let agreeing = (0..clock.saturating_sub(1)).rfind(|earlier| eras.agree(*earlier, clock));
-        let is_plausible = reading.era <= clock
-            || precedes_trusted && reading.era == clock + 1 && eras.is_on_probation(reading);
+        let is_plausible =
+            reading.era <= clock || precedes_trusted && eras.is_on_probation(clock, unix_ms);
         if is_plausible && agreeing.is_none_or(|era| unix_ms >= steps[era].from_ms) {
             let reading = agreeing.map_or(reading, |era| reading.max(eras.end(era)));
             found.push(reading);
@@ -128,10 +128,12 @@ impl Eras<'_> {
         ahead_ms.abs() <= MIN_STEP_MS.into() || ahead_ms > 0 && !self.0[earlier].is_measured
     }
 
-    fn is_on_probation(&self, reading: Reading) -> bool {
-        let step = self.0[reading.era - 1];
+    /// Returns whether the step that ended an era is still in doubt at `unix_ms` by that era's clock. Further steps do not
+    /// shorten this time, because they do not show that the clock was wrong.
+    fn is_on_probation(&self, era: usize, unix_ms: u64) -> bool {
+        let step = self.0[era];
         let limit_ms = if step.is_measured { PROBATION_MS } else { UNMEASURED_PROBATION_MS };
-        i128::from(reading.ms) - i128::from(step.to_ms) < limit_ms
+        i128::from(unix_ms) - i128::from(step.from_ms) < limit_ms
     }
 }
 
@@ -248,6 +250,17 @@ mod tests {
         assert_eq!(read(&steps, 100), [(0, 95), (0, 100)]);
         assert_eq!(read(&steps, 630), [(1, 630), (1, 635)]);
         assert_eq!(read(&steps, 700), [(1, 700)]);
+    }
+
+    #[test]
+    fn further_steps_do_not_end_the_doubt() {
+        let steps = [(600, 720, true), (725, 727, true)];
+        assert_eq!(read(&steps, 610), [(0, 488), (0, 490), (2, 732)]);
+        assert_eq!(read(&steps, 661), [(0, 539), (0, 541)]);
+        let first_reversed = [(600, 720, true), (725, 727, true), (740, 620, true)];
+        assert!(read(&first_reversed, 606).contains(&(2, 728)));
+        let second_reversed = [(600, 605, true), (610, 730, true), (740, 620, true)];
+        assert_eq!(read(&second_reversed, 630), [(3, 630), (3, 635)]);
     }
 
     #[test]
