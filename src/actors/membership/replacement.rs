@@ -116,7 +116,7 @@ impl Shared {
     fn members_to_contact(&self, is_corrupt: bool) -> Option<Vec<Member>> {
         let mut requests = self.replacement_requests();
         if is_corrupt && requests.members.is_empty() {
-            requests.members = self.admin.known_members();
+            requests.members = self.admin.replacement_contacts();
             requests.is_permanent_learner = self.admin.is_permanent_learner();
         }
         let is_due = requests.last.is_none_or(|last| last.elapsed() >= requests.backoff());

@@ -14,6 +14,7 @@ use crate::actors::OnFatal;
 use crate::actors::fatal_cause::FatalCause;
 use crate::actors::identity_store::IdentityStore;
 use crate::actors::membership::refuse_if_superseded;
+use crate::actors::raft::replay::unapplied_members;
 use crate::actors::raft::state_machine::stored_members;
 use crate::actors::raft::types::has_quorum_without;
 use crate::storage::disk::MemDisk;
@@ -60,7 +61,8 @@ fn open(options: &NodeOptions, env: &Environment) -> Result<Opened, NodeError> {
     if let Some(corruption) = corruption {
         let reader = kv.as_ref().map(Kv::reader);
         let policy = ReplacementPolicy::from_options(options);
-        if !policy.can_replace(reader.as_ref(), identity.node_id) {
+        if !policy.can_replace(reader.as_ref(), log.as_ref().map(|(log, ..)| log), identity.node_id)
+        {
             if reader.is_none() && policy.is_enabled {
                 log::error!(
                     "the member list is unreadable too; set `seeds` to the HTTP addresses of other members so \
@@ -228,11 +230,17 @@ impl ReplacementPolicy {
     }
 
     /// Returns whether the node can be replaced. If its membership is unreadable, it needs seeds to contact.
-    fn can_replace(self, reader: Option<&KvReader>, own: NodeId) -> bool {
-        let members = reader.map(|reader| stored_members(&reader.snapshot()).unwrap_or_default());
+    fn can_replace(self, reader: Option<&KvReader>, log: Option<&Log>, own: NodeId) -> bool {
+        let state = reader.map(KvReader::snapshot);
+        let members = state.as_ref().map(|state| stored_members(state).unwrap_or_default());
+        // Either list may be outdated, so one with a quorum suffices. The leader checks again before any data is discarded.
+        let has_quorum_in_log = || {
+            let members = state.zip(log).and_then(|(state, log)| unapplied_members(&state, log));
+            members.is_some_and(|members| has_quorum_without(&members, own))
+        };
         self.is_enabled
             && match members.filter(|members| !members.is_empty()) {
-                Some(members) => has_quorum_without(&members, own),
+                Some(members) => has_quorum_without(&members, own) || has_quorum_in_log(),
                 None => self.has_seeds,
             }
     }
@@ -250,12 +258,13 @@ pub(super) fn with_corruption_marking(
 ) -> OnFatal {
     let policy = ReplacementPolicy::from_options(options);
     Arc::new(move |reason| {
-        let log_corruption = log.load().as_ref().and_then(|log| log.last_corruption());
+        let log = log.load_full();
+        let log_corruption = log.as_ref().and_then(|log| log.last_corruption());
         // The corruption may also be in a received snapshot, which the next start discards.
         let is_own_data_corrupt = reader.damage().or(log_corruption).is_some();
         if cause.is_corruption()
             && is_own_data_corrupt
-            && policy.can_replace(Some(&reader), identity_store.identity().node_id)
+            && policy.can_replace(Some(&reader), log.as_deref(), identity_store.identity().node_id)
             && let Err(error) = identity_store.change(mark_corrupt)
         {
             log::error!("failed to mark this node as corrupt: {error}");

@@ -10,18 +10,21 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::EntryPayload;
 use tokio::time::{Instant, timeout};
 
 use super::batching::propose::RaftHandle;
 use super::context::Context;
 use super::instance::Instance;
 use super::state_machine::{committed, stored_members};
+use super::types::{self, StoredMembership};
+use crate::actors::messages::Member;
 use crate::actors::messages::diagnostics::Backlog;
 use crate::actors::messages::entry::changes_access;
 use crate::actors::messages::internal::Apply;
 use crate::codec;
 use crate::storage::identity::Standing;
-use crate::storage::kv::{Entry, Payload};
+use crate::storage::kv::{Entry, KvSnapshot, Payload};
 use crate::storage::log::{Log, LogEntry};
 
 /// The bytes of entries that are applied in one commit.
@@ -62,6 +65,23 @@ pub(super) async fn clear_backlog(context: Arc<Context>, raft: Arc<RaftHandle>) 
             () = raft.next_tick(raft.timing.retry_pause()) => {}
         }
     }
+}
+
+/// Returns the members of the last committed membership entry that `state` has not applied, as far as the log is readable.
+/// A corrupt node cannot learn them by a replay. This reads all unapplied entries.
+pub(crate) fn unapplied_members(state: &KvSnapshot, log: &Log) -> Option<Vec<Member>> {
+    let mut range = state.applied().map_or(0, |id| id.index + 1)..committed_end(log)?;
+    let mut newest = None;
+    while let Ok(Some(entries)) = read_batch(log, &mut range) {
+        for entry in entries {
+            if let Ok(types::Entry { payload: EntryPayload::Membership(membership), .. }) =
+                codec::decode_shared(&entry.payload)
+            {
+                newest = Some(membership);
+            }
+        }
+    }
+    Some(types::members(&StoredMembership::new(None, newest?)))
 }
 
 /// Appends the state machine's entries for one log entry to `decoded`.
@@ -139,12 +159,18 @@ fn committed_end(log: &Log) -> Option<u64> {
 
 /// Decodes the first entries of `range`, and removes them from it.
 fn next_batch(log: &Log, range: &mut Range<u64>) -> io::Result<Option<Vec<Entry>>> {
+    let Some(entries) = read_batch(log, range)? else { return Ok(None) };
+    let mut decoded = Vec::new();
+    entries.iter().try_for_each(|entry| decode_into(entry, &mut decoded))?;
+    Ok(Some(decoded))
+}
+
+/// Reads the first entries of `range`, and removes them from it.
+fn read_batch(log: &Log, range: &mut Range<u64>) -> io::Result<Option<Vec<LogEntry>>> {
     if range.is_empty() {
         return Ok(None);
     }
     let entries = log.read(range.clone(), BATCH_BYTES).map_err(io::Error::other)?;
     range.start = entries.last().map_or(range.end, |last| last.id.index + 1);
-    let mut decoded = Vec::new();
-    entries.iter().try_for_each(|entry| decode_into(entry, &mut decoded))?;
-    Ok(Some(decoded))
+    Ok(Some(entries))
 }

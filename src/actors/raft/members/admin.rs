@@ -19,6 +19,7 @@ use crate::actors::raft::context::Context;
 use crate::actors::raft::leadership::transfer_leadership;
 use crate::actors::raft::read::rounds::confirm;
 use crate::actors::raft::read::wait_applied;
+use crate::actors::raft::replay::unapplied_members;
 use crate::actors::raft::state_machine::{stored_members, stored_membership};
 use crate::actors::raft::survey::Survey;
 use crate::actors::raft::types::{PeerNode, Raft, members};
@@ -241,6 +242,17 @@ impl Admin {
             true => self.context.members().members,
             false => self.applied_members(),
         }
+    }
+
+    /// Returns the members that a corrupt node asks for its replacement, or none if it has to use its seeds. Without Raft, this
+    /// reads the log, because the store may predate the current members.
+    pub(crate) fn replacement_contacts(&self) -> Vec<Member> {
+        let known = self.known_members();
+        if known.is_empty() || self.context.raft.load().is_some() {
+            return known;
+        }
+        let (state, log) = (self.context.reader.snapshot(), self.context.log.load_full());
+        log.and_then(|log| unapplied_members(&state, &log)).unwrap_or(known)
     }
 
     /// Returns the members in the store. Unlike Raft, it knows them from the first moment of a start.
