@@ -322,7 +322,7 @@ impl Reserve {
 #[doc(hidden)]
 #[cfg(feature = "rocksdb")]
 impl crate::storage::engine::Snapshot {
-    pub fn in_passing(&self) -> Snapshot {
+    pub fn in_passing(&self) -> Self {
         self.uncached()
     }
 }
