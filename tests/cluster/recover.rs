@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use conuredb::storage::engine::IS_ROCKSDB;
 use conuredb::types::Condition;
 
 use crate::cluster::tools::{Scratch, assert_exit, files_in, outcome, tool};
@@ -120,7 +121,9 @@ async fn superseded_members_export_their_writes_rejoin_or_are_reinstated() {
     third.kill();
     survivor.kill();
     assert_exit(outcome(second.command()).await, 1, "To reverse the recovery");
-    assert_exit(tool(&["check", "--data-dir", second.data_dir().to_str().unwrap()]).await, 0, "");
+    let check = tool(&["check", "--data-dir", second.data_dir().to_str().unwrap()]).await;
+    let (status, message) = if IS_ROCKSDB { (2, "stored in RocksDB") } else { (0, "") };
+    assert_exit(check, status, message);
     fs::remove_file(second.data_dir().join("superseded")).unwrap();
     survivor.wipe();
     fs::rename(scratch.path("original"), survivor.data_dir()).unwrap();
