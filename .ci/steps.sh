@@ -88,6 +88,13 @@ step_workflows() {
 
 step_lints() { cargo clippy --workspace --all-targets --locked --quiet -- -D warnings; }
 
+# Lints the RocksDB engine, which no other step of the default run compiles. Naming a library directory avoids building RocksDB
+# itself; nothing is linked, so it need not be there.
+step_rocksdb_lints() {
+    [[ ${LIBCLANG_PATH:-} ]] || dpkg --status libclang-dev &>/dev/null || skip 'libclang is not installed (see .ci/setup)'
+    ROCKSDB_LIB_DIR=/usr/lib cargo clippy --package conure-storage --features rocksdb --locked --quiet -- -D warnings
+}
+
 step_go_lints() {
     needs go
     tests/conformance/run.sh lint
