@@ -29,8 +29,18 @@ pub enum NotText {
 pub enum DurationError {
     #[error("the unit M is ambiguous; write m for minutes, or give months in days, such as 30d")]
     Ambiguous,
-    #[error(transparent)]
+    #[error("{}", explain(.0))]
     Bad(#[from] humantime::DurationError),
+}
+
+/// Replaces humantime's "expected number at 0", which is misleading for a TTL that a program has computed as `-5s`.
+fn explain(error: &humantime::DurationError) -> String {
+    match error {
+        humantime::DurationError::NumberExpected(0) => {
+            "a duration starts with a digit and cannot be negative".to_owned()
+        }
+        other => other.to_string(),
+    }
 }
 
 /// Strips a leading UTF-8 byte-order mark.
@@ -152,6 +162,15 @@ mod tests {
         for text in ["\"a", "a'", "\"", "'a\"", "a\"b\"c", ""] {
             assert_eq!(unquoted(text), text);
         }
+    }
+
+    #[test]
+    fn negative_duration_is_explained() {
+        let message = |text| duration(text).unwrap_err().to_string();
+        for text in ["-1000ms", " -5s", "-1"] {
+            assert!(message(text).contains("cannot be negative"), "{}", message(text));
+        }
+        assert!(message("5 apples").contains("unknown time unit"));
     }
 
     #[test]
