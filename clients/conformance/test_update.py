@@ -38,6 +38,22 @@ def test_update_succeeds_between_touches(disturbed, cluster, key):
     assert len(touches) == 3 and hours_left(cluster[0], key) == 5
 
 
+@pytest.fixture(scope="module")
+def node_with_small_bodies(tmp_path_factory):
+    """Has the limit that nginx has by default."""
+    with running(tmp_path_factory.mktemp("bodies"), 1, flags=["--set=limits.max_txn_bytes=1MiB"]) as [node]:
+        yield node
+
+
+@pytest.mark.parametrize("byte", [b"\0", b'"'])
+def test_value_that_json_escapes_is_updated_between_touches(disturbed, node_with_small_bodies, key, byte):
+    touches, value = [TOUCH] * 5, byte * ((256 << 10) - 1)
+    db = disturbed(touches, node_with_small_bodies)
+    node_with_small_bodies.call("PUT", f"/kv/{key.decode()}", content=value)
+    db.append(key, b"+")
+    assert len(touches) == 3 and db.get(key).value == value + b"+"
+
+
 @pytest.mark.parametrize("library", ["typescript"])
 def test_function_that_reads_metadata_is_called_again(disturbed, key):
     """Only this library passes the function more than the value."""

@@ -1,5 +1,6 @@
 //! Sending a [`crate::types::Txn`], and its JSON encoding.
 
+use base64::Engine;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -7,9 +8,9 @@ use super::Client;
 use super::call::{Call, Retry};
 use super::error::ClientError;
 use super::modify::{AddError, increment_fields};
-use crate::api::item::{Entry, text_or_base64};
+use crate::api::item::BASE64;
 use crate::api::txn::{ExtendedTxnDone, TxnDone};
-use crate::types::{Compare, ExtendedTxn, KeyRange, Lifetime, Operand, PutRule, Txn, TxnOp};
+use crate::types::{Compare, ExtendedTxn, Key, KeyRange, Lifetime, Operand, PutRule, Txn, TxnOp};
 
 impl Client {
     /// Executes a transaction atomically.
@@ -109,26 +110,23 @@ pub fn txn_document(txn: &Txn) -> Value {
 }
 
 fn comparison(compare: &Compare) -> Value {
-    let mut entry = Entry::of_key(compare.key.as_bytes());
+    let mut object = object_with_key(&compare.key);
     match &compare.to {
-        Operand::Value(value) => entry = entry.with_value(value),
-        Operand::Version(version) => entry.version = Some(*version),
-        Operand::CreateRevision(revision) => entry.create_revision = Some(*revision),
-        Operand::ModRevision(revision) => entry.mod_revision = Some(*revision),
-        Operand::Exists(_) => {}
+        Operand::Value(value) => set_bytes(&mut object, "value", value),
+        Operand::Version(version) => object["version"] = (*version).into(),
+        Operand::CreateRevision(revision) => object["create_revision"] = (*revision).into(),
+        Operand::ModRevision(revision) => object["mod_revision"] = (*revision).into(),
+        Operand::Exists(exists) => object["exists"] = (*exists).into(),
     }
-    let mut object = json!(entry);
     object["is"] = compare.is.name().into();
-    if let Operand::Exists(exists) = &compare.to {
-        object["exists"] = (*exists).into();
-    }
     object
 }
 
 fn operation(operation: &TxnOp) -> Value {
     let (name, mut object) = match operation {
         TxnOp::Put { key, value, lifetime } => {
-            let mut put = json!(Entry::of_key(key.as_bytes()).with_value(value));
+            let mut put = object_with_key(key);
+            set_bytes(&mut put, "value", value);
             match lifetime {
                 Lifetime::Unbounded => {}
                 Lifetime::Ttl { ms } => put["ttl"] = format!("{ms}ms").into(),
@@ -136,7 +134,7 @@ fn operation(operation: &TxnOp) -> Value {
             }
             ("put", put)
         }
-        TxnOp::Get { key } => ("get", json!(Entry::of_key(key.as_bytes()))),
+        TxnOp::Get { key } => ("get", object_with_key(key)),
         TxnOp::Range { range, limit, reverse, keys_only } => {
             let mut object = bounds(range);
             object["limit"] = (*limit).into();
@@ -152,12 +150,56 @@ fn operation(operation: &TxnOp) -> Value {
 
 fn bounds(range: &KeyRange) -> Value {
     let mut object = json!({});
-    for (name, bound) in [("start", Some(&range.start)), ("end", range.end.as_ref())] {
-        match bound.map(|bound| text_or_base64(bound)) {
-            Some((Some(text), _)) => object[name] = text.into(),
-            Some((_, base64)) => object[format!("{name}_base64")] = base64.into(),
-            None => {}
-        }
+    set_bytes(&mut object, "start", &range.start);
+    if let Some(end) = &range.end {
+        set_bytes(&mut object, "end", end);
     }
     object
+}
+
+fn object_with_key(key: &Key) -> Value {
+    let mut object = json!({});
+    set_bytes(&mut object, "key", key.as_bytes());
+    object
+}
+
+/// Sets the field `name` or its base64 form, whichever is shorter. Servers and proxies limit the encoded body, and binary
+/// data that happens to be UTF-8, such as a sparse bitmap, is up to six times as long when it is escaped.
+fn set_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
+    const SUFFIX: &str = "_base64";
+    let base64_len = SUFFIX.len() + bytes.len().div_ceil(3) * 4;
+    match std::str::from_utf8(bytes) {
+        Ok(text) if escaped_len(text) <= base64_len => object[name] = text.into(),
+        _ => object[format!("{name}{SUFFIX}")] = BASE64.encode(bytes).into(),
+    }
+}
+
+/// Returns the length of `text` inside a JSON string (RFC 8259, section 7).
+fn escaped_len(text: &str) -> usize {
+    let lengths = text.bytes().map(|byte| match byte {
+        b'"' | b'\\' | b'\x08' | b'\x0c' | b'\n' | b'\r' | b'\t' => 2,
+        ..b' ' => 6,
+        _ => 1,
+    });
+    lengths.sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bytes_take_the_shorter_encoding() {
+        let encoded_len = |object: &Value| object.to_string().len();
+        for character in '\0'..='\u{ff}' {
+            for (count, letters) in [(0, 0), (1, 1), (100, 0), (100, 100), (100, 1_000)] {
+                let text = character.to_string().repeat(count) + &"a".repeat(letters);
+                let forms =
+                    [json!({ "value": text }), json!({ "value_base64": BASE64.encode(&text) })];
+                let mut object = json!({});
+                set_bytes(&mut object, "value", text.as_bytes());
+                assert_eq!(Some(object), forms.into_iter().min_by_key(encoded_len));
+            }
+        }
+    }
 }
