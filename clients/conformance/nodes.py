@@ -139,17 +139,17 @@ def running(directory, size=3, secure=False, kvs=False, flags=(), env=()):
 
 
 @contextlib.contextmanager
-def nginx(nodes):
-    """Yields the URL of nginx, which accepts large requests, never shuns a node, and hides the members' addresses.
+def nginx(nodes, max_body_size=0):
+    """Yields the URL of nginx, which never shuns a node, and hides the members' addresses.
 
-    It serves the cluster below a path.
+    It serves the cluster below a path, by default without a limit on request bodies.
     """
     address, directory = free_address(), nodes[0].directory
     temp_paths = "".join(f"{it}_temp_path {it};" for it in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
     (directory / "nginx.conf").write_text(f"""
         daemon off; master_process off; pid nginx.pid; events {{}}
         http {{
-            access_log off; client_max_body_size 0; large_client_header_buffers 4 32k; {temp_paths}
+            access_log off; client_max_body_size {max_body_size}; large_client_header_buffers 4 32k; {temp_paths}
             upstream nodes {{ {"".join(f"server {node.http} max_fails=0;" for node in nodes)} }}
             server {{
                 listen {address};

@@ -38,8 +38,8 @@ use crate::types::{Condition, Key, Lifetime, Txn, TxnOp};
 /// Maximum number of puts per transaction: a server's default limit.
 const MAX_BATCH_PUTS: usize = 128;
 
-/// Approximate size of the keys and values in one transaction. Encoded as JSON they can be six times as large, which
-/// still fits a server's default limit of 4 MiB.
+/// Approximate size of the keys and values in one transaction. Encoded as JSON they can be a third larger, which
+/// still fits the 1 MiB that proxies commonly accept.
 const BATCH_BYTES: usize = 512 * 1024;
 
 /// Maximum number of single puts in flight, each on its own connection.
@@ -48,9 +48,6 @@ const MAX_CONCURRENT_PUTS: usize = 64;
 /// Error codes for a transaction with too many puts. An eventually consistent (KVS) node has no transactions and
 /// responds with `not_found`. Treating that as "too many puts" shrinks the batches down to single puts.
 const TOO_MANY_OPS_CODES: [&str; 2] = ["too_many_ops", "not_found"];
-
-/// The error code for a transaction with too many bytes.
-const TOO_LARGE_CODE: &str = "value_too_large";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImportOptions {
@@ -260,8 +257,7 @@ impl<'s> Import<'s> {
             match self.store(&sub_batch).await {
                 Ok(()) => {}
                 Err(Failure::Client(error))
-                    if sub_batch.len() > 1
-                        && (is_too_many(&error) || error.is_code(TOO_LARGE_CODE)) =>
+                    if sub_batch.len() > 1 && (is_too_many(&error) || is_too_large(&error)) =>
                 {
                     let rest = sub_batch.split_off(sub_batch.len() / 2);
                     if is_too_many(&error) {
@@ -296,6 +292,11 @@ impl<'s> Import<'s> {
         client.txn(&txn.map_err(|error| Failure::Key(error.to_string()))?).await?;
         Ok(())
     }
+}
+
+/// Returns whether a request was refused for its size. This tests the status, because a proxy sends no error code.
+fn is_too_large(error: &ClientError) -> bool {
+    error.problem().is_some_and(|problem| problem.status == 413)
 }
 
 /// Returns the wall-clock time, from which the remaining TTL of a line is computed.

@@ -62,9 +62,11 @@ impl Survey {
         }
         // A put whose condition fails finds the limit of any release, and that of a proxy. Permissions are checked later.
         match client.put(key.as_bytes(), vec![b'1'; len_bytes], NEVER).await {
+            Err(error) if super::is_too_large(&error) => {
+                Err(options.refusal(&format!("{value}: {error}")))
+            }
             Err(error) => match error.problem().map(|problem| problem.status) {
                 Some(403 | 412) => Ok(()),
-                Some(413) => Err(options.refusal(&format!("{value}: {error}"))),
                 _ => Err(error.into()),
             },
             Ok(_) => Ok(()),
