@@ -1,5 +1,7 @@
 //! Sending a [`crate::types::Txn`], and its JSON encoding.
 
+use std::sync::LazyLock;
+
 use base64::Engine;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -176,12 +178,16 @@ fn set_bytes(object: &mut Value, name: &str, bytes: &[u8]) {
 
 /// Returns the length of `text` inside a JSON string (RFC 8259, section 7).
 fn escaped_len(text: &str) -> usize {
-    let lengths = text.bytes().map(|byte| match byte {
-        b'"' | b'\\' | b'\x08' | b'\x0c' | b'\n' | b'\r' | b'\t' => 2,
-        ..b' ' => 6,
-        _ => 1,
+    // A table is several times faster than a match on each byte.
+    static LENGTHS: LazyLock<[u8; 256]> = LazyLock::new(|| {
+        std::array::from_fn(|byte| match byte as u8 {
+            b'"' | b'\\' | b'\x08' | b'\x0c' | b'\n' | b'\r' | b'\t' => 2,
+            ..b' ' => 6,
+            _ => 1,
+        })
     });
-    lengths.sum()
+    let lengths = &*LENGTHS;
+    text.bytes().map(|byte| usize::from(lengths[usize::from(byte)])).sum()
 }
 
 #[cfg(test)]
