@@ -7,6 +7,7 @@ declare -rA RELEASE_COMMITS=(
     [0.3.0]=e58f310ed28ee632403cef5a82fff41ede0234f8
     [0.4.0]=2728928ba9b3239da4ca62a1e6a327f84c0fd085
     [0.5.0]=0ce0d29414a4c5af126a2e7a8e55b4892e23374b
+    [0.6.0]=decf52d889ca65ef642530143daa4820f8fa8a0d
 )
 
 # Writes the sources of release VERSION into the folder TO.

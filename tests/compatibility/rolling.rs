@@ -31,6 +31,7 @@ pub const RELEASE_0_2: Release = Release { variable: "CONURE_DB_0_2", level: 7, 
 pub const RELEASE_0_3: Release = Release { variable: "CONURE_DB_0_3", level: 8, store_format: 6 };
 pub const RELEASE_0_4: Release = Release { variable: "CONURE_DB_0_4", level: 9, store_format: 7 };
 pub const RELEASE_0_5: Release = Release { variable: "CONURE_DB_0_5", level: 10, store_format: 8 };
+pub const RELEASE_0_6: Release = Release { variable: "CONURE_DB_0_6", level: 11, store_format: 9 };
 
 impl Release {
     pub fn program(&self) -> PathBuf {
@@ -211,6 +212,12 @@ async fn rolling_upgrade_from_0_4() {
 #[ignore = "needs conure-db 0.5.0"]
 async fn rolling_upgrade_from_0_5() {
     upgrade_under_load(&RELEASE_0_5).await;
+}
+
+#[tokio::test]
+#[ignore = "needs conure-db 0.6.0"]
+async fn rolling_upgrade_from_0_6() {
+    upgrade_under_load(&RELEASE_0_6).await;
 }
 
 /// Upgrades two nodes, rolls them back, and upgrades all three. No step may lose a write or stop the cluster.

@@ -19,6 +19,7 @@ const RELEASE_0_2: &str = "ce484c4";
 const RELEASE_0_3: &str = "e58f310";
 pub const RELEASE_0_4: &str = "2728928";
 const RELEASE_0_5: &str = "0ce0d29";
+const RELEASE_0_6: &str = "decf52d";
 
 /// The name of the Raft node that wrote the files.
 pub const NAME: &str = "n1";
@@ -230,7 +231,7 @@ async fn backup_of_0_2_is_restored() {
 
 #[tokio::test]
 async fn killed_clusters_open_at_new_addresses() {
-    for release in [RELEASE_0_3, RELEASE_0_4, RELEASE_0_5] {
+    for release in [RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6] {
         assert_cluster_opens(release).await;
     }
 }
@@ -258,7 +259,10 @@ async fn assert_cluster_opens(release: &str) {
     apis[0].assert_has_records(&expected).await;
     assert_users_and_lease(&apis[0], &expected).await;
     for node in &mut nodes {
-        let has_totals = || release == RELEASE_0_5 || node.log().contains("finished adding totals");
+        let has_totals = || {
+            [RELEASE_0_5, RELEASE_0_6].contains(&release)
+                || node.log().contains("finished adding totals")
+        };
         until("the totals", async || has_totals().then_some(())).await;
         assert!(node.terminate().await.success());
         check_offline(node.data_dir()).await;
@@ -267,7 +271,7 @@ async fn assert_cluster_opens(release: &str) {
 
 #[tokio::test]
 async fn backups_of_clusters_are_restored() {
-    for release in [RELEASE_0_3, RELEASE_0_4, RELEASE_0_5] {
+    for release in [RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6] {
         let dir = restore_backup(release, "cluster.backup.gz").await;
         let expected = expected_records(release, "cluster.ndjson.gz", 145).await;
         assert_opens(&dir.path().join("restored"), &expected, Some(ROOT)).await;
@@ -276,7 +280,7 @@ async fn backups_of_clusters_are_restored() {
 
 #[tokio::test]
 async fn killed_kvs_nodes_open() {
-    for release in [RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5] {
+    for release in [RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6] {
         assert_kvs_node_opens(release).await;
     }
 }
@@ -299,7 +303,7 @@ async fn assert_kvs_node_opens(release: &str) {
 
 #[tokio::test]
 async fn killed_and_moved_metastore_nodes_open() {
-    for release in [RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5] {
+    for release in [RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6] {
         assert_metastore_node_opens(release).await;
     }
 }
@@ -350,7 +354,7 @@ async fn encrypted_node_and_backups_of_0_4_have_the_same_records() {
 #[cfg(not(feature = "rocksdb"))]
 #[tokio::test]
 async fn killed_encrypted_nodes_and_locations_open_and_continue() {
-    for release in [RELEASE_0_4, RELEASE_0_5] {
+    for release in [RELEASE_0_4, RELEASE_0_5, RELEASE_0_6] {
         assert_encrypted_node_continues(release).await;
     }
 }
@@ -388,7 +392,7 @@ async fn assert_encrypted_node_continues(release: &str) {
 
 #[tokio::test]
 async fn killed_members_open_in_etcd_mode() {
-    for release in [RELEASE_0_4, RELEASE_0_5] {
+    for release in [RELEASE_0_4, RELEASE_0_5, RELEASE_0_6] {
         assert_etcd_member_opens(release).await;
     }
 }
@@ -408,14 +412,27 @@ async fn assert_etcd_member_opens(release: &str) {
 }
 
 #[tokio::test]
-async fn etcd_snapshot_of_0_5_is_restored() {
+async fn recovered_node_of_0_6_opens() {
+    let dir = extract(RELEASE_0_6, "recovered-killed.tar.gz").await;
+    let expected = expected_records(RELEASE_0_6, "recovered.ndjson.gz", 145).await;
+    assert_opens(&dir.path().join("recovered"), &expected, Some(ROOT)).await;
+}
+
+#[tokio::test]
+async fn etcd_snapshots_are_restored() {
+    for release in [RELEASE_0_5, RELEASE_0_6] {
+        assert_etcd_snapshot_is_restored(release).await;
+    }
+}
+
+async fn assert_etcd_snapshot_is_restored(release: &str) {
     let dir = TempDir::new().unwrap();
-    fs::write(dir.path().join("etcd.db"), gunzip(RELEASE_0_5, "etcd.snapshot.gz").await).unwrap();
+    fs::write(dir.path().join("etcd.db"), gunzip(release, "etcd.snapshot.gz").await).unwrap();
     let mut restore = conure_db();
     restore.current_dir(&dir);
     restore.args(["restore", "--from-etcd=etcd.db", "--data-dir=restored", "--node-id", NAME]);
     output_of(restore).await;
-    let expected = expected_records(RELEASE_0_5, "etcd.ndjson.gz", 19_001).await;
+    let expected = expected_records(release, "etcd.ndjson.gz", 19_001).await;
     let node = Node::start_at(NAME, &[], &dir.path().join("restored")).await;
     let found = Api { url: node.url(), login: None }.records().await;
     // An import pauses the log clock until the node has started, which moves the deadlines.

@@ -10,7 +10,7 @@ use conuredb::actors::messages::archive::{Inventory, RestorableRange, Target};
 use conuredb::config::BackupSettings;
 use conuredb::env::Random;
 use conuredb::storage::kv::clock_steps::ClockStep;
-use conuredb::types::{KeyRange, NEWEST_LEVEL, Revision, since};
+use conuredb::types::{KeyRange, Revision, since};
 use tokio::time::{Duration, Instant, sleep, timeout};
 
 use super::bucket::Bucket;
@@ -151,7 +151,7 @@ impl Backup {
                 let needed = self.logs.borrow().get(leader).and_then(|log| log.replaced_at);
                 Some(own.revision()) >= needed.min(Some(other.revision()))
             });
-            level == NEWEST_LEVEL
+            level >= since::APPLIED_LOG
                 && has_applied
                 && !lacks_log(name)
                 && world.network.is_connected(leader, name)
