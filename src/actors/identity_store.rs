@@ -64,6 +64,11 @@ impl IdentityStore {
     /// Checks that the directory still holds this node's identity, its store and `segment`, the active log segment. The
     /// error is a message for the operator.
     pub fn check_directory(&self, segment: &str) -> Result<(), String> {
+        self.check_files(&[segment.to_owned()])
+    }
+
+    /// Like [`IdentityStore::check_directory`], for several segments.
+    pub(crate) fn check_files(&self, segments: &[String]) -> Result<(), String> {
         if planted(PlantedBug::LostDirectoryUnnoticed) {
             return Ok(());
         }
@@ -76,9 +81,9 @@ impl IdentityStore {
                 // removes and creates files, and on a node that does not participate, only the identity file is
                 // required.
                 let has_files = matches!(own.standing, Standing::Invited | Standing::Founder);
-                let needed = [identity::FILE, kv::FILE, segment];
-                let needed = &needed[..if has_files { 3 } else { 1 }];
-                match needed.iter().find(|name| !exists(name)) {
+                let data =
+                    segments.iter().map(String::as_str).chain([kv::FILE]).filter(|_| has_files);
+                match [identity::FILE].into_iter().chain(data).find(|name| !exists(name)) {
                     Some(missing) => format!("{missing} is missing"),
                     None => match Identity::load(&self.disk) {
                         Ok(Some(stored)) if stored.node_id == own.node_id => return Ok(()),

@@ -201,7 +201,7 @@ impl LogActor {
 
     /// Checks that the data directory still exists, then checks free space.
     fn check_disk(&mut self) {
-        if let Err(lost) = self.identity_store.check_directory(&self.writer.file_name()) {
+        if let Err(lost) = self.identity_store.check_files(&self.writer.file_names()) {
             self.fail_waiting(&lost);
             return (self.on_fatal)(lost);
         }
@@ -236,7 +236,7 @@ impl LogActor {
         Log::wipe(&self.disk)?;
         let (log, writer, _) = Log::open(self.disk.clone(), self.options.clone())?;
         self.writer = writer;
-        Ok(log)
+        self.writer.set_owner(self.identity_store.identity().node_id).map(|()| log)
     }
 }
 

@@ -36,6 +36,7 @@ use super::messages::relay::Relay;
 use super::messages::{Backups, Gateway};
 use super::peer::{Spawner, TaskOwner};
 use super::raft::actor::RaftActor;
+use super::raft::members::directory::DirectoryError;
 use super::raft::members::recover::describe_gap;
 use super::raft::report::Sources;
 use super::replica::ReplicaActor;
@@ -137,14 +138,15 @@ impl NodeError {
             _ => false,
         }
     }
+}
 
-    /// Returns whether the cause is corrupt data on disk.
-    fn is_corrupt(&self) -> bool {
-        match self {
-            NodeError::Log(error) => error.is_corrupt(),
-            NodeError::Storage(error) => error.is_corrupt(),
-            NodeError::Gap { .. } => true,
-            NodeError::Identity(_) | NodeError::Reserve(_) | NodeError::Listen { .. } => false,
+impl From<DirectoryError> for NodeError {
+    fn from(error: DirectoryError) -> NodeError {
+        match error {
+            DirectoryError::Identity(error) => error.into(),
+            DirectoryError::Log(error) => error.into(),
+            DirectoryError::Storage(error) => error.into(),
+            DirectoryError::Gap { applied, purged } => NodeError::Gap { applied, purged },
         }
     }
 }

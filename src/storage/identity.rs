@@ -76,8 +76,8 @@ pub enum IdentityError {
     Io { file: String, source: io::Error },
     /// The file is corrupt.
     #[error(
-        "corrupt identity file: {file} is damaged ({what}); restore the data directory from a copy, or move \
-         it away and let this node rejoin its cluster with an empty one"
+        "corrupt identity file: {file} is damaged ({what}); move the data directory away and let this node \
+         rejoin its cluster with an empty one, or restore a backup if it is the only node"
     )]
     Damaged { file: String, what: &'static str },
     #[error(

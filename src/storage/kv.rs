@@ -370,7 +370,12 @@ impl Kv {
             let file = self.disk.locate(FILE);
             move |source| StorageError::Io { file, action, offset: 0, source }
         };
-        self.disk.remove(FILE).map_err(io_error("remove the file"))?;
+        // A placeholder may stand in for a missing file.
+        if let Err(error) = self.disk.remove(FILE)
+            && error.kind() != std::io::ErrorKind::NotFound
+        {
+            return Err(io_error("remove the file")(error));
+        }
         self.disk.sync_dir().map_err(io_error("sync its directory"))?;
         self.reopen_store(true)
     }

@@ -47,13 +47,14 @@
 //! * Only a later record can prove that a flush completed. If the records of the last flush are corrupted afterwards,
 //!   recovery therefore mistakes them for a torn write. [`LogWriter::maintain`] appends that proof, an empty *mark*
 //!   record; call it when idle and before closing.
-//! * If the newest segment file is removed manually, the loss cannot be detected from this disk alone.
+//! * The loss of the newest of several segments is detected only if the commit file remains (`lost_tail`).
 //! * Recovered entries are not cached: the state machine replays them once, in order, from the OS page cache. Caching
 //!   them would need a fresh allocation for each, which costs more than reading and verifying the records again.
 
 mod commit;
 mod error;
 pub mod inspect;
+mod lost_tail;
 mod reader;
 mod record;
 mod recovery;
@@ -209,6 +210,11 @@ impl Log {
         options: LogOptions,
     ) -> Result<(Log, LogWriter, Recovery), LogError> {
         recovery::open(disk, options)
+    }
+
+    /// Returns whether a directory with these files has a log.
+    pub fn exists(names: &[String]) -> bool {
+        !segment::find_files(names.to_vec()).0.is_empty()
     }
 
     /// Removes all files of a log. All handles on it must have been dropped.

@@ -80,6 +80,50 @@ async fn survivor_becomes_new_cluster_with_all_received_writes() {
     assert_eq!(reply.status, 503, "{}", reply.text());
 }
 
+#[tokio::test]
+async fn removed_member_is_recovered_with_a_warning_and_its_eventual_store() {
+    let flags = [RELAXED_TIMEOUTS, &["--eventual"]].concat();
+    let (mut cluster, scratch) = (Cluster::start(2, &flags).await, Scratch::new());
+    let [first, removed] = &mut cluster.nodes[..] else { unreachable!() };
+    for target in ["/kv/owner", "/eventual/kv/cart"] {
+        removed.put_with_retries(target, "1").await;
+        removed.get_until(200, target).await;
+    }
+    until("the removal", async || {
+        outcome(conuresh(first, &["remove", &removed.name])).await;
+        removed.log().contains("was removed from cluster").then_some(())
+    })
+    .await;
+    first.kill();
+    removed.kill();
+    let (from, into) = (removed.data_dir().to_str().unwrap(), scratch.path("new"));
+    let recovery = recover(&["--data-dir", from, "--into", &into, "--quorum-is-lost"]).await;
+    assert_exit(recovery, 0, "WARNING   this node was removed");
+    let recovered = Node::start_at(&removed.name, &flags, into.as_ref()).await;
+    for target in ["/kv/owner", "/eventual/kv/cart"] {
+        assert_eq!(recovered.get_until(200, target).await.text(), "1");
+    }
+}
+
+#[tokio::test]
+async fn start_check_and_recover_agree_on_a_lost_log() {
+    let scratch = Scratch::new();
+    let [from, into] = ["old", "new"].map(|name| scratch.path(name));
+    let mut node = Node::start_at("node1", &[], from.as_ref()).await;
+    node.put_with_retries("/kv/owner", "ada").await;
+    assert!(node.terminate().await.success());
+    fs::remove_file(node.data_dir().join("log-0000000000000001.seg")).unwrap();
+    assert_exit(outcome(node.command()).await, 1, "the log is missing");
+    if !IS_ROCKSDB {
+        assert_exit(tool(&["check", "--data-dir", &from]).await, 1, "the log is missing");
+    }
+    let arguments = ["--without-log", "--data-dir", &from, "--into", &into, "--quorum-is-lost"];
+    assert_exit(recover(&arguments[1..]).await, 2, "the log is missing");
+    assert_exit(recover(&arguments).await, 0, "the log is not used");
+    let recovered = Node::start_at("node1", &[], into.as_ref()).await;
+    assert_eq!(recovered.get_until(200, "/kv/owner").await.text(), "ada");
+}
+
 /// Follows each remedy that a superseded node names.
 #[tokio::test]
 async fn superseded_members_export_their_writes_rejoin_or_are_reinstated() {

@@ -5,6 +5,7 @@
 
 mod flips;
 mod links;
+mod lost_files;
 mod plan;
 
 use std::sync::Arc;
@@ -267,6 +268,7 @@ impl<'a> Faults<'a> {
             }
             Kind::FlipPage => return self.flip_page(&target),
             Kind::FlipLog => return self.flip_log(&target),
+            Kind::LoseFile => return self.lose_file(&target),
             Kind::LoseDisk => {
                 if self.below(2) == 0 {
                     self.operator.isolate(&target, &self.operator.names());

@@ -251,7 +251,7 @@ impl World {
     async fn try_start_node(
         &self,
         name: &str,
-        options: NodeOptions,
+        mut options: NodeOptions,
         replica: Option<ReplicaOptions>,
     ) -> Result<(), NodeError> {
         let (clock, start_count) = {
@@ -262,6 +262,7 @@ impl World {
             machine.start_count += 1;
             (machine.clock.clone(), machine.start_count)
         };
+        options.log.nonce = self.random.next_u64();
         self.trace(format_args!("start {name}"));
         let fatal_errors = self.fatal_errors.clone();
         let machine = name.to_string();

@@ -10,6 +10,7 @@ use super::contact::Contact;
 use super::{ANNOUNCE_RETRY_DELAY, CHANGE_TIMEOUT, Shared, TICK};
 use crate::actors::messages::{Join, Member};
 use crate::actors::raft::members::bootstrap::BootstrapCluster;
+use crate::actors::raft::types::has_quorum_without;
 use crate::types::AskedBy;
 
 /// The maximum number of addresses whose last result is remembered. A host name may keep resolving to new addresses.
@@ -109,7 +110,10 @@ impl Shared {
     /// Returns whether this node needs to join: it is not a member but may participate in Raft, corruption has
     /// destroyed its member list, or it was removed and is configured to rejoin.
     fn needs_to_join(&self) -> bool {
-        let has_lost_members = self.admin.is_corrupt() && self.admin.known_members().is_empty();
+        // A list that is too short to replace this node may be that of an early checkpoint.
+        let has_lost_members = self.rules.replace_damaged
+            && self.admin.is_corrupt()
+            && !has_quorum_without(&self.admin.known_members(), self.admin.own_id());
         self.should_rejoin()
             || self.own_member().is_none() && (self.admin.participates() || has_lost_members)
     }

@@ -1,6 +1,6 @@
-//! Opening the data directory, and handling corruption found at startup.
+//! Opening the data directory, as `raft::members::directory` decides.
 //!
-//! A corrupt node that is not needed for a quorum starts anyway, but does not participate ([`Standing::Damaged`]).
+//! A node with corrupt or missing files that is not needed for a quorum starts anyway, but does not participate ([`Standing::Damaged`]).
 //! Files that cannot be opened are left untouched, an empty in-memory store or log takes their place, and the
 //! membership actor requests a replacement (`crate::actors::membership`). A node that is needed refuses to start and
 //! reports the corruption, because its data may be the only copy.
@@ -14,15 +14,21 @@ use crate::actors::OnFatal;
 use crate::actors::fatal_cause::FatalCause;
 use crate::actors::identity_store::IdentityStore;
 use crate::actors::membership::refuse_if_superseded;
+use crate::actors::raft::members::directory::{Decision, Directory, decide};
 use crate::actors::raft::replay::unapplied_members;
 use crate::actors::raft::state_machine::stored_members;
 use crate::actors::raft::types::has_quorum_without;
 use crate::storage::disk::MemDisk;
 use crate::storage::identity::{self, Identity, IdentityError, Standing};
-use crate::storage::kv::{Kv, KvReader};
+use crate::storage::kv::{self, Kv, KvReader};
 use crate::storage::log::{Log, LogWriter, Recovery};
 use crate::storage::reserve;
 use crate::types::{ClusterId, NodeId};
+
+const REFUSAL_REMEDY: &str = "If a disk is not mounted or the file was moved, put it back. Otherwise move the data directory \
+    away and let this node rejoin its cluster. If it has the only copy, restore a backup or see `conure-db recover --help`";
+const REPLACEMENT_REMEDY: &str =
+    "This node serves nothing until the other members have replaced its data";
 
 /// The opened contents of a data directory.
 pub(super) struct Opened {
@@ -50,139 +56,128 @@ pub(super) fn open_releasing_reserve(
 }
 
 fn open(options: &NodeOptions, env: &Environment) -> Result<Opened, NodeError> {
-    let mut identity = load_identity(options, env)?;
-    let disk = &env.disk;
-    let mut corruption = None;
-    let log = unless_corrupt(Log::open(disk.clone(), options.log.clone()), &mut corruption)?;
-    let kv = unless_corrupt(Kv::open(disk.clone(), options.store.clone()), &mut corruption)?;
-    if let (Some((log, ..)), Some(kv)) = (&log, &kv) {
-        unless_corrupt(check_no_gap(log, &kv.reader()), &mut corruption)?;
-    }
-    if let Some(corruption) = corruption {
-        let reader = kv.as_ref().map(Kv::reader);
-        let policy = ReplacementPolicy::from_options(options);
-        if !policy.can_replace(reader.as_ref(), log.as_ref().map(|(log, ..)| log), identity.node_id)
-        {
-            if reader.is_none() && policy.is_enabled {
+    let (disk, stored) = (&env.disk, load_identity(options, env)?);
+    let mut directory = Directory::examine(disk, stored.as_ref(), &options.log, &options.store)?;
+    let placeholder = || Kv::placeholder(disk.clone(), options.store.clone());
+    let mut identity = stored.clone().unwrap_or_else(|| Identity {
+        name: options.name.clone(),
+        node_id: env.random.next_u64(),
+        cluster_id: ClusterId::NONE,
+        standing: Standing::Invited,
+        is_eventual: options.is_eventual,
+    });
+    let policy = ReplacementPolicy::from_options(options);
+    let reader = match &directory.kv {
+        Some(kv) => kv.reader(),
+        None => placeholder()?.reader(),
+    };
+    let log = directory.log.as_ref().map(|(log, ..)| log);
+    let opened = match decide(&directory.contents, || {
+        policy.can_replace(&reader, log, identity.node_id)
+    }) {
+        Decision::Refuse(fault) => {
+            let has_lost_members =
+                directory.contents.has_run && (log.is_none() || reader.is_placeholder());
+            if has_lost_members
+                && stored.is_some()
+                && policy.is_enabled
+                && !policy.has_seeds
+                && !options.is_eventual
+            {
                 log::error!(
-                    "the member list is unreadable too; set `seeds` to the HTTP addresses of other members so \
-                     that this node can request its replacement"
+                    "the member list may be unreadable too; if there are other members, set `seeds` to their HTTP addresses \
+                     so that this node can request its replacement"
                 );
             }
-            return Err(corruption);
+            return Err(directory.error(fault, REFUSAL_REMEDY).into());
         }
-        log::error!("{corruption}");
-        mark_corrupt(&mut identity);
-        identity.store(disk)?;
-    } else if identity.standing == Standing::Damaged && !options.rules.replace_damaged {
-        // An earlier run marked the node as corrupt but discarded none of its data, so it can resume as after an
-        // ordinary restart.
-        log::warn!(
-            "corruption was found on this node in an earlier run; starting anyway because membership.replace_damaged is off"
-        );
-        identity.standing = Standing::Invited;
-        identity.store(disk)?;
+        Decision::Replace(fault) => {
+            log::error!("{}", directory.error(fault, REPLACEMENT_REMEDY));
+            mark_corrupt(&mut identity);
+            let empty_log = || Log::open(Arc::new(MemDisk::new()), options.log.clone());
+            let (log, log_writer, _) = directory.log.map_or_else(empty_log, Ok)?;
+            // A removed node would serve stale reads from its checkpoint, which may predate the access rules.
+            let kv = directory.kv.filter(|_| identity.standing == Standing::Damaged);
+            Opened { identity, log, log_writer, kv: kv.map_or_else(placeholder, Ok)? }
+        }
+        Decision::Create => {
+            if stored.is_none() {
+                // A wrong path or an unmounted volume looks like a new node.
+                log::info!("data directory {} is empty; initializing a new node", disk.locate(""));
+                identity.store(disk)?;
+            } else if identity.standing == Standing::Resetting {
+                log::info!("discarding any files of this node's previous incarnation");
+                Log::wipe(disk)?;
+                placeholder()?.wipe()?;
+            }
+            if matches!(identity.standing, Standing::Resetting | Standing::Damaged) {
+                identity.standing = Standing::Invited;
+            }
+            // A node with seeds or peers queries them before it bootstraps (`crate::actors::membership::discovery`).
+            if options.founds && !policy.has_seeds && !identity.cluster_id.is_some() {
+                identity.cluster_id = ClusterId(env.random.next_u128());
+                identity.standing = Standing::Founder;
+            }
+            complete(directory, identity, options, env)?
+        }
+        Decision::Resume => {
+            if directory.kv.is_none() {
+                log::warn!("{} is missing; rebuilding it from the log", disk.locate(kv::FILE));
+            }
+            if identity.standing == Standing::Damaged && !policy.is_enabled {
+                // An earlier run marked the node as corrupt but discarded none of its data.
+                log::warn!(
+                    "corruption was found on this node in an earlier run; starting anyway because membership.replace_damaged is off"
+                );
+                identity.standing = Standing::Invited;
+            }
+            complete(directory, identity, options, env)?
+        }
+    };
+    // The identity is stored last, so that one which takes part in a cluster proves that the other files have existed.
+    if stored.as_ref() != Some(&opened.identity) {
+        opened.identity.store(disk)?;
     }
-    let (log, log_writer, recovery) = match log {
-        Some(opened) => opened,
-        None => Log::open(Arc::new(MemDisk::new()), options.log.clone())?,
-    };
+    Ok(opened)
+}
+
+/// Creates the files that an accepted directory lacks.
+fn complete(
+    directory: Directory,
+    identity: Identity,
+    options: &NodeOptions,
+    env: &Environment,
+) -> Result<Opened, NodeError> {
+    let create_log = || Log::open(env.disk.clone(), options.log.clone());
+    let (log, mut log_writer, recovery) = directory.log.map_or_else(create_log, Ok)?;
     log_recovery(&recovery);
-    let kv = match kv {
-        Some(kv) => kv,
-        None => Kv::placeholder(disk.clone(), options.store.clone())?,
-    };
+    let kv = directory.kv.map_or_else(|| Kv::open(env.disk.clone(), options.store.clone()), Ok)?;
+    log_writer.set_owner(identity.node_id)?;
     Ok(Opened { identity, log, log_writer, kv })
 }
 
-/// Loads this node's identity, or generates one for an empty data directory. Completes a reset that a crash
-/// interrupted.
-fn load_identity(options: &NodeOptions, env: &Environment) -> Result<Identity, IdentityError> {
+/// Loads the identity, if there is one, and checks it against the settings.
+fn load_identity(
+    options: &NodeOptions,
+    env: &Environment,
+) -> Result<Option<Identity>, IdentityError> {
+    let directory = env.disk.locate("");
     refuse_if_superseded(&*env.disk)
-        .map_err(|source| IdentityError::Io { file: env.disk.locate(""), source })?;
-    let stored = Identity::load(&env.disk)?;
-    log_directory(&env.disk.locate(""), stored.as_ref());
-    let mut identity = match stored.clone() {
-        Some(identity) if identity.standing == Standing::Restoring => {
-            let file = env.disk.locate(identity::FILE);
-            return Err(IdentityError::HalfRestored { file });
-        }
-        // Checked before the name, which also differs if the wrong command was used.
-        Some(identity) if identity.is_eventual != options.is_eventual => {
-            let directory = env.disk.locate("");
-            return Err(IdentityError::OtherKind { directory, is_eventual: identity.is_eventual });
-        }
-        Some(identity) if identity.name != options.name => {
-            return Err(IdentityError::OtherNode {
-                file: env.disk.locate(identity::FILE),
-                stored: identity.name,
-                configured: options.name.clone(),
-            });
-        }
-        Some(identity) => identity,
-        None => Identity {
-            name: options.name.clone(),
-            node_id: env.random.next_u64(),
-            cluster_id: ClusterId::NONE,
-            standing: Standing::Invited,
-            is_eventual: options.is_eventual,
-        },
-    };
-    if identity.standing == Standing::Resetting {
-        log::info!("completing an interrupted reset of this node");
-        let io = |source| IdentityError::Io { file: env.disk.locate(""), source };
-        for name in env.disk.list().map_err(io)? {
-            if name != identity::FILE {
-                env.disk.remove(&name).map_err(io)?;
-            }
-        }
-        env.disk.sync_dir().map_err(io)?;
-        identity.standing = Standing::Invited;
+        .map_err(|source| IdentityError::Io { file: directory.clone(), source })?;
+    let Some(identity) = Identity::load(&env.disk)? else { return Ok(None) };
+    let Identity { name, node_id, standing, is_eventual, .. } = identity.clone();
+    log::info!("opened data directory {directory} of node {name} (incarnation {node_id:016x})");
+    // An unfinished restore has not recorded its kind yet, and is refused in any case.
+    let is_final = standing != Standing::Restoring;
+    // Checked before the name, which also differs if the wrong command was used.
+    if is_final && is_eventual != options.is_eventual {
+        return Err(IdentityError::OtherKind { directory, is_eventual });
     }
-    // A node with seeds or peers queries them before it bootstraps (`crate::actors::membership::discovery`).
-    let own = options.raft_advertise_addr.as_ref().unwrap_or(&options.raft_addr);
-    let has_no_peers =
-        options.seeds.is_empty() && options.cluster.iter().all(|address| address == own);
-    if options.founds && has_no_peers && !identity.cluster_id.is_some() {
-        identity.cluster_id = ClusterId(env.random.next_u128());
-        identity.standing = Standing::Founder;
+    if is_final && name != options.name {
+        let (file, configured) = (env.disk.locate(identity::FILE), options.name.clone());
+        return Err(IdentityError::OtherNode { file, stored: name, configured });
     }
-    if stored.as_ref() != Some(&identity) {
-        identity.store(&env.disk)?;
-    }
-    Ok(identity)
-}
-
-/// Logs the data directory, because a wrong path or an unmounted volume looks like a new node.
-fn log_directory(directory: &str, stored: Option<&Identity>) {
-    match stored {
-        None => {
-            log::info!("data directory {directory} is empty; initializing a new node")
-        }
-        Some(Identity { name, node_id, .. }) => {
-            log::info!(
-                "opened data directory {directory} of node {name} (incarnation {node_id:016x})"
-            );
-        }
-    }
-}
-
-/// Returns the opened value, or `None` if it is corrupt. The first corruption error is stored in `corruption`.
-fn unless_corrupt<T, E: Into<NodeError>>(
-    opened: Result<T, E>,
-    corruption: &mut Option<NodeError>,
-) -> Result<Option<T>, NodeError> {
-    let error = match opened {
-        Ok(opened) => return Ok(Some(opened)),
-        Err(error) => error.into(),
-    };
-    match error.is_corrupt() {
-        true => {
-            corruption.get_or_insert(error);
-            Ok(None)
-        }
-        false => Err(error),
-    }
+    Ok(Some(identity))
 }
 
 fn log_recovery(recovery: &Recovery) {
@@ -194,15 +189,6 @@ fn log_recovery(recovery: &Recovery) {
             torn.segment,
             torn.offset
         ),
-    }
-}
-
-/// Checks that there is no gap between the store's applied index and the start of the log.
-fn check_no_gap(log: &Log, reader: &KvReader) -> Result<(), NodeError> {
-    let applied = reader.snapshot().applied();
-    match log.state().gap_after(applied) {
-        Some(purged) => Err(NodeError::Gap { applied, purged }),
-        None => Ok(()),
     }
 }
 
@@ -223,26 +209,25 @@ struct ReplacementPolicy {
 
 impl ReplacementPolicy {
     fn from_options(options: &NodeOptions) -> ReplacementPolicy {
+        let own = options.raft_advertise_addr.as_ref().unwrap_or(&options.raft_addr);
         ReplacementPolicy {
             is_enabled: options.rules.replace_damaged,
-            has_seeds: !options.seeds.is_empty() || !options.cluster.is_empty(),
+            has_seeds: !options.seeds.is_empty() || options.cluster.iter().any(|it| it != own),
         }
     }
 
     /// Returns whether the node can be replaced. If its membership is unreadable, it needs seeds to contact.
-    fn can_replace(self, reader: Option<&KvReader>, log: Option<&Log>, own: NodeId) -> bool {
-        let state = reader.map(KvReader::snapshot);
-        let members = state.as_ref().map(|state| stored_members(state).unwrap_or_default());
+    fn can_replace(self, reader: &KvReader, log: Option<&Log>, own: NodeId) -> bool {
+        let state = reader.snapshot();
+        let stored = stored_members(&state).unwrap_or_default();
+        // Without the log, later members are unknown.
+        let is_known = !stored.is_empty() && log.is_some();
         // Either list may be outdated, so one with a quorum suffices. The leader checks again before any data is discarded.
-        let has_quorum_in_log = || {
-            let members = state.zip(log).and_then(|(state, log)| unapplied_members(&state, log));
-            members.is_some_and(|members| has_quorum_without(&members, own))
-        };
+        let logged = || log.and_then(|log| unapplied_members(&state, log));
         self.is_enabled
-            && match members.filter(|members| !members.is_empty()) {
-                Some(members) => has_quorum_without(&members, own) || has_quorum_in_log(),
-                None => self.has_seeds,
-            }
+            && (has_quorum_without(&stored, own)
+                || !is_known && self.has_seeds
+                || logged().is_some_and(|members| has_quorum_without(&members, own)))
     }
 }
 
@@ -264,7 +249,7 @@ pub(super) fn with_corruption_marking(
         let is_own_data_corrupt = reader.damage().or(log_corruption).is_some();
         if cause.is_corruption()
             && is_own_data_corrupt
-            && policy.can_replace(Some(&reader), log.as_deref(), identity_store.identity().node_id)
+            && policy.can_replace(&reader, log.as_deref(), identity_store.identity().node_id)
             && let Err(error) = identity_store.change(mark_corrupt)
         {
             log::error!("failed to mark this node as corrupt: {error}");

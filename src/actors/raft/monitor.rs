@@ -4,6 +4,9 @@
 //! after `checkpoint_bytes` of new log, and then purges the log (`purge.rs`). Checkpoints come earlier when disk space
 //! is low. On a full disk they are taken whenever anything new has been applied, because only a checkpoint frees the
 //! space of deleted data.
+//!
+//! A checkpoint also follows each change of members, and any other entry within `MAX_CHECKPOINT_DELAY`. A node that loses
+//! its log thus still knows its peers, and has most of its data.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -13,6 +16,7 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
+use tokio::time::Instant;
 
 use super::batching::propose::RaftHandle;
 use super::context::{Context, peer_progress, scaled};
@@ -30,6 +34,9 @@ use crate::types::NodeId;
 
 /// The interval between checks of the log size and of leader contact.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The longest time for which an applied entry waits for a checkpoint.
+const MAX_CHECKPOINT_DELAY: Duration = Duration::from_secs(120);
 
 /// When disk space is scarce, the checkpoint threshold is divided by this.
 const LOW_SPACE_DIVISOR: u64 = 8;
@@ -146,7 +153,7 @@ pub(super) fn is_running(context: &Context, raft: &Arc<RaftHandle>) -> bool {
     context.raft.load_full().is_some_and(|running| Arc::ptr_eq(&running, raft))
 }
 
-/// The size-based checkpoint trigger. openraft ignores a request while another checkpoint is in progress, and that
+/// The checkpoint trigger. openraft ignores a request while another checkpoint is in progress, and that
 /// checkpoint may include few of the new entries. The request is therefore repeated until a checkpoint includes
 /// everything that was applied when the request was first made.
 #[derive(Default)]
@@ -155,9 +162,19 @@ struct CheckpointTrigger {
     covered_bytes: u64,
     /// The appended bytes and the applied index when the pending checkpoint was first requested.
     requested: Option<(u64, u64)>,
+    /// An applied index that no checkpoint includes, and the time at which that was noticed.
+    waiting: Option<(u64, Instant)>,
 }
 
 impl CheckpointTrigger {
+    /// Returns whether an applied entry has waited too long for a checkpoint.
+    fn is_overdue(&mut self, applied: u64, checkpoint: Option<u64>) -> bool {
+        self.waiting.take_if(|(index, _)| checkpoint >= Some(*index));
+        checkpoint.unwrap_or(0) < applied
+            && self.waiting.get_or_insert((applied, Instant::now())).1.elapsed()
+                >= MAX_CHECKPOINT_DELAY
+    }
+
     /// Returns whether a checkpoint is due. With a `threshold` of 0, one is due whenever an applied entry is not yet
     /// checkpointed.
     fn is_due(
@@ -223,15 +240,18 @@ impl Checkpoints<'_> {
                 self.update_lag_gauges(&raft_metrics);
             }
             let threshold = self.raft.timing.usual_checkpoint_bytes();
-            let (applied, checkpoint) = {
+            let (applied, checkpoint, membership) = {
                 let raft_metrics = self.raft.metrics();
                 let raft_metrics = raft_metrics.borrow_watched();
                 (
                     raft_metrics.last_applied.map_or(0, |id| id.index),
                     raft_metrics.snapshot.map(|id| id.index),
+                    raft_metrics.committed_membership_config.log_id().map(|id| id.index),
                 )
             };
+            let has_new_members = checkpoint < membership && membership <= Some(applied);
             let due_after = match self.space.state() {
+                _ if trigger.is_overdue(applied, checkpoint) || has_new_members => 0,
                 SpaceState::Enough if self.space.is_scarce() => threshold / LOW_SPACE_DIVISOR,
                 SpaceState::Enough
                     if grown_bytes >= scaled(BUSY_BYTES)

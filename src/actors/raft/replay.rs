@@ -70,18 +70,37 @@ pub(super) async fn clear_backlog(context: Arc<Context>, raft: Arc<RaftHandle>) 
 /// Returns the members of the last committed membership entry that `state` has not applied, as far as the log is readable.
 /// A corrupt node cannot learn them by a replay. This reads all unapplied entries.
 pub(crate) fn unapplied_members(state: &KvSnapshot, log: &Log) -> Option<Vec<Member>> {
-    let mut range = state.applied().map_or(0, |id| id.index + 1)..committed_end(log)?;
-    let mut newest = None;
-    while let Ok(Some(entries)) = read_batch(log, &mut range) {
-        for entry in entries {
-            if let Ok(types::Entry { payload: EntryPayload::Membership(membership), .. }) =
-                codec::decode_shared(&entry.payload)
-            {
-                newest = Some(membership);
-            }
+    let range = state.applied().map_or(0, |id| id.index + 1)..committed_end(log)?;
+    logged_memberships(log, range).map_while(Result::ok).last()
+}
+
+/// Returns the members of each membership entry that the log has in `range`.
+pub(super) fn logged_memberships(
+    log: &Log,
+    range: Range<u64>,
+) -> impl Iterator<Item = io::Result<Vec<Member>>> {
+    let members = |entry: types::Entry| match entry.payload {
+        EntryPayload::Membership(it) => Some(types::members(&StoredMembership::new(None, it))),
+        _ => None,
+    };
+    logged_entries(log, range).filter_map(move |entry| entry.map(members).transpose())
+}
+
+/// Returns the entries that the log has in `range`. The caller must stop at the first error.
+pub(super) fn logged_entries(
+    log: &Log,
+    range: Range<u64>,
+) -> impl Iterator<Item = io::Result<types::Entry>> {
+    let state = log.state();
+    let first = state.purged.map_or(0, |id| id.index + 1);
+    let mut range = range.start.max(first)..range.end.min(state.next_index().unwrap_or(0));
+    let decode = |entry: &LogEntry| codec::decode_shared(&entry.payload).map_err(io::Error::other);
+    std::iter::from_fn(move || read_batch(log, &mut range).transpose()).flat_map(move |batch| {
+        match batch {
+            Ok(entries) => entries.iter().map(decode).collect(),
+            Err(error) => vec![Err(error)],
         }
-    }
-    Some(types::members(&StoredMembership::new(None, newest?)))
+    })
 }
 
 /// Appends the state machine's entries for one log entry to `decoded`.

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 use std::process::ExitCode;
 
+use conuredb::actors::raft::members::directory::find_fault;
 use conuredb::storage::inspect::survey::{Finding, StoreSurvey, Survey, survey};
 use conuredb::types::LogId;
 use serde_json::{Value, json};
@@ -14,8 +15,8 @@ use crate::offline::{
 
 /// Check a stopped node's data directory for corruption
 ///
-/// Verifies every page and every log record. Exit codes: 0 if the data is intact, 1 if it is corrupt, 2 if the
-/// directory cannot be opened.
+/// Verifies every page and every log record, and that no file is missing. Exit codes: 0 if the data is intact, 1 if it
+/// is corrupt or incomplete, 2 if the directory cannot be opened.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
@@ -28,8 +29,12 @@ pub struct Args {
 pub fn run(args: &Args) -> ExitCode {
     run_tool(|out| {
         let surveyed = args.dir.open().map_err(Failure::cannot_open).and_then(|disk| {
-            let surveyed = survey(&disk);
-            surveyed.map_err(Failure::cannot_open)
+            let mut survey = survey(&disk).map_err(Failure::cannot_open)?;
+            // The survey describes corrupt files in more detail.
+            if survey.findings.is_empty() {
+                survey.findings.extend(find_fault(disk).map_err(Failure::cannot_open)?);
+            }
+            Ok(survey)
         });
         let survey = match surveyed {
             Err(Failure::CannotOpen(reason)) if args.json => {

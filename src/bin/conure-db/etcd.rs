@@ -174,7 +174,9 @@ impl Member {
         let mut restored = Restored::find(&directory, &config.node_id)?;
         let identity = directory.identity();
         // A store that was imported has the members. Only a node that started empty needs the list again.
-        let has_members = identity.as_ref().is_some_and(|it| it.standing != Standing::Invited);
+        let has_members = identity
+            .as_ref()
+            .is_some_and(|it| !matches!(it.standing, Standing::Invited | Standing::Resetting));
         match &mut restored {
             None => drop(Directories::check(&config, false)?),
             // A single member takes its name from the flags: `etcdutl` is often run without one.

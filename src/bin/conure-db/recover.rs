@@ -1,18 +1,22 @@
 //! `conure-db recover`: builds a new single-node cluster from the data of a node that survived a loss of quorum.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::{fs, io};
 
-use conuredb::actors::raft::members::recover::Survivor;
-use conuredb::storage::backup::restore::{NewNode, Restored};
+use conuredb::actors::raft::members::recover::{RecoverError, Survivor};
+use conuredb::storage::backup::restore::{NewDirectory, NewNode, Restored};
 use conuredb::storage::disk::{Disk, OverlayDisk};
+use conuredb::storage::encryption::Keyring;
+use conuredb::storage::identity::Standing;
 
 use crate::backup::{describe_cluster, new_node, next_revision_line, start_instructions};
 use crate::keys::KeySource;
 use crate::offline::{
     Failure, Verdict, data_dir, display_or, format_count, open_stopped, open_target, run_tool,
 };
+use crate::serve::EVENTUAL_DIR;
 
 /// Rebuild a single-node cluster from a surviving node after a permanent loss of quorum
 ///
@@ -36,6 +40,9 @@ pub struct Args {
     /// Confirm that a majority of the voters is permanently lost; without this flag, nothing is written
     #[arg(long)]
     quorum_is_lost: bool,
+    /// Use only the last checkpoint, because the log is lost; later writes and changes of users are then missing
+    #[arg(long)]
+    without_log: bool,
     #[command(flatten)]
     keys: KeySource,
 }
@@ -43,13 +50,23 @@ pub struct Args {
 pub fn run(args: &Args) -> ExitCode {
     run_tool(|out| {
         let keys = args.keys.load()?;
-        let source = open_stopped(&args.data_dir, &keys).map_err(Failure::cannot_open)?;
-        // Run crash recovery on an in-memory overlay, so that the directory is not modified: it may hold the only
-        // remaining copy of the cluster's data.
-        let disk = OverlayDisk::new(source).map_err(Failure::cannot_open)?;
-        let disk: Arc<dyn Disk> = Arc::new(disk);
-        let survivor = Survivor::open(&disk).map_err(Failure::cannot_open)?;
+        let open = if args.without_log { Survivor::open_without_log } else { Survivor::open };
+        let disk = open_unmodified(&args.data_dir, &keys).map_err(Failure::cannot_open)?;
+        let survivor = open(&disk).map_err(Failure::cannot_open)?;
+        let eventual = open_eventual_store(&args.data_dir.join(EVENTUAL_DIR), &keys)?;
         out.write_all(describe(&survivor).as_bytes())?;
+        if survivor.identity.standing == Standing::Removed {
+            writeln!(
+                out,
+                "WARNING   this node was removed from its cluster, and has none of the later writes; prefer a member or a newer backup"
+            )?;
+        }
+        if args.without_log {
+            writeln!(
+                out,
+                "WARNING   the log is not used, so later changes of users and roles are missing too; check them before clients connect"
+            )?;
+        }
         if !args.quorum_is_lost {
             writeln!(
                 out,
@@ -60,6 +77,18 @@ pub fn run(args: &Args) -> ExitCode {
         }
         let node = new_node(&survivor.identity.name)?;
         let into = open_target(&args.into, &keys)?;
+        // The eventual store comes first, so that a directory which can start is complete. The claim tests that it is empty.
+        if let Some(eventual) = eventual {
+            let _claim = NewDirectory::create(&into, &node).map_err(Failure::cannot_open)?;
+            let path = args.into.join(EVENTUAL_DIR);
+            let recovered = eventual.recover(&open_target(&path, &keys)?, &new_node(&node.name)?);
+            recovered.map_err(Failure::cannot_open)?;
+            writeln!(
+                out,
+                "recovered the eventual store into {}; start the node with --eventual",
+                path.display()
+            )?;
+        }
         let last = survivor.last;
         let outcome = survivor.recover(&into, &node).map_err(Failure::cannot_open)?;
         out.write_all(describe_recovery(args, &node, &outcome).as_bytes())?;
@@ -69,6 +98,33 @@ pub fn run(args: &Args) -> ExitCode {
              determine how many there are"
         )?;
         Ok(Verdict::Intact)
+    })
+}
+
+/// Opens a directory behind an in-memory overlay, which receives the writes of the crash recovery. It may hold the only
+/// remaining copy of the cluster's data.
+fn open_unmodified(directory: &Path, keys: &Keyring) -> io::Result<Arc<dyn Disk>> {
+    Ok(Arc::new(OverlayDisk::new(open_stopped(directory, keys)?)?))
+}
+
+/// Reads the eventually consistent store that ran alongside the survivor, if there is one.
+fn open_eventual_store(directory: &Path, keys: &Keyring) -> Result<Option<Survivor>, Failure> {
+    let open = || {
+        if !fs::exists(directory)? {
+            return Ok(None);
+        }
+        let disk = open_unmodified(directory, keys)?;
+        match Survivor::open(&disk) {
+            Err(RecoverError::NoNode { .. }) if disk.list()?.is_empty() => Ok(None),
+            Err(RecoverError::Empty { .. }) => Ok(None),
+            opened => opened.map(Some).map_err(io::Error::other),
+        }
+    };
+    open().map_err(|error| {
+        Failure::CannotOpen(format!(
+            "cannot read the eventual store; to recover without it, move {} away: {error}",
+            directory.display()
+        ))
     })
 }
 

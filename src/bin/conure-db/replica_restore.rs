@@ -10,6 +10,7 @@ use conuredb::actors::node::StoreOptions;
 use conuredb::os::seeds::HttpSeeds;
 use conuredb::storage::backup::restore::NewDirectory;
 use conuredb::storage::identity::{Identity, Standing};
+use conuredb::storage::kv;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 
@@ -26,7 +27,12 @@ pub async fn restore_if_empty(
 ) -> Result<(), Box<dyn Error>> {
     let backup = setup.protection.backup.as_ref().filter(|it| it.settings.restore_if_empty);
     let Some((backup, eventual)) = backup.zip(setup.eventual.as_ref()) else { return Ok(()) };
-    if Identity::load(&setup.disk)?.is_some_and(|it| it.standing != Standing::Restoring) {
+    let is_empty = match Identity::load(&setup.disk)? {
+        Some(identity) => identity.standing == Standing::Restoring,
+        // The start refuses a store without an identity.
+        None => !setup.disk.list()?.iter().any(|name| name == kv::FILE),
+    };
+    if !is_empty {
         return Ok(());
     }
     let archive =

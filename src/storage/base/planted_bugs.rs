@@ -132,6 +132,8 @@ pub enum PlantedBug {
     WritesWaitInOrder,
     /// An expensive write waits until every other client has had as much service, however many they are.
     ExpensiveWriteStarves,
+    /// A member that has lost its log segments starts with a new log.
+    MissingLogTakenForEmpty,
 }
 
 impl PlantedBug {
@@ -208,6 +210,7 @@ impl PlantedBug {
         PlantedBug::EmptyMemberUnreachable,
         PlantedBug::WritesWaitInOrder,
         PlantedBug::ExpensiveWriteStarves,
+        PlantedBug::MissingLogTakenForEmpty,
     ];
 
     /// Returns whether the bug is in the eventually consistent store.
@@ -287,6 +290,7 @@ impl PlantedBug {
             PlantedBug::EmptyMemberUnreachable => "empty-member-unreachable",
             PlantedBug::WritesWaitInOrder => "writes-wait-in-order",
             PlantedBug::ExpensiveWriteStarves => "expensive-write-starves",
+            PlantedBug::MissingLogTakenForEmpty => "missing-log-taken-for-empty",
         }
     }
 }

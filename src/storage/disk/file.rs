@@ -131,6 +131,17 @@ impl FileDisk {
     }
 }
 
+/// Fails for a link or a directory in the place of a file with data, which must not be taken for a missing file.
+fn refuse_if_data_file(name: &str) -> io::Result<()> {
+    let is_segment = name.starts_with("log-") && name.ends_with(".seg");
+    if is_segment || [crate::types::IDENTITY_FILE, "conure.db"].contains(&name) {
+        return Err(io::Error::other(format!(
+            "{name} is not a regular file; put the file itself there"
+        )));
+    }
+    Ok(())
+}
+
 impl Disk for FileDisk {
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let path = self.path_of(name)?;
@@ -160,6 +171,7 @@ impl Disk for FileDisk {
             for entry in fs::read_dir(path)? {
                 let entry = entry?;
                 if !entry.file_type()?.is_file() {
+                    refuse_if_data_file(&entry.file_name().to_string_lossy())?;
                     continue;
                 }
                 // A name that is not UTF-8 was not created through this type, and cannot be opened through it.

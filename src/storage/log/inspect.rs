@@ -4,6 +4,7 @@
 //! its header. The records between the corruption and that header are unknown, so the first index of a corrupt log is
 //! not reported.
 
+use super::commit::Recorded;
 use super::record::Record;
 use super::recovery::{Replay, load, newest_chain};
 use super::segment::{SegmentHeader, find_files};
@@ -79,6 +80,7 @@ pub struct RecordDump {
 /// Reads all segments.
 pub fn survey(disk: &dyn Disk) -> Result<LogSurvey, LogError> {
     let names = disk.list().map_err(|error| LogError::io("list", disk.locate(""), 0, error))?;
+    let recorded = Recorded::read(disk, &names)?;
     let (sequences, spares) = find_files(names);
     let (leftover, chain) = newest_chain(&sequences);
     let mut survey =
@@ -117,7 +119,7 @@ pub fn survey(disk: &dyn Disk) -> Result<LogSurvey, LogError> {
     }
     if !replay.segments.is_empty() {
         survey.state = replay.view.state().clone();
-        match replay.verify() {
+        match replay.verify(&recorded) {
             Ok(torn) => survey.torn = torn,
             Err(error) => survey.damages.push(error),
         }

@@ -31,7 +31,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
-use super::commit::CommitFile;
+use super::commit::{CommitFile, Recorded};
 use super::record::{ALIGNMENT, HEADER_BYTES, Header, Record, decode, decode_header};
 use super::segment::{Segment, SegmentHeader, VERSION, find_files};
 use super::spares::Spares;
@@ -39,7 +39,7 @@ use super::view::{EntryLocation, View};
 use super::writer::Pending;
 use super::{
     Inner, Log, LogError, LogOptions, LogState, LogWriter, Lsn, MAX_VOTE_BYTES,
-    SEGMENT_HEADER_BYTES, Shared,
+    SEGMENT_HEADER_BYTES, Shared, lost_tail,
 };
 use crate::storage::disk::Disk;
 use crate::storage::error::LastCorruption;
@@ -73,7 +73,7 @@ pub(super) fn open(
     // Records will depend on the directory entries seen now, so these must survive the next power cut.
     disk.sync_dir().map_err(|error| LogError::io("sync", disk.locate(""), 0, error))?;
     let names = disk.list().map_err(|error| LogError::io("list", disk.locate(""), 0, error))?;
-    let commit_file = CommitFile::new(disk.clone(), &names);
+    let commit_file = CommitFile::new(disk.clone(), &names)?;
     let (mut sequences, spare_names) = find_files(names);
     let mut spares = Spares::adopt(disk.clone(), options.segment_bytes, spare_names)?;
     if sequences.is_empty() {
@@ -86,7 +86,7 @@ pub(super) fn open(
     for &sequence in chain {
         replay.read_segment(&*disk, sequence)?;
     }
-    let (parts, recovery) = replay.finish()?;
+    let (parts, recovery) = replay.finish(&commit_file.recorded)?;
     let leftover = leftover.iter().map(|&sequence| {
         let (file, location) = Segment::open_file(&*disk, sequence)?;
         let len_bytes = file.len().map_err(|error| LogError::io("read", location, 0, error))?;
@@ -141,8 +141,8 @@ pub(super) struct Replay {
 /// A segment whose valid records were applied.
 pub(super) struct LoadedSegment {
     pub segment: Arc<Segment>,
-    nonce: u64,
-    content: Bytes,
+    pub nonce: u64,
+    pub content: Bytes,
     /// Offset just past the last valid record.
     pub end: usize,
     max_index: Option<u64>,
@@ -251,8 +251,8 @@ impl Replay {
         }
     }
 
-    /// Checks that no entries are missing before the first segment, and returns the torn tail, if any.
-    pub fn verify(&self) -> Result<Option<TornTail>, LogError> {
+    /// Checks that no entries are missing at either end, and returns the torn tail, if any.
+    pub fn verify(&self, recorded: &Recorded) -> Result<Option<TornTail>, LogError> {
         let first = &self.segments.first().expect("a log has a segment").segment;
         let purged = self.view.state().purged;
         if let Some(below) = self.missing_below
@@ -261,12 +261,14 @@ impl Replay {
             let index = purged.map(|purged| purged.index + 1);
             return Err(first.corrupt(0, index, "earlier segments are missing"));
         }
-        self.segments.last().expect("a log has a segment").classify_tail(self.last_lsn)
+        let newest = self.segments.last().expect("a log has a segment");
+        let torn = newest.classify_tail(self.last_lsn)?;
+        lost_tail::check(newest, self.last_lsn, self.view.state().last, recorded).map(|()| torn)
     }
 
     /// Checks and repairs the tail, and returns the recovered log.
-    fn finish(self) -> Result<(LogParts, Recovery), LogError> {
-        let torn = self.verify()?;
+    fn finish(self, recorded: &Recorded) -> Result<(LogParts, Recovery), LogError> {
+        let torn = self.verify(recorded)?;
         self.segments.last().expect("a log has a segment").repair()?;
         let recovery =
             Recovery { entries: self.view.entries(), segments: self.segments.len(), torn };
@@ -398,7 +400,7 @@ impl LogParts {
             appended_bytes: 0,
             last_lsn: self.last_lsn,
             durable_lsn: self.last_lsn,
-            committed: commit_file.read(nonce),
+            committed: commit_file.recorded.committed(nonce),
             is_committed_saved: true,
             segments: self.segments.into_iter().map(|loaded| loaded.segment).collect(),
             failure: None,

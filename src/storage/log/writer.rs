@@ -110,6 +110,11 @@ impl LogWriter {
         segment_name(self.active.sequence)
     }
 
+    /// Returns the file names of all segments in use.
+    pub fn file_names(&self) -> Vec<String> {
+        self.shared.lock().segments.iter().map(|segment| segment_name(segment.sequence)).collect()
+    }
+
     /// Returns the number of bytes that were pending when the last flush began.
     pub fn flushed_bytes(&self) -> u64 {
         self.flushed_bytes as u64
@@ -279,6 +284,7 @@ impl LogWriter {
         self.full_segment_max_indexes.push_back(max_index);
         self.active = next;
         self.position = SEGMENT_HEADER_BYTES as u64;
+        self.sync_extent();
         Ok(())
     }
 

@@ -46,6 +46,8 @@ pub enum Kind {
     ReadError,
     FlipPage,
     FlipLog,
+    /// One file of a stopped node, or its whole log, is removed, emptied or cut short.
+    LoseFile,
     LoseDisk,
     DeleteDirectory,
     Transfer,
@@ -73,7 +75,7 @@ pub enum BucketFault {
     Damaged,
 }
 
-const KINDS: [(Kind, &str); 47] = [
+const KINDS: [(Kind, &str); 48] = [
     (Kind::Crash, "power_cut"),
     (Kind::CrashAll, "power_cut_of_all"),
     (Kind::CrashInRecovery, "power_cut_in_recovery"),
@@ -121,13 +123,21 @@ const KINDS: [(Kind, &str); 47] = [
     (Kind::Bucket(BucketFault::Throttled), "throttled_location"),
     (Kind::Bucket(BucketFault::DeniesReads), "denied_downloads"),
     (Kind::Bucket(BucketFault::Damaged), "damaged_location"),
+    (Kind::LoseFile, "file_lost"),
 ];
 
 impl Kind {
     /// Returns whether the fault destroys data on a disk. The cluster may then be unable to tolerate the loss of
     /// another node.
     pub fn destroys_data(self) -> bool {
-        matches!(self, Kind::FlipPage | Kind::FlipLog | Kind::LoseDisk | Kind::DeleteDirectory)
+        matches!(
+            self,
+            Kind::FlipPage
+                | Kind::FlipLog
+                | Kind::LoseFile
+                | Kind::LoseDisk
+                | Kind::DeleteDirectory
+        )
     }
 
     fn removes_member(self) -> bool {

@@ -18,6 +18,7 @@ mod health;
 mod hung_members;
 mod lease_clock;
 mod lease_reads;
+mod lost_files;
 mod membership;
 mod peer_seeds;
 mod protocol_levels;

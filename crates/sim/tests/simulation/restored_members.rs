@@ -63,7 +63,7 @@ async fn start(
             name: name.into(),
             node_id,
             cluster_id,
-            standing: Standing::Invited,
+            standing: Standing::Resetting,
             is_eventual: false,
         }
         .store(&disk)

@@ -248,7 +248,7 @@ impl Admin {
     /// reads the log, because the store may predate the current members.
     pub(crate) fn replacement_contacts(&self) -> Vec<Member> {
         let known = self.known_members();
-        if known.is_empty() || self.context.raft.load().is_some() {
+        if self.context.raft.load().is_some() {
             return known;
         }
         let (state, log) = (self.context.reader.snapshot(), self.context.log.load_full());

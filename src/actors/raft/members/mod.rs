@@ -3,6 +3,7 @@
 //! * [`admin`]: membership changes, for the membership actor;
 //! * [`level`]: protocol level upgrades;
 //! * [`bootstrap`]: bootstrap of a single-node cluster;
+//! * [`directory`]: whether the files of a node allow it to start;
 //! * [`etcd`]: publication of a member's etcd client URL;
 //! * [`callers`]: authorization of peer requests;
 //! * [`not_ready`]: reasons outside Raft for which a node does not serve;
@@ -18,6 +19,7 @@ pub mod admin;
 pub(crate) mod assigned_id;
 pub mod bootstrap;
 pub mod callers;
+pub mod directory;
 pub mod etcd;
 mod invitation;
 pub mod level;

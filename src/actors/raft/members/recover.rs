@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 
+use super::directory::{Decision, Directory, DirectoryError, decide};
 use super::lineage::{MAX_PREDECESSORS, Predecessor, stored_predecessors};
 use crate::actors::messages::Member;
 use crate::actors::raft::replay::decode_into;
@@ -34,6 +35,9 @@ use crate::types::LogId;
 
 /// Bytes of entries that are read and applied at once.
 const READ_BYTES: u64 = 4 << 20;
+
+const REMEDY: &str = "Recover from another node, or restore a backup. If there is neither and the store is intact, \
+    `conure-db recover --without-log` keeps its last checkpoint";
 
 /// The reason why a directory cannot be used for recovery.
 #[derive(Debug, thiserror::Error)]
@@ -59,6 +63,17 @@ pub enum RecoverError {
     Storage(#[from] StorageError),
     #[error("failed to decode a log entry or the membership: {0}")]
     Entry(io::Error),
+}
+
+impl From<DirectoryError> for RecoverError {
+    fn from(error: DirectoryError) -> RecoverError {
+        match error {
+            DirectoryError::Identity(error) => error.into(),
+            DirectoryError::Log(error) => error.into(),
+            DirectoryError::Storage(error) => error.into(),
+            DirectoryError::Gap { applied, purged } => RecoverError::Gap { applied, purged },
+        }
+    }
 }
 
 /// Describes a log that was purged beyond the last entry that the store has applied.
@@ -92,13 +107,21 @@ pub struct Survivor {
 impl Survivor {
     /// Reads a data directory. No node may be running on it.
     pub fn open(disk: &Arc<dyn Disk>) -> Result<Survivor, RecoverError> {
+        Survivor::read(disk, true)
+    }
+
+    /// Like [`Survivor::open`], but uses only the last checkpoint, for a node whose log is lost.
+    pub fn open_without_log(disk: &Arc<dyn Disk>) -> Result<Survivor, RecoverError> {
+        Survivor::read(disk, false)
+    }
+
+    fn read(disk: &Arc<dyn Disk>, uses_log: bool) -> Result<Survivor, RecoverError> {
         let identity = Identity::load(disk)?;
         let identity =
             identity.ok_or_else(|| RecoverError::NoNode { directory: disk.locate("") })?;
         let unusable = match identity.standing {
             // Corrupt files are rejected below. If they open, they may be the only copy left.
-            Standing::Invited | Standing::Founder | Standing::Damaged => None,
-            Standing::Removed => Some("removed from its cluster"),
+            Standing::Invited | Standing::Founder | Standing::Damaged | Standing::Removed => None,
             Standing::Resetting => Some("being reset"),
             Standing::Restoring => Some("being restored from a backup"),
             Standing::LogRegressed => Some("rolled back to an older state"),
@@ -106,13 +129,18 @@ impl Survivor {
         if let Some(what) = unusable {
             return Err(RecoverError::Outside { file: disk.locate(identity::FILE), what });
         }
-        let (log, _writer, _) = Log::open(disk.clone(), LogOptions::default())?;
-        let mut kv = Kv::open(disk.clone(), StoreOptions::default())?;
-        let checkpoint = kv.reader().snapshot().applied();
-        if let Some(purged) = log.state().gap_after(checkpoint) {
-            return Err(RecoverError::Gap { applied: checkpoint, purged });
+        let options = StoreOptions::default();
+        let mut directory =
+            Directory::examine(disk, Some(&identity), &LogOptions::default(), &options)?;
+        if let Decision::Refuse(fault) = decide(&directory.contents, || false)
+            && (uses_log || directory.kv.is_none())
+        {
+            return Err(directory.error(fault, REMEDY).into());
         }
-        let replayed = replay(&log, &mut kv)?;
+        let mut kv = directory.kv.map_or_else(|| Kv::open(disk.clone(), options), Ok)?;
+        let checkpoint = kv.reader().snapshot().applied();
+        let log = directory.log.filter(|_| uses_log);
+        let replayed = log.map_or(Ok(0), |(log, ..)| replay(&log, &mut kv))?;
         let state = kv.reader().snapshot();
         let last =
             state.applied().ok_or_else(|| RecoverError::Empty { directory: disk.locate("") })?;

@@ -85,6 +85,11 @@ impl Recovery {
         if survivor.members.iter().all(|member| member.node_id == old.node_id) {
             return Ok(());
         }
+        if old.standing == Standing::Removed {
+            log::warn!(
+                "this member was removed from its cluster, and has none of the later writes"
+            );
+        }
         let (node_id, cluster_id, now_ms) =
             (OsRandom.next_u64(), ClusterId(OsRandom.next_u128()), OsClock.unix_ms());
         let membership = membership_of_one(node_id, &old.name).map_err(Error::other)?;
@@ -128,7 +133,8 @@ fn create_node(
                 name,
                 node_id,
                 cluster_id,
-                standing: Standing::Invited,
+                // The start creates the files of such a node.
+                standing: Standing::Resetting,
                 is_eventual: false,
             };
             return identity.store(disk).map_err(Error::other);
