@@ -60,6 +60,8 @@ use self::rejoin::Rejoin;
 #[doc(hidden)] // Its path in release 0.1.
 pub use self::seeds::Seeds;
 use self::succession::Succession;
+#[doc(hidden)]
+pub use self::succession::confirm_recovery;
 pub(crate) use self::succession::refuse_if_superseded;
 use super::messages::internal::Close;
 use super::messages::{Join, Member, Remove, RequestError, Transfer};

@@ -14,7 +14,7 @@ pub struct Marker(&'static str);
 impl Marker {
     /// A recovered cluster has replaced this node's cluster, so the node must not start.
     pub const SUPERSEDED: Marker = Marker("superseded");
-    /// This node of a recovered cluster has confirmed that the old cluster was lost.
+    /// Whether this node of a recovered cluster replaces the old cluster.
     pub const RECOVERED: Marker = Marker("recovered");
 
     pub fn name(self) -> &'static str {
@@ -32,12 +32,14 @@ impl Marker {
         Ok(Some(String::from_utf8_lossy(&bytes).trim_matches(['\n', '\0']).to_owned()))
     }
 
-    /// Writes the file durably. Its existence is made durable first, since a full disk may have no space for the text.
+    /// Replaces the file durably. A crash leaves the old text or the new one.
     pub fn write(self, disk: &dyn Disk, text: &str) -> io::Result<()> {
-        let file = disk.open(self.0)?;
-        disk.sync_dir()?;
+        let new_name = format!("{}.new", self.0);
+        let file = disk.open(&new_name)?;
         file.set_len(0)?;
         file.write_at(0, format!("{text}\n").as_bytes())?;
-        file.sync_data()
+        file.sync_data()?;
+        disk.rename(&new_name, self.0)?;
+        disk.sync_dir()
     }
 }

@@ -124,6 +124,31 @@ async fn start_check_and_recover_agree_on_a_lost_log() {
     assert_eq!(recovered.get_until(200, "/kv/owner").await.text(), "ada");
 }
 
+#[tokio::test]
+async fn restore_for_a_lost_quorum_replaces_a_running_cluster_only_when_confirmed() {
+    let (mut cluster, scratch) = (Cluster::start(3, RELAXED_TIMEOUTS).await, Scratch::new());
+    let [first, second, _] = &mut cluster.nodes[..] else { unreachable!() };
+    let (file, directory) = (scratch.path("backup"), first.data_dir().to_str().unwrap().to_owned());
+    first.put_with_retries("/kv/owner", "old").await;
+    assert_exit(outcome(conuresh(first, &["backup", &file])).await, 0, "");
+    first.kill();
+    let confirm = ["confirm-recovery", "--data-dir", &directory];
+    assert_exit(tool(&confirm).await, 2, "holds no node that was created with");
+    first.wipe();
+    let restore = ["restore", "--from", &file, "--data-dir", &directory, "--quorum-is-lost"];
+    assert_exit(tool(&restore).await, 0, "restored");
+    first.restart().await;
+    until("the refusal", async || first.log().contains("confirm-recovery").then_some(())).await;
+    second.put_with_retries("/kv/owner", "later").await;
+    assert_exit(tool(&confirm).await, 2, "stop the node first");
+    first.kill();
+    second.kill();
+    assert_exit(tool(&confirm).await, 0, "confirmed");
+    first.restart().await;
+    assert_eq!(first.get_until(200, "/kv/owner").await.text(), "old");
+    assert_exit(outcome(second.command()).await, 1, "was superseded");
+}
+
 /// Follows each remedy that a superseded node names.
 #[tokio::test]
 async fn superseded_members_export_their_writes_rejoin_or_are_reinstated() {

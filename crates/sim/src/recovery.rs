@@ -5,7 +5,7 @@ use std::sync::Arc;
 use conuredb::actors::raft::members::bootstrap::membership_of_one;
 use conuredb::actors::raft::members::recover::Survivor;
 use conuredb::env::Clock;
-use conuredb::storage::backup::restore::NewNode;
+use conuredb::storage::backup::restore::{self, NewNode};
 use conuredb::storage::disk::{Disk, MemDisk};
 use conuredb::types::ClusterId;
 
@@ -16,6 +16,20 @@ pub fn recover(world: &World, from: &str, to: &str) -> Result<(), String> {
     let copy = world.copy_files(from).map_err(|error| error.to_string())?;
     world.set_up(to, MemDisk::new());
     recover_onto(world, &copy, to)
+}
+
+/// Replaces the files of a stopped machine by a plain restore of their state.
+pub fn restore(world: &World, name: &str) -> Result<(), Box<dyn std::error::Error>> {
+    let (survivor, node) =
+        (Survivor::open(&world.copy_files(name)?)?, new_node(world, name, name)?);
+    world.lose_disk(name);
+    restore::restore(
+        &world.open_files(name)?,
+        Default::default(),
+        &node,
+        survivor.into_backup(node.now_ms),
+    )?;
+    Ok(())
 }
 
 /// Recovers the files of a survivor onto a machine with empty disks.

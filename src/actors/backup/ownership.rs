@@ -125,8 +125,8 @@ impl Session<'_> {
             return Ok(());
         }
         Err(ArchiveError::Refused(format!(
-            "{} holds the backup of the cluster from which this one was recovered, and that cluster was not lost; give \
-             a rehearsal another location, or stop the old members and restart this node",
+            "{} holds the backup of the cluster from which this one was recovered, and that cluster may still be in service; give \
+             a rehearsal another location, or stop this node and run `conure-db confirm-recovery`",
             self.archive.location
         )))
     }

@@ -21,6 +21,7 @@ use crate::actors::raft::actor::RaftActor;
 use crate::actors::raft::archive::BootstrapRestored;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::members::bootstrap::{BootstrapCluster, membership_of_one};
+use crate::actors::raft::members::not_ready::Cause;
 use crate::actors::storage::{ClockOffset, PinnedView};
 use crate::eventual::Vector;
 use crate::storage::disk::Disk;
@@ -230,7 +231,7 @@ impl Restorer {
         let report = |done: u64, total: u64| {
             let reason =
                 format!("this node is restoring {location}: {}%", done * 100 / total.max(1));
-            self.context.hindrance.set(ClusterId::NONE, reason);
+            self.context.hindrance.refuse(Cause::Restore, ClusterId::NONE, reason);
         };
         let rebuilt = catalog
             .plan(Target::Newest, None)?
@@ -265,7 +266,7 @@ impl Handler<BootstrapCluster> for Restorer {
         Box::pin(async move {
             let Err(error) = this.bootstrap().await else { return Ok(()) };
             let reason = format!("this node is empty and cannot restore its backup: {error}");
-            this.context.hindrance.set(ClusterId::NONE, reason.clone());
+            this.context.hindrance.refuse(Cause::Restore, ClusterId::NONE, reason.clone());
             if !matches!(error, RequestError::NotReady { .. }) {
                 sleep(started.elapsed() * RETRY_FACTOR).await;
             }

@@ -32,7 +32,7 @@ pub fn judge(name: &str, survey: &Survey, prediction: &Prediction<'_>) -> Cluste
     add_differences(survey, &mut problems);
     if let Some((_, report)) = survey.reports().find(|(_, it)| !it.old_members.is_empty()) {
         let detail = format!(
-            "The cluster from which this one was recovered still runs: {}",
+            "The cluster from which this one was recovered or restored still runs: {}",
             report.old_members.join(", ")
         );
         let remedy =

@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout_at};
 use super::problems::{Problems, Writes};
 use crate::actors::messages::Member;
 use crate::actors::raft::members::admin::Admin;
+use crate::actors::raft::members::probe::probe;
 use crate::actors::raft::report::Report;
 use crate::actors::raft::survey::{self, has_lost_its_data};
 use crate::api::health::ClusterHealth;
@@ -35,8 +36,10 @@ async fn judge_old_cluster(admin: &Admin, problems: &mut Problems) -> Option<Wri
     let (context, deadline) = (admin.context(), Instant::now() + survey::TIMEOUT);
     let caller =
         context.peers.sources.foreign_caller.load_full().filter(|_| !admin.has_cluster())?;
-    let lineage =
-        timeout_at(deadline, context.find_node(&caller.raft_addr)).await.ok()?.ok()?.lineage?;
+    let found = timeout_at(deadline, probe(context.peers.dialer(), &caller.raft_addr, |_| true))
+        .await
+        .ok()?;
+    let lineage = found.answer().ok()?.lineage.as_ref()?;
     let voters = Vec::from_iter(lineage.members.iter().filter(|member| member.voter));
     let is_empty = async |voter: &&Member| {
         let found = timeout_at(deadline, admin.fetch_peer_info(&voter.raft_addr)).await;

@@ -7,9 +7,9 @@ use std::fmt;
 
 use super::Shared;
 use super::seeds::{Cluster, ClusterMember};
-use crate::actors::messages::{Member, RequestError};
-use crate::actors::raft::replication::peers::PeerError;
-use crate::actors::raft::rpc::{Request, Response};
+use crate::actors::messages::{Member, Members, RequestError};
+use crate::actors::raft::members::probe::FoundNode;
+use crate::actors::raft::rpc::Request;
 use crate::types::{AskedBy, since};
 
 /// The address of another node.
@@ -65,27 +65,17 @@ impl Shared {
         }
     }
 
-    /// Returns the cluster of the node at a Raft address.
-    pub(super) async fn cluster_at(&self, address: &str) -> Result<Cluster, String> {
-        let (peer, version) =
-            self.admin.fetch_peer(address).await.map_err(|error| error.to_string())?;
-        if version < since::PEER_JOIN && !peer.http_addr.is_empty() {
-            return Ok(self.seeds.cluster(&peer.http_addr).await?.unwrap_or_default());
+    /// Returns the cluster of a node that was asked for it, or `None` if that is unknown.
+    pub(super) async fn cluster_of(&self, node: &FoundNode) -> Option<Cluster> {
+        if node.needs_http() {
+            return self.seeds.cluster(&node.info.http_addr).await.ok()?;
         }
+        let Members { leader, members } = node.members.clone()?;
         let convert =
             |Member { name, raft_addr, voter, .. }| ClusterMember { name, raft_addr, voter };
-        match self
-            .admin
-            .send_as_non_member(address, &Request::Members)
-            .await
-            .map_err(|it| it.to_string())?
-        {
-            Response::Members(None) => Ok(Cluster::default()),
-            Response::Members(Some(it)) => Ok(Cluster {
-                leader: it.leader.map(|leader| leader.raft_addr),
-                members: it.members.into_iter().map(convert).collect(),
-            }),
-            _ => Err(PeerError::Mismatch.to_string()),
-        }
+        Some(Cluster {
+            leader: leader.map(|leader| leader.raft_addr),
+            members: members.into_iter().map(convert).collect(),
+        })
     }
 }

@@ -22,6 +22,8 @@ use super::Shared;
 use super::contact::Contact;
 use super::seeds::Seeds;
 use crate::actors::raft::members::bootstrap::BootstrapCluster;
+use crate::actors::raft::members::not_ready::Cause;
+use crate::actors::raft::members::probe::probe;
 #[doc(hidden)]
 pub use crate::compat::names::actors_membership_discovery::*;
 use crate::planted_bugs::{PlantedBug, planted};
@@ -76,12 +78,14 @@ impl Shared {
     ) -> Vec<Contact> {
         let results = self.probe_all().await;
         let has_cluster = self.admin.has_cluster();
-        match next_step(&self.targets, &results) {
+        let step = next_step(&self.targets, &results);
+        if !matches!(step, Step::Wait(_)) {
+            self.admin.end_refusal(Cause::Discovery);
+        }
+        match step {
             Step::Join(addresses) => {
-                // Clear the not-ready reason of an earlier `Step::Wait`. The result of the join request replaces it.
-                if !has_cluster {
-                    self.admin.accept_requests();
-                }
+                // The node no longer needs the restore that an earlier bootstrap attempted.
+                self.admin.end_refusal(Cause::Restore);
                 addresses
             }
             Step::Bootstrap if !has_cluster => {
@@ -92,7 +96,7 @@ impl Shared {
             }
             Step::Wait(reason) if !has_cluster => {
                 self.admin.set_join_failure(None);
-                self.admin.refuse_requests(ClusterId::NONE, reason.clone());
+                self.admin.refuse_requests(Cause::Discovery, ClusterId::NONE, reason.clone());
                 self.log_seed_result("discovery", self.level_of_join_failure(), reason);
                 Vec::new()
             }
@@ -114,11 +118,15 @@ impl Shared {
         if address == own.raft_addr {
             return ProbeResult::Own;
         }
-        match self.admin.fetch_peer_info(&address).await {
+        let result = probe(self.admin.context().peers.dialer(), &address, |_| false).await;
+        match result.answer().map(|node| &node.info) {
             Ok(info) if info.node_id == own.node_id => ProbeResult::Own,
             Ok(info) if info.cluster_id.is_some() => ProbeResult::Member(Contact::Peer(address)),
             Ok(_) => ProbeResult::NoCluster,
-            Err(error) => ProbeResult::Unreachable(error.to_string()),
+            // A node that is down may belong to a cluster too.
+            Err(reason) => ProbeResult::Unreachable(format!(
+                "{reason}; check that it is running and that this is its Raft address"
+            )),
         }
     }
 }
@@ -311,6 +319,22 @@ mod tests {
 
         let only_joins = DiscoveryTargets { founds: false, ..list };
         assert!(matches!(step(&only_joins, &[Own, NoCluster, NoCluster]), Step::Wait(_)));
+    }
+
+    #[test]
+    fn every_combination_of_answers_joins_any_cluster_and_bootstraps_only_without_doubt() {
+        use ProbeResult::{Member, NoCluster, Own};
+        let all = [Own, NoCluster, no_response(), Member(Contact::Peer("n".into()))];
+        for number in 0..128 {
+            let (founds, results) =
+                (number >= 64, [0, 2, 4].map(|at| all[number >> at & 3].clone()));
+            let targets =
+                DiscoveryTargets { cluster: vec!["n".into(); 3], seeds: Vec::new(), founds };
+            let is_new = results[0] == Own && results.iter().all(|it| all[..2].contains(it));
+            let step = step(&targets, &results);
+            assert_eq!(step == Step::Bootstrap, founds && is_new, "{results:?}");
+            assert_eq!(matches!(step, Step::Join(_)), results.contains(&all[3]), "{results:?}");
+        }
     }
 
     #[test]

@@ -25,20 +25,18 @@ use tokio::time::{Instant, sleep};
 use crate::actors::messages::{Member, RequestError};
 use crate::actors::peer::Spawner;
 use crate::actors::peer::dial::Dialer;
-use crate::actors::peer::handshake::{PeerInfo, Purpose, Secret};
-use crate::actors::peer::link::Link;
+use crate::actors::peer::handshake::{PeerInfo, Secret};
 use crate::actors::peer::listener::PeerServer;
 use crate::actors::peer::net::{Listener, Network};
 use crate::actors::peer::versions::Versions;
-use crate::actors::raft::replication::peers::ask;
-use crate::actors::raft::rpc::{Request, Response};
+use crate::actors::raft::members::probe::probe;
+use crate::actors::raft::rpc::Response;
 use crate::actors::raft::serve::encode_response;
 use crate::env::{Clock, Random};
 use crate::metrics::Metrics;
 use crate::types::{ClusterId, NEWEST_LEVEL, NodeId};
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The time for which a majority waits for the other members. It also covers the moment in which the importing member
 /// starts its node and does not answer.
@@ -150,9 +148,7 @@ impl Rendezvous {
                     if let Answer::Waiting(node_id) = it { Some(*node_id) } else { None }
                 }));
             let count = present.iter().flatten().count();
-            let is_first = count >= quorum
-                && present.iter().position(Option::is_some) == Some(self.own)
-                && !answers.contains(&Answer::Importing);
+            let is_first = may_claim(&answers, self.own);
             first_since = is_first.then(|| first_since.unwrap_or_else(Instant::now));
             let is_due =
                 first_since.is_some_and(|since| count == answers.len() || since.elapsed() >= GRACE);
@@ -200,13 +196,16 @@ impl Rendezvous {
             return Answer::Waiting(self.node_id);
         }
         let (name, address) = &self.members[index];
-        let peer = match dialer.dial(address, Purpose::Introduction).await {
-            Ok(dialed) => dialed.info,
-            Err(error) => return Answer::Absent(format!("is unreachable at {address}: {error}")),
+        let result = probe(dialer, address, is_claimed).await;
+        let node = match result.answer() {
+            Ok(node) => node,
+            // Only a majority of answers decides anything.
+            Err(reason) => return Answer::Absent(format!("is unreachable at {address}: {reason}")),
         };
+        let (peer, members) = (&node.info, node.members.iter().flat_map(|it| it.members.clone()));
         match peer.cluster_id {
             ClusterId::NONE => Answer::Absent("has no restored data directory".into()),
-            id if id.0 as u64 != 0 => self.probe_cluster(dialer, address, id).await,
+            id if is_claimed(id) => self.judge_cluster(id, members.collect()),
             id if !self.is_same_snapshot(id) => Answer::Different,
             _ if peer.name != *name => {
                 Answer::Absent(format!("was restored with --name {}", peer.name))
@@ -215,12 +214,7 @@ impl Rendezvous {
         }
     }
 
-    async fn probe_cluster(&self, dialer: &Dialer, address: &str, cluster_id: ClusterId) -> Answer {
-        let link = Link::open(dialer.clone(), address, Purpose::Introduction);
-        let members = match ask(&link, &Request::Members, REQUEST_TIMEOUT).await {
-            Ok(Response::Members(Some(list))) => list.members,
-            _ => Vec::new(),
-        };
+    fn judge_cluster(&self, cluster_id: ClusterId, members: Vec<Member>) -> Answer {
         let own_ids = [self.node_id, placeholder(cluster_id, &self.members[self.own].0)];
         if members.iter().any(|member| own_ids.contains(&member.node_id)) {
             Answer::Expects(cluster_id, members)
@@ -295,6 +289,19 @@ impl Rendezvous {
     }
 }
 
+/// Returns whether the member at position `own` is the first of a waiting majority, and no other has claimed the import.
+fn may_claim(answers: &[Answer], own: usize) -> bool {
+    let is_waiting = |answer: &Answer| matches!(answer, Answer::Waiting(_));
+    answers.iter().filter(|it| is_waiting(it)).count() > answers.len() / 2
+        && answers.iter().position(is_waiting) == Some(own)
+        && !answers.contains(&Answer::Importing)
+}
+
+/// Returns whether the lower half of a cluster id is filled in.
+fn is_claimed(cluster_id: ClusterId) -> bool {
+    cluster_id.0 as u64 != 0
+}
+
 /// Returns the id of a voter that was absent when its cluster formed.
 fn placeholder(cluster_id: ClusterId, name: &str) -> NodeId {
     let mut id = [0; 8];
@@ -324,5 +331,33 @@ fn server(dialer: &Dialer, info: watch::Receiver<PeerInfo>) -> PeerServer {
         parted: Arc::new(|_| {}),
         astray: Arc::new(|_| {}),
         metrics,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn exactly_one_member_of_a_waiting_majority_claims() {
+        let all = [
+            Answer::Waiting(1),
+            Answer::Importing,
+            Answer::Different,
+            Answer::Absent(String::new()),
+        ];
+        for count in 1..=5 {
+            for number in 0..1 << (2 * count) {
+                let answers =
+                    Vec::from_iter((0..count).map(|at| all[number >> (2 * at) & 3].clone()));
+                let mut waiting = Vec::from_iter((0..count).filter(|at| answers[*at] == all[0]));
+                waiting
+                    .truncate(usize::from(2 * waiting.len() > count && !answers.contains(&all[1])));
+                assert_eq!(
+                    Vec::from_iter((0..count).filter(|own| may_claim(&answers, *own))),
+                    waiting
+                );
+            }
+        }
     }
 }

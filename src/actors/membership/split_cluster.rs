@@ -10,23 +10,32 @@
 //! This node refuses requests while the other cluster can serve, because only an operator can choose. One that cannot may
 //! be the remains of a lost cluster. If it lists this node, and this node has no data, this node joins it instead.
 //!
-//! If one cluster was recovered from the other, the operator has chosen already ([`super::succession`]).
+//! If one cluster was recovered from the other, the operator has chosen already ([`super::succession`]). A restored node
+//! that has accepted writes does not yield to the cluster of its backup either, because its clients would lose them there.
 //!
 //! A restored node also refuses requests until its first check has ended. It accepts connections before that, so of two
 //! nodes that start together at least one finds the other. Unreachable nodes are not waited for, since a restore often
 //! follows their loss. Two clusters that cannot reach each other therefore both serve until they can.
 
+mod verdict;
+
+use std::io;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use self::verdict::{OtherCluster, Relation, Stranger, Verdict, judge};
 use super::Shared;
 use super::contact::Contact;
 use super::seeds::{Cluster, ClusterMember};
 use crate::actors::messages::Member;
 use crate::actors::peer::handshake::PeerInfo;
+use crate::actors::raft::members::client_writes::ClientWrites;
+use crate::actors::raft::members::not_ready::Cause;
+use crate::actors::raft::members::probe::{Doubt, FoundNode, Probe, probe};
+use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{AskedBy, ClusterId};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,15 +57,22 @@ struct Rival {
     own_entry: Option<ClusterMember>,
 }
 
+/// What a node of another cluster has said.
+struct Sighting {
+    /// `None` for an HTTP seed whose cluster does not answer on the peer port.
+    node: Option<Box<FoundNode>>,
+    cluster: Option<Cluster>,
+}
+
 impl Shared {
     /// Refuses requests until the first check has ended, if this node has data and is the only member of its cluster.
     pub(super) fn hold_until_checked_for_split(&self) {
         if self.admin.known_members().len() == 1
             && self.admin.holds_data()
-            && !self.expected_nodes().is_empty()
+            && !self.expected_nodes().is_ok_and(|nodes| nodes.is_empty())
         {
             let reason = "this node is checking that no other node in `cluster` or `seeds` serves another cluster";
-            self.admin.refuse_requests((self.info)().cluster_id, reason.to_owned());
+            self.admin.refuse_requests(Cause::Split, (self.info)().cluster_id, reason.to_owned());
         }
     }
 
@@ -65,40 +81,56 @@ impl Shared {
         while self.admin.is_starting() {
             sleep(STARTUP_INTERVAL).await;
         }
-        let mut rival: Option<Rival> = None;
+        let (mut rival, mut writes, mut cluster_id) =
+            (None, ClientWrites::default(), ClusterId::NONE);
         loop {
             let own = (self.info)();
-            let has_caller = callers.has_changed().unwrap_or(false) || rival.is_some();
+            if std::mem::replace(&mut cluster_id, own.cluster_id) != cluster_id {
+                (rival, writes) = (None, ClientWrites::default());
+            }
+            let has_caller = callers.has_changed().unwrap_or(false)
+                || rival.is_some()
+                || self.has_running_ancestors();
             let caller = callers.borrow_and_update().clone().filter(|_| has_caller);
-            let previous = rival.take();
-            if own.cluster_id.is_some() {
-                rival = self.find_rival(&own, caller, previous.as_ref()).await;
-                if let Some(rival) = &rival {
-                    self.yield_to(rival, &own).await;
-                } else if self.admin.accept_requests() && previous.is_some() {
-                    log::info!("serving requests again: there is no other cluster to yield to");
+            match self.find_rival(&own, caller, rival.as_ref(), &mut writes).await {
+                Ok(Some(found)) => self.yield_to(rival.insert(found), &own).await,
+                Ok(None) => {
+                    self.admin.end_refusal(Cause::Split);
+                    if rival.take().is_some() {
+                        log::info!("serving requests again: there is no other cluster to yield to");
+                    }
+                }
+                Err(error) => {
+                    log::warn!("failed to check for a split cluster, will retry: {error}")
                 }
             }
             // The pause also keeps callers from occupying this node.
             sleep(CHECK_INTERVAL).await;
-            if rival.is_none() && self.targets.is_empty() && callers.changed().await.is_ok() {
+            let is_idle =
+                rival.is_none() && self.targets.is_empty() && !self.has_running_ancestors();
+            if is_idle && callers.changed().await.is_ok() {
                 callers.mark_changed();
             }
         }
     }
 
     /// Returns the configured nodes that must belong to this cluster or to none.
-    fn expected_nodes(&self) -> Vec<Contact> {
+    fn expected_nodes(&self) -> io::Result<Vec<Contact>> {
         let (mut others, own) = (self.configured_contacts(), (self.info)());
         let listed = others.len() + usize::from(self.targets.cluster.is_empty());
         let own = [Contact::Peer(own.raft_addr), Contact::Http(own.http_addr)];
         let members = self.admin.known_members().len();
-        let ever = || self.admin.context().reader.snapshot().incarnation_count().unwrap_or(0);
+        let ever =
+            || self.admin.context().reader.snapshot().incarnation_count().map_err(io::Error::other);
         let is_minority = self.admin.participates()
             && (1..=listed / 2).contains(&members)
-            && ever() <= listed / 2;
+            && ever()? <= listed / 2;
         others.retain(|other| is_minority && !own.contains(other));
-        others
+        Ok(others)
+    }
+
+    fn has_running_ancestors(&self) -> bool {
+        !self.admin.context().peers.sources.recovery.borrow().running_ancestors.is_empty()
     }
 
     async fn find_rival(
@@ -106,91 +138,124 @@ impl Shared {
         own: &PeerInfo,
         caller: Option<PeerInfo>,
         previous: Option<&Rival>,
-    ) -> Option<Rival> {
+        writes: &mut ClientWrites,
+    ) -> io::Result<Option<Rival>> {
         let is_alone = self.admin.has_bootstrapped() && self.members().len() <= 1;
-        let expected = self.expected_nodes();
-        let (listed, seed) = tokio::join!(biased; self.foreign_nodes(own, &expected), self.foreign_seed(&expected, previous));
-        // A cluster that lists this node may elect a leader at any moment, so only its member list ends the refusal.
-        let claimed_by = previous.filter(|rival| is_alone && rival.own_entry.is_some());
-        for node in caller.iter().filter(|_| is_alone).chain(&listed) {
-            if self.is_decided_by_recovery(&node.raft_addr, Some(node.cluster_id)).await {
-                continue;
+        let was_claimed = is_alone && previous.is_some_and(|rival| rival.own_entry.is_some());
+        let mut listed = self.expected_nodes()?;
+        let asks_seeds = previous.is_some() || self.admin.uptime() <= SEED_PERIOD;
+        listed.retain(|contact| asks_seeds || matches!(contact, Contact::Peer(_)));
+        let caller = caller.filter(|_| is_alone).map(|it| Contact::Peer(it.raft_addr));
+        let contacts =
+            Vec::from_iter(caller.iter().filter(|it| !listed.contains(it)).chain(&listed));
+        let probes = join_all(contacts.iter().map(|contact| self.look_at(contact, own))).await;
+        let running =
+            Vec::from_iter(probes.iter().filter_map(|it| it.answer().ok()?.as_ref()?.info()));
+
+        let (mut found, mut kept, mut ancestors) = (None, None, Vec::new());
+        for (contact, probe) in contacts.into_iter().zip(&probes) {
+            let (mut stranger, mut candidate) = (None, None);
+            if let Probe::Answered(Some(sighting)) = probe {
+                let own_entry =
+                    sighting.entry_of(own).filter(|it| is_alone && it.raft_addr == own.raft_addr);
+                let cluster = sighting.can_serve(own, &running);
+                let cluster = cluster.map(|can_serve| OtherCluster {
+                    can_serve,
+                    claims_this_node: own_entry.is_some(),
+                });
+                let relation = self.relation_to(sighting, own, writes)?;
+                ancestors.extend((relation == Relation::Outgrown).then(|| contact.to_string()));
+                stranger =
+                    Some(Stranger { is_listed: listed.contains(contact), relation, cluster });
+                candidate = Some(Rival::new(contact, sighting.info(), own_entry.cloned()));
             }
-            let is_listed = listed.contains(node);
-            let cluster = match self.cluster_at(&node.raft_addr).await {
-                Ok(cluster) => cluster,
-                Err(_) if claimed_by.is_some() => return claimed_by.cloned(),
-                // It is running, and nothing shows that it cannot serve.
-                Err(_) if is_listed => return Some(Rival::new(node, None)),
-                Err(_) => continue,
-            };
-            let is_own = |it: &&ClusterMember| {
-                is_alone && it.name == own.name && it.raft_addr == own.raft_addr
-            };
-            let own_entry = cluster.members.iter().find(is_own).cloned();
-            // Its members may still report this node's lost incarnation as their leader.
-            let has_leader = cluster.leader.as_ref().is_some_and(|leader| *leader != own.raft_addr);
-            let can_serve = has_leader || has_quorum(&cluster, node, &listed);
-            let yields = match own_entry {
-                Some(_) => can_serve || claimed_by.is_some() || !self.admin.holds_data(),
-                None => can_serve && is_listed,
-            };
-            if yields {
-                return Some(Rival::new(node, own_entry));
+            let is_caller = caller.as_ref() == Some(contact);
+            match judge(&probe.map(|_| stranger), self.admin.holds_data(), was_claimed) {
+                Verdict::Rival => found = found.or(candidate),
+                Verdict::Unchanged => {
+                    kept = kept
+                        .or(previous
+                            .filter(|it| it.contact == *contact || was_claimed && is_caller))
+                }
+                Verdict::NoRival => {}
             }
         }
-        seed
+        let findings = &self.admin.context().peers.sources.recovery;
+        findings.send_modify(|findings| findings.running_ancestors = ancestors);
+        Ok(found.or(kept.cloned()))
     }
 
-    /// Returns whether a recovery rules out the node at `address` as a rival: one cluster was recovered from the other, or
-    /// this one was recovered and has served, and the other has not. `cluster_id` is that node's, if it is known.
-    async fn is_decided_by_recovery(&self, address: &str, cluster_id: Option<ClusterId>) -> bool {
+    /// Asks a contact. The answer is `None` if it belongs to this cluster or to none.
+    async fn look_at(&self, contact: &Contact, own: &PeerInfo) -> Probe<Option<Sighting>> {
+        let is_foreign = |id: ClusterId| id.is_some() && id != own.cluster_id;
+        let dialer = self.admin.context().peers.dialer();
+        let seed = match contact {
+            Contact::Http(seed) => seed,
+            Contact::Peer(address) => {
+                return match probe(dialer, address, is_foreign).await {
+                    Probe::Answered(node) if is_foreign(node.info.cluster_id) => {
+                        Probe::Answered(Some(Sighting {
+                            cluster: self.cluster_of(&node).await,
+                            node: Some(node),
+                        }))
+                    }
+                    other => other.map(|_| None),
+                };
+            }
+        };
+        let response = timeout(SEED_TIMEOUT, self.seeds.cluster(seed)).await;
+        let cluster = match response.unwrap_or_else(|elapsed| Err(elapsed.to_string())) {
+            Ok(cluster) => cluster.unwrap_or_default(),
+            Err(reason) => return Probe::Unknown(Doubt::Silent(reason)),
+        };
+        // HTTP does not give the cluster id, so a shared name counts as the same cluster.
+        let ours = self.members();
+        let is_ours = cluster.members.iter().any(|it| ours.iter().any(|our| our.name == it.name));
+        let Some(first) = cluster.members.first().filter(|_| !is_ours) else {
+            return Probe::Answered(None);
+        };
+        let node =
+            match probe(dialer, cluster.leader.as_ref().unwrap_or(&first.raft_addr), is_foreign)
+                .await
+            {
+                Probe::Answered(node) => Some(node),
+                Probe::Nobody | Probe::Unknown(_) => None,
+            };
+        Probe::Answered(Some(Sighting { node, cluster: Some(cluster) }))
+    }
+
+    fn relation_to(
+        &self,
+        other: &Sighting,
+        own: &PeerInfo,
+        writes: &mut ClientWrites,
+    ) -> io::Result<Relation> {
         let context = self.admin.context();
-        let predecessors = context.predecessors();
-        let is_predecessor = |id| predecessors.iter().any(|it| it.cluster_id == id);
-        if cluster_id.is_some_and(is_predecessor) {
-            return true;
-        }
-        let Ok(node) = context.find_node(address).await else { return false };
+        let predecessors = context.predecessors()?;
+        let may_be = |id: ClusterId| other.info().is_none_or(|info| info.cluster_id == id);
         // A recovered or restored node records its address as soon as it serves.
         let has_served = |members: &[Member]| members.iter().any(|it| !it.raft_addr.is_empty());
-        is_predecessor(node.info.cluster_id)
-            || node.predecessor(self.admin.cluster_id()).is_some()
-            || !predecessors.is_empty()
-                && has_served(&self.members())
-                && node.lineage.is_some_and(|it| !has_served(&it.members))
-    }
-
-    /// Returns the nodes of other clusters at the expected Raft addresses.
-    async fn foreign_nodes(&self, own: &PeerInfo, expected: &[Contact]) -> Vec<PeerInfo> {
-        let queries = expected.iter().map(async |contact| {
-            let Contact::Peer(address) = contact else { return None };
-            let node = self.admin.fetch_peer_info(address).await.ok()?;
-            let is_foreign = node.cluster_id.is_some() && node.cluster_id != own.cluster_id;
-            is_foreign.then(|| PeerInfo { raft_addr: address.clone(), ..node })
-        });
-        join_all(queries).await.into_iter().flatten().collect()
-    }
-
-    /// Returns an expected HTTP seed whose cluster can serve and shares no member with this one.
-    async fn foreign_seed(&self, expected: &[Contact], previous: Option<&Rival>) -> Option<Rival> {
-        if previous.is_none() && self.admin.uptime() > SEED_PERIOD {
-            return None;
+        let is_later_copy = |node: &FoundNode| {
+            let is_unused = node.lineage.as_ref().is_some_and(|it| !has_served(&it.members));
+            node.predecessor(own.cluster_id).is_some()
+                || is_unused && !predecessors.is_empty() && has_served(&self.members())
+        };
+        if predecessors.iter().any(|it| may_be(it.cluster_id))
+            || other.node.as_deref().is_some_and(is_later_copy)
+        {
+            return Ok(Relation::Recovery);
         }
-        let queries = expected.iter().map(async |contact| {
-            let Contact::Http(address) = contact else { return None };
-            let cluster = timeout(SEED_TIMEOUT, self.seeds.cluster(address)).await.ok()?.ok()??;
-            let ours = self.members();
-            let is_foreign =
-                cluster.members.iter().all(|it| ours.iter().all(|our| our.name != it.name));
-            let can_serve = cluster.leader.is_some() || cluster.members.len() == 1;
-            let description = format!("the seed {address} belongs to another");
-            let raft_addr = cluster.leader.as_ref().unwrap_or(&cluster.members.first()?.raft_addr);
-            let is_rival =
-                is_foreign && can_serve && !self.is_decided_by_recovery(raft_addr, None).await;
-            is_rival.then(|| Rival { contact: contact.clone(), description, own_entry: None })
-        });
-        join_all(queries).await.into_iter().flatten().next()
+        // The cluster of an etcd snapshot is known only by having this node as a member.
+        let may_list_this_node = other.cluster.is_none() || other.entry_of(own).is_some();
+        let ancestors = context.reader.snapshot().ancestors().map_err(io::Error::other)?;
+        let is_ancestor = ancestors
+            .into_iter()
+            .any(|id| if id.is_some() { may_be(id) } else { may_list_this_node });
+        let is_outgrown = is_ancestor
+            && has_served(&self.members())
+            && writes.exist(context)?
+            && !planted(PlantedBug::RecoveredNodeYields);
+        Ok(if is_outgrown { Relation::Outgrown } else { Relation::None })
     }
 
     /// Refuses all requests with the reason and the remedy. Joins the rival if that loses nothing.
@@ -204,7 +269,8 @@ impl Shared {
             (None, _) => format!(
                 "this node belongs to cluster {cluster_id}, but {description}. Keep the data of only one cluster: stop \
                  the nodes of the other, move their data directories away and let them join. Restore a backup on one \
-                 node only. If that node is unrelated, remove it from `cluster`, `seeds` or --initial-cluster"
+                 node only. If that node is unrelated, remove it from `cluster`, `seeds` or --initial-cluster. If it is gone, \
+                 restart this node"
             ),
             (_, None) => format!(
                 "{claim}: this node has data of its own, so an operator must choose. To join the other cluster, stop \
@@ -217,7 +283,7 @@ impl Shared {
                  obsolete, stop its nodes and restart this one"
             ),
         };
-        if self.admin.refuse_requests(*cluster_id, reason.clone()) {
+        if self.admin.refuse_requests(Cause::Split, *cluster_id, reason.clone()) {
             log::error!("refusing all requests: {reason}");
         }
         let Some(entry) = joins_as else { return };
@@ -232,18 +298,39 @@ impl Shared {
 }
 
 impl Rival {
-    fn new(node: &PeerInfo, own_entry: Option<ClusterMember>) -> Rival {
-        let PeerInfo { name, raft_addr, cluster_id, .. } = node;
-        let description = format!("{name} at {raft_addr} belongs to cluster {cluster_id}");
-        Rival { contact: Contact::Peer(raft_addr.clone()), description, own_entry }
+    fn new(contact: &Contact, node: Option<&PeerInfo>, own_entry: Option<ClusterMember>) -> Rival {
+        let description = match (contact, node) {
+            (Contact::Peer(address), Some(PeerInfo { name, cluster_id, .. })) => {
+                format!("{name} at {address} belongs to cluster {cluster_id}")
+            }
+            _ => format!("the seed {contact} belongs to another"),
+        };
+        Rival { contact: contact.clone(), description, own_entry }
     }
 }
 
-/// Returns whether a majority of the voters in the cluster of `node` is among the `running` nodes.
-fn has_quorum(cluster: &Cluster, node: &PeerInfo, running: &[PeerInfo]) -> bool {
-    let is_running = |name: &str| {
-        running.iter().any(|other| other.cluster_id == node.cluster_id && other.name == name)
-    };
-    let voters = || cluster.members.iter().filter(|member| member.voter);
-    voters().filter(|voter| is_running(&voter.name)).count() > voters().count() / 2
+impl Sighting {
+    fn info(&self) -> Option<&PeerInfo> {
+        self.node.as_ref().map(|node| &node.info)
+    }
+
+    /// Returns its member with the name of this node.
+    fn entry_of(&self, own: &PeerInfo) -> Option<&ClusterMember> {
+        self.cluster.as_ref()?.members.iter().find(|member| member.name == own.name)
+    }
+
+    /// Returns whether its cluster has a leader, or a majority of its voters among the `running` nodes.
+    fn can_serve(&self, own: &PeerInfo, running: &[&PeerInfo]) -> Option<bool> {
+        let (cluster, cluster_id) =
+            (self.cluster.as_ref()?, self.info().map(|info| info.cluster_id));
+        // Its members may still report this node's lost incarnation as their leader.
+        let has_leader = cluster.leader.as_ref().is_some_and(|leader| *leader != own.raft_addr);
+        let is_running = |name: &str| {
+            running.iter().any(|it| Some(it.cluster_id) == cluster_id && it.name == name)
+        };
+        let voters = || cluster.members.iter().filter(|member| member.voter);
+        let has_quorum =
+            voters().filter(|voter| is_running(&voter.name)).count() > voters().count() / 2;
+        Some(has_leader || has_quorum || self.node.is_none() && cluster.members.len() == 1)
+    }
 }

@@ -1,7 +1,9 @@
 //! Succession: a recovered cluster replaces the cluster from which it was recovered, its *predecessor*.
 //!
 //! ```text
-//! confirmation   a recovered node checks once that the predecessor was lost, so that a rehearsal replaces nothing
+//! role           the rules by which a recovered node becomes a successor or a rehearsal
+//! search         its query of the old members
+//! confirmation   the task that applies the rules, and records the result
 //! old_member     a node stops permanently when it finds a confirmed successor at the address of one of its members
 //! ```
 //!
@@ -10,12 +12,15 @@
 
 mod confirmation;
 mod old_member;
+mod role;
+mod search;
 
 use std::sync::Arc;
 
 use futures_util::future::join;
 
 use self::confirmation::Confirmation;
+pub use self::confirmation::confirm_recovery;
 use self::old_member::SuccessorWatch;
 pub(crate) use self::old_member::refuse_if_superseded;
 use crate::actors::raft::members::admin::Admin;
@@ -36,18 +41,12 @@ impl Succession {
         }
     }
 
-    /// Runs the checks, and `serve` for as long as they allow. `serve` must end the refusal of requests.
-    pub async fn run(self, serve: impl Future<Output = ()>) {
-        let Succession { mut confirmation, successor_watch } = self;
-        let serving = async {
-            if confirmation.may_serve().await {
-                join(serve, confirmation.watch()).await;
-            }
-        };
+    /// Runs the checks, and `other_checks` until this node is superseded.
+    pub async fn run(self, other_checks: impl Future<Output = ()>) {
         tokio::select! {
             biased;
-            () = successor_watch.until_superseded() => {}
-            () = serving => {}
+            () = self.successor_watch.until_superseded() => {}
+            _ = join(self.confirmation.run(), other_checks) => {}
         }
     }
 }

@@ -17,6 +17,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 /// Connects to and listens for other nodes.
 pub trait Network: Send + Sync + 'static {
     /// Connects to `host:port`. The name is resolved on every call, so that a node that has moved is found again.
+    /// The error is `InvalidData` if the connection was accepted but could not be secured.
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Stream>>>;
 
     /// Connects and disconnects. Only the remote kernel has to respond, not the node.

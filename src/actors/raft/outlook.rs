@@ -42,7 +42,7 @@ pub type StartCheck =
 pub struct NextStart {
     pub secret: Secret,
     pub network: Arc<dyn Network>,
-    /// Whether it has `--force-new-cluster`.
+    /// Whether `--force-new-cluster` would act.
     pub drops_other_members: bool,
 }
 
@@ -151,7 +151,7 @@ impl Probes<'_> {
             Err(_) => return Ok(BTreeMap::new()),
         };
         if next.drops_other_members && has_other_members {
-            return Err("it runs with --force-new-cluster, and would drop all other members; restart it without that flag".into());
+            return Err("its settings now have --force-new-cluster, so it would drop all other members; remove that flag".into());
         }
         // The running node reloads changed certificates within seconds, but not its secret.
         if !is_thorough

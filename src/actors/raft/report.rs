@@ -63,7 +63,7 @@ pub(crate) struct Report {
     pub is_quota_near: bool,
     /// The reason why it yields to another cluster.
     pub split: Option<String>,
-    /// The running members of a cluster from which its own was recovered.
+    /// The running members of a cluster from which its own was recovered or restored.
     pub old_members: Vec<String>,
     pub is_corrupt: bool,
     pub backup_location: Option<String>,
@@ -240,7 +240,7 @@ impl Context {
             is_quota_reached: quota.is_reached(),
             is_quota_near: quota.is_near(),
             split: self.hindrance.get(cluster_id).filter(|_| cluster_id.is_some()),
-            old_members: sources.recovery.borrow().running.clone(),
+            old_members: sources.recovery.borrow().old_members(),
             is_corrupt: self.is_damaged(),
             backup_location: sources.backup_location.get().cloned(),
             backup_writer: sources.backup_writer.get().copied(),

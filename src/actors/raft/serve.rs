@@ -214,7 +214,10 @@ impl PeerService {
             Request::Outlook(depth) => {
                 to_json(&outlook::own(&self.context, depth).await).map(Response::Outlook)
             }
-            Request::Lineage => to_json(&self.context.lineage()).map(Response::Lineage),
+            Request::Lineage => match self.context.lineage() {
+                Ok(lineage) => to_json(&lineage).map(Response::Lineage),
+                Err(error) => Err(RequestError::Storage { detail: error.to_string() }),
+            },
             Request::Join(join) => {
                 let timeout = join.timeout.min(MAX_REQUEST_TIMEOUT);
                 send_to_actor(&self.join, Join { timeout, ..join }).await

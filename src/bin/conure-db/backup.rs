@@ -9,12 +9,15 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use conuredb::actors::messages::archive::Target;
 use conuredb::actors::raft::members::bootstrap::membership_of_one;
+use conuredb::actors::raft::members::recover::encode_predecessors;
 use conuredb::config;
 use conuredb::env::{Clock, Random};
 use conuredb::os::{OsClock, OsRandom};
 use conuredb::storage::TreeId;
 use conuredb::storage::backup::file::{BackupError, BackupHeader, Contents, verify};
-use conuredb::storage::backup::restore::{NewNode, RestoreError, Restored, restore};
+use conuredb::storage::backup::restore::{
+    NewNode, Predecessors, RestoreError, Restored, restore_with,
+};
 use conuredb::storage::encryption::Keyring;
 use conuredb::storage::encryption::stream::{self, Decryptor};
 use conuredb::storage::store::StoreOptions;
@@ -87,8 +90,17 @@ pub struct RestoreArgs {
     /// Timeline to restore if several clusters wrote to the location; `conure-db backups` lists them
     #[arg(long, value_name = "ID", conflicts_with = "from_etcd")]
     pub timeline: Option<String>,
+    /// Replace the backup's cluster, as `recover` does: its members stop if they return and find this node
+    #[arg(long, conflicts_with = "from_etcd")]
+    quorum_is_lost: bool,
     #[command(flatten)]
     pub keys: KeySource,
+}
+
+impl RestoreArgs {
+    pub fn predecessors(&self) -> Predecessors<'static> {
+        if self.quorum_is_lost { &encode_predecessors } else { &|_, _| Ok(None) }
+    }
 }
 
 #[derive(clap::Args)]
@@ -183,7 +195,13 @@ pub fn run_restore(args: &RestoreArgs) -> ExitCode {
         }
         let disk = open_target(&args.data_dir, &keys)?;
         let node = new_node(&args.node_id)?;
-        match restore(&disk, StoreOptions::default(), &node, input.into_plain()) {
+        match restore_with(
+            &disk,
+            StoreOptions::default(),
+            &node,
+            input.into_plain(),
+            args.predecessors(),
+        ) {
             Ok(outcome) => {
                 out.write_all(describe_restore(args, &node, &outcome, None).as_bytes())?;
                 Ok(Verdict::Intact)

@@ -24,6 +24,7 @@ mod data_dir;
 mod dry_run;
 mod files;
 mod flags;
+mod force_flag;
 mod liveness;
 mod ports;
 mod recovery;
@@ -146,9 +147,11 @@ fn next_start(words: &[String]) -> Result<(Settings, NextStart), String> {
     service::check_log_output(&values)?;
     let secret = peer_secret(&config);
     let settings = member.settings(config);
+    let was_forced = || force_flag::was_given(&member.directory).map_err(|error| error.to_string());
+    let drops_other_members = member.forces_new_cluster && was_forced()? != Some(true);
     let Certificates { peer, is_mixed, .. } = member.certificates;
     let mut next = NextStart::new(secret, serve::peer_network(peer.as_ref(), is_mixed));
-    next.drops_other_members = member.forces_new_cluster;
+    next.drops_other_members = drops_other_members;
     Ok((settings, next))
 }
 
@@ -201,7 +204,7 @@ impl Member {
             identity.map(|it| it.name).or(restored.as_ref().map(|it| it.own().name.clone()));
         config.node_id = known_name.unwrap_or(config.node_id);
         if is_forced {
-            config.warnings.push("--force-new-cluster drops all other members at every start; remove it before you add any".into());
+            config.warnings.push("--force-new-cluster acts only at the first start that has it; remove it afterwards".into());
         }
         let member = Member {
             kept_revisions: settings::kept_revisions(values)?,
@@ -209,7 +212,7 @@ impl Member {
             config_file: values.config_file.clone(),
             ineffective_flags: values.ineffective(),
             restored: restored.filter(|_| !directory.holds_node()),
-            forces_new_cluster: is_forced && has_cluster,
+            forces_new_cluster: is_forced,
             policy,
             directory,
             topology,
@@ -257,6 +260,7 @@ impl Member {
             companion_disk: None,
             on_fatal: Arc::new(serve::exit_after_fatal_error),
         };
+        force_flag::record(&self.directory, self.forces_new_cluster)?;
         let running = RunningNode::start(&config, setup).await?;
         if let Some(address) = self.topology.http_listener.as_ref().filter(|_| config.console) {
             log::info!("{} serves the web console on {address}, at /ui/", config.node_id);
@@ -297,7 +301,9 @@ impl Member {
             answering_probes(&listeners.for_probes()?, reason, work)
                 .await?
                 .map_err(|error| context("cannot start on the restored snapshot", error))?;
-        } else if self.forces_new_cluster {
+        } else if self.forces_new_cluster
+            && self.directory.identity().is_some_and(|it| it.cluster_id.is_some())
+        {
             let work = tokio::task::spawn_blocking(|| recovery.force_new_cluster());
             answering_probes(&listeners.for_probes()?, reason, work)
                 .await??

@@ -186,7 +186,9 @@ pub async fn restore(
         warnings.push(format!("the backup ends at {end}; if the cluster wrote between then and {target}, those writes are missing"));
     }
     warnings.iter().for_each(|warning| eprintln!("conure-db: warning: {warning}"));
-    let restored = directory.fill(replay, cluster_id).map_err(Failure::cannot_open)?;
+    let restored = directory
+        .fill_with(replay, cluster_id, args.predecessors())
+        .map_err(Failure::cannot_open)?;
     out.write_all(describe_restore(args, &node, &restored, Some(text)).as_bytes())?;
     Ok(Verdict::Intact)
 }

@@ -40,6 +40,7 @@ mod bound_network;
 mod capacity;
 mod cert;
 mod check;
+mod confirm_recovery;
 mod demo;
 mod directory_checks;
 mod etcd;
@@ -99,6 +100,7 @@ enum Command {
     Restore(backup::RestoreArgs),
     Cert(cert::Args),
     Recover(recover::Args),
+    ConfirmRecovery(confirm_recovery::Args),
     Metastore(metastore::Args),
     Kvs(kvs::Args),
     Etcd(etcd::Args),
@@ -147,6 +149,7 @@ fn run(program: Program) -> ExitCode {
         Some(Command::Restore(args)) => backup::run_restore(&args),
         Some(Command::Cert(args)) => cert::run(&args),
         Some(Command::Recover(args)) => recover::run(&args),
+        Some(Command::ConfirmRecovery(args)) => confirm_recovery::run(&args),
         Some(Command::Metastore(args)) => metastore::run(&args),
         Some(Command::Kvs(args)) => kvs::run(&args),
         Some(Command::Etcd(args)) => etcd::run(&args),

@@ -19,7 +19,7 @@ use conuredb::storage::kv;
 use crate::from_etcd;
 use crate::keys::KeySource;
 
-/// The data directory argument of `check` and `inspect`.
+/// The data directory argument of the tools for a stopped node.
 #[derive(Args)]
 pub struct DataDir {
     /// Data directory of a stopped node
@@ -32,6 +32,13 @@ pub struct DataDir {
 impl DataDir {
     pub fn open(&self) -> io::Result<Arc<dyn Disk>> {
         open_stopped(&self.data_dir, &self.keys.load().map_err(io::Error::other)?)
+    }
+
+    pub fn open_for_writing(&self) -> io::Result<Arc<dyn Disk>> {
+        let keys = self.keys.load().map_err(io::Error::other)?;
+        // This refuses a directory that is missing or in use, instead of creating it.
+        drop(open_stopped(&self.data_dir, &keys)?);
+        Ok(Rekey::plan(disk::open_node(&self.data_dir, None)?, &keys)?.reader())
     }
 }
 

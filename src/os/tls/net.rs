@@ -91,7 +91,9 @@ impl Network for TlsNetwork {
                 Err(_) if is_mixed => {
                     Ok(Box::new(net::connect(&address).await?) as Box<dyn Stream>)
                 }
-                Err(error) => Err(describe_handshake_error(error)),
+                Err(error) => {
+                    Err(io::Error::new(io::ErrorKind::InvalidData, describe_handshake_error(error)))
+                }
             }
         })
     }

@@ -44,8 +44,8 @@ use crate::storage::kv::{self, DEADLINES, KV, KvSnapshot, LEASE_KEYS, LEASES, pa
 use crate::storage::store::StoreOptions;
 use crate::storage::store::root::NEWEST_FORMAT;
 use crate::types::{
-    ETCD_MAX_TTL_S, Expiry, FIRST_LEVEL, Lease, LeaseId, LogId, MAX_KEY_BYTES, MAX_LEASE_KEYS,
-    MAX_LEASES, NEWEST_LEVEL, NodeId, Record, Revision,
+    ClusterId, ETCD_MAX_TTL_S, Expiry, FIRST_LEVEL, Lease, LeaseId, LogId, MAX_KEY_BYTES,
+    MAX_LEASE_KEYS, MAX_LEASES, NEWEST_LEVEL, NodeId, Record, Revision,
 };
 
 /// Batch sizes: bytes of records per commit, and leases per commit.
@@ -398,6 +398,7 @@ impl<F: Read + Seek> Importer<F> {
         txn.put(kv::SYSTEM, kv::MEMBERSHIP, &membership)?;
         kv::store_access(&mut txn, &accounts.access)?;
         kv::incarnations::record_membership(&mut txn, members)?;
+        kv::add_ancestor(&mut txn, ClusterId::NONE)?;
         pause_log_clock(&mut txn, clock_ms)?;
         metadata.put(&mut txn);
         txn.commit()?;

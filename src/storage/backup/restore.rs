@@ -32,8 +32,12 @@ use super::{Import, ImportError};
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
 use crate::storage::identity::{self, Identity, IdentityError, Standing};
+use crate::storage::kv::KvSnapshot;
 use crate::storage::store::StoreOptions;
 use crate::types::{ClusterId, NodeId, Revision};
+
+/// Derives the encoded list of the clusters that a new one replaces, if any, from the backup's state and cluster.
+pub type Predecessors<'a> = &'a dyn Fn(&KvSnapshot, ClusterId) -> io::Result<Option<Vec<u8>>>;
 
 /// The identity of the restored node.
 #[derive(Debug, Clone)]
@@ -97,6 +101,18 @@ pub fn restore_as_successor(
     backup: impl Read,
     predecessors: Option<&[u8]>,
 ) -> Result<Restored, RestoreError> {
+    restore_with(disk, options, node, backup, &|_, _| Ok(predecessors.map(Vec::from)))
+}
+
+/// Like [`restore_as_successor`], with a list that depends on the backup.
+#[doc(hidden)]
+pub fn restore_with(
+    disk: &Arc<dyn Disk>,
+    options: StoreOptions,
+    node: &NewNode,
+    backup: impl Read,
+    predecessors: Predecessors<'_>,
+) -> Result<Restored, RestoreError> {
     prepare_directory(disk)?;
     let mut reader = BackupReader::open(backup).map_err(RestoreError::Backup)?;
     initialize_directory(disk, node, || {
@@ -133,7 +149,25 @@ impl<'a> NewDirectory<'a> {
 
     /// Completes the directory with a state of the cluster `origin` that was replayed in it.
     pub fn fill(self, replay: Replay, origin: ClusterId) -> Result<Restored, RestoreError> {
-        let (import, restored) = replay.finish(origin, &self.node.membership, self.node.now_ms)?;
+        self.fill_with(replay, origin, &|_, _| Ok(None))
+    }
+
+    /// Like [`NewDirectory::fill`], and records the clusters that the new one replaces.
+    pub fn fill_with(
+        self,
+        replay: Replay,
+        origin: ClusterId,
+        predecessors: Predecessors<'_>,
+    ) -> Result<Restored, RestoreError> {
+        let predecessors = predecessors(&replay.state(), origin).map_err(|source| {
+            RestoreError::Directory { directory: self.disk.locate(""), source }
+        })?;
+        let (mut import, restored) =
+            replay.finish(origin, &self.node.membership, self.node.now_ms)?;
+        if let Some(predecessors) = predecessors {
+            import.set_predecessors(&predecessors)?;
+            import.staging.checkpoint()?;
+        }
         import.move_into_place()?;
         self.finish(restored.is_eventual).map(|()| restored)
     }
@@ -199,14 +233,17 @@ fn build(
     options: StoreOptions,
     node: &NewNode,
     reader: &mut BackupReader<impl Read>,
-    predecessors: Option<&[u8]>,
+    predecessors: Predecessors<'_>,
 ) -> Result<(Revision, bool), RestoreError> {
     let mut import = Import::for_restore(disk, options)?;
     reader.for_each_chunk(|number, chunk| import.apply_chunk(number, chunk))?;
+    let predecessors =
+        predecessors(&KvSnapshot::new(import.staging.store.snapshot()), reader.header().cluster_id)
+            .map_err(|source| RestoreError::Directory { directory: disk.locate(""), source })?;
     let revision =
         import.start_new_log(reader.header().cluster_id, &node.membership, node.now_ms)?;
     if let Some(predecessors) = predecessors {
-        import.set_predecessors(predecessors)?;
+        import.set_predecessors(&predecessors)?;
     }
     import.finish().map_err(|error| match error {
         ImportError::Storage(error) => RestoreError::Storage(error),

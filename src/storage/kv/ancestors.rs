@@ -7,11 +7,12 @@ use crate::storage::engine::WriteTxn;
 use crate::storage::error::StorageError;
 use crate::types::ClusterId;
 
-/// The key in the system tree. The value is a list of little-endian cluster ids, newest first.
+/// The key in the system tree. The value is a list of little-endian cluster ids, newest first. An etcd snapshot does
+/// not name its cluster, and adds [`ClusterId::NONE`].
 const KEY: &[u8] = b"restored-from";
 const MAX_BYTES: usize = 16 * size_of::<ClusterId>();
 
-/// The key for the clusters that a recovered store replaces. A restore replaces none. The value is opaque here.
+/// The key for the clusters that a recovered store replaces. A plain restore replaces none. The value is opaque here.
 pub(in crate::storage) const PREDECESSORS: &[u8] = b"recovered-from";
 
 impl KvSnapshot {

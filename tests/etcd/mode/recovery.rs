@@ -245,3 +245,22 @@ async fn forced_cluster_keeps_the_data_and_is_formed_once() {
         all[0].wait_for_log("was superseded").await;
     }
 }
+
+#[tokio::test]
+async fn leftover_flag_forces_no_cluster_until_a_start_was_without_it() {
+    const FLAG: &str = "--force-new-cluster";
+    let mut all = ["a", "b"].map(Process::new);
+    start_cluster(&mut all, FLAG).await;
+    wait_for_voters(&mut all[0].ready().await, 2).await;
+    let list = initial_cluster(&all);
+    all[1].kill().await;
+    all[0].kill().await;
+    all[0].spawn(&format!("{list} {FLAG}"));
+    all[0].wait_for_log("ignoring --force-new-cluster").await;
+    all[1].spawn(&list);
+    wait_for_voters(&mut all[1].ready().await, 2).await;
+    all[0].kill().await;
+    all[1].kill().await;
+    all[1].spawn(&format!("{list} {FLAG}"));
+    wait_for_voters(&mut all[1].ready().await, 1).await;
+}

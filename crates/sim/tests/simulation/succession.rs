@@ -6,9 +6,10 @@ use std::time::Duration;
 use conure_simulation::backups::bucket::Bucket;
 use conure_simulation::client::{self as clients, wait_for};
 use conure_simulation::environment::raft_addr;
-use conure_simulation::recovery::{is_superseded, recover};
+use conure_simulation::recovery::{is_superseded, recover, restore};
 use conure_simulation::world::World;
 use conuredb::actors::backup::BackupOptions;
+use conuredb::actors::membership::confirm_recovery;
 use conuredb::actors::messages::Join;
 use conuredb::actors::node::{NodeOptions, Protection, Secret};
 use conuredb::actors::raft::state_machine::stored_members;
@@ -302,7 +303,8 @@ fn successor_without_the_secret_is_no_evidence() {
         recover(world, "n1", "n1").unwrap();
         let options = NodeOptions { secret: Secret::new("other"), ..site.options("n1") };
         world.try_start("n1", options).await.unwrap();
-        site.assert_serves(&NAMES, "old").await;
+        site.assert_serves(&LOST, "old").await;
+        site.assert_refuses("n1", "cluster secrets differ").await;
         site.crash(&["n1"]);
         site.start(&["n1"]).await;
         site.assert_serves(&LOST, "old").await;
@@ -328,7 +330,7 @@ fn rehearsal_on_another_machine_stops_nothing() {
 }
 
 #[test]
-fn rehearsal_in_place_of_a_stopped_member_refuses_until_the_others_are_stopped() {
+fn rehearsal_in_place_of_a_stopped_member_refuses_until_the_operator_confirms() {
     in_both_modes(async |site, world| {
         recover(world, "n1", "copy").unwrap();
         isolate(world, "copy", &NAMES);
@@ -345,8 +347,21 @@ fn rehearsal_in_place_of_a_stopped_member_refuses_until_the_others_are_stopped()
             site.assert_serves(&LOST, "old").await;
             site.assert_refuses("n1", "that still runs").await;
         }
-        site.crash(&NAMES);
+        // It boots first after a power cut, the second time with a damaged record of its role.
+        for _ in 0..2 {
+            site.crash(&NAMES);
+            site.start(&["n1"]).await;
+            sleep(SETTLE_TIME).await;
+            site.assert_refuses("n1", "confirm-recovery").await;
+            site.start(&LOST).await;
+            site.assert_serves(&LOST, "old").await;
+            let marker = world.disk("n1").unwrap().open("recovered").unwrap();
+            marker.set_len(0).and_then(|()| marker.sync_data()).unwrap();
+        }
+        site.crash(&["n1"]);
+        confirm_recovery(&(Arc::new(world.disk("n1").unwrap()) as _)).unwrap();
         site.start(&["n1"]).await;
+        site.until_superseded(&LOST).await;
         site.assert_serves(&["n1"], "new").await;
     });
 }
@@ -364,4 +379,60 @@ fn recovered_node_yields_to_no_later_copy_at_a_listed_address() {
         site.assert_serves(&["n1"], "new").await;
         site.assert_refuses("n2", "one node only").await;
     });
+}
+
+#[test]
+fn copy_that_was_cut_off_and_has_no_writes_stops_nothing() {
+    in_both_modes(async |site, world| {
+        isolate(world, "n1", &LOST);
+        site.crash(&["n1"]);
+        recover(world, "n1", "n1").unwrap();
+        site.start(&["n1"]).await;
+        site.assert_serves(&NAMES, "old").await;
+        world.network.heal();
+        site.assert_serves(&LOST, "old").await;
+        site.assert_refuses("n1", "that still runs").await;
+    });
+}
+
+#[test]
+fn node_that_joins_a_rehearsal_stops_nothing() {
+    in_both_modes(async |site, world| {
+        recover(world, "n1", "copy").unwrap();
+        site.start_copy("copy", "copy").await;
+        put_eventually(world, "copy", "owner", b"rehearsal").await;
+        site.crash(&NAMES);
+        world.lose_disk("n3");
+        world.start("n3", &["copy"]).await;
+        site.assert_serves(&["n3"], "rehearsal").await;
+        site.start(&["n1", "n2"]).await;
+        site.assert_serves(&["n1", "n2"], "old").await;
+    });
+}
+
+#[test]
+fn restored_node_stops_nothing_and_yields_only_until_its_first_write() {
+    for has_write in [false, true] {
+        in_both_modes(async |site, world| {
+            site.crash(&NAMES);
+            restore(world, "n1").unwrap();
+            site.start(&["n1"]).await;
+            site.assert_serves(&["n1"], "old").await;
+            if has_write {
+                put_eventually(world, "n1", "owner", b"new").await;
+            }
+            for restarted in [&LOST[..], &["n1"]] {
+                site.crash(restarted);
+                site.start(restarted).await;
+                site.assert_serves(&LOST, "old").await;
+                let read = clients::get(world, "n1", "owner").await.ok().flatten();
+                assert_eq!(read, has_write.then(|| "new".into()));
+                let problems = world.gateway("n1").unwrap().health().await.problems;
+                assert_eq!(
+                    problems[0].code,
+                    if has_write { "old_cluster_running" } else { "split_cluster" }
+                );
+            }
+        });
+    }
 }

@@ -1,25 +1,26 @@
-//! The recovered node's side of a succession: it confirms that the predecessor was lost, and reports members that still run.
+//! The recovered node's side of a succession: it finds and records its [`Role`], and reports old members that still run.
 //!
-//! | At its first start on an address, the predecessor | The node |
-//! |---|---|
-//! | is unreachable or has no quorum | records the recovery as final, and serves |
-//! | has a quorum | is a rehearsal: it serves, replaces nothing, and keeps out of the predecessor's backup |
-//! | has a quorum, and a member at this node's address | refuses requests, because they are meant for that cluster |
-//!
-//! A rehearsal remains one until it starts while no old member runs.
+//! A node that does not take over keeps out of the old cluster's backup. If it is alone and has the address of an old member,
+//! it also refuses requests, because they are meant for that cluster.
 
-use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::sleep;
 
-use crate::actors::peer::handshake::PeerInfo;
+use super::role::{NEXT_ADDRESS, Peers, Role};
+use super::search::Search;
+use crate::actors::membership::TICK;
 use crate::actors::raft::members::admin::Admin;
-use crate::actors::raft::members::lineage::{Findings, FoundNode, NotFound, Predecessor};
+use crate::actors::raft::members::client_writes::ClientWrites;
+use crate::actors::raft::members::lineage::{Findings, Predecessor, stored_predecessors};
+use crate::actors::raft::members::not_ready::Cause;
 use crate::storage::disk::Disk;
+use crate::storage::identity::{Identity, Standing};
+use crate::storage::kv::{self, Kv};
 use crate::storage::marker::Marker;
+use crate::storage::store::StoreOptions;
 use crate::types::ClusterId;
 
 /// The interval between searches for old members is this fraction of the uptime, because their addresses may be reused.
@@ -27,8 +28,31 @@ const UPTIME_DIVISOR: u32 = 60;
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The text of [`Marker::RECOVERED`] on a node that has seen its predecessor with a quorum.
-const REHEARSAL: &str = "rehearsal";
+const CHECKING: &str = "this node was recovered, and is checking that the old cluster is lost";
+const TAKEOVER_REMEDY: &str = "To replace that cluster, stop this node, run `conure-db confirm-recovery` on its data directory, and start it again";
+
+/// Records an operator's decision that the stopped node on `disk` replaces its old cluster, whose id is returned.
+///
+/// # Errors
+///
+/// Fails if the node was not recovered, or its files cannot be read or written.
+pub fn confirm_recovery(disk: &Arc<dyn Disk>) -> io::Result<ClusterId> {
+    let not_recovered = || {
+        io::Error::other(format!(
+            "{} holds no node that was created with --quorum-is-lost or --force-new-cluster; check the path",
+            disk.locate("")
+        ))
+    };
+    let has_store = disk.list()?.iter().any(|name| name == kv::FILE);
+    let identity = Identity::load(disk).map_err(io::Error::other)?;
+    let identity = identity.filter(|_| has_store).ok_or_else(not_recovered)?;
+    let kv = Kv::open(disk.clone(), StoreOptions::default()).map_err(io::Error::other)?;
+    let old =
+        stored_predecessors(&kv.reader().snapshot())?.first().ok_or_else(not_recovered)?.cluster_id;
+    Marker::RECOVERED
+        .write(&**disk, &Role::Successor.to_marker(identity.cluster_id, NEXT_ADDRESS))?;
+    Ok(old)
+}
 
 pub(super) struct Confirmation {
     admin: Admin,
@@ -37,17 +61,10 @@ pub(super) struct Confirmation {
     /// The cluster whose predecessors are known.
     cluster_id: ClusterId,
     predecessors: Vec<Predecessor>,
-    /// Whether requests wait for the confirmation. A node that has joined the recovered cluster always serves.
-    holds_requests: bool,
-}
-
-/// The result of asking the addresses of the old members.
-struct Search {
-    old_members: Vec<FoundNode>,
-    /// The addresses that lead to this node.
-    own_addresses: Vec<String>,
-    /// The number of addresses at which a node has other credentials.
-    rejections: usize,
+    role: Role,
+    /// The text of the marker file, if it exists.
+    recorded: Option<String>,
+    writes: ClientWrites,
 }
 
 impl Confirmation {
@@ -58,138 +75,182 @@ impl Confirmation {
             listed,
             cluster_id: ClusterId::NONE,
             predecessors: Vec::new(),
-            holds_requests: false,
+            role: Role::Undecided,
+            recorded: None,
+            writes: ClientWrites::default(),
         };
-        // A node that has joined may still have the state in which the recovered node was the only member.
-        let members = this.admin.applied_members();
-        if matches!(&members[..], [only] if only.node_id == this.admin.own_id()) && this.load() {
-            let reason = "this node was recovered, and is checking that the old cluster is lost";
-            this.admin.refuse_requests(this.cluster_id, reason.into());
-            this.holds_requests = true;
-        }
+        this.load();
         this
     }
 
-    /// Decides whether a node that was just recovered may serve.
-    pub async fn may_serve(&self) -> bool {
-        if !self.holds_requests {
-            return true;
-        }
-        let search = self.search().await;
-        if self.confirm(&search) {
-            return true;
-        }
-        let running = search.describe().join(", ");
-        if !search.has_member_at(&self.own().raft_addr, &self.predecessors) {
-            log::warn!(
-                "this node was recovered from a cluster that still runs ({running}), so it serves as a rehearsal \
-                 and does not replace that cluster"
-            );
-            return true;
-        }
-        let reason = format!(
-            "this node was recovered from a cluster that still runs ({running}), and has the address of one \
-             of its members. For a rehearsal, restart this node with other addresses. To replace that cluster, stop \
-             all its members and restart this node"
-        );
-        log::error!("refusing all requests: {reason}");
-        self.admin.refuse_requests(self.cluster_id, reason);
-        false
-    }
-
-    /// Confirms the recovery on a node that has joined, and keeps the list of running old members current.
-    pub async fn watch(&mut self) {
+    pub async fn run(mut self) {
+        let mut interval = Duration::ZERO;
         loop {
-            let has_state = self.admin.context().reader.snapshot().applied().is_some();
-            let is_settled = has_state && !self.admin.members().is_empty();
-            let must_confirm =
-                is_settled && self.cluster_id != self.admin.cluster_id() && self.load();
-            let mut interval = MIN_INTERVAL;
-            if !self.predecessors.is_empty() {
-                let search = self.search().await;
-                if must_confirm {
-                    self.confirm(&search);
-                }
-                if search.old_members.is_empty() {
+            if self.predecessors.is_empty() {
+                sleep(MIN_INTERVAL).await;
+                self.load();
+                continue;
+            }
+            let search = async {
+                sleep(interval).await;
+                Search::run(&self.admin, self.predecessors.clone(), self.listed.clone()).await
+            };
+            let search = tokio::select! {
+                biased;
+                () = until_written(&self.admin, &mut self.writes), if self.role == Role::Provisional => None,
+                search = search => Some(search),
+            };
+            interval = MIN_INTERVAL;
+            if self.cluster_id != self.admin.cluster_id() {
+                self.load();
+            } else if let Some(search) = search {
+                self.conclude(&search).await;
+                if matches!(self.role, Role::Successor | Role::Rehearsal)
+                    && search.running().is_empty()
+                {
                     interval =
                         (self.admin.uptime() / UPTIME_DIVISOR).clamp(MIN_INTERVAL, MAX_INTERVAL);
                 }
-                self.publish(|findings| {
-                    findings.running = search.describe();
-                    // A node may have joined a real successor while the old cluster was back.
-                    findings.is_rehearsal &= self.holds_requests || !findings.running.is_empty();
-                });
+            } else {
+                self.enter(Role::Successor);
             }
-            sleep(interval).await;
         }
     }
 
-    /// Reads the predecessors and any earlier confirmation. Returns whether one is still needed.
-    fn load(&mut self) -> bool {
-        (self.cluster_id, self.predecessors) =
-            (self.admin.cluster_id(), self.admin.context().predecessors());
+    /// Reads the predecessors and the role, once the node has the state of a cluster.
+    fn load(&mut self) {
+        let (cluster_id, context) = (self.admin.cluster_id(), self.admin.context());
+        if cluster_id == self.cluster_id {
+            return;
+        }
+        self.predecessors.clear();
+        if context.identity.borrow().standing == Standing::Resetting
+            || context.reader.snapshot().applied().is_none()
+        {
+            return;
+        }
+        match context.predecessors() {
+            Ok(predecessors) => (self.cluster_id, self.predecessors) = (cluster_id, predecessors),
+            Err(error) => {
+                return self
+                    .hold(format!("this node cannot read whether it was recovered: {error}"));
+            }
+        }
         self.publish(|findings| *findings = Findings::default());
         if self.predecessors.is_empty() {
-            return false;
+            self.admin.end_refusal(Cause::Recovery);
+            return;
         }
-        let is_confirmed = self.read_marker() == self.marker_text();
-        self.publish(|findings| findings.confirmed_for = is_confirmed.then_some(self.cluster_id));
-        !is_confirmed
+        self.hold(CHECKING.into());
+        self.writes = ClientWrites::default();
+        self.read_role();
+        if self.role == Role::Successor {
+            self.enter(Role::Successor);
+        }
+        self.publish(|findings| findings.is_rehearsal = self.role == Role::Rehearsal);
     }
 
-    /// Records that the predecessors were lost, unless the search shows otherwise. Returns whether they were.
-    fn confirm(&self, search: &Search) -> bool {
-        let is_rehearsal = self.predecessors.iter().any(|it| search.has_quorum(it))
-            || self.read_marker() == REHEARSAL && !search.old_members.is_empty();
-        // Nodes that reject this one cannot ask it either. If they may be the quorum, the next start must search again.
-        let may_have_missed_quorum =
-            self.predecessors.iter().any(|it| search.rejections > it.addresses.len() / 2);
-        let text = if is_rehearsal { REHEARSAL.to_owned() } else { self.marker_text() };
-        if (is_rehearsal || !may_have_missed_quorum)
-            && let Err(error) = Marker::RECOVERED.write(&*self.disk, &text)
-        {
-            log::warn!(
-                "failed to record the recovery; the next start will check it again: {error}"
-            );
+    fn read_role(&mut self) {
+        let text = Marker::RECOVERED.read(&*self.disk);
+        self.role = match &text {
+            Ok(None) => Role::Undecided,
+            Ok(Some(text)) => Role::from_marker(text, self.cluster_id, &self.own_address()),
+            Err(_) => Role::Unreadable,
+        };
+        self.recorded = text.ok().flatten();
+    }
+
+    async fn conclude(&mut self, search: &Search) {
+        if self.role == Role::Unreadable {
+            self.read_role();
+        }
+        let (old, peers) = (search.old_cluster(), search.peers(self.admin.has_bootstrapped()));
+        let mut has_writes = false;
+        if self.role == Role::Provisional && !self.role.next(old, peers, false).takes_over() {
+            // A write that was just admitted must reach the log first.
+            self.hold(CHECKING.into());
+            sleep(TICK).await;
+            let Ok(exist) = self.writes.exist(self.admin.context()) else { return };
+            has_writes = exist;
+        }
+        let role = self.role.next(old, peers, has_writes);
+        self.publish(|findings| {
+            findings.running = search.running();
+            // A node may have joined a real successor while the old cluster was back.
+            let is_in_doubt =
+                matches!(peers, Peers::None | Peers::Rehearsal) || !findings.running.is_empty();
+            findings.is_rehearsal = !role.takes_over() && is_in_doubt;
+        });
+        self.enter(role);
+        if !role.takes_over() {
+            self.stand_back(search);
+        }
+    }
+
+    /// Takes a role and records it. The node serves in place of the old cluster only once that is durable.
+    fn enter(&mut self, role: Role) {
+        self.role = role;
+        let text = role.to_marker(self.cluster_id, &self.own_address());
+        if role != Role::Unreadable && self.recorded.as_ref() != Some(&text) {
+            if let Err(error) = Marker::RECOVERED.write(&*self.disk, &text) {
+                let reason = format!(
+                    "this node cannot record the result of its recovery; check its disk: {error}"
+                );
+                log::warn!("{reason}");
+                return self.hold(reason);
+            }
+            self.recorded = Some(text);
         }
         self.publish(|findings| {
-            findings.confirmed_for = (!is_rehearsal).then_some(self.cluster_id);
-            findings.is_rehearsal = is_rehearsal;
+            findings.confirmed_for = (role == Role::Successor).then_some(self.cluster_id)
         });
-        !is_rehearsal
+        if role.takes_over() {
+            self.admin.end_refusal(Cause::Recovery);
+        }
     }
 
-    async fn search(&self) -> Search {
-        let recorded = self.predecessors.iter().flat_map(|it| &it.addresses);
-        let mut addresses = BTreeSet::from_iter(recorded.chain(&self.listed));
-        for member in self.admin.members().iter().filter(|it| it.node_id != self.admin.own_id()) {
-            addresses.remove(&member.raft_addr);
-        }
-        let results = join_all(addresses.iter().map(|it| self.admin.context().find_node(it))).await;
-        let rejections = results.iter().filter(|it| matches!(it, Err(NotFound::Rejected))).count();
-        let mut search = Search { old_members: Vec::new(), own_addresses: Vec::new(), rejections };
-        for node in results.into_iter().flatten() {
-            let is_old = self.predecessors.iter().any(|it| it.cluster_id == node.info.cluster_id);
-            let runs_raft = node.lineage.as_ref().is_none_or(|it| !it.members.is_empty());
-            if node.info.node_id == self.admin.own_id() {
-                search.own_addresses.push(node.address);
-            } else if is_old && runs_raft {
-                search.old_members.push(node);
+    /// Serves as a rehearsal, or refuses requests.
+    fn stand_back(&self, search: &Search) {
+        let running = search.running().join(", ");
+        let state = match self.role {
+            Role::Unreadable => {
+                format!(
+                    "may still run ({} cannot be read)",
+                    self.disk.locate(Marker::RECOVERED.name())
+                )
             }
+            Role::Rehearsal if running.is_empty() => "has had a quorum since".to_owned(),
+            Role::Rehearsal => format!("still runs ({running})"),
+            _ => format!("may still run, but cannot be asked ({})", search.rejections().join("; ")),
+        };
+        let cause = format!("this node was recovered from a cluster that {state}");
+        if self.is_alone() && search.is_in_place_of_member() {
+            let reason = format!(
+                "{cause}, and has the address of one of its members. For a rehearsal, restart this node with other \
+                 addresses. {TAKEOVER_REMEDY}"
+            );
+            if self.admin.refuse_requests(Cause::Recovery, self.cluster_id, reason.clone()) {
+                log::error!("refusing all requests: {reason}");
+            }
+        } else if self.admin.end_refusal(Cause::Recovery) {
+            log::warn!("{cause}, so it serves as a rehearsal. {TAKEOVER_REMEDY}");
         }
-        search
     }
 
-    fn own(&self) -> PeerInfo {
-        (self.admin.context().peers.dialer().info)()
+    /// Refuses requests, unless other members depend on this one.
+    fn hold(&self, reason: String) {
+        if self.is_alone() {
+            self.admin.refuse_requests(Cause::Recovery, self.admin.cluster_id(), reason);
+        }
     }
 
-    fn read_marker(&self) -> String {
-        Marker::RECOVERED.read(&*self.disk).ok().flatten().unwrap_or_default()
+    /// Returns whether this node is the only member. One that has joined may still have a state with only the founder.
+    fn is_alone(&self) -> bool {
+        matches!(&self.admin.applied_members()[..], [only] if only.node_id == self.admin.own_id())
     }
 
-    fn marker_text(&self) -> String {
-        format!("{} {}", self.cluster_id, self.own().raft_addr)
+    fn own_address(&self) -> String {
+        (self.admin.context().peers.dialer().info)().raft_addr
     }
 
     fn publish(&self, change: impl FnOnce(&mut Findings)) {
@@ -197,38 +258,11 @@ impl Confirmation {
     }
 }
 
-impl Search {
-    /// Returns whether the cluster has a leader, or enough running voters to elect one.
-    fn has_quorum(&self, predecessor: &Predecessor) -> bool {
-        let nodes =
-            || self.old_members.iter().filter(|it| it.info.cluster_id == predecessor.cluster_id);
-        let running = BTreeSet::from_iter(nodes().map(|node| node.info.node_id));
-        let has_quorum = |node: &FoundNode| {
-            let Some(lineage) = &node.lineage else {
-                return running.len() > predecessor.addresses.len() / 2;
-            };
-            let voters = || lineage.members.iter().filter(|member| member.voter);
-            lineage.has_leader
-                || voters().filter(|it| running.contains(&it.node_id)).count()
-                    > voters().count() / 2
-        };
-        nodes().any(has_quorum)
-    }
-
-    /// Returns whether an old cluster expects a member where this node is. A node may be unable to dial itself, so its
-    /// `advertised` address counts unless an old member responds there.
-    fn has_member_at(&self, advertised: &String, predecessors: &[Predecessor]) -> bool {
-        let is_vacant = self.old_members.iter().all(|node| node.address != *advertised);
-        let is_own = |address: &String| {
-            self.own_addresses.contains(address) || is_vacant && address == advertised
-        };
-        self.old_members.iter().any(|node| match &node.lineage {
-            Some(lineage) => lineage.members.iter().any(|member| is_own(&member.raft_addr)),
-            None => predecessors.iter().flat_map(|it| &it.addresses).any(is_own),
-        })
-    }
-
-    fn describe(&self) -> Vec<String> {
-        self.old_members.iter().map(|it| format!("{} at {}", it.info.name, it.address)).collect()
+async fn until_written(admin: &Admin, writes: &mut ClientWrites) {
+    let mut applied = admin.context().applied.clone();
+    while !matches!(writes.exist(admin.context()), Ok(true)) {
+        if applied.changed().await.is_err() {
+            std::future::pending().await
+        }
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use crate::actors::membership::TICK;
 use crate::actors::raft::members::admin::Admin;
+use crate::actors::raft::members::not_ready::Cause;
 use crate::storage::disk::Disk;
 use crate::storage::marker::Marker;
 
@@ -32,8 +33,11 @@ impl SuccessorWatch {
             }
         };
         let message = describe(&*self.disk, &evidence);
-        self.admin.refuse_requests(self.admin.cluster_id(), message.clone());
-        if let Err(error) = Marker::SUPERSEDED.write(&*self.disk, &evidence) {
+        self.admin.refuse_requests(Cause::Superseded, self.admin.cluster_id(), message.clone());
+        // The empty file suffices, if a full disk has no space for the text.
+        let created = self.disk.open(Marker::SUPERSEDED.name()).and_then(|_| self.disk.sync_dir());
+        if let Err(error) = created.and_then(|()| Marker::SUPERSEDED.write(&*self.disk, &evidence))
+        {
             log::error!("failed to record that this node was superseded: {error}");
         }
         (context.on_fatal)(message);

@@ -2,30 +2,21 @@
 //! which of them serves (`membership::succession`).
 
 use std::io;
-use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
-use tokio::time::timeout;
 
-use crate::actors::messages::Member;
-use crate::actors::peer::dial::{DialError, Dialer};
-use crate::actors::peer::handshake::{HandshakeError, PeerInfo, Purpose};
-use crate::actors::peer::link::Link;
-use crate::actors::peer::versions::Versions;
+use super::probe::{Probe, probe};
+use crate::actors::messages::{Member, Members};
 use crate::actors::raft::context::Context;
-use crate::actors::raft::replication::peers::ask;
-use crate::actors::raft::rpc::{Request, Response};
+use crate::actors::raft::state_machine::stored_members;
 use crate::planted_bugs::{PlantedBug, planted};
+use crate::storage::identity::{Identity, Standing};
 use crate::storage::kv::KvSnapshot;
-use crate::types::{ClusterId, FIRST_LEVEL, Revision, since};
-
-/// The timeout of the handshake, and that of the request.
-const TIMEOUT: Duration = Duration::from_secs(3);
+use crate::types::{ClusterId, Revision};
 
 /// The number of consecutive recoveries that a store remembers.
-pub(super) const MAX_PREDECESSORS: usize = 16;
+const MAX_PREDECESSORS: usize = 16;
 
 /// A cluster from which this one was recovered.
 #[derive(Clone, Serialize, Deserialize)]
@@ -35,6 +26,9 @@ pub(crate) struct Predecessor {
     pub revision: Revision,
     /// The Raft addresses of its members.
     pub addresses: Vec<String>,
+    /// Those among them that are of learners. Release 0.6 did not record them.
+    #[serde(default)]
+    pub learners: Vec<String>,
 }
 
 /// What a node tells the nodes of other clusters. It travels as JSON, so that a later release can add fields.
@@ -44,8 +38,11 @@ pub(crate) struct Lineage {
     pub predecessors: Vec<Predecessor>,
     /// Whether this node has confirmed that the predecessors were lost.
     pub is_confirmed: bool,
+    /// Whether this node founded its cluster, and has found that to be a rehearsal.
+    #[serde(default)]
+    pub is_rehearsal: bool,
     pub has_leader: bool,
-    /// Empty if Raft does not run.
+    /// Empty if the node does not take part in its cluster.
     pub members: Vec<Member>,
 }
 
@@ -54,62 +51,68 @@ pub(crate) struct Lineage {
 pub(crate) struct Findings {
     /// This node's cluster, once it has confirmed that the predecessors were lost.
     pub confirmed_for: Option<ClusterId>,
-    /// Whether it has found one of them with a quorum instead.
+    /// Whether one of them may still be in service instead.
     pub is_rehearsal: bool,
     /// The names and addresses of their members that still run.
     pub running: Vec<String>,
+    /// The same for a cluster from whose backup this one was restored.
+    pub running_ancestors: Vec<String>,
 }
 
-/// An authenticated node, which may belong to any cluster.
-pub(crate) struct FoundNode {
-    /// The address at which it was found.
-    pub address: String,
-    pub info: PeerInfo,
-    /// `None` if it belongs to this cluster, runs a release before 0.6, or did not respond.
-    pub lineage: Option<Lineage>,
-}
-
-/// The reason why no node was found at an address.
-#[derive(PartialEq, Eq)]
-pub(crate) enum NotFound {
-    Absent,
-    /// Something is there, but has other credentials.
-    Rejected,
-}
-
-impl FoundNode {
-    /// Returns its record of `cluster_id`, if its cluster was recovered from that one.
-    pub fn predecessor(&self, cluster_id: ClusterId) -> Option<&Predecessor> {
-        self.lineage.as_ref()?.predecessors.iter().find(|it| it.cluster_id == cluster_id)
+impl Findings {
+    pub fn old_members(&self) -> Vec<String> {
+        self.running.iter().chain(&self.running_ancestors).cloned().collect()
     }
 }
 
+/// Returns the predecessors of a cluster that replaces `cluster_id` from this state on.
+pub(super) fn predecessors_after(
+    state: &KvSnapshot,
+    cluster_id: ClusterId,
+) -> io::Result<Vec<Predecessor>> {
+    let mut members = stored_members(state)?;
+    members.retain(|member| !member.raft_addr.is_empty());
+    let mut predecessors = vec![Predecessor {
+        cluster_id,
+        revision: state.revision(),
+        addresses: members.iter().map(|it| it.raft_addr.clone()).collect(),
+        learners: members.into_iter().filter(|it| !it.voter).map(|it| it.raft_addr).collect(),
+    }];
+    predecessors.extend(stored_predecessors(state)?);
+    predecessors.truncate(MAX_PREDECESSORS);
+    Ok(predecessors)
+}
+
 /// Returns the predecessors of a store, newest first.
-pub(super) fn stored_predecessors(state: &KvSnapshot) -> io::Result<Vec<Predecessor>> {
+pub(crate) fn stored_predecessors(state: &KvSnapshot) -> io::Result<Vec<Predecessor>> {
     let stored = state.predecessors().map_err(io::Error::other)?;
     stored.map_or(Ok(Vec::new()), |bytes| Ok(serde_json::from_slice(&bytes)?))
 }
 
 impl Context {
-    /// Returns the predecessors of this cluster. A corrupt node knows none.
-    pub(crate) fn predecessors(&self) -> Vec<Predecessor> {
+    pub(crate) fn predecessors(&self) -> io::Result<Vec<Predecessor>> {
         if planted(PlantedBug::RecoveredNodeYields) {
-            return Vec::new();
+            return Ok(Vec::new());
         }
-        stored_predecessors(&self.reader.snapshot()).unwrap_or_default()
+        stored_predecessors(&self.reader.snapshot())
     }
 
-    pub(crate) fn lineage(&self) -> Lineage {
-        let cluster_id = self.identity.borrow().cluster_id;
-        let is_confirmed = self.peers.sources.recovery.borrow().confirmed_for == Some(cluster_id);
-        let members = self.members();
-        Lineage {
-            cluster_id,
-            predecessors: self.predecessors(),
-            is_confirmed,
-            has_leader: members.leader.is_some(),
-            members: members.members,
+    pub(crate) fn lineage(&self) -> io::Result<Lineage> {
+        let Identity { cluster_id, standing, .. } = *self.identity.borrow();
+        let Findings { confirmed_for, is_rehearsal, .. } = *self.peers.sources.recovery.borrow();
+        let Members { leader, mut members } = self.members();
+        if members.is_empty() && standing.takes_part() {
+            // Raft is about to start.
+            members = stored_members(&self.reader.snapshot())?;
         }
+        Ok(Lineage {
+            cluster_id,
+            predecessors: self.predecessors()?,
+            is_confirmed: confirmed_for == Some(cluster_id),
+            is_rehearsal: is_rehearsal && standing == Standing::Founder,
+            has_leader: leader.is_some(),
+            members,
+        })
     }
 
     /// Returns whether a successor responds at the address of one of these members, and publishes the first that does.
@@ -118,7 +121,8 @@ impl Context {
         // A reserved address has never been that of a running member.
         members.retain(|it| it.node_id != own_id && it.reservation().is_none());
         let ask = async |Member { name, raft_addr, .. }| {
-            let node = self.find_node(&raft_addr).await.ok()?;
+            let result = probe(self.peers.dialer(), &raft_addr, |id| id != cluster_id).await;
+            let Probe::Answered(node) = result else { return None };
             let (revision, successor) =
                 (node.predecessor(cluster_id)?.revision, node.info.cluster_id);
             node.lineage?.is_confirmed.then(|| format!(
@@ -134,34 +138,5 @@ impl Context {
             }
         }
         false
-    }
-
-    /// Identifies the node at an address, and asks it for its lineage if it belongs to another cluster.
-    pub(crate) async fn find_node(&self, address: &str) -> Result<FoundNode, NotFound> {
-        // The level of this cluster does not bind the nodes of another.
-        let own = self.peers.dialer();
-        let versions = Versions::new(own.versions.newest(), watch::channel(FIRST_LEVEL).1);
-        let dialer = Dialer { versions, ..own.clone() };
-        let dialed = timeout(TIMEOUT, dialer.dial(address, Purpose::Introduction)).await;
-        let dialed = dialed.unwrap_or(Err(DialError::TimedOut)).map_err(|error| match error {
-            DialError::Io(error) if error.kind() == io::ErrorKind::InvalidData => {
-                NotFound::Rejected
-            }
-            DialError::Io(_)
-            | DialError::TimedOut
-            | DialError::Handshake(HandshakeError::TimedOut) => NotFound::Absent,
-            DialError::Handshake(_) => NotFound::Rejected,
-        })?;
-        let mut node = FoundNode { address: address.into(), info: dialed.info, lineage: None };
-        let cluster_id = node.info.cluster_id;
-        let is_foreign = cluster_id.is_some() && cluster_id != self.identity.borrow().cluster_id;
-        if is_foreign && dialed.version >= since::LINEAGE {
-            let link = Link::open(dialer, address, Purpose::Introduction);
-            if let Ok(Response::Lineage(document)) = ask(&link, &Request::Lineage, TIMEOUT).await {
-                let lineage = serde_json::from_str::<Lineage>(&document).ok();
-                node.lineage = lineage.filter(|it| it.cluster_id == cluster_id);
-            }
-        }
-        Ok(node)
     }
 }

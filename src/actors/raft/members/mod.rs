@@ -10,6 +10,8 @@
 //! * [`removal`]: nodes that must stop participating;
 //! * [`recover`]: recovery from one survivor after a permanent loss of quorum;
 //! * `invitation`: when a node may discard its data to join;
+//! * `probe`: the query of a node that may belong to any cluster;
+//! * `client_writes`: whether a new cluster has been written to;
 //! * `lineage`: the clusters from which this one was recovered.
 
 #[doc(hidden)]
@@ -19,11 +21,13 @@ pub mod admin;
 pub(crate) mod assigned_id;
 pub mod bootstrap;
 pub mod callers;
+pub(crate) mod client_writes;
 pub mod directory;
 pub mod etcd;
 mod invitation;
 pub mod level;
 pub(crate) mod lineage;
 pub mod not_ready;
+pub(crate) mod probe;
 pub mod recover;
 pub mod removal;

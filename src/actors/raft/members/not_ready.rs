@@ -1,44 +1,80 @@
 //! Reasons outside Raft for which a node must not serve: no cluster has been bootstrapped for it to join, or its
 //! cluster conflicts with the one its peers belong to.
 //!
-//! The membership actor sets the reason. All requests are then refused with it, and `/readyz` reports it. The backlog
+//! Each check sets and clears only its own reason. All requests are refused with the first, and `/readyz` reports it. The backlog
 //! (`raft::replay`) withholds only some requests.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use arc_swap::{ArcSwap, ArcSwapOption};
+use arc_swap::ArcSwap;
 
 use crate::actors::messages::diagnostics::Backlog;
 #[doc(hidden)]
 pub use crate::compat::names::actors_raft_members_not_ready::*;
 use crate::types::ClusterId;
 
-/// The current reason for not serving, if any.
+/// The checks that can keep a node from serving, in the order in which they are reported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Cause {
+    /// A recovered cluster has replaced this one.
+    Superseded,
+    /// This node was recovered, and may not take the place of its old cluster.
+    Recovery,
+    /// Nodes that belong with this one serve another cluster.
+    Split,
+    /// This node waits for a cluster to join.
+    Discovery,
+    /// This empty node is restoring its backup.
+    Restore,
+    /// The program that embeds the node has called [`NotReadyReason::set`].
+    Embedder,
+}
+
+/// The current reasons for not serving.
 #[derive(Default)]
 pub struct NotReadyReason {
-    /// The reason, and the cluster id that it applies to.
-    reason: ArcSwapOption<(ClusterId, String)>,
+    /// Each reason has the cluster id that it applies to.
+    reasons: ArcSwap<BTreeMap<Cause, (ClusterId, String)>>,
     backlog: ArcSwap<Backlog>,
 }
 
 impl NotReadyReason {
-    /// Sets the reason that applies while the node belongs to the given cluster, which may be none. Returns whether it
+    /// Sets a reason that applies while the node belongs to the given cluster, which may be none. Returns whether it
     /// changed.
     pub fn set(&self, cluster_id: ClusterId, reason: String) -> bool {
-        let new = Some(Arc::new((cluster_id, reason)));
-        let old = self.reason.swap(new.clone());
-        old != new
+        self.refuse(Cause::Embedder, cluster_id, reason)
     }
 
-    /// Clears the reason. Returns whether there was one.
+    /// Undoes [`NotReadyReason::set`]. Returns whether there was such a reason.
     pub fn clear(&self) -> bool {
-        self.reason.swap(None).is_some()
+        self.withdraw(Cause::Embedder)
     }
 
-    /// Returns the reason, unless it was set for another cluster.
+    /// Returns the first reason that was set for this cluster.
     pub fn get(&self, current_cluster: ClusterId) -> Option<String> {
-        let entry = self.reason.load();
-        entry.as_ref().filter(|entry| entry.0 == current_cluster).map(|entry| entry.1.clone())
+        let reasons = self.reasons.load();
+        reasons.values().find(|(id, _)| *id == current_cluster).map(|(_, reason)| reason.clone())
+    }
+
+    /// Sets the reason of one cause. Returns whether it changed.
+    pub(crate) fn refuse(&self, cause: Cause, cluster_id: ClusterId, reason: String) -> bool {
+        self.replace(cause, Some((cluster_id, reason)))
+    }
+
+    /// Clears the reason of one cause. Returns whether there was one.
+    pub(crate) fn withdraw(&self, cause: Cause) -> bool {
+        self.replace(cause, None)
+    }
+
+    fn replace(&self, cause: Cause, new: Option<(ClusterId, String)>) -> bool {
+        let old = self.reasons.rcu(|old| {
+            let mut reasons = BTreeMap::clone(old);
+            reasons.remove(&cause);
+            reasons.extend(new.clone().map(|new| (cause, new)));
+            reasons
+        });
+        old.get(&cause) != new.as_ref()
     }
 
     pub(crate) fn backlog(&self) -> Backlog {
@@ -47,5 +83,24 @@ impl NotReadyReason {
 
     pub(crate) fn set_backlog(&self, backlog: Backlog) {
         self.backlog.store(Arc::new(backlog));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cause_clears_only_its_own_reason() {
+        let (reasons, cluster) = (NotReadyReason::default(), ClusterId(1));
+        assert!(reasons.refuse(Cause::Recovery, cluster, "recovery".into()));
+        assert!(reasons.refuse(Cause::Split, cluster, "split".into()));
+        assert!(!reasons.refuse(Cause::Split, cluster, "split".into()));
+        assert_eq!(reasons.get(ClusterId(2)), None);
+        for (cause, reason) in [(Cause::Recovery, "recovery"), (Cause::Split, "split")] {
+            assert_eq!(reasons.get(cluster).unwrap(), reason);
+            assert!(reasons.withdraw(cause));
+        }
+        assert_eq!(reasons.get(cluster), None);
     }
 }

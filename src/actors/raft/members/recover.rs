@@ -18,20 +18,20 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 
 use super::directory::{Decision, Directory, DirectoryError, decide};
-use super::lineage::{MAX_PREDECESSORS, Predecessor, stored_predecessors};
+use super::lineage::predecessors_after;
 use crate::actors::messages::Member;
 use crate::actors::raft::replay::decode_into;
 use crate::actors::raft::state_machine::stored_membership;
 use crate::actors::raft::types::members;
 use crate::storage::backup::file::Backup;
-use crate::storage::backup::restore::{NewNode, RestoreError, Restored, restore_as_successor};
+use crate::storage::backup::restore::{NewNode, RestoreError, Restored, restore_with};
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
 use crate::storage::identity::{self, Identity, IdentityError, Standing};
 use crate::storage::kv::{Kv, KvSnapshot};
 use crate::storage::log::{Log, LogError, LogOptions};
 use crate::storage::store::StoreOptions;
-use crate::types::LogId;
+use crate::types::{ClusterId, LogId};
 
 /// Bytes of entries that are read and applied at once.
 const READ_BYTES: u64 = 4 << 20;
@@ -76,6 +76,22 @@ impl From<DirectoryError> for RecoverError {
     }
 }
 
+/// Returns the encoded predecessors with which a restored `state` replaces its cluster. A KVS node has no Raft peers, and
+/// gets none.
+///
+/// # Errors
+///
+/// Fails if the state cannot be read.
+pub fn encode_predecessors(
+    state: &KvSnapshot,
+    cluster_id: ClusterId,
+) -> io::Result<Option<Vec<u8>>> {
+    if state.replica().map_err(io::Error::other)?.is_some() {
+        return Ok(None);
+    }
+    Ok(Some(serde_json::to_vec(&predecessors_after(state, cluster_id)?)?))
+}
+
 /// Describes a log that was purged beyond the last entry that the store has applied.
 pub(crate) fn describe_gap(applied: &Option<LogId>, purged: &LogId) -> String {
     let store = match applied {
@@ -100,8 +116,6 @@ pub struct Survivor {
     /// The members of the lost cluster, as far as this node knows.
     pub members: Vec<Member>,
     state: KvSnapshot,
-    /// The lost cluster, followed by its own predecessors.
-    predecessors: Vec<Predecessor>,
 }
 
 impl Survivor {
@@ -146,15 +160,12 @@ impl Survivor {
             state.applied().ok_or_else(|| RecoverError::Empty { directory: disk.locate("") })?;
         let membership = stored_membership(state.applied_state()?.membership);
         let members = members(&membership.map_err(RecoverError::Entry)?);
-        let addresses = members.iter().map(|member| member.raft_addr.clone());
-        let mut predecessors = vec![Predecessor {
-            cluster_id: identity.cluster_id,
-            revision: state.revision(),
-            addresses: addresses.filter(|address| !address.is_empty()).collect(),
-        }];
-        predecessors.extend(stored_predecessors(&state).map_err(RecoverError::Entry)?);
-        predecessors.truncate(MAX_PREDECESSORS);
-        Ok(Survivor { identity, checkpoint, replayed, last, members, state, predecessors })
+        Ok(Survivor { identity, checkpoint, replayed, last, members, state })
+    }
+
+    /// Returns whether this node is itself the result of a recovery.
+    pub fn has_founded_a_successor(&self) -> Result<bool, StorageError> {
+        Ok(self.identity.standing == Standing::Founder && self.state.predecessors()?.is_some())
     }
 
     /// Creates `node` in an empty directory, as the only member of the lost cluster's successor.
@@ -163,11 +174,13 @@ impl Survivor {
     ///
     /// Fails like [`crate::storage::backup::restore::restore`].
     pub fn recover(self, disk: &Arc<dyn Disk>, node: &NewNode) -> Result<Restored, RestoreError> {
-        // A KVS node has no Raft peers.
-        let predecessors =
-            serde_json::to_vec(&self.predecessors).ok().filter(|_| !self.identity.is_eventual);
-        let backup = self.into_backup(node.now_ms);
-        restore_as_successor(disk, StoreOptions::default(), node, backup, predecessors.as_deref())
+        restore_with(
+            disk,
+            StoreOptions::default(),
+            node,
+            self.into_backup(node.now_ms),
+            &encode_predecessors,
+        )
     }
 
     /// Returns the recovered state as the bytes of a backup.

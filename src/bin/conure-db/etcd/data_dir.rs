@@ -56,7 +56,10 @@ impl DataDir {
 
     /// Returns the incarnation for the next node. It stays the same until a node is installed.
     pub fn next_incarnation(&self, name: &str) -> io::Result<NodeId> {
-        let stored = fs::read_to_string(self.entry("incarnation")).unwrap_or_default();
+        let stored = match fs::read_to_string(self.entry("incarnation")) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            stored => stored?,
+        };
         let stored = stored.strip_prefix(&format!("{name} ")).and_then(|id| id.parse().ok());
         let node_id = stored.unwrap_or_else(|| OsRandom.next_u64());
         files::replace(&self.entry("incarnation"), format!("{name} {node_id}").as_bytes())
@@ -82,14 +85,17 @@ impl DataDir {
         if staged.exists() {
             fs::remove_dir_all(staged)?;
         }
-        if let Some(new) = read_identity(&ready) {
+        if fs::exists(&ready)? {
+            let new = read_identity(&ready).ok_or_else(|| {
+                io::Error::other(format!("cannot read the identity of the new node in {}; check its permissions and the disk", ready.display()))
+            })?;
             files::replace(&self.entry("incarnation"), b"")?;
             for directory in self.log.iter().chain([&self.path]).filter(|it| it.exists()) {
                 move_node(directory, &directory.join(format!("replaced-{:016x}", new.node_id)))?;
             }
             files::rename(&ready, &installing)?;
         }
-        if !installing.exists() {
+        if !fs::exists(&installing)? {
             return Ok(());
         }
         // The log directory may be on another device.

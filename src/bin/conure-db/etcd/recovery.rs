@@ -22,10 +22,14 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use super::data_dir::DataDir;
+use super::force_flag;
 use super::restored::Restored;
 use crate::from_etcd;
 use crate::offline::format_count;
 use crate::options::peer_secret;
+
+const LEFT_OVER: &str = "ignoring --force-new-cluster, which is left over from an earlier start. To force another cluster, start \
+    this member once without the flag, and then with it";
 
 /// The work on a data directory before its node starts.
 #[derive(Clone)]
@@ -75,14 +79,23 @@ impl Recovery {
         stored.await.map_err(Error::other)?
     }
 
-    /// Makes the node the only member of a new cluster, unless it is the only member already.
+    /// Makes the node the only member of a new cluster, unless it is the only member already or the flag is left over.
     pub fn force_new_cluster(self) -> io::Result<()> {
         let locked = disk::open_node(&self.directory.path, self.directory.log.as_deref())?;
+        let was_given = force_flag::was_given(&self.directory)?;
+        if was_given == Some(true) {
+            log::warn!("{LEFT_OVER}");
+            return Ok(());
+        }
         let overlay: Arc<dyn Disk> =
             Arc::new(OverlayDisk::new(Rekey::plan(locked.clone(), &self.keys)?.reader())?);
         let survivor = Survivor::open(&overlay).map_err(Error::other)?;
         let (old, last) = (survivor.identity.clone(), survivor.last);
         if survivor.members.iter().all(|member| member.node_id == old.node_id) {
+            return Ok(());
+        }
+        if was_given.is_none() && survivor.has_founded_a_successor().map_err(Error::other)? {
+            log::warn!("{LEFT_OVER}");
             return Ok(());
         }
         if old.standing == Standing::Removed {

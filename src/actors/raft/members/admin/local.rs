@@ -6,6 +6,7 @@ use tokio::time::Instant;
 
 use super::Admin;
 use crate::actors::messages::Member;
+use crate::actors::raft::members::not_ready::Cause;
 use crate::storage::identity::Standing;
 use crate::types::{ClusterId, NodeId};
 
@@ -70,13 +71,18 @@ impl Admin {
     }
 
     /// Refuses requests with `reason` while this node belongs to `cluster_id`. Returns whether the reason changed.
-    pub(crate) fn refuse_requests(&self, cluster_id: ClusterId, reason: String) -> bool {
-        self.context.hindrance.set(cluster_id, reason)
+    pub(crate) fn refuse_requests(
+        &self,
+        cause: Cause,
+        cluster_id: ClusterId,
+        reason: String,
+    ) -> bool {
+        self.context.hindrance.refuse(cause, cluster_id, reason)
     }
 
     /// Undoes [`Admin::refuse_requests`]. Returns whether a reason was set.
-    pub(crate) fn accept_requests(&self) -> bool {
-        self.context.hindrance.clear()
+    pub(crate) fn end_refusal(&self, cause: Cause) -> bool {
+        self.context.hindrance.withdraw(cause)
     }
 
     /// Returns whether this node is about to start Raft, or Raft has not reported its members yet.

@@ -1,0 +1,176 @@
+//! The role of a recovered node, as pure functions. docs/design/recovery.md, "Succession", has the table and the reasons.
+
+use crate::actors::raft::members::probe::{Doubt, Probe};
+use crate::types::ClusterId;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    Undecided,
+    /// The old cluster is silent. The node serves, and the first write of a client makes it the successor.
+    Provisional,
+    /// Old members that find this node stop.
+    Successor,
+    /// The node has seen the old cluster with a quorum. Only an operator changes this role.
+    Rehearsal,
+    /// The recorded role cannot be read, and may be that of a rehearsal.
+    Unreadable,
+}
+
+/// The state of an old cluster, in the order of the evidence that it lives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum OldCluster {
+    /// Too many of its voters are known not to run.
+    Lost,
+    /// It has a quorum if the silent voters run.
+    Silent,
+    /// It may have a quorum, and a program at a voter's address rejects this node.
+    Rejecting,
+    HasQuorum,
+}
+
+/// What the other members of the recovered cluster say.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Peers {
+    /// This node has founded the cluster, and no other member is a successor.
+    None,
+    /// One is a successor.
+    Confirmed,
+    /// The founder is a rehearsal.
+    Rehearsal,
+    /// All have answered, and none has decided.
+    Undecided,
+    Unknown,
+}
+
+impl OldCluster {
+    /// Judges a cluster by the probes of its voters. An answer is whether the node there takes part in that cluster.
+    pub fn of_voters(voters: &[Probe<bool>]) -> OldCluster {
+        let running = voters.iter().filter(|it| **it == Probe::Answered(true)).count();
+        let unknown = voters.iter().filter(|it| matches!(it, Probe::Unknown(_))).count();
+        if running > voters.len() / 2 {
+            OldCluster::HasQuorum
+        } else if running + unknown <= voters.len() / 2 {
+            OldCluster::Lost
+        } else if voters.iter().any(|it| matches!(it, Probe::Unknown(Doubt::Rejected(_)))) {
+            OldCluster::Rejecting
+        } else {
+            OldCluster::Silent
+        }
+    }
+}
+
+impl Role {
+    /// Returns the role after a search. `has_writes` is whether clients have written to the recovered cluster.
+    pub fn next(self, old: OldCluster, peers: Peers, has_writes: bool) -> Role {
+        match (self, old, peers) {
+            (Role::Successor | Role::Rehearsal | Role::Unreadable, ..) => self,
+            (Role::Provisional, ..) if has_writes => Role::Successor,
+            (_, OldCluster::HasQuorum, _) | (.., Peers::Rehearsal) => Role::Rehearsal,
+            (_, OldCluster::Rejecting, _) | (.., Peers::Unknown) => Role::Undecided,
+            (_, OldCluster::Silent, _) => Role::Provisional,
+            (_, OldCluster::Lost, _) => Role::Successor,
+        }
+    }
+
+    /// Returns whether the node may serve the clients of the old cluster, and continue its backup.
+    pub fn takes_over(self) -> bool {
+        matches!(self, Role::Provisional | Role::Successor)
+    }
+
+    /// Returns the text of the marker file. Taking over holds only for one address.
+    pub fn to_marker(self, cluster_id: ClusterId, address: &str) -> String {
+        match self {
+            Role::Undecided => "undecided".into(),
+            Role::Provisional => format!("{cluster_id} {address} provisional"),
+            Role::Successor => format!("{cluster_id} {address}"),
+            Role::Rehearsal | Role::Unreadable => "rehearsal".into(),
+        }
+    }
+
+    pub fn from_marker(text: &str, cluster_id: ClusterId, address: &str) -> Role {
+        let own_id = cluster_id.to_string();
+        match text.split_whitespace().collect::<Vec<_>>()[..] {
+            ["undecided"] => Role::Undecided,
+            ["rehearsal"] => Role::Rehearsal,
+            [id, at] if id == own_id && [address, NEXT_ADDRESS].contains(&at) => Role::Successor,
+            [id, at, "provisional"] if id == own_id && at == address => Role::Provisional,
+            // The node has moved, or has joined another cluster.
+            [id, _] | [id, _, "provisional"] if id.len() == own_id.len() => Role::Undecided,
+            _ => Role::Unreadable,
+        }
+    }
+}
+
+/// In an operator's confirmation, the stand-in for the address of the next start.
+pub(super) const NEXT_ADDRESS: &str = "*";
+
+#[cfg(test)]
+mod tests {
+    use super::OldCluster::{HasQuorum, Lost, Rejecting, Silent};
+    use super::Role::{Provisional, Rehearsal, Successor, Undecided, Unreadable};
+    use super::*;
+
+    #[test]
+    fn cluster_is_lost_or_alive_only_if_that_holds_whatever_the_unknown_voters_do() {
+        let results = [
+            Probe::Answered(true),
+            Probe::Answered(false),
+            Probe::Nobody,
+            Probe::Unknown(Doubt::Silent(String::new())),
+            Probe::Unknown(Doubt::Rejected(String::new())),
+        ];
+        for count in 1..=5 {
+            for number in 0..5_usize.pow(count) {
+                let digits = Vec::from_iter((0..count).map(|at| number / 5_usize.pow(at) % 5));
+                let is_majority = |of: &[usize]| {
+                    2 * digits.iter().filter(|it| of.contains(it)).count() > digits.len()
+                };
+                let old = OldCluster::of_voters(&Vec::from_iter(
+                    digits.iter().map(|it| results[*it].clone()),
+                ));
+                assert_eq!(old == HasQuorum, is_majority(&[0]), "{digits:?}");
+                assert_eq!(old == Lost, !is_majority(&[0, 3, 4]), "{digits:?}");
+                assert!(old != Silent || !digits.contains(&4), "{digits:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_lost_cluster_or_a_served_write_makes_a_successor() {
+        for old in [Lost, Silent, Rejecting, HasQuorum] {
+            for peers in
+                [Peers::None, Peers::Confirmed, Peers::Rehearsal, Peers::Undecided, Peers::Unknown]
+            {
+                for (role, has_writes) in
+                    [(Undecided, false), (Undecided, true), (Provisional, false)]
+                {
+                    let next = role.next(old, peers, has_writes);
+                    let may_take_over = !matches!(peers, Peers::Rehearsal | Peers::Unknown);
+                    assert_eq!(next == Successor, old == Lost && may_take_over);
+                    assert_eq!(next == Provisional, old == Silent && may_take_over);
+                    assert_eq!(next == Rehearsal, old == HasQuorum || peers == Peers::Rehearsal);
+                    for decided in [Successor, Rehearsal, Unreadable] {
+                        assert_eq!(decided.next(old, peers, has_writes), decided);
+                    }
+                }
+                assert_eq!(Provisional.next(old, peers, true), Successor);
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_rehearsal_outlasts_a_move() {
+        let id = ClusterId(7);
+        for role in [Undecided, Provisional, Successor, Rehearsal] {
+            let text = role.to_marker(id, "a:1");
+            assert_eq!(Role::from_marker(&text, id, "a:1"), role);
+            assert_eq!(
+                Role::from_marker(&text, id, "b:1"),
+                if role == Rehearsal { role } else { Undecided }
+            );
+        }
+        for text in ["", "rehea", "other words"] {
+            assert_eq!(Role::from_marker(text, id, "a:1"), Unreadable);
+        }
+    }
+}

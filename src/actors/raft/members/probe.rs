@@ -1,0 +1,133 @@
+//! The query of a node that may belong to any cluster. Discovery, the rendezvous, split detection and succession all use it.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::lineage::{Lineage, Predecessor};
+use crate::actors::messages::Members;
+use crate::actors::peer::dial::{DialError, Dialed, Dialer};
+use crate::actors::peer::handshake::{HandshakeError, PeerInfo, Purpose};
+use crate::actors::peer::link::Link;
+use crate::actors::peer::versions::Versions;
+use crate::actors::raft::replication::peers::ask;
+use crate::actors::raft::rpc::{Request, Response};
+use crate::types::{ClusterId, FIRST_LEVEL, Level, since};
+
+/// The timeout of the handshake, and that of the requests.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The result of asking an address.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Probe<T = Box<FoundNode>> {
+    Answered(T),
+    /// The machine refuses the connection, so no node listens there.
+    Nobody,
+    /// A node may or may not be there.
+    Unknown(Doubt),
+}
+
+/// The reason why a probe has no result, with its error message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Doubt {
+    /// Nothing came back: the machine is gone, hangs, or cannot be reached.
+    Silent(String),
+    /// A program runs there, but the handshake failed, as with another secret or certificate.
+    Rejected(String),
+}
+
+/// An authenticated node.
+pub(crate) struct FoundNode {
+    /// The address at which it was found.
+    pub address: String,
+    pub info: PeerInfo,
+    pub version: Level,
+    /// Its cluster. Both are `None` if it was not asked, did not respond, or runs a release without the request.
+    pub members: Option<Members>,
+    pub lineage: Option<Lineage>,
+}
+
+/// Identifies the node at an address, and asks about its cluster if `is_of_interest` holds for that.
+pub(crate) async fn probe(
+    dialer: &Dialer,
+    address: &str,
+    is_of_interest: impl FnOnce(ClusterId) -> bool,
+) -> Probe {
+    // The level of this cluster does not bind the nodes of another.
+    let versions = Versions::new(dialer.versions.newest(), watch::channel(FIRST_LEVEL).1);
+    let dialer = Dialer { versions, ..dialer.clone() };
+    let (info, version) = match timeout(TIMEOUT, dialer.dial(address, Purpose::Introduction)).await
+    {
+        Ok(Ok(Dialed { info, version, .. })) => (info, version),
+        Ok(Err(error)) => return Probe::from_error(&error),
+        Err(_) => return Probe::Unknown(Doubt::Silent(format!("timed out after {TIMEOUT:?}"))),
+    };
+    let cluster_id = info.cluster_id;
+    let mut node =
+        FoundNode { address: address.into(), info, version, members: None, lineage: None };
+    if cluster_id.is_some() && !node.needs_http() && is_of_interest(cluster_id) {
+        let link = Link::open(dialer, address, Purpose::Introduction);
+        let lineage = async {
+            if version >= since::LINEAGE
+                && let Ok(Response::Lineage(document)) =
+                    ask(&link, &Request::Lineage, TIMEOUT).await
+            {
+                let lineage = serde_json::from_str::<Lineage>(&document).ok();
+                node.lineage = lineage.filter(|it| it.cluster_id == cluster_id);
+            }
+        };
+        if let (Ok(Response::Members(members)), ()) =
+            tokio::join!(biased; ask(&link, &Request::Members, TIMEOUT), lineage)
+        {
+            node.members = members;
+        }
+    }
+    Probe::Answered(Box::new(node))
+}
+
+impl<T> Probe<T> {
+    /// Returns the answer, or why there is none.
+    pub fn answer(&self) -> Result<&T, &str> {
+        match self {
+            Probe::Answered(answer) => Ok(answer),
+            Probe::Nobody => Err("connection refused"),
+            Probe::Unknown(Doubt::Silent(reason) | Doubt::Rejected(reason)) => Err(reason),
+        }
+    }
+
+    pub fn map<U>(&self, convert: impl FnOnce(&T) -> U) -> Probe<U> {
+        match self {
+            Probe::Answered(answer) => Probe::Answered(convert(answer)),
+            Probe::Nobody => Probe::Nobody,
+            Probe::Unknown(doubt) => Probe::Unknown(doubt.clone()),
+        }
+    }
+
+    fn from_error(error: &DialError) -> Probe<T> {
+        let doubt = match error {
+            DialError::Io(error) if error.kind() == ErrorKind::ConnectionRefused => {
+                return Probe::Nobody;
+            }
+            DialError::Io(error) if error.kind() == ErrorKind::InvalidData => Doubt::Rejected,
+            DialError::Io(_)
+            | DialError::TimedOut
+            | DialError::Handshake(HandshakeError::TimedOut) => Doubt::Silent,
+            DialError::Handshake(_) => Doubt::Rejected,
+        };
+        Probe::Unknown(doubt(error.to_string()))
+    }
+}
+
+impl FoundNode {
+    /// Returns its record of `cluster_id`, if its cluster was recovered from that one.
+    pub fn predecessor(&self, cluster_id: ClusterId) -> Option<&Predecessor> {
+        self.lineage.as_ref()?.predecessors.iter().find(|it| it.cluster_id == cluster_id)
+    }
+
+    /// Returns whether it runs a release that lists its members only over HTTP.
+    pub fn needs_http(&self) -> bool {
+        self.version < since::PEER_JOIN && !self.info.http_addr.is_empty()
+    }
+}
