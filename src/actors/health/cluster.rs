@@ -14,6 +14,9 @@ use crate::types::NodeId;
 /// The most elections in ten minutes that are normal. A rolling restart of five voters causes that many.
 const MAX_RECENT_ELECTIONS: usize = 5;
 
+/// The skew from which a clock is reported. It exceeds the time for which a report can be in transit on an ordinary link.
+const MAX_CLOCK_SKEW_MS: u64 = 3_000;
+
 const NOT_ACKNOWLEDGING: &str = "it does not acknowledge the leader";
 
 /// Returns the verdict of the member `name`, which took the survey.
@@ -30,6 +33,7 @@ pub fn judge(name: &str, survey: &Survey, prediction: &Prediction<'_>) -> Cluste
     problems.append(of_members);
     add_leader_problems(survey, &mut problems);
     add_differences(survey, &mut problems);
+    add_clock_skew(survey, &mut problems);
     if let Some((_, report)) = survey.reports().find(|(_, it)| !it.old_members.is_empty()) {
         let detail = format!(
             "The cluster from which this one was recovered or restored still runs: {}",
@@ -290,6 +294,24 @@ fn add_leader_problems(survey: &Survey, problems: &mut Problems) {
         let detail = format!("There were {} elections in ten minutes", leadership.recent_elections);
         let remedy = "Check the network and the disks, or raise `raft.election_timeout_min`.";
         problems.add("frequent_elections", Notice, detail, remedy);
+    }
+}
+
+/// Adds a problem for each member whose wall clock is far from the median.
+fn add_clock_skew(survey: &Survey, problems: &mut Problems) {
+    let with_clock = |member: &Member| {
+        Some((*survey.clocks_ahead_ms.get(&member.node_id)?, member.name.clone()))
+    };
+    let mut clocks = Vec::from_iter(survey.members.iter().filter_map(with_clock));
+    clocks.sort_unstable();
+    let Some((median_ms, reference)) = clocks.get(clocks.len() / 2) else { return };
+    for (ms, name) in clocks.iter().filter(|(ms, _)| ms.abs_diff(*median_ms) > MAX_CLOCK_SKEW_MS) {
+        let seconds = ms.abs_diff(*median_ms) as f64 / 1_000.0;
+        let direction = if ms < median_ms { "behind" } else { "ahead of" };
+        let detail =
+            format!("The clock of {name} is {seconds:.0} s {direction} that of {reference}");
+        let remedy = "Synchronize the clocks (NTP). After a restart of all members, a wrong clock can delay the expiry of keys.";
+        problems.of(name)("clock_skew", Warning, detail, remedy);
     }
 }
 

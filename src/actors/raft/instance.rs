@@ -53,6 +53,10 @@ impl<'a> Instance<'a> {
         propose(self.context, self.handle, &write, Instant::now() + timeout).await
     }
 
+    pub async fn has_failing_disk(&self) -> bool {
+        self.context.has_failing_disk().await
+    }
+
     /// Returns the voter to which [`Self::step_aside`] would transfer the leadership.
     pub fn best_successor(&self) -> Option<Member> {
         leadership::best_successor(self.context, self.handle)

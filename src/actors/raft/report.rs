@@ -81,6 +81,8 @@ pub(crate) struct Report {
     /// Whether it was given a root password, but its cluster requires no login.
     pub is_open_despite_password: bool,
     pub reached_limits: Vec<ReachedLimit>,
+    /// Its wall clock when it sent the report. Releases before 0.7 do not report it.
+    pub unix_ms: Option<u64>,
 }
 
 /// The part of a report that only a leader knows, or that matters only there.
@@ -211,6 +213,13 @@ impl Context {
         })
     }
 
+    /// Returns whether the disk of the log or of the store fails a probe.
+    pub(super) async fn has_failing_disk(&self) -> bool {
+        let log = self.peers.sources.probe_disk(self.space.log_fsyncs.subscribe());
+        let (log, store_error) = tokio::join!(biased; log, self.probe_store_disk());
+        log.is_err() || store_error.is_some()
+    }
+
     /// Tests this node's disks, and describes the node. Takes at most [`PROBE_TIMEOUT`].
     pub(crate) async fn report(self: &Arc<Self>) -> Report {
         let sources = &self.peers.sources;
@@ -259,6 +268,7 @@ impl Context {
             is_open_despite_password: self.hindrance.backlog() == Backlog::Nothing
                 && sources.root_password.get().is_some_and(|it| it.access.borrow().is_open()),
             reached_limits: self.metrics.reached_limits(Instant::now().into_std()),
+            unix_ms: Some(self.clock.unix_ms()),
             renewal_seconds: seconds_until(self.metrics.tls_renew_by_seconds.get()),
         }
     }

@@ -48,6 +48,8 @@ pub(crate) struct Survey {
     pub own_id: NodeId,
     pub members: Vec<Member>,
     pub answers: BTreeMap<NodeId, Answer>,
+    /// The amount by which each member's wall clock is ahead of this node's.
+    pub clocks_ahead_ms: BTreeMap<NodeId, i64>,
 }
 
 impl Survey {
@@ -57,7 +59,12 @@ impl Survey {
         let started = members.iter().filter(|member| member.reservation().is_none());
         let mut pending: FuturesUnordered<_> =
             started.cloned().map(|member| ask_member(context, member)).collect();
-        let mut survey = Survey { own_id: context.own_id(), members, answers: BTreeMap::new() };
+        let mut survey = Survey {
+            own_id: context.own_id(),
+            members,
+            answers: BTreeMap::new(),
+            clocks_ahead_ms: BTreeMap::new(),
+        };
         while !suffices(&survey)
             && let Some((node_id, answer)) = pending.next().await
         {
@@ -65,6 +72,13 @@ impl Survey {
                 && let Some(writer) = report.backup_writer
             {
                 context.peers.sources.note_backup_writer(writer);
+            }
+            if let Answer::Report(report) = &answer
+                && let Some(unix_ms) = report.unix_ms
+            {
+                survey
+                    .clocks_ahead_ms
+                    .insert(node_id, unix_ms.wrapping_sub(context.clock.unix_ms()) as i64);
             }
             survey.answers.insert(node_id, answer);
         }

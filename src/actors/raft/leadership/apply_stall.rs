@@ -2,7 +2,8 @@
 //!
 //! Time alone cannot tell a hung store from a long entry, such as the delete of millions of keys. A node that makes no
 //! progress therefore asks the other members. It is *stalled* once another has applied the same entries, and it has taken
-//! over twice as long itself, or once its disk is overdue.
+//! over twice as long itself, or once its disk is overdue. Members of releases before 0.6 cannot be asked, so beside them it
+//! probes its disks. The log cannot show the stall: a leader proposes nothing while its store is busy.
 //!
 //! A stalled node is not ready, hands over its leadership, and tells the others, so that they do not hand it back. It
 //! campaigns only if no other member wins an election, since it may have entries that they lack.
@@ -116,6 +117,14 @@ impl StoreMonitor<'_> {
             }
         }
     }
+
+    fn other_members(&self) -> impl Iterator<Item = Member> {
+        self.raft.members().into_iter().filter(|member| member.node_id != self.raft.own_id())
+    }
+
+    fn can_ask(&self, member: &Member) -> bool {
+        self.peers.version(member.node_id).unwrap_or(self.raft.level()) >= since::APPLIED_QUERY
+    }
 }
 
 /// Handles [`Request::AskApplied`].
@@ -156,6 +165,11 @@ impl Wait<'_> {
             {
                 return true;
             }
+            let has_older_members = || self.task.other_members().any(|it| !self.task.can_ask(&it));
+            if waited >= min_delay && has_older_members() && self.task.raft.has_failing_disk().await
+            {
+                return self.continues().await;
+            }
             if time_of_peer.is_none() && self.ask_members().await >= committed_end {
                 time_of_peer = Some(waited);
             }
@@ -195,12 +209,8 @@ impl Wait<'_> {
     async fn ask_members(&self) -> u64 {
         let peers = self.task.peers;
         let request = Request::AskApplied { is_stalled: peers.stalls.own().is_some() };
-        let can_answer = |member: &Member| {
-            member.node_id != self.task.raft.own_id()
-                && peers.version(member.node_id).unwrap_or(self.task.raft.level())
-                    >= since::APPLIED_QUERY
-        };
-        let queries = self.task.raft.members().into_iter().filter(can_answer).map(async |member| {
+        let members = self.task.other_members().filter(|member| self.task.can_ask(member));
+        let queries = members.map(async |member| {
             let link = peers.monitoring_link(member.node_id, &peer_node(&member, false));
             let limit = QUERY_TIMEOUT + peers.round_trip(member.node_id, self.task.raft.timing);
             match ask(&link, &request, limit).await {
