@@ -63,6 +63,12 @@ impl Session<'_> {
             return Ok(Some(true));
         }
         let other = ids.into_iter().rfind(|id| id.cluster != self.id.cluster && *id < self.id);
+        // A cluster with an older timeline may have written beside this one, and ended before it noticed that.
+        if other.is_some() && self.begin.shared_at_ms.is_none() && self.base.get().is_some() {
+            let is_shared = self.archive.is_shared().await?;
+            self.progress.borrow_mut().is_shared = is_shared;
+            self.publish();
+        }
         Ok((other > self.other).then_some(false))
     }
 

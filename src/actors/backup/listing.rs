@@ -39,6 +39,11 @@ impl Archive {
         self.with_clock_steps(self.catalog_of(|_| true).await?, chosen).await
     }
 
+    /// Returns whether a restore of the newest state would ask for a timeline.
+    pub(super) async fn is_shared(&self) -> Result<bool, ArchiveError> {
+        Ok(self.catalog_for(Target::Newest, None).await?.is_shared())
+    }
+
     pub(super) async fn catalog_of(
         &self,
         filter: impl Fn(&TimelineId) -> bool,
@@ -65,11 +70,9 @@ impl Archive {
         let ids = self.timelines().await?;
         let Some(newest) = self.newest_of(&ids).await? else { return Ok(Catalog::default()) };
         let mut catalog = self.end_of_line(newest.id, 1).await?;
-        // The previous cluster shows whether the location is shared, but the restore does not need it.
+        // The previous cluster shows whether the location is shared.
         let others = Vec::from_iter(ids.into_iter().filter(|id| id.cluster != newest.id.cluster));
-        catalog
-            .timelines
-            .extend(self.newest_of(&others).await.ok().flatten().map(|it| (it.id, it)));
+        catalog.timelines.extend(self.newest_of(&others).await?.map(|it| (it.id, it)));
         Ok(catalog)
     }
 

@@ -17,7 +17,7 @@ const MAX_GAP_DIVISOR: u32 = 4;
 
 impl Session<'_> {
     pub fn may_delete(&self) -> bool {
-        !self.options.settings.retention.is_zero() && self.begin.shared_at_ms.is_none()
+        !self.options.settings.retention.is_zero() && !self.progress.borrow().is_shared
     }
 
     pub async fn delete(&self, names: Vec<String>) -> Result<(), ArchiveError> {

@@ -2,6 +2,7 @@
 
 mod outages;
 mod repairs;
+mod sharing;
 
 use std::collections::BTreeMap;
 
