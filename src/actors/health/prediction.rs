@@ -18,6 +18,9 @@ const LINK_REMEDY: &str = "Check the firewall, the name resolution and the certi
 const ELECTION_REMEDY: &str = "Check its disk and its network, or set `raft.election_timeout_min` to three times that on all members, the leader last.";
 const START_REMEDY: &str = "Correct this while it still runs.";
 
+/// The time for which a certificate must remain valid, so that a member can stop, start and connect.
+const RESTART_SECONDS: i64 = 15;
+
 pub struct Prediction<'a> {
     survey: &'a Survey,
     outlooks: BTreeMap<NodeId, Outlook>,
@@ -118,13 +121,25 @@ impl<'a> Prediction<'a> {
         if let Some(error) = self.outlooks.get(&node_id).and_then(|it| it.start_error.clone()) {
             return Some(error);
         }
+        let expires = |id| {
+            let seconds = self.survey.report(id).and_then(|report| report.certificate_seconds);
+            // After its last second, the start check and the links show the effect.
+            seconds.is_some_and(|seconds| (0..=RESTART_SECONDS).contains(&seconds))
+        };
+        if expires(node_id) {
+            return Some(format!("its certificate expires within {RESTART_SECONDS} s"));
+        }
         // A restarted member needs new connections to the leader. If it leads now, any voter may succeed it.
         let leader = self.survey.leader().filter(|_| self.is_running(node_id))?.0.node_id;
         let may_lead = |it: &&Member| {
             it.node_id == leader || node_id == leader && it.voter && self.is_running(it.node_id)
         };
         let is_cut = |it: &&Member| {
-            self.link_error(node_id, it.node_id).or(self.link_error(it.node_id, node_id)).is_some()
+            expires(it.node_id)
+                || self
+                    .link_error(node_id, it.node_id)
+                    .or(self.link_error(it.node_id, node_id))
+                    .is_some()
         };
         let other = self.survey.members.iter().filter(may_lead).find(is_cut)?;
         Some(format!("it has no working link with {}, which leads or may lead then", other.name))

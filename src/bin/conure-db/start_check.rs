@@ -1,6 +1,7 @@
 //! The check that a running node could start again. It repeats the steps of a start that change nothing, with the files as
 //! they are now. It cannot see changes to the command line or the environment.
 
+use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
@@ -9,7 +10,8 @@ use std::{env, fs, thread};
 use conuredb::actors::node::{NextStart, StartCheck};
 use conuredb::config::{Config, HostPort};
 use conuredb::storage::encryption::{KeyId, Keyring};
-use conuredb::storage::kv;
+use conuredb::storage::marker::Marker;
+use conuredb::storage::{identity, kv};
 use rustix::fs::{Access, access, statvfs};
 use tokio::sync::watch;
 
@@ -17,6 +19,7 @@ use crate::keys::KeySource;
 use crate::listen::bind;
 use crate::offline::format_size;
 use crate::options::backup_options;
+use crate::serve::EVENTUAL_DIR;
 
 /// A result is reused for this multiple of the time that it took. A caller that gave up thus finds it on its next attempt.
 const LIFETIME_FACTOR: u32 = 3;
@@ -49,6 +52,27 @@ impl Settings {
 
     fn addresses(&self) -> impl Iterator<Item = &HostPort> {
         self.listeners.iter().map(|(_, address)| address)
+    }
+
+    /// Returns whether one of these addresses leads directly to the peer port.
+    fn accepts_at(&self, targets: &[SocketAddr]) -> bool {
+        // In etcd mode, one setting has several addresses.
+        let peer_setting = self
+            .listeners
+            .iter()
+            .find(|(_, address)| *address == self.config.raft_addr)
+            .map(|it| it.0);
+        let mut listeners =
+            self.listeners.iter().filter(|it| peer_setting.is_none_or(|setting| setting == it.0));
+        listeners.any(|(_, own)| {
+            targets.iter().filter(|target| target.port() == own.port).any(|target| {
+                if own.is_wildcard() {
+                    UdpSocket::bind((target.ip(), 0)).is_ok()
+                } else {
+                    resolve(own).contains(target)
+                }
+            })
+        })
     }
 
     fn listens_on(&self, address: &HostPort) -> bool {
@@ -137,6 +161,7 @@ impl Checker {
         self.program.iter().try_for_each(|path| check_access(path, Access::EXEC_OK))?;
         let (settings, next) = (self.configure)()?;
         self.check_addresses(&settings)?;
+        check_peer_address(&self.running, &settings)?;
         let config = settings.config;
         self.check_directories(&config)?;
         // A key service may bill or audit each call.
@@ -174,7 +199,9 @@ impl Checker {
             }
             check_access(path, Access::READ_OK | Access::WRITE_OK)?;
         }
-        Ok(())
+        let eventual = config.eventual.then(|| running.data_dir.join(EVENTUAL_DIR));
+        let directories = [running.data_dir.clone(), running_log].into_iter().chain(eventual);
+        directories.filter(|it| it.is_dir()).try_for_each(|it| check_files(&it))
     }
 
     /// Binds the addresses that have changed.
@@ -215,6 +242,52 @@ impl Checker {
     }
 }
 
+/// Checks that a start could open the files that the running node holds open. That notices missing ones itself.
+fn check_files(directory: &Path) -> Result<(), String> {
+    let describe = |error| format!("cannot list {}: {error}", directory.display());
+    for entry in fs::read_dir(directory).map_err(describe)? {
+        let path = entry.map_err(describe)?.path();
+        if path.ends_with(Marker::SUPERSEDED.name()) {
+            return Err(format!("{} exists", path.display()));
+        }
+        let is_needed =
+            [identity::FILE, kv::FILE, "commit", "LOCK"].iter().any(|name| path.ends_with(name))
+                || path.extension().is_some_and(|it| it == "seg");
+        // A segment may have been purged since the listing.
+        if is_needed
+            && let Err(error) = check_access(&path, Access::READ_OK | Access::WRITE_OK)
+            && path.exists()
+        {
+            return Err(error);
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the peers would reach the node after a change of its addresses. An address that is forwarded cannot be judged.
+fn check_peer_address(running: &Settings, next: &Settings) -> Result<(), String> {
+    let advertised = next.config.raft_advertise();
+    if advertised == running.config.raft_advertise() && next.listeners == running.listeners {
+        return Ok(());
+    }
+    let (before, after) = (resolve(&running.config.raft_advertise()), resolve(&advertised));
+    let is_loopback = |addresses: &[SocketAddr]| addresses.iter().all(|it| it.ip().is_loopback());
+    let problem = if after.is_empty() {
+        "that name does not resolve"
+    } else if is_loopback(&after) && !is_loopback(&before) {
+        "only its own machine can reach that"
+    } else if running.accepts_at(&before) && !next.accepts_at(&after) {
+        "it would not listen there"
+    } else {
+        return Ok(());
+    };
+    Err(format!("it would advertise {advertised} to its peers, but {problem}"))
+}
+
+fn resolve(address: &HostPort) -> Vec<SocketAddr> {
+    address.to_string().to_socket_addrs().into_iter().flatten().collect()
+}
+
 pub fn check_access(path: &Path, mode: Access) -> Result<(), String> {
     access(path, mode).map_err(|error| format!("cannot use {}: {error}", path.display()))
 }
@@ -227,6 +300,30 @@ mod tests {
     use conuredb::actors::peer::net::NoNetwork;
 
     use super::*;
+
+    #[test]
+    fn changed_peer_address_must_lead_to_the_node() {
+        let settings = |[listen, advertised]: [&str; 2]| {
+            let (raft_addr, raft_advertise_addr) =
+                (listen.parse().unwrap(), advertised.parse().ok());
+            Settings::of(Config { raft_addr, raft_advertise_addr, ..Config::default() })
+        };
+        let (direct, forwarded) = (["127.0.0.1:7001"; 2], ["0.0.0.0:7001", "192.0.2.1:7001"]);
+        for (running, next, is_reached) in [
+            (direct, ["127.0.0.1:7002"; 2], true),
+            (direct, ["0.0.0.0:7001", "127.0.0.1:7001"], true),
+            (direct, ["127.0.0.2:7001", "127.0.0.1:7001"], false),
+            (direct, ["127.0.0.1:7001", "127.0.0.1:8081"], false),
+            (forwarded, ["0.0.0.0:7001", "192.0.2.2:7001"], true),
+            (forwarded, direct, false),
+        ] {
+            assert_eq!(
+                check_peer_address(&settings(running), &settings(next)).is_ok(),
+                is_reached,
+                "{next:?}"
+            );
+        }
+    }
 
     #[tokio::test]
     async fn port_in_use_is_available_only_if_the_node_gives_it_up() {

@@ -5,8 +5,13 @@ use std::collections::BTreeSet;
 use super::{ClusterHealth, HealthProblem, MemberHealth, Verdict};
 
 /// The problems with which a member may not start again.
-const START_PROBLEMS: [&str; 4] =
-    ["cannot_restart", "member_not_storing", "store_disk_failing", "corruption"];
+const START_PROBLEMS: [&str; 5] = [
+    "cannot_restart",
+    "member_not_storing",
+    "store_disk_failing",
+    "corruption",
+    "certificate_expired",
+];
 
 /// The reason why a member must not be restarted.
 #[derive(Debug, PartialEq, Eq)]
@@ -110,6 +115,21 @@ mod tests {
         assert_eq!(unsafe_restart(&cluster('e', "a"), "edcba"), None);
         assert_eq!(unsafe_restart(&cluster('e', "ab"), "edcba"), Some('e'));
         assert_eq!(unsafe_restart(&cluster('a', ""), "a"), Some('a'), "it is the only voter");
+    }
+
+    #[test]
+    fn member_with_an_expired_certificate_is_not_restarted() {
+        let mut problem = HealthProblem::new(
+            "certificate_expired",
+            super::super::Severity::Warning,
+            String::new(),
+            "",
+        );
+        problem.member = Some("b".into());
+        assert_eq!(
+            unsafe_restart(&ClusterHealth { problems: vec![problem], ..cluster('c', "") }, "cba"),
+            Some('b')
+        );
     }
 
     #[test]
