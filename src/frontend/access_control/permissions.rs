@@ -167,6 +167,7 @@ impl Permissions {
             | Operation::BoundHistory(_)
             | Operation::Raise { .. }
             | Operation::ClockAhead { .. }
+            | Operation::ClockBound { .. }
             | Operation::ClockStep { .. }
             | Operation::Tick
             | Operation::ExpireWithGrace { .. }

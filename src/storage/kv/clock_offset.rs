@@ -16,10 +16,18 @@ use crate::types::Outcome;
 /// The key in the system tree. The value is a little-endian `i64`, and 0 if absent.
 const CLOCK_OFFSET_KEY: &[u8] = b"clock-ahead";
 
+/// The key of the lower bound on the offset, in the same encoding.
+const CLOCK_BOUND_KEY: &[u8] = b"clock-bound";
+
 impl KvSnapshot {
     /// Returns how many milliseconds the log clock is ahead of wall-clock time.
     pub fn clock_ahead_ms(&self) -> Result<i64, StorageError> {
         decode(self.snapshot.get(SYSTEM, CLOCK_OFFSET_KEY)?)
+    }
+
+    /// Returns the least that the offset may be, if it could not be measured since the last outage.
+    pub fn clock_bound_ms(&self) -> Result<Option<i64>, StorageError> {
+        self.snapshot.get(SYSTEM, CLOCK_BOUND_KEY)?.map(|stored| decode(Some(stored))).transpose()
     }
 }
 
@@ -43,6 +51,17 @@ pub(in crate::storage) fn pause_log_clock(
 impl Batch<'_> {
     pub(super) fn clock_offset(&mut self) -> Result<i64, StorageError> {
         decode(self.txn.get(SYSTEM, CLOCK_OFFSET_KEY)?)
+    }
+
+    pub(super) fn set_clock_bound(
+        &mut self,
+        ahead_ms: Option<i64>,
+    ) -> Result<Outcome, StorageError> {
+        match ahead_ms {
+            Some(ms) => self.txn.put(SYSTEM, CLOCK_BOUND_KEY, &ms.to_le_bytes()).map(drop)?,
+            None => self.txn.delete(SYSTEM, CLOCK_BOUND_KEY).map(drop)?,
+        }
+        Ok(Outcome::None)
     }
 
     pub(super) fn set_clock_offset(&mut self, ahead_ms: i64) -> Result<Outcome, StorageError> {

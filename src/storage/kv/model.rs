@@ -209,6 +209,7 @@ impl Model {
             Operation::Tick
             | Operation::BoundHistory(_)
             | Operation::ClockAhead { .. }
+            | Operation::ClockBound { .. }
             | Operation::ClockStep { .. }
             | Operation::EtcdUrl { .. }
             | Operation::RetireName { .. }

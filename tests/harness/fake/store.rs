@@ -80,6 +80,7 @@ impl Store {
             | Operation::BoundHistory(_)
             | Operation::Raise { .. }
             | Operation::ClockAhead { .. }
+            | Operation::ClockBound { .. }
             | Operation::ClockStep { .. }
             | Operation::Tick
             | Operation::ExpireWithGrace { .. }

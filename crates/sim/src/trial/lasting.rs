@@ -1,6 +1,6 @@
 //! Faults that last until the trial ends.
 
-use conuredb::types::NEWEST_LEVEL;
+use conuredb::types::since;
 use tokio::time::{Duration, Instant};
 
 use crate::features::Choose;
@@ -48,7 +48,7 @@ impl LastingFault {
             Kind::Deaf,
         ];
         // Members of earlier releases test neither their stores nor their links.
-        if names.iter().all(|name| operator.settings(name).level == NEWEST_LEVEL) {
+        if names.iter().all(|name| operator.settings(name).level >= since::OUTLOOK) {
             kinds.extend([
                 Kind::StalledStore,
                 Kind::LinkCut,

@@ -245,3 +245,46 @@ fn first_read_at_a_joining_node_reports_a_wall_clock_deadline() {
         });
     }
 }
+
+#[test]
+fn restarts_beside_a_wrong_clock_shorten_no_ttl() {
+    for error_ms in [-60_000, -10_000, DAY_MS] {
+        World::run(1, async |world| {
+            let restart = async |names: &[&str], downtime_s| {
+                NAMES.iter().for_each(|name| world.crash(name));
+                sleep(Duration::from_secs(downtime_s)).await;
+                for name in names {
+                    world.start(name, &[]).await;
+                }
+                super::put_eventually(&world, "n1", "other", b"").await;
+            };
+            start_three_nodes(&world).await;
+            world.clock("n2").unwrap().jump(error_ms);
+            let problems = world.gateway("n2").unwrap().health().await.problems;
+            let skewed =
+                problems.iter().filter(|it| it.code == "clock_skew").map(|it| it.member.as_deref());
+            assert_eq!(Vec::from_iter(skewed), [Some("n2")]);
+            super::put_eventually(&world, "n1", "other", b"").await;
+
+            restart(&["n1", "n2"], 18).await;
+            let (key, lifetime, deadline) = (
+                key_of("k"),
+                Lifetime::Ttl { ms: 20_000 },
+                Instant::now() + Duration::from_secs(20),
+            );
+            let put =
+                Operation::Put { key, value: "v".into(), condition: Condition::None, lifetime };
+            clients::write(&world, "n1", put, None).await.unwrap();
+            let record = async || clients::get_record(&world, "n1", "k").await.unwrap();
+            let expected_ms = world.clock("n1").unwrap().unix_ms() + 20_000;
+            assert_first_deadline(expected_ms, async || record().await?.expires_at_ms()).await;
+
+            restart(&NAMES, 0).await;
+            tokio::time::sleep_until(deadline - Duration::from_millis(100)).await;
+            assert!(record().await.is_some(), "expired early with {error_ms}");
+            sleep(MAX_EXPIRY_DELAY).await;
+            assert!(record().await.is_none(), "expired late with {error_ms}");
+            assert_eq!(world.state("n1").unwrap().clock_bound_ms().unwrap(), None);
+        });
+    }
+}

@@ -4,12 +4,14 @@ use std::io::Cursor;
 use std::sync::Arc;
 use std::time::Duration;
 
+use conure_simulation::client::get_record;
 use conure_simulation::client::{get, key_of, wait_for_voters, write};
 use conure_simulation::environment::raft_addr;
 use conure_simulation::world::World;
 use conuredb::actors::membership::rendezvous::{Mismatch, Outcome, Rendezvous};
 use conuredb::actors::peer::net::Network;
 use conuredb::actors::raft::members::bootstrap::membership_of;
+use conuredb::env::Clock;
 use conuredb::storage::backup::Export;
 use conuredb::storage::backup::etcd::import_etcd_for;
 use conuredb::storage::backup::restore::NewNode;
@@ -159,5 +161,21 @@ fn members_import_the_same_store_and_outlive_the_first() {
         let stores = timeout(TTL, join_all([0, 1, 2].map(import))).await.unwrap();
         assert!(stores[0] == stores[1] && stores[0] == stores[2]);
         put_eventually(&world, "n2", "other", b"v").await;
+    });
+}
+
+#[test]
+fn first_response_after_an_import_has_a_wall_clock_deadline() {
+    World::run(1, |world| async move {
+        start_each(&world, &[0, 1, 2], &save(&world).await, 1).await;
+        for _ in 0..300 {
+            if let Ok(record) = get_record(&world, "n1", "expiring").await {
+                let left_ms =
+                    record.unwrap().expires_at_ms().unwrap() - world.clock("n1").unwrap().unix_ms();
+                assert!(left_ms <= TTL.as_millis() as u64, "{left_ms}");
+            }
+            sleep(Duration::from_millis(10)).await;
+        }
+        assert!(get(&world, "n1", "expiring").await.unwrap().is_some());
     });
 }

@@ -1,4 +1,4 @@
-//! The role of a recovered node, as pure functions. docs/design/recovery.md, "Succession", has the table and the reasons.
+//! The role of a recovered node, as pure functions. docs/design/recovery.md, "Succession", has the reasons.
 
 use crate::actors::raft::members::probe::{Doubt, Probe};
 use crate::types::ClusterId;

@@ -7,17 +7,20 @@
 //!   the wall clocks has reached. A single node trusts its own wall clock.
 //! * A leader compares the voters' wall clocks with the log clock every second, and immediately when its own is
 //!   stepped. It records the offset in the replicated state (see `clock_offset` in `storage::kv`).
+//! * If the clocks that respond after an outage disagree, the log clock may have resumed too early by an unknown amount. The
+//!   leader then records a lower bound on the offset, so that the next restart does not count that amount as elapsed time.
 //!
 //! While any member runs a release without the clock query, an unsynchronized leader trusts its own wall clock.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
 use super::clock::LogClock;
+use super::wall_clocks::{MajorityTime, OFFSET_TOLERANCE_MS, SteadyClock};
 use crate::actors::messages::diagnostics::Backlog;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
@@ -39,14 +42,13 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval between clock queries to other nodes.
 const QUERY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The change in offset above which it is recorded. Also the maximum error of a response that is used to measure it,
-/// which is half of its round-trip time.
-const OFFSET_TOLERANCE_MS: i64 = 250;
-
 /// After a full outage, if any key or lease has a deadline, the log clock resumes this much earlier than the wall
 /// clocks suggest, so that nothing expires early. The margin covers both an unrecorded change in offset and the
 /// measurement error.
 const MARGIN_MS: i64 = 2 * OFFSET_TOLERANCE_MS;
+
+/// An import pauses the log clock with an offset of about minus the time since 1970, which is far below this.
+const PAUSED_OFFSET_MS: i64 = -25 * 365 * 86_400_000;
 
 /// The wall clock error above which a warning is logged.
 const WARN_SKEW_MS: i64 = 5_000;
@@ -68,7 +70,14 @@ impl Context {
         if !self.log_clock.is_synchronized() || self.hindrance.backlog() != Backlog::Nothing {
             self.load_log_clock();
         }
-        ClockOffset(self.log_clock.ahead_ms())
+        let recorded_ms = self.log_clock.ahead_ms();
+        if recorded_ms < PAUSED_OFFSET_MS {
+            let estimate_ms = self.log_ms() as i64 - self.clock.unix_ms() as i64;
+            if is_paused(recorded_ms, estimate_ms) {
+                return ClockOffset(estimate_ms);
+            }
+        }
+        ClockOffset(recorded_ms)
     }
 
     /// Updates the log clock and its offset from the applied state.
@@ -117,6 +126,8 @@ impl<'a> ClockSync<'a> {
         let mut skewed = Vec::new();
         // Whether this node has confirmed the recorded offset since it started. Until then, an outage may precede a step.
         let mut is_offset_confirmed = false;
+        // Whether the bound from the last outage is known to be in the log. Its leader may have failed before that.
+        let (mut has_bound, mut synchronized_at_ms) = (false, None);
         loop {
             self.raft.next_tick(CHECK_INTERVAL).await;
             if !self.raft.is_running() {
@@ -130,6 +141,10 @@ impl<'a> ClockSync<'a> {
                 step_detector.detect_step(self.clock).inspect(|ms| warn_about_step(*ms)).is_some();
             let is_synchronized = self.log_clock.is_synchronized();
             let Some((leader, node)) = self.raft.leader() else { continue };
+            synchronized_at_ms = synchronized_at_ms.or(self.log_clock.synchronized_ms());
+            // The bound precedes the other commands of that leader.
+            has_bound |= leader != self.raft.own_id()
+                && synchronized_at_ms.is_some_and(|ms| ms < state.clock_ms());
             let was_queried_recently = last_query
                 .is_some_and(|(at, queried)| queried == leader && at.elapsed() < QUERY_INTERVAL);
             if is_synchronized && !was_stepped && was_queried_recently {
@@ -140,9 +155,20 @@ impl<'a> ClockSync<'a> {
             match (leader == self.raft.own_id(), is_synchronized) {
                 (true, false) => self.initialize(&metrics, &state, can_query).await,
                 (true, true) if can_query => {
-                    if let Some(measured_ms) = self.compare_clocks(&metrics, &mut skewed).await {
-                        is_offset_confirmed |=
-                            self.record_offset(&state, measured_ms, is_offset_confirmed).await;
+                    match self.compare_clocks(&metrics, &mut skewed).await {
+                        Some(Offset::Measured(ms)) => {
+                            let is_recorded =
+                                self.record_offset(&state, ms, is_offset_confirmed).await;
+                            is_offset_confirmed |= is_recorded;
+                            has_bound |= is_recorded;
+                            if is_recorded && matches!(state.clock_bound_ms(), Ok(Some(_))) {
+                                self.propose_once(Operation::ClockBound { ahead_ms: None }).await;
+                            }
+                        }
+                        Some(Offset::AtLeast(ms)) if !has_bound => {
+                            has_bound = self.record_bound(&state, ms).await
+                        }
+                        Some(Offset::AtLeast(_)) | None => {}
                     }
                 }
                 // If the leader returned no time, retry at the next check.
@@ -194,20 +220,42 @@ impl<'a> ClockSync<'a> {
             return self.log_clock.follow(log_ms);
         }
         let behind = samples.iter().map(|sample| sample.behind_ms).collect();
-        if let Some(MajorityTime { behind_ms, .. }) = MajorityTime::from_offsets(behind, voters) {
-            let wall_ms = local.now_ms().saturating_add_signed(-behind_ms - margin_ms);
-            self.log_clock.begin(wall_ms);
-            // Record the lag that the margin has added, ahead of the clients' writes. It would otherwise use up the margin of
-            // the next restart, if that comes before the offset can be measured.
-            let ahead_ms = self.log_clock.now_ms() as i64 - (wall_ms as i64 + margin_ms);
-            if ahead_ms < self.log_clock.ahead_ms() - OFFSET_TOLERANCE_MS {
+        let Some(majority) = MajorityTime::from_offsets(behind, voters) else { return };
+        let Ok(bound_ms) = state.clock_bound_ms() else { return };
+        let (recorded_ms, now_ms) = (self.log_clock.ahead_ms(), local.now_ms());
+        let doubt_ms = bound_ms.map_or(0, |ms| (recorded_ms - ms).max(0));
+        self.log_clock
+            .begin(now_ms.saturating_add_signed(-majority.behind_ms - margin_ms - doubt_ms));
+        let ahead_of_local_ms = self.log_clock.now_ms() as i64 - now_ms as i64;
+        // Both proposals go ahead of the clients' writes.
+        let bound = async {
+            if !majority.is_certain() {
+                self.record_bound(state, ahead_of_local_ms + majority.least_behind_ms).await;
+            }
+        };
+        let offset = async {
+            // The lag that the margin has added would otherwise use up the margin of the next restart, if that comes before
+            // the offset can be measured.
+            let ahead_ms = ahead_of_local_ms + majority.behind_ms;
+            if ahead_ms < recorded_ms - OFFSET_TOLERANCE_MS || is_paused(recorded_ms, ahead_ms) {
                 self.propose_once(Operation::ClockAhead { ms: ahead_ms }).await;
             }
+        };
+        join(bound, offset).await;
+    }
+
+    /// Proposes a lower bound on the offset, unless the state has one that suffices. Returns whether it has.
+    async fn record_bound(&self, state: &KvSnapshot, least_ms: i64) -> bool {
+        let suffices =
+            matches!(state.clock_bound_ms(), Ok(Some(ms)) if ms <= least_ms + OFFSET_TOLERANCE_MS);
+        if !suffices && state.level() >= since::CLOCK_BOUND {
+            self.propose_once(Operation::ClockBound { ahead_ms: Some(least_ms) }).await;
         }
+        suffices
     }
 
     /// Measures the log clock's offset from the wall clocks, and warns about voters whose wall clock is wrong.
-    async fn compare_clocks(&self, metrics: &Metrics, skewed: &mut Vec<NodeId>) -> Option<i64> {
+    async fn compare_clocks(&self, metrics: &Metrics, skewed: &mut Vec<NodeId>) -> Option<Offset> {
         let local = SteadyClock::new(self.clock);
         let (mut samples, voters) = self.query_voters(metrics, &local).await;
         // Assume that each clock was read halfway through the round trip, as NTP does.
@@ -217,8 +265,11 @@ impl<'a> ClockSync<'a> {
             one_way_ms <= OFFSET_TOLERANCE_MS
         });
         let behind = samples.iter().map(|sample| sample.behind_ms).collect();
-        let majority =
-            MajorityTime::from_offsets(behind, voters).filter(|majority| majority.is_certain)?;
+        let majority = MajorityTime::from_offsets(behind, voters)?;
+        let ahead_of_local_ms = self.log_clock.synchronized_ms()? as i64 - local.now_ms() as i64;
+        if !majority.is_certain() {
+            return Some(Offset::AtLeast(ahead_of_local_ms + majority.least_behind_ms));
+        }
         for ClockSample { node_id, name, behind_ms, .. } in &samples {
             let behind_ms = behind_ms - majority.behind_ms;
             let is_skewed = behind_ms.abs() > WARN_SKEW_MS;
@@ -232,9 +283,7 @@ impl<'a> ClockSync<'a> {
             skewed.retain(|known| known != node_id);
             skewed.extend(is_skewed.then_some(*node_id));
         }
-        let log_ms = self.log_clock.synchronized_ms()?;
-        let wall_ms = local.now_ms().saturating_add_signed(-majority.behind_ms);
-        Some(log_ms as i64 - wall_ms as i64)
+        Some(Offset::Measured(ahead_of_local_ms + majority.behind_ms))
     }
 
     /// Proposes an offset, unless it is already recorded. Returns whether it was. The next comparison retries a failure.
@@ -249,10 +298,7 @@ impl<'a> ClockSync<'a> {
         if step_ms.abs() <= OFFSET_TOLERANCE_MS {
             return true;
         }
-        // An import pauses the log clock with an offset of about `-clock_ms`, which no wall clock had.
-        let was_paused = !is_offset_confirmed
-            && recorded_ms < -(state.clock_ms() as i64) / 2
-            && ahead_ms > recorded_ms / 2;
+        let was_paused = !is_offset_confirmed && is_paused(recorded_ms, ahead_ms);
         let operation = if step_ms.unsigned_abs() > MIN_STEP_MS
             && state.level() >= since::CLOCK_STEPS
             && !was_paused
@@ -310,6 +356,13 @@ impl<'a> ClockSync<'a> {
     }
 }
 
+/// The number of milliseconds by which the log clock is ahead of the majority's wall clocks.
+enum Offset {
+    Measured(i64),
+    /// The clocks that responded disagree, and the others would decide.
+    AtLeast(i64),
+}
+
 /// A voter's response to a clock query.
 struct ClockSample {
     node_id: NodeId,
@@ -321,53 +374,9 @@ struct ClockSample {
     round_trip: Duration,
 }
 
-/// The latest time that a majority of the wall clocks has reached.
-#[derive(Debug, PartialEq, Eq)]
-struct MajorityTime {
-    /// The amount by which that time is behind the local wall clock.
-    behind_ms: i64,
-    /// Whether the voters that did not respond could change the result by at most `OFFSET_TOLERANCE_MS`.
-    is_certain: bool,
-}
-
-impl MajorityTime {
-    /// Computes the result from the offsets of the clocks that responded, out of `voters` in total.
-    fn from_offsets(mut behind_ms: Vec<i64>, voters: usize) -> Option<MajorityTime> {
-        behind_ms.sort_unstable();
-        let last = voters / 2;
-        let majority_ms = *behind_ms.get(last)?;
-        // The result if all missing clocks were ahead of the others.
-        let least_ms = last.checked_sub(voters - behind_ms.len()).map(|at| behind_ms[at]);
-        let is_certain = least_ms.is_some_and(|ms| majority_ms - ms <= OFFSET_TOLERANCE_MS);
-        Some(MajorityTime { behind_ms: majority_ms, is_certain })
-    }
-}
-
-/// The local wall clock, continued by the monotonic clock. Other clocks are compared with it, because the wall clock
-/// itself may be stepped while a query is in flight.
-struct SteadyClock {
-    started: Instant,
-    /// The wall clock at `started`, adjusted for the steps detected since.
-    started_ms: i64,
-}
-
-impl SteadyClock {
-    fn new(clock: &dyn Clock) -> SteadyClock {
-        SteadyClock { started: Instant::now(), started_ms: clock.unix_ms() as i64 }
-    }
-
-    fn now_ms(&self) -> u64 {
-        (self.started.elapsed().as_millis() as u64).saturating_add_signed(self.started_ms)
-    }
-
-    fn detect_step(&mut self, clock: &dyn Clock) -> Option<i64> {
-        let step_ms = clock.unix_ms() as i64 - self.now_ms() as i64;
-        if step_ms.abs() <= OFFSET_TOLERANCE_MS {
-            return None;
-        }
-        self.started_ms += step_ms;
-        Some(step_ms)
-    }
+/// Returns whether the recorded offset is that of an import, and not the result of a wall clock that was wrong by decades.
+fn is_paused(recorded_ms: i64, measured_ms: i64) -> bool {
+    recorded_ms < PAUSED_OFFSET_MS && measured_ms > recorded_ms / 2
 }
 
 fn warn_about_step(step_ms: i64) {
@@ -385,30 +394,4 @@ fn warn_about_step(step_ms: i64) {
 fn format_skew(ahead_ms: i64) -> String {
     let amount = Duration::from_secs(ahead_ms.unsigned_abs() / 1_000);
     format!("{amount:?} {}", if ahead_ms < 0 { "earlier" } else { "later" })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn majority_time_is_the_latest_that_most_clocks_reached() {
-        const DAY: i64 = 86_400_000;
-        // Offsets behind the local clock, number of voters, expected result.
-        let cases = [
-            (vec![0], 1, Some((0, true))),
-            (vec![0, 3, 5], 3, Some((3, true))),
-            (vec![0, DAY, -DAY], 3, Some((0, true))),
-            (vec![0, 40], 3, Some((40, true))),
-            (vec![0, -DAY], 3, Some((0, false))),
-            (vec![0], 3, None),
-            (vec![0, 1, 2, DAY, -DAY], 5, Some((1, true))),
-            (vec![0, 1, DAY], 5, Some((DAY, false))),
-        ];
-        for (behind, voters, expected) in cases {
-            let found = MajorityTime::from_offsets(behind.clone(), voters);
-            let found = found.map(|majority| (majority.behind_ms, majority.is_certain));
-            assert_eq!(found, expected, "{behind:?} of {voters}");
-        }
-    }
 }

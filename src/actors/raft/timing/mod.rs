@@ -11,3 +11,4 @@ pub mod clock_sync;
 pub mod expiry;
 mod outages;
 pub mod retention;
+mod wall_clocks;

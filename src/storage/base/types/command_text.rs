@@ -44,6 +44,12 @@ impl fmt::Display for Command {
             Operation::Tick => write!(f, "advance the lease clock"),
             Operation::Raise { level } => write!(f, "raise the protocol level to {level}"),
             Operation::ClockAhead { ms } => write!(f, "record that the log clock is {ms} ms ahead"),
+            Operation::ClockBound { ahead_ms: Some(ms) } => {
+                write!(f, "record that the log clock is at least {ms} ms ahead")
+            }
+            Operation::ClockBound { ahead_ms: None } => {
+                write!(f, "record that the wall clocks agree again")
+            }
             Operation::ClockStep { step_ms, .. } => {
                 write!(f, "record a wall clock step of {step_ms} ms")
             }

@@ -162,6 +162,10 @@ pub enum Operation {
     },
     /// A transaction whose puts may depend on the records that they replace.
     ExtendedTxn(ExtendedTxn),
+    /// Records the least that the offset of the log clock may be while the wall clocks disagree. `None` clears it.
+    ClockBound {
+        ahead_ms: Option<i64>,
+    },
 }
 
 impl Operation {

@@ -124,6 +124,7 @@ impl Operation {
             | Operation::Compact { .. }
             | Operation::Raise { .. }
             | Operation::ClockAhead { .. }
+            | Operation::ClockBound { .. }
             | Operation::ClockStep { .. }
             | Operation::Replica(_)
             | Operation::Access(_)

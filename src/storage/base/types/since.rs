@@ -105,3 +105,8 @@ pub const OVERDUE_KEYS: Level = 11;
 pub const READ_BACKPRESSURE: Level = 11;
 /// `NodeRequest::Top`.
 pub const TOP: Level = 11;
+
+// ---- Release 0.7
+
+/// `Operation::ClockBound`.
+pub const CLOCK_BOUND: Level = 12;

@@ -134,6 +134,9 @@ impl Generator<'_> {
         match self.below(12) {
             0 | 1 => Operation::Raise { level: self.max_level.min(self.model.level + 1) },
             2 => Operation::Compact { revision },
+            3 if self.model.level >= 12 && self.below(2) == 0 => {
+                Operation::ClockBound { ahead_ms: (self.below(2) == 0).then_some(-1_000) }
+            }
             3 => Operation::Retain(self.model.retention()),
             4 => Operation::SetAlarm {
                 alarm: Alarm { kind: AlarmKind::Corrupt, node_id: 1 },
