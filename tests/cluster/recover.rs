@@ -86,7 +86,7 @@ async fn removed_member_is_recovered_with_a_warning_and_its_eventual_store() {
     let (mut cluster, scratch) = (Cluster::start(2, &flags).await, Scratch::new());
     let [first, removed] = &mut cluster.nodes[..] else { unreachable!() };
     for target in ["/kv/owner", "/eventual/kv/cart"] {
-        removed.put_with_retries(target, "1").await;
+        until("a put", async || (removed.put(target, "1").await.status < 300).then_some(())).await;
         removed.get_until(200, target).await;
     }
     until("the removal", async || {

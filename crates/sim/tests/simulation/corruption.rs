@@ -1,5 +1,7 @@
 //! Disk corruption: a node never serves corrupted data, and its peers replace it if they have a quorum without it.
 
+mod early_checkpoint;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -239,33 +241,6 @@ fn unopenable_store_is_restored_from_peers() {
         assert!(reason.contains("both meta pages are damaged"), "{reason}");
         world.start(corrupted, &[&leader]).await;
         check_replaced_and_restored(&world, corrupted, previous_id, &leader, &marked).await;
-    });
-}
-
-/// The founder's checkpoint lists no other member. Only its log does, which it cannot apply.
-#[test]
-fn founder_with_checkpoint_from_before_the_joins_is_replaced() {
-    World::run(13, |world| async move {
-        world.start("n1", &[]).await;
-        clients::wait_for_voters(&world, &["n1"], 1).await;
-        // Enough writes for one checkpoint. The value is in the leaf that the replay has to change.
-        for _ in 0..42 {
-            clients::put(&world, "n1", "marked", MARK, None).await.expect("write failed");
-        }
-        sleep(Duration::from_secs(1)).await;
-        world.kill("n1");
-        start_three_nodes(&world).await;
-        let marked = put_marked(&world, "n1", 2).await;
-        let previous_id = id_of(&world, "n2", "n1").await;
-        world.kill("n1");
-        assert!(corrupt_marks(&world.disk("n1").unwrap(), kv::FILE) > 0, "no checkpoint");
-        world.start("n1", &[]).await;
-        assert!(world.fatal_error("n1").is_some(), "the replay must fail");
-        assert_eq!(stored_members(&world.state("n1").unwrap()).unwrap().len(), 1);
-        world.kill("n1");
-        world.start("n1", &[]).await;
-        assert_eq!(world.fatal_error("n1"), None);
-        check_replaced_and_restored(&world, "n1", previous_id, "n2", &marked).await;
     });
 }
 

@@ -220,6 +220,14 @@ fn write_hidden_in_a_snapshot_is_not_repeated() {
                 put(world, new_leader, "filler", b"v", None).await.expect("write failed");
             });
             join_all(fillers).await;
+            while conure_simulation::client::status(world, new_leader)
+                .await
+                .unwrap()
+                .first_log_index
+                < 40
+            {
+                put(world, new_leader, "filler", b"v", None).await.expect("write failed");
+            }
             world.network.heal();
         };
         let (written, ()) = tokio::join!(put(&world, "n2", "once", b"v", None), fail_over);

@@ -26,10 +26,12 @@ fn follower_with_a_stalled_log_catches_up_after_a_crash() {
             }
         };
         // The leader takes a checkpoint after 40 entries, and then keeps the last ten.
-        put_until(26).await;
+        sleep(Duration::from_secs(1)).await;
+        let checkpoint = status().await.snapshot_index;
+        put_until(checkpoint + 26).await;
         sleep(Duration::from_secs(2)).await;
         world.stall_log(follower, Instant::now() + Duration::from_secs(3_600));
-        put_until(41).await;
+        put_until(checkpoint + 41).await;
         sleep(Duration::from_secs(12)).await;
         let status = status().await;
         let acknowledged = status.peers[follower].match_index;
