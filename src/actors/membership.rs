@@ -62,7 +62,7 @@ pub use self::seeds::Seeds;
 use self::succession::Succession;
 #[doc(hidden)]
 pub use self::succession::confirm_recovery;
-pub(crate) use self::succession::refuse_if_superseded;
+pub(crate) use self::succession::{begin_recovery, refuse_if_superseded};
 use super::messages::internal::Close;
 use super::messages::{Join, Member, Remove, RequestError, Transfer};
 use super::peer::handshake::PeerInfo;
@@ -300,7 +300,9 @@ impl Actor for MembershipActor {
         self.schedule_tick(ctx);
         let check = self.shared.clone().watch_for_split(self.foreign_caller.subscribe());
         match self.succession.take() {
-            Some(succession) => ctx.spawn(succession.run(check).into_actor(self)),
+            Some(succession) => {
+                ctx.spawn(succession.run(self.foreign_caller.subscribe(), check).into_actor(self))
+            }
             None => ctx.spawn(check.into_actor(self)),
         };
     }

@@ -85,7 +85,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub(in crate::storage) use self::access::store_access;
-pub(in crate::storage) use self::ancestors::{PREDECESSORS, add_ancestor};
+pub(in crate::storage) use self::ancestors::{PREDECESSORS, REVISION_CEILING, add_ancestor};
 pub use self::change::{ChangeId, ChangeKind};
 pub use self::changes::{Change, ChangeStep, Changes};
 pub(in crate::storage) use self::clock_offset::pause_log_clock;

@@ -99,6 +99,10 @@ async fn removed_member_is_recovered_with_a_warning_and_its_eventual_store() {
     let (from, into) = (removed.data_dir().to_str().unwrap(), scratch.path("new"));
     let recovery = recover(&["--data-dir", from, "--into", &into, "--quorum-is-lost"]).await;
     assert_exit(recovery, 0, "WARNING   this node was removed");
+    fs::remove_file(removed.data_dir().join("eventual/identity")).unwrap();
+    if !IS_ROCKSDB {
+        assert_exit(tool(&["check", "--data-dir", from]).await, 1, "eventual/identity");
+    }
     let recovered = Node::start_at(&removed.name, &flags, into.as_ref()).await;
     for target in ["/kv/owner", "/eventual/kv/cart"] {
         assert_eq!(recovered.get_until(200, target).await.text(), "1");
@@ -117,9 +121,11 @@ async fn start_check_and_recover_agree_on_a_lost_log() {
     if !IS_ROCKSDB {
         assert_exit(tool(&["check", "--data-dir", &from]).await, 1, "the log is missing");
     }
-    let arguments = ["--without-log", "--data-dir", &from, "--into", &into, "--quorum-is-lost"];
+    let arguments = ["--salvage", "--data-dir", &from, "--into", &into, "--quorum-is-lost"];
     assert_exit(recover(&arguments[1..]).await, 2, "the log is missing");
-    assert_exit(recover(&arguments).await, 0, "the log is not used");
+    assert_exit(recover(&arguments[..5]).await, 1, "the log is unusable");
+    fs::remove_file(node.data_dir().join("identity")).unwrap();
+    assert_exit(recover(&arguments).await, 0, "the identity is lost");
     let recovered = Node::start_at("node1", &[], into.as_ref()).await;
     assert_eq!(recovered.get_until(200, "/kv/owner").await.text(), "ada");
 }

@@ -113,6 +113,28 @@ async fn tls_cluster_serves_https_and_refuses_user_certificate_as_peer() {
 }
 
 #[tokio::test]
+async fn failed_tls_handshake_is_no_evidence_of_a_lost_cluster() {
+    let certificates = Certificates::for_nodes(&["node1"]).await;
+    let mut cluster = Cluster::start(3, RELAXED_TIMEOUTS).await;
+    let (node, original) = (&mut cluster.nodes[0], certificates.path("original"));
+    node.kill();
+    std::fs::rename(node.data_dir(), &original).unwrap();
+    let mut recover = conure_db();
+    recover
+        .args(["recover", "--quorum-is-lost", "--data-dir"])
+        .arg(original)
+        .arg("--into")
+        .arg(node.data_dir());
+    assert!(run(recover).await.status.success());
+    node.set_flags(&[
+        &certificates.tls_dir_flag("node1"),
+        &format!("--https-addr=localhost:{}", free_port()),
+    ]);
+    node.restart().await;
+    until("the refusal", async || node.log_lines("but cannot be asked").into_iter().next()).await;
+}
+
+#[tokio::test]
 async fn cluster_migrates_to_tls_under_load() {
     let names = ["node1", "node2", "node3"];
     let certificates = Certificates::for_nodes(&names).await;

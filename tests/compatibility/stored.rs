@@ -290,11 +290,14 @@ async fn assert_kvs_node_opens(release: &str) {
     let expected = expected_records(release, "kvs.ndjson.gz", 77).await;
     let port = free_port().unwrap();
     let settings = fs::read_to_string(dir.path().join("k.yaml")).unwrap();
+    let users = Some(release_file(release, "kvs-users.yaml")).filter(|it| it.exists());
+    let settings =
+        users.iter().fold(settings, |text, path| format!("{text}users_file: {path:?}\n"));
     fs::write(dir.path().join("k.yaml"), settings.replace("8080", &port.to_string())).unwrap();
     let data_dir = dir.path().join("kvs/k1");
     check_offline(&data_dir).await;
     let node = Process::start(dir.path(), &["kvs", "k.yaml"]);
-    Api { url: format!("http://127.0.0.1:{port}"), login: None }
+    Api { url: format!("http://127.0.0.1:{port}"), login: users.map(|_| ROOT) }
         .assert_has_records(&expected)
         .await;
     drop(node);

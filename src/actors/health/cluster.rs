@@ -43,6 +43,14 @@ pub fn judge(name: &str, survey: &Survey, prediction: &Prediction<'_>) -> Cluste
             "Unless this is a rehearsal, stop those nodes, because their clients see other data.";
         problems.add("old_cluster_running", Warning, detail, remedy);
     }
+    if survey.reports().any(|(_, it)| it.is_recovery_provisional) {
+        let detail =
+            "The old cluster does not respond, and the first write to this one replaces it"
+                .to_owned();
+        let remedy =
+            "If this is a rehearsal at the address of an old member, stop it before clients write.";
+        problems.add("recovery_provisional", Notice, detail, remedy);
+    }
     if let Some((member, _)) = survey.reports().find(|(_, it)| it.is_open_despite_password) {
         let detail = format!(
             "Authentication is off, although {} is given a root password, which applies only when a cluster is founded",
@@ -111,7 +119,10 @@ fn judge_writes(
             format!("{storing} of {} in service{space}, {outlook}.", count(total, "voter"));
         return Writes::Commit { failures_tolerated, reason };
     }
-    let empty = count_of(&|id| matches!(survey.answers.get(&id), Some(Answer::Empty)));
+    let empty = count_of(&|id| match survey.answers.get(&id) {
+        Some(Answer::Report(report)) => report.is_corrupt && !report.participates,
+        answer => matches!(answer, Some(Answer::Empty)),
+    });
     if let Some(writes) = problems.add_if_quorum_is_lost(empty, total) {
         return writes;
     }

@@ -152,7 +152,8 @@ impl Problems {
         }
         if report.is_corrupt {
             let remedy = "Check its disk. If other members are healthy and do not replace its data, stop it, move its \
-                data directory away and let it rejoin. Otherwise restore a backup.";
+                data directory away and let it rejoin. If its files were only misplaced, put them back and start it \
+                once with `membership.replace_damaged: false`. Otherwise recover from an intact member, or restore a backup.";
             add("corruption", Warning, format!("{name} has corrupt data"), remedy);
         }
         let remedy = "Renew it, for example with `conure-db cert node NAME HOST --force`, and replace the files. The node reloads them.";

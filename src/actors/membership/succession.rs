@@ -18,11 +18,14 @@ mod search;
 use std::sync::Arc;
 
 use futures_util::future::join;
+use tokio::sync::watch;
 
 use self::confirmation::Confirmation;
+pub(crate) use self::confirmation::begin_recovery;
 pub use self::confirmation::confirm_recovery;
 use self::old_member::SuccessorWatch;
 pub(crate) use self::old_member::refuse_if_superseded;
+use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::raft::members::admin::Admin;
 use crate::storage::disk::Disk;
 
@@ -42,11 +45,15 @@ impl Succession {
     }
 
     /// Runs the checks, and `other_checks` until this node is superseded.
-    pub async fn run(self, other_checks: impl Future<Output = ()>) {
+    pub async fn run(
+        self,
+        callers: watch::Receiver<Option<PeerInfo>>,
+        other_checks: impl Future<Output = ()>,
+    ) {
         tokio::select! {
             biased;
             () = self.successor_watch.until_superseded() => {}
-            _ = join(self.confirmation.run(), other_checks) => {}
+            _ = join(self.confirmation.run(callers), other_checks) => {}
         }
     }
 }

@@ -13,7 +13,7 @@ use super::{Environment, NodeError, NodeOptions};
 use crate::actors::OnFatal;
 use crate::actors::fatal_cause::FatalCause;
 use crate::actors::identity_store::IdentityStore;
-use crate::actors::membership::refuse_if_superseded;
+use crate::actors::membership::{begin_recovery, refuse_if_superseded};
 use crate::actors::raft::members::directory::{Decision, Directory, decide};
 use crate::actors::raft::replay::unapplied_members;
 use crate::actors::raft::state_machine::stored_members;
@@ -27,8 +27,8 @@ use crate::types::{ClusterId, NodeId};
 
 const REFUSAL_REMEDY: &str = "If a disk is not mounted or the file was moved, put it back. Otherwise move the data directory \
     away and let this node rejoin its cluster. If it has the only copy, restore a backup or see `conure-db recover --help`";
-const REPLACEMENT_REMEDY: &str =
-    "This node serves nothing until the other members have replaced its data";
+const REPLACEMENT_REMEDY: &str = "This node serves nothing until the other members have replaced its data. If you can put \
+    the file back instead, start the node once with membership.replace_damaged=false";
 
 /// The opened contents of a data directory.
 pub(super) struct Opened {
@@ -101,23 +101,7 @@ fn open(options: &NodeOptions, env: &Environment) -> Result<Opened, NodeError> {
             Opened { identity, log, log_writer, kv: kv.map_or_else(placeholder, Ok)? }
         }
         Decision::Create => {
-            if stored.is_none() {
-                // A wrong path or an unmounted volume looks like a new node.
-                log::info!("data directory {} is empty; initializing a new node", disk.locate(""));
-                identity.store(disk)?;
-            } else if identity.standing == Standing::Resetting {
-                log::info!("discarding any files of this node's previous incarnation");
-                Log::wipe(disk)?;
-                placeholder()?.wipe()?;
-            }
-            if matches!(identity.standing, Standing::Resetting | Standing::Damaged) {
-                identity.standing = Standing::Invited;
-            }
-            // A node with seeds or peers queries them before it bootstraps (`crate::actors::membership::discovery`).
-            if options.founds && !policy.has_seeds && !identity.cluster_id.is_some() {
-                identity.cluster_id = ClusterId(env.random.next_u128());
-                identity.standing = Standing::Founder;
-            }
+            prepare_incarnation(&directory, &mut identity, options, env)?;
             complete(directory, identity, options, env)?
         }
         Decision::Resume => {
@@ -139,6 +123,41 @@ fn open(options: &NodeOptions, env: &Environment) -> Result<Opened, NodeError> {
         opened.identity.store(disk)?;
     }
     Ok(opened)
+}
+
+/// Takes the steps that precede the creation of a new incarnation's log.
+fn prepare_incarnation(
+    directory: &Directory,
+    identity: &mut Identity,
+    options: &NodeOptions,
+    env: &Environment,
+) -> Result<(), NodeError> {
+    let disk = &env.disk;
+    if directory.contents.standing.is_none() {
+        // A wrong path or an unmounted volume looks like a new node.
+        log::info!("data directory {} is empty; initializing a new node", disk.locate(""));
+        identity.store(disk)?;
+    } else if identity.standing == Standing::Resetting {
+        log::info!("discarding any files of this node's previous incarnation");
+        Log::wipe(disk)?;
+        Kv::placeholder(disk.clone(), options.store.clone())?.wipe()?;
+    }
+    if matches!(identity.standing, Standing::Resetting | Standing::Damaged) {
+        identity.standing = Standing::Invited;
+    }
+    // A node with seeds or peers queries them before it bootstraps (`crate::actors::membership::discovery`).
+    if options.founds
+        && !ReplacementPolicy::from_options(options).has_seeds
+        && !identity.cluster_id.is_some()
+    {
+        identity.cluster_id = ClusterId(env.random.next_u128());
+        identity.standing = Standing::Founder;
+    }
+    if let Some(kv) = &directory.kv {
+        begin_recovery(&**disk, &kv.reader().snapshot())
+            .map_err(|source| IdentityError::Io { file: disk.locate(""), source })?;
+    }
+    Ok(())
 }
 
 /// Creates the files that an accepted directory lacks.

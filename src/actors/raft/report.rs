@@ -65,6 +65,8 @@ pub(crate) struct Report {
     pub split: Option<String>,
     /// The running members of a cluster from which its own was recovered or restored.
     pub old_members: Vec<String>,
+    /// Whether that cluster is silent, and has not been replaced yet.
+    pub is_recovery_provisional: bool,
     pub is_corrupt: bool,
     pub backup_location: Option<String>,
     /// The random number in the names of all timelines of its process.
@@ -230,6 +232,8 @@ impl Context {
         let (quota, cluster_id) = (&self.space.quota, self.identity.borrow().cluster_id);
         let seconds_until =
             |at: u64| (at > 0).then(|| at as i64 - (self.clock.unix_ms() / 1_000) as i64);
+        let old_members = sources.recovery.borrow().old_members();
+        let is_recovery_provisional = sources.recovery.borrow().is_provisional;
         Report {
             release: env!("CARGO_PKG_VERSION").into(),
             participates: self.raft().is_ok(),
@@ -249,7 +253,8 @@ impl Context {
             is_quota_reached: quota.is_reached(),
             is_quota_near: quota.is_near(),
             split: self.hindrance.get(cluster_id).filter(|_| cluster_id.is_some()),
-            old_members: sources.recovery.borrow().old_members(),
+            old_members,
+            is_recovery_provisional,
             is_corrupt: self.is_damaged(),
             backup_location: sources.backup_location.get().cloned(),
             backup_writer: sources.backup_writer.get().copied(),

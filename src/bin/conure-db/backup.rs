@@ -1,5 +1,7 @@
 //! `conure-db verify-backup` and `conure-db restore`: verify and restore a backup from `GET /backup`.
 
+mod report;
+
 use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -15,9 +17,7 @@ use conuredb::env::{Clock, Random};
 use conuredb::os::{OsClock, OsRandom};
 use conuredb::storage::TreeId;
 use conuredb::storage::backup::file::{BackupError, BackupHeader, Contents, verify};
-use conuredb::storage::backup::restore::{
-    NewNode, Predecessors, RestoreError, Restored, restore_with,
-};
+use conuredb::storage::backup::restore::{NewNode, Predecessors, RestoreError, restore_with};
 use conuredb::storage::encryption::Keyring;
 use conuredb::storage::encryption::stream::{self, Decryptor};
 use conuredb::storage::store::StoreOptions;
@@ -25,6 +25,9 @@ use conuredb::text::{self, NotText};
 use conuredb::types::{ClusterId, MAX_NODE_NAME_BYTES};
 use serde_json::{Value, json};
 
+pub use self::report::{
+    describe_cluster, describe_restore, next_revision_line, start_instructions,
+};
 use crate::keys::KeySource;
 use crate::offline::{
     Failure, Verdict, data_dir, format_count, format_size, open_target, run_tool, tree_name,
@@ -115,7 +118,7 @@ struct Source {
 }
 
 /// Validates a node name by the same rules as the setting `node_id`.
-fn node_name(text: &str) -> Result<String, String> {
+pub fn node_name(text: &str) -> Result<String, String> {
     config::node_id(text).map_err(|problem| {
         format!("the node name {problem}; expected 1 to {MAX_NODE_NAME_BYTES} characters from A-Z a-z 0-9 . _ -")
     })
@@ -359,92 +362,4 @@ pub fn shell_quote(path: &Path) -> String {
     let path = path.display().to_string();
     // Quoting fails only for a NUL byte, which no path contains.
     shlex::try_quote(&path).map(Cow::into_owned).unwrap_or(path)
-}
-
-pub fn describe_restore(
-    args: &RestoreArgs,
-    node: &NewNode,
-    outcome: &Restored,
-    location: Option<&str>,
-) -> String {
-    let (directory, header) = (args.data_dir.display(), &outcome.about);
-    format!(
-        "restored  revision {} of cluster {}, taken {}\n          into {directory}, as {} of {}\n\
-         {}{}\n",
-        header.revision,
-        header.cluster_id,
-        taken_at(header),
-        node.name,
-        describe_cluster(node, outcome),
-        next_revision_line(outcome),
-        start_instructions(node, &args.data_dir, &args.keys, outcome, location),
-    )
-}
-
-/// Names what a restored node belongs to. An eventually consistent store keeps its ID.
-pub fn describe_cluster(node: &NewNode, outcome: &Restored) -> String {
-    match outcome.is_eventual {
-        true => "the same store".to_owned(),
-        false => format!("the new cluster {}", node.cluster_id),
-    }
-}
-
-/// Returns instructions for starting the node in a newly restored directory, so that it continues `location`.
-pub fn start_instructions(
-    NewNode { name, .. }: &NewNode,
-    directory: &Path,
-    keys: &KeySource,
-    outcome: &Restored,
-    location: Option<&str>,
-) -> String {
-    let key_flag = keys.flag();
-    // Returns a line of advice, and the setting between two texts.
-    let backup = |folder: &str, before: &str, after: &str| match location
-        .and_then(|it| location::setting_for(it, folder))
-    {
-        Some(setting) => (
-            "          add the node's other settings to the command below; in a rehearsal, back up to another location\n",
-            format!("{before}{}{after}", shell_quote(setting.as_ref())),
-        ),
-        None => (
-            "          add the node's former settings, such as backup_to, to the command below\n",
-            String::new(),
-        ),
-    };
-    if !outcome.is_eventual {
-        let (advice, backup_flag) = backup("", " --backup-to ", "");
-        return format!(
-            "{advice}          in etcd or metaStore mode, put the directory in place of the node's former ones, and use its former command instead\n\
-             start it with: conure-db --node-id {name} --data-dir {}{key_flag}{backup_flag}",
-            shell_quote(directory)
-        );
-    }
-    // An eventually consistent (KVS) node has its files in `data_dir/node_id`.
-    let directory = std::path::absolute(directory).unwrap_or_else(|_| directory.into());
-    let data_dir = directory.parent().unwrap_or(&directory);
-    let expected = data_dir.join(name);
-    if directory != expected && directory.ends_with(crate::serve::EVENTUAL_DIR) {
-        let (advice, backup_flag) = backup(&format!("/eventual/{name}"), " --backup-to ", "");
-        return format!(
-            "{advice}start it with: conure-db --node-id {name} --data-dir {} --eventual{key_flag}{backup_flag}",
-            shell_quote(data_dir)
-        );
-    }
-    let rename_step = match directory == expected {
-        true => String::new(),
-        false => format!("rename it to {}, and ", shell_quote(&expected)),
-    };
-    let (advice, variable) = backup(&format!("/{name}"), "CONURE_BACKUP_TO=", " ");
-    let key_variable = keys.variable();
-    format!(
-        "{advice}{rename_step}start it with `{variable}{key_variable}conure-db kvs FILE`, where FILE sets node_id: {name:?} and data_dir: {data_dir:?}"
-    )
-}
-
-/// Returns the line that reports the first revision of the restored store.
-pub fn next_revision_line(outcome: &Restored) -> String {
-    format!(
-        "          next revision: {}; cursors and watches from before the restore are rejected\n",
-        outcome.revision
-    )
 }

@@ -1,6 +1,8 @@
 //! `conure-db check`: verifies a data directory and reports any corruption.
 
+use std::error::Error;
 use std::io::{self, Write};
+use std::path::Path;
 use std::process::ExitCode;
 
 use conuredb::actors::raft::members::directory::find_fault;
@@ -9,8 +11,8 @@ use conuredb::types::LogId;
 use serde_json::{Value, json};
 
 use crate::offline::{
-    DataDir, Failure, Verdict, display_or, format_count, format_key_span, format_size, format_vote,
-    run_tool, tree_name,
+    DataDir, Failure, Verdict, display_or, eventual_store_in, format_count, format_key_span,
+    format_size, format_vote, open_stopped, run_tool, tree_name,
 };
 
 /// Check a stopped node's data directory for corruption
@@ -28,14 +30,7 @@ pub struct Args {
 
 pub fn run(args: &Args) -> ExitCode {
     run_tool(|out| {
-        let surveyed = args.dir.open().map_err(Failure::cannot_open).and_then(|disk| {
-            let mut survey = survey(&disk).map_err(Failure::cannot_open)?;
-            // The survey describes corrupt files in more detail.
-            if survey.findings.is_empty() {
-                survey.findings.extend(find_fault(disk).map_err(Failure::cannot_open)?);
-            }
-            Ok(survey)
-        });
+        let surveyed = survey_node(&args.dir).map_err(Failure::cannot_open);
         let survey = match surveyed {
             Err(Failure::CannotOpen(reason)) if args.json => {
                 writeln!(out, "{}", json!({ "status": "unopened", "error": reason }))?;
@@ -50,6 +45,27 @@ pub fn run(args: &Args) -> ExitCode {
         }
         Ok(if survey.findings.is_empty() { Verdict::Intact } else { Verdict::Corrupt })
     })
+}
+
+/// Surveys the node's store, and adds the findings in its eventual store.
+fn survey_node(dir: &DataDir) -> Result<Survey, Box<dyn Error>> {
+    let keys = dir.keys.load().map_err(io::Error::other)?;
+    let survey_at = |directory: &Path| -> Result<Survey, Box<dyn Error>> {
+        let disk = open_stopped(directory, &keys)?;
+        let mut survey = survey(&disk)?;
+        // The survey describes corrupt files in more detail.
+        if survey.findings.is_empty() {
+            survey.findings.extend(find_fault(disk)?);
+        }
+        Ok(survey)
+    };
+    let mut survey = survey_at(&dir.data_dir)?;
+    if let Some(directory) = eventual_store_in(&dir.data_dir)? {
+        let Survey { findings, unlisted, .. } = survey_at(&directory)?;
+        survey.findings.extend(findings);
+        survey.unlisted += unlisted;
+    }
+    Ok(survey)
 }
 
 fn print(out: &mut dyn Write, survey: &Survey, directory: &str) -> io::Result<()> {

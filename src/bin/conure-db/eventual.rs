@@ -145,9 +145,13 @@ impl CompanionStore {
             threads: Threads::Dedicated { consensus: consensus.handle() },
             ..single_node_options(node_options(config, consensus.handle()))
         };
+        let directory = env.disk.locate("");
         let mut node = Node::start_protected(options.clone(), env, protection)
             .await
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| format!(
+                "the eventual store cannot start: {error}. This concerns only {directory}; if you move that away, the \
+                 store is copied from the other members"
+            ))?;
         apply_size_limits(&node, config);
         let EventualSettings { replica, .. } =
             EventualSettings::from_config(KvsConfig::for_host(&config.node_id));

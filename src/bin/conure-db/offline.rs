@@ -26,7 +26,7 @@ pub struct DataDir {
     #[arg(long, value_name = "DIR", env = "CONURE_DATA_DIR", default_value = "./data", value_parser = data_dir())]
     pub data_dir: PathBuf,
     #[command(flatten)]
-    keys: KeySource,
+    pub keys: KeySource,
 }
 
 impl DataDir {
@@ -55,6 +55,14 @@ pub fn open_stopped(directory: &Path, keys: &Keyring) -> io::Result<Arc<dyn Disk
         _ => error,
     })?;
     Ok(Rekey::plan(disk, keys)?.reader())
+}
+
+/// Returns the directory of the eventually consistent store that runs alongside a node, if it has any files.
+pub fn eventual_store_in(data_dir: &Path) -> io::Result<Option<PathBuf>> {
+    let directory = data_dir.join(crate::serve::EVENTUAL_DIR);
+    let has_files =
+        directory.try_exists()? && !FileDisk::open_read_only(&directory)?.list()?.is_empty();
+    Ok(has_files.then_some(directory))
 }
 
 /// Creates and locks the data directory that a restore or a recovery fills.

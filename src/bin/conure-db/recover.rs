@@ -1,20 +1,25 @@
 //! `conure-db recover`: builds a new single-node cluster from the data of a node that survived a loss of quorum.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::{fs, io};
 
-use conuredb::actors::raft::members::recover::{RecoverError, Survivor};
+use conuredb::actors::raft::members::recover::{REMEDY, RecoverError, Survivor};
 use conuredb::storage::backup::restore::{NewDirectory, NewNode, Restored};
-use conuredb::storage::disk::{Disk, OverlayDisk};
-use conuredb::storage::encryption::Keyring;
-use conuredb::storage::identity::Standing;
+use conuredb::storage::disk::{Disk, FileDisk, OverlayDisk};
+use conuredb::storage::encryption::{Keyring, Rekey};
+use conuredb::storage::error::StorageError;
+use conuredb::storage::identity::{IdentityError, Standing};
+use conuredb::storage::log::LogError;
 
-use crate::backup::{describe_cluster, new_node, next_revision_line, start_instructions};
+use crate::backup::{
+    describe_cluster, new_node, next_revision_line, node_name, start_instructions,
+};
 use crate::keys::KeySource;
 use crate::offline::{
-    Failure, Verdict, data_dir, display_or, format_count, open_stopped, open_target, run_tool,
+    Failure, Verdict, data_dir, display_or, eventual_store_in, format_count, open_stopped,
+    open_target, run_tool,
 };
 use crate::serve::EVENTUAL_DIR;
 
@@ -40,9 +45,12 @@ pub struct Args {
     /// Confirm that a majority of the voters is permanently lost; without this flag, nothing is written
     #[arg(long)]
     quorum_is_lost: bool,
-    /// Use only the last checkpoint, because the log is lost; later writes and changes of users are then missing
+    /// Use whatever is intact if files are missing or corrupt, and report the losses
     #[arg(long)]
-    without_log: bool,
+    salvage: bool,
+    /// Name of the new node, if the survivor's identity is lost; by default that of the first member
+    #[arg(long, value_name = "NAME", requires = "salvage", value_parser = node_name)]
+    node_id: Option<String>,
     #[command(flatten)]
     keys: KeySource,
 }
@@ -50,10 +58,9 @@ pub struct Args {
 pub fn run(args: &Args) -> ExitCode {
     run_tool(|out| {
         let keys = args.keys.load()?;
-        let open = if args.without_log { Survivor::open_without_log } else { Survivor::open };
-        let disk = open_unmodified(&args.data_dir, &keys).map_err(Failure::cannot_open)?;
-        let survivor = open(&disk).map_err(Failure::cannot_open)?;
-        let eventual = open_eventual_store(&args.data_dir.join(EVENTUAL_DIR), &keys)?;
+        let (survivor, losses) = open(&args.data_dir, &keys, args.salvage)
+            .map_err(|error| Failure::CannotOpen(explain(&error)))?;
+        let (eventual, eventual_losses) = open_eventual_store(args, &keys)?.unzip();
         out.write_all(describe(&survivor).as_bytes())?;
         if survivor.identity.standing == Standing::Removed {
             writeln!(
@@ -61,11 +68,11 @@ pub fn run(args: &Args) -> ExitCode {
                 "WARNING   this node was removed from its cluster, and has none of the later writes; prefer a member or a newer backup"
             )?;
         }
-        if args.without_log {
-            writeln!(
-                out,
-                "WARNING   the log is not used, so later changes of users and roles are missing too; check them before clients connect"
-            )?;
+        for loss in losses {
+            writeln!(out, "WARNING   {loss}")?;
+        }
+        for loss in eventual_losses.into_iter().flatten() {
+            writeln!(out, "WARNING   in the eventual store, {loss}")?;
         }
         if !args.quorum_is_lost {
             writeln!(
@@ -75,7 +82,7 @@ pub fn run(args: &Args) -> ExitCode {
             // Nothing is corrupt. This verdict only selects exit status 1.
             return Ok(Verdict::Corrupt);
         }
-        let node = new_node(&survivor.identity.name)?;
+        let node = new_node(args.node_id.as_ref().unwrap_or(&survivor.identity.name))?;
         let into = open_target(&args.into, &keys)?;
         // The eventual store comes first, so that a directory which can start is complete. The claim tests that it is empty.
         if let Some(eventual) = eventual {
@@ -101,29 +108,52 @@ pub fn run(args: &Args) -> ExitCode {
     })
 }
 
-/// Opens a directory behind an in-memory overlay, which receives the writes of the crash recovery. It may hold the only
+/// A survivor, and what a salvage has left out.
+type Opened = (Survivor, Vec<&'static str>);
+
+/// Reads a directory behind an in-memory overlay, which receives the writes of the crash recovery. It may hold the only
 /// remaining copy of the cluster's data.
-fn open_unmodified(directory: &Path, keys: &Keyring) -> io::Result<Arc<dyn Disk>> {
-    Ok(Arc::new(OverlayDisk::new(open_stopped(directory, keys)?)?))
+fn open(directory: &Path, keys: &Keyring, salvages: bool) -> Result<Opened, RecoverError> {
+    let open_disk = || match open_stopped(directory, keys) {
+        // The separate directory of the log is gone.
+        Err(error) if salvages && error.kind() == io::ErrorKind::NotFound => {
+            Ok(Rekey::plan(Arc::new(FileDisk::open_read_only(directory)?), keys)?.reader())
+        }
+        disk => disk,
+    };
+    let overlay = open_disk().and_then(OverlayDisk::new);
+    let file = directory.display().to_string();
+    let disk: Arc<dyn Disk> =
+        Arc::new(overlay.map_err(|source| IdentityError::Io { file, source })?);
+    if salvages { Survivor::salvage(&disk) } else { Ok((Survivor::open(&disk)?, Vec::new())) }
+}
+
+/// Describes an error. Those about corruption advise a node to discard its files, which a survivor must not do.
+fn explain(error: &RecoverError) -> String {
+    match error {
+        RecoverError::Log(LogError::Corrupt { segment: file, .. })
+        | RecoverError::Storage(
+            StorageError::Corrupt { file, .. } | StorageError::NoMeta { file, .. },
+        )
+        | RecoverError::Identity(IdentityError::Damaged { file, .. }) => {
+            format!("{file} is damaged; `conure-db check` has the details. {REMEDY}")
+        }
+        RecoverError::NoNode { .. } => {
+            format!("{error}. Check the path; --salvage reads a store without its identity")
+        }
+        _ => error.to_string(),
+    }
 }
 
 /// Reads the eventually consistent store that ran alongside the survivor, if there is one.
-fn open_eventual_store(directory: &Path, keys: &Keyring) -> Result<Option<Survivor>, Failure> {
-    let open = || {
-        if !fs::exists(directory)? {
-            return Ok(None);
-        }
-        let disk = open_unmodified(directory, keys)?;
-        match Survivor::open(&disk) {
-            Err(RecoverError::NoNode { .. }) if disk.list()?.is_empty() => Ok(None),
-            Err(RecoverError::Empty { .. }) => Ok(None),
-            opened => opened.map(Some).map_err(io::Error::other),
-        }
+fn open_eventual_store(args: &Args, keys: &Keyring) -> Result<Option<Opened>, Failure> {
+    let Some(directory) = eventual_store_in(&args.data_dir).map_err(Failure::cannot_open)? else {
+        return Ok(None);
     };
-    open().map_err(|error| {
+    open(&directory, keys, args.salvage).map(Some).map_err(|error| {
+        let (path, error) = (directory.display(), explain(&error));
         Failure::CannotOpen(format!(
-            "cannot read the eventual store; to recover without it, move {} away: {error}",
-            directory.display()
+            "cannot read the eventual store; to recover without it, move {path} away: {error}"
         ))
     })
 }
@@ -153,7 +183,7 @@ fn describe_recovery(args: &Args, node: &NewNode, outcome: &Restored) -> String 
     let join_hint = match outcome.is_eventual {
         true => "",
         false => {
-            "          join the other nodes with empty data directories: --seeds http://this-node:8081\n"
+            "          give it the survivor's Raft address, at which old members that return look for it\n          join the other nodes with empty data directories: --seeds http://this-node:8081\n"
         }
     };
     format!(

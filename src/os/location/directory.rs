@@ -77,8 +77,13 @@ impl Directory {
     }
 
     fn folders_in(&self, folder: &str) -> io::Result<Vec<String>> {
-        let folders = self.entries(folder)?.into_iter().filter(|entry| entry.path().is_dir());
-        Ok(folders.filter_map(|entry| entry.file_name().into_string().ok()).collect())
+        let mut folders = Vec::new();
+        for entry in self.entries(folder)? {
+            if self.if_present(fs::metadata(entry.path()))?.is_some_and(|it| it.is_dir()) {
+                folders.extend(entry.file_name().into_string());
+            }
+        }
+        Ok(folders)
     }
 
     fn walk(&self, folder: &str, after: &str) -> io::Result<Vec<Listed>> {

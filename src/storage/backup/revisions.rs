@@ -21,7 +21,7 @@
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::engine::WriteTxn;
 use crate::storage::error::StorageError;
-use crate::storage::kv::SYSTEM;
+use crate::storage::kv::{REVISION_CEILING, SYSTEM};
 use crate::storage::pages::page::MAX_TXN as MAX_REVISION;
 use crate::types::Revision;
 
@@ -37,9 +37,6 @@ const FIRST_GAP: u64 = 1_000_000_000_000;
 
 /// The same for a cluster with a ceiling, if the clock is evidently wrong. 48 bits hold over 25,000 of them.
 const GAP: u64 = 10_000_000_000;
-
-/// The key in the system tree. The value has the fields of a [`Ceiling`], little-endian.
-const KEY: &[u8] = b"revision-ceiling";
 
 /// The ceiling at a wall-clock time.
 #[derive(Clone, Copy, Debug)]
@@ -70,7 +67,7 @@ pub(super) fn first_revision(
     if planted(PlantedBug::RestoreGoesOn) {
         return Ok(last);
     }
-    let recorded = match txn.get(SYSTEM, KEY)?.unwrap_or_default().as_chunks() {
+    let recorded = match txn.get(SYSTEM, REVISION_CEILING)?.unwrap_or_default().as_chunks() {
         (&[revision, unix_ms], []) => Some(Ceiling {
             revision: u64::from_le_bytes(revision),
             unix_ms: u64::from_le_bytes(unix_ms),
@@ -78,7 +75,7 @@ pub(super) fn first_revision(
         _ => None,
     };
     let Ceiling { revision, unix_ms } = next_ceiling(recorded, last, taken_at_ms, now_ms);
-    txn.put(SYSTEM, KEY, [revision, unix_ms].map(u64::to_le_bytes).as_flattened())?;
+    txn.put(SYSTEM, REVISION_CEILING, [revision, unix_ms].map(u64::to_le_bytes).as_flattened())?;
     Ok(revision)
 }
 

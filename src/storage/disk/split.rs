@@ -212,7 +212,8 @@ fn check_log_present(
     } else if state_dir_files.iter().any(|name| is_state(name)) {
         format!(
             "{data} contains a node's data, but its log is missing from {logs}; check that the log's disk is \
-             mounted and that storage.log_dir has not changed"
+             mounted and that storage.log_dir has not changed. If the log is lost, move {data} away and let the node \
+             rejoin, or see `conure-db recover --help`"
         )
     } else {
         return Ok(());

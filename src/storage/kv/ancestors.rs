@@ -15,7 +15,17 @@ const MAX_BYTES: usize = 16 * size_of::<ClusterId>();
 /// The key for the clusters that a recovered store replaces. A plain restore replaces none. The value is opaque here.
 pub(in crate::storage) const PREDECESSORS: &[u8] = b"recovered-from";
 
+/// The key for the first revision of a restored store and the time of the restore, both little-endian.
+pub(in crate::storage) const REVISION_CEILING: &[u8] = b"revision-ceiling";
+
 impl KvSnapshot {
+    /// Returns whether no key has changed since this store was restored from a backup or recovered.
+    #[doc(hidden)]
+    pub fn is_at_first_revision(&self) -> Result<bool, StorageError> {
+        let stored = self.snapshot.get(SYSTEM, REVISION_CEILING)?;
+        Ok(stored.is_some_and(|bytes| bytes.starts_with(&self.revision().to_le_bytes())))
+    }
+
     #[doc(hidden)]
     pub fn predecessors(&self) -> Result<Option<Bytes>, StorageError> {
         self.snapshot.get(SYSTEM, PREDECESSORS)

@@ -1,14 +1,33 @@
 //! Detection of a log that has lost its end, although all remaining records are valid: its newest segment was removed, cut
 //! short, or replaced by an older copy. A crash does none of these.
 
-use super::commit::Recorded;
+use std::io;
+
+use super::commit::{self, Recorded};
 use super::record::{HEADER_BYTES, decode_header};
 use super::recovery::LoadedSegment;
-use super::{LogError, Lsn, SEGMENT_HEADER_BYTES};
+use super::segment::{find_files, segment_name};
+use super::{Log, LogError, LogOptions, Lsn, SEGMENT_HEADER_BYTES};
+use crate::storage::disk::Disk;
 use crate::types::LogId;
 
 /// A segment probably has a successor if less than this fraction of it is free.
 const FULL_DIVISOR: usize = 256;
+
+impl Log {
+    /// Destroys the evidence of a lost end, so that the log opens with its remaining records. Call it only on a copy.
+    #[doc(hidden)]
+    pub fn accept_lost_tail(disk: &dyn Disk) -> io::Result<()> {
+        let names = disk.list()?;
+        if Log::has_commit_file(&names) {
+            disk.remove(commit::FILE)?;
+        }
+        let Some(newest) = find_files(names).0.pop() else { return Ok(()) };
+        // A record that was cut short then looks torn.
+        let file = disk.open(&segment_name(newest))?;
+        file.set_len(file.len()? + LogOptions::default().segment_bytes)
+    }
+}
 
 /// Fails if durable records have followed `last_lsn`, which is the last valid one of the `newest` segment.
 pub(super) fn check(
@@ -55,9 +74,9 @@ pub(super) fn check(
 mod tests {
     use std::sync::Arc;
 
-    use super::super::{Log, LogEntry, LogOptions, commit};
+    use super::super::LogEntry;
     use super::*;
-    use crate::storage::disk::{Disk, MemDisk};
+    use crate::storage::disk::MemDisk;
 
     fn options() -> LogOptions {
         LogOptions { segment_bytes: 16 << 10, ..LogOptions::default() }

@@ -31,6 +31,8 @@ enum Damage {
     Missing,
     Empty,
     CutShort,
+    /// Cut short, and extended again.
+    Zeroed,
     Corrupt,
     OfOtherMember,
     OfOtherCluster,
@@ -112,6 +114,10 @@ impl Case {
             Damage::Missing => return disk,
             Damage::Empty => Vec::new(),
             Damage::CutShort => bytes[..4_096.min(bytes.len() / 2)].to_vec(),
+            Damage::Zeroed => {
+                let kept = 4_096.min(bytes.len() / 2);
+                [&bytes[..kept], &vec![0; bytes.len() - kept]].concat()
+            }
             Damage::Corrupt => bytes.iter().map(|byte| !byte).collect(),
             Damage::OfOtherMember => read(&own["n3"]),
             Damage::OfOtherCluster => read(&other[self.victim]),
@@ -129,7 +135,9 @@ impl Case {
             (kv::FILE, Damage::Missing) if self.age != Age::AfterPurge => Outcome::Resumed,
             (kv::FILE, Damage::OfOtherMember) => Outcome::Resumed,
             // An empty store needs only one meta page, and is the same in every cluster.
-            (kv::FILE, Damage::CutShort | Damage::OfOtherCluster) if is_young => Outcome::Resumed,
+            (kv::FILE, Damage::CutShort | Damage::Zeroed | Damage::OfOtherCluster) if is_young => {
+                Outcome::Resumed
+            }
             (kv::FILE, _) => Outcome::Replaced,
             (COMMIT, Damage::OfOtherMember | Damage::OfOtherCluster) if is_young => {
                 Outcome::Replaced
@@ -197,7 +205,7 @@ fn run_matrix(age: Age) {
     use Damage::*;
     let (own, other) = (cluster(1, age), cluster(2, age));
     for file in [identity::FILE, SEGMENT, kv::FILE, COMMIT, "reserve"] {
-        for damage in [Missing, Empty, CutShort, Corrupt, OfOtherMember, OfOtherCluster] {
+        for damage in [Missing, Empty, CutShort, Zeroed, Corrupt, OfOtherMember, OfOtherCluster] {
             for (victim, starts_first) in [("n1", true), ("n1", false), ("n2", true), ("n2", false)]
             {
                 let case = Case { file, damage, age, victim, starts_first };
@@ -298,6 +306,45 @@ fn only_node_refuses_without_its_log_and_its_checkpoint_is_recent() {
         let error = world.try_start("n1", options("n1", &[])).await.unwrap_err();
         assert!(error.to_string().contains("the log is missing"), "{error}");
         assert!(disk.contents() == files);
-        assert_eq!(Survivor::open_without_log(&copy(&disk)).unwrap().checkpoint, state.applied());
+        assert_eq!(Survivor::salvage(&copy(&disk)).unwrap().0.checkpoint, state.applied());
+    });
+}
+
+#[test]
+fn only_node_with_an_older_segment_refuses_and_its_valid_entries_are_salvaged() {
+    for has_extent in [true, false] {
+        World::run(1, async |world| {
+            world.start("n1", &[]).await;
+            sleep(Duration::from_secs(1)).await;
+            put_eventually(&world, "n1", "kept", b"").await;
+            let older = world.disk("n1").unwrap().contents().remove(SEGMENT).unwrap();
+            let kept = world.state("n1").unwrap().applied();
+            put_eventually(&world, "n1", "lost", b"").await;
+            sleep(Duration::from_secs(1)).await;
+            world.kill("n1");
+            let disk = world.disk("n1").unwrap();
+            disk.open(SEGMENT).unwrap().write_at(0, &older).unwrap();
+            if !has_extent {
+                disk.open(COMMIT).unwrap().set_len(36).unwrap();
+            }
+            world.try_start("n1", options("n1", &[])).await.unwrap_err();
+            assert_eq!(Some(Survivor::salvage(&copy(&disk)).unwrap().0.last), kept);
+        });
+    }
+}
+
+#[test]
+fn majority_without_logs_is_reported_as_a_lost_quorum() {
+    let disks = cluster(1, Age::AfterCheckpoint);
+    World::run(1, async |world| {
+        for (name, disk) in disks {
+            if name != "n3" {
+                disk.remove(SEGMENT).unwrap();
+            }
+            world.set_up(name, disk);
+            assert!(start(&world, name, Age::AfterCheckpoint).await);
+        }
+        sleep(Duration::from_secs(2)).await;
+        assert_eq!(world.gateway("n3").unwrap().health().await.problems[0].code, "no_quorum");
     });
 }

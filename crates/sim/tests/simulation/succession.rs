@@ -1,5 +1,7 @@
 //! A recovered cluster replaces the old one, and a rehearsal does not.
 
+mod rehearsals;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -127,7 +129,8 @@ fn node_that_crashed_while_joining_does_not_take_itself_for_the_recovered_one() 
         recover(world, "n1", "n4").unwrap();
         site.start_copy("n4", "n4").await;
         put_eventually(world, "n4", "owner", b"new").await;
-        // The snapshot arrives first, and has the recovered node as the only member.
+        // The snapshot arrives first, and has the recovered node as the only member, unless a checkpoint falls into the join.
+        sleep(Duration::from_millis(250)).await;
         world.network.set_round_trip("n3", "n4", Duration::from_millis(50));
         world.lose_disk("n3");
         world.start("n3", &["n4"]).await;
@@ -192,29 +195,6 @@ fn old_members_elect_no_leader_before_a_distant_successor_answers() {
             world.try_start(name, options).await.unwrap();
         }
         site.assert_refuses("n2", "was superseded").await;
-    });
-}
-
-#[test]
-fn rehearsal_keeps_out_of_the_backup_of_the_running_cluster() {
-    in_both_modes(async |site, world| {
-        let bucket = Bucket::new(world.random.clone());
-        let backup =
-            BackupOptions::new(Arc::new(bucket.clone()), Default::default(), Duration::ZERO);
-        for name in ["n1", "n2", "n3", "copy"] {
-            world.protect(
-                name,
-                Protection { backup: Some(backup.clone()), ..Protection::default() },
-            );
-        }
-        site.crash(&NAMES);
-        site.start(&NAMES).await;
-        site.assert_serves(&NAMES, "old").await;
-        let objects = bucket.state().objects.clone();
-        recover(world, "n1", "copy").unwrap();
-        site.start_copy("copy", "copy").await;
-        site.assert_serves(&["copy"], "old").await;
-        assert!(!objects.is_empty() && bucket.state().objects == objects);
     });
 }
 
@@ -297,76 +277,6 @@ fn recovery_at_another_address_serves_and_reports_the_old_cluster() {
 }
 
 #[test]
-fn successor_without_the_secret_is_no_evidence() {
-    in_both_modes(async |site, world| {
-        site.crash(&["n1"]);
-        recover(world, "n1", "n1").unwrap();
-        let options = NodeOptions { secret: Secret::new("other"), ..site.options("n1") };
-        world.try_start("n1", options).await.unwrap();
-        site.assert_serves(&LOST, "old").await;
-        site.assert_refuses("n1", "cluster secrets differ").await;
-        site.crash(&["n1"]);
-        site.start(&["n1"]).await;
-        site.assert_serves(&LOST, "old").await;
-    });
-}
-
-#[test]
-fn rehearsal_on_another_machine_stops_nothing() {
-    for (advertised, is_isolated) in [("copy", false), ("n1", false), ("n1", true)] {
-        in_both_modes(async |site, world| {
-            isolate(world, "copy", if is_isolated { &NAMES } else { &[] });
-            recover(world, "n1", "copy").unwrap();
-            site.start_copy("copy", advertised).await;
-            put_eventually(world, "copy", "owner", b"rehearsal").await;
-            world.network.heal();
-            site.assert_serves(&NAMES, "old").await;
-            site.crash(&NAMES);
-            site.start(&LOST).await;
-            site.assert_serves(&LOST, "old").await;
-            site.assert_serves(&["copy"], "rehearsal").await;
-        });
-    }
-}
-
-#[test]
-fn rehearsal_in_place_of_a_stopped_member_refuses_until_the_operator_confirms() {
-    in_both_modes(async |site, world| {
-        recover(world, "n1", "copy").unwrap();
-        isolate(world, "copy", &NAMES);
-        site.start_copy("copy", "copy").await;
-        put_eventually(world, "copy", "owner", b"new").await;
-        site.crash(&["n1", "copy"]);
-        world.roll_back_disk("n1", world.disk("copy").unwrap());
-        for restarted in [&["n1"][..], &LOST, &["n1"], &["n1", "n2"]] {
-            site.crash(restarted);
-            for name in restarted {
-                site.start(&[name]).await;
-                sleep(Duration::from_secs(4)).await;
-            }
-            site.assert_serves(&LOST, "old").await;
-            site.assert_refuses("n1", "that still runs").await;
-        }
-        // It boots first after a power cut, the second time with a damaged record of its role.
-        for _ in 0..2 {
-            site.crash(&NAMES);
-            site.start(&["n1"]).await;
-            sleep(SETTLE_TIME).await;
-            site.assert_refuses("n1", "confirm-recovery").await;
-            site.start(&LOST).await;
-            site.assert_serves(&LOST, "old").await;
-            let marker = world.disk("n1").unwrap().open("recovered").unwrap();
-            marker.set_len(0).and_then(|()| marker.sync_data()).unwrap();
-        }
-        site.crash(&["n1"]);
-        confirm_recovery(&(Arc::new(world.disk("n1").unwrap()) as _)).unwrap();
-        site.start(&["n1"]).await;
-        site.until_superseded(&LOST).await;
-        site.assert_serves(&["n1"], "new").await;
-    });
-}
-
-#[test]
 fn recovered_node_yields_to_no_later_copy_at_a_listed_address() {
     in_both_modes(async |site, world| {
         site.crash(&LOST);
@@ -379,60 +289,4 @@ fn recovered_node_yields_to_no_later_copy_at_a_listed_address() {
         site.assert_serves(&["n1"], "new").await;
         site.assert_refuses("n2", "one node only").await;
     });
-}
-
-#[test]
-fn copy_that_was_cut_off_and_has_no_writes_stops_nothing() {
-    in_both_modes(async |site, world| {
-        isolate(world, "n1", &LOST);
-        site.crash(&["n1"]);
-        recover(world, "n1", "n1").unwrap();
-        site.start(&["n1"]).await;
-        site.assert_serves(&NAMES, "old").await;
-        world.network.heal();
-        site.assert_serves(&LOST, "old").await;
-        site.assert_refuses("n1", "that still runs").await;
-    });
-}
-
-#[test]
-fn node_that_joins_a_rehearsal_stops_nothing() {
-    in_both_modes(async |site, world| {
-        recover(world, "n1", "copy").unwrap();
-        site.start_copy("copy", "copy").await;
-        put_eventually(world, "copy", "owner", b"rehearsal").await;
-        site.crash(&NAMES);
-        world.lose_disk("n3");
-        world.start("n3", &["copy"]).await;
-        site.assert_serves(&["n3"], "rehearsal").await;
-        site.start(&["n1", "n2"]).await;
-        site.assert_serves(&["n1", "n2"], "old").await;
-    });
-}
-
-#[test]
-fn restored_node_stops_nothing_and_yields_only_until_its_first_write() {
-    for has_write in [false, true] {
-        in_both_modes(async |site, world| {
-            site.crash(&NAMES);
-            restore(world, "n1").unwrap();
-            site.start(&["n1"]).await;
-            site.assert_serves(&["n1"], "old").await;
-            if has_write {
-                put_eventually(world, "n1", "owner", b"new").await;
-            }
-            for restarted in [&LOST[..], &["n1"]] {
-                site.crash(restarted);
-                site.start(restarted).await;
-                site.assert_serves(&LOST, "old").await;
-                let read = clients::get(world, "n1", "owner").await.ok().flatten();
-                assert_eq!(read, has_write.then(|| "new".into()));
-                let problems = world.gateway("n1").unwrap().health().await.problems;
-                assert_eq!(
-                    problems[0].code,
-                    if has_write { "old_cluster_running" } else { "split_cluster" }
-                );
-            }
-        });
-    }
 }

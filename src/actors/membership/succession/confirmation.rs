@@ -7,18 +7,20 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::role::{NEXT_ADDRESS, Peers, Role};
+use super::role::{NEXT_ADDRESS, Peers, Role, UNDECIDED};
 use super::search::Search;
 use crate::actors::membership::TICK;
+use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::raft::members::admin::Admin;
 use crate::actors::raft::members::client_writes::ClientWrites;
 use crate::actors::raft::members::lineage::{Findings, Predecessor, stored_predecessors};
 use crate::actors::raft::members::not_ready::Cause;
 use crate::storage::disk::Disk;
 use crate::storage::identity::{Identity, Standing};
-use crate::storage::kv::{self, Kv};
+use crate::storage::kv::{self, Kv, KvSnapshot};
 use crate::storage::marker::Marker;
 use crate::storage::store::StoreOptions;
 use crate::types::ClusterId;
@@ -54,6 +56,14 @@ pub fn confirm_recovery(disk: &Arc<dyn Disk>) -> io::Result<ClusterId> {
     Ok(old)
 }
 
+/// Gives a node that was just recovered its marker file, so that the loss of that file can be told from a first start.
+pub(crate) fn begin_recovery(disk: &dyn Disk, state: &KvSnapshot) -> io::Result<()> {
+    if !stored_predecessors(state)?.is_empty() && Marker::RECOVERED.read(disk)?.is_none() {
+        Marker::RECOVERED.write(disk, UNDECIDED)?;
+    }
+    Ok(())
+}
+
 pub(super) struct Confirmation {
     admin: Admin,
     disk: Arc<dyn Disk>,
@@ -83,8 +93,11 @@ impl Confirmation {
         this
     }
 
-    pub async fn run(mut self) {
-        let mut interval = Duration::ZERO;
+    pub async fn run(mut self, callers: watch::Receiver<Option<PeerInfo>>) {
+        // The recorded members may be outdated. A leader that expects a member at this address dials it within this time.
+        let caller_wait = MIN_INTERVAL + 2 * self.admin.context().timing.heartbeat_interval;
+        let is_open = matches!(self.role, Role::Undecided | Role::Provisional);
+        let mut interval = if is_open { caller_wait } else { Duration::ZERO };
         loop {
             if self.predecessors.is_empty() {
                 sleep(MIN_INTERVAL).await;
@@ -93,7 +106,9 @@ impl Confirmation {
             }
             let search = async {
                 sleep(interval).await;
-                Search::run(&self.admin, self.predecessors.clone(), self.listed.clone()).await
+                let caller = callers.borrow().as_ref().map(|it| it.raft_addr.clone());
+                Search::run(&self.admin, self.predecessors.clone(), self.listed.clone(), caller)
+                    .await
             };
             let search = tokio::select! {
                 biased;
@@ -105,7 +120,7 @@ impl Confirmation {
                 self.load();
             } else if let Some(search) = search {
                 self.conclude(&search).await;
-                if matches!(self.role, Role::Successor | Role::Rehearsal)
+                if matches!(self.role, Role::Successor | Role::Rehearsal | Role::Rejected)
                     && search.running().is_empty()
                 {
                     interval =
@@ -147,12 +162,16 @@ impl Confirmation {
         if self.role == Role::Successor {
             self.enter(Role::Successor);
         }
-        self.publish(|findings| findings.is_rehearsal = self.role == Role::Rehearsal);
+        self.publish(|findings| {
+            findings.is_rehearsal = matches!(self.role, Role::Rehearsal | Role::Rejected)
+        });
     }
 
     fn read_role(&mut self) {
         let text = Marker::RECOVERED.read(&*self.disk);
         self.role = match &text {
+            // The founder has had the file since before its log.
+            Ok(None) if self.admin.has_bootstrapped() => Role::Unreadable,
             Ok(None) => Role::Undecided,
             Ok(Some(text)) => Role::from_marker(text, self.cluster_id, &self.own_address()),
             Err(_) => Role::Unreadable,
@@ -192,17 +211,24 @@ impl Confirmation {
         self.role = role;
         let text = role.to_marker(self.cluster_id, &self.own_address());
         if role != Role::Unreadable && self.recorded.as_ref() != Some(&text) {
-            if let Err(error) = Marker::RECOVERED.write(&*self.disk, &text) {
-                let reason = format!(
-                    "this node cannot record the result of its recovery; check its disk: {error}"
-                );
-                log::warn!("{reason}");
-                return self.hold(reason);
+            match Marker::RECOVERED.write(&*self.disk, &text) {
+                Ok(()) => self.recorded = Some(text),
+                Err(error) => {
+                    log::warn!("failed to record the result of the recovery, will retry: {error}")
+                }
             }
-            self.recorded = Some(text);
+        }
+        let recorded = self
+            .recorded
+            .as_ref()
+            .map(|it| Role::from_marker(it, self.cluster_id, &self.own_address()));
+        if role.takes_over() && !recorded.is_some_and(Role::takes_over) {
+            return self
+                .hold("this node cannot record the result of its recovery; check its disk".into());
         }
         self.publish(|findings| {
-            findings.confirmed_for = (role == Role::Successor).then_some(self.cluster_id)
+            findings.confirmed_for = (role == Role::Successor).then_some(self.cluster_id);
+            findings.is_provisional = role == Role::Provisional;
         });
         if role.takes_over() {
             self.admin.end_refusal(Cause::Recovery);
@@ -215,12 +241,15 @@ impl Confirmation {
         let state = match self.role {
             Role::Unreadable => {
                 format!(
-                    "may still run ({} cannot be read)",
+                    "may still run ({} is missing or unreadable)",
                     self.disk.locate(Marker::RECOVERED.name())
                 )
             }
             Role::Rehearsal if running.is_empty() => "has had a quorum since".to_owned(),
             Role::Rehearsal => format!("still runs ({running})"),
+            _ if search.rejections().is_empty() => {
+                "has rejected its secret or certificate earlier".to_owned()
+            }
             _ => format!("may still run, but cannot be asked ({})", search.rejections().join("; ")),
         };
         let cause = format!("this node was recovered from a cluster that {state}");

@@ -12,7 +12,9 @@ pub(super) enum Role {
     Successor,
     /// The node has seen the old cluster with a quorum. Only an operator changes this role.
     Rehearsal,
-    /// The recorded role cannot be read, and may be that of a rehearsal.
+    /// What may be the old quorum has rejected the node. A later outage of that cluster must not count as its loss.
+    Rejected,
+    /// The recorded role is missing or cannot be read, and may be that of a rehearsal.
     Unreadable,
 }
 
@@ -66,7 +68,8 @@ impl Role {
             (Role::Successor | Role::Rehearsal | Role::Unreadable, ..) => self,
             (Role::Provisional, ..) if has_writes => Role::Successor,
             (_, OldCluster::HasQuorum, _) | (.., Peers::Rehearsal) => Role::Rehearsal,
-            (_, OldCluster::Rejecting, _) | (.., Peers::Unknown) => Role::Undecided,
+            (Role::Rejected, ..) | (_, OldCluster::Rejecting, _) => Role::Rejected,
+            (.., Peers::Unknown) => Role::Undecided,
             (_, OldCluster::Silent, _) => Role::Provisional,
             (_, OldCluster::Lost, _) => Role::Successor,
         }
@@ -80,7 +83,8 @@ impl Role {
     /// Returns the text of the marker file. Taking over holds only for one address.
     pub fn to_marker(self, cluster_id: ClusterId, address: &str) -> String {
         match self {
-            Role::Undecided => "undecided".into(),
+            Role::Undecided => UNDECIDED.into(),
+            Role::Rejected => "rejected".into(),
             Role::Provisional => format!("{cluster_id} {address} provisional"),
             Role::Successor => format!("{cluster_id} {address}"),
             Role::Rehearsal | Role::Unreadable => "rehearsal".into(),
@@ -90,7 +94,8 @@ impl Role {
     pub fn from_marker(text: &str, cluster_id: ClusterId, address: &str) -> Role {
         let own_id = cluster_id.to_string();
         match text.split_whitespace().collect::<Vec<_>>()[..] {
-            ["undecided"] => Role::Undecided,
+            [UNDECIDED] => Role::Undecided,
+            ["rejected"] => Role::Rejected,
             ["rehearsal"] => Role::Rehearsal,
             [id, at] if id == own_id && [address, NEXT_ADDRESS].contains(&at) => Role::Successor,
             [id, at, "provisional"] if id == own_id && at == address => Role::Provisional,
@@ -101,13 +106,15 @@ impl Role {
     }
 }
 
+pub(super) const UNDECIDED: &str = "undecided";
+
 /// In an operator's confirmation, the stand-in for the address of the next start.
 pub(super) const NEXT_ADDRESS: &str = "*";
 
 #[cfg(test)]
 mod tests {
     use super::OldCluster::{HasQuorum, Lost, Rejecting, Silent};
-    use super::Role::{Provisional, Rehearsal, Successor, Undecided, Unreadable};
+    use super::Role::{Provisional, Rehearsal, Rejected, Successor, Undecided, Unreadable};
     use super::*;
 
     #[test]
@@ -149,6 +156,7 @@ mod tests {
                     assert_eq!(next == Successor, old == Lost && may_take_over);
                     assert_eq!(next == Provisional, old == Silent && may_take_over);
                     assert_eq!(next == Rehearsal, old == HasQuorum || peers == Peers::Rehearsal);
+                    assert!(matches!(Rejected.next(old, peers, has_writes), Rejected | Rehearsal));
                     for decided in [Successor, Rehearsal, Unreadable] {
                         assert_eq!(decided.next(old, peers, has_writes), decided);
                     }
@@ -159,14 +167,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_rehearsal_outlasts_a_move() {
+    fn takeover_does_not_outlast_a_move() {
         let id = ClusterId(7);
-        for role in [Undecided, Provisional, Successor, Rehearsal] {
+        for role in [Undecided, Provisional, Successor, Rehearsal, Rejected] {
             let text = role.to_marker(id, "a:1");
             assert_eq!(Role::from_marker(&text, id, "a:1"), role);
             assert_eq!(
                 Role::from_marker(&text, id, "b:1"),
-                if role == Rehearsal { role } else { Undecided }
+                if role.takes_over() { Undecided } else { role }
             );
         }
         for text in ["", "rehea", "other words"] {

@@ -21,13 +21,20 @@ pub(super) struct Search {
 }
 
 impl Search {
-    pub async fn run(admin: &Admin, predecessors: Vec<Predecessor>, listed: Vec<String>) -> Search {
+    /// `caller` is the address of a node of another cluster that has dialed this one. It may have joined after the copy was made.
+    pub async fn run(
+        admin: &Admin,
+        predecessors: Vec<Predecessor>,
+        listed: Vec<String>,
+        caller: Option<String>,
+    ) -> Search {
         let dialer = admin.context().peers.dialer();
         let (own, mut members) = ((dialer.info)(), admin.applied_members());
         members.retain(|it| it.node_id != own.node_id && it.reservation().is_none());
         let peers = Vec::from_iter(members.into_iter().map(|it| it.raft_addr));
         let recorded = predecessors.iter().flat_map(|it| &it.addresses);
-        let addresses = BTreeSet::from_iter(recorded.chain(&listed).chain(&peers).cloned());
+        let addresses =
+            BTreeSet::from_iter(recorded.chain(&listed).chain(&peers).chain(&caller).cloned());
         let results = join_all(addresses.iter().map(|it| probe(dialer, it, |_| true))).await;
         Search {
             own,

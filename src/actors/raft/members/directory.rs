@@ -6,10 +6,12 @@ mod decision;
 use std::io;
 use std::sync::Arc;
 
+use openraft::EntryPayload;
+
 pub(crate) use self::decision::{Contents, Decision, Fault, Part, decide};
 use super::recover::describe_gap;
-use crate::actors::raft::replay::logged_memberships;
-use crate::actors::raft::state_machine::stored_members;
+use crate::actors::raft::replay::{logged_entries, logged_memberships};
+use crate::actors::raft::state_machine::{stored_members, stored_membership};
 use crate::actors::raft::types::Vote;
 use crate::codec;
 use crate::storage::disk::{Disk, OverlayDisk};
@@ -109,6 +111,7 @@ impl Directory {
         }
         if let Some(identity) = identity {
             this.check_owner(identity)
+                .and_then(|()| this.check_end_of_log(identity))
                 .map_err(|source| IdentityError::Io { file: disk.locate(""), source })?;
         }
         Ok(this)
@@ -163,6 +166,31 @@ impl Directory {
             Err(StorageError::Foreign { .. }) if self.contents.has_run => Ok(Part::Corrupt),
             Err(error) => Err(error),
         }
+    }
+
+    /// Sets aside a log that the other files show to have lost its end. Releases before 0.7 did not record its extent.
+    fn check_end_of_log(&mut self, identity: &Identity) -> io::Result<()> {
+        let Some((log, ..)) = &self.log else { return Ok(()) };
+        let (LogState { last, vote, .. }, state) =
+            (log.state(), self.kv.as_ref().map(|kv| kv.reader().snapshot()));
+        let applied = state.as_ref().and_then(KvSnapshot::applied);
+        let mut committed = log.committed().into_iter().chain(applied);
+        if !committed.any(|id| id.term > 0 && last.is_none_or(|last| last.index < id.index)) {
+            return Ok(());
+        }
+        // Other voters can commit an entry before it is flushed here, but not before this node has saved their leader's term.
+        let stored =
+            state.map_or(Ok(None), |state| state.membership()).map_err(io::Error::other)?;
+        let mut membership = stored_membership(stored)?.membership().clone();
+        for entry in logged_entries(log, applied.map_or(0, |id| id.index + 1)..u64::MAX) {
+            if let EntryPayload::Membership(logged) = entry?.payload {
+                membership = logged;
+            }
+        }
+        if vote.is_none() || membership.voter_ids().eq([identity.node_id]) {
+            (self.log, self.contents.log) = (None, Part::Corrupt);
+        }
+        Ok(())
     }
 
     /// Sets aside a log or a store that does not belong to the identity.
@@ -235,7 +263,7 @@ fn describe(fault: Fault) -> (&'static str, String) {
         }
         Fault::HalfRestored => (identity::FILE, "a restore into this directory did not finish"),
         Fault::LogMissing => (SEGMENTS, "the log is missing"),
-        Fault::LogCorrupt => (SEGMENTS, "the log is corrupt"),
+        Fault::LogCorrupt => (SEGMENTS, "the log is corrupt or has lost its end"),
         Fault::LogForeign => (SEGMENTS, "the log and the identity belong to different nodes"),
         Fault::StoreMissing => (kv::FILE, "the store is missing"),
         Fault::StoreCorrupt => (kv::FILE, "the store is corrupt"),

@@ -53,6 +53,8 @@ pub(crate) struct Findings {
     pub confirmed_for: Option<ClusterId>,
     /// Whether one of them may still be in service instead.
     pub is_rehearsal: bool,
+    /// Whether they are silent, so that a client's write would replace them.
+    pub is_provisional: bool,
     /// The names and addresses of their members that still run.
     pub running: Vec<String>,
     /// The same for a cluster from whose backup this one was restored.

@@ -8,7 +8,7 @@
 //! * Acknowledged writes that this node never received are missing, and their number is unknown.
 //!
 //! The directory is opened as at a normal start, which includes crash recovery. To leave it unmodified, open it through
-//! an [`OverlayDisk`](crate::storage::disk::OverlayDisk). The entries are applied in memory. The state is then restored
+//! an [`OverlayDisk`]. The entries are applied in memory. The state is then restored
 //! like a backup ([`crate::storage::backup::restore`]), into another directory and as a new cluster. It records the
 //! old cluster as its predecessor, so that the lost nodes stop if they ever return (`membership::succession`).
 
@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 
-use super::directory::{Decision, Directory, DirectoryError, decide};
+use super::directory::{Contents, Decision, Directory, DirectoryError, Part, decide};
 use super::lineage::predecessors_after;
 use crate::actors::messages::Member;
 use crate::actors::raft::replay::decode_into;
@@ -25,10 +25,10 @@ use crate::actors::raft::state_machine::stored_membership;
 use crate::actors::raft::types::members;
 use crate::storage::backup::file::Backup;
 use crate::storage::backup::restore::{NewNode, RestoreError, Restored, restore_with};
-use crate::storage::disk::Disk;
+use crate::storage::disk::{Disk, OverlayDisk};
 use crate::storage::error::StorageError;
 use crate::storage::identity::{self, Identity, IdentityError, Standing};
-use crate::storage::kv::{Kv, KvSnapshot};
+use crate::storage::kv::{self, Kv, KvSnapshot};
 use crate::storage::log::{Log, LogError, LogOptions};
 use crate::storage::store::StoreOptions;
 use crate::types::{ClusterId, LogId};
@@ -36,8 +36,9 @@ use crate::types::{ClusterId, LogId};
 /// Bytes of entries that are read and applied at once.
 const READ_BYTES: u64 = 4 << 20;
 
-const REMEDY: &str = "Recover from another node, or restore a backup. If there is neither and the store is intact, \
-    `conure-db recover --without-log` keeps its last checkpoint";
+/// The advice for a survivor with damaged files.
+pub const REMEDY: &str = "Keep this directory, and recover from another node or restore a backup. If there is neither, \
+    `conure-db recover --salvage` uses what is intact";
 
 /// The reason why a directory cannot be used for recovery.
 #[derive(Debug, thiserror::Error)]
@@ -48,7 +49,7 @@ pub enum RecoverError {
         "according to {file}, this node was {what}, so its data is not the cluster's current state; recover from another node"
     )]
     Outside { file: String, what: &'static str },
-    #[error("{directory} holds no cluster data yet; there is nothing to recover")]
+    #[error("{directory} holds no usable cluster data; there is nothing to recover")]
     Empty { directory: String },
     #[error(
         "{}. One of them is damaged or was replaced; recover from another node, or restore a backup",
@@ -77,7 +78,7 @@ impl From<DirectoryError> for RecoverError {
 }
 
 /// Returns the encoded predecessors with which a restored `state` replaces its cluster. A KVS node has no Raft peers, and
-/// gets none.
+/// gets none. Neither does a state whose cluster is unknown.
 ///
 /// # Errors
 ///
@@ -86,7 +87,7 @@ pub fn encode_predecessors(
     state: &KvSnapshot,
     cluster_id: ClusterId,
 ) -> io::Result<Option<Vec<u8>>> {
-    if state.replica().map_err(io::Error::other)?.is_some() {
+    if !cluster_id.is_some() || state.replica().map_err(io::Error::other)?.is_some() {
         return Ok(None);
     }
     Ok(Some(serde_json::to_vec(&predecessors_after(state, cluster_id)?)?))
@@ -121,15 +122,6 @@ pub struct Survivor {
 impl Survivor {
     /// Reads a data directory. No node may be running on it.
     pub fn open(disk: &Arc<dyn Disk>) -> Result<Survivor, RecoverError> {
-        Survivor::read(disk, true)
-    }
-
-    /// Like [`Survivor::open`], but uses only the last checkpoint, for a node whose log is lost.
-    pub fn open_without_log(disk: &Arc<dyn Disk>) -> Result<Survivor, RecoverError> {
-        Survivor::read(disk, false)
-    }
-
-    fn read(disk: &Arc<dyn Disk>, uses_log: bool) -> Result<Survivor, RecoverError> {
         let identity = Identity::load(disk)?;
         let identity =
             identity.ok_or_else(|| RecoverError::NoNode { directory: disk.locate("") })?;
@@ -143,18 +135,73 @@ impl Survivor {
         if let Some(what) = unusable {
             return Err(RecoverError::Outside { file: disk.locate(identity::FILE), what });
         }
-        let options = StoreOptions::default();
-        let mut directory =
-            Directory::examine(disk, Some(&identity), &LogOptions::default(), &options)?;
-        if let Decision::Refuse(fault) = decide(&directory.contents, || false)
-            && (uses_log || directory.kv.is_none())
-        {
+        let mut directory = examine(disk, Some(&identity))?;
+        if let Decision::Refuse(fault) = decide(&directory.contents, || false) {
             return Err(directory.error(fault, REMEDY).into());
         }
-        let mut kv = directory.kv.map_or_else(|| Kv::open(disk.clone(), options), Ok)?;
+        Survivor::from_parts(disk, identity, directory)
+    }
+
+    /// Like [`Survivor::open`], but uses whatever is intact in a damaged directory, and also returns a description of each loss.
+    /// Without an identity, the cluster is unknown, and the node takes the name of the first member.
+    pub fn salvage(disk: &Arc<dyn Disk>) -> Result<(Survivor, Vec<&'static str>), RecoverError> {
+        let refusal = match Survivor::open(disk) {
+            Err(error @ RecoverError::Outside { .. }) => return Err(error),
+            Err(error) => error,
+            Ok(survivor) => return Ok((survivor, Vec::new())),
+        };
+        let identity = match Identity::load(disk) {
+            Err(IdentityError::Damaged { .. }) => None,
+            identity => identity?,
+        };
+        let io = |source| IdentityError::Io { file: disk.locate(""), source };
+        let disk: Arc<dyn Disk> = Arc::new(OverlayDisk::new(disk.clone()).map_err(io)?);
+        let mut losses = Vec::new();
+        let Contents { log, store, .. } = examine(&disk, identity.as_ref())?.contents;
+        if log == Part::Corrupt {
+            Log::accept_lost_tail(&*disk).map_err(io)?;
+        }
+        if matches!(store, Part::Corrupt | Part::Foreign) {
+            disk.remove(kv::FILE).map_err(io)?;
+        }
+        let mut directory = examine(&disk, identity.as_ref())?;
+        let checkpoint = directory.kv.as_ref().and_then(|kv| kv.reader().snapshot().applied());
+        directory.log.take_if(|(log, ..)| log.state().gap_after(checkpoint).is_some());
+        match (&directory.log, checkpoint) {
+            (None, None) if identity.is_none() => return Err(refusal),
+            (None, _) => losses.push("the log is unusable, so all writes and changes of users after the checkpoint are missing"),
+            (Some(_), _) if log == Part::Corrupt => losses.push("the log has lost its end, with any writes and changes of users there"),
+            (Some(_), _) => {}
+        }
+        let unknown = Identity {
+            name: String::new(),
+            node_id: 0,
+            cluster_id: ClusterId::NONE,
+            standing: Standing::Damaged,
+            is_eventual: false,
+        };
+        let mut survivor =
+            Survivor::from_parts(&disk, identity.clone().unwrap_or(unknown), directory)?;
+        // Such a checkpoint would become an empty store without users.
+        if survivor.state.is_unwritten() {
+            return Err(RecoverError::Empty { directory: disk.locate("") });
+        }
+        if identity.is_none() {
+            survivor.identity.name.extend(survivor.members.iter().map(|it| &*it.name).min());
+            losses.push("the identity is lost, so old members that return will not stop, and the backup needs a new location");
+        }
+        Ok((survivor, losses))
+    }
+
+    fn from_parts(
+        disk: &Arc<dyn Disk>,
+        identity: Identity,
+        directory: Directory,
+    ) -> Result<Survivor, RecoverError> {
+        let mut kv =
+            directory.kv.map_or_else(|| Kv::open(disk.clone(), StoreOptions::default()), Ok)?;
         let checkpoint = kv.reader().snapshot().applied();
-        let log = directory.log.filter(|_| uses_log);
-        let replayed = log.map_or(Ok(0), |(log, ..)| replay(&log, &mut kv))?;
+        let replayed = directory.log.map_or(Ok(0), |(log, ..)| replay(&log, &mut kv))?;
         let state = kv.reader().snapshot();
         let last =
             state.applied().ok_or_else(|| RecoverError::Empty { directory: disk.locate("") })?;
@@ -194,6 +241,10 @@ impl Survivor {
             unread: Bytes::new(),
         }
     }
+}
+
+fn examine(disk: &Arc<dyn Disk>, identity: Option<&Identity>) -> Result<Directory, DirectoryError> {
+    Directory::examine(disk, identity, &LogOptions::default(), &StoreOptions::default())
 }
 
 /// Applies the log entries that the store does not have yet. Returns their number.
