@@ -279,7 +279,7 @@ async fn upgrade_under_load(release: &Release) {
     assert!(!node.wait_for_exit().await.success());
     let readable_format = release.store_format;
     let refused =
-        node.log_lines(&format!("format version 9, this release reads version {readable_format}"));
+        node.log_lines(&format!("format version 10, this release reads version {readable_format}"));
     assert_eq!(refused.len(), 1, "{}", node.log_tail());
     // With an empty directory, the released program requests to join, and both sides log the version mismatch.
     node.wipe();
