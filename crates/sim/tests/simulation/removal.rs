@@ -16,7 +16,10 @@ use conuredb::types::AskedBy;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::membership::{id_of, members, names};
-use super::{NAMES, isolate, other_nodes, start_three_nodes, start_two_nodes};
+use super::{
+    NAMES, isolate, other_nodes, put_eventually, set_round_trip, start_three_nodes,
+    start_two_nodes, start_with_default_timeouts,
+};
 
 #[test]
 fn removed_node_stops_serving_reports_why_and_can_rejoin() {
@@ -318,6 +321,51 @@ fn reply_about_the_previous_incarnation_does_not_remove_the_new_one() {
             assert_eq!(joined, Ok(()));
             wait_for_voters(&world, &NAMES, 3).await;
             put(&world, "n3", "k", b"v", None).await.expect("the new incarnation must serve");
+        });
+    }
+}
+
+#[test]
+fn leader_that_inherits_its_own_removal_makes_no_other_change() {
+    for seed in 0..8 {
+        World::run(seed, |world| async move {
+            let all = ["n1", "n2", "n3", "n4"];
+            start_with_default_timeouts(&world, &all).await;
+            // n2 receives the first phase of its removal long before that is committed.
+            set_round_trip(&world, &all, Duration::from_millis(80));
+            world.network.set_round_trip("n1", "n2", Duration::from_millis(2));
+            for (one, other) in [("n1", "n3"), ("n1", "n4"), ("n2", "n3"), ("n2", "n4")] {
+                world.network.reset(one, other);
+            }
+            sleep(Duration::from_secs(2)).await;
+            let last_index = async || status(&world, "n2").await.unwrap().last_log_index;
+            // One entry that retires the name comes first.
+            let first_phase = last_index().await + 2;
+            let is_logged = async {
+                while last_index().await < first_phase {
+                    sleep(Duration::from_millis(1)).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = is_logged => {}
+                result = remove(&world, "n1", "n2") => panic!("not interrupted: {result:?}"),
+            }
+            // Only n2 can win the election.
+            isolate(&world, "n3", &["n4"]);
+            world.crash("n1");
+            let deadline = Instant::now() + Duration::from_secs(30);
+            while status(&world, "n2").await.unwrap().leader.is_none_or(|it| it.name != "n2") {
+                assert!(Instant::now() < deadline, "seed {seed}: {:?}", status(&world, "n3").await);
+                sleep(Duration::from_millis(1)).await;
+            }
+            world.network.heal();
+            remove(&world, "n2", "n1").await.expect_err("n2 must leave this to its successor");
+
+            wait_for_voters(&world, &["n3", "n4"], 3).await;
+            put_eventually(&world, "n3", "k", b"v").await;
+            remove(&world, "n3", "n1").await.unwrap();
+            wait_for_voters(&world, &["n3", "n4"], 2).await;
         });
     }
 }

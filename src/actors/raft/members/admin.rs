@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::ChangeMembers;
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver;
-use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::errors::{ChangeMembershipError, ClientWriteError, PreconditionFailed, RaftError};
+use openraft::raft::Precondition;
+use openraft::{ChangeMembers, Membership};
 use tokio::time::{Instant, timeout_at};
 
 use crate::actors::messages::{Member, RequestError};
@@ -102,6 +103,21 @@ fn to_raft_change(raft: &Raft, change: MemberChange) -> ChangeMembers<NodeId, Pe
     }
 }
 
+/// A voter can be elected between the two phases of its own removal. It may only complete that removal: any other change would
+/// remove it with its first entry, and a leader that is no member must not write a second one.
+fn may_propose(
+    membership: &Membership<NodeId, PeerNode>,
+    leader: NodeId,
+    change: &MemberChange,
+) -> bool {
+    match &membership.get_joint_config()[..] {
+        [old, new] if old.contains(&leader) && !new.contains(&leader) => {
+            matches!(change, MemberChange::Promote(ids) if ids.is_empty())
+        }
+        _ => membership.get_node(&leader).is_some(),
+    }
+}
+
 impl Admin {
     pub fn new(context: Arc<Context>) -> Admin {
         Admin { context }
@@ -145,14 +161,20 @@ impl Admin {
     ) -> Result<(), RequestError> {
         loop {
             let raft = self.context.raft()?;
+            let membership = raft.metrics().borrow_watched().membership_config.clone();
+            if !may_propose(membership.membership(), self.context.own_id(), &change) {
+                let reason = "the leader is leaving the cluster, and an election follows".into();
+                return Err(RequestError::NoLeader { reason });
+            }
+            let checked = *membership.log_id();
+            let unchanged = [Precondition::LastMembershipLogId { last_membership_log_id: checked }];
             // Use a separate task: a change of voters has two phases, and the second must be proposed even if the
             // caller has stopped waiting.
             let proposed = to_raft_change(&raft, change.clone());
             let retain_as_learner = matches!(change, MemberChange::Demote(_));
-            let proposing =
-                tokio::spawn(
-                    async move { raft.change_membership(proposed, retain_as_learner).await },
-                );
+            let proposing = tokio::spawn(async move {
+                raft.change_membership_if(proposed, retain_as_learner, unchanged).await
+            });
             let proposed = timeout_at(deadline, proposing).await;
             let proposed = proposed.map(|joined| {
                 joined.unwrap_or(Err(RaftError::Fatal(openraft::errors::Fatal::Stopped)))
@@ -169,6 +191,10 @@ impl Admin {
                     error @ (ChangeMembershipError::InProgress(_)
                     | ChangeMembershipError::UncommittedLeaderLog(_)),
                 )))) => error.to_string(),
+                // The second phase has a precondition of its own, with another log id.
+                Ok(Err(RaftError::APIError(ClientWriteError::PreconditionFailed(
+                    error @ PreconditionFailed::LastMembershipLogIdMismatch { expected, .. },
+                )))) if expected == checked => error.to_string(),
                 Ok(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error)))) => {
                     return Err(RequestError::Refused { detail: error.to_string() });
                 }

@@ -66,7 +66,7 @@ pub fn start_instructions(
     if !outcome.is_eventual {
         let (advice, backup_flag) = backup("", " --backup-to ", "");
         return format!(
-            "{advice}          in etcd or metaStore mode, put the directory in place of the node's former ones, and use its former command instead\n\
+            "{advice}          in etcd or metaStore mode, move the node's directories away, put this one where its conure.db was, and use its former command instead\n\
              start it with: conure-db --node-id {name} --data-dir {}{key_flag}{backup_flag}",
             shell_quote(directory)
         );
