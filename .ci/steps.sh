@@ -354,17 +354,14 @@ step_applications() {
 }
 
 test_clients() {
-    needs python3 node npm go etcdctl chromium tmux curl
+    needs python3 node npm go etcdctl chromium tmux curl nginx
     build_debug
     tests/client/libraries.sh "$DEBUG" "$@"
 }
 
 step_short_clients() { test_clients -m 'not long' --numprocesses 2 --dist loadfile; }
 
-step_clients() {
-    needs nginx
-    test_clients
-}
+step_clients() { test_clients; }
 
 step_containers() {
     [[ $(id -u) == 0 ]] || skip 'building the base image needs root'
