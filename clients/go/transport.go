@@ -147,6 +147,10 @@ func (c *Client) logIn(ctx context.Context, rejected *string, deadline time.Time
 }
 
 func (c *Client) retry(ctx context.Context, r *call, deadline time.Time) *Error {
+	// A KVS node that has left its store refuses such a request, and the next server gets it.
+	if c.servers > 1 {
+		r.header.Set("X-Conure-Require", "member")
+	}
 	var refusal, err *Error
 	var slowestRefusal time.Duration
 	r.server = c.current.Load()

@@ -20,7 +20,8 @@
 //! | `membership` | Joining and eviction |
 //! | `leave` | Leaving after a handover, and removing other members |
 //! | `queries` | Health reports and relayed requests |
-//! | `sync` | The initial sync of a new node |
+//! | `lifecycle` | The changes of this node's state |
+//! | `sync` | The rule that ends the initial sync |
 //! | `stream` | Streaming local writes to the members |
 //! | `anti_entropy` | Anti-entropy scans and full resync |
 //! | `chunk_size` | The adaptive chunk size of those scans |
@@ -41,6 +42,7 @@ mod identity;
 mod incoming;
 mod leave;
 mod legacy;
+mod lifecycle;
 mod membership;
 mod observe;
 mod outgoing;
@@ -62,10 +64,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use self::peers::Peers;
+use self::sync::InitialSync;
 use self::transport::ReplicaTransport;
 use super::messages::diagnostics::Diagnostics;
 use super::messages::relay::HandlerSlot;
@@ -77,7 +80,7 @@ use super::peer::handshake::Secret;
 pub use crate::compat::names::actors_replica::*;
 use crate::env::{Clock, Random};
 use crate::eventual::step::{Conflict, Coverage, ReplicatedRecord, Step, StepResult};
-use crate::eventual::{Members, Origin, StoreIds, SyncState, Vector};
+use crate::eventual::{Members, NodeState, Origin, StoreIds, SyncState, Vector};
 use crate::metrics::Metrics;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::kv::replica::Replica;
@@ -165,8 +168,13 @@ struct Core {
     is_leaving: Cell<bool>,
     /// The writes that a member confirmed when this node left. They let a repeated leave succeed.
     handed_over: RefCell<Vector>,
-    /// Whether this node started empty, and has not caught up with a member since.
-    is_new: Cell<bool>,
+    /// The state of this node, apart from whether it has left. It is ahead of the stored one while the log refuses steps.
+    node_state: Cell<NodeState>,
+    /// Held from the decision on a change of state until it is published.
+    transition: Mutex<()>,
+    initial_sync: RefCell<InitialSync>,
+    /// Whether this node had no data when it started.
+    started_empty: Cell<bool>,
     /// Whether the node has started: its new origin is in the log, and it has either enabled writes or begun the
     /// initial sync.
     has_started: watch::Sender<bool>,
@@ -216,7 +224,10 @@ impl ReplicaActor {
             local,
             is_leaving: Cell::new(false),
             handed_over: RefCell::default(),
-            is_new: Cell::new(false),
+            node_state: Cell::default(),
+            transition: Mutex::default(),
+            initial_sync: RefCell::default(),
+            started_empty: Cell::new(false),
             has_started: watch::Sender::new(false),
         };
         ReplicaActor { core: Rc::new(core) }
@@ -239,6 +250,7 @@ impl Core {
         tokio::join!(
             core().run_heartbeats(),
             core().run_seed_discovery(),
+            core().run_lifecycle(),
             core().run_address_updates(),
             core().stream(),
             core().run_anti_entropy(),
@@ -253,8 +265,9 @@ impl Core {
         // After a crash, the state is that of the last checkpoint. This no-op step completes once the log has been
         // replayed.
         self.commit_with_retry(|| Step::Members(Members::default())).await;
-        let stored = loop {
-            match self.env.reader.snapshot().replica() {
+        let (stored, node_state) = loop {
+            let state = self.env.reader.snapshot();
+            match state.replica().and_then(|replica| Ok((replica, state.node_state()?))) {
                 Ok(stored) => break stored,
                 Err(error) => {
                     log::error!("failed to read the replication state: {error}")
@@ -267,8 +280,7 @@ impl Core {
             self.joined_ms.set(own.joined_ms);
         }
         let keeps_origin = stored.is_some() && planted(PlantedBug::OriginKept);
-        let is_new = stored.as_ref().is_none_or(|stored| stored.standing == Default::default());
-        self.is_new.set(is_new);
+        self.started_empty.set(stored.as_ref().is_none_or(|it| it.standing == Default::default()));
         if !keeps_origin {
             self.commit_with_retry(|| Step::Begin { origin: self.new_origin() }).await;
         }
@@ -285,13 +297,7 @@ impl Core {
         if self.register_self(&mut members) {
             self.try_commit_step(Step::Members(members)).await;
         }
-        if !is_new || self.options.seeds.iter().all(|seed| *seed == self.options.address) {
-            self.serve_standalone().await;
-        } else {
-            log::info!(
-                "starting the initial sync: this node is new, and accepts writes once it has fetched the data of its peers"
-            );
-        }
+        self.resume_state(node_state).await;
         self.has_started.send_replace(true);
     }
 
@@ -333,7 +339,7 @@ impl Core {
         }
         match state.replica() {
             Ok(Some(replica)) => {
-                self.env.mode.set_left(replica.is_apart);
+                self.publish_state(&replica);
                 let replica = Rc::new(replica);
                 *self.cached_state.borrow_mut() = Some((applied, replica.clone()));
                 Ok((state, replica))

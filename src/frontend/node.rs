@@ -116,7 +116,6 @@ pub async fn write(
     hold: MemoryHold,
 ) -> Result<Outcome, Refusal> {
     trace::record_write(operation.action(), operation.plan().as_ref());
-    eventual::check_operation(&operation, state)?;
     let entering = state.write_queue.enter(&operation, trace::client, Some(capacity), deadline);
     let permit = trace::time_node_call(entering).await;
     let permit = permit.map_err(|NoPermit| state.admission.overloaded(Limit::Writes))?;
@@ -124,6 +123,7 @@ pub async fn write(
     let timeout = state.options.timeouts.write.min(time_left);
     let mut held = (permit, hold);
     loop {
+        let pass = eventual::admit(&operation, state)?;
         // The write is copied for a retry only if authentication is on.
         let retry_id = (!access_control::is_auth_disabled(state)).then(|| request_id.clone());
         let AuthorizedWrite { operation: authorized, request_id: scoped_id, epoch } =
@@ -138,6 +138,7 @@ pub async fn write(
         };
         let (origin, _caller) = Origin::new(trace::connection());
         let response = state.gateway.write.send_from(origin, message);
+        drop(pass);
         let (outcome, returned) = wait(response, timeout, held, outcome_unknown).await?;
         held = returned;
         if let Some(limit) = exceeded_limit(&outcome) {

@@ -8,7 +8,7 @@
 
 use std::fmt::Write;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -60,6 +60,7 @@ pub struct RequestContext {
     sampling: PhaseTime,
     /// The size of the request and its response, as far as it is known.
     bytes: AtomicU64,
+    requires_member: AtomicBool,
     caller: OnceLock<Permissions>,
     certificate: OnceLock<Arc<ClientCertificate>>,
     /// For the log: the member, user, role or lease that the request changes.
@@ -103,6 +104,7 @@ impl RequestContext {
             node: PhaseTime::default(),
             sampling: PhaseTime::default(),
             bytes: AtomicU64::new(0),
+            requires_member: AtomicBool::new(false),
             caller: OnceLock::new(),
             certificate: OnceLock::new(),
             subject: OnceLock::new(),
@@ -176,6 +178,15 @@ pub(super) fn client() -> ClientId {
     let caller = caller();
     let user = (caller.who != Principal::Unauthenticated).then(|| caller.who.name());
     ClientId::new(user, connection())
+}
+
+/// Records that the client has other servers, and wants a response only from a member of the store.
+pub(crate) fn require_member() {
+    let _ = CURRENT.try_with(|context| context.requires_member.store(true, Ordering::Relaxed));
+}
+
+pub(crate) fn requires_member() -> bool {
+    CURRENT.try_with(|context| context.requires_member.load(Ordering::Relaxed)) == Ok(true)
 }
 
 /// Records the caller, which is authenticated once per request.

@@ -18,7 +18,7 @@ use super::error::{Code, HandlerResult, Problem};
 use super::protocol::body::{RequestBody, SizeLimit};
 use super::protocol::headers::{self, DELETED, Representation};
 use crate::api::write::DeletedRange;
-use crate::frontend::eventual::Need;
+use crate::frontend::eventual::{self, Claim};
 use crate::types::Record;
 
 use super::protocol::reply::Reply;
@@ -39,12 +39,14 @@ pub async fn get(request: &HttpRequest, in_path: Option<&str>, state: &State) ->
         return Err(Problem::parameter("limit", "requires history=true or a range"));
     }
     let condition = headers::if_match(request.headers())?;
+    let absence = eventual::check(Claim::Absence, state);
     let (view, _permit) = history::read(&params, request, state).await?;
     let revision = view.view.revision();
     let record = state.reads.get(&view.view, &key).await;
     let record = record.map_err(|error| Problem::from_node(error, request))?;
     // 404 comes first: preconditions are ignored if the request would fail without them (RFC 9110, 13.2.1).
-    let record = record.ok_or_else(|| not_found(revision, state))?;
+    let record =
+        record.ok_or_else(|| absence.map_or_else(Problem::from, |()| not_found(revision)))?;
     let (mod_revision, expiry) = (record.mod_revision, record.end);
     if !condition.holds(Some(mod_revision)) {
         return Err(Problem::condition_failed(Some(mod_revision), revision));
@@ -89,10 +91,7 @@ fn record_reply(
 }
 
 /// Returns the error for a key that has no value at `revision`.
-pub fn not_found(revision: Revision, state: &State) -> Problem {
-    if let Err(obstacle) = Need::Readiness.check(state) {
-        return obstacle.into();
-    }
+pub fn not_found(revision: Revision) -> Problem {
     Problem::new(Code::KeyNotFound, "key not found")
         .header(headers::REVISION, revision.into())
         .with("revision", revision)

@@ -33,7 +33,7 @@ use super::protocol::target;
 use super::route::method_label;
 use super::{State, kv, node, trace};
 use crate::actors::messages::{Consistency, Join, Read, Remove, RequestError};
-use crate::frontend::eventual::{NO_LEADER, Need};
+use crate::frontend::eventual::{self, Claim, NO_LEADER, Need};
 use crate::text;
 use crate::types::{AskedBy, Condition, Key, Lifetime, Operation, Outcome};
 
@@ -60,7 +60,7 @@ pub fn required_permission(request: &HttpRequest) -> RequiredPermission {
 pub async fn handle(request: &HttpRequest, body: &mut RequestBody, state: &State) -> HandlerResult {
     let target = raw_target(request);
     match *request.method() {
-        Method::PUT => Need::Write.check(state)?,
+        Method::PUT => eventual::check(Claim::Write, state)?,
         Method::POST | Method::DELETE => Need::Consensus(NO_LEADER).check(state)?,
         _ => {}
     }
@@ -98,11 +98,12 @@ pub fn error_reply(problem: Problem, request: &HttpRequest) -> Reply {
 async fn get(key: Key, request: &HttpRequest, state: &State) -> HandlerResult {
     let timeout = state.options.barrier_timeout;
     let read = Read { consistency: Consistency::Linearizable, timeout, forward: true };
+    let absence = eventual::check(Claim::Absence, state);
     let (view, _permit) = node::read(read, request, state).await?;
     let record = state.reads.get(&view.view, &key).await;
     let record = record.map_err(|error| Problem::from_node(error, request))?;
     let Some(record) = record else {
-        Need::Readiness.check(state)?;
+        absence?;
         return Err(Problem::new(Code::KeyNotFound, ""));
     };
     let mut hold = state.admission.hold();

@@ -92,6 +92,9 @@ pub async fn serve(
             let checked = access_control::check_certificate(certificate, required, state);
             checked.map_err(|refusal| Refusal::Unauthorized(refusal.to_string()))?;
         }
+        if state.gateway.replica.is_some() && path != "/livez" {
+            kvs::support::check_membership(&request, state)?;
+        }
         if access_control::startup::must_catch_up(required, state) && needs_current_users(&request)
         {
             Box::pin(access_control::startup::catch_up(state)).await?;

@@ -88,7 +88,7 @@ pub async fn post(request: &HttpRequest, body: &mut RequestBody, state: &State) 
             if let Some((_, key, increment)) = extended.adds().find(|(at, ..)| *at == index) =>
         {
             let (branch, index) = extended.locate(index);
-            Err(modify::refusal(cause, key, &Modification::Add(*increment), revision, state)
+            Err(modify::refusal(cause, key, &Modification::Add(*increment), revision)
                 .at(&format!("{branch}[{index}]")))
         }
         outcome => Err(outcome_to_problem(outcome)),

@@ -166,6 +166,10 @@ pub enum Command {
         is_misnamed: bool,
     },
     Import(ImportOptions),
+    /// Declares the server a store of its own.
+    Standalone {
+        id: String,
+    },
     /// Makes the server shrink its file, and optionally waits for it to finish.
     Compact {
         wait: bool,

@@ -309,6 +309,7 @@ commands![
     (Parser::Args(parsers::members), cluster::MEMBERS),
     (Parser::Args(parsers::join), cluster::JOIN),
     (Parser::Args(parsers::remove), cluster::REMOVE),
+    (Parser::Args(parsers::standalone), cluster::STANDALONE),
     (Parser::Args(parsers::spare), cluster::SPARE),
     (Parser::Args(parsers::transfer), cluster::TRANSFER),
     (Parser::Args(parsers::backup), maintenance::BACKUP),

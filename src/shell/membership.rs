@@ -56,12 +56,36 @@ impl Session {
         self.print_message("OK")
     }
 
+    pub(super) async fn declare_standalone(&self, id: &str) -> Result<(), Failure> {
+        match self.client.declare_standalone(id).await {
+            Err(error) if error.is_code("not_found") => Err(Failure::Extra(
+                "standalone needs a KVS node of release 0.7 or later; for a Raft node, see `conure-db recover`".into(),
+            )),
+            result => result.map_err(Failure::from).and_then(|()| self.print_message("OK")),
+        }
+    }
+
     pub(super) async fn remove(&self, id: &str, is_forced: bool) -> Result<(), Failure> {
         match self.client.remove(id).await {
             Err(error) if needs_raft(&error) => {}
             result => return Ok(result?),
         }
-        // The server itself removes a dead member, and an older release any member, without a handover.
+        let result = if is_forced {
+            self.client.remove_replica(id, true).await
+        } else {
+            self.client.remove_reachable_replica(id).await
+        };
+        match result {
+            Err(error) if error.problem().is_some_and(|it| it.status == 400) => {
+                self.remove_through_old_release(id, is_forced).await
+            }
+            result => Ok(result?),
+        }
+    }
+
+    /// Removes a member through a node that refuses the parameters of a leave. Release 0.6 removes a dead member, and an
+    /// older one any member, without a handover.
+    async fn remove_through_old_release(&self, id: &str, is_forced: bool) -> Result<(), Failure> {
         let is_old_release = self.client.status().await?.role != REPLICA_ROLE;
         let health = health::fetch(&self.client).await?.unwrap_or_default();
         let obstacle = if health.members.iter().any(|member| member.id == id && !member.reachable) {

@@ -277,6 +277,7 @@ impl Session {
                 Err(Failure::StdinTaken { by: "import -", instead: "give a file name" })
             }
             Command::Import(options) => self.import(&options).await,
+            Command::Standalone { id } => self.declare_standalone(&id).await,
             Command::Compact { wait } => self.compact(wait).await,
             Command::LogLevel(filter) => {
                 let level = match filter {

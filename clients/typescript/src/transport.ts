@@ -247,6 +247,8 @@ export class Transport {
   }
 
   async #retry(call: Call, deadline: number): Promise<Reply> {
+    // A KVS node that has left its store refuses such a request, and the next server gets it.
+    if (this.#servers.length > 1) (call.headers ??= {})["X-Conure-Require"] = "member";
     let [server, slowestRefusalMs] = [this.#current, 0];
     let refusal: ConureError | undefined;
     for (let failures = 1; ; failures++) {

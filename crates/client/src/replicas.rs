@@ -35,14 +35,30 @@ impl Client {
         self.post("/members/join", json!({ "id": id, "address": address }), Retry::Always).await
     }
 
+    /// Declares the server, which must be the node `id`, a store of its own.
+    #[doc(hidden)]
+    pub async fn declare_standalone(&self, id: &str) -> Result<(), ClientError> {
+        self.post("/members/standalone", json!({ "id": id }), Retry::Always).await
+    }
+
     /// Makes the node `id` leave, in one attempt through the current server.
     #[doc(hidden)]
     pub async fn remove_replica(&self, id: &str, is_forced: bool) -> Result<(), ClientError> {
+        self.request_leave(id, if is_forced { "?force=true" } else { "" }).await
+    }
+
+    /// Like [`Client::remove_replica`], but fails if the node is unreachable. It needs release 0.7.
+    #[doc(hidden)]
+    pub async fn remove_reachable_replica(&self, id: &str) -> Result<(), ClientError> {
+        self.request_leave(id, "?handover=true").await
+    }
+
+    async fn request_leave(&self, id: &str, query: &str) -> Result<(), ClientError> {
         let call = Call {
             method: Method::POST,
             body: json!({ "id": id }).to_string().into(),
             attempt_timeout: Some(LEAVE_TIMEOUT),
-            ..Call::get(if is_forced { "/members/leave?force=true" } else { "/members/leave" })
+            ..Call::get(format!("/members/leave{query}"))
         };
         let result =
             self.attempt(self.current_server(), &call, Instant::now() + LEAVE_TIMEOUT).await;

@@ -55,6 +55,12 @@ impl Servers {
         self.configured.iter().chain(discovered).cloned().collect()
     }
 
+    /// Returns whether there is a server to fail over to.
+    pub fn has_several(&self) -> bool {
+        self.configured.len() > 1
+            || self.lock().discovered.iter().any(|it| !self.configured.contains(it))
+    }
+
     pub fn current(&self) -> String {
         self.lock().current.clone()
     }

@@ -30,6 +30,7 @@ use super::call::{
 use super::error::{Applied, ClientError};
 use super::liveness::{REQUEST_PROBE_INTERVAL, STREAM_PROBE_INTERVAL};
 use super::{Client, Members};
+use crate::api::cluster::{REQUIRE_HEADER, REQUIRE_MEMBER};
 
 const MAX_REDIRECTS: u32 = 5;
 
@@ -314,6 +315,9 @@ impl Client {
         }
         for (name, value) in &call.headers {
             request = request.header(name, value);
+        }
+        if self.shared.servers.has_several() {
+            request = request.header(REQUIRE_HEADER, REQUIRE_MEMBER);
         }
         // Never send credentials to an unknown server.
         match &self.authorization {

@@ -10,13 +10,15 @@
 //!
 //! ```text
 //! load       clients, and the values that each key may have at the end
-//! leaves     the last phase, in which members leave and are discarded
+//! leaves     the second phase, in which members leave and are discarded
+//! failover   the last phase, in which clients fail over while nodes are wiped and removed
 //! mirror     a watcher whose copy must match its node
 //! transport  the transport between replicas, over the simulated network
 //! addresses  IP addresses and DNS names
 //! ```
 
 pub mod addresses;
+mod failover;
 mod leaves;
 mod load;
 mod mirror;
@@ -190,6 +192,8 @@ impl<'a> Scenario<'a> {
         };
         if has_converged {
             leaves::run(&self).await;
+            names.iter().map(String::as_str).chain([FOREIGN]).for_each(|name| world.crash(name));
+            failover::run(world, findings).await;
         }
     }
 

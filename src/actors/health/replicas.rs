@@ -4,7 +4,10 @@
 use std::collections::BTreeMap;
 
 use super::problems::{LAG_REMEDY, Problems, Writes, absence_remedy, count};
-use crate::actors::messages::replica::{JoinFailure, Mode, ReplicaReport, SurveyedReplica};
+use crate::actors::messages::replica::service::{Claim, Restriction};
+use crate::actors::messages::replica::{
+    JoinFailure, Mode, NodeState, ReplicaReport, SurveyedReplica,
+};
 use crate::actors::raft::report::Report;
 use crate::api::health::Severity::{Critical, Notice, Warning};
 use crate::api::health::{ClusterHealth, MemberHealth};
@@ -13,8 +16,6 @@ const MAX_LAG_SECONDS: u64 = 60;
 
 const SEED_REMEDY: &str = "Start that node, and check the network, the cluster secret and the certificates. \
     If it was retired, replace it in `seed_nodes`.";
-const LEFT_REMEDY: &str =
-    "Send clients to other nodes and stop it, or add it again with `conuresh join`.";
 
 /// Returns a node's judgement of itself.
 pub fn report(name: &str, storage: &Report, mode: &Mode) -> ReplicaReport {
@@ -32,13 +33,21 @@ pub fn report(name: &str, storage: &Report, mode: &Mode) -> ReplicaReport {
     for (kind, _) in leadership.iter().flat_map(|it| &it.alarms) {
         problems.add_alarm(Some(name), *kind);
     }
-    let syncing = mode.is_syncing().then_some("it is syncing with its peers");
-    let obstacle =
-        storage.not_ready.first().or(storage.store_error.as_ref()).map(String::as_str).or(syncing);
+    let (state, obstacle) =
+        (mode.state(), storage.not_ready.first().or(storage.store_error.as_ref()));
+    // The problem of a seeking node is its unreachable seed.
+    let restriction = Restriction::of(state).filter(|_| state != NodeState::Seeking);
     if let Some(reason) = obstacle {
         problems.add_not_ready(name, Critical, reason);
-    } else if mode.is_fetching() {
-        problems.add_not_ready(name, Warning, "it has not fetched the keys of its peers yet");
+    } else if let Some(restriction) = restriction {
+        let code = if matches!(state, NodeState::Left | NodeState::Unlinked) {
+            "not_a_member"
+        } else {
+            "member_not_ready"
+        };
+        let severity = if restriction.refuses(Claim::Write, false) { Critical } else { Warning };
+        let detail = format!("{name} {}", restriction.cause);
+        problems.of(name)(code, severity, detail, restriction.remedy);
     }
     add_replication_problems(name, mode, &mut problems);
     let users = mode.users_file.load();
@@ -56,9 +65,9 @@ pub fn report(name: &str, storage: &Report, mode: &Mode) -> ReplicaReport {
         users_digest: users.digest.clone(),
         problems: problems.into_list(),
         lag_seconds: mode.observed.load().lag_seconds.clone(),
-        is_in_service: obstacle.is_none(),
+        is_in_service: obstacle.is_none() && restriction.is_none(),
         is_corrupt: storage.is_corrupt,
-        is_leaving: false,
+        ..ReplicaReport::default()
     }
 }
 
@@ -73,11 +82,6 @@ fn add_replication_problems(name: &str, mode: &Mode, problems: &mut Problems) {
     if let Some(ms) = observed.clock_skew_ms {
         let remedy = "Synchronize the clocks: the one that is ahead wins conflicts.";
         add("clock_skew", Warning, format!("The clock of {name} is off by {ms} ms"), remedy);
-    }
-    if mode.has_left() {
-        let detail =
-            format!("{name} was removed from its store, so its writes reach no other node");
-        return add("not_a_member", Warning, detail, LEFT_REMEDY);
     }
     for JoinFailure { address, reason, was_removed } in mode.join_failures.load().iter() {
         let detail = format!("{name} cannot join the store of its seed {address}: {reason}");

@@ -1,10 +1,12 @@
 //! Messages to the replica actor of an eventually consistent store: queries about the node and its peers, and
 //! membership changes.
 
+pub(crate) mod service;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::panic::AssertUnwindSafe;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -12,13 +14,14 @@ use actix::prelude::*;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tokio::sync::RwLock;
+use tokio::sync::{RwLock, watch};
 
 use super::RequestError;
 use super::diagnostics::Depth;
 use crate::api::health::HealthProblem;
 #[doc(hidden)]
 pub use crate::compat::names::actors_messages_replica::*;
+pub(crate) use crate::eventual::NodeState;
 pub use crate::eventual::{Dot, Origin, OriginHistory, Stamp, StoreId};
 use crate::types::{ClusterId, Key};
 
@@ -44,20 +47,16 @@ pub struct ReplicaAdmin {
     pub join: Recipient<JoinReplica>,
     pub follow: Recipient<FollowCluster>,
     pub(crate) force_leave: Recipient<ForceLeave>,
+    pub(crate) standalone: Recipient<DeclareStandalone>,
 }
 
-/// Flags that show whether the node is ready to accept writes, and whether it is up to date.
+/// The state of the node, and the observations that the replica actor publishes for its health.
 #[derive(Debug, Default)]
 pub struct Mode {
     /// The name of this member.
     pub(crate) name: String,
-    state: AtomicU8,
+    pub(crate) state: AssertUnwindSafe<watch::Sender<NodeState>>,
     is_behind: AtomicBool,
-    is_fetching: AtomicBool,
-    misses_seed: AtomicBool,
-    has_left: AtomicBool,
-    /// Whether it has left since it started. A restart shows that the operator wants it as a store of its own.
-    has_just_left: AtomicBool,
     /// Each write of a client holds this lock shared. A leaving node takes it exclusively.
     pub(crate) write_gate: AssertUnwindSafe<Arc<RwLock<()>>>,
     pub(crate) join_failures: ArcSwap<Vec<JoinFailure>>,
@@ -106,6 +105,8 @@ pub(crate) struct ReplicaReport {
     pub is_in_service: bool,
     pub is_corrupt: bool,
     pub is_leaving: bool,
+    /// Whether it has yet to catch up with its store for the first time. Release 0.6 does not say.
+    pub may_lack_keys: bool,
 }
 
 /// Requests the reports of the other members, by name.
@@ -120,8 +121,6 @@ pub(crate) struct SurveyedReplica {
 }
 
 impl Mode {
-    const NORMAL: u8 = 1;
-
     pub(crate) fn new(name: String, is_disk_full: Arc<AtomicBool>) -> Mode {
         Mode { name, is_disk_full, ..Mode::default() }
     }
@@ -129,49 +128,19 @@ impl Mode {
     /// Returns whether the node is in its initial sync: it is new, and accepts no writes until it has fetched the data
     /// of its peers.
     pub fn is_syncing(&self) -> bool {
-        self.state.load(Ordering::Acquire) != Mode::NORMAL
+        self.state() == NodeState::Syncing
     }
 
     pub fn set_normal(&self) {
-        self.state.store(Mode::NORMAL, Ordering::Release);
+        self.set_state(NodeState::Member);
     }
 
-    /// Returns whether the node is new, and has yet to fetch keys that a member has.
-    pub(crate) fn is_fetching(&self) -> bool {
-        self.is_syncing() || self.is_fetching.load(Ordering::Acquire)
+    pub(crate) fn state(&self) -> NodeState {
+        *self.state.borrow()
     }
 
-    pub(crate) fn set_fetching(&self, is_fetching: bool) {
-        self.is_fetching.store(is_fetching, Ordering::Release);
-    }
-
-    /// Returns whether the node is new, and a seed that it has not reached may have the store's keys.
-    pub(crate) fn misses_seed(&self) -> bool {
-        self.misses_seed.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn set_join_failures(&self, failures: Vec<JoinFailure>, is_new: bool) {
-        let misses_seed = is_new && failures.iter().any(|failure| !failure.was_removed);
-        self.misses_seed.store(misses_seed, Ordering::Release);
-        self.join_failures.store(failures.into());
-    }
-
-    pub(crate) fn has_just_left(&self) -> bool {
-        self.has_left() && self.has_just_left.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn note_leave(&self) {
-        self.has_just_left.store(true, Ordering::Release);
-        self.set_left(true);
-    }
-
-    /// Returns whether the node has left its store.
-    pub(crate) fn has_left(&self) -> bool {
-        self.has_left.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn set_left(&self, has_left: bool) {
-        self.has_left.store(has_left, Ordering::Release);
+    pub(crate) fn set_state(&self, state: NodeState) {
+        self.state.send_if_modified(|current| std::mem::replace(current, state) != state);
     }
 
     /// Returns whether the node has skipped writes of its peers because its disk was full, and has not caught up yet.
@@ -257,6 +226,11 @@ pub struct Leave {
 #[derive(Message)]
 #[rtype(result = "Result<(), RequestError>")]
 pub(crate) struct ForceLeave(pub Leave);
+
+/// Declares a node without other members a store of its own.
+#[derive(Message)]
+#[rtype(result = "Result<(), RequestError>")]
+pub(crate) struct DeclareStandalone;
 
 /// Requests a digest with which the data of two nodes can be compared.
 #[derive(Debug, Clone, Copy, Message)]

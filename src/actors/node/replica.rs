@@ -66,6 +66,7 @@ impl Node {
             store_id: replica.clone().recipient(),
             join: replica.clone().recipient(),
             force_leave: replica.clone().recipient(),
+            standalone: replica.clone().recipient(),
             follow: replica.clone().recipient(),
         })
     }

@@ -59,7 +59,6 @@ type MissingWrites = Option<(Vector, Instant)>;
 impl Core {
     pub async fn run_anti_entropy(self: Rc<Self>) {
         let (mut scan, mut missing): (Option<Scan>, MissingWrites) = (None, None);
-        let mut target = None;
         let mut peer_found_at = Instant::now();
         let mut next_scan_at = Instant::now();
         let (mut was_resyncing, mut was_full) = (false, false);
@@ -76,7 +75,6 @@ impl Core {
             if std::mem::replace(&mut was_full, self.is_disk_full()) && !was_full {
                 next_scan_at = Instant::now();
             }
-            self.finish_sync_if_done(&replica, &mut target);
             let to = match is_resyncing {
                 true => self.random_peer(&replica, |_| true),
                 false => self.peer_to_scan(&replica, &mut missing),
@@ -88,7 +86,7 @@ impl Core {
                     );
                     self.try_commit_step(Step::GiveUp).await;
                 }
-                if !is_resyncing && missing.is_none() && !self.env.mode.is_fetching() {
+                if !is_resyncing && missing.is_none() && !self.is_fetching() {
                     next += IDLE_TICK;
                 }
                 continue;
@@ -108,9 +106,7 @@ impl Core {
                 }
                 Ok(()) => {
                     self.note_caught_up();
-                    if let Ok((_, replica)) = self.state() {
-                        self.finish_sync_if_done(&replica, &mut target);
-                    }
+                    self.advance_state().await;
                     let (count, elapsed) = (current_scan.count, started.elapsed());
                     log::info!(
                         "anti-entropy scan of {} finished: fetched {count} versions",
@@ -160,7 +156,7 @@ impl Core {
             Some(missing) => missing,
             None => missing.insert((ahead?, Instant::now())),
         };
-        let is_urgent = self.env.mode.is_fetching()
+        let is_urgent = self.is_fetching()
             || wanted.beyond(vector).any(|origin| self.has_origin_stopped(replica, origin));
         if since.elapsed() < STREAM_GRACE_PERIOD && !is_urgent {
             return None;

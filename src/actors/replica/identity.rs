@@ -34,14 +34,13 @@ impl Core {
         StoreId::new(self.now_ms(), self.env.random.next_u128())
     }
 
-    /// Starts accepting writes without waiting for other nodes. A node without a store ID bootstraps a new store.
-    pub async fn serve_standalone(&self) {
+    /// Bootstraps a new store if this node has no store ID.
+    pub async fn ensure_store_id(&self) {
         if self.store_ids().is_ok_and(|ids| ids.current().is_none()) {
             let id = self.new_store_id();
             self.commit_with_retry(|| Step::MergeStoreIds(id.into())).await;
             log::info!("bootstrapped store {id}");
         }
-        self.env.mode.set_normal();
     }
 
     /// Returns whether a request is admitted, and merges the two stores if it requests a merge.
@@ -59,8 +58,11 @@ impl Core {
                 return Ok(true);
             }
         } else if is_same_store || self.permits_merge(envelope) {
-            self.merge_store_ids(&envelope.ids, &header.from, envelope.merge).await?;
+            self.merge_store_ids(&envelope.ids, header, envelope.merge).await?;
             return Ok(true);
+        }
+        if envelope.to.as_ref() == Some(&self.options.name) && envelope.merge == Merge::Never {
+            self.note_foreign_listing().await;
         }
         // Do not warn if this node is still waiting for its seeds or for its Raft cluster: it is about to join the
         // sender's store.
@@ -95,7 +97,7 @@ impl Core {
     pub async fn merge_store_ids(
         &self,
         theirs: &StoreIds,
-        name: &str,
+        header: &MessageHeader,
         merge: Merge,
     ) -> Result<(), String> {
         let (state, replica) = self.state()?;
@@ -103,7 +105,8 @@ impl Core {
         if self.is_leaving.get() || replica.is_apart && !merge.is_invitation() {
             return Ok(());
         }
-        let ours = self.store_ids()?;
+        let (name, ours) = (&header.from, self.store_ids()?);
+        self.note_contact(header, &ours, theirs).await?;
         let is_same_store = ours.intersects(theirs);
         let mut merged = ours.union(theirs);
         if merged.current().is_none() {

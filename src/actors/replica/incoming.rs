@@ -83,13 +83,13 @@ impl Core {
             return Ok(false);
         }
         let members = self.merge_member_list(&replica, header, from).await;
+        self.initial_sync.borrow_mut().note_processed(header);
         if members != replica.members || header.standing != replica.standing {
             self.peers_changed.send_replace(());
         }
         if !members.has(&header.from) {
             return Ok(false);
         }
-        self.note_missing_keys(&replica, header);
         self.peers.borrow_mut().note(header, self.now_ms());
         self.stream_wakeup.notify_one();
         if header.is_returning || replica.before.is_some() {

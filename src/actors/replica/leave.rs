@@ -55,7 +55,7 @@ impl Core {
     /// Hands this node's writes over, and continues alone.
     pub async fn leave(&self, is_forced: bool) -> Result<(), RequestError> {
         let limit = if is_forced { FORCED_HANDOVER_TIMEOUT } else { HANDOVER_TIMEOUT };
-        let gate = timeout(limit, self.hand_over()).await.ok().flatten();
+        let mut gate = timeout(limit, self.hand_over()).await.ok().flatten();
         if gate.is_none() && !is_forced {
             let (name, (_, replica)) = (&self.options.name, self.state().map_err(not_ready)?);
             let cause = if replica.is_apart {
@@ -72,8 +72,11 @@ impl Core {
         }
         if gate.is_none() {
             log::warn!("leaving by force: the other members may lack writes of this node");
+            gate = timeout(limit, self.env.mode.write_gate.clone().write_owned()).await.ok();
         }
-        self.separate().await.map_err(not_ready)
+        let result = self.separate().await;
+        drop(gate);
+        result.map_err(not_ready)
     }
 
     /// Waits until another member has all writes of this node. Returns `None` if there is no other member.
@@ -128,13 +131,14 @@ impl Core {
         will_keep_them && !header.is_returning && header.standing.vector.covers_all(vector)
     }
 
-    /// Notifies the members, and makes this node a store of its own.
+    /// Notifies the members, and detaches this node from them.
     async fn separate(&self) -> Result<(), String> {
         let (_, replica) = self.state()?;
         if replica.is_apart {
             return Ok(());
         }
         self.is_leaving.set(true);
+        self.note_leave().await;
         let mut remaining = replica.members.clone();
         remaining.mark_removed(&self.options.name);
         let options = SendOptions { list: Some(remaining), ..SendOptions::default() };
@@ -147,8 +151,9 @@ impl Core {
         self.legacy_peers.borrow_mut().clear();
         self.is_leaving.set(false);
         left?;
-        self.env.mode.note_leave();
-        log::info!("this node has left the store and continues as a standalone node");
+        // Reading the state publishes it, while the write gate is still closed.
+        self.state()?;
+        log::info!("this node has left the store; stop it, or keep it with `conuresh standalone`");
         Ok(())
     }
 

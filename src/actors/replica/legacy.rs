@@ -97,7 +97,7 @@ impl Core {
         if !may_merge && !self.store_ids()?.intersects(&ids) {
             return Err(refusal(&reply.head));
         }
-        self.merge_store_ids(&ids, &reply.head.from, merge).await?;
+        self.merge_store_ids(&ids, &reply.head, merge).await?;
         self.note_own_address(None);
         Ok(reply)
     }

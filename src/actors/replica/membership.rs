@@ -123,7 +123,7 @@ impl Core {
             })
         });
         let failures = Vec::from_iter(join_all(additions).await.into_iter().flatten());
-        self.publish_join_failures(failures);
+        self.publish_join_failures(failures, true).await;
     }
 
     /// Returns the destination of a current member.

@@ -227,7 +227,7 @@ impl Core {
         if merge == Merge::Never && !self.is_same_store(&self.store_ids()?, &ids) {
             return Err(CallError::Failed("this node has left the store".into()));
         }
-        self.merge_store_ids(&ids, &reply.head.from, merge).await?;
+        self.merge_store_ids(&ids, &reply.head, merge).await?;
         if caller_ip.is_some() {
             self.note_own_address(caller_ip);
         }

@@ -10,7 +10,7 @@ use super::wire::{MessageHeader, SyncReplyBody, SyncRequestBody};
 use crate::actors::messages::RequestError;
 use crate::actors::messages::diagnostics::Depth;
 use crate::actors::messages::relay::{NodeRequest, RelayError, RelayRequest};
-use crate::actors::messages::replica::{ReplicaReport, SurveyedReplica};
+use crate::actors::messages::replica::{NodeState, ReplicaReport, SurveyedReplica};
 
 const NOT_ANSWERED: &str = "it does not take this node for a member";
 
@@ -56,6 +56,7 @@ impl Core {
         let has_left = self.state().is_ok_and(|(_, replica)| replica.is_apart);
         report.is_leaving =
             has_left || self.is_leaving.get() || self.env.mode.write_gate.try_read().is_err();
+        report.may_lack_keys = self.env.mode.state() != NodeState::Member;
         serde_json::json!(report).to_string()
     }
 

@@ -11,16 +11,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::outgoing::{CallError, Destination, SendOptions};
 use super::wire::{Merge, SyncRequestBody};
 use super::{Core, RETRY_DELAY};
-use crate::actors::messages::replica::JoinFailure;
+use crate::actors::messages::replica::{JoinFailure, NodeState};
 use crate::storage::kv::replica::Replica;
-
-/// The time for which a new node waits for its seeds before it serves as a standalone node.
-const SEED_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum backoff between two rounds.
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
@@ -43,47 +40,18 @@ struct Contact {
 impl Core {
     pub async fn run_seed_discovery(self: Rc<Self>) {
         let (mut contacts, mut backoff) = (BTreeMap::new(), RETRY_DELAY);
-        let deadline = self.started + SEED_TIMEOUT;
-        // Another new node may end the initial sync before the first round is complete.
-        let untried = |seed: &String| JoinFailure {
-            address: seed.clone(),
-            reason: "it has not responded yet".into(),
-            was_removed: false,
-        };
-        if self.env.mode.is_syncing() {
-            self.publish_join_failures(self.options.seeds.iter().map(untried).collect());
-        }
         let mut peers_changed = self.peers_changed.subscribe();
         while !self.options.seeds.is_empty() {
             let targets = join_all(self.options.seeds.iter().map(|seed| self.resolve(seed))).await;
             let targets = targets.concat();
             contacts.retain(|to, _| targets.contains(to));
             self.call_seeds(&targets, &mut contacts).await;
-            self.publish_join_failures(self.join_failures(&targets, &contacts));
-
-            let mut next = Instant::now() + backoff;
-            if self.env.mode.is_syncing() && self.peers.borrow().ready().next().is_none() {
-                let is_alone =
-                    self.state().is_ok_and(|(_, it)| self.other_destinations(&it).is_empty());
-                if is_alone
-                    && self.options.seeds.iter().all(|seed| self.leads_here(seed, &contacts))
-                {
-                    self.serve_standalone().await;
-                } else if Instant::now() >= deadline {
-                    log::warn!(
-                        "no seed responded within {SEED_TIMEOUT:?}; serving as a standalone node, and merging \
-                         with the seeds once they respond"
-                    );
-                    self.serve_standalone().await;
-                } else {
-                    next = next.min(deadline);
-                }
-            }
+            self.publish_contacts(&targets, &contacts).await;
             tokio::select! {
                 biased;
-                () = sleep_until(next) => {}
+                () = sleep(backoff) => {}
                 // The missing seed may have called this node.
-                _ = peers_changed.changed(), if self.env.mode.misses_seed() => sleep(RETRY_DELAY).await,
+                _ = peers_changed.changed(), if self.env.mode.state() != NodeState::Member => sleep(RETRY_DELAY).await,
             }
             backoff = (2 * backoff).min(MAX_BACKOFF);
         }
@@ -113,7 +81,7 @@ impl Core {
     ) {
         let Ok((_, replica)) = self.state() else { return };
         if replica.is_apart {
-            return;
+            return contacts.clear();
         }
         let due = targets.iter().filter(|to| self.is_due(&replica, to, contacts.get(to)));
         let calls = due.map(async |to| {
@@ -135,13 +103,13 @@ impl Core {
         }
     }
 
-    /// Returns the seed addresses that do not lead to a member. The health of a listed member is reported by its name.
-    fn join_failures(
+    /// Publishes the seed addresses that do not lead to a member. The health of a listed member is reported by its name.
+    async fn publish_contacts(
         &self,
         targets: &[Destination],
         contacts: &BTreeMap<Destination, Contact>,
-    ) -> Vec<JoinFailure> {
-        let Ok((_, replica)) = self.state() else { return Vec::new() };
+    ) {
+        let Ok((_, replica)) = self.state() else { return };
         let leads_to_other_member = |to: &&Destination| {
             let responder = contacts.get(to).and_then(|contact| contact.result.as_ref().ok());
             self.member_listed_at(&replica, to).is_some()
@@ -159,7 +127,10 @@ impl Core {
             let was_removed = replica.members.removed().any(|entry| is_at(&entry.address, to));
             Some(JoinFailure { address: to.to_string(), reason, was_removed })
         };
-        contacts.iter().filter_map(failure).collect()
+        let has_other_seed = !self.options.seeds.iter().all(|seed| self.leads_here(seed, contacts));
+        let failures = contacts.iter().filter(|_| has_other_seed).filter_map(failure).collect();
+        let has_reached_any = !joined.is_empty() || contacts.values().any(|it| it.result.is_ok());
+        self.publish_join_failures(failures, has_reached_any).await;
     }
 
     /// Returns the other member that is listed at an address of a seed.

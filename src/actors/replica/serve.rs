@@ -11,8 +11,8 @@ use crate::actors::messages::RequestError;
 use crate::actors::messages::internal::Close;
 use crate::actors::messages::relay::{RelayError, RelayRequest};
 use crate::actors::messages::replica::{
-    AddReplica, AwaitVersion, DataDigest, Exchange, FollowCluster, ForceLeave, GetDigest, GetLives,
-    GetReplicas, GetStoreId, JoinReplica, Leave, SurveyReplicas,
+    AddReplica, AwaitVersion, DataDigest, DeclareStandalone, Exchange, FollowCluster, ForceLeave,
+    GetDigest, GetLives, GetReplicas, GetStoreId, JoinReplica, Leave, SurveyReplicas,
 };
 use crate::eventual::{OriginHistory, StoreId};
 use crate::storage::kv::replica::Digest;
@@ -93,6 +93,15 @@ impl Handler<ForceLeave> for ReplicaActor {
     fn handle(&mut self, ForceLeave(leave): ForceLeave, _: &mut Self::Context) -> Self::Result {
         let core = self.core.clone();
         Box::pin(async move { core.remove(leave.name, true).await })
+    }
+}
+
+impl Handler<DeclareStandalone> for ReplicaActor {
+    type Result = ResponseFuture<Result<(), RequestError>>;
+
+    fn handle(&mut self, _: DeclareStandalone, _: &mut Self::Context) -> Self::Result {
+        let core = self.core.clone();
+        Box::pin(async move { core.declare_standalone().await })
     }
 }
 

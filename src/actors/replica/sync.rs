@@ -1,104 +1,146 @@
-//! Initial sync. A new node takes the version vector of a member that responds as its *target*, and accepts
-//! writes once it has all the writes in that vector.
+//! The rule that ends the initial sync.
 //!
-//! A new node without seeds, or whose seeds do not respond, accepts writes earlier. It pursues a target all the same, and
-//! is *fetching* until then, so that no export or backup of it passes for complete.
+//! A new node takes one version vector of each member that responds as a *target*. It has the store when it has reached all
+//! targets, and either no member is silent or one of them has confirmed that it has the store itself. One target is not
+//! enough, because its member may be as new as this node.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::Core;
-use super::peers::{Peer, Peers};
+use tokio::time::Instant;
+
+use super::peers::Peers;
 use super::wire::MessageHeader;
-use crate::actors::messages::replica::JoinFailure;
-use crate::eventual::{Origin, Vector};
+use crate::eventual::Vector;
 use crate::storage::kv::replica::Replica;
 
-/// The time to wait for the target's member, if it is unreachable, before choosing another target. The wait is needed
-/// because another member may be as new as this node, and have no data yet.
+/// The time after which a target is given up if no reachable member has it. Its last writes may exist nowhere else.
 const TARGET_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The version vector that the initial sync must reach, and the member that reported it.
-pub struct Target {
-    name: String,
+/// The share of the seeds that lead to this node or to a member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum SeedsReached {
+    #[default]
+    All,
+    Some,
+    None,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// A target has not been reached.
+    Behind,
+    /// The node has the data of all members that respond, but a silent one may be the only one with the store.
+    MemberSilent,
+    /// The node has the data of all members that it lists.
+    Complete,
+    /// The node has the data of a member that has the store.
+    Confirmed,
+}
+
+#[derive(Default)]
+pub struct InitialSync {
+    pub seeds: SeedsReached,
+    targets: BTreeMap<String, Target>,
+    /// The members of this node's store before a merge, whose data it already has.
+    earlier_members: BTreeSet<String>,
+}
+
+struct Target {
     vector: Vector,
+    has_store: bool,
+    /// The last time at which a reachable member had these writes.
+    available_at: Instant,
+    /// Whether the message that set the target is still being processed, so that its member list may be unknown.
+    is_pending: bool,
 }
 
 impl Target {
-    fn choose(peers: &Peers) -> Option<Target> {
-        let (name, peer) =
-            peers.ready().max_by_key(|(_, peer)| peer.sync_state.vector.origins())?;
-        Some(Target { name: name.clone(), vector: peer.sync_state.vector.clone() })
-    }
-
-    /// Returns whether the target is still attainable. If its member has lost its disk or is gone, its last writes may
-    /// exist nowhere else.
-    fn is_attainable(&self, peers: &Peers) -> bool {
-        let covers_target = |peer: &Peer| peer.sync_state.vector.covers_all(&self.vector);
-        peers
-            .get(&self.name)
-            .is_some_and(|peer| covers_target(peer) && peer.last_seen_at.elapsed() < TARGET_TIMEOUT)
-    }
-}
-
-impl Core {
-    /// Notes whether the first message of a member shows that this node is new to a store with data.
-    pub fn note_missing_keys(&self, replica: &Replica, header: &MessageHeader) {
-        let vector = &replica.standing.vector;
-        if self.peers.borrow().get(&header.from).is_none()
-            && (self.is_new.get() || has_only_own_writes(replica))
-            && !vector.covers_all(&header.standing.vector)
-        {
-            self.is_new.set(true);
-            self.env.mode.set_fetching(true);
-        }
-    }
-
-    /// Returns whether streamed writes must be ignored. The version vector of a new node covers no other node until a scan
-    /// is complete, so that the node is still new if it restarts before that.
-    pub fn awaits_first_scan(&self) -> bool {
-        self.env.mode.is_fetching()
-            && self.state().is_ok_and(|(_, replica)| has_only_own_writes(&replica))
-    }
-
-    /// Publishes the nodes that this one should share a store with, but does not.
-    pub fn publish_join_failures(&self, failures: Vec<JoinFailure>) {
-        let Ok((_, replica)) = self.state() else { return };
-        // Two empty nodes complete each other's sync, although a third may have the data.
-        let is_new = self.is_new.get() || replica.standing == Default::default();
-        self.env.mode.set_join_failures(failures, is_new && !replica.is_apart);
-    }
-
-    /// Completes the initial sync and enables writes if the target has been reached.
-    pub fn finish_sync_if_done(&self, replica: &Replica, target: &mut Option<Target>) {
-        if !self.is_new.get() {
-            return;
-        }
-        if self.other_names(replica).next().is_none() {
-            self.env.mode.set_fetching(false);
-        }
-        {
-            let peers = self.peers.borrow();
-            *target = target
-                .take()
-                .filter(|it| it.is_attainable(&peers))
-                .or_else(|| Target::choose(&peers));
-        }
-        let vector = &replica.standing.vector;
-        let has_reached_target = target.as_ref().is_some_and(|it| vector.covers_all(&it.vector));
-        if has_reached_target && replica.before.is_none() {
-            log::info!("initial sync finished; accepting writes");
-            *target = None;
-            self.is_new.set(false);
-            self.env.mode.set_fetching(false);
-            self.env.mode.set_normal();
+    fn new(vector: &Vector) -> Target {
+        Target {
+            vector: vector.clone(),
+            has_store: false,
+            available_at: Instant::now(),
+            is_pending: false,
         }
     }
 }
 
-/// Returns whether all writes of the node come from its own directory, whose creation time is part of their origins.
-fn has_only_own_writes(replica: &Replica) -> bool {
-    let is_own = |origin: Origin| origin.joined_ms() == replica.origin.joined_ms();
-    replica.before.is_none() && replica.standing.vector.beyond(&Vector::default()).all(is_own)
+impl InitialSync {
+    /// Discards the targets of an earlier sync.
+    pub fn restart<'a>(&mut self, earlier_members: impl Iterator<Item = &'a String>) {
+        self.targets.clear();
+        self.earlier_members = earlier_members.cloned().collect();
+    }
+
+    /// Sets a target from a message that shows new data or members. The sync cannot end before [`Self::note_processed`].
+    pub fn expect(&mut self, header: &MessageHeader) {
+        let target = Target { is_pending: true, ..Target::new(&header.standing.vector) };
+        self.targets.insert(header.from.clone(), target);
+    }
+
+    /// Notes that the member list of a message has been merged.
+    pub fn note_processed(&mut self, header: &MessageHeader) {
+        if header.is_returning {
+            // During a full resync, the version vector omits writes that the member has.
+            self.targets.remove(&header.from);
+        } else if let Some(target) = self.targets.get_mut(&header.from) {
+            target.is_pending = false;
+        }
+    }
+
+    /// Sets a target from the message of a member that has the store.
+    pub fn confirm(&mut self, header: &MessageHeader) {
+        let target = Target { has_store: true, ..Target::new(&header.standing.vector) };
+        self.targets.insert(header.from.clone(), target);
+    }
+
+    /// Updates the targets, and compares them with this node's data. `members` are the other members.
+    pub fn progress(&mut self, replica: &Replica, members: &[&String], peers: &Peers) -> Progress {
+        self.update_targets(peers);
+        let is_reached = |target: &Target| {
+            !target.is_pending && replica.standing.vector.covers_all(&target.vector)
+        };
+        let is_heard = |name: &&String| {
+            self.targets.contains_key(*name) || self.earlier_members.contains(*name)
+        };
+        if replica.before.is_some() || !self.targets.values().all(is_reached) {
+            Progress::Behind
+        } else if self.targets.values().any(|target| target.has_store) {
+            Progress::Confirmed
+        } else if members.iter().all(is_heard) {
+            Progress::Complete
+        } else {
+            Progress::MemberSilent
+        }
+    }
+
+    fn update_targets(&mut self, peers: &Peers) {
+        let mut is_any_lost = false;
+        for (name, target) in &mut self.targets {
+            if target.is_pending {
+                // Only the timeout applies.
+            } else if peers
+                .ready()
+                .any(|(_, peer)| peer.sync_state.vector.covers_all(&target.vector))
+            {
+                target.available_at = Instant::now();
+            } else {
+                // A member that responds without these writes has lost its disk.
+                is_any_lost |= peers.ready().any(|(ready, _)| ready == name);
+            }
+            is_any_lost |= target.available_at.elapsed() >= TARGET_TIMEOUT;
+        }
+        // The other members may have received a part of the lost target in the meantime.
+        if is_any_lost {
+            self.targets.clear();
+        }
+        for (name, peer) in peers.ready() {
+            self.targets
+                .entry(name.clone())
+                .or_insert_with(|| Target::new(&peer.sync_state.vector));
+        }
+    }
 }
 
 #[cfg(test)]
@@ -106,14 +148,14 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
-    use crate::eventual::SyncState;
+    use crate::eventual::{Members, Origin, SyncState};
 
-    /// Records a member that has one origin's writes up to `revision`.
-    fn note(peers: &mut Peers, name: &str, revision: u64) {
+    /// Returns the message of a member that has one origin's writes up to `revision`.
+    fn header(name: &str, revision: u64) -> MessageHeader {
         let origin = Origin::new(1, 1);
         let mut sync_state = SyncState::default();
         sync_state.vector.advance(origin, revision);
-        let header = MessageHeader {
+        MessageHeader {
             from: name.to_owned(),
             origin,
             standing: sync_state,
@@ -122,25 +164,50 @@ mod tests {
             list: 0,
             members: None,
             invites: false,
+        }
+    }
+
+    /// Returns the progress of a node with the members `a` and `b`, and the writes up to `revision`.
+    fn progress(sync: &mut InitialSync, peers: &Peers, revision: u64) -> Progress {
+        let MessageHeader { origin, standing, .. } = header("own", revision);
+        let members = Members::default();
+        let replica = Replica {
+            origin,
+            since: 0,
+            began: 0,
+            standing,
+            before: None,
+            members,
+            is_apart: false,
         };
-        peers.note(&header, 0);
+        sync.progress(&replica, &[&"a".into(), &"b".into()], peers)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_member_is_awaited_unless_another_has_the_store() {
+        let (mut sync, mut peers) = (InitialSync::default(), Peers::default());
+        peers.note(&header("a", 0), 0);
+        assert_eq!(progress(&mut sync, &peers, 0), Progress::MemberSilent);
+        peers.note(&header("a", 7), 0);
+        sync.confirm(&header("a", 7));
+        assert_eq!(progress(&mut sync, &peers, 6), Progress::Behind);
+        peers.note(&header("a", 9), 0);
+        assert_eq!(progress(&mut sync, &peers, 7), Progress::Confirmed, "the target does not move");
     }
 
     #[tokio::test(start_paused = true)]
     async fn target_is_dropped_if_its_member_loses_data_or_is_gone() {
-        let mut peers = Peers::default();
-        assert!(Target::choose(&peers).is_none());
-        note(&mut peers, "a", 7);
-        let target = Target::choose(&peers).expect("a member is reachable");
-        note(&mut peers, "a", 8);
-        assert!(target.is_attainable(&peers), "the member has more writes now");
-        note(&mut peers, "a", 6);
-        assert!(!target.is_attainable(&peers), "the member has lost writes");
+        let (mut sync, mut peers) = (InitialSync::default(), Peers::default());
+        peers.note(&header("a", 7), 0);
+        peers.note(&header("b", 5), 0);
+        assert_eq!(progress(&mut sync, &peers, 6), Progress::Behind);
+        peers.note(&header("a", 6), 0);
+        assert_eq!(progress(&mut sync, &peers, 6), Progress::Complete);
 
-        let target = Target::choose(&peers).expect("a member is reachable");
+        peers.get_mut("a").unwrap().is_responsive = false;
         advance(TARGET_TIMEOUT / 2).await;
-        assert!(target.is_attainable(&peers), "the member may come back");
+        assert_eq!(progress(&mut sync, &peers, 5), Progress::Behind, "the member may come back");
         advance(TARGET_TIMEOUT / 2).await;
-        assert!(!target.is_attainable(&peers), "the member is gone");
+        assert_eq!(progress(&mut sync, &peers, 5), Progress::MemberSilent);
     }
 }

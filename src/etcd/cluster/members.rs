@@ -15,6 +15,7 @@ use crate::etcd::proto::{
     MemberListRequest, MemberListResponse, StatusRequest,
 };
 use crate::etcd::rpc::call::Call;
+use crate::frontend::eventual::{self, Claim};
 use crate::frontend::node;
 use crate::types::{Alarm, AlarmKind, MAX_ALARMS, Operation, Outcome};
 
@@ -236,6 +237,10 @@ pub async fn check_health(query: &str, call: &Call) -> Result<(), String> {
 /// Performs the read of a health check. A serializable (local) read must succeed without a quorum, so unlike a client's
 /// read it does not wait until this member has applied the writes that it has acknowledged.
 pub async fn probe_read(is_serializable: bool, call: &Call) -> Result<(), Status> {
+    if !is_serializable {
+        eventual::check(Claim::Readiness, call.frontend())
+            .map_err(|it| Status::unavailable(it.to_string()))?;
+    }
     // A new store is at revision 0 until its first election, and its reads are linearizable until then.
     let is_local = is_serializable && call.state().revision > 0;
     if is_local { call.read_local().await } else { call.read(false).await }.map(drop)

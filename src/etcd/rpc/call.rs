@@ -16,7 +16,6 @@ use crate::etcd::Etcd;
 use crate::etcd::error::{self, EtcdError};
 use crate::etcd::proto::ResponseHeader;
 use crate::frontend::admission::{MemoryHold, Permit, UNCOUNTED_BYTES};
-use crate::frontend::eventual::Need;
 use crate::frontend::node::WriteTerms;
 use crate::frontend::responses::Reservation;
 use crate::frontend::{Frontend, node};
@@ -253,8 +252,6 @@ impl Call {
 
     /// Returns a view that includes every write acknowledged by any member before `arrived`.
     pub async fn read_linearizable(&self, arrived: Instant) -> Result<(ReadView, Permit), Status> {
-        // This also fails the readiness probes of a KVS node that is syncing.
-        Need::Readiness.check(self.frontend()).map_err(|it| Status::unavailable(it.to_string()))?;
         self.read_with(Consistency::AsOf { arrived }).await
     }
 

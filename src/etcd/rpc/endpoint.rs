@@ -8,7 +8,7 @@ use super::gateway;
 use crate::api::top::Top;
 use crate::etcd::Policy;
 use crate::frontend::access_control::{RequiredPermission, passwords};
-use crate::frontend::eventual::{NO_LEADER, NO_TXNS_OR_LEASES, Need};
+use crate::frontend::eventual::{Claim, NO_LEADER, NO_TXNS_OR_LEASES, Need};
 use crate::frontend::options::Options;
 use crate::metrics::MethodKind;
 
@@ -161,8 +161,9 @@ impl Endpoint {
     pub(crate) fn need(self) -> Need {
         use Endpoint::*;
         match self {
-            Range | RangeStream | Txn | Snapshot | Hash | HashKv => Need::AllKeys,
-            Put | DeleteRange => Need::Write,
+            Range | RangeStream | Txn | Snapshot | Hash | HashKv => Need::Claim(Claim::AllKeys),
+            Put => Need::Claim(Claim::Write),
+            DeleteRange => Need::Update,
             LeaseGrant | LeaseRevoke | LeaseKeepAlive | LeaseTimeToLive | LeaseLeases | Lock
             | Unlock | Campaign | Proclaim | Leader | Observe | Resign => {
                 Need::Consensus(NO_TXNS_OR_LEASES)

@@ -155,8 +155,14 @@ pub const KVS_GET: &[Parameter] =
 pub const KVS_PUT: &[Parameter] = &[KEY_TTL];
 pub const KVS_DELETE: &[Parameter] = &[];
 
-pub const KVS_LEAVE: &[Parameter] =
-    &[parameter("force", Kind::Flag, "Removes the node even if writes exist only there.")];
+pub const KVS_LEAVE: &[Parameter] = &[
+    parameter("force", Kind::Flag, "Removes the node even if writes exist only there."),
+    parameter(
+        "handover",
+        Kind::Flag,
+        "Refuses to remove a node that is unreachable, even if it seems dead.",
+    ),
+];
 
 /// The parameters that make a request a range request, unless it also has `key`.
 pub const RANGE: &[Parameter] = &[

@@ -75,7 +75,7 @@ pub async fn post(
             .await
             .map_err(|problem| problem.hint("the write itself was applied").outcome_unknown()),
         Outcome::NotModified { cause, revision, .. } => {
-            Err(refusal(cause, &key, &modification, revision, state))
+            Err(refusal(cause, &key, &modification, revision))
         }
         outcome => put_reply(outcome, request),
     }
@@ -102,11 +102,10 @@ pub fn refusal(
     key: &Key,
     modification: &Modification,
     revision: Revision,
-    state: &State,
 ) -> Problem {
     let key = modification.target().unwrap_or(key);
     let problem = match (cause, modification) {
-        (ModifyRefusal::NoKey, _) => return not_found(revision, state),
+        (ModifyRefusal::NoKey, _) => return not_found(revision),
         (ModifyRefusal::Leased(id), _) => Problem::new(
             Code::KeyHasLease,
             format!(
@@ -235,7 +234,7 @@ async fn read_back(
         node::read(query(Consistency::Linearizable, state), request, state).await?;
     let view = current.view.at(revision).unwrap_or(current.view);
     let record = state.reads.get(&view, key).await.map_err(Problem::without_request)?;
-    record.ok_or_else(|| not_found(view.revision(), state))
+    record.ok_or_else(|| not_found(view.revision()))
 }
 
 /// Returns the size of a value in this node's state. Any failure is left for the write to report.

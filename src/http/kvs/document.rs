@@ -107,6 +107,9 @@ fn kvs_paths() -> Map<String, Value> {
             "post": member_operation("tellMembers", "Adds those of the listed nodes that belong to this store.", Some(members.clone()), Some(members)),
         },
         "/members/leave": { "post": member_operation("removeMember", "Removes a node from the store.", Some(leave_request), None) },
+        "/members/standalone": {
+            "post": member_operation("declareStandalone", "Declares this node a store of its own.", Some(object(json!({ "id": text }))), None),
+        },
         "/health": { "get": member_operation("getHealth", "Returns the health of this node.", None, Some(health)) },
     });
     // The body is optional: without one, the node that receives the request leaves.

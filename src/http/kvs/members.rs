@@ -7,10 +7,12 @@ use actix_web::http::{Method, StatusCode};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
+use crate::actors::messages::diagnostics::Depth;
 use crate::actors::messages::relay::NodeRequest;
+use crate::actors::messages::replica::service::Restriction;
 use crate::actors::messages::replica::{
-    AddReplica, Exchange, ForceLeave, GetDigest, GetReplicas, JoinReplica, Leave, ReplicaMember,
-    Replicas,
+    AddReplica, DeclareStandalone, Exchange, ForceLeave, GetDigest, GetReplicas, JoinReplica,
+    Leave, ReplicaMember, Replicas,
 };
 use crate::actors::messages::{GetMembers, RequestError};
 use crate::codec::MAX_ENCODED_BYTES;
@@ -71,7 +73,7 @@ struct Health<'a> {
     member_count: usize,
     node_id: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
-    reason: Option<&'a str>,
+    reason: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -100,7 +102,8 @@ pub async fn handle(
             add(&member, true, replicas, request, state).await?;
             list_members(replicas).await
         }
-        ("leave", _, true) => leave(params.flag("force")?, replicas, request, body, state).await,
+        ("leave", _, true) => leave(&params, replicas, request, body, state).await,
+        ("standalone", _, true) => declare_standalone(request, body, state).await,
         ("gossip", _, true) => {
             let gossiped: Vec<Member> =
                 read_json(body, state, r#"[{"id":"node2","address":"127.0.0.1:8082"}]"#).await?;
@@ -115,10 +118,12 @@ pub async fn handle(
         }
         ("sync", _, true) => handle_sync(replicas, request, body, state).await,
         ("" | "digest", ..) => Err(method_not_allowed("GET, HEAD")),
-        ("join" | "leave" | "gossip" | "sync", ..) => Err(method_not_allowed("POST")),
+        ("join" | "leave" | "standalone" | "gossip" | "sync", ..) => {
+            Err(method_not_allowed("POST"))
+        }
         _ => Err(Problem::new(
             Code::NotFound,
-            "unknown path; valid paths are /members/, /members/join, /members/leave, /members/gossip and /members/digest",
+            "unknown path; valid paths are /members/, /members/join, /members/leave, /members/standalone, /members/gossip and /members/digest",
         )),
     }
 }
@@ -161,10 +166,19 @@ pub async fn health(replicas: &Replicas, state: &Frontend) -> Result<String, Req
     let mode = mode_name(replicas, state);
     let member_count = members(replicas).await.map_err(|_| RequestError::closing())?.len().max(1);
     let node_id = &state.options.node_name;
-    let reason = replicas.mode.is_behind().then_some(
-        "this node is missing writes of other members because its disk was full; it catches up once it has space",
-    );
-    let status = if reason.is_some() { "behind" } else { "ok" };
+    let (status, cause) = match Restriction::of(replicas.mode.state())
+        .filter(|it| it.status != "ok")
+    {
+        Some(restriction) => (restriction.status, Some(restriction.cause)),
+        None if replicas.mode.is_behind() => (
+            "behind",
+            Some(
+                "is missing writes of other members because its disk was full; it catches up once it has space",
+            ),
+        ),
+        None => ("ok", None),
+    };
+    let reason = cause.map(|cause| format!("this node {cause}"));
     Ok(serde_json::to_string(&Health { status, mode, member_count, node_id, reason })
         .unwrap_or_default())
 }
@@ -195,7 +209,7 @@ async fn add(
 }
 
 async fn leave(
-    is_forced: bool,
+    params: &Params,
     replicas: &Replicas,
     request: &HttpRequest,
     body: &mut RequestBody,
@@ -208,6 +222,13 @@ async fn leave(
             .map_or(Ok(None), LeaveRequest::name)?,
     };
     check_not_in_cluster(name.as_ref().unwrap_or(&state.options.node_name), state).await?;
+    let is_forced = params.flag("force")?;
+    if params.flag("handover")?
+        && !is_forced
+        && let Some(name) = &name
+    {
+        check_reachable(name, state).await?;
+    }
     // The request to another member alone may take as long as a join.
     let (timeout, permit) = (2 * state.options.join_timeout, state.admission.admin()?);
     let leave = Leave { name };
@@ -219,6 +240,42 @@ async fn leave(
         None => node::call(&replicas.leave, leave, timeout, permit, outcome_unknown).await,
     };
     result.map(|_| Reply::no_content()).map_err(|error| Problem::from_node(error, request))
+}
+
+/// `POST /members/standalone`. The body names the node, so that a failover or a load balancer cannot select another one.
+async fn declare_standalone(
+    request: &HttpRequest,
+    body: &mut RequestBody,
+    state: &State,
+) -> HandlerResult {
+    #[derive(Deserialize)]
+    struct Declaration {
+        id: String,
+    }
+    let (Declaration { id }, name) =
+        (read_json(body, state, LEAVE_EXAMPLE).await?, &state.options.node_name);
+    if id != *name {
+        let detail =
+            format!("this node is {name}, not {id:?}; send the request to that node alone");
+        return Err(Problem::new(Code::Refused, detail));
+    }
+    let admin = state.replica_admin.as_ref().ok_or_else(shutting_down)?;
+    let (timeout, permit) = (state.options.join_timeout, state.admission.admin()?);
+    let result =
+        node::call(&admin.standalone, DeclareStandalone, timeout, permit, outcome_unknown).await;
+    result.map(|_| Reply::no_content()).map_err(|error| Problem::from_node(error, request))
+}
+
+async fn check_reachable(name: &str, state: &State) -> Result<(), Problem> {
+    let health = node::cluster_health_at(state, Depth::Current).await;
+    if health.members.iter().any(|member| member.id == name && !member.reachable) {
+        let detail = format!(
+            "{name} is unreachable, so it cannot hand over its writes; make it reachable, or give up the writes that only \
+             it has with `?force=true` or `conuresh remove --force`"
+        );
+        return Err(Problem::new(Code::Refused, detail));
+    }
+    Ok(())
 }
 
 /// Refuses the leave of a member of the Raft cluster, which would be added again at once.

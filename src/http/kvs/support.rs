@@ -6,7 +6,11 @@
 use actix_web::HttpRequest;
 use actix_web::http::header::HeaderMap;
 
-use crate::frontend::eventual::{NO_LEADER, NO_TXNS_OR_LEASES, Need, Obstacle, USERS_ARE_IN_FILE};
+use crate::api::cluster::{REQUIRE_HEADER, REQUIRE_MEMBER};
+use crate::frontend::eventual::{
+    self, Claim, NO_LEADER, NO_TXNS_OR_LEASES, Need, Obstacle, USERS_ARE_IN_FILE,
+};
+use crate::frontend::trace;
 use crate::http::contract::Operation;
 use crate::http::error::{Code, Problem};
 use crate::http::protocol::target;
@@ -45,14 +49,20 @@ pub enum Support {
 
 const ALWAYS: Support = Support::Needs(Need::Nothing);
 
+const fn claims(claim: Claim) -> Support {
+    Support::Needs(Need::Claim(claim))
+}
+
 /// Returns the decision on an operation, by its ID.
 pub fn of_operation(id: &str, store: Store) -> Option<Support> {
     Some(match id {
-        // A syncing node serves the keys that it has. See `kv::not_found`.
-        "read" | "readKey" | "watch" => ALWAYS,
-        "put" | "putKey" | "delete" | "deleteKey" => Support::Needs(Need::Write),
-        "backup" | "pastKeys" => Support::Needs(Need::AllKeys),
-        "readyz" => Support::Needs(Need::Membership),
+        "watch" => ALWAYS,
+        // Their handlers also check a miss.
+        "read" | "readKey" => claims(Claim::Value),
+        "put" | "putKey" | "deleteKey" => claims(Claim::Write),
+        "delete" => Support::Needs(Need::Update),
+        "backup" | "pastKeys" => claims(Claim::AllKeys),
+        "readyz" => claims(Claim::Readiness),
         "modify" | "modifyKey" => Support::Refused(Code::Refused, NO_MODIFICATIONS),
         "txn" | "leases" | "grantLease" | "lease" | "revokeLease" | "keepLeaseAlive" => {
             Support::Refused(Code::NotFound, NO_TXNS_OR_LEASES)
@@ -80,7 +90,7 @@ pub fn of_parameter(name: &str, operation: &str) -> Option<Support> {
         "lease" => Support::Refused(Code::NotFound, NO_TXNS_OR_LEASES),
         "consistency" | "max_stale" => Support::Refused(Code::BadParameter, NO_BOUND),
         "restart" => Support::Refused(Code::BadParameter, NO_RESTART_CHECK),
-        "history" => Support::Needs(Need::AllKeys),
+        "history" => claims(Claim::AllKeys),
         // Its handler checks for all keys, because a browser must get that refusal as an ended stream.
         "initial" => ALWAYS,
         // Every read is local, and no node is a follower.
@@ -111,6 +121,17 @@ pub fn keeps_header(name: &str) -> Option<bool> {
     }
 }
 
+/// Refuses a client that requires a member if this node has left. This precedes authentication, because the users of such a
+/// node may be outdated.
+pub fn check_membership(request: &HttpRequest, state: &State) -> Result<(), Problem> {
+    let Some(required) = request.headers().get(REQUIRE_HEADER) else { return Ok(()) };
+    if !required.as_bytes().eq_ignore_ascii_case(REQUIRE_MEMBER.as_bytes()) {
+        return Err(Problem::parameter("X-Conure-Require", "must be `member`"));
+    }
+    trace::require_member();
+    Ok(eventual::check(Claim::Store, state)?)
+}
+
 /// Refuses a request whose promise this node cannot keep now.
 pub fn check(operation: &Operation, request: &HttpRequest, state: &State) -> Result<(), Problem> {
     if operation.id.starts_with("modify") && !kv::modify::is_requested(request) {
@@ -121,7 +142,7 @@ pub fn check(operation: &Operation, request: &HttpRequest, state: &State) -> Res
     let parameters =
         target::names(request.uri().query()).filter_map(|name| of_parameter(name, operation.id));
     let decisions = of_operation(operation.id, Store::of(state)).into_iter().chain(parameters);
-    for decision in decisions.chain(is_scan.then_some(Support::Needs(Need::AllKeys))) {
+    for decision in decisions.chain(is_scan.then_some(claims(Claim::AllKeys))) {
         match decision {
             Support::Needs(need) => need.check(state)?,
             Support::Refused(code, reason) => return Err(Problem::new(code, reason)),

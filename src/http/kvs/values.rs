@@ -10,6 +10,7 @@ use serde::de::IgnoredAny;
 
 use crate::actors::messages::replica::{AwaitVersion, Dot, Replicas, Stamp};
 use crate::actors::messages::{Consistency, Read, RequestError};
+use crate::frontend::eventual::{self, Claim};
 use crate::http::admission::Permit;
 use crate::http::contract::parameters::{KVS_DELETE, KVS_GET, KVS_PUT};
 use crate::http::error::{Code, HandlerResult, Problem};
@@ -102,6 +103,7 @@ async fn condition(
     else {
         return headers::write_condition(request.headers());
     };
+    eventual::check(Claim::Absence, state)?;
     let LocalVersion { version, revision, .. } =
         read_local_version(key, replicas, request, state).await?;
     match version {
@@ -143,9 +145,11 @@ async fn get(key: Key, replicas: &Replicas, request: &HttpRequest, state: &State
     if let Some(after) = params.bytes("after") {
         await_version(&key, &after, replicas, request, state).await?;
     }
+    let absence = eventual::check(Claim::Absence, state);
     let LocalVersion { version, revision, _permit } =
         read_local_version(&key, replicas, request, state).await?;
-    let (record, stamp) = version.ok_or_else(|| kv::not_found(revision, state))?;
+    let (record, stamp) =
+        version.ok_or_else(|| absence.map_or_else(Problem::from, |()| kv::not_found(revision)))?;
     let dot = stamp.map(|stamp| stamp.name);
     let etag = dot.map(|dot| etag(&dot.to_string()));
     let is_match = |tag: &str| dot.is_some() && parse_version_tag(tag) == dot;

@@ -11,7 +11,7 @@ use super::position::Position;
 use super::stream::EventStream;
 use super::{cluster_id, ended_stream, is_in_local_history, parse_range, stream_reply};
 use crate::actors::messages::{Consistency, Read, RequestError, View, Watch, Watching};
-use crate::frontend::eventual::Need;
+use crate::frontend::eventual::{self, Claim};
 use crate::http::admission::Permit;
 use crate::http::error::{HandlerResult, Problem};
 use crate::http::protocol::target::Params;
@@ -53,7 +53,7 @@ async fn open(
     request: &HttpRequest,
     state: &State,
 ) -> HandlerResult {
-    Need::AllKeys.check(state)?;
+    eventual::check(Claim::AllKeys, state)?;
     let permit = state.admission.watcher()?;
     // This feed begins before the read, so the changes after the read need no history.
     let live = node::watch(watch.clone(), state).await.map_err(Problem::without_request)?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::watch::{Receiver, Sender};
 
-use crate::frontend::{Frontend, node};
+use crate::frontend::{Frontend, eventual, node};
 use crate::http::error::{Code, Problem};
 
 /// The number of election timeouts for which a node must be unready. An ordinary election is shorter.
@@ -19,9 +19,12 @@ const MAX_MISSED_ELECTIONS: u32 = 3;
 pub struct Outages(Arc<Mutex<Weak<Sender<String>>>>);
 
 impl Outages {
-    /// Resolves when the watches must end. A node of an eventually consistent store has no leader to lose.
-    pub async fn next(self, frontend: Arc<Frontend>) -> Problem {
+    /// Resolves when the watches must end. A node of an eventually consistent store has no leader to lose, but may leave.
+    pub async fn next(self, frontend: Arc<Frontend>, requires_member: bool) -> Problem {
         let gateway = &frontend.gateway;
+        if let Some(replicas) = gateway.replica.as_ref().filter(|_| requires_member) {
+            return eventual::departure(replicas).await.into();
+        }
         let Some(interval) = gateway.election_timeout().filter(|_| gateway.replica.is_none())
         else {
             return std::future::pending().await;

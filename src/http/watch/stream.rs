@@ -18,6 +18,7 @@ use super::wire;
 use crate::actors::messages::replica::Origin;
 use crate::actors::messages::{Batch, Feed, RequestError, Watching};
 use crate::frontend::access_control::{self, StreamAuth};
+use crate::frontend::trace;
 use crate::http::State;
 use crate::http::scan::ndjson::NdjsonStream;
 use crate::types::{KeyRange, Revision};
@@ -75,7 +76,9 @@ impl EventStream {
             auth: StreamAuth::capture(state),
             revoked: Box::pin(access_control::revocation(state, range.clone())),
             range,
-            outage: Box::pin(state.outages.clone().next(state.frontend.clone())),
+            outage: Box::pin(
+                state.outages.clone().next(state.frontend.clone(), trace::requires_member()),
+            ),
             hold: state.admission.hold(),
             _permit: permit,
         }

@@ -242,6 +242,10 @@ pub fn remove(args: &mut CommandArgs) -> ParseResult {
     }
 }
 
+pub fn standalone(args: &mut CommandArgs) -> ParseResult {
+    Ok(Command::Standalone { id: args.pop_text()? })
+}
+
 pub fn spare(args: &mut CommandArgs) -> ParseResult {
     match args.names("--order") {
         Some(order) if !order.is_empty() => Ok(Command::CheckRestartOrder { order }),

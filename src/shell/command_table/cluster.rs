@@ -99,3 +99,13 @@ pub const TOP: Spec = Spec {
         "top --by prefix --sort bytes",
     ],
 };
+
+pub const STANDALONE: Spec = Spec {
+    name: "standalone",
+    aliases: &[],
+    usage: "standalone ID",
+    about: "declare a KVS node that has left, or cannot reach its seeds, a store of its own; it must be the only server",
+    options: &[],
+    arguments: 1..=1,
+    examples: &["standalone node3"],
+};

@@ -134,6 +134,10 @@ pub enum PlantedBug {
     ExpensiveWriteStarves,
     /// A member that has lost its log segments starts with a new log.
     MissingLogTakenForEmpty,
+    /// A KVS node that is fetching the keys of its store reports a key as missing.
+    FetchingNodeDeniesKeys,
+    /// A KVS node that has left serves the clients that ask for a member.
+    LeftNodeKeepsClients,
 }
 
 impl PlantedBug {
@@ -211,6 +215,8 @@ impl PlantedBug {
         PlantedBug::WritesWaitInOrder,
         PlantedBug::ExpensiveWriteStarves,
         PlantedBug::MissingLogTakenForEmpty,
+        PlantedBug::FetchingNodeDeniesKeys,
+        PlantedBug::LeftNodeKeepsClients,
     ];
 
     /// Returns whether the bug is in the eventually consistent store.
@@ -222,6 +228,8 @@ impl PlantedBug {
                 | PlantedBug::SettledWithoutAll
                 | PlantedBug::NothingBuried
                 | PlantedBug::StoreIdIgnored
+                | PlantedBug::FetchingNodeDeniesKeys
+                | PlantedBug::LeftNodeKeepsClients
         )
     }
 
@@ -291,6 +299,8 @@ impl PlantedBug {
             PlantedBug::WritesWaitInOrder => "writes-wait-in-order",
             PlantedBug::ExpensiveWriteStarves => "expensive-write-starves",
             PlantedBug::MissingLogTakenForEmpty => "missing-log-taken-for-empty",
+            PlantedBug::FetchingNodeDeniesKeys => "fetching-node-denies-keys",
+            PlantedBug::LeftNodeKeepsClients => "left-node-keeps-clients",
         }
     }
 }

@@ -46,7 +46,7 @@ use crate::codec;
 pub use crate::compat::names::storage_kv_replica::*;
 use crate::eventual::members::Members;
 use crate::eventual::step::{Step, StepResult};
-use crate::eventual::{Origin, OriginHistory, StoreIds, SyncState, Vector};
+use crate::eventual::{NodeState, Origin, OriginHistory, StoreIds, SyncState, Vector};
 use crate::storage::TreeId;
 use crate::storage::engine::{Snapshot, WriteTxn};
 use crate::storage::error::StorageError;
@@ -64,6 +64,9 @@ const ORIGINS_KEY: &[u8] = b"lives";
 
 /// The key of the store's IDs in the system tree.
 const STORE_IDS_KEY: &[u8] = b"store-ids";
+
+/// The key of the node's state in the system tree.
+const NODE_STATE_KEY: &[u8] = b"node-state";
 
 /// The key prefixes of the two indexes in the `REPLICA` tree.
 const LOCAL_WRITES_PREFIX: u8 = 0;
@@ -138,6 +141,13 @@ impl KvSnapshot {
         self.snapshot.get(SYSTEM, STORE_IDS_KEY)?.map(|bytes| decode_store_ids(&bytes)).transpose()
     }
 
+    /// Returns the stored state of this node of an eventually consistent store. Releases before 0.7 stored none.
+    #[doc(hidden)]
+    pub fn node_state(&self) -> Result<Option<NodeState>, StorageError> {
+        let stored = self.snapshot.get(SYSTEM, NODE_STATE_KEY)?.map(|bytes| codec::decode(&bytes));
+        stored.transpose().map_err(|_| bad_value(BadBytes("the node's state cannot be decoded")))
+    }
+
     /// Returns the origin history of this node of an eventually consistent store.
     pub fn origin_history(&self) -> Result<Option<OriginHistory>, StorageError> {
         self.snapshot.get(SYSTEM, ORIGINS_KEY)?.map(|bytes| decode_origins(&bytes)).transpose()
@@ -197,6 +207,12 @@ impl Batch<'_> {
                 let replica = self.replica_mut();
                 (replica.members, replica.is_apart) = (members.clone(), true);
                 self.put_store_ids(&StoreIds::from(*store))?;
+                done
+            }
+            (Step::SetState(state), true) => {
+                let encoded = codec::encode(state)
+                    .map_err(|_| bad_value(BadBytes("the node's state cannot be encoded")))?;
+                self.txn.put(SYSTEM, NODE_STATE_KEY, &encoded)?;
                 done
             }
         };

@@ -163,6 +163,9 @@ class Attempts:
         self._failures, self._slowest_refusal, self._sent = 0, 0.0, 0.0
 
     def __enter__(self) -> "Attempts":
+        # A KVS node that has left its store refuses such a request, and the next server gets it.
+        if len(self._cluster.process.servers) > 1:
+            self._call.headers["X-Conure-Require"] = "member"
         # A session has one write in flight, so each write borrows one.
         if self._call.is_write:
             self._sessions = self._cluster.process.sessions

@@ -68,6 +68,12 @@ pub struct Compacting {
 /// The `role` in the status of a node of an eventually consistent store.
 pub const REPLICA_ROLE: &str = "replica";
 
+/// The request header, and its value, with which a client that has other servers refuses a KVS node that has left its store.
+#[doc(hidden)]
+pub const REQUIRE_HEADER: &str = "x-conure-require";
+#[doc(hidden)]
+pub const REQUIRE_MEMBER: &str = "member";
+
 /// The response of `GET /raft/config`: the members of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]

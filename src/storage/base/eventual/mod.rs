@@ -12,6 +12,7 @@
 //! resync     full resync of a node that has missed purged tombstones
 //! members    the gossiped member list
 //! identity   store IDs, which keep unrelated stores apart
+//! node_state whether a node has the data of its store
 //! step       the replication commands in a node's log
 //! ```
 //!
@@ -24,6 +25,7 @@
 pub mod gc;
 pub mod identity;
 pub mod members;
+mod node_state;
 pub mod origins;
 pub mod resync;
 pub mod stamp;
@@ -33,6 +35,8 @@ pub mod vector;
 pub use self::gc::{Agreement, GcHorizon, SyncState, agree, cut};
 pub use self::identity::{StoreId, StoreIds};
 pub use self::members::Members;
+#[doc(hidden)]
+pub use self::node_state::NodeState;
 pub use self::origins::OriginHistory;
 pub use self::resync::{ResyncAction, resync_action};
 pub use self::stamp::{Dot, HybridTimestamp, Origin, Reissue, Stamp};

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::gc::{GcHorizon, SyncState};
 use super::identity::{StoreId, StoreIds};
 use super::members::Members;
+use super::node_state::NodeState;
 use super::stamp::{Dot, HybridTimestamp, Origin, Stamp};
 use super::vector::Vector;
 #[doc(hidden)]
@@ -102,6 +103,8 @@ pub enum Step {
     MergeStoreIds(StoreIds),
     /// Leaves the store: detaches the node with this member list, as the only member of the new store `store`.
     Leave { members: Members, store: StoreId },
+    /// Records the state of the node.
+    SetState(NodeState),
 }
 
 impl Step {
@@ -109,6 +112,7 @@ impl Step {
     pub(crate) fn level(&self) -> Level {
         match self {
             Step::MergeStoreIds(_) | Step::Leave { .. } => since::STORE_IDS,
+            Step::SetState(_) => since::NODE_STATE,
             _ => FIRST_LEVEL,
         }
     }
@@ -139,6 +143,7 @@ impl Step {
             | Step::Members(_)
             | Step::SetApart { .. }
             | Step::MergeStoreIds(_)
+            | Step::SetState(_)
             | Step::Leave { .. } => 0,
         }
     }

@@ -110,3 +110,6 @@ pub const TOP: Level = 11;
 
 /// `Operation::ClockBound`.
 pub const CLOCK_BOUND: Level = 12;
+
+/// `Step::SetState`.
+pub const NODE_STATE: Level = 12;

@@ -113,12 +113,14 @@ mod built {
         seeds: Range<u64>,
         args: &PlantedArgs,
     ) -> io::Result<Option<(u64, String)>> {
-        let scenario = match bug.is_of_replicas() {
-            true => Scenario::Replicas,
-            false if PlantedBug::OF_BACKUPS.contains(&bug) => {
-                Scenario::Cluster(Selection { with: vec!["backup".into()], without: Vec::new() })
-            }
-            false => Scenario::Cluster(Selection::default()),
+        let with = |name: &str| {
+            Scenario::Cluster(Selection { with: vec![name.into()], without: Vec::new() })
+        };
+        let scenario = match bug {
+            _ if bug.is_of_replicas() => Scenario::Replicas,
+            _ if PlantedBug::OF_BACKUPS.contains(&bug) => with("backup"),
+            PlantedBug::MissingLogTakenForEmpty => with("file_lost"),
+            _ => Scenario::Cluster(Selection::default()),
         };
         let (jobs, plant) = (args.jobs.count(), Some(bug.name().into()));
         let mut pool = Pool::start(PoolOptions {

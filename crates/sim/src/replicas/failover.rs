@@ -1,0 +1,275 @@
+//! The last phase of a run: HTTP clients fail over through a list of nodes, while nodes are wiped, removed and added again.
+//!
+//! The phase has a store of its own. Its *permanent keys* are written first and never change, and one node, the *keeper*,
+//! always has them. The checks rely on the nodes' member lists and on the results of leaves, not on their own idea of their
+//! state.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use conuredb::actors::messages::replica::{AddReplica, Leave};
+use conuredb::storage::kv::replica::Replica;
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{LONG_EVICTION_TIMEOUT, PORT, options};
+use crate::client::key_of;
+use crate::grpc::Caller;
+use crate::http::{Method, Reply, Request};
+use crate::report::Findings;
+use crate::world::World;
+
+const PERMANENT_KEYS: u64 = 12;
+const FAULTS: u64 = 12;
+const CLIENTS: u64 = 2;
+
+/// The time limit of a leave, of a join, and of the recovery after the last fault.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+struct Phase<'a> {
+    world: &'a World,
+    findings: &'a Findings,
+    /// The last node is the keeper.
+    names: Vec<String>,
+    /// Whether every node has all others as seeds. Otherwise each has those before it, so the first has none.
+    has_mutual_seeds: bool,
+    /// The nodes whose leave was acknowledged, and that nobody has tried to add again.
+    left: RefCell<BTreeSet<String>>,
+    writes: Cell<u64>,
+}
+
+/// A request of a client.
+enum Call {
+    Get(String),
+    PutIfAbsent(String),
+    Count,
+    Put(String),
+}
+
+pub(super) async fn run(world: &World, findings: &Findings) {
+    let names = (1..=3 + world.random.below(2)).map(|number| format!("f{number}")).collect();
+    let has_mutual_seeds = world.random.below(3) == 0;
+    let phase = Phase {
+        world,
+        findings,
+        names,
+        has_mutual_seeds,
+        left: RefCell::default(),
+        writes: Cell::new(0),
+    };
+    phase.recover(0).await;
+    for number in 0..PERMANENT_KEYS {
+        phase.send(phase.keeper(), &Call::Put(permanent_key(number)).request()).await;
+    }
+    phase.recover(PERMANENT_KEYS).await;
+    for name in &phase.names {
+        let round_trip = Duration::from_millis(1 + world.random.below(200));
+        phase.names.iter().for_each(|other| world.network.set_round_trip(name, other, round_trip));
+    }
+    let faults = async {
+        for _ in 0..FAULTS {
+            phase.inject_fault().await;
+        }
+        phase.recover(PERMANENT_KEYS).await;
+    };
+    tokio::select! {
+        biased;
+        () = faults => {}
+        _ = join_all((0..CLIENTS).map(|_| phase.client())) => {}
+    }
+}
+
+fn permanent_key(number: u64) -> String {
+    format!("permanent/{number:0100}")
+}
+
+impl Call {
+    fn request(&self) -> Request {
+        let put = |key| Request::new(Method::PUT, format!("/kv/{key}")).body("1");
+        let request = match self {
+            Call::Get(key) => Request::get(format!("/kv?key={key}")),
+            Call::PutIfAbsent(key) => put(key).header("if-none-match", "*"),
+            Call::Count => Request::get("/kv?prefix=permanent/&count_only"),
+            Call::Put(key) => put(key),
+        };
+        request.header("x-conure-require", "member")
+    }
+
+    /// Returns whether a reply says that a permanent key does not exist.
+    fn is_miss(&self, reply: &Reply) -> bool {
+        match self {
+            Call::Get(_) => reply.status == 404,
+            Call::PutIfAbsent(_) => reply.status == 200,
+            Call::Count => reply.status == 200 && reply.json["count"] != PERMANENT_KEYS,
+            Call::Put(_) => false,
+        }
+    }
+}
+
+impl Phase<'_> {
+    fn below(&self, bound: usize) -> usize {
+        self.world.random.below(bound as u64) as usize
+    }
+
+    fn keeper(&self) -> &str {
+        &self.names[self.names.len() - 1]
+    }
+
+    fn seeds_of(&self, name: &str) -> Vec<String> {
+        self.names.iter().take_while(|it| self.has_mutual_seeds || *it != name).cloned().collect()
+    }
+
+    fn replica(&self, name: &str) -> Option<Replica> {
+        self.world.state(name)?.replica().ok()?
+    }
+
+    async fn start(&self, name: &str) {
+        if !self.world.is_running(name) {
+            self.world
+                .start_replica(name, options(name, &self.seeds_of(name), LONG_EVICTION_TIMEOUT))
+                .await;
+        }
+    }
+
+    async fn send(&self, node: &str, request: &Request) -> Option<Reply> {
+        request.send(self.world, node, &Caller { authorization: String::new(), host: 1 }).await.ok()
+    }
+
+    async fn client(&self) {
+        loop {
+            sleep(Duration::from_millis(self.world.random.below(200))).await;
+            let key = permanent_key(self.world.random.below(PERMANENT_KEYS));
+            let call = match self.below(6) {
+                0 => Call::Put(format!("other/{}", self.writes.replace(self.writes.get() + 1) % 8)),
+                1 => Call::PutIfAbsent(key),
+                2 => Call::Count,
+                _ => Call::Get(key),
+            };
+            let servers = self.names.iter().cycle().skip(self.below(self.names.len()));
+            for node in servers.take(self.names.len()) {
+                if self.is_served(node, &call).await {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Sends a call to one node, and checks the reply. Returns false if the client must move on.
+    async fn is_served(&self, node: &str, call: &Call) -> bool {
+        let had_left = self.left.borrow().contains(node);
+        // A wiped node cannot know of the store if it has no seeds, or has met only other wiped nodes.
+        let knows_of_store = self.replica(node).is_some_and(|Replica { members, .. }| {
+            let has_met_nobody = members.present().count() == 1 && members.removed().count() == 0;
+            members.has(self.keeper()) || has_met_nobody && !self.seeds_of(node).is_empty()
+        });
+        let request = call.request();
+        let Some(reply) = self.send(node, &request).await else { return false };
+        self.findings.checked(1);
+        let is_served = reply.status < 500;
+        let fault = if is_served && had_left && self.left.borrow().contains(node) {
+            "has left"
+        } else if knows_of_store && call.is_miss(&reply) {
+            "lacks keys"
+        } else if node == self.keeper() && reply.json["detail"].to_string().contains("keys") {
+            "has the store"
+        } else {
+            return is_served;
+        };
+        self.findings.violation(
+            self.world,
+            format_args!("{node} {fault}, but answered {} with {reply:?}", request.target),
+        );
+        is_served
+    }
+
+    async fn inject_fault(&self) {
+        let world = self.world;
+        // Some pauses outlast the time for which a new node waits for its seeds.
+        let pause_ms = if self.below(60) == 0 { 35_000 } else { world.random.below(1_500) };
+        sleep(Duration::from_millis(pause_ms)).await;
+        let victim = &self.names[self.below(self.names.len() - 1)];
+        let any = &self.names[self.below(self.names.len())];
+        match self.below(10) {
+            0..3 => {
+                self.findings.record_fault("wiped");
+                world.crash(victim);
+                world.lose_disk(victim);
+                self.left.borrow_mut().remove(victim);
+                self.start(victim).await;
+            }
+            3 | 4 => {
+                world.crash(any);
+                self.start(any).await;
+            }
+            5 => {
+                for other in self.names.iter().filter(|other| *other != any) {
+                    world.network.cut(any, other);
+                    world.network.cut(other, any);
+                }
+            }
+            6 => self.remove(victim).await,
+            7 => self.add(victim).await,
+            _ => world.network.heal(),
+        }
+    }
+
+    async fn remove(&self, name: &str) {
+        let Some(replicas) = self.world.gateway(name).and_then(|it| it.replica) else { return };
+        let result = timeout(TIMEOUT, replicas.leave.send(Leave { name: None })).await;
+        self.world.trace(format_args!("leave of {name}: {result:?}"));
+        if matches!(result, Ok(Ok(Ok(())))) {
+            self.findings.record_fault("left and running");
+            self.left.borrow_mut().insert(name.into());
+        }
+    }
+
+    async fn add(&self, name: &str) {
+        let Some(replicas) = self.world.gateway(self.keeper()).and_then(|it| it.replica) else {
+            return;
+        };
+        self.left.borrow_mut().remove(name);
+        let result =
+            timeout(TIMEOUT, replicas.add.send(AddReplica { address: format!("{name}:{PORT}") }))
+                .await;
+        self.world.trace(format_args!("join of {name}: {result:?}"));
+    }
+
+    /// Ends all faults, and waits until every node is ready, lists all others, and has the first `keys` permanent keys.
+    async fn recover(&self, keys: u64) {
+        self.world.network.heal();
+        join_all(self.names.iter().map(|name| self.start(name))).await;
+        let deadline = Instant::now() + TIMEOUT;
+        while let Some(name) = self.find_incomplete_node(keys).await {
+            if Instant::now() > deadline {
+                return self
+                    .findings
+                    .violation(self.world, format_args!("{name} did not become a ready member"));
+            }
+            sleep(Duration::from_millis(500)).await;
+            for name in
+                self.names.iter().filter(|name| self.replica(name).is_some_and(|it| it.is_apart))
+            {
+                self.add(name).await;
+            }
+        }
+    }
+
+    async fn find_incomplete_node(&self, keys: u64) -> Option<&str> {
+        for name in &self.names {
+            let has_key = |number| {
+                let key = key_of(&permanent_key(number));
+                self.world.state(name).is_some_and(|state| matches!(state.get(&key), Ok(Some(_))))
+            };
+            let is_complete = (0..keys).all(has_key)
+                && self
+                    .replica(name)
+                    .is_some_and(|it| it.members.present().count() == self.names.len())
+                && self.send(name, &Call::Count.request()).await.is_some_and(|it| it.status == 200);
+            if !is_complete {
+                return Some(name);
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,89 @@
+//! The service that a node offers in each state. Requests, readiness and health all follow from the table in
+//! [`Restriction::of`], which docs/KVS.md shows under "States of a node".
+
+use super::NodeState;
+use crate::planted_bugs::{PlantedBug, planted};
+
+/// A kind of request, by the claim that its response makes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Claim {
+    /// The node describes or administers its store.
+    Store,
+    /// A key has had this value.
+    Value,
+    /// A write that does not depend on the previous value will be replicated.
+    Write,
+    /// A key does not exist, or a condition on it holds.
+    Absence,
+    /// No other keys exist.
+    AllKeys,
+    /// A load balancer should send the clients of the store here.
+    Readiness,
+}
+
+/// The limits of a node that does not have its store.
+pub(crate) struct Restriction {
+    /// The `status` in `GET /health`.
+    pub status: &'static str,
+    /// The cause, as a predicate of the node.
+    pub cause: &'static str,
+    pub remedy: &'static str,
+    refused: &'static [Claim],
+    /// The claims that are also refused to a client that requires a member.
+    refused_on_request: &'static [Claim],
+}
+
+impl Restriction {
+    /// Returns `None` for a node that serves everything.
+    pub fn of(state: NodeState) -> Option<&'static Restriction> {
+        use Claim::{Absence, AllKeys, Readiness, Store, Value, Write};
+        Some(match state {
+            NodeState::Alone | NodeState::Member | NodeState::Standalone => return None,
+            NodeState::Fetching if planted(PlantedBug::FetchingNodeDeniesKeys) => return None,
+            NodeState::Left if planted(PlantedBug::LeftNodeKeepsClients) => return None,
+            NodeState::Fetching => &Restriction {
+                status: "fetching",
+                cause: "has not fetched the keys of its store yet",
+                remedy: "If this lasts, start its unreachable seeds and members. Remove those that are gone from \
+                    `seed_nodes`, and with `conuresh remove --force`.",
+                refused: &[Absence, AllKeys, Readiness],
+                refused_on_request: &[],
+            },
+            NodeState::Unlinked => &Restriction {
+                status: "unlinked",
+                cause: "is new, but an existing store lists it as a member",
+                remedy: "If it has lost its disk, give it `seed_nodes`, or add it with `conuresh join` on a member. If it \
+                    is meant to be a new store, run `conuresh standalone` on it.",
+                refused: &[],
+                refused_on_request: &[Value, Write, Absence, AllKeys],
+            },
+            NodeState::Seeking => &Restriction {
+                status: "ok",
+                cause: "is new, and a seed that it has not reached may have keys that it lacks",
+                remedy: "Start that seed, or remove it from `seed_nodes`.",
+                refused: &[AllKeys],
+                refused_on_request: &[Absence],
+            },
+            NodeState::Left => &Restriction {
+                status: "left",
+                cause: "was removed and has left its store, so its data is frozen and its writes reach no other node",
+                remedy: "Stop it, add it again with `conuresh join`, or keep it as a store of its own with \
+                    `conuresh standalone`.",
+                refused: &[Readiness],
+                refused_on_request: &[Store, Value, Write, Absence, AllKeys],
+            },
+            // `Syncing`. A node that is still starting may turn out to have left.
+            _ => &Restriction {
+                status: "ok",
+                cause: "is starting or syncing data from the other members",
+                remedy: "If this lasts, check its log and its network.",
+                refused: &[Write, Absence, AllKeys, Readiness],
+                refused_on_request: &[Value],
+            },
+        })
+    }
+
+    pub fn refuses(&self, claim: Claim, requires_member: bool) -> bool {
+        self.refused.contains(&claim) || requires_member && self.refused_on_request.contains(&claim)
+    }
+}

@@ -1,0 +1,299 @@
+//! The changes of a node's [`NodeState`].
+//!
+//! A state that restricts the node is stored before the IDs, members or data that caused it, so a restart never makes an
+//! incomplete copy pass for the store.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::Instant;
+
+use super::outgoing::Destination;
+use super::sync::{Progress, SeedsReached};
+use super::wire::MessageHeader;
+use super::{Core, IDLE_TICK, not_ready};
+use crate::actors::messages::RequestError;
+use crate::actors::messages::diagnostics::Depth;
+use crate::actors::messages::replica::JoinFailure;
+use crate::eventual::NodeState::{
+    self, Alone, Fetching, Left, Member, Seeking, Standalone, Syncing, Unlinked,
+};
+use crate::eventual::step::Step;
+use crate::eventual::{Members, Origin, StoreIds, Vector};
+use crate::storage::kv::replica::Replica;
+use crate::types::since;
+
+/// The time for which a new node waits for its seeds before it accepts writes.
+const SEED_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Core {
+    /// Enters the first state of this run.
+    pub async fn resume_state(&self, stored: Option<NodeState>) {
+        let (has_members, has_left) = self.state().map_or((false, false), |(_, replica)| {
+            (self.other_names(&replica).next().is_some(), replica.is_apart)
+        });
+        let has_seeds = self.options.seeds.iter().any(|seed| *seed != self.options.address);
+        let state = match stored {
+            None if has_left => Member,
+            None if !self.started_empty.get() => {
+                if has_members {
+                    Member
+                } else {
+                    Alone
+                }
+            }
+            None | Some(Alone) if has_seeds && self.started_empty.get() && !has_left => Syncing,
+            None | Some(Syncing) if !has_seeds => {
+                if has_members {
+                    Fetching
+                } else {
+                    Alone
+                }
+            }
+            stored => stored.unwrap_or(Syncing),
+        };
+        if has_seeds {
+            self.initial_sync.borrow_mut().seeds = SeedsReached::None;
+        }
+        if state == Syncing {
+            log::info!(
+                "starting the initial sync: this node is new, and accepts writes once it has fetched the data of its peers"
+            );
+        }
+        self.enter(state).await;
+    }
+
+    /// Stores and publishes a state.
+    async fn enter(&self, state: NodeState) {
+        if state != Syncing {
+            self.ensure_store_id().await;
+        }
+        self.store_state(state).await;
+        if self.node_state.replace(state) != state && *self.has_started.borrow() {
+            log::info!("the state of this node is now {}", format!("{state:?}").to_lowercase());
+        }
+        if let Ok((_, replica)) = self.state() {
+            self.publish_state(&replica);
+        }
+    }
+
+    /// Stores a state if the log accepts it now. A full disk delays the upgrade to its protocol level.
+    async fn store_state(&self, state: NodeState) {
+        let (level, stored) = {
+            let snapshot = self.env.reader.snapshot();
+            (snapshot.level(), snapshot.node_state().ok().flatten())
+        };
+        if level >= since::NODE_STATE && stored != Some(state) {
+            self.try_commit_step(Step::SetState(state)).await;
+        }
+    }
+
+    pub fn publish_state(&self, replica: &Replica) {
+        self.env.mode.set_state(match self.node_state.get() {
+            state @ (Syncing | Standalone) => state,
+            _ if replica.is_apart => Left,
+            state => state,
+        });
+    }
+
+    /// Returns whether this node is fetching its first copy of the store.
+    pub fn is_fetching(&self) -> bool {
+        matches!(self.env.mode.state(), Syncing | Fetching)
+    }
+
+    /// Returns whether streamed writes must be ignored, because the first scan fetches them at the configured pace.
+    pub fn awaits_first_scan(&self) -> bool {
+        self.is_fetching() && self.state().is_ok_and(|(_, replica)| has_only_own_writes(&replica))
+    }
+
+    /// Changes the state as the message of an admitted node requires. `theirs` are the IDs of that node's store.
+    pub async fn note_contact(
+        &self,
+        header: &MessageHeader,
+        ours: &StoreIds,
+        theirs: &StoreIds,
+    ) -> Result<(), String> {
+        if self.env.mode.state() == Member && ours == theirs {
+            return Ok(());
+        }
+        let _transition = self.transition.lock().await;
+        let (_, replica) = self.state()?;
+        let is_newcomer = theirs.current().is_none();
+        let is_other_store = !is_newcomer && !ours.intersects(theirs);
+        // Nodes that have all lost their disks may have formed a store of their own before they meet the real one.
+        let is_absorbed = ours.union(theirs).current() != ours.current()
+            || is_other_store && replica.standing == Default::default();
+        let has_more = self.may_have_more(header, &replica);
+        let unconfirmed = if has_more { Fetching } else { Alone };
+        let next = match self.env.mode.state() {
+            Left | Standalone if !is_newcomer => unconfirmed,
+            Left | Standalone | Alone
+                if is_newcomer && self.other_names(&replica).next().is_none() =>
+            {
+                Member
+            }
+            Member if is_absorbed => {
+                self.initial_sync.borrow_mut().restart(self.other_names(&replica));
+                unconfirmed
+            }
+            Unlinked if is_other_store => Fetching,
+            Alone if has_more => Fetching,
+            Seeking if has_more && !replica.standing.vector.covers_all(&header.standing.vector) => {
+                Fetching
+            }
+            state => state,
+        };
+        if has_more && next != Member {
+            self.initial_sync.borrow_mut().expect(header);
+        }
+        if next != self.node_state.get() {
+            self.enter(next).await;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a message shows data or third members that are new to this node. The data in later messages of a
+    /// member is ordinary replication lag.
+    fn may_have_more(&self, header: &MessageHeader, replica: &Replica) -> bool {
+        let is_first = self.peers.borrow().get(&header.from).is_none();
+        let has_data =
+            header.is_returning || !replica.standing.vector.covers_all(&header.standing.vector);
+        let mut listed = header.members.iter().flat_map(Members::present);
+        is_first && has_data
+            || listed.any(|(name, _)| *name != header.from && replica.members.get(name).is_none())
+    }
+
+    /// Notes that a member of another store has addressed this node by its name.
+    pub async fn note_foreign_listing(&self) {
+        let _transition = self.transition.lock().await;
+        let is_alone = self.state().is_ok_and(|(_, it)| self.other_names(&it).next().is_none());
+        if self.env.mode.state() == Alone && is_alone && self.started_empty.get() {
+            self.enter(Unlinked).await;
+        }
+    }
+
+    /// Prepares the state for [`Step::Leave`], which then changes it to `Left`.
+    pub async fn note_leave(&self) {
+        let _transition = self.transition.lock().await;
+        self.initial_sync.borrow_mut().restart([].iter());
+        match self.node_state.get() {
+            Syncing => self.enter(Fetching).await,
+            Standalone => self.enter(Member).await,
+            _ => {}
+        }
+    }
+
+    /// Makes this node answer for its own data, although it has left a store or has never reached one.
+    pub async fn declare_standalone(&self) -> Result<(), RequestError> {
+        let _transition = self.transition.lock().await;
+        if !*self.has_started.borrow() {
+            return Err(not_ready("this node is starting".into()));
+        }
+        let (name, (_, replica)) = (&self.options.name, self.state().map_err(not_ready)?);
+        let has_members = self.other_names(&replica).next().is_some();
+        if has_members && self.node_state.get() != Unlinked {
+            let detail = format!(
+                "{name} shares its store with other members; run `conuresh remove {name}` first"
+            );
+            return Err(RequestError::Refused { detail });
+        }
+        let state = if has_members { Member } else { Standalone };
+        self.commit_step(Step::SetState(state)).await.map_err(not_ready)?;
+        self.enter(state).await;
+        Ok(())
+    }
+
+    /// Publishes the nodes that this one should share a store with, but does not.
+    pub async fn publish_join_failures(&self, failures: Vec<JoinFailure>, has_reached_any: bool) {
+        self.initial_sync.borrow_mut().seeds = match failures.iter().all(|it| it.was_removed) {
+            true => SeedsReached::All,
+            false if has_reached_any => SeedsReached::Some,
+            false => SeedsReached::None,
+        };
+        self.env.mode.join_failures.store(failures.into());
+        self.advance_state().await;
+    }
+
+    pub async fn run_lifecycle(self: Rc<Self>) {
+        let (mut peers_changed, mut ask_at) = (self.peers_changed.subscribe(), Instant::now());
+        loop {
+            if self.advance_state().await && Instant::now() >= ask_at {
+                self.ask_who_has_store().await;
+                ask_at = Instant::now() + IDLE_TICK;
+                self.advance_state().await;
+            }
+            let delay = if self.is_fetching() { Duration::ZERO } else { IDLE_TICK };
+            self.next_tick(Instant::now() + delay, &mut peers_changed).await;
+        }
+    }
+
+    /// Ends the initial sync as far as possible. Returns whether only the confirmation of a member is missing.
+    pub async fn advance_state(&self) -> bool {
+        let _transition = self.transition.lock().await;
+        let Ok((_, replica)) = self.state() else { return false };
+        let state = self.node_state.get();
+        if replica.is_apart || matches!(state, Member | Standalone | Unlinked) {
+            self.store_state(state).await;
+            return false;
+        }
+        let members = Vec::from_iter(self.other_names(&replica));
+        let progress =
+            self.initial_sync.borrow_mut().progress(&replica, &members, &self.peers.borrow());
+        let seeds = self.initial_sync.borrow().seeds;
+        let waits_for_seeds = state == Syncing && self.started.elapsed() < SEED_TIMEOUT;
+        let has_peer = self.peers.borrow().ready().next().is_some();
+        let is_new = state != Alone || self.started_empty.get();
+        let next = match (progress, seeds) {
+            (Progress::Confirmed, _) => Member,
+            (Progress::Behind, _) if has_peer => state,
+            (Progress::Behind | Progress::MemberSilent, _) => {
+                if state == Syncing && !waits_for_seeds { Fetching } else { state }
+            }
+            (Progress::Complete, _) if seeds == SeedsReached::All || !is_new => {
+                if members.is_empty() { Alone } else { Member }
+            }
+            (Progress::Complete, SeedsReached::Some) if !members.is_empty() => {
+                // A seed may never exist, so nodes that share data stop waiting for it.
+                if replica.standing == Default::default() { Seeking } else { Member }
+            }
+            (Progress::Complete, _) if waits_for_seeds => Syncing,
+            (Progress::Complete, SeedsReached::Some) => Seeking,
+            (Progress::Complete, _) => Fetching,
+        };
+        if state == Syncing && next == Member {
+            log::info!("initial sync finished; accepting writes");
+        } else if state == Syncing && !waits_for_seeds && next != Syncing {
+            log::warn!(
+                "no seed or member with the store's data responded within {SEED_TIMEOUT:?}; accepting writes, and \
+                 fetching the data once one responds"
+            );
+        }
+        self.enter(next).await;
+        next != Member && progress != Progress::Behind
+    }
+
+    /// Asks the reachable members whether they have the store.
+    async fn ask_who_has_store(&self) {
+        let Ok((_, replica)) = self.state() else { return };
+        let is_ready = |member: &Destination| {
+            self.peers.borrow().ready().any(|(name, _)| Some(name) == member.name.as_ref())
+        };
+        let members = self.other_destinations(&replica).into_iter().filter(is_ready);
+        let queries = members.map(async |member| {
+            if let Ok((header, report)) = self.ask_for_report(&member, Depth::Periodic).await
+                && report.is_none_or(|report| !report.may_lack_keys)
+                && !header.is_returning
+            {
+                self.initial_sync.borrow_mut().confirm(&header);
+            }
+        });
+        join_all(queries).await;
+    }
+}
+
+/// Returns whether all writes of the node come from its own directory, whose creation time is part of their origins.
+fn has_only_own_writes(replica: &Replica) -> bool {
+    let is_own = |origin: Origin| origin.joined_ms() == replica.origin.joined_ms();
+    replica.before.is_none() && replica.standing.vector.beyond(&Vector::default()).all(is_own)
+}
