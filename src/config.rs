@@ -47,6 +47,8 @@ mod host;
 pub mod kvs;
 mod layers;
 mod origin;
+#[doc(hidden)]
+pub mod password_file;
 mod paths;
 mod print;
 mod root_password;

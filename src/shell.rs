@@ -98,7 +98,7 @@ pub use command_table::COMMANDS;
 pub use extra::{Done, Extra, Vocabulary};
 pub use output::{Output, for_terminal_or_script};
 #[doc(hidden)]
-pub use password::prompt_new_password;
+pub use password::{prompt_new_password, warn_about_piped_password};
 pub use process_tree::guard;
 pub use spec::{Opt, Spec};
 

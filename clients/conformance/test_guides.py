@@ -15,7 +15,7 @@ import pytest
 from nodes import HOST, HTTP, free_address, until
 
 GUIDES = Path(__file__).parents[2] / "docs/guides"
-PORTS = {port: free_address().partition(":")[2] for port in ("7001", "8081", "8443")}
+PORTS = {port: free_address().partition(":")[2] for port in ("7001", "8080", "8081", "8443")}
 # `HOST` is unique to this process. Its second byte is at most 65, so these are too.
 _, SECOND, REST = HOST.split(".", 2)
 HOSTS = {name: f"127.{int(SECOND) + 64 * n}.{REST}" for n, name in enumerate(["one", "two", "three"])}
@@ -37,7 +37,7 @@ class Machine:
     def localize(self, block):
         block = re.sub(r"\$(\w+)\.example", r"${!\1}", block)
         block = re.sub(r"(\w+)\.example", lambda name: HOSTS[name[1]], block)
-        block = re.sub(r":(7001|8081|8443)", lambda port: f":{PORTS[port[1]]}", block)
+        block = re.sub(r"(: ?)(7001|8080|8081|8443)", lambda port: port[1] + PORTS[port[2]], block)
         return block.replace("localhost", self.host).replace("s3://acme/prod", str(self.root / "bucket"))
 
     def attempt(self, block, status=0):
@@ -94,9 +94,7 @@ def machines(tmp_path):
             node.stop(signal.SIGKILL)
 
 
-pytestmark = pytest.mark.long
-
-
+@pytest.mark.long
 def test_securing_and_a_slow_cluster(machines):
     operator, nodes, _ = machines
     certify, allow_tls, require_tls, add_users, check = blocks("securing")
@@ -111,6 +109,7 @@ def test_securing_and_a_slow_cluster(machines):
         operator.check(block)
 
 
+@pytest.mark.long
 def test_replacing_a_node(machines):
     operator, [one, _, three], four = machines
     remove, check = blocks("replacing-a-node")
@@ -123,6 +122,7 @@ def test_replacing_a_node(machines):
     operator.check(check)
 
 
+@pytest.mark.long
 def test_bucket_and_a_lost_quorum(machines, tmp_path):
     operator, [one, survivor, three], _ = machines
     configure, check_backup = blocks("bucket")
@@ -142,6 +142,7 @@ def test_bucket_and_a_lost_quorum(machines, tmp_path):
     operator.check(check + check_backup)
 
 
+@pytest.mark.long
 def test_upgrading(machines):
     operator, [one, two, three], _ = machines
     prepare, wait, check = blocks("upgrading")
@@ -151,3 +152,29 @@ def test_upgrading(machines):
         node.start()
         node.run(wait)
     operator.run(check)
+
+
+def test_kvs_on_three_machines(tmp_path):
+    operator, *nodes = (Machine(tmp_path, name) for name in ["operator", "one", "two", "three"])
+    prepare, configure, start, check, await_copy, retire = blocks("kvs-three-machines")
+
+    def start_kvs(node):
+        node.process = subprocess.Popen(start.split(), cwd=node.directory, env=node.env)
+
+    operator.run(prepare)
+    try:
+        for node in nodes:
+            for name in "secret", "users.yaml":
+                shutil.copy(operator.directory / name, node.directory)
+            node.run(configure)
+            start_kvs(node)
+        operator.check(check)
+        nodes[0].lose_disk()
+        start_kvs(nodes[0])
+        operator.run(await_copy)
+        remove, confirm = retire.splitlines()
+        operator.run(remove)
+        operator.check(confirm)
+    finally:
+        for node in nodes:
+            node.stop(signal.SIGKILL)

@@ -134,6 +134,19 @@ def test_kvs_login_survives_a_failover(connect, library, tmp_path):
             connect(library, nodes.urls).put(b"k")
 
 
+def test_kvs_node_that_has_left_loses_its_clients(connect, library, tmp_path):
+    with running(tmp_path, size=2, kvs=True) as nodes:
+        db, other = connect(library, nodes.urls), connect(library, nodes.urls)
+        db.mirror(b"k", count=1000)
+        db.mirrored(revision=db.put(b"k", b"old"))
+        nodes[0].call("POST", "/members/leave")
+        other.put(b"k", b"new")
+        assert nodes[1].call("GET", "/kv/k").text == "new"
+        until(lambda: [it.value for it in db.mirrored(revision="1")["items"]] == [b"new"])
+        assert connect(library, nodes.urls).get(b"k").value == b"new"
+        assert connect(library, nodes.urls[:1]).get(b"k").value == b"old"
+
+
 def test_kvs_node(connect, library, tmp_path):
     with running(tmp_path, size=1, kvs=True) as nodes:
         db = connect(library, nodes.urls)

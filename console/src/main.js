@@ -4,7 +4,7 @@
 
 import { connection, credentials, startProbing } from "./api/http.js";
 import { scopes } from "./api/schedule.js";
-import { loadSession, logOut, session } from "./api/session.js";
+import { IS_COMPANION, loadSession, logOut, session } from "./api/session.js";
 import { escape, percentDecode } from "./lib/bytes.js";
 import { sentence, time } from "./lib/format.js";
 import { accessPage } from "./pages/access.js";
@@ -105,7 +105,10 @@ function renderFrame() {
     button(icon("theme"), toggleTheme, { class: "small", "aria-label": "Switch theme", title: "Switch theme" }),
     button("?", showShortcuts, { class: "small", "aria-label": "Keyboard shortcuts", "aria-keyshortcuts": "?" }),
     credentials.token
-      ? button("Log out", () => logOut().then(() => location.replace(location.pathname)), { class: "small" })
+      ? button("Log out", () => logOut().then(() => location.replace(location.pathname)), {
+          class: "small",
+          title: session.isKvs && !IS_COMPANION && "This browser forgets the login. A KVS node cannot revoke it.",
+        })
       : session.user && button("Log in", () => askForLogin(false), { class: "small" }),
   );
 }

@@ -163,6 +163,8 @@ struct Core {
     cached_batch: RefCell<Option<stream::Batch>>,
     /// Wakes the streaming loop when a member's message arrives or a batch request finishes.
     stream_wakeup: Notify,
+    /// Wakes the seed loop when a member has been replaced by a node that does not know its store.
+    seed_wakeup: Notify,
     /// Signals that a member is new, has become unreachable, or differs from this node.
     peers_changed: watch::Sender<()>,
     is_leaving: Cell<bool>,
@@ -220,6 +222,7 @@ impl ReplicaActor {
             cached_state: RefCell::default(),
             cached_batch: RefCell::default(),
             stream_wakeup: Notify::new(),
+            seed_wakeup: Notify::new(),
             peers_changed: watch::Sender::new(()),
             local,
             is_leaving: Cell::new(false),

@@ -31,6 +31,15 @@ impl Config {
             _ => None,
         };
         let file = file.as_ref().map(|(path, text)| (path.as_str(), text.as_str()));
+        Config::load_layers(file, environment, cli)
+    }
+
+    /// Works like [`Config::from_layers`], and also reads the secrets from their files.
+    pub(super) fn load_layers(
+        file: Option<(&str, &str)>,
+        environment: impl IntoIterator<Item = (String, String)>,
+        cli: &Cli,
+    ) -> Result<Config, ConfigErrors> {
         let mut config = Config::from_layers(file, environment, cli)?;
         if let Some((path, text)) = file
             && text::trimmed(text).is_empty()
@@ -161,7 +170,7 @@ fn settings_file(argument: &str) -> Result<(String, String), ConfigError> {
 }
 
 #[allow(clippy::disallowed_methods, reason = "read once by the binary, before there is a Disk")]
-pub(super) fn read(path: &str, origin: &str, hint: &'static str) -> Result<String, ConfigError> {
+fn read(path: &str, origin: &str, hint: &'static str) -> Result<String, ConfigError> {
     let (path, origin) = (path.to_owned(), origin.to_owned());
     let bytes = match std::fs::read(&path) {
         Ok(bytes) => bytes,

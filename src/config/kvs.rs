@@ -3,6 +3,7 @@
 
 #[doc(hidden)]
 pub mod environment;
+mod protection;
 #[doc(hidden)]
 pub mod users;
 
@@ -58,7 +59,7 @@ const KEYS: [(&str, &str); 15] = [
     USERS_FILE,
 ];
 
-/// The only key that KVS does not have.
+/// KVS does not have this key, nor those of [`protection`].
 const USERS_FILE: (&str, &str) = ("users_file", "the path of a users file, such as \"users.yaml\"");
 
 const DAY_SECONDS: u64 = 24 * 3_600;
@@ -233,8 +234,18 @@ struct KeyParser {
 
 impl KeyParser {
     fn add(&mut self, key: &str, kind: ValueKind) {
-        let (normalized_key, origin) =
-            (key.trim().to_ascii_lowercase().replace('-', "_"), self.origin.clone());
+        let (normalized_key, origin) = (normalize(key), self.origin.clone());
+        if let Some(Setting { key, expected, .. }) = settings::find(&normalized_key)
+            && protection::is_protective(key)
+        {
+            let invalid = |problem: &str| ConfigError::BadValue {
+                key,
+                origin,
+                problem: problem.into(),
+                good: expected,
+            };
+            return self.errors.extend(protection::text_of(&kind).err().map(invalid));
+        }
         let Some((key, _)) = KEYS.iter().find(|(known, _)| *known == normalized_key) else {
             self.errors.push(unknown_key(key, &normalized_key, origin));
             return;
@@ -274,6 +285,10 @@ impl KeyParser {
     }
 }
 
+fn normalize(key: &str) -> String {
+    key.trim().to_ascii_lowercase().replace('-', "_")
+}
+
 /// Returns the error for an unknown key. `normalized_key` is the key normalized to lower case.
 fn unknown_key(key: &str, normalized_key: &str, origin: String) -> ConfigError {
     if let Some(Setting { key, expected, .. }) = settings::find(normalized_key) {
@@ -284,8 +299,9 @@ fn unknown_key(key: &str, normalized_key: &str, origin: String) -> ConfigError {
         return ConfigError::BadValue { key, origin, problem, good: expected };
     }
     let similarity = |known: &str| strsim::jaro_winkler(known, normalized_key);
-    let nearest =
-        KEYS.iter().map(|(key, _)| *key).max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
+    let protective = settings::all().map(|it| it.key).filter(|key| protection::is_protective(key));
+    let known = KEYS.iter().map(|(key, _)| *key).chain(protective);
+    let nearest = known.max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
     ConfigError::UnknownKey { key: key.to_owned(), origin, nearest }
 }
 

@@ -1,7 +1,8 @@
 //! The password with which a new cluster creates the user `root`.
 
 use super::error::ConfigError;
-use super::{Config, Secret, files};
+use super::password_file::PasswordFile;
+use super::{Config, Secret};
 
 const KEY: &str = "root_password_file";
 
@@ -10,8 +11,19 @@ impl Config {
     pub(super) fn read_root_password(&mut self) -> Result<(), ConfigError> {
         let Some(path) = self.root_password_file.clone() else { return Ok(()) };
         let origin = self.origin(KEY);
-        let text = files::read(&path.to_string_lossy(), &format!("{KEY} ({origin})"), "")?;
-        self.set_root_password(&text).map_err(|problem| ConfigError::BadValue {
+        let (shown, set_by) = (|| path.display().to_string(), || format!("{KEY} ({origin})"));
+        let file = PasswordFile::open(&path).map_err(|source| ConfigError::Unreadable {
+            path: shown(),
+            origin: set_by(),
+            source,
+        })?;
+        let lines = file.lines().map_err(|source| ConfigError::NotText {
+            path: shown(),
+            origin: set_by(),
+            source,
+            hint: "",
+        })?;
+        self.set_root_password(&lines.join("\n")).map_err(|problem| ConfigError::BadValue {
             key: KEY,
             origin,
             problem: format!("refers to {}, which {problem}", path.display()),

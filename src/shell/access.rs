@@ -8,7 +8,7 @@ use serde_json::json;
 use super::columns::table;
 use super::command::access::Access;
 use super::exit::Failure;
-use super::files::{FileArg, InFile};
+use super::files::FileArg;
 use super::lexer::quote;
 use super::membership::needs_raft;
 use super::output::for_terminal_or_script;
@@ -16,7 +16,7 @@ use super::run::{Mode, Session};
 use super::{password, print, tokens};
 use crate::api::access::{Access as AccessRules, Change, RangePermission, Role, Token, User};
 use crate::client::Credentials;
-use crate::text;
+use crate::config::password_file::PasswordFile;
 use crate::types::{hash_of, token_id};
 
 impl Session {
@@ -190,19 +190,26 @@ impl Session {
                 issued.user
             ));
         };
-        let password = match password_file {
-            Some(file) => self.read_password(&file)?,
-            None => {
-                password::prompt_password(&format!("Password for {user}: "))?.ok_or_else(|| {
-                    Failure::Extra(
-                        "no password given; type it at a terminal, or use --password-file"
-                            .to_owned(),
-                    )
-                })?
-            }
-        };
-        self.log_in_with_password(&user, password).await?;
+        if let Some(file) = password_file {
+            self.log_in_with_file(&user, &file).await?;
+        } else {
+            let missing = "no password given; type it at a terminal, or use --password-file";
+            let password = password::prompt_password(&format!("Password for {user}: "))?;
+            self.log_in_with_password(&user, password.ok_or(Failure::Extra(missing.into()))?)
+                .await?;
+        }
         self.print_message(&format!("{} in as {user}", for_terminal_or_script("logged", "signed")))
+    }
+
+    async fn log_in_with_file(&mut self, user: &str, file: &FileArg) -> Result<(), Failure> {
+        let (contents, mut result) = (self.read_password_file(file)?, Ok(()));
+        for password in contents.candidates() {
+            result = self.log_in_with_password(user, password).await;
+            if !matches!(&result, Err(Failure::Client(error)) if error.is_code("unauthorized")) {
+                return result;
+            }
+        }
+        contents.password().map_err(|error| unreadable_password(file, error)).and(result)
     }
 
     /// Exchanges a password for a token, and stores the token.
@@ -217,14 +224,16 @@ impl Session {
         tokens::save(&self.client.servers(), Some(token))
     }
 
-    /// Returns the first line of a file, trimmed.
-    fn read_password(&self, file: &FileArg) -> Result<String, Failure> {
+    fn read_password_file(&self, file: &FileArg) -> Result<PasswordFile, Failure> {
         if matches!(file, FileArg::Stdio) && self.mode == Mode::Pipe {
             let (by, instead) = ("--password-file -", "give a file name");
             return Err(Failure::StdinTaken { by, instead });
         }
-        let line = InFile::open(file)?.read_line()?.unwrap_or_default();
-        Ok(text::trimmed(&String::from_utf8_lossy(&line)).to_owned())
+        let contents = match file {
+            FileArg::Stdio => PasswordFile::from_stream(std::io::stdin().lock()),
+            FileArg::File(path) => PasswordFile::open(path),
+        };
+        contents.map_err(|error| unreadable_password(file, error))
     }
 
     /// Reads a password from a file or the terminal, or else generates one.
@@ -234,7 +243,14 @@ impl Session {
         password_file: Option<FileArg>,
     ) -> Result<Password, Failure> {
         if let Some(file) = password_file {
-            return Ok(Password { text: self.read_password(&file)?, is_generated: false });
+            let text = self
+                .read_password_file(&file)?
+                .password()
+                .map_err(|error| unreadable_password(&file, error))?;
+            return Ok(Password { text, is_generated: false });
+        }
+        if self.mode == Mode::OneShot {
+            password::warn_about_piped_password();
         }
         let prompt = format!("Password for {name} (leave empty to generate one): ");
         let typed = if self.is_terminal && std::io::stdin().is_terminal() {
@@ -265,6 +281,13 @@ impl Session {
             text,
             || json!({ "user": name, "password": generated, "message": notice }),
         )
+    }
+}
+
+fn unreadable_password(file: &FileArg, source: std::io::Error) -> Failure {
+    match file {
+        FileArg::Stdio => Failure::Stdin(source),
+        FileArg::File(path) => Failure::File { doing: "read", path: path.clone(), source },
     }
 }
 

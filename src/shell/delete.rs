@@ -98,9 +98,12 @@ impl Session {
             ..Scan::default()
         };
         let (mut deleted, mut concurrency) = (0, CONCURRENT_DELETES);
+        // Each node has its own revisions, so an undo needs the server of the first page.
+        let mut undo = None;
         let all_pages = async {
             loop {
                 let page = self.client.scan(&scan).await?;
+                undo.get_or_insert_with(|| (page.revision, self.client.current_server()));
                 let mut remaining = &page.items[..];
                 while let Some(group) =
                     remaining.split_off(..concurrency.min(remaining.len()).max(1))
@@ -127,8 +130,16 @@ impl Session {
         };
         let result = all_pages.await;
         drop(progress);
+        let (revision, server) = undo.unwrap_or_default();
+        if deleted > 0 && self.is_terminal {
+            self.print_undo_hint(prefix, revision);
+            print::note(&format!("that revision is valid only with --server {server}"));
+        }
         result.inspect_err(|_| note_stop(deleted))?;
-        Ok((deleted, json!({ "deleted": deleted, "atomic": false })))
+        Ok((
+            deleted,
+            json!({ "deleted": deleted, "atomic": false, "undo_revision": revision, "undo_server": server }),
+        ))
     }
 
     /// Measures the keys, unless the user may not read them or the server cannot tell.

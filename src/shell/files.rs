@@ -9,8 +9,8 @@ mod input;
 mod out;
 
 use std::fmt;
-use std::fs::{DirBuilder, File, OpenOptions, Permissions};
-use std::io::{self, BufRead, BufReader, Read};
+use std::fs::{DirBuilder, OpenOptions, Permissions};
+use std::io::{self, BufRead, Read};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -104,18 +104,6 @@ pub struct InFile {
 }
 
 impl InFile {
-    pub fn open(file_arg: &FileArg) -> Result<InFile, Failure> {
-        let FileArg::File(path) = file_arg else {
-            let reader = Box::new(BufReader::with_capacity(BUFFER_BYTES, io::stdin()));
-            return Ok(InFile { reader, path: None, read_bytes: 0 });
-        };
-        let to_failure = |source| Failure::File { doing: "read", path: path.clone(), source };
-        #[allow(clippy::disallowed_methods, reason = "the shell's user names a file to read")]
-        let file = File::open(path).map_err(to_failure)?;
-        let reader = Box::new(BufReader::with_capacity(BUFFER_BYTES, file));
-        Ok(InFile { reader, path: Some(path.clone()), read_bytes: 0 })
-    }
-
     pub fn read_bytes(&self) -> u64 {
         self.read_bytes
     }

@@ -2,6 +2,7 @@
 
 use std::io::{self, IsTerminal, Write};
 
+use rustix::fs::{FileType, fstat};
 use rustix::io::read;
 use rustix::termios::{OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 
@@ -45,6 +46,18 @@ pub fn prompt_new_password(prompt: &str) -> Result<Option<String>, Failure> {
     match prompt_password("Confirm password: ")? == Some(first.clone()) {
         true => Ok(Some(first)),
         false => Err(Failure::Extra("passwords do not match; nothing was changed".to_owned())),
+    }
+}
+
+/// Warns that a password is generated although standard input is a pipe or a file. That input is not read unasked, because
+/// it may be the rest of a script, or the list that a loop goes through.
+pub fn warn_about_piped_password() {
+    if fstat(io::stdin())
+        .is_ok_and(|it| FileType::from_raw_mode(it.st_mode) != FileType::CharacterDevice)
+    {
+        eprintln!(
+            "warning: standard input is not read, so a password is generated; to pipe one in, add `--password-file -`"
+        );
     }
 }
 

@@ -1,4 +1,5 @@
-//! Marker files: short texts beside `identity` that record the outcome of a recovery. See docs/FORMAT.md, "Recovery".
+//! Marker files: short texts beside `identity` that record the outcome of a recovery, or the protections of a KVS node. See
+//! docs/FORMAT.md.
 
 use std::io;
 
@@ -16,6 +17,8 @@ impl Marker {
     pub const SUPERSEDED: Marker = Marker("superseded");
     /// Whether this node of a recovered cluster replaces the old cluster.
     pub const RECOVERED: Marker = Marker("recovered");
+    /// The protections with which this KVS node has run.
+    pub const PROTECTIONS: Marker = Marker("protections");
 
     pub fn name(self) -> &'static str {
         self.0

@@ -6,6 +6,8 @@ mod identity;
 mod monitoring;
 mod refusals;
 mod requests;
+mod settings;
+mod states;
 mod tools;
 mod users;
 

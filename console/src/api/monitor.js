@@ -125,11 +125,10 @@ async function listReplicas(signal) {
 
 /** @param {Member} member @param {boolean} isDue whether to sample its metrics @param {AbortSignal} signal */
 async function pollMember(member, isDue, signal) {
-  if (cluster.isKvs && member.name !== cluster.self) return;
   const get = (/** @type {string} */ path) => request({ path, query: { node: member.name } }, signal);
   try {
     member.status = (await get("status")).json();
-    member.error = undefined;
+    if (!cluster.isKvs) member.error = undefined;
     if (member === leaderOf(cluster)) {
       const { peers } = (await get("raft/stats")).json();
       // A new leader knows nothing about the log of a member that has not responded to it.
@@ -140,7 +139,8 @@ async function pollMember(member, isDue, signal) {
   } catch (error) {
     if (!hasCode(error, "node_unreachable", "unknown_node")) throw error;
     member.status = member.metrics = member.fsyncSeconds = undefined;
-    member.error = isUpgrading(cluster) ? undefined : messageOf(error);
+    // The health says which KVS nodes are unreachable: one of a release before 0.6 only refuses relayed requests.
+    if (!cluster.isKvs) member.error = isUpgrading(cluster) ? undefined : messageOf(error);
   }
 }
 

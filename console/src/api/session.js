@@ -6,8 +6,9 @@ import { BASE, attempt, credentials, post, requestJson } from "./http.js";
 
 /** @import {Permissions, Range} from "../lib/ranges.js" */
 
-/** The store below `/eventual` has the users of its cluster. */
-const USERS = BASE.pathname.endsWith("/eventual/") ? "../" : "";
+/** The store below `/eventual` has the members and the users of its cluster. */
+export const IS_COMPANION = BASE.pathname.endsWith("/eventual/");
+const USERS = IS_COMPANION ? "../" : "";
 
 /** Fires `change`. */
 export const session = Object.assign(new EventTarget(), {

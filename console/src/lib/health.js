@@ -67,7 +67,8 @@ export function banner({ verdict, summary }) {
 
 /** @param {Cluster} cluster @param {Member} removed */
 export function consequenceOfRemoval({ isKvs, health }, removed) {
-  if (isKvs) return "It hands over its writes and stops replicating. If it is down, its last writes may be lost.";
+  if (isKvs && removed.error) return "It is unreachable, so the writes that only it has are lost, unless it returns.";
+  if (isKvs) return "It hands over its writes and stops replicating.";
   if (!removed.isVoter) return "It does not vote, so the quorum is unaffected.";
   if (!health) return "The removal is refused if it would cost the quorum.";
   const voters = health.members.filter((it) => it.voter && it.id !== removed.name);

@@ -1,8 +1,8 @@
 // The Backup page. A link cannot carry the token, so the file is fetched into memory, which limits its size.
 
 import { BASE, connection, open, requestJson } from "../api/http.js";
-import { session } from "../api/session.js";
-import { conuresh } from "../lib/commands.js";
+import { IS_COMPANION, session } from "../api/session.js";
+import { conuresh, quote } from "../lib/commands.js";
 import { size } from "../lib/format.js";
 import { fill, h } from "../ui/dom.js";
 import { offer } from "../ui/last-action.js";
@@ -12,6 +12,7 @@ import { continuousCard } from "./backup/continuous.js";
 const MAX_BYTES = 512_000_000;
 const ENCRYPTED_MAGIC = "CONUREBE";
 const TOO_LARGE = "The store is larger than 512 MB. Use the command below.";
+const KVS_CONTENTS = `the keys that this node has, and its member list. Users are not included: ${IS_COMPANION ? "they are in the cluster's backup" : "keep a copy of the users file"}.`;
 const ACTION = { title: "Download a backup", path: "backup", words: ["backup", "conuredb.backup"] };
 
 /** @param {HTMLElement} root @param {AbortSignal} signal */
@@ -40,7 +41,9 @@ export function backupPage(root, signal) {
     card(
       "Snapshot",
       start,
-      prose("One file with all keys, leases and users at one revision. Writes continue while it is taken."),
+      prose(
+        `One file with ${session.isKvs ? KVS_CONTENTS : "all keys, leases and users at one revision."} Writes continue while it is taken.`,
+      ),
       summary,
       result,
     ),
@@ -69,13 +72,15 @@ const command = (/** @type {string} */ text) => h("pre", "value", text);
 /** @param {{name: string, isEncrypted: boolean, keyId: string}} file */
 function restoreCommands({ name, isEncrypted, keyId }) {
   const key = isEncrypted ? " --encryption-key-file KEY_FILE" : "";
+  const node = session.isKvs ? connection.node : "node1";
+  const directory = IS_COMPANION ? "restored/eventual" : session.isKvs ? `restored/${node}` : "restored";
   return [
     isEncrypted &&
       prose(
         `The file is encrypted. Replace \`KEY_FILE\` with a file that holds ${keyId ? `key \`${keyId}\`` : "this node's key"}.`,
       ),
     command(
-      `conure-db verify-backup ${name}${key}\nconure-db restore --from ${name} --node-id node1 --data-dir restored${key}`,
+      `conure-db verify-backup ${name}${key}\nconure-db restore --from ${name} --node-id ${quote(node)} --data-dir ${quote(directory)}${key}`,
     ),
   ];
 }

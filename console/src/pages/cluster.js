@@ -1,7 +1,7 @@
 // The Cluster page: the verdict, problems, a diagram, charts and the members.
 
 import { cluster, monitor, monitorHealth } from "../api/monitor.js";
-import { session } from "../api/session.js";
+import { IS_COMPANION, session } from "../api/session.js";
 import { count, duration, latency, number, size } from "../lib/format.js";
 import { banner, leaderOf, roleOf } from "../lib/health.js";
 import { gauge } from "../lib/metrics.js";
@@ -24,14 +24,15 @@ export function clusterPage(root, signal) {
   ];
   fill(
     root,
-    pageHeader("Cluster", session.permissions.operate && button("Add member", addMember)),
+    pageHeader("Cluster", session.permissions.operate && !IS_COMPANION && button("Add member", addMember)),
     summary,
     problems,
     h("div", "stack", body, session.permissions.admin && topPanel(signal)),
   );
   offer({
     title: "List the members",
-    ...(session.isKvs ? { path: "members/" } : { path: "raft/config", words: ["members"] }),
+    path: session.isKvs ? "members/" : "raft/config",
+    words: ["members"],
   });
   monitorHealth(signal, (reason) => {
     const { health } = cluster;
@@ -60,7 +61,9 @@ export function clusterPage(root, signal) {
 const known = (value, format) => (value === undefined ? "–" : format(value));
 
 function totals() {
-  const { status, metrics } = [leaderOf(cluster), ...cluster.members].find((it) => it?.status) ?? {};
+  // Each KVS node has its own revisions.
+  const source = cluster.isKvs ? cluster.members.find((it) => it.name === cluster.self) : leaderOf(cluster);
+  const { status, metrics } = [source, ...cluster.members].find((it) => it?.status) ?? {};
   return facts({
     Keys: known(gauge(metrics, "keys"), number),
     Data: known(status?.db_bytes_live, size),

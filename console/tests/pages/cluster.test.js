@@ -148,6 +148,44 @@ test("a KVS node shows its members, and edits keys", async (t) => {
   await tab.see("node2 is unreachable");
 });
 
+test("short: the commands that a KVS node shows work", async (t) => {
+  const [node, other] = await startCluster(t, { size: 2, kvs: true });
+  await node.put("a/b", "1");
+  const shell = (command) => run("sh", ["-ec", `exec </dev/null; ${command}`], { cwd: node.dir });
+  const tab = await openConsole(t, node);
+  await row(tab, "node2", "\\d+\\.\\d+\\.\\d+ [\\d.]+ .?B [\\d.]+ .?B");
+  for (const [page, title, output] of [
+    ["cluster", "List the members", /node2/],
+    ["keys/a%2Fb", "Read a/b", /1/],
+    ["folder/a%2F", "List a/", /a\/b/],
+  ]) {
+    await tab.go(`#/${page}`);
+    await tab.see(title);
+    for (const tool of ["curl", "conuresh"]) assert.match(await shell(await tab.copied(`Copy as ${tool}`)), output);
+  }
+  await tab.go("#/backup");
+  await tab.see("Users are not included");
+  await shell((await tab.page.locator("main pre").allTextContents()).join("\n"));
+  await shell("test -f restored/node1/identity");
+
+  await tab.go("#/cluster");
+  const remove = async () => {
+    await tab.press("Manage node2");
+    await tab.press(/^Remove/);
+    await tab.submit("Remove", { "Type node2 to confirm": "node2" });
+    return tab.copied("Copy as conuresh");
+  };
+  const removal = await remove();
+  await tab.press("Add member");
+  await tab.submit("Add", { Name: "node2", Address: other.http });
+  await shell(`${removal}; ${await tab.copied("Copy as conuresh")}`);
+  await tab.see("2 of 2 members in contact");
+  await other.kill();
+  await row(tab, "node2", "Unreachable");
+  assert.match(await remove(), /remove node2 --force$/);
+  await tab.see("1 of 1 member in contact");
+});
+
 test("a user of a KVS node logs in, and stays logged in after a restart", async (t) => {
   const [node] = await startCluster(t, { kvs: true, kvsUser: "bob" });
   const tab = await openConsole(t, node, "", "bob");

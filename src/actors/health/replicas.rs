@@ -60,6 +60,13 @@ pub fn report(name: &str, storage: &Report, mode: &Mode) -> ReplicaReport {
             "Correct the file. The node could not restart with it.",
         );
     }
+    for warning in &users.warnings {
+        let detail = format!("The users file of {name} has a probable mistake: {warning}");
+        problems.of(name)("users_file_mistake", Notice, detail, "Correct the file on all members.");
+    }
+    for problem in mode.settings_problems.get().into_iter().flatten() {
+        problems.of(name)(problem.code, Warning, problem.detail.clone(), &problem.remedy);
+    }
     ReplicaReport {
         release: storage.release.clone(),
         users_digest: users.digest.clone(),

@@ -61,6 +61,8 @@ pub struct Mode {
     pub(crate) write_gate: AssertUnwindSafe<Arc<RwLock<()>>>,
     pub(crate) join_failures: ArcSwap<Vec<JoinFailure>>,
     pub(crate) users_file: ArcSwap<UsersFileStatus>,
+    /// The problems of the settings with which the node has started.
+    pub(crate) settings_problems: OnceLock<Vec<SettingsProblem>>,
     /// It travels here, because the fields of [`Replicas`] are released and cannot change.
     pub(crate) survey: AssertUnwindSafe<OnceLock<Recipient<SurveyReplicas>>>,
     pub(crate) is_disk_full: Arc<AtomicBool>,
@@ -85,12 +87,29 @@ pub(crate) struct JoinFailure {
     pub was_removed: bool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct UsersFileStatus {
     /// A hash of the rules in force. `None` if the node has no users file.
     pub digest: Option<String>,
     /// The reason why the file's current contents are not in force.
     pub error: Option<String>,
+    /// The probable mistakes in the rules in force.
+    pub warnings: Vec<String>,
+}
+
+/// A health problem of a node's settings.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct SettingsProblem {
+    pub(crate) code: &'static str,
+    pub(crate) detail: String,
+    pub(crate) remedy: String,
+}
+
+impl SettingsProblem {
+    pub fn new(code: &'static str, detail: String, remedy: String) -> SettingsProblem {
+        SettingsProblem { code, detail, remedy }
+    }
 }
 
 /// A member's judgement of itself. It travels as JSON, so that a later release can add fields.
@@ -133,6 +152,16 @@ impl Mode {
 
     pub fn set_normal(&self) {
         self.set_state(NodeState::Member);
+    }
+
+    /// Logs the problems of the node's settings, and includes them in its health until it stops.
+    #[doc(hidden)]
+    pub fn report_settings(&self, problems: Vec<SettingsProblem>) {
+        for SettingsProblem { detail, remedy, .. } in
+            self.settings_problems.get_or_init(|| problems)
+        {
+            log::warn!("{detail}. {remedy}");
+        }
     }
 
     pub(crate) fn state(&self) -> NodeState {

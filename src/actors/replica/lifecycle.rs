@@ -120,10 +120,11 @@ impl Core {
         let _transition = self.transition.lock().await;
         let (_, replica) = self.state()?;
         let is_newcomer = theirs.current().is_none();
-        let is_other_store = !is_newcomer && !ours.intersects(theirs);
+        let merged = ours.union(theirs);
+        let is_merge = merged != *ours;
         // Nodes that have all lost their disks may have formed a store of their own before they meet the real one.
-        let is_absorbed = ours.union(theirs).current() != ours.current()
-            || is_other_store && replica.standing == Default::default();
+        let is_absorbed = merged.current() != ours.current()
+            || is_merge && replica.standing == Default::default();
         let has_more = self.may_have_more(header, &replica);
         let unconfirmed = if has_more { Fetching } else { Alone };
         let next = match self.env.mode.state() {
@@ -137,7 +138,7 @@ impl Core {
                 self.initial_sync.borrow_mut().restart(self.other_names(&replica));
                 unconfirmed
             }
-            Unlinked if is_other_store => Fetching,
+            Unlinked if is_merge => Fetching,
             Alone if has_more => Fetching,
             Seeking if has_more && !replica.standing.vector.covers_all(&header.standing.vector) => {
                 Fetching
@@ -168,7 +169,11 @@ impl Core {
     pub async fn note_foreign_listing(&self) {
         let _transition = self.transition.lock().await;
         let is_alone = self.state().is_ok_and(|(_, it)| self.other_names(&it).next().is_none());
-        if self.env.mode.state() == Alone && is_alone && self.started_empty.get() {
+        if self.env.mode.state() == Alone
+            && is_alone
+            && self.started_empty.get()
+            && self.raft_cluster_id.get().is_none()
+        {
             self.enter(Unlinked).await;
         }
     }
@@ -233,7 +238,9 @@ impl Core {
         let _transition = self.transition.lock().await;
         let Ok((_, replica)) = self.state() else { return false };
         let state = self.node_state.get();
-        if replica.is_apart || matches!(state, Member | Standalone | Unlinked) {
+        // Alongside a Raft cluster, that cluster decides where the node belongs.
+        let awaits_operator = state == Unlinked && self.raft_cluster_id.get().is_none();
+        if replica.is_apart || matches!(state, Member | Standalone) || awaits_operator {
             self.store_state(state).await;
             return false;
         }

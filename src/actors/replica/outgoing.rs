@@ -170,6 +170,7 @@ impl Core {
         let result = self.call(to, encoded, options, limit).await;
         let Some(member) = &to.name else { return result };
         if let Err(CallError::Refused { name, store: Some(store) }) = &result {
+            self.seed_wakeup.notify_one();
             self.warn_throttled(format!(
                 "member {member} is unreachable: its address {to} is used by node {name} of \
                  another store ({store}). No data are exchanged with that node. To merge the two \

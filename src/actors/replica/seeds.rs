@@ -50,6 +50,7 @@ impl Core {
             tokio::select! {
                 biased;
                 () = sleep(backoff) => {}
+                () = self.seed_wakeup.notified() => {}
                 // The missing seed may have called this node.
                 _ = peers_changed.changed(), if self.env.mode.state() != NodeState::Member => sleep(RETRY_DELAY).await,
             }

@@ -41,6 +41,9 @@ const CACHE_BYTES: usize = 32 << 20;
 /// Interval for polling the membership of the Raft cluster.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The same until this node is in the cluster. It then soon gets clients, and must know that it lacks keys.
+const JOINING_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Number of consecutive polls in which a replica must be absent from the Raft cluster's membership before the Raft
 /// leader removes it from the eventually consistent store.
 const MAX_ABSENT_POLLS: u32 = 30;
@@ -184,8 +187,9 @@ async fn follow_membership(
     own_name: String,
 ) {
     let mut absent_polls = std::collections::BTreeMap::new();
+    let mut interval = JOINING_POLL_INTERVAL;
     loop {
-        sleep(POLL_INTERVAL).await;
+        sleep(interval).await;
         let (members, known_replicas) =
             (cluster.members.send(GetMembers), replicas.members.send(GetReplicas));
         let (Ok(Members { leader, members }), Ok(known_replicas)) =
@@ -197,6 +201,7 @@ async fn follow_membership(
         if !is_member(&own_name) {
             continue;
         }
+        interval = POLL_INTERVAL;
         let others = members.iter().filter(|member| member.name != own_name).filter_map(|member| {
             Some((member.name.clone(), replica_address(&member.http_addr.parse().ok()?)))
         });

@@ -2,11 +2,14 @@
 
 mod add_user;
 mod directory;
+mod existing_data;
+pub mod protections;
 pub mod users_file;
 
 use std::ffi::OsString;
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -36,7 +39,7 @@ const INFO_FILTER: &str = "info,conuredb::actors::raft=warn,conuredb::actors::ra
 /// Run an eventually consistent node compatible with KVS, another key-value store: same configuration file and API
 ///
 /// Every node accepts writes, even when it is isolated, and replicates them to the others. A missing configuration file
-/// is created with the defaults. Settings that the file does not cover are set with environment variables, such as
+/// is created with the defaults and the variables that protect the node. Settings that the file does not cover are set with environment variables, such as
 /// CONURE_STORAGE__CACHE_BYTES. If the binary is named kvs, for example through a symbolic link, this subcommand is
 /// implied.
 #[derive(clap::Args)]
@@ -98,14 +101,17 @@ fn run_node(args: &Args) -> Result<ExitCode, String> {
     };
     let (mut file, warnings) =
         directory::locate(&hostname, &environment, |name| Ok(parse(name)?.0))?;
-    let mut config = environment.load(&file).map_err(|errors| errors.to_string())?;
+    let loaded = environment.load_with_text(&file, path, text.as_deref().unwrap_or_default());
+    let mut config = loaded.map_err(|errors| errors.to_string())?;
     config.warnings.extend(warnings);
-    if text.is_none() {
-        config.warnings.push(create(path, &file)?);
-    }
-    file.seed_nodes = environment.seed_nodes.unwrap_or(file.seed_nodes);
-    let users_path = environment.users_file.or(parse(&hostname)?.1);
-    let users = users_path.map(|path| UsersFile::load(Path::new(&path))).transpose()?;
+    file.seed_nodes = environment.seed_nodes.clone().unwrap_or(file.seed_nodes);
+    let is_named = environment.node_id.is_some() || parse("a")?.0.node_id == parse("b")?.0.node_id;
+    existing_data::check(&file, Path::new(path), is_named)?;
+    let users_path = environment.users_file.clone().or(parse(&hostname)?.1);
+    let users = users_path
+        .map(|path| UsersFile::load(Path::new(&path), config.tls_dir.is_some()))
+        .transpose()?;
+    config.warnings.extend(users.iter().flat_map(UsersFile::warnings));
 
     let mut settings = EventualSettings { users, ..EventualSettings::from_config(file.clone()) };
     if settings.users.is_some() && config.cluster_secret.is_none() && !config.client_cert_auth {
@@ -122,6 +128,10 @@ fn run_node(args: &Args) -> Result<ExitCode, String> {
             .map(|it| format!("users_file: {:?}  # users: {}\n", it.path, it.rules.users.len()));
         let yaml = file.to_yaml() + &users.unwrap_or_default() + &environment::describe(&config);
         return Ok(serve::print_checked(&config, &yaml));
+    }
+    if text.is_none() {
+        open_tls(&config, true)?;
+        config.warnings.push(create(path, &file, &environment.protective_yaml())?);
     }
     if environment.node_id.as_ref() == Some(&file.node_id) {
         directory::claim_name(&file);
@@ -144,13 +154,24 @@ fn read(Args { file: path, check_config, .. }: &Args) -> Result<Option<String>, 
 }
 
 /// Writes a missing configuration file, and returns the warning about it.
-fn create(path: &str, config: &KvsConfig) -> Result<String, String> {
+fn create(path: &str, config: &KvsConfig, protective: &str) -> Result<String, String> {
+    // Protective settings may include the cluster secret.
+    let (mode, addition) = match protective {
+        "" => (0o666, ""),
+        _ => (0o600, " and the variables that protect the node"),
+    };
     let written = Path::new(path).parent().map_or(Ok(()), fs::create_dir_all);
-    let written = written.and_then(|()| fs::write(path, config.to_yaml()));
+    let written = written.and_then(|()| {
+        // The protective settings come first, so that a partly written file does not look like that of an open node.
+        let mut file =
+            fs::File::options().write(true).create(true).truncate(true).mode(mode).open(path)?;
+        file.write_all(format!("{protective}{}", config.to_yaml()).as_bytes())?;
+        file.sync_all()
+    });
     written.map_err(|error| format!("cannot create {path}: {error}"))?;
     let path = std::path::absolute(path).unwrap_or(path.into());
     Ok(format!(
-        "the configuration file {} did not exist, and was created with the defaults",
+        "the configuration file {} did not exist, and was created with the defaults{addition}",
         path.display()
     ))
 }

@@ -177,27 +177,37 @@ pub fn listen(
     // TLS when client certificates are required.
     let required_tls = tls.filter(|_| config.client_cert_auth).map(client_tls);
     let serves_only_bare = config.serves_only_bare();
+    let setting = |usual, of_kvs_node| if is_eventual { of_kvs_node } else { usual };
     let mut http = Vec::new();
     if !serves_only_bare {
         http.push(Socket {
-            listener: bind_and_resolve("http_addr", &mut config.http_addr)?,
+            listener: bind_and_resolve(
+                setting("http_addr", "bind_address and port"),
+                &mut config.http_addr,
+            )?,
             tls: required_tls.clone().filter(|_| is_eventual),
         });
     }
     if let (Some(addr), Some(tls)) = (&mut config.https_addr, tls) {
-        let listener = bind_and_resolve("https_addr", addr)?;
+        let listener = bind_and_resolve(
+            setting(
+                "https_addr",
+                "CONURE_HTTPS_ADDR or https_addr, the port that CONURE_TLS_DIR opens",
+            ),
+            addr,
+        )?;
         http.push(Socket { listener, tls: Some(client_tls(tls)) });
     }
     let mut bare_addr = None;
     if let Some(bare) = &mut config.bare_http_addr {
-        let listener = bind_and_resolve("bare_http_addr", bare)?;
+        let listener = bind_and_resolve(setting("bare_http_addr", "CONURE_BARE_HTTP_ADDR"), bare)?;
         bare_addr = Some(listener.local_addr().map_err(|error| error.to_string())?);
         http.push(Socket { listener, tls: required_tls });
         if serves_only_bare {
             config.http_addr = bare.clone();
         }
     }
-    let etcd_socket = listen_for_etcd(config)?;
+    let etcd_socket = listen_for_etcd(setting("etcd_addr", "CONURE_ETCD_ADDR"), config)?;
     let api = EtcdApi {
         urls: config.etcd_advertise().map(|url| url.to_string()).unwrap_or_default(),
         tls: tls.map(client_tls),
@@ -210,14 +220,14 @@ pub fn listen(
 
 /// Binds the socket for etcd's API. If that fails and the API was not explicitly requested, the node continues without
 /// it.
-fn listen_for_etcd(config: &mut Config) -> Result<Option<TcpListener>, String> {
+fn listen_for_etcd(setting: &str, config: &mut Config) -> Result<Option<TcpListener>, String> {
     let (is_taken, is_required) = (config.is_etcd_port_taken(), config.requires_etcd());
     let Some(addr) = &mut config.etcd_addr else { return Ok(None) };
     let bound = if is_taken {
         // Another listener of this node is configured on this port and has priority.
         Err(format!("port {} is used by another listener of this node", addr.port))
     } else {
-        bind_and_resolve("etcd_addr", addr)
+        bind_and_resolve(setting, addr)
     };
     match bound {
         Ok(listener) => Ok(Some(listener)),

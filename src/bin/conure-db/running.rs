@@ -33,6 +33,7 @@ use crate::etcd_port::EtcdPort;
 use crate::eventual::{
     CompanionStore, EventualSettings, SYNC_PATH, single_node_options, start_replication,
 };
+use crate::kvs::protections;
 use crate::listen::Listeners;
 use crate::options::{apply_size_limits, http_options, node_options, root_password_hash};
 use crate::preparation::ReplayProbes;
@@ -142,6 +143,10 @@ impl RunningNode {
                 transport,
             )
             .await;
+        }
+        if let Some(replicas) = node.gateway().replica {
+            let has_users = users_file.is_some() || !node.gateway().security.access().is_open();
+            replicas.mode.report_settings(protections::review(config, has_users, &*env.disk));
         }
         let companion = match setup.companion_disk {
             Some(disk) => Some(

@@ -125,7 +125,9 @@ fn credentials(
         Some(text::unquoted(text).to_owned()).filter(|it| !it.is_empty()).map(Credentials::Token)
     };
     if let Some(path) = file {
-        let read = std::fs::read_to_string(path);
+        let read = std::fs::read(path).and_then(|bytes| {
+            text::decode_saved(&bytes).map(String::from).map_err(std::io::Error::other)
+        });
         let path = path.to_owned();
         let text = read.map_err(|source| Failure::File { doing: "read", path, source })?;
         let empty = || Failure::Extra("the file given to --token-file is empty".to_owned());

@@ -1,8 +1,10 @@
 //! The decision, for each setting of the default mode, what its environment variable does on a KVS node.
 
+use std::collections::BTreeMap;
+
 use config::ValueKind;
 
-use super::{KEYS, KvsConfig, node_id, seeds};
+use super::{KEYS, KvsConfig, node_id, protection, seeds};
 use crate::config::error::{ConfigError, ConfigErrors};
 use crate::config::{Cli, Config, files, paths, settings, variables};
 use crate::text;
@@ -89,6 +91,8 @@ pub struct Environment {
     pub users_file: Option<String>,
     /// The other variables that are passed on, with their values.
     applied: Vec<(String, String)>,
+    /// The values of those that protect the node, by key.
+    protective: BTreeMap<String, String>,
     warnings: Vec<String>,
 }
 
@@ -133,6 +137,9 @@ impl Environment {
                     environment.warnings.push(format!("{name} is not meant for KVS mode: {reason}"))
                 }
             }
+            if protection::is_protective(&key) && is_set(&text) {
+                environment.protective.insert(key, text.clone());
+            }
             if matches!(effect, Effect::Applies | Effect::Unsuited(_)) {
                 environment.applied.push((name, text));
             }
@@ -156,6 +163,16 @@ impl Environment {
 
     /// Returns the settings of the node that `file` describes.
     pub fn load(&self, file: &KvsConfig) -> Result<Config, ConfigErrors> {
+        self.load_with_text(file, super::FILE, "")
+    }
+
+    /// Like [`Environment::load`], with the protective settings in the text of that file.
+    pub fn load_with_text(
+        &self,
+        file: &KvsConfig,
+        path: &str,
+        text: &str,
+    ) -> Result<Config, ConfigErrors> {
         let mode_defaults = [
             ("log_format", "json"),
             ("log_level", &file.log_level),
@@ -170,7 +187,9 @@ impl Environment {
             defaults: mode_defaults.map(|(key, text)| (key.into(), text.into())).into(),
             ..Cli::default()
         };
-        let mut config = Config::load_with(&cli, self.applied.clone())?;
+        let protective = protection::extract(text, &self.protective);
+        let loaded = Config::load_layers(Some((path, &protective)), self.applied.clone(), &cli);
+        let mut config = loaded.map_err(|errors| name_file_keys(errors, path))?;
         config.warnings.extend(self.warnings.iter().cloned());
         if config.serves_only_bare() {
             config.warnings.push(
@@ -180,9 +199,45 @@ impl Environment {
         }
         Ok(config)
     }
+
+    /// Returns the lines with which a generated file keeps the variables that protect the node.
+    pub fn protective_yaml(&self) -> String {
+        // A former secret must end with its variable. The advertised address protects only by selecting HTTPS.
+        let is_kept = |(key, text): &(&String, &String)| match key.as_str() {
+            "former_cluster_secret_file" => false,
+            "http_advertise_addr" => text.contains("https://"),
+            _ => true,
+        };
+        let kept =
+            self.protective.iter().filter(is_kept).map(|(key, text)| protection::line(key, text));
+        let lines = String::from_iter(
+            self.users_file.iter().map(|it| protection::line("users_file", it)).chain(kept),
+        );
+        if lines.is_empty() {
+            return lines;
+        }
+        format!(
+            "# The settings that protect this node, from the variables of its first start.\n{lines}"
+        )
+    }
 }
 
-/// Formats the settings that come from variables as YAML comments, without secrets.
+/// Replaces the settings of the default mode in conflicts by those that a KVS node has.
+fn name_file_keys(mut errors: ConfigErrors, path: &str) -> ConfigErrors {
+    for error in &mut errors.0 {
+        let ConfigError::Conflict { keys, .. } = error else { continue };
+        for (key, origin) in keys {
+            if *key == "http_addr" {
+                (*key, *origin) = ("port", format!("file {path}"));
+            } else if *key == "https_addr" && origin == "default" {
+                *origin = "the default of CONURE_HTTPS_ADDR".into();
+            }
+        }
+    }
+    errors
+}
+
+/// Formats the settings of the default mode as YAML comments, without secrets.
 pub fn describe(config: &Config) -> String {
     let line = |setting: &settings::Setting| {
         let origin = config.origins.get(setting.key)?;

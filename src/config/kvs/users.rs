@@ -13,12 +13,15 @@
 //!
 //! Errors never quote a value, because it may be a password in the wrong place.
 
+mod checks;
+
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use argon2::PasswordHash;
 use config::ValueKind;
 
+pub use self::checks::{misread_names, warnings};
 use crate::api::access::Role;
 use crate::config::{value, yaml};
 use crate::types::{
@@ -37,6 +40,13 @@ pub fn parse(text: &str) -> Result<Access, String> {
 
 /// Parses a file that may have no users yet.
 pub fn parse_draft(text: &str) -> Result<Access, String> {
+    parse_sections(text).map_err(|problem| match misread_names(text).first() {
+        Some(hint) => format!("{problem} ({hint})"),
+        None => problem,
+    })
+}
+
+fn parse_sections(text: &str) -> Result<Access, String> {
     let table = yaml::parse_yaml(text).map_err(|error| format!("it is not valid YAML: {error}"))?;
     let mut sections = fields(ValueKind::Table(table))?;
     let mut section = |name: &str, limit: usize| {

@@ -30,10 +30,7 @@ impl Frontend {
     /// Replaces the access rules of the store with those of a file.
     #[doc(hidden)]
     pub fn use_file_users(&mut self, rules: Access) -> FileUsers {
-        let mut secrets = self.options.node_secrets.clone();
-        if secrets.is_empty() {
-            secrets.push(Bytes::new());
-        }
+        let secrets = secrets_of(self);
         let mode = self.gateway.replica.as_ref().map(|it| it.mode.clone()).unwrap_or_default();
         let users = FileUsers { rules: watch::Sender::default(), secrets, mode };
         users.apply(rules);
@@ -58,20 +55,33 @@ impl FileUsers {
         }
         rules.epoch = self.rules.borrow().epoch + 1;
         self.rules.send_replace(Arc::new(rules));
-        self.mode.users_file.store(UsersFileStatus { digest, error: None }.into());
+        self.mode.users_file.store(UsersFileStatus { digest, ..UsersFileStatus::default() }.into());
     }
 
     /// Keeps the rules, and reports in the node's health that the file is invalid.
     pub fn report_error(&self, error: String) {
-        let digest = self.mode.users_file.load().digest.clone();
-        self.mode.users_file.store(UsersFileStatus { digest, error: Some(error) }.into());
+        let status = UsersFileStatus::clone(&self.mode.users_file.load());
+        self.mode.users_file.store(UsersFileStatus { error: Some(error), ..status }.into());
+    }
+
+    /// Reports the probable mistakes of the rules in force in the node's health.
+    pub fn report_warnings(&self, warnings: Vec<String>) {
+        let status = UsersFileStatus::clone(&self.mode.users_file.load());
+        self.mode.users_file.store(UsersFileStatus { warnings, ..status }.into());
     }
 }
 
-/// Returns the key that signs the logins of a user.
-pub(super) fn signing_key(name: &str, rules: &Access, state: &Frontend) -> Option<KeyPair> {
-    let secret = state.options.node_secrets.first().map_or(&[][..], |secret| secret);
-    derive_key(secret, name, rules.users.get(name)?, token_hashes(rules).get(name))
+/// Returns the keys that sign the logins of a user: one for each secret, since other nodes may have only one of them.
+pub(super) fn signing_keys(name: &str, rules: &Access, state: &Frontend) -> Vec<KeyPair> {
+    let hashes = token_hashes(rules);
+    let derive =
+        |secret: &Bytes| derive_key(secret, name, rules.users.get(name)?, hashes.get(name));
+    secrets_of(state).iter().filter_map(derive).collect()
+}
+
+fn secrets_of(state: &Frontend) -> Vec<Bytes> {
+    let secrets = &state.options.node_secrets;
+    if secrets.is_empty() { vec![Bytes::new()] } else { secrets.clone() }
 }
 
 /// Returns the hashes of the file's tokens, by user.

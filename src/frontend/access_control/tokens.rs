@@ -50,6 +50,9 @@ const MAX_REGISTRATIONS: usize = 3;
 /// The prefix that makes a leaked token recognizable.
 const PREFIX: &str = "conure_";
 
+/// During a secret rotation, the login at a KVS node consists of one signed token for each of the two secrets.
+const PART_SEPARATOR: &str = ".";
+
 const PUBLIC_KEY_BYTES: usize = 32;
 const NONCE_OFFSET: usize = PUBLIC_KEY_BYTES + 8;
 const CLAIMS_BYTES: usize = NONCE_OFFSET + 16;
@@ -122,13 +125,15 @@ pub async fn sign(
         let ttl_ms = expires_at_ms - now_ms;
         permissions.check_change(&add_token_change(TokenHash::default(), user, ttl_ms))?;
         if state.has_users_file {
-            let key = file_users::signing_key(user, permissions.access(), state).ok_or_else(|| {
+            let keys = file_users::signing_keys(user, permissions.access(), state);
+            if keys.is_empty() {
                 let detail = format!(
                     "{user} has no password, so a login needs a cluster secret; set one, or send the token or certificate with each request"
                 );
-                RequestError::Refused { detail }
-            })?;
-            let token = encode(&key, expires_at_ms, lifetime.nonce(state))?;
+                return Err(RequestError::Refused { detail }.into());
+            }
+            let parts = keys.iter().map(|key| encode(key, expires_at_ms, lifetime.nonce(state)));
+            let token = parts.collect::<Result<Vec<_>, _>>()?.join(PART_SEPARATOR);
             return Ok(Ok(Some(IssuedToken { token, expires_at_ms })));
         }
         if let Some(key) = key.as_ref()
@@ -258,7 +263,13 @@ impl PresentedToken {
     /// Looks a token up, and verifies it if it is signed. It may have expired.
     pub(super) fn find(token: &str, access: &Access) -> Option<PresentedToken> {
         let hash = hash_of(token);
-        let signed = decode(token);
+        let is_known = |bytes: &[u8; SIGNED_BYTES]| {
+            access.tokens.contains_key(&TokenKind::SigningKey.key(&bytes[..PUBLIC_KEY_BYTES]))
+        };
+        let signed = match token.split_once(PART_SEPARATOR) {
+            Some((first, second)) => decode(first).filter(is_known).or_else(|| decode(second)),
+            None => decode(token),
+        };
         let (key, revocation, claimed_expiry_ms) = match &signed {
             None => (hash, None, u64::MAX),
             Some(bytes) => (

@@ -271,7 +271,7 @@ async fn check_reachable(name: &str, state: &State) -> Result<(), Problem> {
     if health.members.iter().any(|member| member.id == name && !member.reachable) {
         let detail = format!(
             "{name} is unreachable, so it cannot hand over its writes; make it reachable, or give up the writes that only \
-             it has with `?force=true` or `conuresh remove --force`"
+             {name} has with --force, or `?force=true` in the API"
         );
         return Err(Problem::new(Code::Refused, detail));
     }

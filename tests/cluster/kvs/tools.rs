@@ -162,3 +162,18 @@ async fn check_config_accepts_the_examples_and_creates_nothing() {
     assert!(!succeeded && output.contains("cannot read config.yaml"), "{output}");
     assert!(!dir.join("config.yaml").exists() && !dir.join("data").exists());
 }
+
+#[tokio::test]
+async fn shell_names_the_revision_that_undoes_a_prefix_delete() {
+    let nodes = KvsNodes::start_all(1);
+    for key in ["k/1", "k/2"] {
+        nodes.put(1, key, &json!(1)).await;
+    }
+    let output =
+        run(conuresh_at(&nodes.address(1), &["-o", "json", "delete", "--prefix", "k/"])).await;
+    let deleted: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let undo = format!("undo --prefix k/ --revision {}", deleted["undo_revision"]);
+    let output =
+        shell_at(nodes.work_dir.path(), deleted["undo_server"].as_str().unwrap(), &undo).await;
+    assert!(output.starts_with("OK 2 keys restored"), "{output}");
+}

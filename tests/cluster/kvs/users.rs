@@ -16,14 +16,14 @@ use crate::harness::process::until;
 
 const ROLES: &str = "# Ours.\nroles:\n  shop: {read: [shop/], write: [shop/]}\n";
 
-async fn must_run(nodes: &KvsNodes, arguments: &str) -> String {
+pub async fn must_run(nodes: &KvsNodes, arguments: &str) -> String {
     let (succeeded, output) = conure_db(nodes, arguments).await;
     assert!(succeeded, "{arguments}: {output}");
     output
 }
 
 /// Adds a user to `users.yaml`, and returns its generated password or token.
-async fn add_user(nodes: &KvsNodes, arguments: &str) -> String {
+pub async fn add_user(nodes: &KvsNodes, arguments: &str) -> String {
     let output =
         must_run(nodes, &format!("kvs add-user {arguments} --users-file users.yaml")).await;
     output.lines().next().unwrap().to_owned()

@@ -2,6 +2,7 @@
 
 import { post, request } from "../../api/http.js";
 import { cluster } from "../../api/monitor.js";
+import { IS_COMPANION } from "../../api/session.js";
 import { utf8 } from "../../lib/bytes.js";
 import { consequenceOfRemoval, leaderOf } from "../../lib/health.js";
 import { dialog } from "../../ui/dialog.js";
@@ -52,14 +53,19 @@ export function manage(member) {
     !error && !isVoter && !cluster.isKvs && item("Promote", "Let this learner vote", promote),
     status && item("Compact", "Release the free space in its database file", compact),
     status && item("Set log level", "Until the node restarts", setLogLevel),
-    !isLast && item("Remove", "Take it out of the cluster", remove),
+    !isLast && !IS_COMPANION && item("Remove", "Take it out of the cluster", remove),
   );
   dialog(`Manage ${member.name}`, {}, error && h("p", {}, error), menu);
 }
 
 /** @param {Member} member */
 function joinAction({ name, address, url, isVoter }) {
-  if (cluster.isKvs) return { title: `Add ${name}`, ...post("members/join", { id: name, address }) };
+  if (cluster.isKvs)
+    return {
+      title: `Add ${name}`,
+      ...post("members/join", { id: name, address }),
+      words: ["join", name, address].map(utf8),
+    };
   const call = post("join", {
     ID: name,
     RaftAddr: address,
@@ -100,10 +106,12 @@ function promote(member) {
 /** @param {Member} member */
 function remove(member) {
   const { name } = member;
-  const call = cluster.isKvs ? post("members/leave", { id: name }) : post("remove", { ID: name });
+  const isForced = cluster.isKvs && Boolean(member.error);
+  const query = isForced ? { force: true } : { handover: true };
+  const call = cluster.isKvs ? { ...post("members/leave", { id: name }), query } : post("remove", { ID: name });
   const warning = name === cluster.self ? " This node serves the console, so continue on another member." : "";
   return confirm(
-    { title: `Remove ${name}`, ...call, words: ["remove", name] },
+    { title: `Remove ${name}`, ...call, words: ["remove", name, ...(isForced ? ["--force"] : [])] },
     "Remove",
     consequenceOfRemoval(cluster, member) + warning,
     `Removed ${name}`,

@@ -8,12 +8,11 @@ const [WIDTH, HEIGHT, MIN_WINDOW_MS] = [300, 60, 60_000];
 
 export function charts() {
   const rate = (/** @type {number} */ value) => `${approximate(Math.round(10 * value) / 10)}/s`;
-  const where = cluster.isKvs ? " on this node" : "";
   return h(
     "div",
     "charts",
-    chart(`Writes${where}`, "writes", rate),
-    chart(`Reads${where}`, "reads", rate),
+    chart("Writes", "writes", rate),
+    chart("Reads", "reads", rate),
     chart("Commit latency p99", "commit", latency),
     !cluster.isKvs && chart("Leader changes", "leaderChanges", number, cluster.leaderChanges.length),
   );

@@ -55,7 +55,7 @@ impl Restriction {
                 remedy: "If it has lost its disk, give it `seed_nodes`, or add it with `conuresh join` on a member. If it \
                     is meant to be a new store, run `conuresh standalone` on it.",
                 refused: &[],
-                refused_on_request: &[Value, Write, Absence, AllKeys],
+                refused_on_request: &[Store, Value, Write, Absence, AllKeys],
             },
             NodeState::Seeking => &Restriction {
                 status: "ok",

@@ -6,6 +6,7 @@ use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 use conuredb::config::kvs::users;
+use conuredb::config::password_file::PasswordFile;
 use conuredb::frontend::{MIN_PASSWORD_CHARS, hash_password};
 use conuredb::types::{ACCOUNT_NAME_RULE, ADMIN, Access, hash_of, is_account_name};
 use conuredb::{shell, text};
@@ -75,14 +76,18 @@ pub fn run(args: &Args) -> Result<(), String> {
         users::parse_draft(&text).map_err(|problem| users_file::invalid(&path, &problem))?;
     let fields = fields(args, &before, credential.line)?;
     let edited = with_entry(&text, name, &fields);
-    let is_intended = |after: Access| {
-        after.users.contains_key(name) && without(after, name) == without(before, name)
+    let is_intended = |after: &Access| {
+        after.users.contains_key(name) && without(after.clone(), name) == without(before, name)
     };
-    if !users::parse(&edited).is_ok_and(is_intended) {
-        return Err(format!(
-            "cannot edit {}: write `users:` on a line of its own, and each user on an indented line below it",
-            path.display()
-        ));
+    let Some(after) = users::parse(&edited).ok().filter(is_intended) else {
+        let layout =
+            "write `users:` on a line of its own, and each user on an indented line below it";
+        let cause = users::misread_names(&text).into_iter().next().unwrap_or(layout.into());
+        return Err(format!("cannot edit {}: {cause}", path.display()));
+    };
+    // The nodes may identify users by their certificates.
+    for warning in users::warnings(&edited, &after, true) {
+        eprintln!("warning: {}: {warning}", path.display());
     }
     replace_file(&path, directory, &edited).and_then(|()| lock.sync_all()).map_err(failed)?;
     eprintln!("wrote user {name} to {}; copy that file to all members", path.display());
@@ -109,6 +114,7 @@ fn credential(args: &Args) -> Result<Credential, String> {
     let given = match &args.password_file {
         Some(path) => Some(read_password(path)?),
         None => {
+            shell::warn_about_piped_password();
             let prompt = format!("Password for {} (leave empty to generate one): ", args.name);
             shell::prompt_new_password(&prompt).map_err(|error| error.to_string())?
         }
@@ -125,16 +131,13 @@ fn credential(args: &Args) -> Result<Credential, String> {
 }
 
 fn read_password(path: &Path) -> Result<String, String> {
-    let failed =
-        |cause: String| format!("cannot read the password from {}: {cause}", path.display());
-    let bytes = if path == Path::new("-") {
-        io::read_to_string(io::stdin()).map(Vec::from)
+    let file = if path == Path::new("-") {
+        PasswordFile::from_stream(io::stdin().lock())
     } else {
-        fs::read(path)
+        PasswordFile::open(path)
     };
-    let bytes = bytes.map_err(|error| failed(error.to_string()))?;
-    let text = text::decode_saved(&bytes).map_err(|error| failed(error.to_string()))?;
-    Ok(text::trimmed(text.lines().next().unwrap_or_default()).to_owned())
+    file.and_then(|file| file.password())
+        .map_err(|error| format!("cannot read the password from {}: {error}", path.display()))
 }
 
 /// Returns the lines of the user's entry.

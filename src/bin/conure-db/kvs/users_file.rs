@@ -16,41 +16,60 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 const MAX_FILE_MIB: u64 = 16;
 
-/// A users file, as it was at the start.
+/// The valid contents of a users file.
 pub struct UsersFile {
     pub path: PathBuf,
     pub rules: Access,
+    warnings: Vec<String>,
     text: String,
+    /// Whether a client certificate can identify a user.
+    accepts_certificates: bool,
 }
 
 impl UsersFile {
-    pub fn load(path: &Path) -> Result<UsersFile, String> {
-        let text = read(path)?;
-        Ok(UsersFile { path: path.to_owned(), rules: parse(path, &text)?, text })
+    pub fn load(path: &Path, accepts_certificates: bool) -> Result<UsersFile, String> {
+        UsersFile::parse(path, read(path)?, accepts_certificates)
+    }
+
+    fn parse(path: &Path, text: String, accepts_certificates: bool) -> Result<UsersFile, String> {
+        let rules = users::parse(&text).map_err(|problem| invalid(path, &problem))?;
+        let warnings = users::warnings(&text, &rules, accepts_certificates);
+        Ok(UsersFile { path: path.to_owned(), rules, warnings, text, accepts_certificates })
+    }
+
+    /// Returns the warnings, each with the path of the file.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        self.warnings.iter().map(|warning| format!("users file {}: {warning}", self.path.display()))
     }
 
     /// Puts the rules in force, and follows the file for as long as the process runs.
     pub fn install(self, frontend: &mut Frontend) -> Result<(), String> {
-        let UsersFile { path, rules, text } = self;
+        let UsersFile { path, rules, warnings, text, accepts_certificates } = self;
         let users = frontend.use_file_users(rules);
+        users.report_warnings(warnings);
         let thread = thread::Builder::new()
             .name("users-file".into())
-            .spawn(move || follow(&path, text, &users));
+            .spawn(move || follow(&path, text, accepts_certificates, &users));
         thread.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
     }
 }
 
-fn follow(path: &Path, text: String, users: &FileUsers) {
+fn follow(path: &Path, text: String, accepts_certificates: bool, users: &FileUsers) {
     let (mut handled, mut previous) = (Ok(text.clone()), Ok(text));
     loop {
         thread::sleep(POLL_INTERVAL);
         let current = read(path);
         if current == previous && current != handled {
             handled = current.clone();
-            match current.clone().and_then(|text| parse(path, &text)) {
-                Ok(rules) => {
-                    let count = rules.users.len();
-                    users.apply(rules);
+            match current
+                .clone()
+                .and_then(|text| UsersFile::parse(path, text, accepts_certificates))
+            {
+                Ok(file) => {
+                    file.warnings().for_each(|warning| log::warn!("{warning}"));
+                    let count = file.rules.users.len();
+                    users.apply(file.rules);
+                    users.report_warnings(file.warnings);
                     log::info!("reread the users file {}: {count} users", path.display());
                 }
                 Err(error) => {
@@ -73,10 +92,6 @@ pub fn read(path: &Path) -> Result<String, String> {
         return Err(failed(&format_args!("it is larger than {MAX_FILE_MIB} MiB")));
     }
     text::decode_saved(&bytes).map(String::from).map_err(|error| failed(&error))
-}
-
-fn parse(path: &Path, text: &str) -> Result<Access, String> {
-    users::parse(text).map_err(|problem| invalid(path, &problem))
 }
 
 pub fn invalid(path: &Path, problem: &str) -> String {

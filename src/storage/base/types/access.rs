@@ -272,14 +272,19 @@ impl Access {
             return Err(AccessRefusal::TooMany);
         }
         if change.may_revoke() {
-            let rules = codec::encode(&(&next.users, &next.roles, &next.ranges));
-            if !rules.is_ok_and(|rules| rules.len() <= MAX_RULES_MIB << 20) {
-                return Err(AccessRefusal::TooLarge);
-            }
+            next.check_size()?;
             next.epoch += 1;
         }
         *self = next;
         Ok(())
+    }
+
+    /// Checks the limit on the total size of the users and roles.
+    #[doc(hidden)]
+    pub fn check_size(&self) -> Result<(), AccessRefusal> {
+        let rules = codec::encode(&(&self.users, &self.roles, &self.ranges));
+        let fits = rules.is_ok_and(|rules| rules.len() <= MAX_RULES_MIB << 20);
+        fits.then_some(()).ok_or(AccessRefusal::TooLarge)
     }
 
     /// Returns whether the store can still be administered after `change`: authentication is not required, or an admin

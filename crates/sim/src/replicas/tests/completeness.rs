@@ -3,6 +3,8 @@
 use conuredb::actors::messages::replica::{AddReplica, Leave};
 
 use super::*;
+use crate::grpc::Caller;
+use crate::http::Request;
 
 async fn leave(world: &World, via: &str, name: &str) -> Result<(), String> {
     let result = replicas(world, via).leave.send(Leave { name: Some(name.into()) }).await;
@@ -131,5 +133,68 @@ fn earlier_handover_does_not_count_after_a_rejoin() {
         sleep(CONVERGENCE_TIMEOUT).await;
         leave(&world, "n2", "n2").await.unwrap();
         assert!(leave(&world, "n1", "n1").await.unwrap_err().contains("only member"));
+    });
+}
+
+/// Returns the statuses of `/readyz` and of the get of a missing key.
+async fn service(world: &World, name: &str) -> Vec<u16> {
+    let caller = Caller { authorization: String::new(), host: 1 };
+    let status =
+        async |target| Request::get(target).send(world, name, &caller).await.unwrap().status;
+    join_all(["/readyz", "/kv/missing"].map(status)).await
+}
+
+async fn start_with_seeds(world: &World, name: &str, seeds: &[&str]) {
+    let seeds = seeds.iter().map(|seed| format!("{seed}:{PORT}")).collect();
+    world.crash(name);
+    world
+        .start_replica(name, ReplicaOptions { seeds, ..options(name, &[], LONG_EVICTION_TIMEOUT) })
+        .await;
+}
+
+#[test]
+fn only_a_seed_founds_a_store_when_no_other_responds() {
+    World::run(1, async |world| {
+        start_with_seeds(&world, "n1", &["n1", "n9"]).await;
+        for _restart in 0..2 {
+            start_with_seeds(&world, "n2", &["n9"]).await;
+            sleep(MINUTE).await;
+            put(&world, "n2", "k").await;
+            assert_eq!(
+                [service(&world, "n1").await, service(&world, "n2").await],
+                [[200, 404], [503, 503]]
+            );
+        }
+        start_with_seeds(&world, "n2", &[]).await;
+        sleep(CONVERGENCE_TIMEOUT).await;
+        assert_eq!(service(&world, "n2").await, [200, 404]);
+    });
+}
+
+#[test]
+fn fetching_nodes_do_not_complete_each_other() {
+    World::run(1, async |world| {
+        start_with_keys(&world).await;
+        start_with_seeds(&world, "n2", &["n1"]).await;
+        sleep(Duration::from_secs(2)).await;
+        world.crash("n1");
+        start_with_seeds(&world, "n3", &["n2"]).await;
+        sleep(2 * MINUTE).await;
+        assert_eq!([service(&world, "n2").await, service(&world, "n3").await], [[503; 2]; 2]);
+        start_with_seeds(&world, "n1", &[]).await;
+        sleep(MINUTE).await;
+        assert_eq!([service(&world, "n2").await, service(&world, "n3").await], [[200, 404]; 2]);
+    });
+}
+
+#[test]
+fn cut_off_member_serves_everything_and_admits_a_new_node() {
+    World::run(1, async |world| {
+        start_both(&world, LONG_EVICTION_TIMEOUT).await;
+        world.crash("n1");
+        start_with_seeds(&world, "n2", &["n1"]).await;
+        start_with_seeds(&world, "n3", &["n1", "n2"]).await;
+        sleep(CONVERGENCE_TIMEOUT).await;
+        assert_eq!([service(&world, "n2").await, service(&world, "n3").await], [[200, 404]; 2]);
     });
 }

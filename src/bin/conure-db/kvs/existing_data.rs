@@ -1,0 +1,109 @@
+//! Refuses to create an empty node where the files show that the operator meant existing data.
+//!
+//! An operator who does want a new node there says so by creating its directory.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use conuredb::config::kvs::KvsConfig;
+use conuredb::storage::disk::FileDisk;
+use conuredb::text;
+
+use crate::directory_checks::read_identity;
+use crate::from_etcd::holds_node;
+
+/// Checks a node whose configuration file is `file`. `is_named` says whether the operator has set its name.
+pub fn check(config: &KvsConfig, file: &Path, is_named: bool) -> Result<(), String> {
+    let directory = config.node_dir();
+    // If the directory is unreadable, the start fails next and says why.
+    if directory.try_exists().unwrap_or(true) {
+        return Ok(());
+    }
+    let cause = other_configuration(file)
+        .or_else(|| misplaced_data(config, file))
+        .or_else(|| other_node(config, is_named));
+    cause.map_or(Ok(()), |cause| {
+        Err(format!(
+            "refusing to start the new, empty node {}: {cause}. If you do want a new node, create the directory {} first",
+            config.node_id,
+            directory.display()
+        ))
+    })
+}
+
+/// Looks for the configuration file that was meant instead of a missing one.
+fn other_configuration(file: &Path) -> Option<String> {
+    if file.exists() {
+        return None;
+    }
+    let of_variable =
+        std::env::var("CONURE_CONFIG").ok().map(|it| PathBuf::from(text::unquoted(&it)));
+    let similar = ["yaml", "yml", "yaml.txt"].map(|extension| file.with_extension(extension));
+    let found = of_variable.into_iter().chain(similar).find(|path| path.is_file())?;
+    Some(format!(
+        "{} does not exist, but {} does; give that file as the argument",
+        file.display(),
+        found.display()
+    ))
+}
+
+/// Looks for data that `data_dir` narrowly misses.
+fn misplaced_data(config: &KvsConfig, file: &Path) -> Option<String> {
+    let (data_dir, shown) = (Path::new(&config.data_dir), &config.data_dir);
+    if let Some(identity) = read_identity(data_dir).filter(|it| it.is_eventual) {
+        return Some(format!(
+            "data_dir {shown} is itself the directory of node {0}; that directory must be named {0}, and data_dir must \
+             be its parent",
+            identity.name
+        ));
+    }
+    let is_value_log = |path: PathBuf| path.extension().is_some_and(|it| it == "vlog");
+    if [data_dir, &data_dir.join("badger")].into_iter().flat_map(entries).any(is_value_log) {
+        return Some(format!(
+            "{shown} holds the BadgerDB files of the KVS project, which this program cannot read; choose another \
+             data_dir, and copy the values through the API"
+        ));
+    }
+    let beside_file = file.parent()?.join(config.node_dir());
+    holds_node(&beside_file).then(|| {
+        format!(
+            "its data is in {}, but a relative data_dir starts at the working directory; start it there, or make \
+             data_dir absolute",
+            beside_file.display()
+        )
+    })
+}
+
+/// Looks for a stopped node in `data_dir` that this one may have been. A node with seeds gets the data from those.
+fn other_node(config: &KvsConfig, is_named: bool) -> Option<String> {
+    if !config.seed_nodes.is_empty() {
+        return None;
+    }
+    let is_meant = |directory: &PathBuf| {
+        let (name, identity) =
+            (directory.file_name().unwrap_or_default().to_string_lossy(), read_identity(directory));
+        match identity {
+            // A directory such as `node1.old` was moved away on purpose.
+            Some(identity) if identity.name == config.node_id => {
+                identity.is_eventual && !name.contains(&config.node_id)
+            }
+            Some(identity) if !identity.is_eventual => false,
+            _ => !is_named || name.eq_ignore_ascii_case(&config.node_id),
+        }
+    };
+    let stopped = entries(Path::new(&config.data_dir))
+        .filter(|it| holds_node(it) && is_meant(it) && FileDisk::open_read_only(it).is_ok());
+    let mut found = Vec::from_iter(stopped.map(|it| it.display().to_string()));
+    found.sort();
+    (!found.is_empty()).then(|| {
+        format!(
+            "it has no seeds, and there is data of a stopped node in {}. To continue as that node, set node_id to its \
+             name, which its directory must have too",
+            found.join(" and ")
+        )
+    })
+}
+
+fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
+}
