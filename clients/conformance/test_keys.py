@@ -138,13 +138,13 @@ def test_kvs_node_that_has_left_loses_its_clients(connect, library, tmp_path):
     with running(tmp_path, size=2, kvs=True) as nodes:
         db, other = connect(library, nodes.urls), connect(library, nodes.urls)
         db.mirror(b"k", count=1000)
-        db.mirrored(revision=db.put(b"k", b"old"))
+        db.mirrored(revision=db.put(b"k", b"1"))
         nodes[0].call("POST", "/members/leave")
-        other.put(b"k", b"new")
-        assert nodes[1].call("GET", "/kv/k").text == "new"
-        until(lambda: [it.value for it in db.mirrored(revision="1")["items"]] == [b"new"])
-        assert connect(library, nodes.urls).get(b"k").value == b"new"
-        assert connect(library, nodes.urls[:1]).get(b"k").value == b"old"
+        other.put(b"k", b"2")
+        assert nodes[1].call("GET", "/kv/k").text == "2"
+        until(lambda: [it.value for it in db.mirrored(revision="1")["items"]] == [b"2"])
+        assert connect(library, nodes.urls).get(b"k").value == b"2"
+        assert connect(library, nodes.urls[:1]).get(b"k").value == b"1"
 
 
 def test_kvs_node(connect, library, tmp_path):

@@ -177,6 +177,8 @@ struct Core {
     initial_sync: RefCell<InitialSync>,
     /// Whether this node had no data when it started.
     started_empty: Cell<bool>,
+    /// Whether the operator has said, since the start, that no other store is meant for this node.
+    is_declared_standalone: Cell<bool>,
     /// Whether the node has started: its new origin is in the log, and it has either enabled writes or begun the
     /// initial sync.
     has_started: watch::Sender<bool>,
@@ -231,6 +233,7 @@ impl ReplicaActor {
             transition: Mutex::default(),
             initial_sync: RefCell::default(),
             started_empty: Cell::new(false),
+            is_declared_standalone: Cell::new(false),
             has_started: watch::Sender::new(false),
         };
         ReplicaActor { core: Rc::new(core) }

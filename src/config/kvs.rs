@@ -298,6 +298,11 @@ fn unknown_key(key: &str, normalized_key: &str, origin: String) -> ConfigError {
         let problem = format!("cannot be set in this file; {remedy}");
         return ConfigError::BadValue { key, origin, problem, good: expected };
     }
+    if let Some(key) = ["backup", "limits"].into_iter().find(|it| *it == normalized_key) {
+        let (problem, good) =
+            ("is a section".into(), "one dotted key for each setting, such as backup.retention");
+        return ConfigError::BadValue { key, origin, problem, good };
+    }
     let similarity = |known: &str| strsim::jaro_winkler(known, normalized_key);
     let protective = settings::all().map(|it| it.key).filter(|key| protection::is_protective(key));
     let known = KEYS.iter().map(|(key, _)| *key).chain(protective);

@@ -42,7 +42,8 @@ impl PasswordFile {
 
     /// Returns the password without the spaces around it.
     pub fn password(&self) -> io::Result<String> {
-        let lines = self.lines().map_err(io::Error::other)?;
+        // The lines after the password may have any encoding.
+        let lines = PasswordFile::from_stream(&self.0[..])?.lines().map_err(io::Error::other)?;
         let line = lines
             .first()
             .ok_or_else(|| io::Error::other("it is empty; write the password on its first line"))?;
@@ -98,6 +99,7 @@ mod tests {
     #[test]
     fn login_tries_what_earlier_readers_made_of_the_file() {
         assert_eq!(read(b"pw\r\n").candidates(), ["pw"]);
+        assert_eq!(PasswordFile(b"pw\ncaf\xe9".into()).password().unwrap(), "pw");
         assert_eq!(read(b"pw \r\n").candidates(), ["pw", "pw "]);
         assert_eq!(read(b"caf\xe9\n").candidates(), ["caf\u{fffd}"]);
         assert_eq!(read(b"\xff\xfep\0\r\0\n\0").candidates(), ["p", "\u{fffd}\u{fffd}p\0\r\0"]);

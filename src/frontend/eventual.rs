@@ -111,7 +111,7 @@ pub(super) fn admit<'a>(
     {
         check(Claim::Write, state)?;
         if !ignores_previous_value(operation) {
-            check(Claim::Absence, state)?;
+            check(Claim::Condition, state)?;
         }
     }
     Ok(Some(pass))

@@ -285,10 +285,7 @@ impl Session {
 }
 
 fn unreadable_password(file: &FileArg, source: std::io::Error) -> Failure {
-    match file {
-        FileArg::Stdio => Failure::Stdin(source),
-        FileArg::File(path) => Failure::File { doing: "read", path: path.clone(), source },
-    }
+    Failure::Extra(format!("cannot read the password from {file}: {source}"))
 }
 
 struct Password {

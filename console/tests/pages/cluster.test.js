@@ -153,7 +153,7 @@ test("short: the commands that a KVS node shows work", async (t) => {
   await node.put("a/b", "1");
   const shell = (command) => run("sh", ["-ec", `exec </dev/null; ${command}`], { cwd: node.dir });
   const tab = await openConsole(t, node);
-  await row(tab, "node2", "\\d+\\.\\d+\\.\\d+ [\\d.]+ .?B [\\d.]+ .?B");
+  await row(tab, "node2", "\\d+\\.\\d+\\.\\d+ [\\d.,]+ .iB [\\d.,]+ .iB");
   for (const [page, title, output] of [
     ["cluster", "List the members", /node2/],
     ["keys/a%2Fb", "Read a/b", /1/],

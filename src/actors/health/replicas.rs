@@ -35,8 +35,7 @@ pub fn report(name: &str, storage: &Report, mode: &Mode) -> ReplicaReport {
     }
     let (state, obstacle) =
         (mode.state(), storage.not_ready.first().or(storage.store_error.as_ref()));
-    // The problem of a seeking node is its unreachable seed.
-    let restriction = Restriction::of(state).filter(|_| state != NodeState::Seeking);
+    let restriction = Restriction::of(state).filter(|it| it.refuses(Claim::Readiness, false));
     if let Some(reason) = obstacle {
         problems.add_not_ready(name, Critical, reason);
     } else if let Some(restriction) = restriction {
@@ -94,6 +93,10 @@ fn add_replication_problems(name: &str, mode: &Mode, problems: &mut Problems) {
         let detail = format!("{name} cannot join the store of its seed {address}: {reason}");
         let (severity, remedy) = if *was_removed {
             (Notice, "That node was removed; replace it in `seed_nodes`.")
+        } else if let Some(seeking) =
+            Restriction::of(mode.state()).filter(|_| mode.state() == NodeState::Seeking)
+        {
+            (Warning, seeking.remedy)
         } else {
             (Warning, SEED_REMEDY)
         };

@@ -62,7 +62,7 @@ impl Core {
             return Ok(true);
         }
         if envelope.to.as_ref() == Some(&self.options.name) && envelope.merge == Merge::Never {
-            self.note_foreign_listing().await;
+            self.note_foreign_listing(envelope.ids.current() < ours.current()).await;
         }
         // Do not warn if this node is still waiting for its seeds or for its Raft cluster: it is about to join the
         // sender's store.

@@ -151,7 +151,7 @@ impl Core {
             return Err(not_ready("this node is starting".into()));
         }
         if self.state().map_err(not_ready)?.1.is_apart && !envelope.merge.is_invitation() {
-            return Err(not_ready("this node has left its store and is running standalone".into()));
+            return Err(not_ready("this node has left its store, and links to other nodes only through `conuresh join`".into()));
         }
         let is_admitted = self.admit(&envelope, &header, from).await.map_err(not_ready)?;
         // Read the store IDs before the request is executed, since leaving the store replaces them.

@@ -17,7 +17,7 @@ use crate::actors::messages::RequestError;
 use crate::actors::messages::diagnostics::Depth;
 use crate::actors::messages::replica::JoinFailure;
 use crate::eventual::NodeState::{
-    self, Alone, Fetching, Left, Member, Seeking, Standalone, Syncing, Unlinked,
+    self, Alone, Fetching, Founding, Left, Member, Seeking, Standalone, Syncing, Unlinked,
 };
 use crate::eventual::step::Step;
 use crate::eventual::{Members, Origin, StoreIds, Vector};
@@ -26,6 +26,12 @@ use crate::types::since;
 
 /// The time for which a new node waits for its seeds before it accepts writes.
 const SEED_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The time within which a reachable store calls a member that has restarted. It exceeds the idle heartbeat interval.
+const FOUNDING_TIME: Duration = Duration::from_secs(5);
+
+/// The age up to which a directory is taken for the replacement of a lost one if an older store lists its node.
+const REPLACEMENT_AGE_MS: u64 = 3_600_000;
 
 impl Core {
     /// Enters the first state of this run.
@@ -93,8 +99,14 @@ impl Core {
         self.env.mode.set_state(match self.node_state.get() {
             state @ (Syncing | Standalone) => state,
             _ if replica.is_apart => Left,
+            Alone if self.may_be_wiped() && self.started.elapsed() < FOUNDING_TIME => Founding,
             state => state,
         });
+    }
+
+    /// Returns whether this node has started empty, and no Raft cluster says where it belongs.
+    fn may_be_wiped(&self) -> bool {
+        self.started_empty.get() && self.raft_cluster_id.get().is_none()
     }
 
     /// Returns whether this node is fetching its first copy of the store.
@@ -127,7 +139,8 @@ impl Core {
             || is_merge && replica.standing == Default::default();
         let has_more = self.may_have_more(header, &replica);
         let unconfirmed = if has_more { Fetching } else { Alone };
-        let next = match self.env.mode.state() {
+        let state = if replica.is_apart { Left } else { self.node_state.get() };
+        let next = match state {
             Left | Standalone if !is_newcomer => unconfirmed,
             Left | Standalone | Alone
                 if is_newcomer && self.other_names(&replica).next().is_none() =>
@@ -166,14 +179,18 @@ impl Core {
     }
 
     /// Notes that a member of another store has addressed this node by its name.
-    pub async fn note_foreign_listing(&self) {
+    pub async fn note_foreign_listing(&self, is_older_store: bool) {
         let _transition = self.transition.lock().await;
-        let is_alone = self.state().is_ok_and(|(_, it)| self.other_names(&it).next().is_none());
-        if self.env.mode.state() == Alone
-            && is_alone
-            && self.started_empty.get()
-            && self.raft_cluster_id.get().is_none()
-        {
+        let is_replacement = is_older_store
+            && self.now_ms().saturating_sub(self.joined_ms.get()) < REPLACEMENT_AGE_MS
+            && self.raft_cluster_id.get().is_none();
+        let is_unlinked = match self.env.mode.state() {
+            Alone | Founding => is_replacement || self.may_be_wiped(),
+            Member => is_replacement,
+            _ => false,
+        };
+        if is_unlinked && !self.is_declared_standalone.get() {
+            self.initial_sync.borrow_mut().restart([].iter());
             self.enter(Unlinked).await;
         }
     }
@@ -197,7 +214,7 @@ impl Core {
         }
         let (name, (_, replica)) = (&self.options.name, self.state().map_err(not_ready)?);
         let has_members = self.other_names(&replica).next().is_some();
-        if has_members && self.node_state.get() != Unlinked {
+        if has_members && !matches!(self.node_state.get(), Unlinked | Seeking) {
             let detail = format!(
                 "{name} shares its store with other members; run `conuresh remove {name}` first"
             );
@@ -205,6 +222,7 @@ impl Core {
         }
         let state = if has_members { Member } else { Standalone };
         self.commit_step(Step::SetState(state)).await.map_err(not_ready)?;
+        self.is_declared_standalone.set(true);
         self.enter(state).await;
         Ok(())
     }
@@ -235,6 +253,9 @@ impl Core {
 
     /// Ends the initial sync as far as possible. Returns whether only the confirmation of a member is missing.
     pub async fn advance_state(&self) -> bool {
+        if !*self.has_started.borrow() {
+            return false;
+        }
         let _transition = self.transition.lock().await;
         let Ok((_, replica)) = self.state() else { return false };
         let state = self.node_state.get();
@@ -260,10 +281,7 @@ impl Core {
             (Progress::Complete, _) if seeds == SeedsReached::All || !is_new => {
                 if members.is_empty() { Alone } else { Member }
             }
-            (Progress::Complete, SeedsReached::Some) if !members.is_empty() => {
-                // A seed may never exist, so nodes that share data stop waiting for it.
-                if replica.standing == Default::default() { Seeking } else { Member }
-            }
+            (Progress::Complete, SeedsReached::Some) if !members.is_empty() => Seeking,
             (Progress::Complete, _) if waits_for_seeds => Syncing,
             (Progress::Complete, SeedsReached::Some) => Seeking,
             (Progress::Complete, _) => Fetching,

@@ -47,12 +47,14 @@ impl Core {
             contacts.retain(|to, _| targets.contains(to));
             self.call_seeds(&targets, &mut contacts).await;
             self.publish_contacts(&targets, &contacts).await;
+            let awaits_seed = self.env.mode.state() != NodeState::Member
+                && !self.env.mode.join_failures.load().is_empty();
             tokio::select! {
                 biased;
                 () = sleep(backoff) => {}
                 () = self.seed_wakeup.notified() => {}
                 // The missing seed may have called this node.
-                _ = peers_changed.changed(), if self.env.mode.state() != NodeState::Member => sleep(RETRY_DELAY).await,
+                _ = peers_changed.changed(), if awaits_seed => sleep(RETRY_DELAY).await,
             }
             backoff = (2 * backoff).min(MAX_BACKOFF);
         }

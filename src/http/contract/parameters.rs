@@ -2,8 +2,11 @@
 //!
 //! Handlers parse a query with one of these lists, so the accepted parameters are exactly the documented ones.
 
+mod kvs;
+
 use serde_json::{Value, json};
 
+pub use self::kvs::{KVS_DELETE, KVS_GET, KVS_LEAVE, KVS_PUT};
 use crate::api::top::Grouping;
 use crate::types::MAX_KEY_BYTES;
 
@@ -147,22 +150,6 @@ pub const MODIFY_KEY: &[Parameter] = &[
 ];
 
 pub const DELETE_KEY: &[Parameter] = &[REDIRECT];
-
-/// The parameters of GET, PUT and DELETE on `/kv/{path}` in the KVS API. They lack `redirect`, because a KVS node never
-/// forwards requests.
-pub const KVS_GET: &[Parameter] =
-    &[parameter("after", Kind::Bytes, "Waits until this node has this version or a later one.")];
-pub const KVS_PUT: &[Parameter] = &[KEY_TTL];
-pub const KVS_DELETE: &[Parameter] = &[];
-
-pub const KVS_LEAVE: &[Parameter] = &[
-    parameter("force", Kind::Flag, "Removes the node even if writes exist only there."),
-    parameter(
-        "handover",
-        Kind::Flag,
-        "Refuses to remove a node that is unreachable, even if it seems dead.",
-    ),
-];
 
 /// The parameters that make a request a range request, unless it also has `key`.
 pub const RANGE: &[Parameter] = &[

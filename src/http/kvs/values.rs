@@ -103,7 +103,7 @@ async fn condition(
     else {
         return headers::write_condition(request.headers());
     };
-    eventual::check(Claim::Absence, state)?;
+    eventual::check(Claim::Condition, state)?;
     let LocalVersion { version, revision, .. } =
         read_local_version(key, replicas, request, state).await?;
     match version {

@@ -36,6 +36,8 @@ struct Phase<'a> {
     has_mutual_seeds: bool,
     /// The nodes whose leave was acknowledged, and that nobody has tried to add again.
     left: RefCell<BTreeSet<String>>,
+    /// The nodes whose join has failed. Its request may still arrive, even after a later leave.
+    invited: RefCell<BTreeSet<String>>,
     writes: Cell<u64>,
 }
 
@@ -56,6 +58,7 @@ pub(super) async fn run(world: &World, findings: &Findings) {
         names,
         has_mutual_seeds,
         left: RefCell::default(),
+        invited: RefCell::default(),
         writes: Cell::new(0),
     };
     phase.recover(0).await;
@@ -124,6 +127,12 @@ impl Phase<'_> {
         self.world.state(name)?.replica().ok()?
     }
 
+    fn has_left(&self, name: &str) -> bool {
+        let has_rejoined = self.invited.borrow().contains(name)
+            && self.replica(name).is_none_or(|it| !it.is_apart);
+        self.left.borrow().contains(name) && !has_rejoined
+    }
+
     async fn start(&self, name: &str) {
         if !self.world.is_running(name) {
             self.world
@@ -157,17 +166,19 @@ impl Phase<'_> {
 
     /// Sends a call to one node, and checks the reply. Returns false if the client must move on.
     async fn is_served(&self, node: &str, call: &Call) -> bool {
-        let had_left = self.left.borrow().contains(node);
-        // A wiped node cannot know of the store if it has no seeds, or has met only other wiped nodes.
+        let had_left = self.has_left(node);
+        // A wiped node cannot know of the store if it has no seeds, or all its seeds were wiped too.
         let knows_of_store = self.replica(node).is_some_and(|Replica { members, .. }| {
             let has_met_nobody = members.present().count() == 1 && members.removed().count() == 0;
-            members.has(self.keeper()) || has_met_nobody && !self.seeds_of(node).is_empty()
+            self.has_mutual_seeds
+                || members.has(self.keeper())
+                || has_met_nobody && !self.seeds_of(node).is_empty()
         });
         let request = call.request();
         let Some(reply) = self.send(node, &request).await else { return false };
         self.findings.checked(1);
         let is_served = reply.status < 500;
-        let fault = if is_served && had_left && self.left.borrow().contains(node) {
+        let fault = if is_served && had_left && self.has_left(node) {
             "has left"
         } else if knows_of_store && call.is_miss(&reply) {
             "lacks keys"
@@ -233,6 +244,9 @@ impl Phase<'_> {
             timeout(TIMEOUT, replicas.add.send(AddReplica { address: format!("{name}:{PORT}") }))
                 .await;
         self.world.trace(format_args!("join of {name}: {result:?}"));
+        if !matches!(result, Ok(Ok(Ok(())))) {
+            self.invited.borrow_mut().insert(name.into());
+        }
     }
 
     /// Ends all faults, and waits until every node is ready, lists all others, and has the first `keys` permanent keys.

@@ -13,8 +13,10 @@ pub(crate) enum Claim {
     Value,
     /// A write that does not depend on the previous value will be replicated.
     Write,
-    /// A key does not exist, or a condition on it holds.
+    /// A key does not exist.
     Absence,
+    /// The previous value of a key permits a write. If this is wrong, the write destroys data on all nodes.
+    Condition,
     /// No other keys exist.
     AllKeys,
     /// A load balancer should send the clients of the store here.
@@ -36,7 +38,7 @@ pub(crate) struct Restriction {
 impl Restriction {
     /// Returns `None` for a node that serves everything.
     pub fn of(state: NodeState) -> Option<&'static Restriction> {
-        use Claim::{Absence, AllKeys, Readiness, Store, Value, Write};
+        use Claim::{Absence, AllKeys, Condition, Readiness, Store, Value, Write};
         Some(match state {
             NodeState::Alone | NodeState::Member | NodeState::Standalone => return None,
             NodeState::Fetching if planted(PlantedBug::FetchingNodeDeniesKeys) => return None,
@@ -44,9 +46,9 @@ impl Restriction {
             NodeState::Fetching => &Restriction {
                 status: "fetching",
                 cause: "has not fetched the keys of its store yet",
-                remedy: "If this lasts, start its unreachable seeds and members. Remove those that are gone from \
-                    `seed_nodes`, and with `conuresh remove --force`.",
-                refused: &[Absence, AllKeys, Readiness],
+                remedy: "If this lasts, start its unreachable seeds and members. If they are gone, put a live member \
+                    in `seed_nodes`, and use `conuresh remove --force`.",
+                refused: &[Absence, Condition, AllKeys, Readiness],
                 refused_on_request: &[],
             },
             NodeState::Unlinked => &Restriction {
@@ -54,15 +56,23 @@ impl Restriction {
                 cause: "is new, but an existing store lists it as a member",
                 remedy: "If it has lost its disk, give it `seed_nodes`, or add it with `conuresh join` on a member. If it \
                     is meant to be a new store, run `conuresh standalone` on it.",
-                refused: &[],
-                refused_on_request: &[Store, Value, Write, Absence, AllKeys],
+                refused: &[Condition, AllKeys, Readiness],
+                refused_on_request: &[Store, Value, Write, Absence],
             },
             NodeState::Seeking => &Restriction {
                 status: "ok",
                 cause: "is new, and a seed that it has not reached may have keys that it lacks",
-                remedy: "Start that seed, or remove it from `seed_nodes`.",
-                refused: &[AllKeys],
+                remedy: "This node is seeking: it refuses conditions and ranges until that seed responds. Start the seed, and \
+                    check the network, the cluster secret and the certificates. If it has no data, run `conuresh standalone`.",
+                refused: &[Condition, AllKeys],
                 refused_on_request: &[Absence],
+            },
+            NodeState::Founding => &Restriction {
+                status: "ok",
+                cause: "has just started empty, and waits a few seconds for the call of an existing store",
+                remedy: "Retry.",
+                refused: &[],
+                refused_on_request: &[Absence, Condition, AllKeys],
             },
             NodeState::Left => &Restriction {
                 status: "left",
@@ -70,14 +80,14 @@ impl Restriction {
                 remedy: "Stop it, add it again with `conuresh join`, or keep it as a store of its own with \
                     `conuresh standalone`.",
                 refused: &[Readiness],
-                refused_on_request: &[Store, Value, Write, Absence, AllKeys],
+                refused_on_request: &[Store, Value, Write, Absence, Condition, AllKeys],
             },
             // `Syncing`. A node that is still starting may turn out to have left.
             _ => &Restriction {
                 status: "ok",
                 cause: "is starting or syncing data from the other members",
                 remedy: "If this lasts, check its log and its network.",
-                refused: &[Write, Absence, AllKeys, Readiness],
+                refused: &[Write, Absence, Condition, AllKeys, Readiness],
                 refused_on_request: &[Value],
             },
         })

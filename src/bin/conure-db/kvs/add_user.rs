@@ -74,7 +74,9 @@ pub fn run(args: &Args) -> Result<(), String> {
     let text = if path.exists() { users_file::read(&path)? } else { String::new() };
     let before =
         users::parse_draft(&text).map_err(|problem| users_file::invalid(&path, &problem))?;
-    let fields = fields(args, &before, credential.line)?;
+    let fields = fields(args, &before, credential.line).inspect_err(|_| {
+        users::misread_names(&text).iter().for_each(|warning| eprintln!("warning: {warning}"));
+    })?;
     let edited = with_entry(&text, name, &fields);
     let is_intended = |after: &Access| {
         after.users.contains_key(name) && without(after.clone(), name) == without(before, name)

@@ -12,6 +12,8 @@ use conuredb::text;
 use crate::directory_checks::read_identity;
 use crate::from_etcd::holds_node;
 
+const MAX_CONFIGURATION_BYTES: u64 = 1 << 20;
+
 /// Checks a node whose configuration file is `file`. `is_named` says whether the operator has set its name.
 pub fn check(config: &KvsConfig, file: &Path, is_named: bool) -> Result<(), String> {
     let directory = config.node_dir();
@@ -38,13 +40,32 @@ fn other_configuration(file: &Path) -> Option<String> {
     }
     let of_variable =
         std::env::var("CONURE_CONFIG").ok().map(|it| PathBuf::from(text::unquoted(&it)));
-    let similar = ["yaml", "yml", "yaml.txt"].map(|extension| file.with_extension(extension));
-    let found = of_variable.into_iter().chain(similar).find(|path| path.is_file())?;
+    let directory = file.parent().filter(|it| *it != Path::new("")).unwrap_or(Path::new("."));
+    let similar = entries(directory)
+        .filter_map(|path| Some(file.with_file_name(path.file_name()?)))
+        .filter(|path| {
+            let stem = path.file_stem().unwrap_or_default();
+            [file.file_stem(), file.file_name()]
+                .into_iter()
+                .flatten()
+                .any(|it| it.eq_ignore_ascii_case(stem))
+        });
+    let found = of_variable.into_iter().chain(similar).find(|path| is_configuration(path))?;
     Some(format!(
         "{} does not exist, but {} does; give that file as the argument",
         file.display(),
         found.display()
     ))
+}
+
+/// Returns whether a file is a valid configuration with a setting, and not, for example, the log of the same name.
+fn is_configuration(path: &Path) -> bool {
+    let is_small =
+        fs::metadata(path).is_ok_and(|it| it.is_file() && it.len() <= MAX_CONFIGURATION_BYTES);
+    let is_valid = |text: &str| text.contains(':') && KvsConfig::parse("", text, "").is_ok();
+    is_small
+        && fs::read(path)
+            .is_ok_and(|bytes| text::decode_saved(&bytes).is_ok_and(|text| is_valid(&text)))
 }
 
 /// Looks for data that `data_dir` narrowly misses.

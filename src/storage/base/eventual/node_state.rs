@@ -24,4 +24,7 @@ pub enum NodeState {
     Left,
     /// The operator has declared the node a store of its own.
     Standalone,
+    /// The node is alone, but has started empty so recently that a store which lists it may not have called yet. It is
+    /// stored as `Alone`.
+    Founding,
 }

@@ -4,7 +4,7 @@ use conuredb::actors::messages::replica::{AddReplica, Leave};
 
 use super::*;
 use crate::grpc::Caller;
-use crate::http::Request;
+use crate::http::{Method, Request};
 
 async fn leave(world: &World, via: &str, name: &str) -> Result<(), String> {
     let result = replicas(world, via).leave.send(Leave { name: Some(name.into()) }).await;
@@ -196,5 +196,65 @@ fn cut_off_member_serves_everything_and_admits_a_new_node() {
         start_with_seeds(&world, "n3", &["n1", "n2"]).await;
         sleep(CONVERGENCE_TIMEOUT).await;
         assert_eq!([service(&world, "n2").await, service(&world, "n3").await], [[200, 404]; 2]);
+    });
+}
+
+async fn put_if_absent(world: &World, name: &str, requires_member: bool) -> u16 {
+    let put = Request::new(Method::PUT, "/kv/k").body("1").header("if-none-match", "*");
+    let put = if requires_member { put.header("x-conure-require", "member") } else { put };
+    put.send(world, name, &Caller { authorization: String::new(), host: 1 }).await.unwrap().status
+}
+
+#[test]
+fn new_node_without_seeds_gives_its_store_time_to_call() {
+    World::run(1, async |world| {
+        start_with_seeds(&world, "n1", &[]).await;
+        sleep(Duration::from_secs(4)).await;
+        assert_eq!(
+            (service(&world, "n1").await, put_if_absent(&world, "n1", true).await),
+            (vec![200, 404], 503)
+        );
+        sleep(Duration::from_secs(3)).await;
+        assert_eq!(put_if_absent(&world, "n1", true).await, 200);
+    });
+}
+
+#[test]
+fn shared_write_does_not_replace_a_silent_seed() {
+    World::run(1, async |world| {
+        join_all(["n1", "n2"].map(|name| start_with_seeds(&world, name, &["n1", "n2", "n3"])))
+            .await;
+        sleep(CONVERGENCE_TIMEOUT).await;
+        put(&world, "n1", "other").await;
+        sleep(MINUTE).await;
+        assert_eq!(put_if_absent(&world, "n1", false).await, 503);
+        start_with_seeds(&world, "n3", &["n1"]).await;
+        sleep(CONVERGENCE_TIMEOUT).await;
+        assert_eq!(put_if_absent(&world, "n1", false).await, 200);
+    });
+}
+
+#[test]
+fn wiped_pair_notices_the_call_of_its_real_store() {
+    World::run(1, async |world| {
+        start_both(&world, LONG_EVICTION_TIMEOUT).await;
+        start_with_seeds(&world, "n3", &["n1"]).await;
+        put(&world, "n1", "k").await;
+        sleep(CONVERGENCE_TIMEOUT).await;
+        ["n1", "n2", "n3"].into_iter().for_each(|name| world.crash(name));
+        ["n1", "n2"].into_iter().for_each(|name| world.lose_disk(name));
+        start_both(&world, LONG_EVICTION_TIMEOUT).await;
+        start_with_seeds(&world, "n3", &[]).await;
+        sleep(CONVERGENCE_TIMEOUT).await;
+        assert_eq!(
+            (service(&world, "n2").await[0], put_if_absent(&world, "n2", false).await),
+            (503, 503)
+        );
+        start_with_seeds(&world, "n3", &["n1"]).await;
+        sleep(CONVERGENCE_TIMEOUT).await;
+        assert_eq!(
+            (service(&world, "n2").await[0], put_if_absent(&world, "n2", false).await),
+            (200, 412)
+        );
     });
 }

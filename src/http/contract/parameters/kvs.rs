@@ -1,0 +1,19 @@
+//! The query parameters of the routes that only the KVS API has.
+
+use super::{KEY_TTL, Kind, Parameter, parameter};
+
+/// The parameters of GET, PUT and DELETE on `/kv/{path}` in the KVS API. They lack `redirect`, because a KVS node never
+/// forwards requests.
+pub const KVS_GET: &[Parameter] =
+    &[parameter("after", Kind::Bytes, "Waits until this node has this version or a later one.")];
+pub const KVS_PUT: &[Parameter] = &[KEY_TTL];
+pub const KVS_DELETE: &[Parameter] = &[];
+
+pub const KVS_LEAVE: &[Parameter] = &[
+    parameter("force", Kind::Flag, "Removes the node even if writes exist only there."),
+    parameter(
+        "handover",
+        Kind::Flag,
+        "Refuses to remove a node that is unreachable, even if it seems dead.",
+    ),
+];
