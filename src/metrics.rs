@@ -16,6 +16,7 @@
 //! sync with this module.
 
 mod backup;
+mod disk;
 mod etcd;
 mod format;
 mod grpc;
@@ -34,6 +35,7 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
 pub(crate) use self::backup::{BackupState, BackupStatus};
+use self::disk::DiskMetrics;
 pub(crate) use self::format::Format;
 pub(crate) use self::grpc::{GrpcCall, GrpcMetrics, MethodKind};
 use self::http::HttpMetrics;
@@ -68,6 +70,7 @@ macro_rules! metrics {
             http: HttpMetrics,
             limit_events: LimitEvents,
             pub peers: Peers,
+            pub(crate) disk: DiskMetrics,
             pub(crate) traffic: Traffic,
             /// The terms in which a leader became known.
             pub(crate) leaders_seen: kinds::Counter,
@@ -85,6 +88,7 @@ macro_rules! metrics {
                     http: HttpMetrics::new(add),
                     limit_events: LimitEvents::default(),
                     peers: Peers::new(add),
+                    disk: DiskMetrics::new(add),
                     traffic: Traffic::default(),
                     leaders_seen: kinds::Counter::default(),
                     $($field: kinds::$kind(add, $name, $help),)*

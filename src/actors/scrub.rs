@@ -35,6 +35,14 @@ const STEP_BYTES: u64 = 256 << 10;
 /// The minimum delay between two steps, whatever the rate.
 const MIN_STEP_DELAY: Duration = Duration::from_millis(20);
 
+/// Scattered pages take a request each, so a rate in bytes can be most of what a volume allows. The scrub therefore rests this many
+/// times as long as a step took, up to `MAX_REST`.
+const REST_FACTOR: u32 = 9;
+const MAX_REST: Duration = Duration::from_secs(5);
+
+/// A node that has just started needs its disk to catch up. The first pass waits as long as it will take, up to this limit.
+const MAX_START_DELAY: Duration = Duration::from_secs(600);
+
 /// The interval between the starts of two passes, unless a pass takes longer.
 const PASS_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 
@@ -106,13 +114,15 @@ impl ScrubActor {
             self.stage = Stage::Log(LogScrub::default());
             return self.sleep(MIN_STEP_DELAY, ctx);
         };
+        let started = Instant::now();
         let progress = state.scrub(scrub, STEP_BYTES);
         if progress.is_pass_done {
             self.stage = Stage::Log(LogScrub::default());
         }
         progress.damages.iter().for_each(log_corruption);
         self.record_progress(progress.read_bytes, progress.damages.len());
-        self.sleep(self.step_delay(progress.read_bytes), ctx);
+        let rest = (REST_FACTOR * started.elapsed()).min(MAX_REST);
+        self.sleep(self.step_delay(progress.read_bytes).max(rest), ctx);
     }
 
     fn record_progress(&mut self, read_bytes: u64, corruptions: usize) {
@@ -181,7 +191,8 @@ impl Actor for ScrubActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        self.sleep(self.step_delay(STEP_BYTES), ctx);
+        let pass_time = self.step_delay(self.metrics.db_live_bytes.get());
+        self.sleep(self.step_delay(STEP_BYTES).max(pass_time.min(MAX_START_DELAY)), ctx);
     }
 }
 

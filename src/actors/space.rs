@@ -163,6 +163,11 @@ impl Space {
         }
     }
 
+    /// Returns whether the store must not trade space for fewer requests, which may enlarge its file by a sixth.
+    pub(crate) fn is_low_for_store(&self) -> bool {
+        self.is_scarce() || self.free_bytes() < self.store_usage.get().file_bytes / 2
+    }
+
     /// Returns the free space that the file system reports now, or 0 if it reports none.
     pub(crate) fn disk_free_bytes(&self) -> u64 {
         self.disk.free_bytes().unwrap_or(0)

@@ -27,7 +27,6 @@ mod apply;
 mod checkpoint_writer;
 mod compaction;
 mod hiding;
-mod keys;
 #[doc(hidden)]
 pub mod observer;
 mod published;
@@ -39,6 +38,7 @@ mod tests;
 mod totals;
 mod view;
 mod wall_clock;
+mod warm_up;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -59,6 +59,8 @@ pub use self::published::Published;
 use self::receive::{Receiving, Shortage};
 pub use self::view::PinnedView;
 pub use self::wall_clock::ClockOffset;
+pub(crate) use self::warm_up::Replayed;
+use self::warm_up::Warmth;
 use super::OnFatal;
 use super::fatal_cause::FatalCause;
 use super::messages::internal::{Close, GetReader, LastSnapshot, TakeSnapshot, WipeStore};
@@ -96,19 +98,25 @@ pub struct StorageActor {
     /// The number of times that the store's file was replaced. The result of a checkpoint of a previous file is
     /// ignored.
     file_generation: u64,
+    warmth: Warmth,
+    /// The time spent on applying since the last checkpoint began.
+    apply_time: Duration,
     /// Applied batches whose responses wait for the checkpoint in progress.
     held_batches: Vec<oneshot::Sender<()>>,
     /// Whether the last checkpoint found the disk full and a retry is scheduled.
     is_retry_scheduled: bool,
     /// The start time of the last checkpoint.
     last_checkpoint_at: Instant,
-    /// The newest transaction at the last maintenance check.
+    /// The newest transaction and the dirty bytes at the last maintenance check.
     last_checked_txn: TxnId,
+    last_checked_dirty_bytes: u64,
     /// Whether a burst of writes has filled the cache, so that a checkpoint is due once the store is idle again. That
     /// checkpoint lets the cache release the memory blocks that hold dirty pages.
     needs_burst_checkpoint: bool,
     /// The file's length at the start of the compaction in progress.
     compacting: Option<u64>,
+    /// The time for which a compaction has been worthwhile.
+    sparse_time: Duration,
     /// Whether the next compaction step is scheduled.
     is_compaction_step_scheduled: bool,
     /// Whether the next step of adding totals is scheduled.
@@ -143,12 +151,16 @@ impl StorageActor {
             last_transfer: 0,
             generation: 0,
             file_generation: 0,
+            warmth: Warmth::default(),
+            apply_time: Duration::ZERO,
             held_batches: Vec::new(),
             is_retry_scheduled: false,
             last_checkpoint_at: Instant::now(),
             last_checked_txn: 0,
+            last_checked_dirty_bytes: 0,
             needs_burst_checkpoint: false,
             compacting: None,
+            sparse_time: Duration::ZERO,
             is_compaction_step_scheduled: false,
             is_adding_totals: false,
             closing: false,
@@ -207,24 +219,40 @@ impl StorageActor {
         self.metrics.db_held_bytes.set(stats.held_bytes);
         self.metrics.db_dirty_bytes.set(stats.dirty_bytes);
         self.metrics.cache_bytes.set(stats.cached_bytes);
+        // A warm-up takes about as long however early the checkpoint is.
+        let read_time =
+            if self.warmth.records_fit { Duration::ZERO } else { self.kv.replay_read_time() };
+        let replay_time = self.apply_time + read_time;
         self.space.store_usage.update(|usage| {
             usage.file_bytes = stats.file_bytes;
             usage.live_bytes = stats.live_bytes;
             usage.dirty_bytes = stats.dirty_bytes;
             usage.cached_bytes = stats.cached_bytes;
+            usage.replay_time = replay_time;
         });
         self.publish_quota_use(stats.live_bytes, self.space.quota.limit_bytes());
         self.space.note_growth(stats.growth_bytes);
     }
 
+    fn publish_disk_requests(&self) {
+        for (cause, requests) in
+            self.kv.reader().snapshot().device().into_iter().flat_map(|it| it.totals())
+        {
+            self.metrics.disk.set_totals(cause, requests.count, requests.bytes);
+        }
+    }
+
     /// Starts a checkpoint unless one is in progress. If there is nothing new to write, waiting callers get the durable
     /// state, or the current one if nothing was ever written.
     fn checkpoint(&mut self, ctx: &mut Context<Self>) {
+        self.kv.set_space_low(self.space.is_low_for_store());
         let dirty_bytes = self.kv.dirty_bytes();
         match self.kv.begin_checkpoint() {
             Ok(Some(checkpoint)) => {
                 let (started, file_generation) = (Instant::now(), self.file_generation);
                 self.last_checkpoint_at = started;
+                self.apply_time = Duration::ZERO;
+                self.space.store_usage.update(|usage| usage.replay_time = Duration::ZERO);
                 let message =
                     WriteCheckpoint { checkpoint, dirty_bytes, space: self.space.clone() };
                 let writing = self.writer.send(message).into_actor(self);
@@ -317,7 +345,7 @@ impl Actor for StorageActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.schedule_maintenance(ctx);
-        self.count_keys(ctx);
+        self.publish_disk_requests();
         self.metrics.cache_limit_bytes.set(self.kv.pool_bytes());
         self.publish();
     }
@@ -357,13 +385,14 @@ impl Handler<TakeSnapshot> for StorageActor {
 impl Handler<WipeStore> for StorageActor {
     type Result = Result<u64, io::Error>;
 
-    fn handle(&mut self, _: WipeStore, _: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, _: WipeStore, ctx: &mut Self::Context) -> Self::Result {
         self.generation += 1;
         self.file_generation += 1;
         self.end_compaction();
         self.abort_receiving();
         self.received.clear();
         let wiped = self.kv.wipe().map(|()| self.publish());
+        self.read_opened_file(ctx);
         wiped.map(|()| self.generation).map_err(|error| self.fatal(error))
     }
 }

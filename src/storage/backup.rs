@@ -111,7 +111,7 @@ impl Export {
     pub fn new(state: KvSnapshot) -> Export {
         let trees = Box::new(TreeId::all());
         let crc = crc32fast::Hasher::new();
-        Export { state, trees, range: None, records: 0, crc, next_kind: HEADER }
+        Export { state: state.uncached(), trees, range: None, records: 0, crc, next_kind: HEADER }
     }
 
     /// Returns the next chunk, or `None` after the last.

@@ -13,21 +13,31 @@
 //! wraps either and keeps all changes in memory, and [`SplitDisk`] presents two disks as one. All pass the tests in
 //! `conformance.rs`. Only the memory disk can be crashed deliberately, so the effects of a power cut are specified
 //! there (`memory/image.rs`).
+//!
+//! `device` paces background I/O. `volume` adds a simulated page cache and the limits of a cloud volume to any disk.
 
 #[cfg(test)]
 mod conformance;
+pub(crate) mod device;
 mod file;
 mod memory;
 mod overlay;
 mod split;
+mod volume;
 
 use std::io;
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use device::{Device, Requests};
 pub use file::FileDisk;
+#[doc(hidden)]
+pub use file::set_memory_bytes;
 pub use memory::{Calls, Fault, MemDisk, PowerCut};
 pub use overlay::OverlayDisk;
 pub use split::{SplitDisk, open_node, open_node_read_only};
+#[doc(hidden)]
+pub use volume::{VolumeDisk, VolumeLimits};
 
 /// A directory of files with plain names (no separators).
 pub trait Disk: Send + Sync + 'static {
@@ -82,6 +92,23 @@ pub trait DiskFile: Send + Sync {
 
     /// Starts to read a range from the device, without waiting for it. This is only a hint.
     fn read_ahead(&self, _offset: u64, _len: u64) {}
+
+    /// Sets whether the kernel may read more than it is asked to, which it does at first. This is only a hint.
+    #[doc(hidden)]
+    fn allow_kernel_read_ahead(&self, _is_allowed: bool) {}
+
+    /// Submits all writes to the device and waits for them, where the system supports that. It makes nothing durable. An error
+    /// means the same as one of [`DiskFile::sync_data`], which may not report it again.
+    #[doc(hidden)]
+    fn write_back(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Returns the device that holds the file.
+    #[doc(hidden)]
+    fn device(&self) -> Option<&Arc<Device>> {
+        None
+    }
 
     /// Writes all of `data` at `offset`, growing the file when needed.
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()>;

@@ -81,6 +81,7 @@ mod view;
 mod watch_backlog;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -95,6 +96,8 @@ pub(crate) use self::history::is_history_entry;
 pub use self::layout::BadBytes;
 use self::replica::Replica;
 use self::retention::Policy;
+#[doc(hidden)]
+pub use self::tombstones::TombstoneScan;
 use self::tombstones::Tombstones;
 pub use self::usage::{Measurement, Usage};
 pub use self::versions::{Version, Versions};
@@ -103,7 +106,7 @@ use super::TreeId;
 use super::disk::{Disk, MemDisk};
 use super::engine::{Checkpoint, CheckpointDone, Store};
 use super::error::StorageError;
-use super::store::compact::{CompactProgress, STEP_PAGES};
+use super::store::compact::CompactProgress;
 use super::store::{StoreOptions, StoreStats};
 #[doc(hidden)]
 pub use crate::compat::names::storage_kv::*;
@@ -121,7 +124,7 @@ pub(crate) const KV: TreeId = super::store::root::RECORDS;
 pub(crate) const SYSTEM: TreeId = TreeId::new(1);
 /// The change index, which holds history: each change with the record that it replaced, by revision. Trees 2 and 3
 /// belong to `sessions`.
-pub(crate) const CHANGES: TreeId = TreeId::new(4);
+pub(crate) const CHANGES: TreeId = super::store::root::HISTORY;
 /// The records and leases that expire, by deadline.
 pub(crate) const DEADLINES: TreeId = TreeId::new(5);
 pub(crate) const LEASES: TreeId = TreeId::new(6);
@@ -342,6 +345,12 @@ impl Kv {
         self.store.wants_compaction()
     }
 
+    /// Returns whether the data has not shrunk, so that further writes may use the free pages again.
+    #[doc(hidden)]
+    pub fn can_compaction_wait(&self) -> bool {
+        self.store.can_compaction_wait()
+    }
+
     /// Returns whether the file is known to have a branch with a single child, which a file compaction repairs.
     #[doc(hidden)]
     pub fn needs_repair(&self) -> bool {
@@ -358,10 +367,22 @@ impl Kv {
         self.store.confine_compaction(is_confined);
     }
 
+    /// Sets whether the disk is so low on space that every free page of the file must be used before it grows.
+    #[doc(hidden)]
+    pub fn set_space_low(&mut self, is_low: bool) {
+        self.store.set_space_low(is_low);
+    }
+
+    /// Estimates the time for the reads of a replay from the newest checkpoint, without a warm-up.
+    #[doc(hidden)]
+    pub fn replay_read_time(&self) -> Duration {
+        self.store.replay_read_time()
+    }
+
     /// Runs one step of online file compaction (see [`super::store::compact`]), which affects neither readers nor
     /// outcomes. The caller begins the checkpoints that it needs with [`Kv::begin_checkpoint`], as usual.
     pub fn compact_step(&mut self) -> Result<CompactProgress, StorageError> {
-        self.store.compact_step(STEP_PAGES)
+        self.store.compact_step(self.store.compaction_step_pages())
     }
 
     /// Discards all data and creates an empty store.

@@ -75,6 +75,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 
 pub use self::error::LogError;
+#[doc(hidden)]
+pub use self::reader::ColdEntries;
 pub use self::recovery::{Recovery, TornTail};
 pub(super) use self::segment::VERSION as LOG_VERSION;
 pub use self::state::LogState;
@@ -340,6 +342,12 @@ impl Log {
     pub fn read(&self, range: Range<u64>, max_bytes: u64) -> Result<Vec<LogEntry>, LogError> {
         reader::read(&self.shared, range, max_bytes)
             .inspect_err(|error| self.record_corruption(error))
+    }
+
+    /// Returns the entries for which [`Log::read`] would have to wait for the disk, if any.
+    #[doc(hidden)]
+    pub fn cold_entries(&self, range: Range<u64>, max_bytes: u64) -> Option<ColdEntries> {
+        ColdEntries::find(&self.shared, range, max_bytes)
     }
 
     /// Returns the message of the last corruption error that a read or the scrub hit since the log was opened.

@@ -15,6 +15,7 @@
 //!   cache         the page cache, with lock-free reads
 //!   pager         page loading and verification
 //!   nonblocking   reads that fail instead of waiting for the disk
+//!   preload       few large requests for work that needs many pages
 //!   uncached      large scans that bypass the cache
 //!   draft         the uncommitted pages of a write transaction (copy-on-write)
 //!   dirty         the pages that the next checkpoint writes
@@ -35,6 +36,8 @@
 //!   checkpoint    the writes and fsyncs that make a root durable
 //!   open          opening or creating the file, and finding its durable root
 //!   compact       incremental compaction: packs leaves and shrinks the file
+//!   costs         decisions that depend on the device and on the memory
+//!   warm_up       loads the records into the page cache
 //!   tree_sizes    the pages that one tree uses
 //! verify          consistency checks
 //!   walk          traversal that verifies and accounts for every page
@@ -107,6 +110,8 @@ pub use pages::nonblocking::without_blocking;
 pub use pages::page::TxnId;
 pub use pages::pager::StoredValue;
 pub use store::root::{METADATA_BYTES, Metadata, TreeId};
+#[doc(hidden)]
+pub use store::warm_up::WarmUp;
 
 #[doc(hidden)]
 pub use crate::compat::names::storage::*;

@@ -18,4 +18,5 @@ pub(crate) mod meta;
 pub(crate) mod nonblocking;
 pub(crate) mod page;
 pub(crate) mod pager;
+pub(crate) mod preload;
 pub(crate) mod uncached;

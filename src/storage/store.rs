@@ -21,12 +21,16 @@
 
 pub mod checkpoint;
 pub mod compact;
+#[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
+mod costs;
 pub mod cursor;
 pub(crate) mod open;
 pub(crate) mod root;
 pub mod snapshot;
 mod tree_sizes;
 pub mod txn;
+#[cfg_attr(feature = "rocksdb", allow(dead_code))]
+pub(crate) mod warm_up;
 
 use std::sync::Arc;
 
@@ -113,6 +117,8 @@ pub struct Store {
     pub(super) compaction: Option<Compaction>,
     pub(super) compaction_trigger: CompactionTrigger,
     tree_sizes: TreeSizes,
+    /// Whether the disk has too little space to spend any on saving requests.
+    is_space_low: bool,
 }
 
 /// The store's record of a checkpoint in flight.
@@ -145,6 +151,7 @@ impl Store {
             compaction: None,
             compaction_trigger: CompactionTrigger::default(),
             tree_sizes: TreeSizes::default(),
+            is_space_low: false,
         })
     }
 
@@ -160,8 +167,14 @@ impl Store {
 
     /// Begins the next transaction; there is one at a time.
     pub fn begin(&mut self) -> WriteTxn<'_> {
+        self.begin_placed(self.is_space_low || self.is_compacting())
+    }
+
+    /// Begins a transaction that allocates the lowest free pages if `uses_every_hole`.
+    fn begin_placed(&mut self, uses_every_hole: bool) -> WriteTxn<'_> {
         self.release_unpinned();
         self.draft.begin(self.root().txn);
+        self.draft.uses_every_hole = uses_every_hole;
         WriteTxn::new(self)
     }
 
@@ -174,7 +187,7 @@ impl Store {
             txn: self.root().txn,
             durable_txn: self.durable.root.txn,
             file_bytes: bytes(freemap.end()),
-            live_bytes: bytes(freemap.end() - held - free),
+            live_bytes: bytes(freemap.live_pages()),
             held_bytes: bytes(held),
             free_bytes: bytes(free),
             growth_bytes: bytes(freemap.end().saturating_sub(allocated)),
@@ -237,14 +250,16 @@ impl Store {
         for &page in &retired {
             self.dirty.remove(page, self.draft.cache.frame(page));
         }
+        let keeps_replaced = self.keeps_replaced_pages();
         for &page in &retired {
             if self.draft.freemap.retire(page, txn) {
                 self.draft.cache.remove(page);
-            } else {
+            } else if !keeps_replaced {
                 self.draft.cache.evict_if_clean(page);
             }
         }
         self.draft.reuse_retired_buffer(retired);
+        self.compaction_trigger.record_live_pages(self.freemap().live_pages());
         self.draft.cache.release_retired(&pin());
         txn
     }
@@ -308,7 +323,9 @@ impl Store {
         let pages = Arc::new(self.dirty.take());
         self.in_flight = Some(PendingCheckpoint { meta, pages: Arc::clone(&pages), bytes });
         let commits = root.txn - self.durable.root.txn;
-        Ok(Some(Checkpoint { pager: Arc::clone(&self.pager), meta, pages, map, commits }))
+        let may_fill_gaps = !self.is_space_low && !self.compaction_trigger.has_hole;
+        let free = may_fill_gaps.then(|| self.freemap().free_set());
+        Ok(Some(Checkpoint { pager, meta, pages, map, commits, free }))
     }
 
     /// Loads the last group of the free map. Without it the free tail appears shorter than it is.
@@ -337,8 +354,12 @@ impl Store {
                 self.draft.freemap.commit_serialized();
                 // Some of this checkpoint's pages were replaced by commits while it was in flight. They stayed cached
                 // only so that it could write them.
-                for page in pending.pages.iter().filter(|page| !self.draft.freemap.is_live(*page)) {
-                    self.draft.cache.evict_if_clean(page);
+                if !self.keeps_replaced_pages() {
+                    for page in
+                        pending.pages.iter().filter(|page| !self.draft.freemap.is_live(*page))
+                    {
+                        self.draft.cache.evict_if_clean(page);
+                    }
                 }
                 let previous = std::mem::replace(&mut self.durable, pending.meta);
                 let free_before = self.draft.freemap.free_pages();

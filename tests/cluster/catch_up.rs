@@ -76,3 +76,41 @@ async fn node_joining_under_load_needs_one_snapshot() {
     .await;
     cluster.nodes.push(new_node);
 }
+
+#[tokio::test]
+async fn joining_node_and_the_health_report_show_the_progress_of_its_snapshot() {
+    // The transfer would take four minutes.
+    let others = FLAGS.iter().copied().filter(|flag| !flag.contains("snapshot_bytes"));
+    let flags = Vec::from_iter(others.chain(["--set=raft.snapshot_bytes_per_second=32KiB"]));
+    let cluster = Cluster::start(1, &flags).await;
+    let (leader, client) = (&cluster.nodes[0], cluster.client(0));
+    for number in 0..2 * INITIAL_VALUES {
+        client
+            .put(number.to_string().as_bytes(), vec![7; VALUE_BYTES], Condition::None)
+            .await
+            .unwrap();
+    }
+    until("the log to be purged", async || {
+        (leader.first_log_index().await > Some(400)).then_some(())
+    })
+    .await;
+    let seeds = format!("--seeds={}", leader.url());
+    let new_node =
+        Node::start("node2", &[&flags[..], &["--bootstrap=false", &seeds]].concat()).await;
+    let http = conure_harness::http().build().unwrap();
+    until("the progress", async || {
+        let health = http
+            .get(format!("{}/cluster/health", leader.url()))
+            .send()
+            .await
+            .ok()?
+            .text()
+            .await
+            .ok()?;
+        (health.contains("node2 is receiving a snapshot: ")
+            && new_node.log().contains(" MiB after "))
+        .then_some(())
+    })
+    .await;
+    assert!(!new_node.log().contains("caught up"));
+}

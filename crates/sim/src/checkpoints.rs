@@ -1,7 +1,7 @@
 //! Simulation of postponed checkpoints, and of checkpoints that are synced in chunks.
 //!
-//! A real node postpones a checkpoint while a load dirties many pages, and syncs a large checkpoint after every
-//! mebibyte. [`Knobs`] scale both thresholds down to the size of a simulated load, so that both mechanisms run under
+//! A real node postpones a checkpoint while a load dirties many pages, and syncs a large checkpoint in
+//! parts. [`Knobs`] scale both thresholds down to the size of a simulated load, so that both mechanisms run under
 //! all faults and checks. In addition, a postponed checkpoint must be taken once the load has stopped, or nothing would
 //! bound the log.
 
@@ -13,9 +13,11 @@ use super::client;
 use super::features::{Feature, Features};
 use super::operator::Operator;
 use super::timeline::Timeline;
+use super::world::World;
 use conuredb::actors::raft::context::{RaftTiming, USUAL_CHECKPOINT_BYTES};
 use conuredb::env::Random;
 use conuredb::knobs::{self, Knobs};
+use conuredb::storage::disk::VolumeLimits;
 
 /// The number of puts in the final burst. Each writes a tenth of the log bytes after which a checkpoint is normally
 /// due.
@@ -31,6 +33,16 @@ pub fn choose_knobs(features: Features, random: &dyn Random) -> Knobs {
     let checkpoint_shift = if features.has(Feature::PostponedCheckpoints) { shift } else { 0 };
     let checkpoint_chunk_bytes = features.has(Feature::ChunkedCheckpoints).then_some(chunk_bytes);
     Knobs { checkpoint_shift, checkpoint_chunk_bytes, ..Knobs::default() }
+}
+
+/// Puts all nodes on volumes with cold caches and a limit on requests, and lets their small stores allocate by region. In half of
+/// the runs, the stores count as larger than memory.
+pub fn use_cloud_volumes(world: &World, random: &dyn Random) {
+    let mut limits = VolumeLimits::default();
+    limits.requests_per_second = 200 << random.below(5);
+    limits.cache_bytes *= random.below(2);
+    knobs::set_extra_slack_pages(64 << random.below(3));
+    world.use_volumes(limits);
 }
 
 /// Switches a node to the automatic checkpoint threshold if this run postpones checkpoints.

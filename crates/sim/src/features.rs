@@ -36,6 +36,7 @@ pub(crate) enum Feature {
     WrongClocks,
     PostponedCheckpoints,
     ChunkedCheckpoints,
+    CloudVolume,
     Scrub,
     NoisyClient,
     Trial,
@@ -45,7 +46,7 @@ pub(crate) enum Feature {
 }
 
 /// Each feature, its name, and the percentage of the seeds that have it.
-const FEATURES: [(Feature, &str, u64); 27] = [
+const FEATURES: [(Feature, &str, u64); 28] = [
     (Feature::Http, "http", 60),
     (Feature::Etcd, "etcd", 50),
     (Feature::Users, "users", 35),
@@ -67,6 +68,7 @@ const FEATURES: [(Feature, &str, u64); 27] = [
     (Feature::WrongClocks, "wrong_clocks", 12),
     (Feature::PostponedCheckpoints, "postponed_checkpoints", 25),
     (Feature::ChunkedCheckpoints, "chunked_checkpoints", 33),
+    (Feature::CloudVolume, "cloud_volume", 40),
     (Feature::Scrub, "scrub", 20),
     (Feature::NoisyClient, "noisy_client", 25),
     (Feature::Trial, "trial", 40),

@@ -86,6 +86,9 @@ async fn scenario(operator: &Operator, seed: u64, plan: Plan) -> Result<(), Stri
         ..checkpoints::choose_knobs(*features, &*random)
     };
     knobs::set(knobs);
+    if features.has(Feature::CloudVolume) {
+        checkpoints::use_cloud_volumes(world, &*random_for(seed, "volume"));
+    }
     if features.has(Feature::NoisyClient) {
         knobs::set_write_cost_factor(noisy_client::COST_FACTOR);
     }

@@ -40,7 +40,7 @@ use conuredb::actors::scrub::CurrentLog;
 use conuredb::env::Random;
 use conuredb::knobs::{self, Knobs};
 use conuredb::metrics::Metrics;
-use conuredb::storage::disk::MemDisk;
+use conuredb::storage::disk::{MemDisk, VolumeLimits};
 use conuredb::storage::identity::IdentityError;
 use conuredb::storage::kv::KvReader;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -107,6 +107,8 @@ pub struct World {
     machines: Rc<RefCell<BTreeMap<String, Machine>>>,
     gateways: Gateways,
     protections: Rc<RefCell<BTreeMap<String, Protection>>>,
+    /// The simulated volume under the disks of nodes that start from now on.
+    volume: Rc<RefCell<Option<VolumeLimits>>>,
     /// Whether responses to join requests are delivered. If not, the joining nodes retry.
     pub delivers_join_responses: Arc<AtomicBool>,
     pub network: SimNetwork,
@@ -128,6 +130,7 @@ impl World {
             machines: Rc::default(),
             gateways: Arc::default(),
             protections: Rc::default(),
+            volume: Rc::default(),
             delivers_join_responses: Arc::new(AtomicBool::new(true)),
             network: SimNetwork::new(random.clone()),
             addresses: Addresses::default(),

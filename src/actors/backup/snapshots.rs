@@ -96,7 +96,7 @@ impl Session<'_> {
         let clock_ms = now_ms.max(state.clock_ms());
         let point = Point::new(state.revision(), ClockOffset::of(&state)?.wall_ms(clock_ms));
         let mut end = SnapshotEnd { id, parts: 0, point, clock_ms, level: state.level().into() };
-        let export = Export::new(state.uncached());
+        let export = Export::new(state.clone());
         drop(state);
         if let Err(error) = self.upload_parts(export, &mut end).await {
             // If this fails too, the retention deletes them.

@@ -247,6 +247,14 @@ fn add_readiness_problems(
     {
         return;
     }
+    if let (Some(bytes), Some((_, source, _))) = (report.snapshot_bytes, leader) {
+        let detail = format!(
+            "{name} is receiving a snapshot: {} MiB so far, of a store that takes {} MiB on the leader",
+            bytes >> 20,
+            source.used_bytes >> 20
+        );
+        return problems.of(name)("member_lagging", Warning, detail, LAG_REMEDY);
+    }
     let lag =
         leader.and_then(|(_, _, it)| *it.lags.get(&member.node_id)?).filter(|lag| *lag > MAX_LAG);
     if report.leader.is_some() && (report.is_behind || lag.is_some()) {

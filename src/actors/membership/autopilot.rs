@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use super::{ANNOUNCE_RETRY_DELAY, CHANGE_TIMEOUT, Shared};
 use crate::actors::raft::members::admin::{MemberChange, Peer};
-use crate::actors::raft::survey;
+use crate::actors::raft::survey::{self, Survey};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::NodeId;
 
@@ -62,7 +62,11 @@ impl Shared {
     /// Makes the next change, if one is needed and no other is in progress.
     pub(super) async fn run_autopilot(&self) {
         self.prompt_learners_to_connect().await;
-        let peers = self.monitored_peers();
+        let applying = self.learners_still_applying().await;
+        let mut peers = self.monitored_peers();
+        for peer in peers.iter_mut().filter(|peer| applying.contains(&peer.member.node_id)) {
+            peer.lag = None;
+        }
         let Some(step) = next_step(&peers, self.rules, self.admin.response_timeout()) else {
             return;
         };
@@ -108,6 +112,23 @@ impl Shared {
                 names.join(", ")
             ),
         }
+    }
+
+    /// Returns the learners that are about to be promoted because their log has caught up, but whose store is too far behind to
+    /// serve clients.
+    async fn learners_still_applying(&self) -> BTreeSet<NodeId> {
+        let step = next_step(&self.monitored_peers(), self.rules, self.admin.response_timeout());
+        let Some(Step::Promote(mut ids)) =
+            step.filter(|_| !planted(PlantedBug::LearnerStageSkipped))
+        else {
+            return BTreeSet::new();
+        };
+        let have_answered = |survey: &Survey| ids.iter().all(|id| survey.answers.contains_key(id));
+        let survey = self.admin.survey(have_answered).await;
+        ids.retain(|id| {
+            survey.report(*id).is_some_and(|it| it.is_behind && !it.not_ready.is_empty())
+        });
+        ids
     }
 
     /// Prompts learners that are otherwise ready for promotion to connect to this leader. A voter that cannot reach its

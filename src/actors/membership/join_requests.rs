@@ -47,7 +47,7 @@ pub(super) async fn contact_seeds(shared: Shared, bootstrap: Recipient<Bootstrap
         // An address announcement is `AskedBy::Node` even if this node is corrupt, because `AskedBy::Damaged` would
         // trigger its replacement. A replacement is requested separately, and only if it is enabled.
         let (initiator, success_text, action_text) = match shared.needs_to_join() {
-            true => (shared.join_initiator(), "joined the cluster", "join the cluster"),
+            true => (shared.join_initiator(), "accepted as a member", "join the cluster"),
             false => (
                 AskedBy::Node,
                 "announced this node's new address",

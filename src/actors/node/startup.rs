@@ -39,7 +39,7 @@ use crate::actors::raft::serve::{JoinRecipients, PeerService};
 use crate::actors::raft::timing::clock::LogClock;
 use crate::actors::raft::{relay, replay};
 use crate::actors::space::Space;
-use crate::actors::storage::{CheckpointActor, LocalLog, Published, StorageActor};
+use crate::actors::storage::{CheckpointActor, LocalLog, Published, Replayed, StorageActor};
 use crate::actors::watch::WatchActor;
 use crate::storage::identity::Identity;
 use crate::storage::kv::{Kv, KvReader};
@@ -104,6 +104,7 @@ impl Node {
                 .get_or_init(|| RootPassword { hash, access: subscriptions.access.clone() });
         }
         replay::run(&context).await;
+        storage.do_send(Replayed);
         let raft = startup.start_raft(&context, &log);
         let (uploader, restorer) = startup.start_backup(&protection, &context, &raft).unzip();
         let bootstrap =

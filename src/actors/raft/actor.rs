@@ -199,6 +199,7 @@ impl Shared {
         if self.context.is_eventual() {
             self.spawner.spawn(clock_sync::record_steps(self.context.clone(), raft.clone()));
         } else {
+            self.spawner.spawn(replay::log_catch_up(self.context.clone(), raft.clone()));
             self.spawner.spawn(clock_sync::run(self.context.clone(), raft.clone()));
         }
         self.spawner.spawn(expiry::run(self.context.clone(), raft.clone()));

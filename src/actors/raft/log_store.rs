@@ -16,6 +16,7 @@ use openraft::{OptionalSend, alias::LogIdOf};
 use tokio::sync::watch;
 
 use super::batching::propose::BatchSequence;
+use super::blocking::read_from_disk;
 use super::freshness::ApplyLag;
 use super::read_ahead::ReadAheadSender;
 use super::types::{Entry, TypeConfig, Vote, expected_bytes, log_id, raft_log_id};
@@ -111,6 +112,13 @@ impl LogStore {
         Ok(())
     }
 
+    /// Waits until the first entries of a range are in memory. The log may change meanwhile, so a read begins only afterwards.
+    async fn preload(&self, start: u64, end: u64) {
+        if let Some(entries) = self.log.cold_entries(start..end, MAX_READ_BYTES) {
+            read_from_disk(entries.may_block(), || entries.preload()).await;
+        }
+    }
+
     fn read(&self, start: u64, end: u64, max_bytes: u64) -> io::Result<Vec<Entry>> {
         let entries = self
             .log
@@ -160,6 +168,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
+        self.preload(start, end).await;
         let mut entries = self.read(start, end, MAX_READ_BYTES)?;
         // A replication task of a former leader may request entries that have been purged. It would send later entries
         // as if they directly followed `start - 1`. An empty result makes it send a heartbeat instead.

@@ -34,6 +34,7 @@ pub mod actor;
 mod applied_log;
 pub(super) mod archive;
 pub mod batching;
+mod blocking;
 mod check_in;
 #[cfg(test)]
 mod conformance;

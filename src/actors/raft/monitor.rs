@@ -5,6 +5,8 @@
 //! is low. On a full disk they are taken whenever anything new has been applied, because only a checkpoint frees the
 //! space of deleted data.
 //!
+//! To bound the recovery from a crash, a checkpoint is also due when the replay would take `MAX_REPLAY_TIME`.
+//!
 //! A checkpoint also follows each change of members, and any other entry within `MAX_CHECKPOINT_DELAY`. A node that loses
 //! its log thus still knows its peers, and has most of its data.
 
@@ -29,6 +31,7 @@ use crate::actors::space::{Space, SpaceState};
 pub use crate::compat::names::actors_raft_monitor::*;
 use crate::knobs;
 use crate::planted_bugs::{PlantedBug, planted};
+use crate::storage::kv::KvReader;
 use crate::storage::log::Log;
 use crate::types::NodeId;
 
@@ -37,6 +40,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The longest time for which an applied entry waits for a checkpoint.
 const MAX_CHECKPOINT_DELAY: Duration = Duration::from_secs(120);
+
+/// The estimated time of a replay at which a checkpoint is due, whatever the other thresholds.
+const MAX_REPLAY_TIME: Duration = Duration::from_secs(8);
 
 /// When disk space is scarce, the checkpoint threshold is divided by this.
 const LOW_SPACE_DIVISOR: u64 = 8;
@@ -203,6 +209,7 @@ pub async fn checkpoints(context: Arc<Context>, raft: Arc<RaftHandle>) {
     let task = Checkpoints {
         raft: Instance::new(&context, &raft),
         log: &context.log,
+        reader: &context.reader,
         space: &context.space,
         metrics: &context.metrics,
     };
@@ -213,6 +220,7 @@ pub async fn checkpoints(context: Arc<Context>, raft: Arc<RaftHandle>) {
 struct Checkpoints<'a> {
     raft: Instance<'a>,
     log: &'a ArcSwapOption<Log>,
+    reader: &'a KvReader,
     space: &'a Space,
     metrics: &'a crate::metrics::Metrics,
 }
@@ -250,8 +258,14 @@ impl Checkpoints<'_> {
                 )
             };
             let has_new_members = checkpoint < membership && membership <= Some(applied);
+            let is_replay_long = self.is_replay_long(appended - trigger.covered_bytes);
             let due_after = match self.space.state() {
-                _ if trigger.is_overdue(applied, checkpoint) || has_new_members => 0,
+                _ if trigger.is_overdue(applied, checkpoint)
+                    || has_new_members
+                    || is_replay_long =>
+                {
+                    0
+                }
                 SpaceState::Enough if self.space.is_scarce() => threshold / LOW_SPACE_DIVISOR,
                 SpaceState::Enough
                     if grown_bytes >= scaled(BUSY_BYTES)
@@ -289,6 +303,18 @@ impl Checkpoints<'_> {
                 return;
             }
         }
+    }
+
+    /// Returns whether a restart would take too long to read `log_bytes` and to apply them.
+    fn is_replay_long(&self, log_bytes: u64) -> bool {
+        let Some(device) = self.reader.snapshot().device().cloned() else { return false };
+        let estimate =
+            device.time_to_transfer(log_bytes) + self.space.store_usage.get().replay_time;
+        let is_long = estimate.as_micros() as u64 >= scaled(MAX_REPLAY_TIME.as_micros() as u64);
+        if is_long {
+            knobs::probe("replay_bounded");
+        }
+        is_long
     }
 
     /// Updates the replication lag gauges, which only a leader has.

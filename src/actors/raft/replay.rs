@@ -11,9 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::EntryPayload;
+use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, timeout};
 
 use super::batching::propose::RaftHandle;
+use super::blocking::read_from_disk;
 use super::context::Context;
 use super::instance::Instance;
 use super::state_machine::{committed, stored_members};
@@ -64,6 +66,27 @@ pub(super) async fn clear_backlog(context: Arc<Context>, raft: Arc<RaftHandle>) 
             Ok(()) = applied.changed() => {}
             () = raft.next_tick(raft.timing.retry_pause()) => {}
         }
+    }
+}
+
+/// Logs the progress until this node is ready for the first time.
+pub(super) async fn log_catch_up(context: Arc<Context>, raft: Arc<RaftHandle>) {
+    let raft = Instance::new(&context, &raft);
+    let (started, mut logged_at) = (Instant::now(), Instant::now());
+    while raft.is_running() {
+        if context.status().not_ready.is_empty() {
+            return log::info!("caught up with the cluster after {:.1?}", started.elapsed());
+        }
+        let committed_end =
+            raft.metrics().borrow_watched().cluster_committed.map_or(0, |id| id.index + 1);
+        let remaining = committed_end.saturating_sub(*context.applied.borrow());
+        // The storage actor logs the progress of a snapshot.
+        let is_applying = remaining > 0 && context.space.store_usage.get().received_bytes.is_none();
+        if is_applying && logged_at.elapsed() >= MAX_PROGRESS_INTERVAL {
+            logged_at = Instant::now();
+            log::info!("catching up: {remaining} committed entries are not applied yet");
+        }
+        raft.next_tick(raft.timing.heartbeat_interval).await;
     }
 }
 
@@ -150,8 +173,16 @@ async fn apply(context: &Context, log: &Log, mut range: Range<u64>) -> io::Resul
     }
     log::info!("replaying {total} log entries");
     let applying = async {
+        let mut warm_up_time = context.reader.snapshot().warm_up().map(|it| it.estimate());
         while let Some(entries) = next_batch(log, &mut range)? {
             context.storage.send(Apply { life: 0, entries }).await.map_err(io::Error::other)??;
+            let done = (range.start - first) as f64 / total as f64;
+            if warm_up_time
+                .take_if(|time| is_warm_up_faster(*time, started.elapsed(), done))
+                .is_some()
+            {
+                warm_up(context.reader.snapshot()).await;
+            }
         }
         io::Result::Ok(())
     };
@@ -165,6 +196,20 @@ async fn apply(context: &Context, log: &Log, mut range: Range<u64>) -> io::Resul
         let done = context.applied.borrow().saturating_sub(first);
         log::info!("replaying the log: {done} of {total} entries are applied");
         interval = MAX_PROGRESS_INTERVAL.min(2 * interval);
+    }
+}
+
+/// Returns whether a warm-up would take less than the rest of a replay, of which the fraction `done` has taken `elapsed`. The
+/// first entries do not decide: they are slow even if all later ones use the same pages.
+fn is_warm_up_faster(warm_up_time: Duration, elapsed: Duration, done: f64) -> bool {
+    elapsed >= warm_up_time / 8 && elapsed.mul_f64(1.0 - done) > warm_up_time.mul_f64(done)
+}
+
+async fn warm_up(state: KvSnapshot) {
+    log::info!("loading the records into the cache, which speeds up the replay");
+    let mut rest = state.warm_up();
+    while let Some(warm_up) = rest {
+        rest = read_from_disk(state.may_block(), || warm_up.step()).await;
     }
 }
 

@@ -48,6 +48,8 @@ pub(crate) struct Report {
     pub not_ready: Vec<String>,
     /// Whether it has not applied everything that it knows to be committed.
     pub is_behind: bool,
+    /// The bytes that have arrived of a snapshot that it is receiving.
+    pub snapshot_bytes: Option<u64>,
     /// The reason why it cannot store an entry now.
     pub store_error: Option<String>,
     /// Whether that reason is that it does not apply entries.
@@ -241,6 +243,7 @@ impl Context {
             leader: status.leader.map(|leader| leader.node_id),
             leadership: leadership.filter(|(term, _)| *term == status.term).map(|(_, it)| it),
             is_behind: status.applied_index < status.commit_index,
+            snapshot_bytes: self.space.store_usage.get().received_bytes,
             not_ready: status.not_ready,
             fsync_ms: probe.as_ref().map_or(0, |usual| usual.as_millis() as u64),
             is_stalled: probe.is_ok() && stall.is_some(),

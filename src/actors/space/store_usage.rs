@@ -1,6 +1,7 @@
 //! The size of the store and the state of its file compaction, as the storage actor last published them.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 #[derive(Clone, Copy, Default)]
 pub(crate) struct StoreUsage {
@@ -8,7 +9,11 @@ pub(crate) struct StoreUsage {
     pub live_bytes: u64,
     pub dirty_bytes: u64,
     pub cached_bytes: u64,
+    /// The estimated time to apply the entries after the newest checkpoint again, with cold caches.
+    pub replay_time: Duration,
     pub is_compacting: bool,
+    /// The bytes that have arrived of a snapshot that is being received.
+    pub received_bytes: Option<u64>,
     /// The number of file compactions that have ended since the node started.
     pub compactions: u64,
 }

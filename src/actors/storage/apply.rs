@@ -7,7 +7,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use futures_util::TryFutureExt;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{StorageActor, observer};
 use crate::actors::log::{LogActor, persist};
@@ -76,8 +76,9 @@ impl Handler<Apply> for StorageActor {
     type Result = ResponseFuture<Result<Vec<Outcome>, io::Error>>;
 
     fn handle(&mut self, mut message: Apply, ctx: &mut Self::Context) -> Self::Result {
+        let started = Instant::now();
         let applied = self.check_generation(message.life).and_then(|()| {
-            let started = Instant::now();
+            self.kv.set_space_low(self.space.is_low_for_store());
             let applied = self.kv.apply_some(&message.entries).inspect(|outcomes| {
                 observer::notify(
                     message.entries.drain(..outcomes.len()).as_slice(),
@@ -91,10 +92,14 @@ impl Handler<Apply> for StorageActor {
         });
         let backpressure = applied.is_ok().then(|| self.bound_dirty_pages(ctx)).flatten();
         self.checkpoint_if_level_rose(ctx);
+        let pause = self.warmth.pause_after(started.elapsed());
         let rest = (!message.entries.is_empty()).then(|| (ctx.address(), message));
         Box::pin(async move {
             if let Some(release) = backpressure {
                 let _ = release.await; // dropping the sender also releases the batch
+            }
+            if let Some(pause) = pause {
+                sleep(pause).await;
             }
             let mut outcomes = applied?;
             if let Some((storage, rest)) = rest {
@@ -118,8 +123,8 @@ impl Handler<ReadAhead> for StorageActor {
 
     fn handle(&mut self, ReadAhead(entry): ReadAhead, _: &mut Self::Context) {
         let mut entries = Vec::new();
-        // A malformed entry is reported when it is applied.
-        if entry.open_into(&mut entries).is_ok() {
+        // A malformed entry is reported when it is applied. A backlog of these reads would starve a warm-up.
+        if !self.warmth.is_loading && entry.open_into(&mut entries).is_ok() {
             self.kv.read_ahead(&entries);
         }
     }
@@ -153,7 +158,8 @@ impl StorageActor {
         })
     }
 
-    fn count_applied(&self, entries: u64, elapsed: Duration) {
+    fn count_applied(&mut self, entries: u64, elapsed: Duration) {
+        self.apply_time += elapsed;
         self.metrics.apply.observe(elapsed);
         self.metrics.applied_entries.inc_by(entries);
         if elapsed >= Duration::from_millis(SLOW_APPLY_MS) {

@@ -23,8 +23,14 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 const MIN_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 const MIN_CHECKPOINT_INTERVAL_UNDER_LOAD: Duration = Duration::from_secs(60);
 
-/// Maximum commits between two checks for the store to count as idle.
+/// Maximum commits and newly dirty pages between two checks for the store to count as idle.
 const MAX_IDLE_COMMITS: u64 = 500;
+const MAX_IDLE_DIRTIED_BYTES: u64 = 2 << 20;
+
+/// If the data has not shrunk, free pages must stay unused for this long before a compaction, which reads the whole store. Idle time
+/// counts `IDLE_TIME_FACTOR` times, so that half a minute of it suffices.
+const SPARSE_TIME_UNDER_LOAD: Duration = Duration::from_secs(600);
+const IDLE_TIME_FACTOR: u32 = 20;
 
 /// A checkpoint is worthwhile if it frees 1/`GAIN_DIVISOR` of the file, and at least `MIN_GAIN_BYTES`.
 const GAIN_DIVISOR: u64 = 8;
@@ -33,7 +39,7 @@ const MIN_GAIN_BYTES: u64 = 8 << 20;
 impl StorageActor {
     /// Starts a compaction if one is worthwhile, and schedules the next step of the one in progress.
     pub(super) fn compact(&mut self, ctx: &mut Context<Self>) {
-        if self.compacting.is_none() && (self.kv.wants_compaction() || self.needs_compaction()) {
+        if self.compacting.is_none() && self.is_compaction_due() {
             self.begin_compaction();
         }
         if self.compacting.is_some() && !self.is_compaction_step_scheduled {
@@ -43,6 +49,12 @@ impl StorageActor {
                 actor.compact_step(ctx);
             });
         }
+    }
+
+    fn is_compaction_due(&self) -> bool {
+        let has_waited =
+            self.sparse_time >= SPARSE_TIME_UNDER_LOAD || !self.kv.can_compaction_wait();
+        self.kv.wants_compaction() && has_waited || self.needs_compaction()
     }
 
     /// Returns whether the disk is full and reclaiming the file's free pages would resolve that.
@@ -96,14 +108,27 @@ impl StorageActor {
     /// Also starts a compaction that a previous process left undone, and adds missing totals.
     fn run_maintenance(&mut self, ctx: &mut Context<Self>) {
         self.expire_transfers();
+        self.log_transfer_progress();
+        self.publish_disk_requests();
+        self.keep_warm(ctx);
         self.start_adding_totals(ctx);
         let stats = self.kv.stats();
         let commits =
             stats.txn.saturating_sub(std::mem::replace(&mut self.last_checked_txn, stats.txn));
-        let is_under_load = commits > MAX_IDLE_COMMITS;
+        let dirtied_bytes = stats.dirty_bytes.saturating_sub(std::mem::replace(
+            &mut self.last_checked_dirty_bytes,
+            stats.dirty_bytes,
+        ));
+        let is_under_load = commits > MAX_IDLE_COMMITS || dirtied_bytes > MAX_IDLE_DIRTIED_BYTES;
+        self.sparse_time =
+            match (self.kv.wants_compaction() && self.warmth.is_replayed, is_under_load) {
+                (false, _) => Duration::ZERO,
+                (true, true) => self.sparse_time + MAINTENANCE_INTERVAL,
+                (true, false) => self.sparse_time + IDLE_TIME_FACTOR * MAINTENANCE_INTERVAL,
+            };
         self.needs_burst_checkpoint |=
             is_under_load && stats.cached_bytes > KEPT_CACHE_BYTES as u64;
-        if !is_under_load {
+        if !is_under_load && !self.warmth.is_needed() {
             self.kv.give_back_cold();
             self.publish_sizes();
         }
@@ -124,7 +149,7 @@ impl StorageActor {
         // allocated until a checkpoint writes it.
         let ends_burst = !is_under_load && std::mem::take(&mut self.needs_burst_checkpoint);
         let has_unsaved_changes = stats.txn != stats.durable_txn;
-        let wants_compaction = self.kv.wants_compaction() || self.needs_compaction();
+        let wants_compaction = self.is_compaction_due();
         if frees_much || saves_replay || ends_burst || wants_compaction && has_unsaved_changes {
             self.checkpoint(ctx); // a compaction follows if it is worthwhile
         } else if wants_compaction {
@@ -134,6 +159,10 @@ impl StorageActor {
 
     fn compact_step(&mut self, ctx: &mut Context<Self>) {
         let Some(initial_bytes) = self.compacting.filter(|_| !self.closing) else { return };
+        // A step would wait for one page after another, and hold up applying.
+        if self.warmth.is_loading {
+            return self.compact(ctx);
+        }
         self.kv.confine_compaction(self.space.is_full());
         match self.kv.compact_step() {
             Ok(CompactProgress::Stepped) => self.compact(ctx),

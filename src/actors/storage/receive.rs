@@ -54,6 +54,7 @@ pub struct Receiving {
     reorder: ReorderBuffer,
     started: Instant,
     last_chunk_at: Instant,
+    bytes: u64,
 }
 
 impl Receiving {
@@ -69,6 +70,7 @@ impl Receiving {
         while let Some((sequence, chunk)) = self.reorder.pop() {
             let chunk_bytes = chunk.len() as u64;
             self.import.apply_chunk(sequence, chunk)?;
+            self.bytes += chunk_bytes;
             metrics.snapshot_received_bytes.inc_by(chunk_bytes);
         }
         Ok(())
@@ -80,6 +82,18 @@ impl StorageActor {
     pub(super) fn abort_receiving(&mut self) {
         if self.receiving.take().is_some() {
             self.metrics.snapshot_receive_failures.inc();
+            self.publish_progress();
+        }
+    }
+
+    fn publish_progress(&self) {
+        let bytes = self.receiving.as_ref().map(|receiving| receiving.bytes);
+        self.space.store_usage.update(|usage| usage.received_bytes = bytes);
+    }
+
+    pub(super) fn log_transfer_progress(&self) {
+        if let Some(Receiving { bytes, started, .. }) = &self.receiving {
+            log::info!("receiving a snapshot: {} MiB after {:.0?}", bytes >> 20, started.elapsed());
         }
     }
 
@@ -142,7 +156,10 @@ impl Handler<BeginReceive> for StorageActor {
             reorder: ReorderBuffer::default(),
             started,
             last_chunk_at: started,
+            bytes: 0,
         });
+        log::info!("receiving a snapshot from the leader");
+        self.publish_progress();
         Ok(self.last_transfer)
     }
 }
@@ -158,7 +175,9 @@ impl Handler<Receive> for StorageActor {
     fn handle(&mut self, message: Receive, _: &mut Self::Context) -> Self::Result {
         let receiving = self.receiving.as_mut().filter(|it| it.transfer == message.transfer);
         let receiving = receiving.ok_or_else(|| no_transfer(message.transfer))?;
-        receiving.accept(message.sequence, message.piece, &self.metrics).map_err(|error| {
+        let accepted = receiving.accept(message.sequence, message.piece, &self.metrics);
+        self.publish_progress();
+        accepted.map_err(|error| {
             // The partial snapshot occupies space, which may be the cause of the error.
             self.abort_receiving();
             self.receive_error(error)
@@ -174,9 +193,13 @@ impl Handler<FinishReceive> for StorageActor {
             .receiving
             .take_if(|receiving| receiving.transfer == message.transfer)
             .ok_or_else(|| no_transfer(message.transfer))?;
-        match finished.import.finish() {
+        let result = finished.import.finish();
+        self.publish_progress();
+        match result {
             Ok(state) => {
-                self.metrics.snapshot_receive.observe(finished.started.elapsed());
+                let (mib, elapsed) = (finished.bytes >> 20, finished.started.elapsed());
+                log::info!("stored a snapshot of {mib} MiB in {elapsed:.1?}");
+                self.metrics.snapshot_receive.observe(elapsed);
                 self.received.insert(finished.transfer, finished.import);
                 self.set_shortage(None);
                 Ok(state)
@@ -214,7 +237,7 @@ impl StorageActor {
         self.file_generation += 1;
         self.end_compaction();
         let installed = import.install(&mut self.kv).map(|()| self.publish());
-        self.count_keys(ctx);
+        self.read_opened_file(ctx);
         installed.map_err(|error| self.fatal(error))
     }
 }

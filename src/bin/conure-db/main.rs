@@ -114,6 +114,7 @@ fn main() -> ExitCode {
     conuredb::os::files::raise();
     heap::begin_with_small_pages(workers::thread_count(workers::MIN_DEFAULT));
     heap::keep_freed_memory();
+    conuredb::storage::disk::set_memory_bytes(conuredb::os::process::memory_bytes().unwrap_or(0));
     // The demo's shell supports `lock`, which starts this binary again as the guard process that supervises the
     // program under the lock.
     if let Some(code) = conuredb::shell::guard() {

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -23,6 +23,9 @@ use crate::frontend::{access_control, node};
 
 /// The bytes of the file per message.
 const CHUNK_BYTES: usize = 32 * 1024;
+
+/// The messages by which the reading thread may be ahead, so that it need not be woken for each.
+const QUEUED_CHUNKS: usize = 32;
 
 /// Sends the file, and then its SHA-256.
 pub async fn snapshot(
@@ -53,7 +56,7 @@ async fn send_snapshot(
     let request = Read { consistency, timeout: frontend.options.barrier_timeout, forward: true };
     let opened = node::start_etcd_snapshot(request, permit, frontend).await;
     let (file, permit) = opened.map_err(from_node_error)?;
-    let (sender, mut receiver) = mpsc::channel(1);
+    let (sender, mut receiver) = mpsc::channel(QUEUED_CHUNKS);
     let reading = spawn_blocking(move || {
         let _permit = permit;
         read_chunks(file, &sender)
@@ -76,7 +79,8 @@ fn read_chunks(file: EtcdFile, sender: &mpsc::Sender<SnapshotResponse>) -> Resul
     };
     // `file` is a function that scans the store for the file's length, and returns that length and the chunks.
     let (mut remaining_bytes, chunks) = file().map_err(log_error)?;
-    let mut hasher = Sha256::new();
+    // Without the SHA extensions of the CPU, ring is twice as fast as the sha2 crate.
+    let mut hasher = Context::new(&SHA256);
     let response = |remaining_bytes, blob| SnapshotResponse {
         remaining_bytes,
         blob,
@@ -94,6 +98,6 @@ fn read_chunks(file: EtcdFile, sender: &mpsc::Sender<SnapshotResponse>) -> Resul
         }
     }
     // Sending fails only if the client has disconnected.
-    let _ = sender.blocking_send(response(0, Bytes::copy_from_slice(&hasher.finalize())));
+    let _ = sender.blocking_send(response(0, Bytes::copy_from_slice(hasher.finish().as_ref())));
     Ok(())
 }

@@ -13,7 +13,7 @@ pub struct Knobs {
     /// Scales down the log sizes at which automatic checkpoints are scheduled: they are divided by 2 to the power of
     /// this number.
     pub checkpoint_shift: u32,
-    /// Bytes that a checkpoint writes between two syncs while commits continue.
+    /// Bytes that a checkpoint writes between two syncs.
     pub checkpoint_chunk_bytes: Option<usize>,
     /// Maximum size of a fragment of an etcd watch response.
     pub fragment_bytes: Option<usize>,
@@ -24,6 +24,7 @@ pub struct Knobs {
 thread_local! {
     static KNOBS: Cell<Knobs> = Cell::default();
     static WRITE_COST_FACTOR: Cell<u32> = const { Cell::new(1) };
+    static EXTRA_SLACK_PAGES: Cell<u64> = const { Cell::new(0) };
     static PROBES: RefCell<BTreeMap<&'static str, u64>> = RefCell::default();
 }
 
@@ -31,6 +32,7 @@ thread_local! {
 pub fn set(knobs: Knobs) {
     KNOBS.set(knobs);
     WRITE_COST_FACTOR.set(1);
+    EXTRA_SLACK_PAGES.set(0);
     PROBES.take();
 }
 
@@ -50,6 +52,17 @@ pub fn set_write_cost_factor(factor: u32) {
 #[inline]
 pub fn write_cost_factor() -> u32 {
     WRITE_COST_FACTOR.get()
+}
+
+/// Lets a store of any size allocate by region and leave this many pages unused, until the next [`set`].
+#[doc(hidden)]
+pub fn set_extra_slack_pages(pages: u64) {
+    EXTRA_SLACK_PAGES.set(pages);
+}
+
+#[inline]
+pub(crate) fn extra_slack_pages() -> u64 {
+    EXTRA_SLACK_PAGES.get()
 }
 
 /// Returns how often this thread has passed each probe since [`set`].

@@ -138,6 +138,8 @@ pub enum PlantedBug {
     FetchingNodeDeniesKeys,
     /// A KVS node that has left serves the clients that ask for a member.
     LeftNodeKeepsClients,
+    /// A checkpoint overwrites the pages between two dirty ones with zeros.
+    GapNotPreserved,
 }
 
 impl PlantedBug {
@@ -204,6 +206,9 @@ impl PlantedBug {
 
     /// The bugs of the tree's totals, in addition to [`PlantedBug::ALL`].
     pub const OF_TOTALS: &[PlantedBug] = &[PlantedBug::TombstonesCounted];
+
+    /// The bugs of writing in runs, in addition to [`PlantedBug::ALL`].
+    pub const OF_RUNS: &[PlantedBug] = &[PlantedBug::GapNotPreserved];
 
     /// The faults that ConureDB has really had, in addition to [`PlantedBug::ALL`].
     pub const OF_RELEASES: &[PlantedBug] = &[
@@ -301,6 +306,7 @@ impl PlantedBug {
             PlantedBug::MissingLogTakenForEmpty => "missing-log-taken-for-empty",
             PlantedBug::FetchingNodeDeniesKeys => "fetching-node-denies-keys",
             PlantedBug::LeftNodeKeepsClients => "left-node-keeps-clients",
+            PlantedBug::GapNotPreserved => "gap-not-preserved",
         }
     }
 }

@@ -170,6 +170,14 @@ impl<'a> Node<'a> {
         if self.prefix_len() == 0 { Some(key) } else { key.strip_prefix(self.prefix()) }
     }
 
+    /// Returns the children of a branch, or the overflow pages of a leaf.
+    pub fn references(&self) -> impl Iterator<Item = PageRef> {
+        (0..self.count()).filter_map(|slot| match self.payload(slot) {
+            Payload::Child(page, _) | Payload::Overflow { page, .. } => Some(page),
+            Payload::Inline(_) => None,
+        })
+    }
+
     /// Returns the child at `slot` of a branch.
     #[inline]
     pub fn child(&self, slot: usize) -> PageRef {

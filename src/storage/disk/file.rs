@@ -21,10 +21,13 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use rustix::fs::fstatvfs;
 use rustix::io::Errno;
 
+use super::device::{Device, Host};
 use super::{Disk, DiskFile, LOCK_NAME, check_name};
 use crate::storage::platform;
 
@@ -40,8 +43,33 @@ const FILE_MODE: u32 = 0o600;
 const DIR_SYNC_UNSUPPORTED: &str = "the file system does not support syncing directories, which is typical of network shares and of folders shared with a Windows \
     or macOS host; keep the data on a local disk or in a container volume";
 
+static MEMORY_BYTES: AtomicU64 = AtomicU64::new(0);
+
+/// Sets the memory that this process may use. Until then, no file is expected to fit into the kernel's page cache.
+pub fn set_memory_bytes(bytes: u64) {
+    MEMORY_BYTES.store(bytes, Ordering::Relaxed);
+}
+
+struct RealHost(Instant);
+
+impl Host for RealHost {
+    fn now(&self) -> Duration {
+        self.0.elapsed()
+    }
+
+    /// The node's own cache takes up to a quarter of the memory by default, and the log passes through the kernel's too.
+    fn cache_bytes(&self) -> u64 {
+        MEMORY_BYTES.load(Ordering::Relaxed) / 3
+    }
+
+    fn is_real(&self) -> bool {
+        true
+    }
+}
+
 /// A directory on a real file system, locked for this process.
 pub struct FileDisk {
+    device: Arc<Device>,
     directory: Arc<Directory>,
 }
 
@@ -66,6 +94,7 @@ impl Drop for Directory {
 }
 
 struct OpenFile {
+    device: Arc<Device>,
     directory: Arc<Directory>,
     name: String,
     file: File,
@@ -115,7 +144,18 @@ impl FileDisk {
     fn from_parts(path: PathBuf, lock: Option<File>, is_read_only: bool) -> io::Result<FileDisk> {
         let handle =
             File::open(&path).map_err(|error| with_context("open directory", &path, error))?;
-        Ok(FileDisk { directory: Arc::new(Directory { path, handle, lock, is_read_only }) })
+        let device = Arc::new(Device::new(Arc::new(RealHost(Instant::now()))));
+        Ok(FileDisk { device, directory: Arc::new(Directory { path, handle, lock, is_read_only }) })
+    }
+
+    /// Paces the I/O of this directory together with that of `other`, if both are on one file system.
+    pub(super) fn sharing_device_with(self, other: &FileDisk) -> FileDisk {
+        let id = |disk: &FileDisk| disk.directory.handle.metadata().ok().map(|it| it.dev());
+        if id(&self) == id(other) {
+            FileDisk { device: other.device.clone(), ..self }
+        } else {
+            self
+        }
     }
 
     fn check_writable(&self, action: &'static str, path: &Path) -> io::Result<()> {
@@ -154,7 +194,8 @@ impl Disk for FileDisk {
             .mode(FILE_MODE)
             .open(&path)
             .map_err(|error| with_context("open", &path, error))?;
-        Ok(Arc::new(OpenFile { directory: self.directory.clone(), name: name.to_owned(), file }))
+        let (device, directory) = (self.device.clone(), self.directory.clone());
+        Ok(Arc::new(OpenFile { device, directory, name: name.to_owned(), file }))
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
@@ -263,6 +304,18 @@ impl DiskFile for OpenFile {
 
     fn read_ahead(&self, offset: u64, len: u64) {
         platform::read_ahead(&self.file, offset, len);
+    }
+
+    fn allow_kernel_read_ahead(&self, is_allowed: bool) {
+        platform::allow_read_ahead(&self.file, is_allowed);
+    }
+
+    fn write_back(&self) -> io::Result<()> {
+        platform::write_back(&self.file).map_err(|error| self.with_context("write back", error))
+    }
+
+    fn device(&self) -> Option<&Arc<Device>> {
+        Some(&self.device)
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {

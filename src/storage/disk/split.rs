@@ -112,7 +112,7 @@ pub fn open_node(data_dir: &Path, log_dir: Option<&Path>) -> io::Result<Arc<dyn 
         None => pairing::find_log(data_dir),
     };
     let Some(log_dir) = log_dir? else { return Ok(state) };
-    let log = Arc::new(FileDisk::open(&log_dir)?);
+    let log = Arc::new(FileDisk::open(&log_dir)?.sharing_device_with(&state));
     check_same_node(&*state, data_dir, &log_dir)?;
     move_restored_identity(&*state, &*log, data_dir, &log_dir)?;
     check_log_present(&*state, &*log, data_dir, &log_dir)?;

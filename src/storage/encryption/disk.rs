@@ -14,7 +14,7 @@ use bytes::{Buf, BufMut};
 
 use super::keys::{Key, KeyId, Keyring, Salt};
 use super::xts::{BLOCK_BYTES, Xts};
-use crate::storage::disk::{Disk, DiskFile};
+use crate::storage::disk::{Device, Disk, DiskFile};
 
 const MAGIC: [u8; 8] = *b"CONUREEF";
 const VERSION: u32 = 1;
@@ -258,6 +258,18 @@ impl DiskFile for EncryptedFile {
 
     fn read_ahead(&self, offset: u64, len: u64) {
         self.file.read_ahead(HEADER_BYTES.saturating_add(offset), len);
+    }
+
+    fn allow_kernel_read_ahead(&self, is_allowed: bool) {
+        self.file.allow_kernel_read_ahead(is_allowed);
+    }
+
+    fn write_back(&self) -> io::Result<()> {
+        self.file.write_back()
+    }
+
+    fn device(&self) -> Option<&Arc<Device>> {
+        self.file.device()
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {

@@ -1,17 +1,45 @@
 //! Early loading of the records that a commit will touch. Its keys are known in advance, so it need not wait for the
 //! disk, or for memory, once per key.
 
+use std::sync::Arc;
+
 use super::batch::Batch;
-use super::{Entry, KV, Kv, Payload};
+use super::{Entry, KV, Kv, KvSnapshot, Payload};
+use crate::storage::WarmUp;
+use crate::storage::disk::Device;
 use crate::storage::error::StorageError;
 use crate::storage::store::txn::PREFETCH_KEYS;
 use crate::types::Plan;
 
 impl Kv {
+    /// Returns the number of cache misses that have waited for the disk since the file was opened.
+    #[doc(hidden)]
+    pub fn slow_misses(&self) -> u64 {
+        self.store.slow_misses()
+    }
+
     /// Starts the disk reads that applying `entries` will need. Changes nothing.
     #[doc(hidden)]
     pub fn read_ahead(&mut self, entries: &[Entry]) {
         self.store.begin().read_ahead(KV, &keys_of(&plans_of(entries)));
+    }
+}
+
+#[doc(hidden)]
+impl KvSnapshot {
+    /// Returns the device that holds the store.
+    pub fn device(&self) -> Option<&Arc<Device>> {
+        self.snapshot.device()
+    }
+
+    /// Returns whether a read can make the thread wait for a real disk.
+    pub fn may_block(&self) -> bool {
+        self.device().is_some_and(|device| device.host().is_real())
+    }
+
+    /// Begins to load the records into the page cache, if they fit.
+    pub fn warm_up(&self) -> Option<WarmUp> {
+        self.snapshot.warm_up()
     }
 }
 

@@ -18,6 +18,8 @@ mod recent;
 mod replica;
 mod retention;
 mod totals;
+#[cfg(not(feature = "rocksdb"))]
+mod warm_up;
 
 use std::io;
 use std::sync::Arc;

@@ -1,6 +1,7 @@
 //! The tombstone count, from which the number of live keys is derived.
 //!
-//! The writer counts the tombstones that it adds and removes. Existing ones are counted incrementally from the change
+//! The writer counts the tombstones that it adds and removes. Existing ones follow from the totals of the tree.
+//! Without those, they are counted incrementally from the change
 //! index ([`Kv::count_tombstones`]): each retained delete has a tombstone, unless its key was written since. Until that
 //! scan finishes, some tombstones are counted as keys.
 
@@ -14,6 +15,7 @@ use super::{CHANGES, Kv, KvSnapshot, bad_value};
 use crate::storage::engine::EntryRef;
 use crate::storage::error::StorageError;
 use crate::storage::store::cursor::Bounds;
+use crate::types::KeyRange;
 
 /// Changes scanned in one step: a few tenths of a millisecond.
 const STEP_CHANGES: u64 = 2_048;
@@ -32,12 +34,12 @@ pub(super) struct Tombstones {
 enum ScanState {
     #[default]
     NotStarted,
-    Running(Box<Scan>),
+    Running(Box<TombstoneScan>),
     Finished,
 }
 
 /// The part of history that remains to be scanned, as it was when the scan began.
-struct Scan {
+pub struct TombstoneScan {
     state: KvSnapshot,
     from: Bounds,
     /// The oldest retained change. Any older tombstone was removed together with its delete.
@@ -52,19 +54,39 @@ impl Kv {
         records.saturating_add_signed(-(found + added))
     }
 
+    /// Counts the existing tombstones. If the tree has no totals, returns the scan that does so, whose steps may run on any thread.
+    #[doc(hidden)]
+    pub fn begin_tombstone_scan(&mut self) -> Option<TombstoneScan> {
+        let state = self.reader.snapshot();
+        (self.tombstones.added, self.tombstones.found) = (0, 0);
+        let Ok(Some(live)) = state.snapshot.totals(&KeyRange::default()) else {
+            return Some(TombstoneScan {
+                state: state.uncached(),
+                from: Bounds::ALL,
+                oldest: None,
+            });
+        };
+        self.tombstones.found = state.records_and_tombstones().saturating_sub(live.keys) as i64;
+        None
+    }
+
+    /// Records the result of a [`TombstoneScan::step`].
+    #[doc(hidden)]
+    pub fn add_found_tombstones(&mut self, found: i64) {
+        self.tombstones.found += found;
+    }
+
     /// Runs one step of counting the tombstones that existed at the first call. Returns whether more steps are needed.
     /// An error ends the scan.
     pub fn count_tombstones(&mut self) -> Result<bool, StorageError> {
         self.tombstones.scan =
             match std::mem::replace(&mut self.tombstones.scan, ScanState::Finished) {
-                ScanState::NotStarted => {
-                    self.tombstones.added = 0;
-                    let state = self.reader.snapshot().uncached();
-                    ScanState::Running(Box::new(Scan { state, from: Bounds::ALL, oldest: None }))
-                }
+                ScanState::NotStarted => self
+                    .begin_tombstone_scan()
+                    .map_or(ScanState::Finished, |scan| ScanState::Running(Box::new(scan))),
                 ScanState::Running(mut scan) => match scan.step()? {
                     Some(found) => {
-                        self.tombstones.found += found;
+                        self.add_found_tombstones(found);
                         ScanState::Running(scan)
                     }
                     None => ScanState::Finished,
@@ -75,10 +97,10 @@ impl Kv {
     }
 }
 
-impl Scan {
+impl TombstoneScan {
     /// Scans the next changes, and returns the number of deletes minus the puts over tombstones. Returns `None` if no
     /// changes remain.
-    fn step(&mut self) -> Result<Option<i64>, StorageError> {
+    pub fn step(&mut self) -> Result<Option<i64>, StorageError> {
         let (mut found, mut seen, mut last) = (0, 0, None);
         let oldest = &mut self.oldest;
         let mut count_change = |entry: &EntryRef<'_>| -> Result<(), BadBytes> {

@@ -14,6 +14,9 @@ use super::record::{Record, decode, record_bytes};
 use super::segment::Segment;
 use super::view::EntryLocation;
 use super::{Inner, LogEntry, LogError, Shared};
+use crate::knobs;
+use crate::storage::encryption::BLOCK_BYTES as PROBE_BYTES;
+use crate::storage::pages::preload::Preloader;
 use crate::types::LogId;
 
 /// The locations of the entries of a read: first those on disk, then those in memory.
@@ -29,6 +32,48 @@ struct Run {
     len_bytes: usize,
     /// The entries expected there, in order.
     entries: Vec<(LogId, EntryLocation)>,
+}
+
+/// Entries that have to be read from disk.
+pub struct ColdEntries(Vec<Run>);
+
+impl ColdEntries {
+    /// Returns the entries of a read that are neither in the log's cache nor in the kernel's, if any.
+    pub(super) fn find(shared: &Shared, range: Range<u64>, max_bytes: u64) -> Option<ColdEntries> {
+        // The cache holds the newest entries.
+        let inner = Some(shared.lock()).filter(|inner| inner.view.cached(range.start).is_none())?;
+        let mut runs = inner.plan(range, max_bytes).on_disk;
+        drop(inner);
+        // Without the marks between them, the runs of a segment are one range.
+        runs.dedup_by(|next, run| {
+            let is_same = next.segment.sequence == run.segment.sequence;
+            if is_same {
+                run.len_bytes = (next.offset - run.offset) as usize + next.len_bytes;
+            }
+            is_same
+        });
+        runs.retain(|Run { segment, offset, len_bytes, .. }| {
+            let last = (u64::from(*offset) + *len_bytes as u64 - 1) / PROBE_BYTES as u64
+                * PROBE_BYTES as u64;
+            segment.file.device().is_some()
+                && segment.file.try_read_at(last, &mut [0; PROBE_BYTES]).is_err()
+        });
+        (!runs.is_empty()).then_some(ColdEntries(runs))
+    }
+
+    /// Returns whether loading them makes the thread wait for a real disk.
+    pub fn may_block(&self) -> bool {
+        self.0[0].segment.file.device().is_some_and(|device| device.host().is_real())
+    }
+
+    /// Loads them into the kernel's page cache, at a pace that lets flushes go first. The read that follows reports any error.
+    pub fn preload(self) {
+        knobs::probe("log_preloaded");
+        for Run { segment, offset, len_bytes, .. } in self.0 {
+            let range = u64::from(offset)..u64::from(offset) + len_bytes as u64;
+            Preloader::new(segment.file.clone()).load_range(range);
+        }
+    }
 }
 
 pub(super) fn read(

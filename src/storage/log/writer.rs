@@ -34,6 +34,9 @@ use crate::storage::encryption;
 /// Maximum buffer capacity kept between flushes. Most group commits are far smaller.
 const MAX_RETAINED_BUFFER_BYTES: usize = 1 << 20;
 
+/// A write is padded with zeros to the end of a block. The kernel would otherwise read that block first, unless it is cached.
+const BLOCK_BYTES: u64 = 4_096;
+
 /// Window of the moving average of flush sizes. Averaging hides the occasional small flush in a workload of large ones.
 const AVERAGED_FLUSHES: usize = 8;
 
@@ -230,11 +233,16 @@ impl LogWriter {
             return Ok(());
         }
         let (active, position) = (&self.active, self.position);
-        let written = active.file.write_at(position, &pending[..run_bytes]);
+        let end = (position + run_bytes as u64).next_multiple_of(BLOCK_BYTES).min(active.len_bytes);
+        let write = |bytes: &[u8]| active.file.write_at(position, bytes);
+        let written = self.pending.with_padded(run_bytes, (end - position) as usize, write);
         written
             .map_err(|error| self.poison_unless_disk_full(active.io("write", position, error)))?;
         if !planted(PlantedBug::FsyncSkipped) {
-            let synced = active.file.sync_data();
+            let synced = match active.file.device() {
+                Some(device) => device.flush_log(|| active.file.sync_data()),
+                None => active.file.sync_data(),
+            };
             synced.map_err(|error| self.poison(active.io("sync", position, error)))?;
         }
         (self.written_state, self.active_max_index, self.is_marked) = (state, max_index, is_marked);
@@ -354,6 +362,23 @@ impl Pending {
 
     fn bytes_mut(&mut self) -> &mut [u8] {
         &mut self.bytes[self.written_bytes..]
+    }
+
+    /// Calls `write` with the next `len` bytes. If no records follow them, they are padded with zeros to `padded_len`.
+    fn with_padded<T>(
+        &mut self,
+        len: usize,
+        padded_len: usize,
+        write: impl FnOnce(&[u8]) -> T,
+    ) -> T {
+        let (start, end) = (self.written_bytes, self.bytes.len());
+        if start + len < end {
+            return write(&self.bytes[start..start + len]);
+        }
+        self.bytes.resize(start + padded_len, 0);
+        let result = write(&self.bytes[start..]);
+        self.bytes.truncate(end);
+        result
     }
 
     fn advance(&mut self, bytes: usize) {

@@ -276,6 +276,11 @@ impl Cache {
         self.memory.frames.prefault(from..to);
     }
 
+    /// Returns the bytes that may be filled with pages that nobody has asked for yet.
+    pub fn optional_bytes(&self) -> u64 {
+        self.pool_bytes as u64 / 4 * 3
+    }
+
     /// Returns the bytes used by cached pages and by the pool's unused frames.
     pub fn used_bytes(&self) -> usize {
         self.memory.pool().len() * PAGE_BYTES + self.large.clean_bytes()

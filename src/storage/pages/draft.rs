@@ -16,8 +16,10 @@ use crate::storage::btree::append::Edges;
 use crate::storage::btree::node::{Cell, Payload, Summary};
 use crate::storage::error::StorageError;
 use crate::storage::pages::cache::{CacheWriter, Guard, PageView};
-use crate::storage::pages::freemap::Freemap;
-use crate::storage::pages::page::{MAX_PAGES, MAX_TXN, PageKind, PageRef, TxnId, span_of_payload};
+use crate::storage::pages::freemap::{Freemap, PageClass};
+use crate::storage::pages::page::{
+    self, MAX_PAGES, MAX_TXN, PageKind, PageRef, TxnId, span_of_payload,
+};
 use crate::storage::pages::pager::{Pager, Pages};
 
 /// The writer's workspace; empty between transactions.
@@ -48,6 +50,10 @@ pub struct Draft {
     pub(crate) new_summary: Summary,
     /// The cached right edges of the trees that the transaction last appended to.
     pub(crate) edges: Edges,
+    /// The class of the nodes of the tree that is being changed.
+    pub(crate) node_class: PageClass,
+    /// Whether to ignore classes, and allocate the lowest free pages.
+    pub(crate) uses_every_hole: bool,
 }
 
 impl Draft {
@@ -69,6 +75,8 @@ impl Draft {
             format: 0,
             new_summary: Summary::Absent,
             edges,
+            node_class: PageClass::Nodes,
+            uses_every_hole: false,
         }
     }
 
@@ -109,7 +117,8 @@ impl Draft {
         guard: &Guard,
         fill: impl FnOnce(&mut [u8]),
     ) -> Result<PageRef, StorageError> {
-        let at = allocate(&mut self.freemap, &self.pager, self.txn, span)?;
+        let class = self.class_for(kind);
+        let at = allocate(&mut self.freemap, &self.pager, class, self.txn, span)?;
         self.cache.create(kind, at, guard, fill);
         self.fresh.push(at);
         self.net_pages += i64::from(at.span);
@@ -123,7 +132,8 @@ impl Draft {
 
     /// Creates the overflow page of a large value.
     pub fn create_value(&mut self, body: &[u8], guard: &Guard) -> Result<PageRef, StorageError> {
-        let at = allocate(&mut self.freemap, &self.pager, self.txn, span_of_payload(body.len()))?;
+        let (class, span) = (self.class_for(PageKind::Value), span_of_payload(body.len()));
+        let at = allocate(&mut self.freemap, &self.pager, class, self.txn, span)?;
         self.cache.create_value(at, body, guard);
         self.fresh.push(at);
         self.net_pages += i64::from(at.span);
@@ -142,9 +152,9 @@ impl Draft {
             return Ok(at);
         }
         self.record_retired(at)?;
-        let Draft { pager, freemap, txn, .. } = self;
-        let page = pager.page(at, guard)?;
-        let copy = allocate(freemap, pager, *txn, at.span)?;
+        let page = self.pager.page(at, guard)?;
+        let class = self.class_for(page::kind(&page));
+        let copy = allocate(&mut self.freemap, &self.pager, class, self.txn, at.span)?;
         change(self.cache.create_copy(&page, copy, guard));
         self.fresh.push(copy);
         Ok(copy)
@@ -201,6 +211,11 @@ impl Draft {
         self.retired.clear();
     }
 
+    fn class_for(&self, kind: PageKind) -> Option<PageClass> {
+        let class = if kind == PageKind::Value { PageClass::Values } else { self.node_class };
+        (!self.uses_every_hole).then_some(class)
+    }
+
     /// Records that the commit will retire a page. Loads the page's part of the free map now, because that read can
     /// fail and the commit must not.
     fn record_retired(&mut self, at: PageRef) -> Result<(), StorageError> {
@@ -213,10 +228,15 @@ impl Draft {
 fn allocate(
     freemap: &mut Freemap,
     pager: &Pager,
+    class: Option<PageClass>,
     birth: TxnId,
     span: u32,
 ) -> Result<PageRef, StorageError> {
-    let at = PageRef { number: freemap.allocate(span, pager)?, birth, span };
+    let number = match class {
+        Some(class) => freemap.allocate_in(class, span, pager)?,
+        None => freemap.allocate(span, pager)?,
+    };
+    let at = PageRef { number, birth, span };
     if at.end() > MAX_PAGES {
         freemap.free(at);
         let file = pager.location().to_owned();
@@ -239,6 +259,12 @@ impl Pages for Draft {
         if !self.is_fresh(at) {
             self.pager.read_ahead(at);
         }
+    }
+
+    /// Clients wait for a commit, so its reads are not paced.
+    fn preload(&self, mut pages: Vec<PageRef>) {
+        pages.retain(|&at| !self.is_fresh(at) && !self.pager.cache().contains(at));
+        self.pager.preloader().announce_pages(pages);
     }
 
     fn damaged(&self, at: PageRef, expected: String, found: String) -> StorageError {

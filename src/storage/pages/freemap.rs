@@ -10,12 +10,10 @@
 //! and *dead* once it is replaced. A dead page becomes free when no *holder* contains it; a holder is an older root
 //! that is still in use ([`holders`]).
 //!
-//! Single pages are allocated in address order, by a sweep that restarts at every checkpoint. The pages written between
-//! two checkpoints are thus close together and as low in the file as possible, and the end of the file (its *tail*)
-//! empties so that it can be truncated. Short-lived pages, which no holder ever contained, are reused before the sweep
-//! continues: their frames are still in the CPU cache, and their numbers are close to those of the other pages
-//! allocated since the last checkpoint. Extents of several pages are allocated first-fit. See [`allocate`] and
-//! [`tail`].
+//! Commits normally allocate whole regions, so that a checkpoint needs few requests ([`regions`]). A small file, a file on a
+//! nearly full disk and a compaction use every hole instead ([`allocate`]): single pages in address order, by a sweep that
+//! restarts at every checkpoint, and extents first-fit. Both prefer low addresses, so that the end of the file (its *tail*)
+//! empties and can be truncated ([`tail`]). Both first reuse short-lived pages, which no holder ever contained.
 //!
 //! A map page is itself a page of the file and is never overwritten. A checkpoint serializes a changed group into a new
 //! page, and the old page is freed once the checkpoint is durable ([`Freemap::serialize`]). The payloads are:
@@ -39,6 +37,7 @@ mod group;
 mod holders;
 #[cfg(test)]
 mod model;
+mod regions;
 mod serialize;
 mod tail;
 #[cfg(test)]
@@ -53,6 +52,8 @@ use crate::storage::pages::page::{PageRef, TxnId};
 pub use group::GROUP_PAGES;
 use group::Group;
 use holders::Holders;
+use regions::Claims;
+pub use regions::{FreeSet, PageClass};
 
 /// A run of adjacent pages: the first page number and the count.
 pub type Run = (u64, u64);
@@ -80,6 +81,9 @@ pub struct Freemap {
     /// Free pages that are reused first, in LIFO order. Their groups still mark them as dead, so that no search for
     /// free pages finds them.
     recently_freed: Vec<u64>,
+    claims: Claims,
+    /// The most pages that were live or held at once since the file was opened or truncated.
+    peak_used_pages: u64,
     holders: Holders,
     /// The map root of the newest serialized map, and the end of the file in that map.
     root: Option<PageRef>,
@@ -111,6 +115,8 @@ impl Freemap {
             end,
             sweep_position: 0,
             recently_freed: Vec::new(),
+            claims: Claims::default(),
+            peak_used_pages: 0,
             holders: Holders::default(),
             root,
             serialized_end: end,
@@ -125,6 +131,10 @@ impl Freemap {
 
     pub fn free_pages(&self) -> u64 {
         self.free_pages
+    }
+
+    pub fn live_pages(&self) -> u64 {
+        self.end - self.held_pages() - self.free_pages
     }
 
     /// Returns the number of dead pages that are still held.
@@ -180,6 +190,7 @@ impl Freemap {
 
     /// Releases one hold on root `txn`, and returns the pages that became free.
     pub fn release(&mut self, txn: TxnId) -> Vec<PageRef> {
+        self.note_peak();
         let freed = self.holders.release(txn);
         freed.iter().for_each(|&page| self.mark_free(page));
         freed
@@ -192,7 +203,7 @@ impl Freemap {
         if self.holders.try_attach(page, death) {
             return false;
         }
-        if page.span == 1 {
+        if page.span == 1 && !self.claims.is_claimed(page.number) {
             // No holder contains the page, not even the durable root, so it was allocated after the last checkpoint.
             // Reuse such short-lived pages first.
             self.recently_freed.push(page.number);
@@ -300,6 +311,7 @@ impl Freemap {
             self.groups[group].mark_free(range);
         }
         self.free_pages += u64::from(page.span);
+        self.claims.note_free(page.number, page.span);
     }
 }
 

@@ -32,15 +32,29 @@ impl Drop for Restore {
 
 /// Runs `read`, which must have no side effects. Returns `None` if it would have waited for the disk.
 pub fn without_blocking<T>(read: impl FnOnce() -> T) -> Option<T> {
+    if MODE.get() == Mode::Missed {
+        return None;
+    }
     let _restore = Restore(MODE.replace(Mode::Nonblocking));
     let result = read();
     (MODE.get() != Mode::Missed).then_some(result)
 }
 
+/// Returns whether this thread may wait for the disk. If not, the read that it is running counts as refused.
+pub(super) fn request_wait() -> bool {
+    let is_blocking = MODE.get() == Mode::Blocking;
+    if !is_blocking {
+        MODE.set(Mode::Missed);
+    }
+    is_blocking
+}
+
 /// Reads from `file` in the mode of this thread.
 pub(super) fn read_at(file: &dyn DiskFile, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-    if MODE.get() == Mode::Blocking {
-        return file.read_at(offset, buf);
+    match MODE.get() {
+        Mode::Blocking => return file.read_at(offset, buf),
+        Mode::Missed => return Err(io::ErrorKind::WouldBlock.into()),
+        Mode::Nonblocking => {}
     }
     file.try_read_at(offset, buf).inspect_err(|error| {
         if error.kind() == io::ErrorKind::WouldBlock {

@@ -9,18 +9,27 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::storage::btree::node::{MAX_NODE_PAGES, Node, Payload};
 use crate::storage::disk::DiskFile;
+use crate::storage::disk::device::Device;
 use crate::storage::error::{LastCorruption, StorageError};
 use crate::storage::pages::cache::{Cache, Guard, PageView};
 use crate::storage::pages::freemap::MapPages;
 use crate::storage::pages::meta::META_PAGES;
 use crate::storage::pages::nonblocking;
 use crate::storage::pages::page::{self, MAX_PAGES, Page, PageKind, PageRef};
+use crate::storage::pages::preload::Preloader;
+
+/// A read that takes this long was not served from the kernel's page cache.
+const SLOW_MISS: Duration = Duration::from_micros(250);
+
+/// After this many such misses, the kernel's page cache is no longer relied on.
+const MAX_SLOW_MISSES: u64 = 64;
 
 /// The source of pages for the tree algorithms: a committed root or a transaction's draft.
 pub trait Pages {
@@ -32,6 +41,12 @@ pub trait Pages {
 
     /// Starts to read the node `at` from disk, unless it is cached, and does not wait for it.
     fn read_ahead(&self, _at: PageRef) {}
+
+    /// Prepares for a scan's use of `at`, by loading its region if the file fits into memory.
+    fn preload_around(&self, _at: PageRef) {}
+
+    /// Prepares for a scan's use of `pages`, the first of which is not in memory.
+    fn preload(&self, _pages: Vec<PageRef>) {}
 
     /// Returns a corruption error for the page `at`.
     fn damaged(&self, at: PageRef, expected: String, found: String) -> StorageError;
@@ -131,6 +146,14 @@ impl<P: Pages> Pages for &P {
         (**self).read_ahead(at);
     }
 
+    fn preload_around(&self, at: PageRef) {
+        (**self).preload_around(at);
+    }
+
+    fn preload(&self, pages: Vec<PageRef>) {
+        (**self).preload(pages);
+    }
+
     fn damaged(&self, at: PageRef, expected: String, found: String) -> StorageError {
         (**self).damaged(at, expected, found)
     }
@@ -142,6 +165,8 @@ pub struct Pager {
     /// The full path of the file, for messages.
     location: String,
     cache: Arc<Cache>,
+    preloader: Preloader,
+    slow_misses: AtomicU64,
     last_corruption: LastCorruption,
     /// Whether a branch with a single child was read since the last compaction, which repairs those.
     pub has_read_single_child: AtomicBool,
@@ -150,6 +175,8 @@ pub struct Pager {
 impl Pager {
     pub fn new(file: Arc<dyn DiskFile>, location: String, cache: Arc<Cache>) -> Pager {
         Pager {
+            preloader: Preloader::new(file.clone()),
+            slow_misses: 0.into(),
             file,
             location,
             cache,
@@ -160,6 +187,14 @@ impl Pager {
 
     pub fn file(&self) -> &Arc<dyn DiskFile> {
         &self.file
+    }
+
+    pub fn preloader(&self) -> &Preloader {
+        &self.preloader
+    }
+
+    pub fn device(&self) -> &Arc<Device> {
+        self.preloader.device()
     }
 
     pub fn location(&self) -> &str {
@@ -196,6 +231,40 @@ impl Pager {
         let mut bytes = vec![0; at.len_bytes()];
         self.read_into(at, &mut bytes)?;
         Ok(Page::from_verified(bytes))
+    }
+
+    /// Works like [`Pager::read`], for background work that reads much of the file.
+    pub fn read_in_bulk(&self, at: PageRef) -> Result<Page, StorageError> {
+        self.preloader.load_region(at.offset());
+        self.read_paced(at)
+    }
+
+    /// Works like [`Pager::read`], but lets the log go first.
+    pub fn read_paced(&self, at: PageRef) -> Result<Page, StorageError> {
+        nonblocking::without_blocking(|| self.read(at)).unwrap_or_else(|| {
+            self.preloader.load_missed(vec![at]);
+            self.read(at)
+        })
+    }
+
+    /// Runs a read that a cached page would have saved, and counts it if it has waited for the disk.
+    pub fn time_miss<T>(&self, read: impl FnOnce() -> T) -> T {
+        let host = self.device().host();
+        let (started, result) = (host.now(), read());
+        if host.now() - started >= SLOW_MISS {
+            self.slow_misses.fetch_add(1, Ordering::Relaxed);
+        }
+        result
+    }
+
+    /// Returns the number of misses that have waited for the disk since the file was opened.
+    pub fn slow_misses(&self) -> u64 {
+        self.slow_misses.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether a miss must be expected to wait for the disk.
+    pub fn are_misses_slow(&self) -> bool {
+        self.slow_misses() >= MAX_SLOW_MISSES
     }
 
     /// Fills `bytes` with the page at `at` and verifies it.
@@ -249,12 +318,12 @@ impl Pager {
     fn load<'g>(&'g self, at: PageRef, guard: &'g Guard) -> Result<PageView<'g>, StorageError> {
         self.check_reference(at)?;
         if at.span > 1 {
-            let page = Arc::new(self.read(at)?);
+            let page = Arc::new(self.time_miss(|| self.read(at))?);
             self.insert_into_cache(&page, guard);
             return Ok(PageView::Large(page));
         }
         let mut frame = self.cache.free_frame(guard);
-        self.read_into(at, &mut *frame)?;
+        self.time_miss(|| self.read_into(at, &mut *frame))?;
         match self.cache.install(at, frame, guard) {
             Some(page) => Ok(page),
             // The cache does not have the page after all, so read a private copy. Either the page was already evicted
@@ -314,6 +383,18 @@ impl Pages for Pager {
         if is_plausible && !self.cache.contains(at) {
             self.file.read_ahead(at.offset(), at.len_bytes() as u64);
         }
+    }
+
+    fn preload_around(&self, at: PageRef) {
+        if !self.cache.contains(at) {
+            self.preloader.load_region(at.offset());
+        }
+    }
+
+    fn preload(&self, mut pages: Vec<PageRef>) {
+        pages.retain(|&at| !self.cache.contains(at));
+        pages.iter().for_each(|at| self.preloader.load_region(at.offset()));
+        self.preloader.load_missed(pages);
     }
 
     fn damaged(&self, at: PageRef, expected: String, found: String) -> StorageError {

@@ -36,7 +36,7 @@ impl UncachedReads {
         if let Some(page) = self.buffer().iter().find(|page| page.reference() == at) {
             return Ok(PageView::Large(Arc::clone(page)));
         }
-        let page = Arc::new(pager.read(at)?);
+        let page = Arc::new(pager.read_in_bulk(at)?);
         if page::kind(page.bytes()) == PageKind::Branch {
             pager.insert_into_cache(&page, guard);
         } else if at.span <= MAX_BUFFERED_SPAN {

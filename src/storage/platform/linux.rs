@@ -2,8 +2,9 @@
 
 use std::ffi::c_void;
 use std::fs::File;
-use std::io::IoSliceMut;
+use std::io::{self, IoSliceMut};
 use std::num::NonZeroU64;
+use std::os::fd::AsRawFd;
 use std::ptr::NonNull;
 
 use rustix::fs::{self, FallocateFlags};
@@ -20,6 +21,33 @@ pub fn read_ahead(file: &File, offset: u64, len: u64) {
     // Without a length, the advice would cover the rest of the file.
     if let Some(len) = NonZeroU64::new(len) {
         let _ = fs::fadvise(file, offset, Some(len), fs::Advice::WillNeed);
+    }
+}
+
+/// Switches the kernel's own read-ahead for this handle on or off.
+pub fn allow_read_ahead(file: &File, is_allowed: bool) {
+    let _ = fs::fadvise(
+        file,
+        0,
+        None,
+        if is_allowed { fs::Advice::Normal } else { fs::Advice::Random },
+    );
+}
+
+/// Writes the modified pages of a file to the device. Unlike an fsync, it needs no requests for the file system's journal.
+pub fn write_back(file: &File) -> io::Result<()> {
+    let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE
+        | libc::SYNC_FILE_RANGE_WRITE
+        | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+    // SAFETY: the call takes no pointers, and the descriptor is open.
+    if unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) } == 0 {
+        return Ok(());
+    }
+    let error = io::Error::last_os_error();
+    match Errno::from_io_error(&error) {
+        // The call was not carried out, as in some sandboxes. The next sync writes the pages.
+        Some(Errno::NOSYS | Errno::PERM) => Ok(()),
+        _ => Err(error),
     }
 }
 

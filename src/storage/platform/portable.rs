@@ -2,6 +2,7 @@
 
 use std::ffi::c_void;
 use std::fs::File;
+use std::io;
 use std::ptr::NonNull;
 
 use rustix::io::Errno;
@@ -13,6 +14,12 @@ pub fn read_cached(_file: &File, _offset: u64, _buf: &mut [u8]) -> bool {
 }
 
 pub fn read_ahead(_file: &File, _offset: u64, _len: u64) {}
+
+pub fn allow_read_ahead(_file: &File, _is_allowed: bool) {}
+
+pub fn write_back(_file: &File) -> io::Result<()> {
+    Ok(())
+}
 
 /// Fails as on a file system that cannot reserve blocks, so that the caller writes zeros.
 pub fn reserve_blocks(_file: &File, _offset: u64, _len: u64) -> Result<(), Errno> {

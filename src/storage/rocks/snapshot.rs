@@ -80,6 +80,15 @@ impl Snapshot {
         &self.state.borrow_owner().root
     }
 
+    /// Returns `None`: RocksDB schedules its own I/O.
+    pub(crate) fn device(&self) -> Option<&Arc<crate::storage::disk::Device>> {
+        None
+    }
+
+    pub(crate) fn warm_up(&self) -> Option<crate::storage::WarmUp> {
+        None
+    }
+
     pub(super) fn floors(&self) -> &Floors {
         &self.state.borrow_owner().floors
     }

@@ -253,6 +253,25 @@ impl Store {
         false
     }
 
+    pub(crate) fn set_space_low(&mut self, _: bool) {}
+
+    pub(crate) fn slow_misses(&self) -> u64 {
+        0
+    }
+
+    pub(crate) fn can_compaction_wait(&self) -> bool {
+        true
+    }
+
+    pub(crate) fn compaction_step_pages(&self) -> u32 {
+        0
+    }
+
+    /// Returns zero, because the reads of RocksDB are not known here.
+    pub(crate) fn replay_read_time(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
+
     pub fn confine_compaction(&mut self, _: bool) {}
 
     /// Does nothing: RocksDB keeps its cache.

@@ -1,11 +1,11 @@
 //! Checkpoints: the I/O that makes one committed root durable.
 //!
 //! The writer begins a checkpoint ([`super::Store::begin_checkpoint`]) and continues to commit.
-//! [`Checkpoint::write`] can run concurrently on any thread, because the data that it writes is immutable and goes to
-//! pages that neither the durable root nor any reader uses. Crash safety depends entirely on this order of calls:
+//! [`Checkpoint::write`] can run concurrently on any thread, because the data that it writes is immutable, and it
+//! changes no page that the durable root or a reader uses. Crash safety depends entirely on this order of calls:
 //!
 //! 1. `allocate` up to the root's end of file, or truncate the free tail.
-//! 2. Write the pages, coalescing adjacent ones. Under steady commits, `sync_data` after each MiB.
+//! 2. Write the pages with few requests (`gaps`), at a pace that lets the log go first (`output`).
 //! 3. `sync_data`: everything that the new root references is durable *before* anything references it.
 //! 4. Write the meta page that is not the current one.
 //! 5. `sync_data`: the new root is now the durable root.
@@ -21,24 +21,23 @@
 //! After a fatal failure the next open may find the old root or the new one, so this process must not overwrite the
 //! pages of either.
 
+mod gaps;
+mod output;
+
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use crate::knobs;
-use crate::planted_bugs::{PlantedBug, planted};
+use self::output::Output;
+use crate::storage::disk::device::REQUEST_COST;
 use crate::storage::error::{StorageError, is_full};
 use crate::storage::pages::cache::pin;
 use crate::storage::pages::dirty::DirtyPages;
+use crate::storage::pages::freemap::FreeSet;
 use crate::storage::pages::meta::{META_BYTES, Meta};
 use crate::storage::pages::page::{PAGE_BYTES, Page, PageRef, TxnId, seal};
 use crate::storage::pages::pager::Pager;
-
-/// Approximate size of a write of adjacent pages: large enough for the disk to stream, small enough to buffer.
-const WRITE_BYTES: usize = 1 << 20;
-
-/// Limit on the bytes that a checkpoint writes between two syncs while commits continue. An fsync of the Raft log
-/// queues behind all writes already submitted to the disk, so this bounds its delay.
-const MAX_UNSYNCED_BYTES: usize = 1 << 20;
+use crate::storage::pages::preload::runs;
 
 /// With at least this many commits since the previous checkpoint, further commits are expected while this checkpoint is
 /// written. A bulk load stays below it, because it has only a few large commits.
@@ -46,7 +45,7 @@ const STEADY_COMMITS: u64 = 16;
 
 /// Commits during a checkpoint copy pages that it has not written yet. Those pages cannot be evicted, so the copies
 /// need new cache frames, and the commits would wait for the OS to fault that memory in. The checkpoint therefore
-/// prefaults frames for `1 / PREFAULT_DIVISOR` of its pages: before each intermediate sync, and at its end for the next
+/// prefaults frames for `1 / PREFAULT_DIVISOR` of its pages: while it writes, and at its end for the next
 /// checkpoint.
 const PREFAULT_DIVISOR: usize = 8;
 
@@ -60,6 +59,8 @@ pub struct Checkpoint {
     pub(crate) map: Vec<Page>,
     /// Commits since the durable root.
     pub(crate) commits: u64,
+    /// The pages that no root uses. `None` if the disk may lack the space to write more than the dirty pages.
+    pub(crate) free: Option<FreeSet>,
 }
 
 /// The result of a successful checkpoint, which must still be passed to the store.
@@ -96,15 +97,14 @@ impl Checkpoint {
     /// Makes the root durable. Blocks on disk I/O.
     pub fn write(self) -> Result<CheckpointDone, StorageError> {
         let hole_offset = self.resize_file()?;
-        if let Err(error) = self.write_pages(hole_offset.is_none()) {
+        if let Err(error) = self.write_pages(hole_offset.is_some()) {
             // Release the space used by pages written into the hole; they will be written again.
-            if let Some(len) = hole_offset {
+            if let Some(len) = hole_offset.filter(|_| !error.is_fatal()) {
                 let truncated = self.pager.file().set_len(len);
                 truncated.map_err(|source| self.io_error("truncate the file", len, source))?;
             }
             return Err(error);
         }
-        self.sync("sync the pages")?;
         self.write_meta()?;
         self.sync("sync the meta page")?;
         let large_pages = self.pages.iter().filter(|at| at.span > 1);
@@ -163,57 +163,57 @@ impl Checkpoint {
         Ok(Some(len))
     }
 
-    /// Writes the pages. Marks them clean after each write if `mark_clean_early`, and otherwise only after the last
-    /// write. The latter is for a file that was extended with a hole, where a failure truncates the pages already
-    /// written.
-    fn write_pages(&self, mark_clean_early: bool) -> Result<(), StorageError> {
-        let mut pages: Vec<(PageRef, Option<&Page>)> =
-            self.pages.iter().map(|at| (at, None)).collect();
-        pages.extend(self.map.iter().map(|page| (page.reference(), Some(page))));
-        pages.sort_unstable_by_key(|(at, _)| at.number);
+    /// Writes and syncs the pages. In a file that was extended with a hole, they stay dirty until the last write, because a failure
+    /// truncates those already written.
+    fn write_pages(&self, has_hole: bool) -> Result<(), StorageError> {
+        let map: BTreeMap<PageRef, &Page> =
+            self.map.iter().map(|it| (it.reference(), it)).collect();
+        let mut pages: Vec<PageRef> = self.pages.iter().chain(map.keys().copied()).collect();
+        pages.sort_unstable();
         let frames_to_prefault = self.frames_to_prefault();
-        let chunk_bytes = knobs::get().checkpoint_chunk_bytes;
-        let write_bytes = chunk_bytes.unwrap_or(WRITE_BYTES);
-        let max_unsynced_bytes = chunk_bytes.unwrap_or(MAX_UNSYNCED_BYTES);
-        let mut buffer = Vec::with_capacity(write_bytes.min(self.len_bytes() as usize));
-        let (mut offset, mut unsynced_bytes) = (0, 0);
-        // The dirty pages that are in `buffer`.
-        let mut buffered = Vec::new();
-        for (at, page) in pages {
-            let is_adjacent = at.offset() == offset + buffer.len() as u64;
-            if !is_adjacent || buffer.len() + at.len_bytes() > write_bytes {
-                self.write_at(offset, &buffer)?;
-                if mark_clean_early {
-                    self.mark_clean(buffered.drain(..));
-                }
-                unsynced_bytes += buffer.len();
-                if unsynced_bytes >= max_unsynced_bytes && self.expects_concurrent_commits() {
-                    self.pager.cache().prefault(frames_to_prefault);
-                    self.sync("sync the pages")?;
-                    unsynced_bytes = 0;
-                    knobs::probe("checkpoint_chunk_synced");
-                    if planted(PlantedBug::ChunkSkipsPage) {
-                        continue;
-                    }
-                }
-                buffer.clear();
-                offset = at.offset();
+        let (mut output, mut buffer, mut rest) = (Output::new(self), Vec::new(), &pages[..]);
+        for run in runs(pages.clone(), REQUEST_COST) {
+            let (pages, later) = rest.split_at(rest.partition_point(|at| at.offset() < run.end));
+            rest = later;
+            let in_buffer = |first: PageRef, last: PageRef| {
+                let start = |at: PageRef| (at.offset() - run.start) as usize;
+                start(first)..start(last) + last.len_bytes()
+            };
+            let free = self.free.as_ref().filter(|_| !has_hole && !self.pager.device().is_fast());
+            buffer.clear();
+            buffer.resize((run.end - run.start) as usize, 0);
+            let skipped = gaps::fill(&self.pager, free, pages, &mut buffer);
+            for &at in pages {
+                self.copy_page(at, map.get(&at).copied(), &mut buffer[in_buffer(at, at)]);
             }
-            let start = buffer.len();
-            match page {
-                Some(page) => buffer.extend_from_slice(page.bytes()),
-                None => {
-                    buffered.push(at);
-                    let guard = &pin();
-                    let dirty = self.pager.cache().get(at, guard);
-                    buffer.extend_from_slice(&dirty.expect("dirty pages are never evicted"));
-                }
+            for part in pages.chunk_by(|at, next| !skipped.contains(&(at.end()..next.number))) {
+                output
+                    .write(part[0].offset(), &buffer[in_buffer(part[0], part[part.len() - 1])])?;
             }
-            seal(&mut buffer[start..]);
+            if !has_hole {
+                self.mark_clean(pages.iter().copied().filter(|at| !map.contains_key(at)));
+            }
+            if self.expects_concurrent_commits() {
+                self.pager.cache().prefault(frames_to_prefault);
+            }
         }
-        self.write_at(offset, &buffer)?;
-        self.mark_clean(buffered.drain(..));
-        Ok(())
+        if has_hole {
+            self.mark_clean(self.pages.iter());
+        }
+        output.sync()
+    }
+
+    /// Fills `bytes` with a dirty page or a page of the map, as it is stored.
+    fn copy_page(&self, at: PageRef, map_page: Option<&Page>, bytes: &mut [u8]) {
+        match map_page {
+            Some(page) => bytes.copy_from_slice(page.bytes()),
+            None => {
+                let guard = &pin();
+                let dirty = self.pager.cache().get(at, guard);
+                bytes.copy_from_slice(&dirty.expect("dirty pages are never evicted"));
+            }
+        }
+        seal(bytes);
     }
 
     /// Marks written pages with a span of one as clean, so that they can be evicted before the sync.
@@ -228,14 +228,6 @@ impl Checkpoint {
     fn mark_clean(&self, pages: impl Iterator<Item = PageRef>) {
         let cache = self.pager.cache();
         pages.filter(|at| at.span == 1).for_each(|at| cache.mark_clean(at));
-    }
-
-    fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
-        if bytes.is_empty() {
-            return Ok(());
-        }
-        let written = self.pager.file().write_at(offset, bytes);
-        written.map_err(|source| self.io_error("write pages", offset, source))
     }
 
     fn sync(&self, action: &'static str) -> Result<(), StorageError> {

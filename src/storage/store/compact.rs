@@ -126,6 +126,8 @@ pub struct CompactionTrigger {
     turnover_pages: u64,
     /// The peak entry count of each tree since the last compaction.
     peak_entries: [u64; TREES],
+    /// The peak number of live pages since then.
+    peak_live_pages: u64,
     /// Whether the disk has no space for the file to grow.
     must_not_grow: bool,
     /// Whether a checkpoint left a hole in the file. A write to those free pages may find the disk full.
@@ -138,6 +140,10 @@ impl CompactionTrigger {
         for (peak, tree) in self.peak_entries.iter_mut().zip(&before.trees) {
             *peak = tree.len.max(*peak);
         }
+    }
+
+    pub(super) fn record_live_pages(&mut self, pages: u64) {
+        self.peak_live_pages = self.peak_live_pages.max(pages);
     }
 
     /// Returns the total number of entries by which the trees shrank. A tree has not shrunk if it gains at one end what
@@ -174,10 +180,23 @@ impl Store {
         let free_pages = self.freemap().free_pages().saturating_sub(trigger.turnover_pages);
         let is_sparse =
             free_pages > file_pages / 4 && free_pages > trigger.free_pages + file_pages / 8;
-        let shrank = trigger.shrunk_entries(&self.root()) > self.root().entries() / 4;
         trigger.has_hole
             || self.needs_repair()
-            || file_pages > SMALL_FILE_PAGES && (is_sparse || shrank)
+            || file_pages > SMALL_FILE_PAGES && (is_sparse || self.has_lost_entries())
+    }
+
+    /// Returns whether the free pages may merely be those that a burst of overwrites has left, and that the next would need again.
+    /// It needs up to two more copies of the data: for the durable root, and for a checkpoint in flight.
+    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
+    pub(crate) fn can_compaction_wait(&self) -> bool {
+        let (trigger, live_pages) = (&self.compaction_trigger, self.freemap().live_pages());
+        let has_shrunk = self.has_lost_entries() || live_pages < trigger.peak_live_pages / 4 * 3;
+        !(trigger.has_hole || self.needs_repair() || self.is_space_low || has_shrunk)
+            && self.freemap().end() < 3 * live_pages
+    }
+
+    fn has_lost_entries(&self) -> bool {
+        self.compaction_trigger.shrunk_entries(&self.root()) > self.root().entries() / 4
     }
 
     /// Returns whether a branch with a single child was read since the last compaction.
@@ -208,6 +227,7 @@ impl Store {
             Some(compaction) => self.advance(compaction, budget_pages),
             None => {
                 self.compaction_trigger.peak_entries = [0; TREES];
+                self.compaction_trigger.peak_live_pages = 0;
                 self.compaction_trigger.has_hole = false;
                 self.begin_pass(None).and_then(|compaction| self.advance(compaction, budget_pages))
             }
@@ -277,7 +297,7 @@ impl Store {
         self.release_unpinned();
         self.load_tail()?;
         let space = self.freemap();
-        let live_pages = space.end() - space.held_pages() - space.free_pages();
+        let live_pages = space.live_pages();
         Ok(FileSize { file_pages: space.end() - space.tail_pages(), live_pages })
     }
 
@@ -299,7 +319,7 @@ impl Store {
             waits_for_space: compaction.waits_for_space,
         });
         let guard = &pin();
-        let mut txn = self.begin();
+        let mut txn = self.begin_placed(true);
         compaction.position = loop {
             let can_continue =
                 txn.change(tree, |draft, tree| walk.step(draft, tree, &from, guard))?;

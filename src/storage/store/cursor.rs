@@ -89,6 +89,9 @@ impl<P: Pages> ValueSource for P {
         payload: Payload<'_>,
         guard: &Guard,
     ) -> Result<StoredValue, StorageError> {
+        if let Payload::Overflow { page, .. } = payload {
+            self.preload_around(page);
+        }
         self.value(payload, guard)
     }
 }

@@ -18,6 +18,9 @@ pub const TOTALS_FORMAT: u32 = 8;
 /// The tree of the state machine's records.
 pub const RECORDS: TreeId = TreeId::new(0);
 
+/// The tree that grows at one end and shrinks at the other. Its pages are kept together in the file.
+pub(crate) const HISTORY: TreeId = TreeId::new(4);
+
 /// The format version of a store until `WriteTxn::set_format` selects a newer one.
 pub const FIRST_FORMAT: u32 = 4;
 

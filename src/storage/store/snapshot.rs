@@ -185,6 +185,14 @@ impl Pages for Snapshot {
         self.pager.read_ahead(at);
     }
 
+    fn preload_around(&self, at: PageRef) {
+        self.pager.preload_around(at);
+    }
+
+    fn preload(&self, pages: Vec<PageRef>) {
+        self.pager.preload(pages);
+    }
+
     fn damaged(&self, at: PageRef, expected: String, found: String) -> StorageError {
         self.pager.corruption_error(at, expected, found)
     }

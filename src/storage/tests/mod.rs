@@ -8,6 +8,7 @@ mod corruption;
 mod crash;
 mod model;
 mod overflow;
+mod requests;
 mod scrub;
 mod single_child;
 // Included as a file, because the harness crate depends on an async runtime.

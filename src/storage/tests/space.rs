@@ -82,7 +82,7 @@ fn pages_written_by_failed_checkpoint_are_not_rewritten() {
     let model: Model = (0..3_000).map(|nth| (key(nth).to_vec(), vec![nth as u8; 1_000])).collect();
     put_all(&mut store, model.iter().map(|(key, value)| (&key[..], &value[..])));
     let dirty = store.stats().dirty_bytes;
-    disk.fail(Calls::Write, 2, Fault::Error(std::io::ErrorKind::Other));
+    disk.fail(Calls::Write, 8, Fault::Error(std::io::ErrorKind::Other));
     let error = checkpoint(&mut store).unwrap_err();
     assert!(!error.is_fatal() && disk.faults_left() == 0, "{error}");
     let remaining = store.stats().dirty_bytes;

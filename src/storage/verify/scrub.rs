@@ -56,6 +56,7 @@ impl Scrub {
                 from: &from,
                 budget_bytes,
                 report: &mut report,
+                last_page_end: 0,
             };
             let root = snapshot.tree_root(id);
             match root.and_then(|root| step.verify_node(root, None, &KeyBounds::default())) {
@@ -78,6 +79,7 @@ struct TreeStep<'a> {
     from: &'a [u8],
     budget_bytes: u64,
     report: &'a mut ScrubReport,
+    last_page_end: u64,
 }
 
 /// The key range of a page: from `low` inclusive to `high` exclusive.
@@ -169,7 +171,11 @@ impl TreeStep<'_> {
     /// Reads a page from disk. On failure, records the error and returns `None`.
     fn read(&mut self, at: PageRef, bounds: &KeyBounds) -> Option<Vec<u8>> {
         self.report.read_bytes += at.len_bytes() as u64;
-        match self.pager.read(at) {
+        // The scrub is too slow to use the rest of a region before the kernel evicts it, unless its pages are consecutive.
+        if std::mem::replace(&mut self.last_page_end, at.end()) == at.number {
+            self.pager.preloader().load_region(at.offset());
+        }
+        match self.pager.read_paced(at) {
             Ok(page) => Some(page.bytes().to_vec()),
             Err(error) => self.record_error(at, error, bounds),
         }

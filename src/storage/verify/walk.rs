@@ -19,6 +19,7 @@ use crate::storage::error::StorageError;
 use crate::storage::pages::cache::pin;
 use crate::storage::pages::freemap::Freemap;
 use crate::storage::pages::meta::META_PAGES;
+use crate::storage::pages::nonblocking::without_blocking;
 use crate::storage::pages::page::{self, PageKind, PageRef};
 use crate::storage::pages::pager::{Pager, Pages};
 use crate::storage::store::root::{Tree, TreeId};
@@ -230,6 +231,7 @@ impl<'a> Walk<'a> {
         let keys = node.keys();
         let key_bytes = (0..node.count()).map(|slot| keys.get(slot).len()).sum();
         visit.shape.add_node(&node, at, key_bytes);
+        self.preload(node.references().collect());
         if node.is_leaf() {
             return self.check_leaf(visit, at, &node, bounds);
         }
@@ -287,6 +289,15 @@ impl<'a> Walk<'a> {
         }
     }
 
+    /// Overlaps the reads of `pages`, unless the first is in memory.
+    fn preload(&self, pages: Vec<PageRef>) {
+        let Some(&first) = pages.first().filter(|at| !self.dirty.contains(at)) else { return };
+        self.pager.preload_around(first);
+        if without_blocking(|| self.pager.read(first)).is_none() {
+            self.pager.preload(pages);
+        }
+    }
+
     /// Loads a committed page: from memory if it is dirty, otherwise from disk.
     fn load(
         &mut self,
@@ -298,7 +309,7 @@ impl<'a> Walk<'a> {
         }
         let loaded = match self.dirty.contains(&at) {
             true => self.pager.page(at, &pin()).map(|page| page.to_vec()),
-            false => self.pager.read(at).map(|page| page.bytes().to_vec()),
+            false => self.pager.read_in_bulk(at).map(|page| page.bytes().to_vec()),
         };
         loaded
             .map_err(|error| self.record(Corruption { error, page: at.number, tree: affected() }))

@@ -93,8 +93,8 @@ impl DiskFile for ColdFile {
         Err(io::ErrorKind::WouldBlock.into())
     }
 
-    fn read_ahead(&self, offset: u64, _: u64) {
-        self.disk.state().announced.insert(offset);
+    fn read_ahead(&self, offset: u64, len: u64) {
+        self.disk.state().announced.extend((offset..offset + len).step_by(4_096));
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {

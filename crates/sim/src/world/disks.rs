@@ -5,13 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use conuredb::actors::node::NextStart;
-use conuredb::storage::disk::{Disk, MemDisk, SplitDisk};
+use conuredb::storage::disk::{Disk, MemDisk, SplitDisk, VolumeDisk, VolumeLimits};
 use conuredb::storage::encryption::{BLOCK_BYTES, Keyring, Rekey};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::World;
 
 impl World {
+    /// Puts the nodes that start from now on on simulated volumes.
+    pub fn use_volumes(&self, limits: VolumeLimits) {
+        self.trace(format_args!("{limits:?}"));
+        self.volume.replace(Some(limits));
+    }
+
     /// Gives a stopped machine empty disks.
     pub fn lose_disk(&self, name: &str) {
         self.trace(format_args!("lose the disk of {name}"));
@@ -51,16 +57,16 @@ impl World {
     pub(crate) fn open_files(&self, name: &str) -> io::Result<Arc<dyn Disk>> {
         let (disks, keys) = (self.disks(name), self.keys(name));
         if !keys.is_configured() {
-            return join_disks(disks);
+            return join_disks(disks, *self.volume.borrow());
         }
         disks.iter().for_each(|disk| disk.set_write_unit(BLOCK_BYTES));
-        Rekey::plan(join_disks(disks)?, &keys)?.run()
+        Rekey::plan(join_disks(disks, *self.volume.borrow())?, &keys)?.run()
     }
 
     /// Opens a copy of the files of a machine, without its pending faults.
     pub(crate) fn copy_files(&self, name: &str) -> io::Result<Arc<dyn Disk>> {
         let copies = self.disks(name).iter().map(|disk| disk.fork().restart_process()).collect();
-        Ok(Rekey::plan(join_disks(copies)?, &self.keys(name))?.reader())
+        Ok(Rekey::plan(join_disks(copies, None)?, &self.keys(name))?.reader())
     }
 
     fn keys(&self, name: &str) -> Keyring {
@@ -124,8 +130,11 @@ pub(crate) fn limit_free_space(disk: &MemDisk, free_bytes: Option<u64>) {
     disk.set_capacity(free_bytes.map(|free_bytes| used_bytes() + free_bytes));
 }
 
-fn join_disks(disks: Vec<MemDisk>) -> io::Result<Arc<dyn Disk>> {
-    let disks = disks.into_iter().map(|disk| Arc::new(disk) as Arc<dyn Disk>);
+fn join_disks(disks: Vec<MemDisk>, volume: Option<VolumeLimits>) -> io::Result<Arc<dyn Disk>> {
+    let disks = disks.into_iter().map(|disk| match volume {
+        Some(limits) => Arc::new(VolumeDisk::new(Arc::new(disk), limits)),
+        None => Arc::new(disk) as Arc<dyn Disk>,
+    });
     let joined = disks.reduce(|store, log| Arc::new(SplitDisk::new(store, log)));
     joined.ok_or_else(|| io::Error::other("no such machine"))
 }

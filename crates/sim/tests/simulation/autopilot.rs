@@ -152,3 +152,19 @@ fn voter_count_stays_odd_and_learner_replaces_dead_voter() {
         .await;
     });
 }
+
+#[test]
+fn learner_is_promoted_only_once_it_has_applied_its_log() {
+    World::run(1, async |world| {
+        world.start("n1", &[]).await;
+        wait_for_voters(&world, &NODES[..1], 1).await;
+        world.start("n2", &["n1"]).await;
+        while status(&world, "n2").await.is_none_or(|status| status.term == 0) {
+            sleep(Duration::from_millis(1)).await;
+        }
+        world.stall_store("n2", tokio::time::Instant::now() + Duration::from_secs(1));
+        sleep(Duration::from_millis(900)).await;
+        assert_eq!(names(&members(&world, "n1").await, true), ["n1"]);
+        wait_for_voters(&world, &NODES[..2], 2).await;
+    });
+}

@@ -5,6 +5,7 @@ mod addresses;
 mod autopilot;
 mod batches;
 mod bootstrap;
+mod bounded_replay;
 mod busy_store;
 mod clocks;
 mod corruption;

@@ -252,36 +252,39 @@ fn node_with_data_refuses_to_join_even_during_log_replay() {
 /// ready. An operator who then stopped another node would lose the quorum.
 #[test]
 fn new_node_is_not_ready_until_it_is_in_its_own_membership() {
-    World::run(11, |world| async move {
-        super::start_three_nodes(&world).await;
-        let leader_name = leader(&world, &["n1", "n2", "n3"]).await;
-        let lost = ["n1", "n2", "n3"].into_iter().find(|name| *name != leader_name).unwrap();
-        world.crash(lost);
-        // Cause a checkpoint, and thus a snapshot, that lists the previous incarnation as a voter.
-        for number in 0..60u32 {
-            put(&world, &leader_name, &format!("k{number}"), b"v", None)
-                .await
-                .expect("write failed");
-        }
-        world.lose_disk(lost);
-        world.start(lost, &[&leader_name]).await;
-        let mut has_seen_old_membership = false;
-        loop {
-            let status = status(&world, lost).await.expect("status request failed");
-            let members = members(&world, lost).await;
-            let is_member = members.iter().any(|member| member.node_id == status.node_id);
-            has_seen_old_membership |= !is_member && !members.is_empty();
-            let is_ready = status.not_ready.is_empty();
-            assert!(
-                is_member || !is_ready,
-                "the node is ready but not among its members {members:?}"
-            );
-            if is_ready && are_healthy(&world, &["n1", "n2", "n3"], 3).await {
-                break;
+    let run = |seed| {
+        World::run(seed, |world| async move {
+            super::start_three_nodes(&world).await;
+            let leader_name = leader(&world, &["n1", "n2", "n3"]).await;
+            let lost = ["n1", "n2", "n3"].into_iter().find(|name| *name != leader_name).unwrap();
+            world.crash(lost);
+            // Cause a checkpoint, and thus a snapshot, that lists the previous incarnation as a voter.
+            for number in 0..60u32 {
+                put(&world, &leader_name, &format!("k{number}"), b"v", None)
+                    .await
+                    .expect("write failed");
             }
-            sleep(Duration::from_micros(100)).await;
-            assert!(world.elapsed() < Duration::from_secs(60), "{:?}", status.not_ready);
-        }
-        assert!(has_seen_old_membership, "the node never had a state from before its join");
-    });
+            world.lose_disk(lost);
+            world.start(lost, &[&leader_name]).await;
+            let mut has_seen_old_membership = false;
+            loop {
+                let status = status(&world, lost).await.expect("status request failed");
+                let members = members(&world, lost).await;
+                let is_member = members.iter().any(|member| member.node_id == status.node_id);
+                has_seen_old_membership |= !is_member && !members.is_empty();
+                let is_ready = status.not_ready.is_empty();
+                assert!(
+                    is_member || !is_ready,
+                    "the node is ready but not among its members {members:?}"
+                );
+                if is_ready && are_healthy(&world, &["n1", "n2", "n3"], 3).await {
+                    break;
+                }
+                sleep(Duration::from_micros(100)).await;
+                assert!(world.elapsed() < Duration::from_secs(60), "{:?}", status.not_ready);
+            }
+            has_seen_old_membership
+        })
+    };
+    assert!((11..31).any(|seed| run(seed).0), "the node never had a state from before its join");
 }

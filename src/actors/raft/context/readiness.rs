@@ -57,6 +57,9 @@ pub(super) fn reasons(
         None => reasons.push("no contact with a leader since this node started".to_string()),
     }
     if !reasons.is_empty() {
+        if let Some(bytes) = context.space.store_usage.get().received_bytes {
+            reasons.push(format!("this node is receiving a snapshot: {} MiB so far", bytes >> 20));
+        }
         reasons.extend(context.full_disk_reason().map(str::to_owned));
     }
     reasons

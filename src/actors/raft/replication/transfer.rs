@@ -19,7 +19,6 @@ use openraft::alias::SnapshotOf;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::RaftError;
 use openraft::raft::{AppendEntriesRequest, SnapshotResponse};
-use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 
 use self::window::Window;
@@ -29,6 +28,7 @@ use crate::actors::messages::internal::{
     BeginReceive, DropReceived, FinishReceive, Install, Receive,
 };
 use crate::actors::peer::link::Link;
+use crate::actors::raft::blocking::read_from_disk;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::state_machine::SnapshotData;
 use crate::actors::raft::types::{Raft, SnapshotMeta, TypeConfig, Vote, raft_log_id};
@@ -97,7 +97,7 @@ pub async fn send(
         return Err(PeerError::Mismatch.into());
     };
     let window = Window::new(link.clone(), transfer, pace.timeout);
-    let chunks = send_chunks(Export::new(*pinned), window, pace, metrics).await?;
+    let chunks = send_chunks(*pinned, window, pace, metrics).await?;
     log::info!("sent a snapshot of {chunks} chunks to {}", link.address());
     let end = Request::SnapshotEnd { transfer, vote, meta: snapshot.meta };
     match ask(&link, &end, pace.timeout).await? {
@@ -108,25 +108,24 @@ pub async fn send(
 
 /// Sends all chunks at the configured rate and waits until they are acknowledged. Returns their number.
 async fn send_chunks(
-    mut export: Export,
+    state: KvSnapshot,
     mut window: Window,
     pace: Pace,
     metrics: &Metrics,
 ) -> Result<u64, SendError> {
-    let mut next_at = Instant::now();
-    while let Some(chunk) = export.next_chunk()? {
+    let (may_block, mut next_at) = (state.may_block(), Instant::now());
+    let mut export = Export::new(state);
+    loop {
+        let reading = read_from_disk(may_block, move || (export.next_chunk(), export));
+        let chunk;
+        (chunk, export) = window.advance_during(reading, metrics).await?;
+        let Some(chunk) = chunk? else { break };
+        window.advance_during(sleep_until(next_at), metrics).await?;
+        while !window.has_room() {
+            window.advance(metrics).await?;
+        }
         next_at += next_at.elapsed().saturating_sub(MAX_BURST) + pace.time_for(chunk.len());
         window.push(Bytes::from(chunk));
-        // Chunks are read on the consensus thread. Let heartbeats and writes run between any two of them.
-        yield_now().await;
-        loop {
-            let has_room = window.has_room();
-            tokio::select! {
-                biased;
-                result = window.advance(metrics), if !window.is_empty() => result?,
-                () = sleep_until(next_at), if has_room => break,
-            }
-        }
     }
     while !window.is_empty() {
         window.advance(metrics).await?;

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use conuredb::actors::messages::Gateway;
+use conuredb::actors::messages::{Gateway, GetStatus};
 use conuredb::platform;
 use rustix::fs::Access;
 use rustix::stdio::dup2_stderr;
@@ -56,9 +56,9 @@ fn is_stream(output: &&str) -> bool {
     STDERR.contains(output) || *output == "stdout"
 }
 
-/// Waits for a leader. Then logs the line that scripts wait for, and notifies systemd for units with `Type=notify`.
+/// Waits until the node has caught up. Then logs the line that scripts wait for, and notifies systemd for units with `Type=notify`.
 pub async fn announce_readiness(gateway: Gateway) {
-    while !(gateway.state)().has_leader {
+    while !gateway.status.send(GetStatus).await.is_ok_and(|status| status.not_ready.is_empty()) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     log::info!("ready to serve client requests");

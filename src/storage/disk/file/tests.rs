@@ -95,7 +95,12 @@ fn zero_fill_preserves_contents() {
     let disk = FileDisk::open(temp_dir.path()).unwrap();
     let path = temp_dir.path().join("a");
     let file = File::options().create_new(true).read(true).write(true).open(path).unwrap();
-    let file = OpenFile { directory: disk.directory.clone(), name: "a".to_owned(), file };
+    let file = OpenFile {
+        device: Arc::default(),
+        directory: disk.directory.clone(),
+        name: "a".to_owned(),
+        file,
+    };
     file.write_at(0, b"kept").unwrap();
     let len = 2 * ZEROS_BYTES as u64 + 5;
     file.write_zeros_up_to(len).unwrap();

@@ -219,8 +219,10 @@ fn mark_does_not_cover_its_own_flush() {
 #[test]
 fn stale_records_in_recycled_segment_are_ignored() {
     let disk = MemDisk::new();
-    let (log, mut writer) = reopen(&disk);
-    for round in 0..30 {
+    // A segment needs several blocks, since a flush zeroes the rest of its last one.
+    let options = LogOptions { segment_bytes: 64 << 10, ..LogOptions::default() };
+    let (log, mut writer, _) = Log::open(Arc::new(disk.clone()), options).unwrap();
+    for round in 0..300 {
         log.append(entries(1, round * 10..(round + 1) * 10)).unwrap();
         writer.flush().unwrap();
         log.purge(id(1, round * 10)).unwrap();
@@ -232,5 +234,5 @@ fn stale_records_in_recycled_segment_are_ignored() {
     assert!(stale(&disk.contents()[&name]), "the active segment must be a recycled one");
     let (log, _, recovery) = open(&disk.crash(PowerCut::KeepNone)).unwrap();
     assert_eq!(recovery.torn, None);
-    assert_eq!(read_all(&log), entries(1, 291..300));
+    assert_eq!(read_all(&log), entries(1, 2_991..3_000));
 }

@@ -1,6 +1,6 @@
-//! Page allocation.
+//! Allocation that uses every hole.
 
-use super::{Freemap, GROUP_PAGES, MapPages, locate};
+use super::{Claims, Freemap, GROUP_PAGES, MapPages, locate};
 use crate::storage::error::StorageError;
 
 impl Freemap {
@@ -28,13 +28,14 @@ impl Freemap {
         }
     }
 
-    /// Restarts the sweep, and turns the pages in `recently_freed` into ordinary free pages.
+    /// Restarts the sweep, releases all claimed regions, and turns the pages in `recently_freed` into ordinary free pages.
     pub fn restart_sweep(&mut self) {
         for number in std::mem::take(&mut self.recently_freed) {
             let (group, at) = locate(number);
             self.groups[group].mark_free(at..at + 1);
         }
         self.sweep_position = 0;
+        self.claims = Claims::default();
     }
 
     fn allocate_page(&mut self, source: &impl MapPages) -> Result<u64, StorageError> {

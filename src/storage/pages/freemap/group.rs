@@ -174,6 +174,11 @@ impl Group {
         masks(&range).all(|(word, mask)| self.bits().live[word] & mask == mask)
     }
 
+    /// Returns a bit for each free page of the 64 from `first`, which must be a multiple of 64.
+    pub fn free_mask(&self, first: u32) -> u64 {
+        !self.bits().taken[first as usize / 64]
+    }
+
     /// Returns the first free page at or after `from`.
     pub fn find_page(&self, from: u32) -> Option<u32> {
         next_bit(&self.bits().taken, from, false)

@@ -3,7 +3,7 @@
 //! The search for the start of the tail stops at a group that is not loaded. To get the tail's full length, first call
 //! `ensure_loaded` with the last page of the file.
 
-use super::{Freemap, GROUP_PAGES, locate, split_by_group};
+use super::{Claims, Freemap, GROUP_PAGES, locate, split_by_group};
 use crate::storage::pages::page::PageRef;
 
 impl Freemap {
@@ -20,6 +20,8 @@ impl Freemap {
         }
         self.free_pages -= self.end - start;
         self.end = start;
+        self.peak_used_pages = self.peak_used_pages.min(start);
+        self.claims = Claims::default();
     }
 
     /// Returns the number of pages that [`Freemap::truncate_tail`] removes, either now or once the next serialization

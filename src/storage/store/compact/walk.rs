@@ -208,7 +208,9 @@ impl Descent<'_> {
         let page = self.draft.page(at, self.guard)?;
         let node = Node::new(&page);
         let (mut leaves, mut used_bytes) = (Vec::new(), 0);
-        for slot in first..node.count().min(first + max_leaves) {
+        let slots = first..node.count().min(first + max_leaves);
+        self.draft.preload(slots.clone().map(|slot| node.child(slot)).collect());
+        for slot in slots {
             let at = node.child(slot);
             if at.span > 1 && slot > first {
                 break;

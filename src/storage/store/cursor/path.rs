@@ -7,13 +7,11 @@ use bytes::Bytes;
 use super::End;
 use crate::storage::btree::node::Node;
 use crate::storage::error::StorageError;
-use crate::storage::pages::cache::{Guard, pin};
+use crate::storage::pages::cache::{Guard, PageView, pin};
+use crate::storage::pages::nonblocking::without_blocking;
 use crate::storage::pages::page::PageRef;
 use crate::storage::pages::pager::Pages;
 use crate::types::Revision;
-
-/// The maximum number of leaves that are read from disk ahead of a scan: a common depth of a device's queue.
-const MAX_READ_AHEAD_LEAVES: usize = 32;
 
 /// A position between two entries, as the path from the root to a leaf. In a branch, `slot` is the child on the path;
 /// in the leaf, it is the entry just after the position.
@@ -32,7 +30,7 @@ pub(super) struct PathStep {
     /// Number of cells in the node.
     count: usize,
     level: u8,
-    /// In a parent of leaves, the number of children after `slot` that were considered for read-ahead.
+    /// In a parent of leaves, the number of children after `slot` that were preloaded.
     ahead: usize,
 }
 
@@ -123,38 +121,46 @@ impl Path {
                 self.last_step().ahead = 0;
                 return Ok(());
             }
-            if level == 1 {
-                self.read_ahead(pages, &parent, end);
-            }
             let child = parent.child(slot);
-            let page = pages.child(child, level - 1, guard)?;
+            let page = match level {
+                1 => self.enter_leaf(pages, &parent, end, guard)?,
+                _ => pages.child(child, level - 1, guard)?,
+            };
             let node = Node::new(&page);
             self.push(child, &node, edge_slot(&node, end));
         }
     }
 
-    /// Starts the disk reads of the leaves after the one that the path is about to enter. Their number is at most that
-    /// of the leaves passed so far, so that a short scan reads little in vain.
-    fn read_ahead(&mut self, pages: &impl Pages, parent: &Node<'_>, end: End) {
+    /// Reads the leaf that the path is about to enter. If that needs the disk, its next siblings are loaded with it: at most twice
+    /// as many as the leaves passed so far, so that a short scan reads little in vain.
+    fn enter_leaf<'g>(
+        &mut self,
+        pages: &'g impl Pages,
+        parent: &Node<'_>,
+        end: End,
+        guard: &'g Guard,
+    ) -> Result<PageView<'g>, StorageError> {
         self.passed_leaves += 1;
-        let window = self.passed_leaves.min(MAX_READ_AHEAD_LEAVES);
-        let step = self.last_step();
+        let window = 2 * self.passed_leaves;
+        let PathStep { slot, count, ahead, .. } = self.last_step();
         let leaf = |distance: usize| match end {
-            End::Front => parent.child(step.slot + distance),
-            End::Back => parent.child(step.slot - distance),
+            End::Front => parent.child(*slot + distance),
+            End::Back => parent.child(*slot - distance),
         };
-        let remaining = match end {
-            End::Front => step.count - 1 - step.slot,
-            End::Back => step.slot,
-        };
-        let last = window.min(remaining);
-        for distance in step.ahead.max(1)..=last {
-            // The kernel detects sequential reads by itself, and serves them with larger requests.
-            if leaf(distance).number != leaf(distance - 1).end() {
-                pages.read_ahead(leaf(distance));
-            }
+        let at = leaf(0);
+        pages.preload_around(at);
+        if *ahead > 0 {
+            *ahead -= 1;
+        } else if let Some(result) = without_blocking(|| pages.child(at, 0, guard)) {
+            return result;
+        } else {
+            *ahead = window.min(match end {
+                End::Front => *count - 1 - *slot,
+                End::Back => *slot,
+            });
+            pages.preload((0..=*ahead).map(leaf).collect());
         }
-        step.ahead = last;
+        pages.child(at, 0, guard)
     }
 
     /// Prefetches the next leaf into the CPU cache while the current one is read.

@@ -35,9 +35,15 @@ mod built {
     use crate::worker::Scenario;
 
     fn all() -> impl Iterator<Item = PlantedBug> {
-        [&PlantedBug::ALL, PlantedBug::OF_BACKUPS, PlantedBug::OF_TOTALS, PlantedBug::OF_RELEASES]
-            .concat()
-            .into_iter()
+        [
+            &PlantedBug::ALL,
+            PlantedBug::OF_BACKUPS,
+            PlantedBug::OF_TOTALS,
+            PlantedBug::OF_RUNS,
+            PlantedBug::OF_RELEASES,
+        ]
+        .concat()
+        .into_iter()
     }
 
     fn find_bug(name: &str) -> io::Result<PlantedBug> {

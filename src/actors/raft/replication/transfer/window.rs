@@ -5,6 +5,7 @@
 //! until they time out. After a connection failure, all unacknowledged chunks are sent again (go-back-N).
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -101,6 +102,22 @@ impl Window {
         }
         self.fill();
         Ok(())
+    }
+
+    /// Drives the requests until `work` is done. Fails like [`Window::advance`].
+    pub(super) async fn advance_during<T>(
+        &mut self,
+        work: impl Future<Output = T>,
+        metrics: &Metrics,
+    ) -> Result<T, PeerError> {
+        let mut work = pin!(work);
+        loop {
+            tokio::select! {
+                biased;
+                result = self.advance(metrics), if !self.is_empty() => result?,
+                output = &mut work => return Ok(output),
+            }
+        }
     }
 
     /// Starts requests for the waiting chunks that fit within the limit.
