@@ -31,7 +31,7 @@ def output_of(command: str) -> str:
 
 
 def check_prerequisites() -> None:
-    missing = [program for program in ["cargo", "curl", "git", "go", "ip"] if not shutil.which(program)]
+    missing = [program for program in ["cargo", "curl", "git", "go", "ip", "mkfs.ext4"] if not shutil.which(program)]
     if missing:
         sys.exit(f"the benchmarks need these programs in PATH: {', '.join(missing)}")
     if os.geteuid() != 0 or not Path("/dev/fuse").exists():

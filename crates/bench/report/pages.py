@@ -93,6 +93,24 @@ def cold(results: Results) -> str:
     return table(["ConureDB / etcd", "Operations/s", "×", "p99, ms", "Cached get, p50", "`/livez`, p50"], rows)
 
 
+def cloud(results: Results) -> str:
+    labels = {
+        "steady": "1,000 puts per second",
+        "flood": "a flood of 400,000 puts",
+        "restart": "all nodes crash after it, until the first put",
+        "list": "list all keys then",
+        "snapshot": "`snapshot save`",
+        "replace": "replace a member, until it serves",
+    }
+    rows: list[list[str | float]] = []
+    for phase, label in labels.items():
+        pair = [row for row in results["cloud"]["results"] if row["phase"] == phase]
+        fields = ["seconds", "puts_per_s", "put_p99_ms", "disk_requests"]
+        cells = (both({"results": pair}, field) if pair[0][field] else "" for field in fields)
+        rows.append([label, *cells, " / ".join(str(row["errors"]) for row in pair)])
+    return table(["ConureDB / etcd", "Seconds", "Puts/s", "Put p99, ms", "Disk requests", "Errors"], rows)
+
+
 def memory(results: Results) -> str:
     rows: list[list[str | float]] = [
         [f"after {label}", both(result, "rss_bytes", MIB), result["ratios"]["rss"]]
@@ -260,6 +278,7 @@ PAGES: dict[str, list[Callable[[Results], str]]] = {
         open_loop,
         distance,
         cold,
+        cloud,
         memory,
         kubernetes,
         counters,

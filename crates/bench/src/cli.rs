@@ -6,6 +6,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::beside::args::BesideArgs;
 use crate::bulk::BulkArgs;
+use crate::cloud::args::CloudArgs;
 use crate::cluster::args::ClusterArgs;
 use crate::cluster::floor::FloorArgs;
 use crate::engines::EngineKind;
@@ -33,6 +34,8 @@ pub enum Command {
     Beside(BesideArgs),
     /// Measure the latency of a quiet user while a noisy one overloads the cluster
     Neighbors(NeighborsArgs),
+    /// Measure load, a restart, a snapshot and a replacement on disks that limit requests and bandwidth
+    Cloud(CloudArgs),
     /// Run a Kubernetes workload through the etcd API: conditional updates, watches and lists
     Kubernetes(KubernetesArgs),
     /// Measure the convergence time and overhead of an eventually consistent store

@@ -13,6 +13,7 @@
 //! cluster     benchmark of whole clusters under load
 //! beside      benchmark of how background workloads slow down clients
 //! neighbors   benchmark of what a quiet user sees beside a noisy one
+//! cloud       benchmark of load and recovery on volumes that limit requests and bandwidth
 //! kubernetes  benchmark with the workload of Kubernetes API servers
 //! kvs         benchmark of the convergence of eventually consistent nodes
 //! bulk        benchmark of import, export and backup
@@ -39,6 +40,7 @@ extern crate anstream;
 mod beside;
 mod bulk;
 mod cli;
+mod cloud;
 mod cluster;
 mod data;
 mod engines;
@@ -72,11 +74,13 @@ static ALLOCATOR: Allocator = Allocator;
 fn main() -> ExitCode {
     heap::begin_with_small_pages(1);
     heap::keep_freed_memory();
+    conuredb::storage::disk::set_memory_bytes(conuredb::os::process::memory_bytes().unwrap_or(0));
     let result = match Cli::parse().command {
         Command::Storage(args) => storage::run(&args),
         Command::Cluster(args) => cluster::run(&args).map_err(BenchError::Cluster),
         Command::Beside(args) => beside::run(&args).map_err(BenchError::Cluster),
         Command::Neighbors(args) => neighbors::run(&args).map_err(BenchError::Cluster),
+        Command::Cloud(args) => cloud::run(&args).map_err(BenchError::Cluster),
         Command::Kubernetes(args) => kubernetes::run(&args).map_err(BenchError::Cluster),
         Command::Kvs(args) => kvs::run(&args).map_err(BenchError::Cluster),
         Command::Bulk(args) => bulk::run(&args).map_err(BenchError::Cluster),

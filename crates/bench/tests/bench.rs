@@ -187,6 +187,20 @@ fn slow_disk_delays_syncs_and_cold_reads() {
 }
 
 #[test]
+#[ignore = "needs root fuse etcd"]
+fn comparison_on_cloud_volumes_stays_within_their_requests() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_conure-bench"));
+    command.args(["cloud", "--keys=2000", "--seconds=2", "--disk-iops=100", "--vs=etcd", "--json"]);
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    let report: Value = serde_json::from_str(text(&output.stdout).lines().last().unwrap()).unwrap();
+    let rows = report["results"].as_array().unwrap();
+    assert_eq!(rows.len(), 12);
+    let sum = |field: &str| rows.iter().map(|row| row[field].as_f64().unwrap()).sum::<f64>();
+    assert!((100.0..110.0 * sum("seconds")).contains(&sum("disk_requests")), "{report}");
+}
+
+#[test]
 #[ignore = "long: starts eight nodes"]
 fn secured_clusters_alternate_with_a_plain_one() {
     for peer in ["tls", "users", "guessed", "twin"] {

@@ -24,38 +24,54 @@ pub async fn start(count: usize, dir: &Path, round_trip: Duration) -> Result<Nod
     let program = program()?;
     let ports = free_ports(2 * count)?;
     let (peer_ports, client_ports) = ports.split_at(count);
-    let name = |index: usize| format!("etcd{}", index + 1);
-    let url = |port: u16| format!("http://127.0.0.1:{port}");
     let advertised = peer_ports.iter().map(|port| slow_link::advertised_port(*port, round_trip));
     let advertised: Vec<u16> = advertised.collect::<Result<_, _>>()?;
-    let members: Vec<String> = advertised
-        .iter()
-        .enumerate()
-        .map(|(index, port)| format!("{}={}", name(index), url(*port)))
-        .collect();
     let mut processes = Vec::new();
     for (index, (peer, client)) in peer_ports.iter().zip(client_ports).enumerate() {
-        let name = name(index);
-        let arguments = [
-            ("name", name.clone()),
-            ("data-dir", dir.join(&name).display().to_string()),
-            ("listen-peer-urls", url(*peer)),
-            ("initial-advertise-peer-urls", url(advertised[index])),
-            ("listen-client-urls", url(*client)),
-            ("advertise-client-urls", url(*client)),
-            ("initial-cluster", members.join(",")),
-            ("initial-cluster-state", "new".to_owned()),
-            ("quota-backend-bytes", QUOTA_BYTES.to_string()),
-            ("logger", "zap".to_owned()),
-            ("log-level", "warn".to_owned()),
-        ]
-        .map(|(flag, value)| format!("--{flag}={value}"));
-        processes.push(Process::start(&program, name, dir, &arguments)?);
+        let arguments = flags(index, dir, (*peer, *client), &advertised, "new");
+        processes.push(Process::start(&program, name(index), dir, &arguments)?);
     }
     let mut addresses: Vec<String> =
         client_ports.iter().map(|port| format!("{SCHEME}127.0.0.1:{port}")).collect();
     wait_ready(System::Etcd, &mut processes, async || leader_first(&mut addresses).await).await?;
     Ok(Nodes { processes, addresses })
+}
+
+pub fn name(index: usize) -> String {
+    format!("etcd{}", index + 1)
+}
+
+pub fn url(port: u16) -> String {
+    format!("http://127.0.0.1:{port}")
+}
+
+/// Returns the flags of a member. `advertised` has the peer port of each member, and `state` is `new` or `existing`.
+pub fn flags(
+    index: usize,
+    dir: &Path,
+    (peer, client): (u16, u16),
+    advertised: &[u16],
+    state: &str,
+) -> Vec<String> {
+    let members = advertised
+        .iter()
+        .enumerate()
+        .map(|(index, port)| format!("{}={}", name(index), url(*port)));
+    [
+        ("name", name(index)),
+        ("data-dir", dir.join(name(index)).display().to_string()),
+        ("listen-peer-urls", url(peer)),
+        ("initial-advertise-peer-urls", url(advertised[index])),
+        ("listen-client-urls", url(client)),
+        ("advertise-client-urls", url(client)),
+        ("initial-cluster", Vec::from_iter(members).join(",")),
+        ("initial-cluster-state", state.to_owned()),
+        ("quota-backend-bytes", QUOTA_BYTES.to_string()),
+        ("logger", "zap".to_owned()),
+        ("log-level", "warn".to_owned()),
+    ]
+    .map(|(flag, value)| format!("--{flag}={value}"))
+    .into()
 }
 
 /// Moves the leader's address to the front. Fails unless all nodes respond and know a leader.
@@ -89,7 +105,7 @@ pub fn version(systems: &[System]) -> Result<Option<String>, ClusterError> {
     Ok(Some(version.unwrap_or("unknown").to_owned()))
 }
 
-fn program() -> Result<PathBuf, ClusterError> {
+pub fn program() -> Result<PathBuf, ClusterError> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path).map(|dir| dir.join("etcd")).find(|it| it.is_file());
     found.ok_or(ClusterError::NotInstalled {

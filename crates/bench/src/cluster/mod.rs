@@ -14,6 +14,7 @@
 //! slow_link  a proxy that delays the traffic between nodes
 //! slow_disk  a file system that delays syncs and reads
 //! delay      the delay line of both
+//! budget     the limits of a cloud volume
 //! window     the measurement window of a round
 //! keys       the choice of keys, and their expected values
 //! client     a running system, and a client for any system
@@ -33,6 +34,8 @@
 //! compressible values.
 
 pub mod args;
+#[cfg_attr(not(target_os = "linux"), allow(dead_code))]
+pub mod budget;
 mod capacity;
 pub mod client;
 mod contender;
@@ -54,7 +57,7 @@ pub mod report;
 pub mod round;
 pub mod security;
 #[cfg_attr(not(target_os = "linux"), path = "slow_disk/unsupported.rs")]
-mod slow_disk;
+pub mod slow_disk;
 mod slow_link;
 pub mod window;
 
@@ -144,7 +147,7 @@ async fn measure(args: &ClusterArgs) -> Result<(), ClusterError> {
     // Declared before the nodes, so that it is removed after they are killed.
     let dir = create_temp_dir(&args.run)?;
     let read = Duration::from_millis(args.delays.read_ms.unwrap_or(0));
-    let mount = |ms| SlowDisk::mount(dir.path(), Duration::from_millis(ms), read);
+    let mount = |ms| SlowDisk::mount(dir.path(), Duration::from_millis(ms), read, None);
     let disk = args.delays.sync_ms.map(mount).transpose()?;
     let path = disk.as_ref().map_or(dir.path(), SlowDisk::path);
     let cold_disk = disk.as_ref().filter(|_| args.delays.read_ms.is_some());

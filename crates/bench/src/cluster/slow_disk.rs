@@ -15,6 +15,7 @@ use std::time::Duration;
 use fuser::{BackgroundSession, Config};
 
 use self::passthrough::Passthrough;
+use super::budget::Budget;
 use super::error::ClusterError;
 
 /// A mounted directory. Dropping it unmounts it, so the nodes must be stopped first.
@@ -25,18 +26,25 @@ pub struct SlowDisk {
 }
 
 impl SlowDisk {
-    /// Mounts a new directory in `parent`. Reads are fast until the first [`SlowDisk::empty_page_cache`].
-    pub fn mount(parent: &Path, sync: Duration, read: Duration) -> Result<SlowDisk, ClusterError> {
+    /// Mounts a new directory in `parent`. Reads are fast until the first [`SlowDisk::empty_page_cache`]. With a `budget`, its
+    /// files behave as devices: they bypass the page cache, and serve one request at a time.
+    pub fn mount(
+        parent: &Path,
+        sync: Duration,
+        read: Duration,
+        budget: Option<Arc<Budget>>,
+    ) -> Result<SlowDisk, ClusterError> {
         let (backing, path) = (parent.join("backing"), parent.join("mounted"));
         let delays_reads = Arc::<AtomicBool>::default();
         let mount = || {
             fs::create_dir(&backing)?;
             fs::create_dir(&path)?;
-            let files = Passthrough::new(File::open(&backing)?, sync, read, delays_reads.clone());
+            let files =
+                Passthrough::new(File::open(&backing)?, sync, read, delays_reads.clone(), budget);
             fuser::spawn_mount(files, &path, &Config::default())
         };
         let action =
-            "mount the file system for --sync-ms (it needs /dev/fuse, and root or fusermount3)";
+            "mount the file system of the slow disk (it needs /dev/fuse, and root or fusermount3)";
         let session = mount().map_err(ClusterError::io(action))?;
         Ok(SlowDisk { path, delays_reads, _session: session })
     }

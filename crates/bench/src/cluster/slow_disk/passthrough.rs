@@ -8,17 +8,18 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use fuser::{
     BsdFileFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
     KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyStatfs, ReplyWrite, Request, TimeOrNow,
+    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow,
     WriteFlags,
 };
 use rustix::fs::{self, AtFlags, Dir, FallocateFlags, Mode, OFlags};
 use rustix::io::Errno;
 
+use crate::cluster::budget::Budget;
 use crate::cluster::delay::DelayLine;
 
 /// The time for which the kernel may cache names and attributes. Nothing changes behind its back.
@@ -33,6 +34,7 @@ pub struct Passthrough {
     syncs: DelayLine<ReplyEmpty>,
     reads: DelayLine<(ReplyData, Vec<u8>)>,
     delays_reads: Arc<AtomicBool>,
+    budget: Option<Arc<Budget>>,
 }
 
 /// Replies with the error of a result, or evaluates to its value.
@@ -51,12 +53,21 @@ impl Passthrough {
         sync: Duration,
         read: Duration,
         delays_reads: Arc<AtomicBool>,
+        budget: Option<Arc<Budget>>,
     ) -> Passthrough {
         Passthrough {
             inodes: Mutex::new([(INodeNo::ROOT, (Arc::new(root), u64::MAX))].into()),
             syncs: DelayLine::new(sync, ReplyEmpty::ok),
             reads: DelayLine::new(read, |(reply, data): (ReplyData, Vec<u8>)| reply.data(&data)),
             delays_reads,
+            budget,
+        }
+    }
+
+    /// Waits until the budget allows a transfer. All later requests wait too, since one thread serves them.
+    fn charge(&self, offset: u64, len: usize) {
+        if let Some(budget) = &self.budget {
+            std::thread::sleep(budget.charge(offset, len as u64, Instant::now()));
         }
     }
 
@@ -187,6 +198,12 @@ impl Filesystem for Passthrough {
         reply.created(&TTL, &created, Generation(0), FileHandle(0), FopenFlags::empty());
     }
 
+    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, _: bool, reply: ReplyOpen) {
+        let flags =
+            if self.budget.is_some() { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::empty() };
+        reply.opened(FileHandle(0), flags);
+    }
+
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         or_reply!(reply, fs::unlinkat(self.file(parent), name, AtFlags::empty()));
         reply.ok();
@@ -226,6 +243,7 @@ impl Filesystem for Passthrough {
         let mut data = vec![0; size as usize];
         let len = or_reply!(reply, self.file(inode).read_at(&mut data, offset));
         data.truncate(len);
+        self.charge(offset, len);
         match self.delays_reads.load(Ordering::Relaxed) {
             true => self.reads.push((reply, data)),
             false => reply.data(&data),
@@ -245,6 +263,7 @@ impl Filesystem for Passthrough {
         reply: ReplyWrite,
     ) {
         or_reply!(reply, self.file(inode).write_all_at(data, offset));
+        self.charge(offset, data.len());
         reply.written(data.len() as u32);
     }
 
@@ -264,6 +283,9 @@ impl Filesystem for Passthrough {
     }
 
     fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
+        if let Some(budget) = &self.budget {
+            budget.flush();
+        }
         self.syncs.push(reply);
     }
 

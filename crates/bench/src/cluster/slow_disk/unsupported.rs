@@ -1,9 +1,11 @@
-//! Refuses `--sync-ms` on systems other than Linux.
+//! Refuses slow disks on systems other than Linux.
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use super::budget::Budget;
 use super::error::ClusterError;
 
 pub enum SlowDisk {}
@@ -13,8 +15,9 @@ impl SlowDisk {
         _parent: &Path,
         _sync: Duration,
         _read: Duration,
+        _budget: Option<Arc<Budget>>,
     ) -> Result<SlowDisk, ClusterError> {
-        Err(ClusterError::io("mount the file system for --sync-ms (it needs Linux)")(
+        Err(ClusterError::io("mount the file system of the slow disk (it needs Linux)")(
             io::ErrorKind::Unsupported.into(),
         ))
     }
