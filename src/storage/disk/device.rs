@@ -17,6 +17,7 @@
 mod tests;
 
 use std::collections::VecDeque;
+use std::panic::RefUnwindSafe;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -54,7 +55,7 @@ pub(crate) const fn cost(len_bytes: u64) -> u64 {
 }
 
 /// The machine that a device belongs to.
-pub(crate) trait Host: Send + Sync {
+pub(crate) trait Host: Send + Sync + RefUnwindSafe {
     /// Returns the time since an arbitrary start.
     fn now(&self) -> Duration;
 
