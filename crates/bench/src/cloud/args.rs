@@ -1,8 +1,9 @@
 //! The flags of `conure-bench cloud`.
 
-use clap::{Args, ValueEnum, value_parser};
+use clap::{Args, value_parser};
 
-use crate::cluster::args::{RunArgs, System};
+use crate::cluster::args::RunArgs;
+use crate::cluster::etcd::Peer;
 
 #[derive(Args)]
 pub struct CloudArgs {
@@ -32,16 +33,4 @@ pub struct CloudArgs {
     pub vs: Option<Peer>,
     #[command(flatten)]
     pub run: RunArgs,
-}
-
-#[derive(Clone, Copy, ValueEnum)]
-pub enum Peer {
-    /// etcd, run from the binary in PATH
-    Etcd,
-}
-
-impl CloudArgs {
-    pub fn systems(&self) -> Vec<System> {
-        [System::Conure].into_iter().chain(self.vs.map(|Peer::Etcd| System::Etcd)).collect()
-    }
 }

@@ -65,7 +65,7 @@ pub fn run(args: &CloudArgs) -> Result<(), ClusterError> {
 }
 
 async fn measure(args: &CloudArgs) -> Result<(), ClusterError> {
-    let (systems, mut rounds) = (args.systems(), Vec::new());
+    let (systems, mut rounds) = (etcd::systems(args.vs), Vec::new());
     let etcd_version = etcd::version(&systems)?;
     for &system in (0..args.rounds).flat_map(|_| &systems) {
         rounds.extend(round(system, args).await?);

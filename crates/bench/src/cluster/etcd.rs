@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use tokio::time::timeout;
 
 use super::args::System;
@@ -18,6 +19,18 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The backend quota. etcd refuses writes beyond it, and the default is only 2 GiB.
 const QUOTA_BYTES: u64 = 64 << 30;
+
+/// The value of `--vs` in a benchmark that compares only with etcd.
+#[derive(Clone, Copy, ValueEnum)]
+pub enum Peer {
+    /// etcd, run from the binary in PATH
+    Etcd,
+}
+
+/// Returns the systems to measure, ConureDB first.
+pub fn systems(peer: Option<Peer>) -> Vec<System> {
+    [System::Conure].into_iter().chain(peer.map(|Peer::Etcd| System::Etcd)).collect()
+}
 
 /// Starts a cluster of `count` nodes with this round-trip time between them.
 pub async fn start(count: usize, dir: &Path, round_trip: Duration) -> Result<Nodes, ClusterError> {

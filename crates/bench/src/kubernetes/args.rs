@@ -1,8 +1,9 @@
 //! The flags of `conure-bench kubernetes`.
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 
-use crate::cluster::args::{RunArgs, System};
+use crate::cluster::args::RunArgs;
+use crate::cluster::etcd::Peer;
 
 #[derive(Args)]
 pub struct KubernetesArgs {
@@ -37,22 +38,9 @@ pub struct KubernetesArgs {
     /// Number of rounds per system; the systems alternate, and medians are reported
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub rounds: u32,
-    /// Compare with another system: the etcd binary in PATH
+    /// Compare with another system
     #[arg(long, value_enum)]
     pub vs: Option<Peer>,
     #[command(flatten)]
     pub run: RunArgs,
-}
-
-#[derive(Clone, Copy, ValueEnum)]
-pub enum Peer {
-    Etcd,
-}
-
-impl KubernetesArgs {
-    /// Returns the systems to measure, ConureDB first.
-    pub fn systems(&self) -> Vec<System> {
-        let peer = self.vs.map(|Peer::Etcd| System::Etcd);
-        std::iter::once(System::Conure).chain(peer).collect()
-    }
 }

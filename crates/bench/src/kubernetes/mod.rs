@@ -60,7 +60,7 @@ struct SystemUnderTest {
 }
 
 async fn measure(args: &KubernetesArgs) -> Result<(), ClusterError> {
-    let systems = args.systems();
+    let systems = etcd::systems(args.vs);
     // Declared before the nodes, so that it is removed after they are killed.
     let dir = cluster::create_temp_dir(&args.run)?;
     let mut targets = Vec::new();
