@@ -172,6 +172,7 @@ impl Checkpoint {
         pages.sort_unstable();
         let frames_to_prefault = self.frames_to_prefault();
         let (mut output, mut buffer, mut rest) = (Output::new(self), Vec::new(), &pages[..]);
+        let mut read_time = gaps::ReadTime::default();
         for run in runs(pages.clone(), REQUEST_COST) {
             let (pages, later) = rest.split_at(rest.partition_point(|at| at.offset() < run.end));
             rest = later;
@@ -182,7 +183,7 @@ impl Checkpoint {
             let free = self.free.as_ref().filter(|_| !has_hole && !self.pager.device().is_fast());
             buffer.clear();
             buffer.resize((run.end - run.start) as usize, 0);
-            let skipped = gaps::fill(&self.pager, free, pages, &mut buffer);
+            let skipped = gaps::fill(&self.pager, free, pages, &mut buffer, &mut read_time);
             for &at in pages {
                 self.copy_page(at, map.get(&at).copied(), &mut buffer[in_buffer(at, at)]);
             }

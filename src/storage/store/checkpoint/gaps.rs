@@ -10,6 +10,7 @@
 
 use std::io;
 use std::ops::Range;
+use std::time::Duration;
 
 use crate::knobs;
 use crate::planted_bugs::{PlantedBug, planted};
@@ -19,8 +20,21 @@ use crate::storage::pages::freemap::FreeSet;
 use crate::storage::pages::page::{self, PAGE_BYTES, PageRef, seal};
 use crate::storage::pages::pager::Pager;
 
-/// A run is read from disk only if that saves this many writes.
-const MIN_GAPS_FOR_READ: usize = 4;
+/// The recent duration of reading a run. It ranges from a copy out of the kernel's cache to many requests around the cached pages.
+#[derive(Default)]
+pub(super) struct ReadTime(Duration);
+
+impl ReadTime {
+    /// Returns whether a read is expected to take less than `saved`. The expectation decays, so that it is measured again.
+    fn is_below(&mut self, saved: Duration) -> bool {
+        self.0 -= self.0 / 64;
+        self.0 < saved
+    }
+
+    fn record(&mut self, elapsed: Duration) {
+        self.0 = (3 * self.0 + elapsed) / 4;
+    }
+}
 
 /// Fills the gaps between `pages` in `buffer`, which spans them. Returns the gaps that must not be written. `free` is `None` if
 /// that applies to all.
@@ -29,6 +43,7 @@ pub(super) fn fill(
     free: Option<&FreeSet>,
     pages: &[PageRef],
     buffer: &mut [u8],
+    read_time: &mut ReadTime,
 ) -> Vec<Range<u64>> {
     let between = pages.windows(2).map(|pair| pair[0].end()..pair[1].number);
     let mut gaps = Vec::from_iter(between.filter(|gap| !gap.is_empty()));
@@ -36,8 +51,8 @@ pub(super) fn fill(
     let count = gaps.len();
     let mut run = Run { pager, free, first: pages[0].number, buffer, stored: Vec::new() };
     gaps.retain(|gap| !planted(PlantedBug::GapNotPreserved) && !run.fill(gap.clone()));
-    let min_gaps = if pager.are_misses_slow() { MIN_GAPS_FOR_READ } else { 1 };
-    if gaps.len() >= min_gaps && run.read(gaps[0].start).is_ok() {
+    let saved = pager.device().time_to_transfer(PAGE_BYTES as u64) * gaps.len() as u32;
+    if !gaps.is_empty() && read_time.is_below(saved) && run.read(gaps[0].start, read_time).is_ok() {
         knobs::probe("gaps_read");
         gaps.retain(|gap| !run.fill(gap.clone()));
     }
@@ -81,13 +96,15 @@ impl Run<'_> {
 
     /// Reads the run, of which the page `missing` is needed. A file that does not fit into memory is cached in single pages, and a
     /// read around those would take as many requests as it saves. There it fails unless the kernel has the whole run.
-    fn read(&mut self, missing: u64) -> io::Result<()> {
+    fn read(&mut self, missing: u64, read_time: &mut ReadTime) -> io::Result<()> {
         let (pager, offset) = (self.pager, self.first * PAGE_BYTES as u64);
         let (file, mut bytes) = (pager.file(), vec![0; self.buffer.len()]);
         if pager.preloader().fits_memory() {
             let requests = Requests::default().plus(bytes.len() as u64);
             let read = || pager.time_miss(|| file.read_at(offset, &mut bytes));
-            pager.device().run_slice(Cause::Scan, requests, read).0?;
+            let (result, elapsed) = pager.device().run_slice(Cause::Scan, requests, read);
+            read_time.record(elapsed);
+            result?;
         } else {
             // A refused read may still be submitted to the device, so try a single page first.
             file.try_read_at(missing * PAGE_BYTES as u64, &mut bytes[..PAGE_BYTES])?;
