@@ -59,8 +59,8 @@ pub use self::published::Published;
 use self::receive::{Receiving, Shortage};
 pub use self::view::PinnedView;
 pub use self::wall_clock::ClockOffset;
-pub(crate) use self::warm_up::Replayed;
 use self::warm_up::Warmth;
+pub(crate) use self::warm_up::{PrepareBacklog, Replayed};
 use super::OnFatal;
 use super::fatal_cause::FatalCause;
 use super::messages::internal::{Close, GetReader, LastSnapshot, TakeSnapshot, WipeStore};
@@ -345,6 +345,7 @@ impl Actor for StorageActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.schedule_maintenance(ctx);
+        self.begin_cold_period();
         self.publish_disk_requests();
         self.metrics.cache_limit_bytes.set(self.kv.pool_bytes());
         self.publish();

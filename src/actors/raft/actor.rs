@@ -155,17 +155,18 @@ impl Shared {
             self.context.departures.clone(),
         );
         let fatal_cause = self.context.peers.fatal_cause.clone();
-        let log_store =
-            LogStore::new((*log).clone(), self.log_actor.clone(), batch_sequence.clone(), log_end)
-                .with_fatal_cause(fatal_cause.clone())
-                .with_apply_lag(
-                    self.context.freshness.apply_lag().clone(),
-                    self.context.applied.clone(),
-                )
-                .with_read_ahead(ReadAheadSender {
-                    storage: self.context.storage.clone(),
-                    space: self.context.space.clone(),
-                });
+        let log_store = LogStore::new(
+            (*log).clone(),
+            self.log_actor.clone(),
+            batch_sequence.clone(),
+            log_end.clone(),
+        )
+        .with_fatal_cause(fatal_cause.clone())
+        .with_apply_lag(self.context.freshness.apply_lag().clone(), self.context.applied.clone())
+        .with_read_ahead(ReadAheadSender {
+            storage: self.context.storage.clone(),
+            space: self.context.space.clone(),
+        });
         if identity.standing == Standing::Founder {
             self.write_initial_entries(&log_store).await?;
         }
@@ -174,7 +175,8 @@ impl Shared {
         let tracker = Arc::new(ProposalTracker::new(self.context.random.next_u64(), versions));
         let storage = self.context.storage.clone();
         let state_machine =
-            StateMachine::with_tracker(storage, store_generation, tracker.clone(), fatal_cause);
+            StateMachine::with_tracker(storage, store_generation, tracker.clone(), fatal_cause)
+                .with_log_end(log_end.subscribe());
         let creating = Raft::new(identity.node_id, config, network, log_store, state_machine);
         let seed = self.context.random.next_u64();
         let seeded = DeterministicRng::<openraft::TokioRuntime>::scope(seed, creating);

@@ -188,22 +188,23 @@ impl RaftLogReader<TypeConfig> for LogStore {
         use futures_util::stream::{self, StreamExt};
 
         let (start, end) = self.bounds(range);
-        let store = self.clone();
+        let store = &*self;
         // Read in bounded steps: the range may cover the whole log after a restart.
-        stream::unfold(start, move |next| {
-            let step = (next < end).then(|| store.read(next, end, MAX_READ_BYTES));
-            async move {
-                let step = step?;
-                let next = match &step {
-                    Ok(entries) if !entries.is_empty() => next + entries.len() as u64,
-                    _ => end,
-                };
-                let items: Vec<Result<Entry, io::Error>> = match step {
-                    Ok(entries) => entries.into_iter().map(Ok).collect(),
-                    Err(error) => vec![Err(error)],
-                };
-                Some((stream::iter(items), next))
+        stream::unfold(start, move |next| async move {
+            if next >= end {
+                return None;
             }
+            store.preload(next, end).await;
+            let step = store.read(next, end, MAX_READ_BYTES);
+            let next = match &step {
+                Ok(entries) if !entries.is_empty() => next + entries.len() as u64,
+                _ => end,
+            };
+            let items: Vec<Result<Entry, io::Error>> = match step {
+                Ok(entries) => entries.into_iter().map(Ok).collect(),
+                Err(error) => vec![Err(error)],
+            };
+            Some((stream::iter(items), next))
         })
         .flatten()
         .boxed()

@@ -15,7 +15,6 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, timeout};
 
 use super::batching::propose::RaftHandle;
-use super::blocking::read_from_disk;
 use super::context::Context;
 use super::instance::Instance;
 use super::state_machine::{committed, stored_members};
@@ -24,7 +23,9 @@ use crate::actors::messages::Member;
 use crate::actors::messages::diagnostics::Backlog;
 use crate::actors::messages::entry::changes_access;
 use crate::actors::messages::internal::Apply;
+use crate::actors::storage::PrepareBacklog;
 use crate::codec;
+use crate::knobs;
 use crate::storage::identity::Standing;
 use crate::storage::kv::{Entry, KvSnapshot, Payload};
 use crate::storage::log::{Log, LogEntry};
@@ -173,16 +174,9 @@ async fn apply(context: &Context, log: &Log, mut range: Range<u64>) -> io::Resul
     }
     log::info!("replaying {total} log entries");
     let applying = async {
-        let mut warm_up_time = context.reader.snapshot().warm_up().map(|it| it.estimate());
         while let Some(entries) = next_batch(log, &mut range)? {
             context.storage.send(Apply { life: 0, entries }).await.map_err(io::Error::other)??;
-            let done = (range.start - first) as f64 / total as f64;
-            if warm_up_time
-                .take_if(|time| is_warm_up_faster(*time, started.elapsed(), done))
-                .is_some()
-            {
-                warm_up(context.reader.snapshot()).await;
-            }
+            context.storage.send(PrepareBacklog(range.clone())).await.map_err(io::Error::other)?;
         }
         io::Result::Ok(())
     };
@@ -196,20 +190,6 @@ async fn apply(context: &Context, log: &Log, mut range: Range<u64>) -> io::Resul
         let done = context.applied.borrow().saturating_sub(first);
         log::info!("replaying the log: {done} of {total} entries are applied");
         interval = MAX_PROGRESS_INTERVAL.min(2 * interval);
-    }
-}
-
-/// Returns whether a warm-up would take less than the rest of a replay, of which the fraction `done` has taken `elapsed`. The
-/// first entries do not decide: they are slow even if all later ones use the same pages.
-fn is_warm_up_faster(warm_up_time: Duration, elapsed: Duration, done: f64) -> bool {
-    elapsed >= warm_up_time / 8 && elapsed.mul_f64(1.0 - done) > warm_up_time.mul_f64(done)
-}
-
-async fn warm_up(state: KvSnapshot) {
-    log::info!("loading the records into the cache, which speeds up the replay");
-    let mut rest = state.warm_up();
-    while let Some(warm_up) = rest {
-        rest = read_from_disk(state.may_block(), || warm_up.step()).await;
     }
 }
 
@@ -234,7 +214,8 @@ fn read_batch(log: &Log, range: &mut Range<u64>) -> io::Result<Option<Vec<LogEnt
     if range.is_empty() {
         return Ok(None);
     }
-    let entries = log.read(range.clone(), BATCH_BYTES).map_err(io::Error::other)?;
+    let max_bytes = BATCH_BYTES >> knobs::get().checkpoint_shift;
+    let entries = log.read(range.clone(), max_bytes).map_err(io::Error::other)?;
     range.start = entries.last().map_or(range.end, |last| last.id.index + 1);
     Ok(Some(entries))
 }

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, alias::SnapshotOf};
+use tokio::sync::watch;
 
 use super::replication::transfer;
 use super::tracker::ProposalTracker;
@@ -25,7 +26,7 @@ use crate::actors::messages::entry::{AppliedEntry, Committed};
 use crate::actors::messages::internal::{
     ApplyCommitted, ApplyTracked, GetReader, Install, LastSnapshot, TakeSnapshot,
 };
-use crate::actors::storage::StorageActor;
+use crate::actors::storage::{PrepareBacklog, StorageActor};
 use crate::codec;
 use crate::storage::kv::{self, KvSnapshot, Payload};
 use crate::types::LogId;
@@ -48,6 +49,8 @@ pub struct StateMachine {
     generation: u64,
     tracker: Arc<ProposalTracker>,
     fatal_cause: FatalCause,
+    /// The index after the last entry of the log.
+    log_end: Option<watch::Receiver<u64>>,
 }
 
 fn actor_stopped(_: MailboxError) -> io::Error {
@@ -70,7 +73,13 @@ impl StateMachine {
         tracker: Arc<ProposalTracker>,
         fatal_cause: FatalCause,
     ) -> StateMachine {
-        StateMachine { storage, generation, tracker, fatal_cause }
+        StateMachine { storage, generation, tracker, fatal_cause, log_end: None }
+    }
+
+    /// Lets the store prepare for a backlog of entries.
+    pub(super) fn with_log_end(mut self, log_end: watch::Receiver<u64>) -> StateMachine {
+        self.log_end = Some(log_end);
+        self
     }
 
     /// Applies one batch and sends the outcomes to the waiting proposals.
@@ -184,7 +193,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 len_bytes += expected_bytes([&next.0]);
                 batch.push(next);
             }
+            let applied_end = batch[0].0.log_id.index + batch.len() as u64;
             self.apply_batch(batch).await?;
+            if let Some(log_end) = self.log_end.as_ref().filter(|_| len_bytes >= APPLY_BYTES) {
+                let remaining = applied_end..*log_end.borrow();
+                self.storage.send(PrepareBacklog(remaining)).await.map_err(actor_stopped)?;
+            }
         }
         Ok(())
     }

@@ -11,6 +11,8 @@ pub(crate) struct StoreUsage {
     pub cached_bytes: u64,
     /// The estimated time to apply the entries after the newest checkpoint again, with cold caches.
     pub replay_time: Duration,
+    /// The steps of warm-ups for which committed entries have waited.
+    pub awaited_warm_up_steps: u64,
     pub is_compacting: bool,
     /// The bytes that have arrived of a snapshot that is being received.
     pub received_bytes: Option<u64>,

@@ -79,7 +79,8 @@ impl Handler<Apply> for StorageActor {
         let started = Instant::now();
         let applied = self.check_generation(message.life).and_then(|()| {
             self.kv.set_space_low(self.space.is_low_for_store());
-            let applied = self.kv.apply_some(&message.entries).inspect(|outcomes| {
+            let applied = self.warmth.time(|| self.kv.apply_some(&message.entries));
+            let applied = applied.inspect(|outcomes| {
                 observer::notify(
                     message.entries.drain(..outcomes.len()).as_slice(),
                     outcomes,

@@ -1,18 +1,25 @@
 //! The background reads of the store: the warm-up of the page cache, and the count of existing tombstones for the key count metric.
 //!
-//! Both run in short steps on the checkpoint actor's thread, so that applying goes on. They begin after the replay.
+//! Both run in short steps on the checkpoint actor's thread, so that applying goes on. They begin after the replay. A backlog of
+//! entries, in the replay or from the leader, waits for the warm-up if that is faster than reading one page after another.
+//!
 //! The warm-up is repeated when misses wait for the disk, as after an idle period in which both the node and the kernel have
 //! released the pages.
 
+use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::StorageActor;
 use super::checkpoint_writer::ReadStore;
+use crate::knobs;
 use crate::metrics::SLOW_APPLY_MS;
 use crate::storage::WarmUp;
+use crate::storage::disk::Device;
 use crate::storage::kv::TombstoneScan;
 
 /// The delay between two steps, which leaves the CPU to others when everything is cached.
@@ -21,7 +28,7 @@ const STEP_DELAY: Duration = Duration::from_millis(1);
 /// The misses between two maintenance checks that must have waited for the disk to cause a warm-up.
 const MIN_SLOW_MISSES: u64 = 32;
 
-/// The time after such a warm-up in which there is no other, and no memory is released.
+/// The time after a warm-up that misses have caused, in which there is no other, and no memory is released.
 const KEEP_WARM_FOR: Duration = Duration::from_secs(600);
 
 /// The longest pause of applying in favor of a warm-up. It is well below the time after which a store counts as stalled.
@@ -36,10 +43,41 @@ pub(super) struct Warmth {
     pub records_fit: bool,
     /// The store's count at that check.
     slow_misses: u64,
-    repeated_at: Option<Instant>,
+    needed_at: Option<Instant>,
+    cold: Option<ColdPeriod>,
+}
+
+/// The time until a warm-up has ended.
+struct ColdPeriod {
+    device: Arc<Device>,
+    warm_up_time: Duration,
+    /// The first entry that was applied in this period, and the time that all have taken.
+    first_index: u64,
+    apply_time: Duration,
+    /// Dropping it lets a waiting backlog go on.
+    backlog: Option<oneshot::Sender<()>>,
+}
+
+impl ColdPeriod {
+    /// Returns whether the warm-up would take less time than the remaining entries. The first entries do not decide: they are slow
+    /// even if all later ones use the same pages.
+    fn is_warm_up_faster(&self, remaining: &Range<u64>) -> bool {
+        let applied = remaining.start.saturating_sub(self.first_index).max(1);
+        let factor = remaining.end.saturating_sub(remaining.start) as f64 / applied as f64;
+        self.apply_time >= self.warm_up_time / 8
+            && self.apply_time.mul_f64(factor) > self.warm_up_time
+    }
 }
 
 impl Warmth {
+    /// Runs `apply`, and records its duration while the cache is cold.
+    pub fn time<T>(&mut self, apply: impl FnOnce() -> T) -> T {
+        let Some(cold) = &mut self.cold else { return apply() };
+        let (result, elapsed) = cold.device.time(apply);
+        cold.apply_time += elapsed;
+        result
+    }
+
     /// Returns the pause after a batch that took `elapsed`. Slow batches keep the disk's queue full of single pages, and would leave
     /// nothing for the warm-up that ends their misses.
     pub fn pause_after(&self, elapsed: Duration) -> Option<Duration> {
@@ -49,7 +87,29 @@ impl Warmth {
 
     /// Returns whether cached pages have recently proved too expensive to release.
     pub fn is_needed(&self) -> bool {
-        self.is_loading || self.repeated_at.is_some_and(|at| at.elapsed() < KEEP_WARM_FOR)
+        self.is_loading || self.needed_at.is_some_and(|at| at.elapsed() < KEEP_WARM_FOR)
+    }
+}
+
+/// The notice that these entries remain after a full batch. The response comes when applying should go on.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct PrepareBacklog(pub Range<u64>);
+
+impl Handler<PrepareBacklog> for StorageActor {
+    type Result = ResponseFuture<()>;
+
+    fn handle(&mut self, message: PrepareBacklog, ctx: &mut Self::Context) -> Self::Result {
+        let (backlog, released) = oneshot::channel();
+        if let Some(cold) = self.warmth.cold.as_mut().filter(|it| it.is_warm_up_faster(&message.0))
+        {
+            knobs::probe("backlog_awaited_warm_up");
+            log::info!("loading the records into the cache, which speeds up the remaining entries");
+            cold.backlog = Some(backlog);
+            self.warmth.needed_at = Some(Instant::now());
+            self.start_warm_up(ctx);
+        }
+        Box::pin(async { released.await.unwrap_or(()) })
     }
 }
 
@@ -62,47 +122,71 @@ impl Handler<Replayed> for StorageActor {
     type Result = ();
 
     fn handle(&mut self, _: Replayed, ctx: &mut Self::Context) {
-        self.read_opened_file(ctx);
+        self.start_background_reads(ctx);
     }
 }
 
 impl StorageActor {
-    /// Starts the background reads of a file that has just been opened.
+    /// Starts the background reads of a file that has replaced the previous one.
     pub(super) fn read_opened_file(&mut self, ctx: &mut Context<Self>) {
+        self.warmth = Warmth::default();
+        self.begin_cold_period();
+        self.start_background_reads(ctx);
+    }
+
+    /// Records that the cache needs a warm-up, if the records fit into it.
+    pub(super) fn begin_cold_period(&mut self) {
+        let state = self.kv.reader().snapshot();
+        self.warmth.cold =
+            state.warm_up().zip(state.device()).map(|(warm_up, device)| ColdPeriod {
+                device: device.clone(),
+                warm_up_time: warm_up.estimate(),
+                first_index: state.applied().map_or(0, |id| id.index + 1),
+                apply_time: Duration::ZERO,
+                backlog: None,
+            });
+        self.warmth.records_fit = self.warmth.cold.is_some();
+    }
+
+    fn start_background_reads(&mut self, ctx: &mut Context<Self>) {
         if let Some(scan) = self.kv.begin_tombstone_scan() {
             self.count_tombstones(scan, ctx);
         }
         self.metrics.keys.set(self.kv.keys());
-        let (warm_up, slow_misses) = (self.kv.reader().snapshot().warm_up(), self.kv.slow_misses());
-        self.warmth = Warmth {
-            is_replayed: true,
-            records_fit: warm_up.is_some(),
-            slow_misses,
-            ..Warmth::default()
-        };
-        self.warm_up(warm_up, ctx);
+        self.warmth.is_replayed = true;
+        self.start_warm_up(ctx);
     }
 
     /// Repeats the warm-up if many misses have waited for the disk since the last call.
     pub(super) fn keep_warm(&mut self, ctx: &mut Context<Self>) {
-        let (warm_up, total) = (self.kv.reader().snapshot().warm_up(), self.kv.slow_misses());
-        let warmth = &mut self.warmth;
+        let (warmth, total) = (&mut self.warmth, self.kv.slow_misses());
         let misses = total.saturating_sub(std::mem::replace(&mut warmth.slow_misses, total));
-        warmth.records_fit = warm_up.is_some();
+        warmth.records_fit = self.kv.reader().snapshot().warm_up().is_some();
         if misses >= MIN_SLOW_MISSES
             && warmth.is_replayed
             && warmth.records_fit
             && !warmth.is_needed()
         {
-            warmth.repeated_at = Some(Instant::now());
-            self.warm_up(warm_up, ctx);
+            warmth.needed_at = Some(Instant::now());
+            self.begin_cold_period();
+            self.start_warm_up(ctx);
         }
     }
 
-    fn warm_up(&mut self, rest: Option<WarmUp>, ctx: &mut Context<Self>) {
+    fn start_warm_up(&mut self, ctx: &mut Context<Self>) {
+        if self.warmth.cold.is_some() && !self.warmth.is_loading {
+            self.continue_warm_up(self.kv.reader().snapshot().warm_up(), ctx);
+        }
+    }
+
+    fn continue_warm_up(&mut self, rest: Option<WarmUp>, ctx: &mut Context<Self>) {
         self.warmth.is_loading = rest.is_some();
-        if let Some(rest) = rest {
-            self.run_step(move || rest.step(), ctx, StorageActor::warm_up);
+        if self.warmth.cold.as_ref().is_some_and(|cold| cold.backlog.is_some()) {
+            self.space.store_usage.update(|usage| usage.awaited_warm_up_steps += 1);
+        }
+        match rest {
+            Some(rest) => self.run_step(move || rest.step(), ctx, StorageActor::continue_warm_up),
+            None => self.warmth.cold = None,
         }
     }
 

@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 /// Overrides of built-in constants. The default overrides nothing.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Knobs {
-    /// Scales down the log sizes at which automatic checkpoints are scheduled: they are divided by 2 to the power of
-    /// this number.
+    /// Scales down the log sizes at which automatic checkpoints are scheduled, and the batches of a replay: they are
+    /// divided by 2 to the power of this number.
     pub checkpoint_shift: u32,
     /// Bytes that a checkpoint writes between two syncs.
     pub checkpoint_chunk_bytes: Option<usize>,

@@ -68,7 +68,7 @@ pub(crate) trait Host: Send + Sync + RefUnwindSafe {
     }
 }
 
-/// The host of a disk that has no device of its own. Its clock stands still.
+/// The host of a disk that has no device of its own. No time passes on it.
 struct UnknownHost;
 
 impl Host for UnknownHost {
@@ -159,6 +159,12 @@ impl Device {
         &*self.host
     }
 
+    /// Runs `work`, and returns its result and its duration. That includes the requests to a simulated device.
+    pub fn time<T>(&self, work: impl FnOnce() -> T) -> (T, Duration) {
+        let (started, result) = (self.host.now(), work());
+        (result, self.host.now() - started)
+    }
+
     /// Returns the cost that a slice may have. A single request may exceed it.
     pub(crate) fn slice_cost(&self) -> u64 {
         self.lock().slice_cost
@@ -181,10 +187,8 @@ impl Device {
     /// Runs a flush of the log, which never waits here.
     pub(crate) fn flush_log<T>(&self, flush: impl FnOnce() -> T) -> T {
         self.lock().running_flushes += 1;
-        let started = self.host.now();
-        let result = flush();
+        let (result, latency) = self.time(flush);
         let (now, mut state) = (self.host.now(), self.lock());
-        let latency = now - started;
         state.running_flushes -= 1;
         state.last_flush_at = Some(now);
         state.base_latency =
@@ -202,10 +206,8 @@ impl Device {
         work: impl FnOnce() -> T,
     ) -> (T, Duration) {
         let ticket = self.wait_for_turn();
-        let started = self.host.now();
-        let result = work();
+        let (result, elapsed) = self.time(work);
         let (now, mut state) = (self.host.now(), self.lock());
-        let elapsed = now - started;
         state.queue.retain(|other| *other != ticket);
         state.yields_until = now + elapsed;
         state.totals[cause as usize].count += requests.count;

@@ -20,7 +20,7 @@ const BLOCK_BYTES: u64 = 4_096;
 pub struct VolumeLimits {
     pub requests_per_second: u64,
     pub bytes_per_second: u64,
-    /// The size of the largest file that is expected to stay cached.
+    /// The size of the largest file that is expected to stay cached. With 0, a file is evicted whenever it is synced.
     pub cache_bytes: u64,
 }
 
@@ -185,6 +185,9 @@ impl DiskFile for VolumeFile {
 
     fn sync_data(&self) -> io::Result<()> {
         self.write_back()?;
+        if self.disk.volume.limits.cache_bytes == 0 {
+            lock(&self.cached).clear();
+        }
         self.file.sync_data()
     }
 

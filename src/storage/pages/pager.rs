@@ -249,9 +249,8 @@ impl Pager {
 
     /// Runs a read that a cached page would have saved, and counts it if it has waited for the disk.
     pub fn time_miss<T>(&self, read: impl FnOnce() -> T) -> T {
-        let host = self.device().host();
-        let (started, result) = (host.now(), read());
-        if host.now() - started >= SLOW_MISS {
+        let (result, elapsed) = self.device().time(read);
+        if elapsed >= SLOW_MISS {
             self.slow_misses.fetch_add(1, Ordering::Relaxed);
         }
         result

@@ -126,7 +126,7 @@ pub struct CompactionTrigger {
     turnover_pages: u64,
     /// The peak entry count of each tree since the last compaction.
     peak_entries: [u64; TREES],
-    /// The peak number of live pages since then.
+    /// The peak number of live pages since the last compaction.
     peak_live_pages: u64,
     /// Whether the disk has no space for the file to grow.
     must_not_grow: bool,

@@ -65,20 +65,23 @@ impl Stalls {
     }
 }
 
-/// How far a node has applied its log. Each is the index after an entry.
+/// How far a node has applied its log. An end is the index after an entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Position {
     /// What reads see.
     visible_end: u64,
     /// What was also answered, which may wait for a checkpoint.
     completed_end: u64,
+    /// The progress of a warm-up that the next entries wait for.
+    warm_up_steps: u64,
 }
 
 impl Position {
-    fn of(applied: &watch::Receiver<u64>, raft: &RaftHandle) -> Position {
+    fn of(applied: &watch::Receiver<u64>, raft: &RaftHandle, space: &Space) -> Position {
         let completed_end =
             raft.metrics().borrow_watched().last_applied.map_or(0, |id| id.index + 1);
-        Position { visible_end: *applied.borrow(), completed_end }
+        let warm_up_steps = space.store_usage.get().awaited_warm_up_steps;
+        Position { visible_end: *applied.borrow(), completed_end, warm_up_steps }
     }
 }
 
@@ -104,7 +107,7 @@ struct StoreMonitor<'a> {
 impl StoreMonitor<'_> {
     async fn run(&self) {
         while self.raft.is_running() {
-            let position = Position::of(self.applied, &self.raft);
+            let position = Position::of(self.applied, &self.raft, self.space);
             let committed_end =
                 self.raft.metrics().borrow_watched().local_committed.map_or(0, |id| id.index + 1);
             let wait = Wait { task: self, position, since: Instant::now() };
@@ -133,7 +136,7 @@ pub fn serve(
     caller: NodeId,
     is_stalled: bool,
 ) -> Result<Response, RequestError> {
-    let end = Position::of(&context.applied, &*context.raft()?).completed_end;
+    let end = Position::of(&context.applied, &*context.raft()?, &context.space).completed_end;
     let mut notices = context.peers.stalls.notices();
     notices.remove(&caller);
     notices.extend(is_stalled.then(|| (caller, Instant::now())));
@@ -152,7 +155,7 @@ impl Wait<'_> {
     async fn continues(&self) -> bool {
         self.task.raft.next_tick(CHECK_INTERVAL).await;
         self.task.raft.is_running()
-            && Position::of(self.task.applied, &self.task.raft) == self.position
+            && Position::of(self.task.applied, &self.task.raft, self.task.space) == self.position
     }
 
     async fn becomes_stall(&self, committed_end: u64) -> bool {
