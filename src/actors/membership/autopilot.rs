@@ -115,7 +115,7 @@ impl Shared {
     }
 
     /// Returns the learners that are about to be promoted because their log has caught up, but whose store is too far behind to
-    /// serve clients.
+    /// serve clients, or which do not answer.
     async fn learners_still_applying(&self) -> BTreeSet<NodeId> {
         let step = next_step(&self.monitored_peers(), self.rules, self.admin.response_timeout());
         let Some(Step::Promote(mut ids)) =
@@ -126,7 +126,8 @@ impl Shared {
         let have_answered = |survey: &Survey| ids.iter().all(|id| survey.answers.contains_key(id));
         let survey = self.admin.survey(have_answered).await;
         ids.retain(|id| {
-            survey.report(*id).is_some_and(|it| it.is_behind && !it.not_ready.is_empty())
+            !survey.has_responded(*id)
+                || survey.report(*id).is_some_and(|it| it.is_behind && !it.not_ready.is_empty())
         });
         ids
     }
