@@ -3,8 +3,8 @@
 //! A device serves requests in order, so an fsync of the log waits for all that were submitted before it. Background work
 //! therefore submits its requests in *slices*, and waits for each slice to complete:
 //!
-//! * One slice runs at a time, in the order of arrival.
-//! * The size of a slice adapts, so that it takes about [`TARGET_LATENCY`].
+//! * Slices start in the order of arrival. Small ones overlap, as long as they do not exceed the size of one full slice together.
+//! * That size adapts, so that a full slice takes about [`TARGET_LATENCY`].
 //! * A slice does not start during a flush of the log. It waits at most as long as the previous slice took, so background work
 //!   gets at least half of the device's time.
 //!
@@ -85,9 +85,11 @@ impl Host for UnknownHost {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
     Checkpoint,
-    /// The reads of a client's scan, a backup, a snapshot, the scrub or a checkpoint.
+    /// The reads of a client's scan, a backup, a snapshot or the scrub, and those of old log entries.
     Scan,
     WarmUp,
+    /// The reads with which a checkpoint fills its gaps.
+    Gaps,
 }
 
 /// A number of requests and their total size.
@@ -119,8 +121,8 @@ pub struct Device {
 
 #[derive(Default)]
 struct State {
-    /// The tickets of the slices that run or wait, oldest first.
-    queue: VecDeque<u64>,
+    /// The ticket and the cost of each slice that runs or waits, oldest first.
+    queue: VecDeque<(u64, u64)>,
     next_ticket: u64,
     slice_cost: u64,
     /// The time until which the next slice waits for a flush.
@@ -131,7 +133,7 @@ struct State {
     base_latency: Option<Duration>,
     cost_per_second: f64,
     /// Indexed by [`Cause`].
-    totals: [Requests; 3],
+    totals: [Requests; 4],
 }
 
 impl Default for Device {
@@ -152,7 +154,7 @@ impl Device {
 
     /// Returns the background requests so far, with the name of their cause.
     pub fn totals(&self) -> impl Iterator<Item = (&'static str, Requests)> + use<> {
-        ["checkpoint", "scan", "warm_up"].into_iter().zip(self.lock().totals)
+        ["checkpoint", "scan", "warm_up", "checkpoint_read"].into_iter().zip(self.lock().totals)
     }
 
     pub(crate) fn host(&self) -> &dyn Host {
@@ -205,10 +207,10 @@ impl Device {
         requests: Requests,
         work: impl FnOnce() -> T,
     ) -> (T, Duration) {
-        let ticket = self.wait_for_turn();
+        let (ticket, cost_ahead) = self.wait_for_turn(requests.cost());
         let (result, elapsed) = self.time(work);
         let (now, mut state) = (self.host.now(), self.lock());
-        state.queue.retain(|other| *other != ticket);
+        state.queue.retain(|(other, _)| *other != ticket);
         state.yields_until = now + elapsed;
         state.totals[cause as usize].count += requests.count;
         state.totals[cause as usize].bytes += requests.bytes;
@@ -216,25 +218,33 @@ impl Device {
         if cause == Cause::Checkpoint {
             state.measure_speed(requests.cost(), elapsed);
         }
-        state.resize_slices(requests.cost(), elapsed);
+        if requests.count > 0 {
+            state.resize_slices(cost_ahead + requests.cost(), elapsed);
+        }
         self.wake_slices(state);
         (result, elapsed)
     }
 
-    fn wait_for_turn(&self) -> u64 {
+    /// Returns the ticket of a new slice, and the cost of the earlier ones that have not ended.
+    fn wait_for_turn(&self, cost: u64) -> (u64, u64) {
         let (deadline, mut state) = (self.host.now() + MAX_WAIT, self.lock());
         let ticket = state.next_ticket;
         state.next_ticket += 1;
-        state.queue.push_back(ticket);
+        state.queue.push_back((ticket, cost));
         loop {
             let now = self.host.now();
-            let until = match state.queue.front() {
-                Some(&first) if first != ticket && state.is_log_active(now) => deadline,
-                _ if state.running_flushes > 0 => deadline.min(state.yields_until),
-                _ => now,
+            let earlier = state.queue.iter().take_while(|(other, _)| *other != ticket);
+            let cost_ahead: u64 = earlier.map(|(_, cost)| cost).sum();
+            let has_room = cost_ahead == 0 || cost_ahead + cost <= state.slice_cost;
+            let until = if !has_room && state.is_log_active(now) {
+                deadline
+            } else if state.running_flushes > 0 {
+                deadline.min(state.yields_until)
+            } else {
+                now
             };
             if until <= now {
-                return ticket;
+                return (ticket, cost_ahead);
             }
             let woken = self.changed.wait_timeout(state, until - now);
             state = woken.unwrap_or_else(PoisonError::into_inner).0;
@@ -267,11 +277,8 @@ impl State {
         }
     }
 
-    /// Adapts the size of slices after one that had `cost` and took `elapsed`.
+    /// Adapts the size of slices after requests of this `cost` took `elapsed`.
     fn resize_slices(&mut self, cost: u64, elapsed: Duration) {
-        if cost == 0 {
-            return;
-        }
         let target = TARGET_LATENCY.max(2 * self.base_latency.unwrap_or_default());
         let fitting = (cost as f64 * target.div_duration_f64(elapsed)) as u64;
         // A small slice that was on time says nothing against larger ones.

@@ -46,7 +46,9 @@ pub trait Pages {
     fn preload_around(&self, _at: PageRef) {}
 
     /// Prepares for a scan's use of `pages`, the first of which is not in memory.
-    fn preload(&self, _pages: Vec<PageRef>) {}
+    fn preload(&self, pages: Vec<PageRef>) {
+        pages.into_iter().for_each(|at| self.read_ahead(at));
+    }
 
     /// Returns a corruption error for the page `at`.
     fn damaged(&self, at: PageRef, expected: String, found: String) -> StorageError;
@@ -316,6 +318,7 @@ impl Pager {
     #[cold]
     fn load<'g>(&'g self, at: PageRef, guard: &'g Guard) -> Result<PageView<'g>, StorageError> {
         self.check_reference(at)?;
+        self.preloader.note_miss(at);
         if at.span > 1 {
             let page = Arc::new(self.time_miss(|| self.read(at))?);
             self.insert_into_cache(&page, guard);

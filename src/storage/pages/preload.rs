@@ -10,13 +10,19 @@
 //! therefore loaded only once per *pass*, and a pass lasts several times as long as its loads took. Pages that are missing
 //! again are loaded by the second method.
 //!
+//! The kernel's read-ahead can be several mebibytes long, and would delay the log. With the first method it is switched off, and
+//! other reads get a shorter one if they turn out to be sequential.
+//!
 //! Preloading cannot change a result. It ignores errors, which the read that needs the page reports.
+
+mod sequences;
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use self::sequences::Sequences;
 use crate::knobs;
 use crate::storage::disk::DiskFile;
 use crate::storage::disk::device::{Cause, Device, MAX_REQUEST_BYTES, REQUEST_COST, Requests};
@@ -49,6 +55,7 @@ struct Pass {
     len_bytes: u64,
     /// Indexed by region.
     is_visited: Vec<bool>,
+    sequences: Sequences,
 }
 
 impl Preloader {
@@ -87,6 +94,20 @@ impl Preloader {
             let elapsed = self.read_slice(std::slice::from_ref(&(start..start + len)), Cause::Scan);
             self.current_pass().ends_at += PASS_FACTOR * elapsed;
             self.are_misses_unknown.store(!self.probe(start, len), Ordering::Relaxed);
+        }
+    }
+
+    /// Records that a page is about to be read. If it continues a sequence, starts to read the rest of its region.
+    pub fn note_miss(&self, at: PageRef) {
+        // Concurrent misses do not wait for each other.
+        let Ok(mut pass) = self.pass.try_lock() else { return };
+        let region = at.offset() / REGION_BYTES;
+        let is_sequential = pass.len_bytes > 0
+            && pass.is_visited.get(region as usize) != Some(&true)
+            && pass.sequences.record(region, at);
+        drop(pass);
+        if is_sequential {
+            self.announce(&(at.offset()..(region + 1) * REGION_BYTES));
         }
     }
 
@@ -159,10 +180,10 @@ impl Preloader {
         let mut pass = self.pass.lock().unwrap_or_else(PoisonError::into_inner);
         if now >= pass.ends_at && cache_bytes > 0 {
             let len_bytes = self.file.len().ok().filter(|len| *len <= cache_bytes).unwrap_or(0);
-            // The kernel's read-ahead is not paced, and can be several mebibytes long.
             self.file.allow_kernel_read_ahead(len_bytes == 0);
             let is_visited = vec![false; len_bytes.div_ceil(REGION_BYTES) as usize];
-            *pass = Pass { ends_at: now + MIN_PASS_DURATION, len_bytes, is_visited };
+            *pass =
+                Pass { ends_at: now + MIN_PASS_DURATION, len_bytes, is_visited, ..Pass::default() };
         }
         pass
     }

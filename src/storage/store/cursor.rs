@@ -27,6 +27,9 @@ use crate::storage::pages::page::PageRef;
 use crate::storage::pages::pager::{Pages, StoredValue};
 use crate::types::{KeyRange, Revision};
 
+/// The leaves, and the large values, that a scan reads as a get would: at once, and without their regions.
+const SHORT_SCAN_PAGES: usize = 32;
+
 /// The bounds of a key range, in bytewise key order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bounds {
@@ -58,6 +61,7 @@ pub struct Range<P> {
     key: Vec<u8>,
     last_end: Option<End>,
     is_done: bool,
+    passed_large_values: usize,
     /// See [`Range::skip_deleted_before`].
     deleted_before: Revision,
 }
@@ -72,27 +76,22 @@ struct BorrowedValue<'a> {
     pages: &'a dyn ValueSource,
     payload: Payload<'a>,
     guard: &'a Guard,
+    is_scan_long: bool,
 }
 
 /// The subset of [`Pages`] that an entry needs.
 trait ValueSource {
-    fn stored_value(
-        &self,
-        payload: Payload<'_>,
-        guard: &Guard,
-    ) -> Result<StoredValue, StorageError>;
+    fn stored_value(&self, value: &BorrowedValue<'_>) -> Result<StoredValue, StorageError>;
 }
 
 impl<P: Pages> ValueSource for P {
-    fn stored_value(
-        &self,
-        payload: Payload<'_>,
-        guard: &Guard,
-    ) -> Result<StoredValue, StorageError> {
-        if let Payload::Overflow { page, .. } = payload {
+    fn stored_value(&self, value: &BorrowedValue<'_>) -> Result<StoredValue, StorageError> {
+        if value.is_scan_long
+            && let Payload::Overflow { page, .. } = value.payload
+        {
             self.preload_around(page);
         }
-        self.value(payload, guard)
+        self.value(value.payload, value.guard)
     }
 }
 
@@ -109,7 +108,7 @@ impl<'a> EntryRef<'a> {
 
     /// Reads the whole value.
     pub fn value(&self) -> Result<StoredValue, StorageError> {
-        self.value.pages.stored_value(self.value.payload, self.value.guard)
+        self.value.pages.stored_value(&self.value)
     }
 }
 
@@ -131,6 +130,7 @@ impl<P: Pages> Range<P> {
             key: Vec::new(),
             last_end,
             is_done: false,
+            passed_large_values: 0,
             deleted_before: 0,
         }
     }
@@ -217,7 +217,10 @@ impl<P: Pages> Range<P> {
             while let Some(slot) = end.next_slot(step.slot, stop) {
                 step.slot = end.after(slot);
                 let payload = node.entry_into(slot, &mut self.key);
-                let value = BorrowedValue { pages: &self.pages, payload, guard };
+                self.passed_large_values +=
+                    usize::from(matches!(payload, Payload::Overflow { .. }));
+                let is_scan_long = self.passed_large_values > SHORT_SCAN_PAGES;
+                let value = BorrowedValue { pages: &self.pages, payload, guard, is_scan_long };
                 if let ControlFlow::Break(result) = visit(EntryRef { key: &self.key, value }) {
                     return Ok(Some(result));
                 }

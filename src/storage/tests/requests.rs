@@ -116,6 +116,35 @@ fn cold_bulk_reads_take_one_request_per_region() {
 }
 
 #[test]
+fn short_scan_is_not_paced_and_reads_few_pages() {
+    for value_bytes in [1_500, 7_000] {
+        let workload = Workload::aged(value_bytes, VolumeLimits::default(), false);
+        let snapshot = open_on(&workload.volume).snapshot();
+        let paced = || Vec::from_iter(snapshot.device().unwrap().totals());
+        let (before, entries) = (paced(), snapshot.range(T, Bounds::ALL).take(10));
+        let usage = workload.volume.measure(|| assert_eq!(entries.flatten().count(), 10));
+        assert!(usage.requests.bytes < REGION_BYTES / 2, "{usage:?}");
+        assert_eq!(paced(), before);
+    }
+}
+
+#[test]
+fn gets_in_file_order_are_read_ahead_and_others_are_not() {
+    let volume = VolumeDisk::new(Arc::new(MemDisk::new()), VolumeLimits::default());
+    let (mut store, keys) = (open_on(&volume), Vec::from_iter((0..KEYS).map(u32::to_be_bytes)));
+    put_all(&mut store, keys.iter().map(|key| (&key[..], &[7; 1_500][..])));
+    checkpoint(&mut store).unwrap();
+    let [sequential, sparse] = [1, 40].map(|stride| {
+        let snapshot = open_on(&volume).snapshot();
+        assert!(snapshot.pager().preloader().fits_memory());
+        let get = |key: &[u8; 4]| assert!(snapshot.get(T, key).unwrap().is_some());
+        volume.measure(|| keys.iter().step_by(stride).for_each(get)).requests
+    });
+    assert!(sequential.count < u64::from(KEYS) / 40, "{sequential:?}");
+    assert!(sparse.bytes < sequential.bytes / 6, "{sparse:?}");
+}
+
+#[test]
 fn worker_does_not_load_regions() {
     let workload = Workload::aged(1_500, VolumeLimits::default(), false);
     let refused = |store: &mut Store| {

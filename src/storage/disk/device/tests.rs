@@ -85,5 +85,21 @@ fn slice_waits_for_another_but_not_forever() {
     let (device, clock) = device();
     device.flush_log(|| ());
     let hanging = || wait_of_slice(&device, &clock, MAX_WAIT);
-    assert_eq!(device.run_slice(Cause::Scan, Requests::default(), hanging).0, MAX_WAIT);
+    let large = Requests::default().plus(MAX_SLICE_COST);
+    assert_eq!(device.run_slice(Cause::Scan, large, hanging).0, MAX_WAIT);
+}
+
+#[test]
+fn small_slices_overlap_beside_an_active_log() {
+    let ((device, _), page) = (device(), Requests::default().plus(4_096));
+    device.flush_log(|| ());
+    let (sender, started) = std::sync::mpsc::channel();
+    thread::scope(|scope| {
+        let second = || device.run_slice(Cause::Scan, page, || sender.send(()));
+        let first = || {
+            scope.spawn(second);
+            started.recv_timeout(Duration::from_secs(30))
+        };
+        assert_eq!(device.run_slice(Cause::Scan, page, first).0, Ok(()));
+    });
 }

@@ -102,7 +102,7 @@ impl Run<'_> {
         if pager.preloader().fits_memory() {
             let requests = Requests::default().plus(bytes.len() as u64);
             let read = || pager.time_miss(|| file.read_at(offset, &mut bytes));
-            let (result, elapsed) = pager.device().run_slice(Cause::Scan, requests, read);
+            let (result, elapsed) = pager.device().run_slice(Cause::Gaps, requests, read);
             read_time.record(elapsed);
             result?;
         } else {

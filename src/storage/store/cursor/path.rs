@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::End;
+use super::{End, SHORT_SCAN_PAGES};
 use crate::storage::btree::node::Node;
 use crate::storage::error::StorageError;
 use crate::storage::pages::cache::{Guard, PageView, pin};
@@ -131,8 +131,8 @@ impl Path {
         }
     }
 
-    /// Reads the leaf that the path is about to enter. If that needs the disk, its next siblings are loaded with it: at most twice
-    /// as many as the leaves passed so far, so that a short scan reads little in vain.
+    /// Reads the leaf that the path is about to enter. If that needs the disk, its next siblings are loaded with it. Their number
+    /// grows with the leaves passed so far, so that a short scan reads little in vain.
     fn enter_leaf<'g>(
         &mut self,
         pages: &'g impl Pages,
@@ -141,14 +141,17 @@ impl Path {
         guard: &'g Guard,
     ) -> Result<PageView<'g>, StorageError> {
         self.passed_leaves += 1;
-        let window = 2 * self.passed_leaves;
+        let is_long = self.passed_leaves > SHORT_SCAN_PAGES;
+        let window = if is_long { 2 * self.passed_leaves } else { self.passed_leaves };
         let PathStep { slot, count, ahead, .. } = self.last_step();
         let leaf = |distance: usize| match end {
             End::Front => parent.child(*slot + distance),
             End::Back => parent.child(*slot - distance),
         };
         let at = leaf(0);
-        pages.preload_around(at);
+        if is_long {
+            pages.preload_around(at);
+        }
         if *ahead > 0 {
             *ahead -= 1;
         } else if let Some(result) = without_blocking(|| pages.child(at, 0, guard)) {
@@ -158,7 +161,12 @@ impl Path {
                 End::Front => *count - 1 - *slot,
                 End::Back => *slot,
             });
-            pages.preload((0..=*ahead).map(leaf).collect());
+            let leaves = (0..=*ahead).map(leaf);
+            if is_long {
+                pages.preload(leaves.collect());
+            } else {
+                leaves.for_each(|at| pages.read_ahead(at));
+            }
         }
         pages.child(at, 0, guard)
     }
