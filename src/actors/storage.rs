@@ -24,6 +24,7 @@
 //! Reads bypass this actor: [`crate::storage::kv::KvReader`] pins states from any thread.
 
 mod apply;
+mod background_reader;
 mod checkpoint_writer;
 mod compaction;
 mod hiding;
@@ -50,6 +51,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 pub(crate) use self::apply::LocalLog;
+pub(crate) use self::background_reader::BackgroundReader;
 pub use self::checkpoint_writer::CheckpointActor;
 pub(crate) use self::checkpoint_writer::ProbeStoreDisk;
 use self::checkpoint_writer::WriteCheckpoint;
@@ -98,6 +100,8 @@ pub struct StorageActor {
     /// The number of times that the store's file was replaced. The result of a checkpoint of a previous file is
     /// ignored.
     file_generation: u64,
+    /// Unless one is given, it is started on this thread when it is needed.
+    background_reader: Option<Addr<BackgroundReader>>,
     warmth: Warmth,
     /// The time spent on applying since the last checkpoint began.
     apply_time: Duration,
@@ -151,6 +155,7 @@ impl StorageActor {
             last_transfer: 0,
             generation: 0,
             file_generation: 0,
+            background_reader: None,
             warmth: Warmth::default(),
             apply_time: Duration::ZERO,
             held_batches: Vec::new(),
@@ -174,6 +179,10 @@ impl StorageActor {
     /// Makes changes of the access rules wait until `log` has stored them.
     pub(crate) fn with_log(self, log: LocalLog) -> StorageActor {
         StorageActor { log: Some(log), ..self }
+    }
+
+    pub(crate) fn with_background_reader(self, reader: Addr<BackgroundReader>) -> StorageActor {
+        StorageActor { background_reader: Some(reader), ..self }
     }
 
     pub(crate) fn with_fatal_cause(self, fatal_cause: FatalCause) -> StorageActor {
@@ -405,7 +414,7 @@ impl Handler<Close> for StorageActor {
     fn handle(&mut self, _: Close, ctx: &mut Self::Context) -> Self::Result {
         self.closing = true;
         let checkpoint = ctx.address().send(TakeSnapshot);
-        let writer = self.writer.clone();
+        let (writer, reader) = (self.writer.clone(), self.background_reader.clone());
         let closing = async move {
             if let Ok(Err(error)) = checkpoint.await {
                 log::error!(
@@ -413,6 +422,9 @@ impl Handler<Close> for StorageActor {
                 );
             }
             let _ = writer.send(Close).await;
+            if let Some(reader) = reader {
+                let _ = reader.send(Close).await;
+            }
         };
         Box::pin(closing.into_actor(self).map(|(), _, ctx| ctx.stop()))
     }

@@ -39,7 +39,9 @@ use crate::actors::raft::serve::{JoinRecipients, PeerService};
 use crate::actors::raft::timing::clock::LogClock;
 use crate::actors::raft::{relay, replay};
 use crate::actors::space::Space;
-use crate::actors::storage::{CheckpointActor, LocalLog, Published, Replayed, StorageActor};
+use crate::actors::storage::{
+    BackgroundReader, CheckpointActor, LocalLog, Published, Replayed, StorageActor,
+};
 use crate::actors::watch::WatchActor;
 use crate::storage::identity::Identity;
 use crate::storage::kv::{Kv, KvReader};
@@ -247,9 +249,11 @@ impl Startup {
         let (space, metrics) = (self.space.clone(), self.env.metrics.clone());
         let (on_fatal, fatal_cause) = (self.on_fatal.clone(), self.fatal_cause.clone());
         let (threads, arbiters) = (&self.options.threads, &mut self.arbiters);
+        let reader = start_actor(threads, arbiters, c"warm-up", |_| BackgroundReader);
         let storage = start_actor(threads, arbiters, c"storage", move |_| {
             StorageActor::new(kv, checkpoints, published, space, metrics, on_fatal)
                 .with_log(log)
+                .with_background_reader(reader)
                 .with_fatal_cause(fatal_cause)
         });
         (storage, subscriptions)

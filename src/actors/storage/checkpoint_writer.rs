@@ -16,9 +16,6 @@ use crate::storage::error::StorageError;
 const BASE_TIMEOUT: Duration = Duration::from_secs(10);
 const MIN_BYTES_PER_SECOND: u64 = 1 << 20;
 
-/// A step of reading is overdue after this time. It may need a thousand requests.
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// The actor that writes checkpoints, one at a time.
 pub struct CheckpointActor;
 
@@ -28,16 +25,6 @@ pub(super) struct WriteCheckpoint {
     pub checkpoint: Checkpoint,
     pub dirty_bytes: u64,
     pub space: Arc<Space>,
-}
-
-/// A short step of background reading.
-pub(super) struct ReadStore<T> {
-    pub read: Box<dyn FnOnce() -> T + Send>,
-    pub space: Arc<Space>,
-}
-
-impl<T: 'static> Message for ReadStore<T> {
-    type Result = T;
 }
 
 /// A request to test the store's disk, which is overdue after `limit`.
@@ -60,14 +47,6 @@ impl Handler<WriteCheckpoint> for CheckpointActor {
     fn handle(&mut self, message: WriteCheckpoint, _: &mut Self::Context) -> Self::Result {
         let limit = BASE_TIMEOUT + Duration::from_secs(message.dirty_bytes / MIN_BYTES_PER_SECOND);
         message.space.store_disk.watch(limit, || message.checkpoint.write())
-    }
-}
-
-impl<T: 'static> Handler<ReadStore<T>> for CheckpointActor {
-    type Result = MessageResult<ReadStore<T>>;
-
-    fn handle(&mut self, message: ReadStore<T>, _: &mut Self::Context) -> Self::Result {
-        MessageResult(message.space.store_disk.watch(READ_TIMEOUT, message.read))
     }
 }
 

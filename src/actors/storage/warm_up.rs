@@ -1,6 +1,6 @@
 //! The background reads of the store: the warm-up of the page cache, and the count of existing tombstones for the key count metric.
 //!
-//! Both run in short steps on the checkpoint actor's thread, so that applying goes on. They begin after the replay. A backlog of
+//! Both run in short steps on a thread of their own, so that applying goes on. They begin after the replay. A backlog of
 //! entries, in the replay or from the leader, waits for the warm-up if that is faster than reading one page after another.
 //!
 //! The warm-up is repeated when misses wait for the disk, as after an idle period in which both the node and the kernel have
@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::StorageActor;
-use super::checkpoint_writer::ReadStore;
+use super::background_reader::{BackgroundReader, ReadStore};
 use crate::knobs;
 use crate::metrics::SLOW_APPLY_MS;
 use crate::storage::WarmUp;
@@ -59,13 +59,13 @@ struct ColdPeriod {
 }
 
 impl ColdPeriod {
-    /// Returns whether the warm-up would take less time than the remaining entries. The first entries do not decide: they are slow
-    /// even if all later ones use the same pages.
-    fn is_warm_up_faster(&self, remaining: &Range<u64>) -> bool {
+    /// Returns the expected time for the remaining entries, if the warm-up would take less. The first entries do not decide: they are
+    /// slow even if all later ones use the same pages.
+    fn time_worth_waiting(&self, remaining: &Range<u64>) -> Option<Duration> {
         let applied = remaining.start.saturating_sub(self.first_index).max(1);
         let factor = remaining.end.saturating_sub(remaining.start) as f64 / applied as f64;
-        self.apply_time >= self.warm_up_time / 8
-            && self.apply_time.mul_f64(factor) > self.warm_up_time
+        let time = self.apply_time.mul_f64(factor);
+        (self.apply_time >= self.warm_up_time / 8 && time > self.warm_up_time).then_some(time)
     }
 }
 
@@ -91,7 +91,8 @@ impl Warmth {
     }
 }
 
-/// The notice that these entries remain after a full batch. The response comes when applying should go on.
+/// The notice that these entries remain after a full batch. The response comes when applying should go on, and at the latest
+/// when they would have been applied without a warm-up. Later writes and reads would wait that long anyway, even on a leader.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct PrepareBacklog(pub Range<u64>);
@@ -100,16 +101,18 @@ impl Handler<PrepareBacklog> for StorageActor {
     type Result = ResponseFuture<()>;
 
     fn handle(&mut self, message: PrepareBacklog, ctx: &mut Self::Context) -> Self::Result {
+        let limit = self.warmth.cold.as_ref().and_then(|cold| cold.time_worth_waiting(&message.0));
+        let Some((cold, limit)) = self.warmth.cold.as_mut().zip(limit) else {
+            return Box::pin(async {});
+        };
+        knobs::probe("backlog_awaited_warm_up");
         let (backlog, released) = oneshot::channel();
-        if let Some(cold) = self.warmth.cold.as_mut().filter(|it| it.is_warm_up_faster(&message.0))
-        {
-            knobs::probe("backlog_awaited_warm_up");
+        if cold.backlog.replace(backlog).is_none() {
             log::info!("loading the records into the cache, which speeds up the remaining entries");
-            cold.backlog = Some(backlog);
-            self.warmth.needed_at = Some(Instant::now());
-            self.start_warm_up(ctx);
         }
-        Box::pin(async { released.await.unwrap_or(()) })
+        self.warmth.needed_at = Some(Instant::now());
+        self.start_warm_up(ctx);
+        Box::pin(async move { _ = timeout(limit, released).await })
     }
 }
 
@@ -180,8 +183,11 @@ impl StorageActor {
     }
 
     fn continue_warm_up(&mut self, rest: Option<WarmUp>, ctx: &mut Context<Self>) {
+        // A warm-up keeps replaced pages from being freed, and delays a compaction.
+        let rest = rest.filter(|_| !self.space.is_full());
         self.warmth.is_loading = rest.is_some();
-        if self.warmth.cold.as_ref().is_some_and(|cold| cold.backlog.is_some()) {
+        let backlog = self.warmth.cold.as_ref().and_then(|cold| cold.backlog.as_ref());
+        if backlog.is_some_and(|backlog| !backlog.is_closed()) {
             self.space.store_usage.update(|usage| usage.awaited_warm_up_steps += 1);
         }
         match rest {
@@ -211,8 +217,9 @@ impl StorageActor {
         ctx: &mut Context<Self>,
         then: fn(&mut StorageActor, T, &mut Context<Self>),
     ) {
-        let message = ReadStore { read: Box::new(step), space: self.space.clone() };
-        let (running, file_generation) = (self.writer.send(message), self.file_generation);
+        let reader = self.background_reader.get_or_insert_with(|| BackgroundReader.start());
+        let (running, file_generation) =
+            (reader.send(ReadStore(Box::new(step))), self.file_generation);
         ctx.spawn(running.into_actor(self).map(move |result, _, ctx| {
             let Ok(result) = result else { return };
             ctx.run_later(STEP_DELAY, move |actor, ctx| {
