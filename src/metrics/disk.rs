@@ -20,7 +20,7 @@ pub(crate) struct DiskMetrics {
 impl DiskMetrics {
     pub fn new(registry: &mut Registry) -> DiskMetrics {
         let disk = DiskMetrics::default();
-        let help = "Paced requests to the store's disk, by cause: checkpoint, checkpoint_read, scan or warm_up";
+        let help = "Paced requests to the store's disk, by cause: checkpoint, checkpoint_read, scan or warm_up. Reads that the kernel's cache served are included";
         registry.register("disk_background_requests", help, disk.requests.clone());
         let help = "Bytes of the paced requests, by cause";
         registry.register_with_unit("disk_background", help, Unit::Bytes, disk.bytes.clone());

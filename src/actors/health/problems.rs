@@ -312,6 +312,7 @@ pub fn count(number: usize, noun: &str) -> String {
 /// Returns the remedy for a member that does not respond.
 pub fn absence_remedy(address: &str) -> String {
     format!(
-        "Start or restart it, or check the network to `{address}`. If it will not return, remove it and add a replacement."
+        "Start or restart it, or check the network to `{address}`. If its log says that it is starting, wait instead. \
+         If it will not return, remove it and add a replacement."
     )
 }

@@ -70,6 +70,8 @@ pub(super) async fn contact_seeds(shared: Shared, bootstrap: Recipient<Bootstrap
                 // This node may not have learned of the change yet. If it never does, it retries with growing backoff.
                 return shared.needs_to_contact_seeds();
             }
+            // The leader answers only once this node has caught up.
+            Err(_) if shared.admin.is_receiving_snapshot() => {}
             Err(reason) => {
                 let refusal =
                     format!("failed to {action_text} through {seed}, will retry: {reason}");

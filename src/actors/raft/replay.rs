@@ -175,8 +175,11 @@ async fn apply(context: &Context, log: &Log, mut range: Range<u64>) -> io::Resul
     log::info!("replaying {total} log entries");
     let applying = async {
         while let Some(entries) = next_batch(log, &mut range)? {
+            if !range.is_empty() {
+                let backlog = PrepareBacklog(*context.applied.borrow()..range.end);
+                context.storage.send(backlog).await.map_err(io::Error::other)?;
+            }
             context.storage.send(Apply { life: 0, entries }).await.map_err(io::Error::other)??;
-            context.storage.send(PrepareBacklog(range.clone())).await.map_err(io::Error::other)?;
         }
         io::Result::Ok(())
     };

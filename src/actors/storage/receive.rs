@@ -55,6 +55,7 @@ pub struct Receiving {
     started: Instant,
     last_chunk_at: Instant,
     bytes: u64,
+    logged_bytes: u64,
 }
 
 impl Receiving {
@@ -91,9 +92,15 @@ impl StorageActor {
         self.space.store_usage.update(|usage| usage.received_bytes = bytes);
     }
 
-    pub(super) fn log_transfer_progress(&self) {
-        if let Some(Receiving { bytes, started, .. }) = &self.receiving {
-            log::info!("receiving a snapshot: {} MiB after {:.0?}", bytes >> 20, started.elapsed());
+    pub(super) fn log_transfer_progress(&mut self) {
+        if let Some(Receiving { bytes, logged_bytes, started, .. }) = &mut self.receiving
+            && std::mem::replace(logged_bytes, *bytes) != *bytes
+        {
+            log::info!(
+                "receiving a snapshot: {} MiB after {:.0?}",
+                *bytes >> 20,
+                started.elapsed()
+            );
         }
     }
 
@@ -157,6 +164,7 @@ impl Handler<BeginReceive> for StorageActor {
             started,
             last_chunk_at: started,
             bytes: 0,
+            logged_bytes: 0,
         });
         log::info!("receiving a snapshot from the leader");
         self.publish_progress();

@@ -34,6 +34,9 @@ const KEEP_WARM_FOR: Duration = Duration::from_secs(600);
 /// The longest pause of applying in favor of a warm-up. It is well below the time after which a store counts as stalled.
 const MAX_PAUSE: Duration = Duration::from_millis(500);
 
+/// Any backlog waits for a warm-up that is expected to be this short, since a single batch can take longer without one.
+const SHORT_WARM_UP: Duration = Duration::from_secs(1);
+
 /// The state of the warm-up of one file.
 #[derive(Default)]
 pub(super) struct Warmth {
@@ -59,9 +62,13 @@ struct ColdPeriod {
 }
 
 impl ColdPeriod {
-    /// Returns the expected time for the remaining entries, if the warm-up would take less. The first entries do not decide: they are
-    /// slow even if all later ones use the same pages.
+    /// Returns the longest wait for the warm-up, if it would take less time than the remaining entries. The first entries do not
+    /// decide: they are slow even if all later ones use the same pages.
     fn time_worth_waiting(&self, remaining: &Range<u64>) -> Option<Duration> {
+        let is_short = self.warm_up_time <= SHORT_WARM_UP / (1 << knobs::get().checkpoint_shift);
+        if is_short && !remaining.is_empty() {
+            return Some(2 * SHORT_WARM_UP);
+        }
         let applied = remaining.start.saturating_sub(self.first_index).max(1);
         let factor = remaining.end.saturating_sub(remaining.start) as f64 / applied as f64;
         let time = self.apply_time.mul_f64(factor);
@@ -91,8 +98,8 @@ impl Warmth {
     }
 }
 
-/// The notice that these entries remain after a full batch. The response comes when applying should go on, and at the latest
-/// when they would have been applied without a warm-up. Later writes and reads would wait that long anyway, even on a leader.
+/// The notice that these entries of a backlog remain. The response comes when applying should go on, and at the latest
+/// about when they would have been applied without a warm-up. Later writes and reads would wait that long anyway, even on a leader.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct PrepareBacklog(pub Range<u64>);

@@ -36,9 +36,12 @@ fn log_that_a_slow_volume_cannot_read_in_time_causes_a_checkpoint() {
 }
 
 #[test]
-fn replay_waits_for_a_warm_up_only_if_it_needs_many_pages() {
+fn replay_waits_for_a_warm_up_that_is_short_or_saves_many_reads() {
     const KEYS: usize = 1_000;
-    for (changed_keys, expects_wait) in [(KEYS, true), (1, false)] {
+    // With the shift, this store counts as a large one.
+    for (checkpoint_shift, changed_keys, expects_wait) in
+        [(6, KEYS, true), (6, 1, false), (0, 1, true)]
+    {
         World::run(1, async |world| {
             let mut options = options("n1", &[]);
             options.timing.checkpoint_entries = 100_000;
@@ -55,7 +58,7 @@ fn replay_waits_for_a_warm_up_only_if_it_needs_many_pages() {
                 sleep(Duration::from_secs(pause_seconds)).await;
             }
             world.crash("n1");
-            knobs::set(Knobs { checkpoint_shift: 5, ..Knobs::default() });
+            knobs::set(Knobs { checkpoint_shift, ..Knobs::default() });
             world.try_start("n1", options).await.unwrap();
             assert_eq!(knobs::probes().contains_key("backlog_awaited_warm_up"), expects_wait);
         });

@@ -65,6 +65,10 @@ impl Admin {
         self.context.started.elapsed()
     }
 
+    pub(crate) fn is_receiving_snapshot(&self) -> bool {
+        self.context.space.store_usage.get().received_bytes.is_some()
+    }
+
     /// Returns the time since the last leader contact, or since startup if there has been none.
     pub(crate) fn time_since_leader_contact(&self) -> Duration {
         self.context.silence().unwrap_or_else(|| self.context.started.elapsed())
