@@ -97,7 +97,7 @@ impl Preloader {
         }
     }
 
-    /// Records that a page is about to be read. If it continues a sequence, starts to read the rest of its region.
+    /// Records that a page is about to be read. If it continues a sequence, starts to read the rest of its region and the next.
     pub fn note_miss(&self, at: PageRef) {
         // Concurrent misses do not wait for each other.
         let Ok(mut pass) = self.pass.try_lock() else { return };
@@ -107,7 +107,7 @@ impl Preloader {
             && pass.sequences.record(region, at);
         drop(pass);
         if is_sequential {
-            self.announce(&(at.offset()..(region + 1) * REGION_BYTES));
+            self.announce(&(at.offset()..(region + 2) * REGION_BYTES));
         }
     }
 

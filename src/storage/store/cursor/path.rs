@@ -161,11 +161,12 @@ impl Path {
                 End::Front => *count - 1 - *slot,
                 End::Back => *slot,
             });
-            let leaves = (0..=*ahead).map(leaf);
             if is_long {
-                pages.preload(leaves.collect());
+                pages.preload((0..=*ahead).map(leaf).collect());
             } else {
-                leaves.for_each(|at| pages.read_ahead(at));
+                // Adjacent leaves are detected as a sequence, and get larger requests.
+                let scattered = (1..=*ahead).filter(|&it| leaf(it).number != leaf(it - 1).end());
+                scattered.for_each(|distance| pages.read_ahead(leaf(distance)));
             }
         }
         pages.child(at, 0, guard)
