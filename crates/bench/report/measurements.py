@@ -71,7 +71,7 @@ MEASUREMENTS = {
     "kubernetes/update, 64 clients": "conure-bench kubernetes --json --vs etcd --objects 20000 --seconds 3",
     "counter/one key, 64 clients": f"{CLUSTER} --vs etcd --keys 20000 --rounds 5 --op add",
     "neighbors": "conure-bench neighbors --json --vs etcd --rounds 1",
-    "cloud": "conure-bench cloud --json --vs etcd",
+    "cloud": "conure-bench cloud --json --vs etcd --dir /dev/shm",
     "feature/TLS": f"{FEATURE} --vs tls",
     "feature/tokens": f"{FEATURE} --vs users",
     "feature/continuous backup to a directory": f"{FEATURE} --vs backup",
