@@ -5,6 +5,13 @@ use crate::harness::process::{Node, until};
 
 async fn cluster_with_a_user(flags: &[&str]) -> Cluster {
     let cluster = Cluster::start(2, &[RELAXED_TIMEOUTS, flags].concat()).await;
+    // A checkpoint follows the join. The user must come after it, so that only the log has it.
+    let stats = async || cluster.nodes[0].get("/raft/stats").await.json();
+    let joined_at = stats().await["last_log_index"].as_u64();
+    until("the checkpoint of the join", async || {
+        (stats().await["last_snapshot_index"].as_u64() >= joined_at).then_some(())
+    })
+    .await;
     let user = r#"{"set_user":{"name":"ada","password":"open sesame","roles":["admin"]}}"#;
     until("the first user", async || {
         (cluster.nodes[0].post("/access", user).await.status == 401).then_some(())
