@@ -62,9 +62,10 @@ impl Shared {
     /// Makes the next change, if one is needed and no other is in progress.
     pub(super) async fn run_autopilot(&self) {
         self.prompt_learners_to_connect().await;
-        let applying = self.learners_still_applying().await;
+        let serving = self.serving_learners().await;
         let mut peers = self.monitored_peers();
-        for peer in peers.iter_mut().filter(|peer| applying.contains(&peer.member.node_id)) {
+        let learners = peers.iter_mut().filter(|peer| !peer.member.voter);
+        for peer in learners.filter(|peer| !serving.contains(&peer.member.node_id)) {
             peer.lag = None;
         }
         let Some(step) = next_step(&peers, self.rules, self.admin.response_timeout()) else {
@@ -114,20 +115,23 @@ impl Shared {
         }
     }
 
-    /// Returns the learners that are about to be promoted because their log has caught up, but whose store is too far behind to
-    /// serve clients, or which do not answer.
-    async fn learners_still_applying(&self) -> BTreeSet<NodeId> {
-        let step = next_step(&self.monitored_peers(), self.rules, self.admin.response_timeout());
-        let Some(Step::Promote(mut ids)) =
-            step.filter(|_| !planted(PlantedBug::LearnerStageSkipped))
-        else {
+    /// Returns the learners whose log has caught up, and which report that their store has too. They are asked only if a promotion
+    /// is due.
+    async fn serving_learners(&self) -> BTreeSet<NodeId> {
+        let (peers, timeout) = (self.monitored_peers(), self.admin.response_timeout());
+        if !matches!(next_step(&peers, self.rules, timeout), Some(Step::Promote(_))) {
             return BTreeSet::new();
-        };
+        }
+        let ready = peers.iter().filter(|peer| is_ready(peer, timeout));
+        let mut ids: BTreeSet<NodeId> = ready.map(|peer| peer.member.node_id).collect();
+        if planted(PlantedBug::LearnerStageSkipped) {
+            return ids;
+        }
         let have_answered = |survey: &Survey| ids.iter().all(|id| survey.answers.contains_key(id));
         let survey = self.admin.survey(have_answered).await;
-        ids.retain(|id| {
-            !survey.has_responded(*id)
-                || survey.report(*id).is_some_and(|it| it.is_behind && !it.not_ready.is_empty())
+        ids.retain(|&id| match survey.report(id) {
+            Some(report) => !report.is_behind || report.not_ready.is_empty(),
+            None => survey.has_responded(id),
         });
         ids
     }

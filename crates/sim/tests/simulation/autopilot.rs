@@ -158,13 +158,38 @@ fn learner_is_promoted_only_once_it_has_applied_its_log() {
     World::run(1, async |world| {
         world.start("n1", &[]).await;
         wait_for_voters(&world, &NODES[..1], 1).await;
-        world.start("n2", &["n1"]).await;
-        while status(&world, "n2").await.is_none_or(|status| status.term == 0) {
-            sleep(Duration::from_millis(1)).await;
-        }
-        world.stall_store("n2", tokio::time::Instant::now() + Duration::from_secs(1));
+        join_with_stalled_store(&world, "n2", Duration::from_secs(1)).await;
         sleep(Duration::from_millis(900)).await;
         assert_eq!(names(&members(&world, "n1").await, true), ["n1"]);
         wait_for_voters(&world, &NODES[..2], 2).await;
     });
+}
+
+#[test]
+fn learner_that_gives_no_report_is_not_promoted() {
+    World::run(1, async |world| {
+        for name in &NODES[..3] {
+            // The leader takes a member for responsive for longer than it waits for a report.
+            let mut options = options(name, if *name == "n1" { &[] } else { &["n1"] });
+            options.timing.election_timeout_max = Duration::from_secs(5);
+            world.try_start(name, options).await.unwrap();
+        }
+        wait_for_voters(&world, &NODES[..3], 3).await;
+        join_with_stalled_store(&world, "n4", Duration::from_secs(1)).await;
+        sleep(Duration::from_millis(500)).await;
+        world.network.hang("n4");
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(names(&members(&world, "n1").await, true), NODES[..3]);
+        world.network.set_paused("n4", false);
+        wait_for_voters(&world, &NODES, 4).await;
+    });
+}
+
+/// Starts a node whose log catches up, but which applies nothing for a while.
+async fn join_with_stalled_store(world: &World, name: &str, duration: Duration) {
+    world.start(name, &["n1"]).await;
+    while status(world, name).await.is_none_or(|status| status.term == 0) {
+        sleep(Duration::from_millis(1)).await;
+    }
+    world.stall_store(name, tokio::time::Instant::now() + duration);
 }
