@@ -15,6 +15,7 @@ use openraft::{EntryPayload, OptionalSend, alias::SnapshotOf};
 use tokio::sync::watch;
 
 use super::replication::transfer;
+use super::survey::MAX_LAG;
 use super::tracker::ProposalTracker;
 use super::types::{
     Entry, Outcomes, RaftLogId, SnapshotMeta, StoredMembership, TypeConfig, expected_bytes, log_id,
@@ -195,8 +196,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
             let applied_end = batch[0].0.log_id.index + batch.len() as u64;
             self.apply_batch(batch).await?;
-            if let Some(log_end) = self.log_end.as_ref().filter(|_| len_bytes >= APPLY_BYTES) {
-                let remaining = applied_end..*log_end.borrow();
+            let log_end = self.log_end.as_ref().map_or(applied_end, |end| *end.borrow());
+            // A backlog consists of large entries, or of many.
+            if len_bytes >= APPLY_BYTES || log_end > applied_end + MAX_LAG {
+                let remaining = applied_end..log_end;
                 self.storage.send(PrepareBacklog(remaining)).await.map_err(actor_stopped)?;
             }
         }

@@ -65,12 +65,12 @@ impl Stalls {
     }
 }
 
-/// How far a node has applied its log. An end is the index after an entry.
+/// How far a node has applied its log.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Position {
-    /// What reads see.
+    /// The index of the first entry that reads do not see yet.
     visible_end: u64,
-    /// What was also answered, which may wait for a checkpoint.
+    /// The index of the first entry that has not been answered. An answer may wait for a checkpoint.
     completed_end: u64,
     /// The progress of a warm-up that the next entries wait for.
     warm_up_steps: u64,

@@ -120,3 +120,25 @@ fn verified(bytes: &[u8], number: u64) -> Option<&[u8]> {
     let at = PageRef { number, ..page::reference(bytes) };
     bytes.get(..at.len_bytes()).filter(|page| at.span > 0 && page::verify(page, at).is_ok())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_reads_are_rarely_tried_until_they_are_fast_again() {
+        let (mut time, saved) = (ReadTime::default(), Duration::from_millis(1));
+        let mut count_reads = |elapsed| {
+            let mut reads = 0;
+            for _ in 0..1_000 {
+                if time.is_below(saved) {
+                    time.record(elapsed);
+                    reads += 1;
+                }
+            }
+            reads
+        };
+        assert!((1..20).contains(&count_reads(10 * saved)));
+        assert!(count_reads(saved / 2) > 900);
+    }
+}
