@@ -86,7 +86,12 @@ step_workflows() {
     actionlint .github/workflows/*.yml
 }
 
-step_lints() { cargo clippy --workspace --all-targets --locked --quiet -- -D warnings; }
+# Lints the code with and without each feature. `rocksdb` has its own step.
+step_lints() {
+    cargo clippy --workspace --all-targets --locked --quiet -- -D warnings
+    cargo clippy --workspace --all-targets --locked --quiet --features portable,conure-sim/planted-bugs,conure-bench/bench-peers \
+        -- -D warnings
+}
 
 # Lints the RocksDB engine, which no other step of the default run compiles. Naming a library directory avoids building RocksDB
 # itself; nothing is linked, so it need not be there.

@@ -6,7 +6,7 @@
 //! * A member whose address has changed announces the new one. The leader still dials the old address, so the member
 //!   may receive nothing. It then sends the announcement to its seeds and the other members, which forward it. If too
 //!   many members have moved for a leader to be elected, the recipients remember the new address and dial it directly.
-//! * A member that has had no contact with a leader for a while checks whether it has been removed.
+//! * A member that has had no contact with a leader for a while checks whether it has been removed (`removal_check.rs`).
 //! * The leader admits members that were added before they started (`reservations.rs`).
 //! * A node refuses requests if nodes that belong with it serve another cluster (`split_cluster.rs`).
 //! * A recovered cluster replaces the old one, whose members stop (`succession.rs`).
@@ -35,6 +35,7 @@ mod join_requests;
 mod quorum;
 mod rejoin;
 mod removal;
+mod removal_check;
 pub mod rendezvous;
 mod replacement;
 mod reservations;
@@ -69,7 +70,6 @@ use super::peer::handshake::PeerInfo;
 use super::raft::members::admin::Admin;
 use super::raft::members::bootstrap::BootstrapCluster;
 use super::raft::members::removal::NoteRemoval;
-use super::raft::rpc::MemberStanding;
 #[doc(hidden)]
 pub use crate::compat::names::actors_membership::*;
 use crate::env::Random;
@@ -81,9 +81,6 @@ const TICK: Duration = Duration::from_millis(250);
 
 /// The tick interval on an eventually consistent (KVS) node, which is permanently the only member of its Raft cluster.
 const KVS_TICK: Duration = Duration::from_secs(5);
-
-/// The time without leader contact after which a member checks whether it has been removed.
-const REMOVAL_CHECK_AFTER: Duration = Duration::from_secs(3);
 
 /// The delay before a member retries a failed announcement of its new address.
 const ANNOUNCE_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -271,25 +268,8 @@ impl Shared {
             log::debug!("failed to update the member attributes, will retry: {error}");
         }
         self.admin.publish_etcd_url(self.etcd_url.as_ref()).await;
-        self.check_if_removed().await;
         self.admin.check_leader_reachable().await;
         self.request_replacement().await;
-    }
-
-    /// Checks whether this node has been removed, once it has had no leader contact for `REMOVAL_CHECK_AFTER`. This includes a
-    /// node whose own log contains its removal, because a leader that completes its predecessor's change sends no
-    /// notification.
-    async fn check_if_removed(&self) {
-        // Read the id first. A join during the query starts a new incarnation, to which the result does not apply.
-        let node_id = self.admin.own_id();
-        let since_contact = self.admin.time_since_leader_contact();
-        let may_be_removed = || self.own_member().is_some() || self.admin.was_member();
-        if since_contact < REMOVAL_CHECK_AFTER || self.admin.leads() || !may_be_removed() {
-            return;
-        }
-        if self.admin.query_own_membership().await == MemberStanding::NotMember {
-            let _ = self.removal.send(NoteRemoval { node_id }).await;
-        }
     }
 }
 
@@ -298,6 +278,9 @@ impl Actor for MembershipActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.schedule_tick(ctx);
+        if !self.shared.admin.is_eventually_consistent() {
+            ctx.spawn(self.shared.clone().watch_for_removal().into_actor(self));
+        }
         let check = self.shared.clone().watch_for_split(self.foreign_caller.subscribe());
         match self.succession.take() {
             Some(succession) => {

@@ -299,7 +299,7 @@ impl Store {
         let freemap = &mut self.draft.freemap;
         // The free tail includes free pages that only the free map's own pages separate from the end of the file,
         // because this checkpoint moves those map pages lower. Once moved, they cause no further checkpoint.
-        let is_tail_long = freemap.tail_pages() > TRUNCATION_THRESHOLD_PAGES;
+        let is_tail_long = freemap.tail_pages() > compact::scaled(TRUNCATION_THRESHOLD_PAGES);
         if root.txn == self.durable.root.txn && !is_tail_long {
             return Ok(None);
         }

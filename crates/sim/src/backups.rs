@@ -9,12 +9,14 @@
 //! ```
 
 pub mod bucket;
+mod damages;
 mod fixture;
 pub(crate) mod oracle;
 pub(crate) mod restores;
 pub(crate) mod scripts;
 #[cfg(test)]
 mod tests;
+mod times;
 
 use crate::features::{Feature, Overrides};
 use crate::report::SeedReport;

@@ -144,7 +144,7 @@ impl<'a> Disaster<'a> {
         let (operator, level) = (self.operator, self.operator.level());
         let others = Vec::from_iter(operator.names().into_iter().filter(|name| name != survivor));
         others.iter().for_each(|name| operator.wipe(name));
-        let voters = operator.voters();
+        let voters = operator.actual_voters();
         if voters.len() < 3 || !voters.iter().any(|name| name == survivor) || level < NEWEST_LEVEL {
             return Ok(());
         }

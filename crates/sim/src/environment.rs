@@ -23,6 +23,8 @@ use conuredb::storage::log::LogOptions;
 use conuredb::storage::store::StoreOptions;
 use conuredb::types::{AskedBy, NEWEST_LEVEL, Retention};
 
+use crate::net::SimNetwork;
+
 /// The port every simulated node listens on.
 const PORT: u16 = 7001;
 
@@ -111,9 +113,8 @@ pub struct SimSeeds {
 impl SimSeeds {
     /// Returns the gateway of a seed, given as a machine name or an HTTP address.
     fn gateway(&self, seed: &str) -> Option<Gateway> {
-        let host = seed.strip_prefix("http://").and_then(|seed| seed.split(':').next());
         let gateways = self.gateways.lock().expect("mutex poisoned");
-        gateways.get(host.unwrap_or(seed)).cloned()
+        gateways.get(host_of(seed)).cloned()
     }
 }
 
@@ -174,6 +175,58 @@ impl Seeds for SimSeeds {
             response.unwrap_or_else(|_| Err("no response".to_owned()))
         })
     }
+}
+
+/// Seed nodes behind the simulated network, whose faults hit the requests and the responses.
+pub(crate) struct RemoteSeeds {
+    pub seeds: SimSeeds,
+    pub network: SimNetwork,
+    pub host: String,
+}
+
+impl RemoteSeeds {
+    fn call<T: Send + 'static>(
+        &self,
+        seed: &str,
+        handler: BoxFuture<'static, Result<T, String>>,
+    ) -> BoxFuture<'static, Result<T, String>> {
+        let (network, host, seed) =
+            (self.network.clone(), self.host.clone(), host_of(seed).to_owned());
+        Box::pin(async move {
+            let transmit = async |from: String, to: String| match timeout(
+                SEED_TIMEOUT,
+                network.transmit(&from, &to),
+            )
+            .await
+            {
+                Ok(true) => Ok(()),
+                _ => Err("no response".to_owned()),
+            };
+            transmit(host.clone(), seed.clone()).await?;
+            let response = handler.await;
+            transmit(seed, host).await.and(response)
+        })
+    }
+}
+
+impl Seeds for RemoteSeeds {
+    fn join(
+        &self,
+        seed: &str,
+        own: &PeerInfo,
+        voter: bool,
+        asked_by: AskedBy,
+    ) -> BoxFuture<'static, Result<(), String>> {
+        self.call(seed, self.seeds.join(seed, own, voter, asked_by))
+    }
+
+    fn cluster(&self, address: &str) -> BoxFuture<'static, Result<Option<Cluster>, String>> {
+        self.call(address, self.seeds.cluster(address))
+    }
+}
+
+fn host_of(seed: &str) -> &str {
+    seed.strip_prefix("http://").and_then(|address| address.split(':').next()).unwrap_or(seed)
 }
 
 /// Returns the settings of the node on a machine.

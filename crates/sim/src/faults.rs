@@ -6,6 +6,7 @@
 mod flips;
 mod links;
 mod lost_files;
+mod members;
 mod plan;
 
 use std::sync::Arc;
@@ -18,11 +19,11 @@ use tokio::time::{Instant, sleep_until};
 
 use self::plan::{BucketFault, Kind};
 pub use self::plan::{Plan, kind_names, needs_feature, needs_majority};
-use super::client::transfer;
 use super::coverage::Condition;
 use super::features::{Choose, Feature, random_for};
+use super::net::LinkFaults;
 use super::operator::settings::Settings;
-use super::operator::{Operator, changes};
+use super::operator::{Operator, changes, etcd_admin};
 use super::world::World;
 use conuredb::env::Random;
 use conuredb::storage::disk::{Calls, Fault as DiskFault, MemDisk};
@@ -34,11 +35,11 @@ const SUPERVISE_INTERVAL: Duration = Duration::from_millis(100);
 /// A disk call that fails with no effect or a partial effect.
 const IO_ERROR: DiskFault = DiskFault::Error(std::io::ErrorKind::Other);
 
-const MAX_ADDED_MACHINES: usize = 2;
+const LONG_FAULT: Duration = Duration::from_secs(65);
 
 /// The action that ends a lasting fault.
 enum Repair {
-    Links,
+    Links(LinkFaults),
     Pause(String),
     SlowDisk(String),
     DiskFull(String),
@@ -83,6 +84,15 @@ impl<'a> Faults<'a> {
         Duration::from_millis(min_ms + self.below(spread_ms))
     }
 
+    /// Lets some faults last longer than any timer of a node, if the fault phase has the time.
+    fn prolong(&self, usual: Duration) -> Duration {
+        if Instant::now() + LONG_FAULT > self.deadline || !self.random.one_in(3) {
+            return usual;
+        }
+        self.operator.findings.record_coverage("fault_longer_than_a_minute");
+        LONG_FAULT + usual
+    }
+
     fn random_machine(&self) -> String {
         self.random.pick(&self.operator.names())
     }
@@ -100,7 +110,8 @@ impl<'a> Faults<'a> {
     /// outage from a majority of the wall clocks, so a majority must stay correct.
     fn clock_victim(&self) -> String {
         let count = self.operator.features.machines();
-        let offset = self.below((count as u64 - 1) / 2) as usize;
+        let fewest_voters = if self.operator.features.has(Feature::RemoveDead) { 3 } else { count };
+        let offset = self.below((fewest_voters as u64 - 1) / 2) as usize;
         self.operator.machines()[(self.plan.victim + offset) % count].clone()
     }
 
@@ -114,6 +125,7 @@ impl<'a> Faults<'a> {
         let (schedule, max_ms) = (self.random.clone(), self.plan.max_interval.as_millis() as u64);
         let next_time = || Instant::now() + Duration::from_millis(20 + schedule.below(max_ms));
         let mut next_fault_at = next_time();
+        self.operator.delays_tasks.set(self.operator.features.has(Feature::DelayedTasks));
         while Instant::now() < deadline {
             let wake_at = (Instant::now() + SUPERVISE_INTERVAL).min(next_fault_at).min(deadline);
             tokio::select! {
@@ -145,9 +157,9 @@ impl<'a> Faults<'a> {
         let due: Vec<(Instant, Repair)> = due;
         for (_, repair) in due {
             match repair {
-                Repair::Links => {
-                    self.world().trace("links heal");
-                    self.world().network.heal();
+                Repair::Links(faults) => {
+                    self.world().trace(format_args!("links heal: {faults:?}"));
+                    self.world().network.heal_faults(&faults);
                 }
                 Repair::Pause(name) => {
                     self.world().trace(format_args!("{name} resumes"));
@@ -163,7 +175,7 @@ impl<'a> Faults<'a> {
     }
 
     fn schedule_repair(&mut self, after: Duration, repair: Repair) {
-        self.repairs.push((Instant::now() + after, repair));
+        self.repairs.push((Instant::now() + self.prolong(after), repair));
     }
 
     /// Injects one random fault.
@@ -187,7 +199,7 @@ impl<'a> Faults<'a> {
         self.world().trace(format_args!("FAULT {label} ({target})"));
         match kind {
             Kind::Crash | Kind::Kill => {
-                let downtime = self.random_duration(0, 2_500);
+                let downtime = self.prolong(self.random_duration(0, 2_500));
                 self.operator.take_down(&target, kind == Kind::Crash, downtime);
             }
             Kind::CrashAll => {
@@ -219,7 +231,7 @@ impl<'a> Faults<'a> {
             | Kind::Delay => {
                 let Some(pair) = self.random_pair(None) else { return false };
                 self.degrade_links(kind, pair);
-                self.schedule_repair(self.random_duration(100, 4_000), Repair::Links);
+                self.schedule_link_repair(self.random_duration(100, 4_000));
             }
             Kind::Reset => {
                 let Some((one, other)) = self.random_pair(None) else { return false };
@@ -228,7 +240,7 @@ impl<'a> Faults<'a> {
             Kind::QuorumLoss => {
                 let names = self.operator.names();
                 names.iter().for_each(|name| self.operator.isolate(name, &names));
-                self.schedule_repair(self.random_duration(300, 4_000), Repair::Links);
+                self.schedule_link_repair(self.random_duration(300, 4_000));
             }
             Kind::Pause | Kind::LongPause => {
                 let min_ms = if kind == Kind::Pause { 50 } else { 3_000 };
@@ -244,7 +256,9 @@ impl<'a> Faults<'a> {
                 self.schedule_repair(self.random_duration(5, 400), Repair::SlowDisk(target));
             }
             Kind::StalledStore | Kind::StalledLog => {
-                let until = self.deadline.min(Instant::now() + self.random_duration(1_000, 8_000));
+                let until = self
+                    .deadline
+                    .min(Instant::now() + self.prolong(self.random_duration(1_000, 8_000)));
                 match kind {
                     Kind::StalledStore => self.world().stall_store(&target, until),
                     _ => self.world().stall_log(&target, until),
@@ -272,7 +286,7 @@ impl<'a> Faults<'a> {
             Kind::LoseDisk => {
                 if self.below(2) == 0 {
                     self.operator.isolate(&target, &self.operator.names());
-                    self.schedule_repair(self.random_duration(500, 3_000), Repair::Links);
+                    self.schedule_link_repair(self.random_duration(500, 3_000));
                 }
                 self.operator.replace(&target).await;
             }
@@ -282,11 +296,7 @@ impl<'a> Faults<'a> {
             }
             Kind::Transfer => {
                 let Some((via, to)) = self.random_pair(None) else { return false };
-                let world = self.world().clone();
-                self.spawn_request(async move {
-                    let result = transfer(&world, &via, &to).await;
-                    world.trace(format_args!("transfer to {to}: {result:?}"));
-                });
+                self.spawn_request(changes::transfer(self.operator.clone(), via, to));
             }
             Kind::RemoveAndRejoin => return self.remove_and_rejoin(None, Duration::ZERO),
             Kind::RemoveAfterFailure => {
@@ -296,7 +306,7 @@ impl<'a> Faults<'a> {
             Kind::SlowFollowerDisks => self.slow_down_follower_disks(),
             Kind::LeaderIsolated => {
                 self.operator.isolate(&target, &self.operator.names());
-                self.schedule_repair(self.random_duration(300, 4_000), Repair::Links);
+                self.schedule_link_repair(self.random_duration(300, 4_000));
             }
             Kind::DoubleFailover => self.fail_over_twice(target),
             Kind::Restart => {
@@ -316,6 +326,11 @@ impl<'a> Faults<'a> {
                 let Some((via, name)) = self.random_pair(None) else { return false };
                 self.spawn_request(changes::retire(self.operator.clone(), via, name));
             }
+            Kind::KubeadmJoin => return self.join_with_kubeadm(&target),
+            Kind::KubeadmReset => return self.reset_with_kubeadm(target),
+            Kind::Defragment => {
+                self.spawn_request(etcd_admin::defragment(self.operator.clone(), target))
+            }
             Kind::Bucket(fault) => self.break_bucket(fault),
         }
         true
@@ -325,34 +340,15 @@ impl<'a> Faults<'a> {
         self.spawn_request(changes::roll_out(self.operator.clone(), self.deadline, change));
     }
 
-    /// Sets up another machine with the settings of the member `model`.
-    async fn add_machine(&self, model: String) -> bool {
-        let (operator, count) = (self.operator.clone(), self.operator.machines().len());
-        if count == operator.features.machines() + MAX_ADDED_MACHINES {
-            return false;
-        }
-        let (name, is_learner) = (format!("n{}", count + 1), self.random.one_in(3));
-        operator.set_up(&name, Settings { is_learner, ..operator.settings(&model) }).await;
-        if is_learner || operator.features.has(Feature::EtcdMode) {
-            self.spawn_request(
-                async move { drop(changes::add_member(&operator, &model, &name).await) },
-            );
-        }
-        true
-    }
-
     fn break_bucket(&mut self, fault: BucketFault) {
-        let Operator { backup, findings, .. } = self.operator;
+        let backup = &self.operator.backup;
         match fault {
             BucketFault::Down => backup.bucket.state().is_down = true,
             BucketFault::Flaky => backup.bucket.state().is_flaky = true,
             BucketFault::Slow => backup.bucket.state().is_slow = true,
             BucketFault::Throttled => backup.bucket.state().throttled = self.below(12),
             BucketFault::DeniesReads => backup.bucket.state().denies_reads = true,
-            BucketFault::Damaged => {
-                backup.note_damage(self.operator);
-                return findings.record_coverage(backup.bucket.damage());
-            }
+            BucketFault::Damaged => return backup.damage(self.operator),
         }
         self.schedule_repair(self.random_duration(300, 6_000), Repair::Bucket);
     }
@@ -393,19 +389,6 @@ impl<'a> Faults<'a> {
         let mut followers = self.operator.names();
         followers.retain(|name| !world.is_leader(name));
         self.spawn_request(async move { world.slow_down_disks(&followers, fsync, until).await });
-    }
-
-    /// Removes a member other than `spared` after a wait, and adds it again.
-    fn remove_and_rejoin(&self, spared: Option<&String>, wait: Duration) -> bool {
-        let Some((via, name)) = self.random_pair(spared) else { return false };
-        let (operator, delay) = (self.operator.clone(), self.random_duration(0, 1_500));
-        self.spawn_request(async move {
-            tokio::time::sleep(wait).await;
-            let _ = changes::remove_member(&operator, &via, &name).await;
-            tokio::time::sleep(delay).await;
-            let _ = changes::add_member(&operator, &via, &name).await;
-        });
-        true
     }
 
     fn spawn_request(&self, request: impl Future<Output = ()> + 'static) {

@@ -43,10 +43,16 @@ pub(crate) enum Feature {
     Restore,
     Recovery,
     BackupScript,
+    Rejoin,
+    RemoveDead,
+    OddVoters,
+    FileCompaction,
+    LongFaults,
+    DelayedTasks,
 }
 
 /// Each feature, its name, and the percentage of the seeds that have it.
-const FEATURES: [(Feature, &str, u64); 28] = [
+const FEATURES: [(Feature, &str, u64); 34] = [
     (Feature::Http, "http", 60),
     (Feature::Etcd, "etcd", 50),
     (Feature::Users, "users", 35),
@@ -75,6 +81,12 @@ const FEATURES: [(Feature, &str, u64); 28] = [
     (Feature::Restore, "restore", 20),
     (Feature::Recovery, "recovery", 20),
     (Feature::BackupScript, "backup_script", 10),
+    (Feature::Rejoin, "rejoin", 40),
+    (Feature::RemoveDead, "remove_dead", 20),
+    (Feature::OddVoters, "odd_voters", 20),
+    (Feature::FileCompaction, "file_compaction", 35),
+    (Feature::LongFaults, "long_faults", 5),
+    (Feature::DelayedTasks, "delayed_tasks", 25),
 ];
 
 impl Feature {
@@ -137,7 +149,7 @@ impl Overrides {
 
 /// The features of a run, as a bit set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Features(u32);
+pub(crate) struct Features(u64);
 
 impl Features {
     pub fn choose(seed: u64, overrides: &Overrides) -> Features {
@@ -176,7 +188,7 @@ impl Features {
     }
 
     fn without_if(self, feature: Feature, is_excluded: bool) -> Features {
-        Features(self.0 & !(u32::from(is_excluded) << feature as u32))
+        Features(self.0 & !(u64::from(is_excluded) << feature as u32))
     }
 
     fn names(self) -> Vec<&'static str> {

@@ -26,6 +26,8 @@
 //! reference          the reference model, which follows the log of the cluster
 //! timeline           the model's change history, against which all observations are checked
 //! invariants         continuously checked invariants
+//! consensus          the invariants of votes, acknowledgements and leases
+//! deadlines          the conversion of the model's deadlines to wall-clock time
 //! bounds             resource bounds
 //! faults             fault injection, driven by the seed
 //! slow_links         distant machines, and the check for needless elections
@@ -42,6 +44,7 @@
 //! replicas           runs real KVS nodes under faults
 //! scenario           one seed, from bootstrap to verdict
 //! coverage           the pairs of a feature and a condition that occurred together
+//! exemptions         the results that pass only because the manual allows them
 //! report             the results of a seed, and totals
 //! ```
 //!
@@ -57,9 +60,12 @@ pub mod backups;
 mod bounds;
 mod checkpoints;
 pub mod client;
+mod consensus;
 pub mod coverage;
+mod deadlines;
 mod disaster;
 pub mod environment;
+pub mod exemptions;
 mod faults;
 pub mod features;
 mod final_state;

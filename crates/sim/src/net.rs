@@ -5,6 +5,8 @@
 //! both sides. A reset closes the connections between two hosts and drops the data in flight. Packet loss is modelled
 //! as an extra delay of one TCP retransmission timeout. Between distant hosts, a delay line follows each pump.
 
+mod link_faults;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -15,6 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
+pub(crate) use self::link_faults::LinkFaults;
 use conuredb::actors::peer::net::{Incoming, Listener, Network, Stream};
 use conuredb::env::Random;
 

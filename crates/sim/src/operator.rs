@@ -4,6 +4,8 @@
 //! settings      the settings of each node
 //! supervision   starts dead nodes, and explains their exits
 //! changes       upgrades, key rotations and changes of the members
+//! etcd_admin    the same changes through etcd's API
+//! removals      explains why a member was removed
 //! convergence   waits until the cluster is healthy
 //! conditions    observes the nodes for the count of pairs
 //! ```
@@ -13,6 +15,8 @@
 pub mod changes;
 pub mod conditions;
 pub mod convergence;
+pub mod etcd_admin;
+mod removals;
 pub mod settings;
 mod supervision;
 
@@ -23,10 +27,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use self::removals::Removals;
 use self::settings::Settings;
 use super::backups::oracle::Backup;
 use super::coverage::Condition;
 use super::environment::raft_addr;
+use super::exemptions::LOST_IDENTITY;
 use super::features::{Choose, Features};
 use super::report::Findings;
 use super::world::{World, limit_free_space};
@@ -55,8 +61,8 @@ struct MachineState {
     power_cut_after_calls: Option<u64>,
     /// Consecutive failed starts.
     failed_starts: u32,
-    /// The number of exits due to corruption by the current incarnation.
-    corruption_exits: u32,
+    /// The removed incarnation that the operator has restarted so that it rejoins.
+    rejoining_id: Option<NodeId>,
     /// The time since which the node has been running without a data directory.
     directory_missing_since: Option<Instant>,
     /// The newest access rules that the node has applied to clients.
@@ -71,6 +77,11 @@ pub struct Operator {
     pub features: Features,
     pub backup: Rc<Backup>,
     pub had_wrong_clock: Rc<Cell<bool>>,
+    /// Whether the nodes' tasks are held up at random.
+    pub delays_tasks: Rc<Cell<bool>>,
+    removals: Rc<Removals>,
+    /// The member that `odd_voters` kept from voting when the cluster was last healthy.
+    waiting_learner: Rc<RefCell<Option<String>>>,
     /// The error that all wall clocks have in common.
     clock_error_ms: Rc<Cell<i64>>,
     machines: Rc<RefCell<BTreeMap<String, MachineState>>>,
@@ -92,6 +103,9 @@ impl Operator {
             features,
             backup: Rc::new(backup),
             had_wrong_clock: Rc::default(),
+            delays_tasks: Rc::default(),
+            removals: Rc::default(),
+            waiting_learner: Rc::default(),
             clock_error_ms: Rc::default(),
             machines: Rc::default(),
             names: Rc::default(),
@@ -107,6 +121,12 @@ impl Operator {
 
     pub fn voters(&self) -> Vec<String> {
         self.names().into_iter().filter(|name| !self.settings(name).is_learner).collect()
+    }
+
+    /// Returns the members that had a vote when the cluster was last healthy.
+    pub fn actual_voters(&self) -> Vec<String> {
+        let waiting = self.waiting_learner.borrow();
+        self.voters().into_iter().filter(|name| waiting.as_ref() != Some(name)).collect()
     }
 
     /// Returns all machines, including the retired ones.
@@ -169,6 +189,13 @@ impl Operator {
 
     /// Sets a machine up and starts its node.
     pub async fn set_up(&self, name: &str, settings: Settings) {
+        self.prepare(name, settings);
+        self.start(name).await;
+        self.names.borrow_mut().push(name.to_string());
+    }
+
+    /// Sets a machine up without a node.
+    pub fn prepare(&self, name: &str, settings: Settings) {
         self.world.trace(format_args!("{name} has {settings:?}"));
         self.world.set_up(name, MemDisk::new()).set_error(self.clock_error_ms.get());
         if settings.has_log_disk {
@@ -177,8 +204,6 @@ impl Operator {
         let machine = MachineState { settings, ..MachineState::default() };
         self.machines.borrow_mut().insert(name.to_string(), machine);
         self.free_disks(name);
-        self.start(name).await;
-        self.names.borrow_mut().push(name.to_string());
     }
 
     fn with_machine<T>(&self, name: &str, change: impl FnOnce(&mut MachineState) -> T) -> T {
@@ -228,7 +253,7 @@ impl Operator {
             {
                 self.world.trace(format_args!("{name} has become a new incarnation"));
                 self.with_machine(name, |machine| {
-                    *machine = MachineState { corrupted_id: None, corruption_exits: 0, ..*machine }
+                    *machine = MachineState { corrupted_id: None, ..*machine }
                 });
                 self.findings.clear_storage_errors(name);
                 self.findings.record_fault("damaged_node_replaced");
@@ -287,8 +312,9 @@ impl Operator {
     pub fn take_down(&self, name: &str, is_power_cut: bool, restart_after: Duration) {
         self.check_access_rules(name);
         self.findings.meets_if(Condition::MemberJustKilled, self.world.is_running(name));
-        if matches!(&self.world.disks(name)[..], [_, log_disk] if log_disk.is_deleted()) {
-            // `conure-db` refuses a store without its log, so the operator empties that too.
+        let has_lost_log_disk =
+            matches!(&self.world.disks(name)[..], [_, disk] if disk.is_deleted());
+        if self.findings.exempts(LOST_IDENTITY, has_lost_log_disk) {
             self.wipe(name);
         }
         match is_power_cut {
@@ -342,6 +368,7 @@ impl Operator {
             self.free_disks(&name);
             self.world.disks(&name).iter().for_each(MemDisk::clear_faults);
         }
+        self.delays_tasks.set(false);
         self.backup.bucket.heal();
         self.world.network.heal();
         self.world.trace("all faults repaired");

@@ -17,6 +17,7 @@ use conuredb::types::{
 };
 
 use crate::coverage::Condition;
+use crate::deadlines::Deadlines;
 use crate::features::Feature;
 use crate::report::Findings;
 use crate::world::World;
@@ -50,6 +51,9 @@ pub struct WriteCall {
 #[derive(Default)]
 struct Log {
     model: Model,
+    deadlines: Rc<Deadlines>,
+    /// The revision before each entry, by log index.
+    revisions: BTreeMap<u64, Revision>,
     commands: Vec<AppliedCommand>,
     /// The position in `commands` of the first command of each entry, by log index.
     positions: BTreeMap<u64, usize>,
@@ -75,8 +79,11 @@ struct AppliedCommand {
 impl Reference {
     /// Starts to follow the nodes, which must all belong to one new cluster.
     pub fn follow(world: &World, findings: &Findings) -> (Reference, Subscription) {
-        let log =
-            Rc::new(RefCell::new(Log { model: Model::new(u32::MAX.into()), ..Log::default() }));
+        let log = Rc::new(RefCell::new(Log {
+            model: Model::new(u32::MAX.into()),
+            deadlines: Rc::new(Deadlines::new(findings)),
+            ..Log::default()
+        }));
         let (reference, world, findings) =
             (Reference(log.clone()), world.clone(), findings.clone());
         observer::set(Some(Box::new(move |entries, outcomes, state| {
@@ -91,6 +98,15 @@ impl Reference {
 
     pub fn model(&self) -> Ref<'_, Model> {
         Ref::map(self.0.borrow(), |log| &log.model)
+    }
+
+    pub fn deadlines(&self) -> Rc<Deadlines> {
+        self.0.borrow().deadlines.clone()
+    }
+
+    /// Returns the revision before the entry at `index` was applied.
+    pub fn revision_before(&self, index: u64) -> Revision {
+        self.0.borrow().revisions.range(..=index).next_back().map_or(0, |(_, revision)| *revision)
     }
 
     /// Returns the records at a revision, or an error if the model has not reached it.
@@ -202,8 +218,7 @@ impl Log {
                         expected.entry
                     ));
                 }
-                // A node skips the entries that its snapshot contains.
-                if expected.outcome != *outcome && *outcome != Outcome::None {
+                if expected.outcome != *outcome {
                     return Err(format!(
                         "the model predicts {:?}, but a node got {outcome:?} for {entry:?}",
                         expected.outcome
@@ -221,6 +236,12 @@ impl Log {
         state: &KvSnapshot,
         findings: &Findings,
     ) {
+        self.revisions.entry(entry.id.index).or_insert(self.model.revision());
+        if let Some(Operation::ClockAhead { ms } | Operation::ClockStep { ahead_ms: ms, .. }) =
+            command_of(entry).map(|command| &command.operation)
+        {
+            self.deadlines.note_offset(*ms);
+        }
         // The model knows no sizes, so only the node can tell how far its limits have trimmed the history.
         let is_trimmed = matches!(
             actual,

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::coverage::{Condition, Coverage};
+use super::exemptions::Exemption;
 use super::features::Feature;
 use super::world::World;
 use conuredb::knobs;
@@ -90,6 +91,18 @@ impl Findings {
     /// Counts one occurrence of a situation that the workload is meant to reach.
     pub fn record_coverage(&self, situation: &'static str) {
         *self.0.borrow_mut().covered.entry(situation).or_default() += 1;
+    }
+
+    /// Counts an exemption if it applies, and returns whether it does.
+    pub(crate) fn exempts(&self, exemption: Exemption, applies: bool) -> bool {
+        if applies {
+            self.record_coverage(exemption.name);
+        }
+        applies
+    }
+
+    pub(crate) fn has_had_fault(&self, kind: &str) -> bool {
+        self.0.borrow().faults.contains_key(kind)
     }
 
     /// Records that a node refused a read with a storage error.

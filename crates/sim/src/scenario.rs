@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use super::backups::oracle::Backup;
 use super::backups::scripts;
+use super::consensus::ConsensusChecks;
 use super::disaster::{self, Disaster};
 use super::faults::{Faults, Plan};
 use super::features::{Choose, Feature, Features, Overrides, random_for};
@@ -42,6 +43,9 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The fragment size of etcd watch responses, so small that two or three events fill a fragment.
 const FRAGMENT_BYTES: usize = 1_500;
+
+/// Files are compacted from 64 KiB on instead of 8 MiB.
+const COMPACTION_SHIFT: u32 = 7;
 
 /// The interval at which the conditions and the backup are observed.
 const OBSERVATION_INTERVAL: Duration = Duration::from_millis(100);
@@ -92,18 +96,24 @@ async fn scenario(operator: &Operator, seed: u64, plan: Plan) -> Result<(), Stri
     if features.has(Feature::NoisyClient) {
         knobs::set_write_cost_factor(noisy_client::COST_FACTOR);
     }
-    let load = random_load(*features, &plan, &*random);
+    if features.has(Feature::FileCompaction) {
+        knobs::set_compaction_shift(COMPACTION_SHIFT);
+    }
+    let settings = Settings::choose(*features, &*random);
+    let load = random_load(*features, &plan, &settings, &*random);
     world.trace(format_args!("{load:?}, {knobs:?}, {:?}", backup.options.settings));
     let (reference, subscription) = Reference::follow(world, findings);
-    bootstrap(operator, Settings::choose(*features, &*random)).await?;
+    let consensus = ConsensusChecks::start(operator);
+    bootstrap(operator, settings).await?;
+    reference.deadlines().forget_earlier_offsets();
 
     let (file, timeline) = tokio::select! {
         biased;
         result = Box::pin(run_first_cluster(operator, &reference, load, &plan)) => result?,
         message = Box::pin(backup.check_after_each_damage(operator, &reference)) => return Err(message),
     };
-    // The model knows only one cluster.
-    drop(subscription);
+    // These know only one cluster.
+    drop((subscription, consensus));
     Box::pin(lose_cluster(operator, &reference, &plan, file, &timeline)).await
 }
 
@@ -284,12 +294,19 @@ async fn step_clocks(operator: &Operator, error_ms: i64) {
     }
 }
 
-fn random_load(features: Features, plan: &Plan, random: &dyn Random) -> WorkloadOptions {
+fn random_load(
+    features: Features,
+    plan: &Plan,
+    settings: &[Settings],
+    random: &dyn Random,
+) -> WorkloadOptions {
     let trimming_features = [Feature::SmallHistory, Feature::Quota, Feature::OddMember];
     WorkloadOptions {
         clients: 2 + random.below(7) as usize,
         groups: 2 + random.below(4) as usize,
-        max_delay: Duration::from_millis(10 + random.below(120)),
+        max_delay: Duration::from_millis(10 + random.below(120)) * plan.slowdown(),
+        has_quota: settings.iter().any(|it| it.quota_bytes > 0),
+        has_small_limits: settings.iter().any(|it| it.has_small_limits),
         watchers: 1 + random.below(4) as usize,
         features,
         trims_history: plan.fills_disks()

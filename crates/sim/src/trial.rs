@@ -15,7 +15,8 @@ use tokio::time::{Duration, Instant, sleep};
 
 pub use self::lasting::FOREVER;
 use self::lasting::LastingFault;
-use crate::client::REQUEST_TIMEOUT;
+use crate::client::{REQUEST_TIMEOUT, members};
+use crate::exemptions::DEAD_MEMBER;
 use crate::features::{Choose, Feature};
 use crate::http::{Method, Request};
 use crate::operator::Operator;
@@ -74,7 +75,7 @@ pub async fn run(operator: &Operator, reference: &Reference) -> Result<(), Strin
 
 impl Trial<'_> {
     fn healthy_voters(&self) -> Vec<String> {
-        let mut voters = self.operator.voters();
+        let mut voters = self.operator.actual_voters();
         voters.retain(|name| self.faults.iter().all(|fault| fault.member != *name));
         voters
     }
@@ -82,7 +83,7 @@ impl Trial<'_> {
     async fn check_progress(&self, may_reach_quota: bool) -> Result<(), String> {
         let Trial { operator, probe, .. } = self;
         let healthy = self.healthy_voters();
-        if healthy.len() <= operator.voters().len() / 2 || may_reach_quota {
+        if healthy.len() <= operator.actual_voters().len() / 2 || may_reach_quota {
             // A store can be found stalled only while it has something to apply.
             let _ = probe.put_anywhere(&operator.names(), "first").await;
             return Ok(());
@@ -130,6 +131,7 @@ impl Trial<'_> {
             _ => {
                 self.faults.iter().any(LastingFault::hides_members)
                     || operator.level() < since::REPORTS
+                    || operator.findings.exempts(DEAD_MEMBER, self.was_removed(&node).await)
             }
         };
         let context = |error| format!("{node} said {:?}, but {error}", health.summary);
@@ -146,6 +148,13 @@ impl Trial<'_> {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Returns whether the leader has removed a member, which no other member then answers.
+    async fn was_removed(&self, name: &str) -> bool {
+        let leader = self.healthy_voters().into_iter().find(|it| self.operator.world.is_leader(it));
+        let listed = members(&self.operator.world, &leader.unwrap_or_default()).await;
+        listed.is_some_and(|listed| listed.iter().all(|member| member.name != name))
     }
 
     /// Returns the verdict of a node and the result of a put, or an error if the verdict changed meanwhile.

@@ -45,6 +45,9 @@ use self::leases::HeldLease;
 use self::routes::IdempotencyKey;
 use self::users::AuthEpochs;
 use super::client::admin;
+use super::coverage::Condition;
+use super::deadlines::Deadlines;
+use super::exemptions::{FULL_DISK, OVERLOAD, QUOTA};
 use super::features::{Feature, Features};
 use super::group::{Group, Keys, Observer};
 use super::history::{ObservedRecord, Step, StepResult, ValueId};
@@ -77,6 +80,9 @@ pub struct WorkloadOptions {
     pub features: Features,
     /// Whether history may be trimmed in this run, by a small retention, by compaction or because disks fill up.
     pub trims_history: bool,
+    /// Whether any member has a quota, and whether any has small limits.
+    pub has_quota: bool,
+    pub has_small_limits: bool,
 }
 
 impl WorkloadOptions {
@@ -143,6 +149,7 @@ pub struct Workload {
     world: World,
     findings: Findings,
     reference: Reference,
+    deadlines: Rc<Deadlines>,
     options: WorkloadOptions,
     nodes: Rc<RefCell<Vec<String>>>,
     history: Rc<RefCell<ClientHistory>>,
@@ -166,6 +173,7 @@ impl Workload {
             world,
             findings,
             reference: reference.clone(),
+            deadlines: reference.deadlines(),
             options,
             nodes,
             history,
@@ -227,6 +235,19 @@ impl Workload {
 
     fn has(&self, feature: Feature) -> bool {
         self.options.features.has(feature)
+    }
+
+    /// Returns whether this run explains a refusal for lack of space.
+    fn may_lack_space(&self) -> bool {
+        self.findings.exempts(FULL_DISK, self.findings.has_had_fault("disk_full"))
+            || self.findings.exempts(QUOTA, self.options.has_quota)
+    }
+
+    /// Returns whether this run explains a refusal for overload.
+    fn may_be_overloaded(&self) -> bool {
+        self.findings.meets(Condition::AtLimit);
+        self.findings
+            .exempts(OVERLOAD, self.options.has_small_limits || self.has(Feature::NoisyClient))
     }
 
     fn is_stopped(&self) -> bool {

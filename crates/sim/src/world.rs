@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use tokio::task::LocalSet;
 use tokio::time::Instant;
 
-use super::environment::{Gateways, SeededRandom, SimClock, SimSeeds, options};
+use super::environment::{Gateways, RemoteSeeds, SeededRandom, SimClock, SimSeeds, options};
 use super::net::SimNetwork;
 use super::replicas::addresses::Addresses;
 use super::replicas::transport::SimTransport;
@@ -282,9 +282,13 @@ impl World {
             },
             clock: clock.clone(),
             random: self.random.clone(),
-            seeds: Arc::new(SimSeeds {
-                gateways: self.gateways.clone(),
-                delivers_responses: self.delivers_join_responses.clone(),
+            seeds: Arc::new(RemoteSeeds {
+                network: self.network.clone(),
+                host: name.into(),
+                seeds: SimSeeds {
+                    gateways: self.gateways.clone(),
+                    delivers_responses: self.delivers_join_responses.clone(),
+                },
             }),
             runtime: tokio::runtime::Handle::current(),
             metrics: metrics.clone(),

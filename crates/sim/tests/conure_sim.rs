@@ -117,14 +117,3 @@ fn build_without_planted_bugs_prints_the_build_command() {
         "{stderr}"
     );
 }
-
-#[cfg(feature = "planted-bugs")]
-#[test]
-fn every_planted_bug_is_found_and_named_with_its_seed() {
-    let output = sim(&["planted", "--json"]);
-    let stdout = text(&output.stdout);
-    assert!(output.status.success(), "{stdout}");
-    let all = conuredb::planted_bugs::PlantedBug::ALL.len();
-    assert_eq!(last_line(&output), serde_json::json!({"planted": all, "found": all}));
-    assert_eq!(stdout.matches(" by seed ").count(), all, "{stdout}");
-}

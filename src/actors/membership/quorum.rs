@@ -81,7 +81,6 @@ impl JointVoters {
             MemberChange::Demote(id) | MemberChange::Remove(id) => new.retain(|voter| voter != id),
             MemberChange::AddLearner { .. } | MemberChange::Readdress { .. } => {}
         }
-        assert!(old.difference(&new).count() <= 1, "a change takes away at most one vote");
         JointVoters { old, new }
     }
 

@@ -28,7 +28,9 @@ use super::leadership::{apply_stall, first_election, heartbeats, stall};
 use super::log_store::LogStore;
 use super::members::{level, removal};
 use super::monitor;
+use super::observer::{self, Event};
 use super::purge::CatchUps;
+use super::read::quorum::stored_term;
 use super::read_ahead::ReadAheadSender;
 use super::replay;
 use super::replication::network::NetworkFactory;
@@ -134,6 +136,14 @@ impl Shared {
             return Ok(());
         }
         let log = self.context.log.load_full().ok_or("the log is not open")?;
+        assert!(self.context.raft.load().is_none(), "two Raft instances would share one log");
+        let last = log.state().last.max(self.context.reader.snapshot().applied());
+        let started = Event::Started {
+            term: stored_term(&self.context).unwrap_or(0),
+            last_index: last.map(|id| id.index),
+            has_lease_reads: self.context.timing.lease_clock_drift.is_some(),
+        };
+        observer::notify(identity.node_id, started);
         let config = Arc::new(self.config().validate().map_err(|error| error.to_string())?);
         let snapshot_bytes_per_second = self.context.timing.snapshot_bytes_per_second;
         let peers = self.context.peers.clone();

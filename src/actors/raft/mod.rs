@@ -14,7 +14,7 @@
 //! * [`services`]: the entry points of reads and writes;
 //! * `applied_log`: applied entries that the backup reads from other members;
 //! * `pinned`: pinned states for reads and backups;
-//! * [`rpc`] and [`serve`]: the RPCs between peers, and their handlers;
+//! * [`rpc`], [`serve`] and `follower`: the RPCs between peers, and their handlers;
 //! * [`replication`]: the links that carry those RPCs;
 //! * `relay`: requests about one node that another member passes on;
 //! * `report` and `survey`: each member's report on itself, and the quorum check;
@@ -23,6 +23,7 @@
 //! * [`timing`]: the log clock, expiry and history retention;
 //! * `leadership`: leadership transfer and failover;
 //! * [`members`]: bootstrap and membership changes;
+//! * [`observer`]: the simulator's hook;
 //! * [`actor`]: the actor that owns all of this, and the node's life cycle.
 //!
 //! openraft runs on a runtime supplied by the outermost layer. In a real node that is the `consensus` thread.
@@ -39,6 +40,7 @@ mod check_in;
 #[cfg(test)]
 mod conformance;
 pub mod context;
+mod follower;
 pub mod freshness;
 mod full_disks;
 mod instance;
@@ -46,6 +48,7 @@ pub(crate) mod leadership;
 pub mod log_store;
 pub mod members;
 pub mod monitor;
+pub mod observer;
 pub(super) mod outlook;
 mod pinned;
 #[cfg(feature = "planted-bugs")]

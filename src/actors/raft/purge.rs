@@ -178,6 +178,7 @@ impl LogSize {
 pub fn purge_index(metrics: &Metrics, size: &LogSize, catch_ups: &CatchUps) -> Option<u64> {
     let checkpoint = metrics.snapshot.as_ref()?.index;
     let upto = purge_bound(checkpoint, size, catch_ups.purge_limit(metrics))?;
+    assert!(upto <= checkpoint, "an entry is purged only after a checkpoint includes it");
     let purged = metrics.purged.as_ref().map(|id| id.index);
     purged.is_none_or(|purged| upto > purged).then_some(upto)
 }

@@ -1,4 +1,4 @@
-//! The dispatcher for peer requests. Raft RPCs go directly to openraft, and the rest to the responsible actor.
+//! The dispatcher for peer requests. Raft RPCs go to `follower`, and the rest to the responsible actor.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use actix::{Message, Recipient};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::time::timeout;
 
 use super::context::Context;
+use super::follower::Follower;
 use super::leadership::{apply_stall, takeover};
 use super::members::assigned_id::AssignId;
 use super::members::callers;
@@ -22,7 +22,6 @@ use super::replication::peers::Lane;
 use super::replication::transfer;
 use super::rpc::{MemberStanding, Request, Response};
 use super::tracker::ProposalTag;
-use super::types::TypeConfig;
 use super::{applied_log, check_in, outlook, relay, write};
 use crate::actors::messages::entry::ProposalId;
 use crate::actors::messages::{ConnectionId, Join, Remove, RequestError, Transfer, Write};
@@ -31,6 +30,7 @@ use crate::actors::peer::listener::Serve;
 use crate::codec;
 #[doc(hidden)]
 pub use crate::compat::names::actors_raft_serve::*;
+use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{AskedBy, ClusterId, NodeId};
 
 /// The upper limit on the timeout that a peer may specify for a request.
@@ -126,6 +126,7 @@ impl PeerService {
         }
         if let Purpose::Member { expect } = purpose
             && expect != self.context.own_id()
+            && !planted(PlantedBug::IncarnationNotChecked)
         {
             let reason = "the target node was reset and is now a new incarnation".into();
             return Err(RequestError::NotReady { reason });
@@ -138,24 +139,12 @@ impl PeerService {
             Write { operation, request_id, timeout, forward: false, trace }
         };
         match request {
-            Request::Append(rpc) => self.append(rpc).await.map(Response::Append),
-            Request::Heartbeat(rpc) => {
-                let promise_ms = self.context.timing.vote_promise().as_millis() as u64;
-                Ok(Response::Heartbeat { response: self.append(rpc).await?, promise_ms })
-            }
-            Request::Vote(rpc) => {
-                self.refuse_vote_after_restart(rpc.leadership_transfer)?;
-                Ok(Response::Vote(self.context.raft()?.vote(rpc).await.map_err(raft_stopped)?))
-            }
-            Request::PreVote(rpc) => {
-                self.refuse_vote_after_restart(rpc.leadership_transfer)?;
-                Ok(Response::Vote(self.context.raft()?.pre_vote(rpc).await.map_err(raft_stopped)?))
-            }
-            Request::TransferLeader(request) => {
-                let raft = self.context.raft()?;
-                let result = raft.handle_transfer_leader(request).await.map_err(raft_stopped)?;
-                Ok(Response::TransferLeader(result))
-            }
+            Request::Append(rpc) => self.follower()?.append(rpc).await,
+            Request::Heartbeat(rpc) => self.follower()?.heartbeat(rpc).await,
+            Request::Vote(rpc) => self.follower()?.vote(rpc).await,
+            Request::PreVote(rpc) => self.follower()?.pre_vote(rpc).await,
+            Request::Succeed { leader, vote } => self.follower()?.takeover_vote(leader, vote).await,
+            Request::TransferLeader(request) => self.follower()?.transfer(request).await,
             Request::SnapshotBegin => {
                 // Refuse now if Raft is not running, rather than after the whole transfer.
                 self.context.raft()?;
@@ -281,11 +270,11 @@ impl PeerService {
             Request::AskGone { leader } => {
                 takeover::handle_failure_query(&self.context, leader).await
             }
-            Request::Succeed { leader, vote } => {
-                // A recent restart needs no refusal here: `takeover::vote` waits for the read lease itself.
-                takeover::vote(&self.context, leader, vote).await.map(Response::Vote)
-            }
         }
+    }
+
+    fn follower(&self) -> Result<Follower<'_>, RequestError> {
+        Follower::new(&self.context)
     }
 
     async fn write(
@@ -302,37 +291,6 @@ impl PeerService {
         let source =
             write::Source { connection, tag, ticket: number.map(|it| (sender.node_id, it)) };
         write::serve_from(&self.context, source, write, &sender.name).await
-    }
-
-    async fn append(
-        &self,
-        rpc: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RequestError> {
-        let raft = self.context.raft()?;
-        if self.context.departures.is_ignored(rpc.vote.leader_id.voted_for) {
-            let reason = "the leader is considered failed, and its successor is being elected";
-            return Err(RequestError::NotReady { reason: reason.into() });
-        }
-        // Record the contact on arrival. The response waits for the disk, and a slow disk must not make the leader look
-        // lost.
-        if rpc.vote >= raft.metrics().borrow_watched().vote {
-            self.context.note_message_from_leader(&rpc.vote);
-        }
-        raft.append_entries(rpc).await.map_err(raft_stopped)
-    }
-
-    /// Refuses to vote shortly after a restart, except in a leadership transfer. This node no longer knows when it last
-    /// acknowledged a leader, and that leader's read lease relies on it not voting for another.
-    fn refuse_vote_after_restart(&self, leadership_transfer: bool) -> Result<(), RequestError> {
-        let has_just_started = !self.context.remaining_restart_promise().is_zero();
-        let may_have_acknowledged =
-            || self.context.log.load_full().is_some_and(|log| log.state().vote.is_some());
-        match has_just_started && !leadership_transfer && may_have_acknowledged() {
-            true => Err(RequestError::NotReady {
-                reason: "this node has just started and does not vote yet".into(),
-            }),
-            false => Ok(()),
-        }
     }
 
     async fn serve_read_index(
@@ -426,8 +384,4 @@ where
     let stopped = |_| RequestError::OutcomeUnknown { reason: "the leader is shutting down".into() };
     recipient.send(message).await.map_err(stopped)??;
     Ok(Response::Done)
-}
-
-fn raft_stopped(error: impl std::fmt::Display) -> RequestError {
-    RequestError::NotReady { reason: format!("Raft stopped: {error}") }
 }

@@ -93,6 +93,7 @@ impl StateMachine {
         }
         let message = ApplyTracked(ApplyCommitted { life: self.generation, entries });
         let applied = self.storage.send(message).await.map_err(actor_stopped)??;
+        assert_eq!(applied.len(), responders.len(), "the store applies the whole batch");
         for ((term, responder), entry) in responders.into_iter().zip(applied) {
             self.tracker.note_term(term);
             match responder {
@@ -191,6 +192,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 && let Some(Some(next)) = entries.next().now_or_never()
             {
                 let next = next?;
+                let index = batch[0].0.log_id.index + batch.len() as u64;
+                assert_eq!(next.0.log_id.index, index, "entries are applied without gaps");
                 len_bytes += expected_bytes([&next.0]);
                 batch.push(next);
             }

@@ -79,9 +79,11 @@ impl Handler<Apply> for StorageActor {
         let started = Instant::now();
         let applied = self.check_generation(message.life).and_then(|()| {
             self.kv.set_space_low(self.space.is_low_for_store());
+            let known = observer::count_known(&message.entries, &self.kv);
             let applied = self.warmth.time(|| self.kv.apply_some(&message.entries));
             let applied = applied.inspect(|outcomes| {
                 observer::notify(
+                    known,
                     message.entries.drain(..outcomes.len()).as_slice(),
                     outcomes,
                     &self.kv,

@@ -8,6 +8,7 @@ use actix::prelude::*;
 use super::StorageActor;
 use crate::actors::messages::{Compact, Compacting, RequestError, request_id_for_log};
 use crate::actors::space::SpaceState;
+use crate::knobs;
 use crate::storage::KEPT_CACHE_BYTES;
 use crate::storage::engine::IS_ROCKSDB;
 use crate::storage::error::StorageError;
@@ -40,6 +41,7 @@ impl StorageActor {
     /// Starts a compaction if one is worthwhile, and schedules the next step of the one in progress.
     pub(super) fn compact(&mut self, ctx: &mut Context<Self>) {
         if self.compacting.is_none() && self.is_compaction_due() {
+            knobs::probe("compaction_began_automatically");
             self.begin_compaction();
         }
         if self.compacting.is_some() && !self.is_compaction_step_scheduled {
@@ -52,8 +54,9 @@ impl StorageActor {
     }
 
     fn is_compaction_due(&self) -> bool {
-        let has_waited =
-            self.sparse_time >= SPARSE_TIME_UNDER_LOAD || !self.kv.can_compaction_wait();
+        let has_waited = self.sparse_time
+            >= SPARSE_TIME_UNDER_LOAD / (1 << knobs::compaction_shift())
+            || !self.kv.can_compaction_wait();
         self.kv.wants_compaction() && has_waited || self.needs_compaction()
     }
 
@@ -171,6 +174,9 @@ impl StorageActor {
                 self.publish_sizes();
                 self.end_compaction();
                 let final_bytes = self.kv.stats().file_bytes;
+                if final_bytes < initial_bytes {
+                    knobs::probe("compaction_shrank_file");
+                }
                 log::info!(
                     "file compaction finished: size changed from {initial_bytes} to {final_bytes} bytes"
                 );

@@ -25,6 +25,7 @@ thread_local! {
     static KNOBS: Cell<Knobs> = Cell::default();
     static WRITE_COST_FACTOR: Cell<u32> = const { Cell::new(1) };
     static EXTRA_SLACK_PAGES: Cell<u64> = const { Cell::new(0) };
+    static COMPACTION_SHIFT: Cell<u32> = const { Cell::new(0) };
     static PROBES: RefCell<BTreeMap<&'static str, u64>> = RefCell::default();
 }
 
@@ -33,6 +34,7 @@ pub fn set(knobs: Knobs) {
     KNOBS.set(knobs);
     WRITE_COST_FACTOR.set(1);
     EXTRA_SLACK_PAGES.set(0);
+    COMPACTION_SHIFT.set(0);
     PROBES.take();
 }
 
@@ -63,6 +65,18 @@ pub fn set_extra_slack_pages(pages: u64) {
 #[inline]
 pub(crate) fn extra_slack_pages() -> u64 {
     EXTRA_SLACK_PAGES.get()
+}
+
+/// Divides the sizes and the time from which a file is compacted by 2 to the power of `shift`, until the next [`set`].
+#[doc(hidden)]
+pub fn set_compaction_shift(shift: u32) {
+    COMPACTION_SHIFT.set(shift);
+}
+
+#[doc(hidden)]
+#[inline]
+pub fn compaction_shift() -> u32 {
+    COMPACTION_SHIFT.get()
 }
 
 /// Returns how often this thread has passed each probe since [`set`].

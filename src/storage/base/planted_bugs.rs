@@ -140,6 +140,14 @@ pub enum PlantedBug {
     LeftNodeKeepsClients,
     /// A checkpoint overwrites the pages between two dirty ones with zeros.
     GapNotPreserved,
+    /// A new incarnation answers the requests for the one that it has replaced.
+    IncarnationNotChecked,
+    /// A voter accepts the heartbeats of a failed leader while it votes for the successor.
+    FailedLeaderRenewsLease,
+    /// A read index is confirmed with a role and a membership that may have changed.
+    OutdatedMetricsTrusted,
+    /// A leader counts the position that a follower reports with a conflict as an acknowledgement.
+    ConflictHintCounted,
 }
 
 impl PlantedBug {
@@ -209,6 +217,14 @@ impl PlantedBug {
 
     /// The bugs of writing in runs, in addition to [`PlantedBug::ALL`].
     pub const OF_RUNS: &[PlantedBug] = &[PlantedBug::GapNotPreserved];
+
+    /// The bugs in the guards around the Raft library, in addition to [`PlantedBug::ALL`].
+    pub const OF_CONSENSUS: &[PlantedBug] = &[
+        PlantedBug::IncarnationNotChecked,
+        PlantedBug::FailedLeaderRenewsLease,
+        PlantedBug::OutdatedMetricsTrusted,
+        PlantedBug::ConflictHintCounted,
+    ];
 
     /// The faults that ConureDB has really had, in addition to [`PlantedBug::ALL`].
     pub const OF_RELEASES: &[PlantedBug] = &[
@@ -307,6 +323,10 @@ impl PlantedBug {
             PlantedBug::FetchingNodeDeniesKeys => "fetching-node-denies-keys",
             PlantedBug::LeftNodeKeepsClients => "left-node-keeps-clients",
             PlantedBug::GapNotPreserved => "gap-not-preserved",
+            PlantedBug::IncarnationNotChecked => "incarnation-not-checked",
+            PlantedBug::FailedLeaderRenewsLease => "failed-leader-renews-lease",
+            PlantedBug::OutdatedMetricsTrusted => "outdated-metrics-trusted",
+            PlantedBug::ConflictHintCounted => "conflict-hint-counted",
         }
     }
 }

@@ -30,6 +30,7 @@ use std::sync::atomic::Ordering;
 
 #[doc(hidden)]
 pub use crate::compat::names::storage_store_compact::*;
+use crate::knobs;
 use crate::storage::error::StorageError;
 use crate::storage::pages::cache::pin;
 use crate::storage::pages::page::TxnId;
@@ -65,6 +66,11 @@ const MIN_GAIN_DIVISOR: u64 = 32;
 
 /// Checkpoints needed to truncate the tail, including those that move the free map out of it.
 const MAX_TRUNCATION_CHECKPOINTS: u32 = 3;
+
+/// Scales a threshold down to the size of a simulated store.
+pub(super) fn scaled(pages: u64) -> u64 {
+    pages >> knobs::compaction_shift()
+}
 
 /// The outcome of a compaction step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -182,7 +188,7 @@ impl Store {
             free_pages > file_pages / 4 && free_pages > trigger.free_pages + file_pages / 8;
         trigger.has_hole
             || self.needs_repair()
-            || file_pages > SMALL_FILE_PAGES && (is_sparse || self.has_lost_entries())
+            || file_pages > scaled(SMALL_FILE_PAGES) && (is_sparse || self.has_lost_entries())
     }
 
     /// Returns whether the free pages may merely be those that a burst of overwrites has left, and that the next would need again.
@@ -207,7 +213,7 @@ impl Store {
     /// Returns whether enough pages were freed since the last compaction to make truncation worthwhile.
     pub fn can_compact(&self) -> bool {
         self.freemap().free_pages()
-            > self.compaction_trigger.free_pages + TRUNCATION_THRESHOLD_PAGES
+            > self.compaction_trigger.free_pages + scaled(TRUNCATION_THRESHOLD_PAGES)
     }
 
     /// Sets whether compactions must work without growing the file, as on a full disk.
@@ -373,7 +379,7 @@ impl Store {
         }
         let now = self.file_size()?;
         let acceptable_pages =
-            now.live_pages + (now.live_pages / TOLERANCE_DIVISOR).max(TOLERANCE_PAGES);
+            now.live_pages + (now.live_pages / TOLERANCE_DIVISOR).max(scaled(TOLERANCE_PAGES));
         let sum = |size: FileSize| size.file_pages + size.live_pages;
         let made_progress = compaction.size_at_pass_start.is_none_or(|before| {
             let before = sum(before);
@@ -383,7 +389,7 @@ impl Store {
             *compaction = self.begin_pass(Some(now))?;
             return Ok(CompactProgress::Stepped);
         }
-        if self.freemap().tail_pages() > TRUNCATION_THRESHOLD_PAGES
+        if self.freemap().tail_pages() > scaled(TRUNCATION_THRESHOLD_PAGES)
             && compaction.truncation_checkpoints < MAX_TRUNCATION_CHECKPOINTS
         {
             compaction.truncation_checkpoints += 1;

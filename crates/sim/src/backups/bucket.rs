@@ -69,8 +69,8 @@ impl Bucket {
             Default::default();
     }
 
-    /// Damages any object, one of the newest, or all. Returns the kind of the damage.
-    pub(crate) fn damage(&self) -> &'static str {
+    /// Damages any object, one of the newest, or all. Returns the kind of the damage, and the name of a single object.
+    pub(crate) fn damage(&self) -> (&'static str, Option<String>) {
         let mut state = self.state();
         state.conditions.insert(Condition::BucketLosesData);
         let candidates =
@@ -81,24 +81,25 @@ impl Bucket {
             .filter(|_| self.random.below(8) > 0)
         else {
             state.objects.clear();
-            return "emptied_location";
+            return ("emptied_location", None);
         };
-        match self.random.below(3) {
+        let kind = match self.random.below(3) {
             0 => {
                 state.objects.remove(&name);
                 "lost_object"
             }
             1 => {
-                state.unreadable.insert(name);
+                state.unreadable.insert(name.clone());
                 "unreadable_object"
             }
             _ => {
                 let position = self.random.below(bytes.len() as u64) as usize;
                 bytes[position] ^= 1;
-                state.objects.insert(name, bytes.into());
+                state.objects.insert(name.clone(), bytes.into());
                 "corrupt_object"
             }
-        }
+        };
+        (kind, Some(name))
     }
 
     fn request<T: Send + 'static>(

@@ -9,15 +9,17 @@ use conuredb::actors::backup::BackupOptions;
 use conuredb::actors::messages::archive::{Inventory, RestorableRange, Target};
 use conuredb::config::BackupSettings;
 use conuredb::env::Random;
-use conuredb::storage::kv::clock_steps::ClockStep;
-use conuredb::types::{KeyRange, Revision, since};
+use conuredb::types::{Revision, since};
 use tokio::time::{Duration, Instant, sleep, timeout};
 
 use super::bucket::Bucket;
+use super::damages::Damages;
 use super::restores::{Restores, Truth};
+use super::times::{CLOCK_TOLERANCE_MS, check_random_time};
 use super::{OK, SHARED};
 use crate::client::status;
-use crate::environment::{START_UNIX_MS, keyring};
+use crate::environment::keyring;
+use crate::exemptions::{AMBIGUOUS_TIME, BACKUP_GAP, DAMAGED_OBJECT};
 use crate::features::{Choose, Feature};
 use crate::operator::Operator;
 use crate::operator::convergence::POLL_INTERVAL;
@@ -26,18 +28,12 @@ use crate::world::World;
 
 /// The number of random revisions of each range, and of random times, that are restored.
 const SAMPLES: usize = 2;
-/// The deviation of the log clock from the wall clock that a leader tolerates, and its margin after an outage.
-const CLOCK_TOLERANCE_MS: u64 = 750;
-/// The timeout of a clock query, with the longest election timeouts of a run.
-const MAX_CLOCK_LAG_MS: u64 = 2_500;
 const SETTLING_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub struct Backup {
     pub bucket: Bucket,
     pub options: BackupOptions,
-    has_damage: Cell<bool>,
-    /// Whether no revision was restored since the last damage.
-    has_new_damage: Cell<bool>,
+    damages: Damages,
     /// The revision of the cluster at the last observation.
     revision: Cell<Revision>,
     /// The revisions during which something happened for which docs/BACKUP.md allows a gap.
@@ -81,8 +77,7 @@ impl Backup {
         Backup {
             bucket,
             options,
-            has_damage: Cell::default(),
-            has_new_damage: Cell::default(),
+            damages: Damages::default(),
             revision: Cell::default(),
             gap_causes: RefCell::default(),
             logs: RefCell::default(),
@@ -159,9 +154,11 @@ impl Backup {
         world.is_leader(leader) && lacks_log(leader) && !operator.names().iter().any(can_provide)
     }
 
-    pub fn note_damage(&self, operator: &Operator) {
-        self.has_damage.set(true);
-        self.has_new_damage.set(true);
+    pub fn damage(&self, operator: &Operator) {
+        let (kind, object) = self.bucket.damage();
+        operator.world.trace(format_args!("{kind}: {object:?}"));
+        operator.findings.record_coverage(kind);
+        self.damages.note(object.as_deref());
         for name in operator.names() {
             // The next verification to end may have read the object already.
             let count = operator.world.metrics(&name).map_or(0, |it| it.backup_verifications.get());
@@ -198,12 +195,12 @@ impl Backup {
     ) -> String {
         loop {
             sleep(POLL_INTERVAL).await;
-            let leader = operator.leader().filter(|_| self.has_new_damage.get());
+            let leader = operator.leader().filter(|_| self.damages.awaits_repair());
             let Some(revision) = leader.and_then(|it| self.verified_revision(&operator.world, &it))
             else {
                 continue;
             };
-            self.has_new_damage.set(false);
+            self.damages.note_repair(revision);
             operator.findings.record_coverage("restore_after_damage");
             let restore = async {
                 let restores = self.restores(operator, Truth::Model(reference.clone())).await?;
@@ -269,7 +266,10 @@ impl Backup {
                 operator.findings.checked(1);
                 // The list cannot show that an object is corrupt.
                 if let Err(error) = restores.attempt(Target::Revision(revision), None).await?
-                    && !self.has_damage.get()
+                    && !operator.findings.exempts(
+                        DAMAGED_OBJECT,
+                        self.damages.affect(revision..=revision, reference),
+                    )
                 {
                     return Err(format!("cannot restore revision {revision}: {error}"));
                 }
@@ -286,12 +286,13 @@ impl Backup {
         } else {
             "backup_without_gap"
         });
-        if self.has_unrecorded_step.get() {
+        if operator.findings.exempts(AMBIGUOUS_TIME, self.has_unrecorded_step.get()) {
             return Ok(());
         }
         let first_ms = inventory.ranges.last().map_or(0, |range| range.first_time_ms);
         for _ in 0..SAMPLES {
-            self.check_random_time(operator, &leader, &restores, reference, first_ms).await?;
+            check_random_time(&self.damages, operator, &leader, &restores, reference, first_ms)
+                .await?;
         }
         Ok(())
     }
@@ -322,9 +323,8 @@ impl Backup {
             let restores = self.restores(operator, Truth::Model(reference.clone())).await?;
             let inventory = restores.catalog.inventory(&restores.archive);
             operator.world.trace(format_args!("{inventory:?}"));
-            let now_ms = operator.world.now_ms();
-            match self.check_complete(&inventory, &restores, reference, now_ms) {
-                Err(error) if !self.has_damage.get() => {
+            match self.check_complete(&inventory, &restores, reference, operator) {
+                Err(error) => {
                     let has_grown = async {
                         while newest_log() == listed_log {
                             sleep(Duration::from_secs(1)).await;
@@ -332,7 +332,7 @@ impl Backup {
                     };
                     timeout(SETTLING_TIMEOUT, has_grown).await.map_err(|_| error)?;
                 }
-                _ => return Ok((restores, inventory)),
+                Ok(()) => return Ok((restores, inventory)),
             }
         }
     }
@@ -343,9 +343,12 @@ impl Backup {
         inventory: &Inventory,
         restores: &Restores,
         reference: &Reference,
-        now_ms: u64,
+        operator: &Operator,
     ) -> Result<(), String> {
-        if !inventory.problems.is_empty() {
+        let (findings, now_ms) = (&operator.findings, operator.world.now_ms());
+        let is_damaged =
+            |revisions| findings.exempts(DAMAGED_OBJECT, self.damages.affect(revisions, reference));
+        if !inventory.problems.is_empty() && !is_damaged(0..=Revision::MAX) {
             return Err(format!("the location is incomplete: {:?}", inventory.problems));
         }
         for (position, pair) in inventory.ranges.windows(2).enumerate() {
@@ -362,7 +365,10 @@ impl Backup {
             let has_cause = self.options.settings.max_log_bytes == 0
                 || was_starting
                 || self.gap_causes.borrow().iter().any(overlaps);
-            if from + 1 < to && !has_cause {
+            if from + 1 < to
+                && !findings.exempts(BACKUP_GAP, has_cause)
+                && !is_damaged(ended..=resumed)
+            {
                 return Err(format!(
                     "the backup has a gap without a documented cause, from revision {from} to {to}"
                 ));
@@ -375,58 +381,12 @@ impl Backup {
         for revision in
             self.reported.borrow().iter().filter(|it| reference.earliest_ms(**it) > cutoff_ms)
         {
-            let plan = restores.catalog.plan(Target::Revision(*revision), None);
-            plan.map_err(|error| {
-                format!("a revision that was reported as backed up is lost: {error}")
-            })?;
+            if let Err(error) = restores.catalog.plan(Target::Revision(*revision), None)
+                && !is_damaged(*revision..=*revision)
+            {
+                return Err(format!("a revision that was reported as backed up is lost: {error}"));
+            }
         }
         Ok(())
-    }
-
-    /// Looks a time up in the leader's history and in the backup, which must have all times from `first_ms` on.
-    async fn check_random_time(
-        &self,
-        operator: &Operator,
-        leader: &str,
-        restores: &Restores,
-        reference: &Reference,
-        first_ms: u64,
-    ) -> Result<(), String> {
-        let (world, newest) = (&operator.world, reference.model().revision());
-        let at_ms =
-            reference.applied_ms(world.random.below(newest + 1)) + world.random.below(1_000);
-        let time_ms = START_UNIX_MS as u64 + at_ms;
-        let check = |first: Revision, last: Revision| {
-            let is_wrong = reference.earliest_ms(first) > at_ms + CLOCK_TOLERANCE_MS
-                || reference.applied_ms(last + 1) < at_ms.saturating_sub(CLOCK_TOLERANCE_MS);
-            if is_wrong {
-                Err(format!("the time {at_ms} ms gave the revisions {first} to {last}"))
-            } else {
-                Ok(())
-            }
-        };
-        if let Some(Ok((Some(first), last))) =
-            world.state(leader).map(|it| it.revisions_at(time_ms, &KeyRange::default()))
-        {
-            check(first, last)?;
-        }
-        // A new leader's log clock lags by the delay of its last clock query, which is recorded like a step of the clocks.
-        let steps = world.state(leader).and_then(|it| it.clock_steps().ok()).unwrap_or_default();
-        let is_lag = |step: &ClockStep| {
-            (step.from_ms..step.from_ms + MAX_CLOCK_LAG_MS).contains(&step.to_ms)
-        };
-        let has_lagged = !steps.is_empty() && steps.iter().all(is_lag);
-        match restores.attempt(Target::Time(time_ms), None).await? {
-            Err(error) if has_lagged && error.to_string().contains("ambiguous") => Ok(()),
-            Ok(restored) => check(restored, restored),
-            Err(_)
-                if time_ms < first_ms
-                    || self.has_damage.get()
-                    || operator.had_wrong_clock.get() =>
-            {
-                Ok(())
-            }
-            Err(error) => Err(format!("cannot restore the time {at_ms} ms: {error}")),
-        }
     }
 }

@@ -1,11 +1,24 @@
 //! Faults of the links between machines.
 
-use super::Faults;
+use std::time::Duration;
+
 use super::plan::Kind;
+use super::{Faults, Repair};
 use crate::coverage::Condition;
 use crate::net::LinkQuality;
 
 impl Faults<'_> {
+    /// Schedules the end of the faults of links for which no repair is scheduled yet.
+    pub(super) fn schedule_link_repair(&mut self, after: Duration) {
+        let mut faults = self.world().network.faults();
+        for (_, repair) in &self.repairs {
+            if let Repair::Links(scheduled) = repair {
+                faults = &faults - scheduled;
+            }
+        }
+        self.schedule_repair(after, Repair::Links(faults));
+    }
+
     pub(super) fn degrade_links(&self, kind: Kind, (one, other): (String, String)) {
         let network = &self.world().network;
         match kind {

@@ -6,6 +6,9 @@ use conuredb::env::Random;
 
 use crate::features::{Choose, Feature, Features, Overrides, random_for};
 
+/// The duration of the fault phase with `long_faults`.
+const LONG_DURATION: Duration = Duration::from_secs(90);
+
 /// A kind of fault. `KINDS` gives its name in reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
@@ -62,6 +65,11 @@ pub enum Kind {
     KeyRotation,
     ScaleUp,
     ScaleDown,
+    /// A member is added before its node starts, and then promoted, through etcd's API.
+    KubeadmJoin,
+    /// A member is removed through etcd's API, wiped, and joins again in that way.
+    KubeadmReset,
+    Defragment,
     Bucket(BucketFault),
 }
 
@@ -75,7 +83,7 @@ pub enum BucketFault {
     Damaged,
 }
 
-const KINDS: [(Kind, &str); 48] = [
+const KINDS: [(Kind, &str); 51] = [
     (Kind::Crash, "power_cut"),
     (Kind::CrashAll, "power_cut_of_all"),
     (Kind::CrashInRecovery, "power_cut_in_recovery"),
@@ -124,6 +132,9 @@ const KINDS: [(Kind, &str); 48] = [
     (Kind::Bucket(BucketFault::DeniesReads), "denied_downloads"),
     (Kind::Bucket(BucketFault::Damaged), "damaged_location"),
     (Kind::LoseFile, "file_lost"),
+    (Kind::KubeadmJoin, "kubeadm_join"),
+    (Kind::KubeadmReset, "kubeadm_reset"),
+    (Kind::Defragment, "defragment"),
 ];
 
 impl Kind {
@@ -141,7 +152,10 @@ impl Kind {
     }
 
     fn removes_member(self) -> bool {
-        matches!(self, Kind::RemoveAndRejoin | Kind::RemoveAfterFailure | Kind::ScaleDown)
+        matches!(
+            self,
+            Kind::RemoveAndRejoin | Kind::RemoveAfterFailure | Kind::ScaleDown | Kind::KubeadmReset
+        )
     }
 
     /// Returns whether the other members must be a majority, to outvote a wrong clock or to replace lost data.
@@ -152,6 +166,8 @@ impl Kind {
     fn required_feature(self) -> Option<Feature> {
         match self {
             Kind::Upgrade => Some(Feature::MixedLevels),
+            Kind::KubeadmJoin | Kind::KubeadmReset => Some(Feature::EtcdMode),
+            Kind::Defragment => Some(Feature::FileCompaction),
             Kind::KeyRotation => Some(Feature::Encryption),
             Kind::Bucket(_) | Kind::DoubleFailover => Some(Feature::Backup),
             _ => None,
@@ -219,13 +235,23 @@ impl Plan {
                 && !is_excluded
                 && kind.is_possible_with(features)
         };
-        Plan {
+        let mut plan = Plan {
             seed,
             kinds: KINDS.into_iter().filter(is_chosen).collect(),
             max_interval: Duration::from_millis(200 + random.below(1_500)),
             duration: Duration::from_millis(3_000 + random.below(5_000)),
             victim: random.below(features.machines() as u64) as usize,
+        };
+        if features.has(Feature::LongFaults) {
+            plan.duration = LONG_DURATION;
+            plan.max_interval *= plan.slowdown();
         }
+        plan
+    }
+
+    /// Returns the factor by which faults and requests are rarer than usual, which bounds the cost of a long run.
+    pub fn slowdown(&self) -> u32 {
+        if self.duration == LONG_DURATION { 5 } else { 1 }
     }
 
     /// Returns a short plan for a cluster that is being rebuilt, whose data, members, settings and clocks must stay as they are.
@@ -235,13 +261,16 @@ impl Plan {
             let is_change = matches!(
                 kind,
                 Kind::ScaleUp
+                    | Kind::KubeadmJoin
                     | Kind::Upgrade
                     | Kind::KeyRotation
                     | Kind::Bucket(BucketFault::Damaged)
             );
             !(is_change || kind.needs_all_members() || kind.removes_member())
         });
-        Plan { seed: !self.seed, kinds, duration: self.duration / 2, ..*self }
+        let (duration, max_interval) =
+            (self.duration / 2 / self.slowdown(), self.max_interval / self.slowdown());
+        Plan { seed: !self.seed, kinds, duration, max_interval, ..*self }
     }
 
     /// Chooses the kind of a fault. It draws from all kinds until it gets one of the plan, so that a plan without some of

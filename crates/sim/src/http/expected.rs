@@ -7,26 +7,33 @@ use conuredb::storage::kv::model::State;
 use conuredb::types::Record;
 use serde_json::{Value, json};
 
-/// Stands for any value except null, such as a wall-clock time or a cursor.
+use crate::deadlines::Deadlines;
+
+/// Stands for any value except null, such as a cursor.
 pub const ANY: &str = "<any>";
 
 /// Returns whether `actual` has all members of `expected`, at any depth. A missing member counts as null.
-pub fn fits(actual: &Value, expected: &Value) -> bool {
+pub fn fits(actual: &Value, expected: &Value, deadlines: &Deadlines) -> bool {
     match (actual, expected) {
         (Value::Object(_), Value::Object(members)) => {
-            members.iter().all(|(name, member)| fits(&actual[name], member))
+            members.iter().all(|(name, member)| match member.as_u64().zip(actual[name].as_u64()) {
+                Some((log_ms, wall_ms)) if name == "expires_at_ms" => {
+                    deadlines.agree(log_ms, wall_ms)
+                }
+                _ => fits(&actual[name], member, deadlines),
+            })
         }
         (Value::Array(actual), Value::Array(expected)) => {
             actual.len() == expected.len()
-                && actual.iter().zip(expected).all(|(one, other)| fits(one, other))
+                && actual.iter().zip(expected).all(|(one, other)| fits(one, other, deadlines))
         }
         _ => actual == expected || expected == ANY && !actual.is_null(),
     }
 }
 
 /// Like [`fits`], with an error that shows both.
-pub fn check(actual: &Value, expected: &Value) -> Result<(), String> {
-    if fits(actual, expected) {
+pub fn check(actual: &Value, expected: &Value, deadlines: &Deadlines) -> Result<(), String> {
+    if fits(actual, expected, deadlines) {
         return Ok(());
     }
     Err(format!("got {:.600}, but the model has {:.600}", actual.to_string(), expected.to_string()))
@@ -41,7 +48,7 @@ pub fn record(record: &Record, keys_only: bool) -> Value {
         "mod_revision": record.mod_revision,
         "create_revision": record.create_revision,
         "version": record.version,
-        "expires_at_ms": record.expires_at_ms().map(|_| ANY),
+        "expires_at_ms": record.expires_at_ms(),
         "lease": record.lease().map(|id| id.to_string()),
     })
 }
@@ -79,7 +86,11 @@ mod tests {
     #[test]
     fn response_may_only_add_members() {
         let expected = json!({"items": [{"version": 1, "lease": null}], "next": ANY});
-        assert!(fits(&json!({"items": [{"version": 1, "key": "a"}], "next": "c"}), &expected));
+        assert!(fits(
+            &json!({"items": [{"version": 1, "key": "a"}], "next": "c"}),
+            &expected,
+            &Deadlines::default()
+        ));
         for wrong in [
             json!({"items": [{"version": 2}], "next": "c"}),
             json!({"items": [{"version": 1, "lease": "7"}], "next": "c"}),
@@ -87,7 +98,7 @@ mod tests {
             json!({"items": [{"version": 1}]}),
             Value::Null,
         ] {
-            assert!(!fits(&wrong, &expected), "{wrong}");
+            assert!(!fits(&wrong, &expected, &Deadlines::default()), "{wrong}");
         }
     }
 }

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::expected::{self, fits};
 use super::{Method, Reply, Request};
+use crate::deadlines::Deadlines;
 
 /// The codes of the errors that report an outcome of the state machine.
 const OUTCOME_CODES: [&str; 6] = [
@@ -78,7 +79,12 @@ pub fn has_outcome(reply: &Reply) -> bool {
 }
 
 /// Returns whether `reply` is the response to `operation` with this outcome.
-pub fn reports(reply: &Reply, operation: &Operation, outcome: &Outcome) -> bool {
+pub fn reports(
+    reply: &Reply,
+    operation: &Operation,
+    outcome: &Outcome,
+    deadlines: &Deadlines,
+) -> bool {
     let (status, document) = match outcome {
         Outcome::None => return reply.status == 200,
         Outcome::Put { revision, create_revision, version } => (
@@ -109,7 +115,10 @@ pub fn reports(reply: &Reply, operation: &Operation, outcome: &Outcome) -> bool 
                 json!({"succeeded": succeeded, "revision": revision, "results": Value::from_iter(results)}),
             )
         }
-        Outcome::Lease(lease) => (200, json!({"id": lease.id.to_string(), "ttl_ms": lease.ttl_ms})),
+        Outcome::Lease(lease) => (
+            200,
+            json!({"id": lease.id.to_string(), "ttl_ms": lease.ttl_ms, "expires_at_ms": lease.expires_at_ms}),
+        ),
         Outcome::NoLease(_) => (404, json!({"code": "lease_not_found"})),
         Outcome::Modified(modified) if modified.has_value => {
             (200, expected::record(&modified.record, false))
@@ -133,7 +142,7 @@ pub fn reports(reply: &Reply, operation: &Operation, outcome: &Outcome) -> bool 
         }
         _ => return false,
     };
-    reply.status == status && fits(&reply.json, &document)
+    reply.status == status && fits(&reply.json, &document, deadlines)
 }
 
 fn txn_result(op: &TxnOp, result: &TxnResult, actual: &Value) -> Value {

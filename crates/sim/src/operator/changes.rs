@@ -5,10 +5,10 @@ use conuredb::types::AskedBy;
 use tokio::time::{Duration, Instant, sleep, timeout};
 
 use super::settings::{AMPLE_QUOTA_BYTES, Settings};
-use super::{Operator, RESTART_DELAY};
-use crate::client::{MEMBERSHIP_TIMEOUT, join_request, remove, send_join};
+use super::{Operator, RESTART_DELAY, etcd_admin};
+use crate::client::{self, MEMBERSHIP_TIMEOUT, join_request, remove, send_join};
 use crate::coverage::Condition;
-use crate::features::Choose;
+use crate::features::{Choose, Feature};
 
 /// The time after which a node that shuts down is killed.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -59,6 +59,14 @@ pub async fn raise_quota(operator: &Operator) {
     }
 }
 
+pub async fn transfer(operator: Operator, via: String, to: String) {
+    if operator.features.has(Feature::EtcdMode) {
+        return etcd_admin::move_leader(&operator, &to).await;
+    }
+    let result = client::transfer(&operator.world, &via, &to).await;
+    operator.world.trace(format_args!("transfer to {to}: {result:?}"));
+}
+
 /// Adds a machine to the cluster in the role that it is meant to have.
 pub async fn add_member(operator: &Operator, via: &str, name: &str) -> Result<(), RequestError> {
     let join = Join {
@@ -73,6 +81,7 @@ pub async fn add_member(operator: &Operator, via: &str, name: &str) -> Result<()
 pub async fn remove_member(operator: &Operator, via: &str, name: &str) -> Result<(), RequestError> {
     let (world, deadline) = (&operator.world, Instant::now() + MEMBERSHIP_TIMEOUT);
     let process = || world.is_running(via).then(|| world.start_count(via));
+    operator.removals.note_request(name);
     let (first_process, result) = (process(), remove(world, via, name).await);
     let is_in_doubt =
         process() != first_process || matches!(result, Err(RequestError::OutcomeUnknown { .. }));
@@ -84,13 +93,17 @@ pub async fn remove_member(operator: &Operator, via: &str, name: &str) -> Result
     result
 }
 
-/// Removes a member permanently, unless the cluster would then have fewer voters than at its start. Its node keeps running.
+/// Removes a member permanently, unless the cluster would then have fewer voters than at its start. Its node keeps running,
+/// unless it could rejoin.
 pub async fn retire(operator: Operator, via: String, name: String) {
     let is_spare = || {
         operator.voters().iter().filter(|it| **it != name).count() >= operator.features.machines()
     };
     if is_spare() && remove_member(&operator, &via, &name).await.is_ok() && is_spare() {
         operator.names.borrow_mut().retain(|other| *other != name);
+        if operator.rejoins(&name) {
+            operator.world.kill(&name);
+        }
         operator.findings.record_coverage("member_retired");
     }
 }

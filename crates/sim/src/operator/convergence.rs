@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use conuredb::types::NEWEST_LEVEL;
+use conuredb::types::{NEWEST_LEVEL, NodeId};
 use tokio::time::{Duration, Instant, sleep};
 
 use super::Operator;
 use super::changes::{add_member, remove_member};
 use crate::client::{members, status};
+use crate::features::Feature;
 use crate::slow_links::adjust_deadline;
 
 /// The time after the last fault within which the cluster must be healthy again.
@@ -24,6 +25,7 @@ pub async fn converge(operator: &Operator, timeout: Duration, event: &str) -> Re
         if !operator.awaits_repair() && are_ready(operator).await && are_caught_up(operator) {
             if operator.removal_deadline.get() < Some(Instant::now()) {
                 operator.world.trace("all nodes are healthy");
+                operator.removals.forget();
                 return Ok(());
             }
             // The member may yet be removed, and must then be added again.
@@ -37,7 +39,7 @@ pub async fn converge(operator: &Operator, timeout: Duration, event: &str) -> Re
             ));
         }
         upgrade_outdated_nodes(operator);
-        operator.supervise_while(correct_members(operator)).await;
+        operator.supervise_while(correct_members(operator)).await?;
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -53,9 +55,20 @@ pub fn are_caught_up(operator: &Operator) -> bool {
 /// Returns whether all nodes are ready, and see each member in its role.
 async fn are_ready(operator: &Operator) -> bool {
     let (world, names) = (&operator.world, operator.names());
-    let wanted = BTreeSet::from_iter(
-        names.iter().map(|name| (name.clone(), !operator.settings(name).is_learner)),
-    );
+    let (voters, mut waiting) = (operator.voters(), None);
+    if operator.features.has(Feature::OddVoters) && voters.len().is_multiple_of(2) {
+        let members = members(world, &names[0]).await.unwrap_or_default();
+        waiting =
+            members.into_iter().find(|it| !it.voter && voters.contains(&it.name)).map(|it| it.name);
+        // One of two voters is never demoted.
+        if waiting.is_none() && voters.len() > 2 {
+            return false;
+        }
+    }
+    operator.waiting_learner.replace(waiting);
+    let voters = operator.actual_voters();
+    let wanted =
+        BTreeSet::from_iter(names.iter().map(|name| (name.clone(), voters.contains(name))));
     for name in &names {
         let is_ready = status(world, name).await.is_some_and(|status| status.not_ready.is_empty());
         let members = members(world, name).await.unwrap_or_default();
@@ -70,7 +83,7 @@ async fn are_ready(operator: &Operator) -> bool {
 }
 
 /// Upgrades the nodes that cannot join again, because the protocol level rose while they were no members.
-fn upgrade_outdated_nodes(operator: &Operator) {
+pub(super) fn upgrade_outdated_nodes(operator: &Operator) {
     let level = operator.level();
     for name in operator.names().iter().filter(|name| operator.settings(name).level < level) {
         operator.change_settings(name, |settings| settings.level = NEWEST_LEVEL);
@@ -80,7 +93,7 @@ fn upgrade_outdated_nodes(operator: &Operator) {
 
 /// Removes retired members, and adds the nodes that do not join by themselves: removed nodes, learners, new ones in etcd mode, and the
 /// bootstrap node, which has no seeds until it is restarted.
-async fn correct_members(operator: &Operator) {
+async fn correct_members(operator: &Operator) -> Result<(), String> {
     let (world, names) = (&operator.world, operator.names());
     for name in &names {
         let Some(status) = status(world, name).await else { continue };
@@ -89,7 +102,13 @@ async fn correct_members(operator: &Operator) {
             *name == names[0] && world.start_count(name) == 1 || operator.settings(name).is_learner;
         let is_outside = !status.cluster_id.is_some() && operator.settings(name).is_learner
             || status.cluster_id.is_some() && reports("not yet received a membership");
-        if reports("removed") || reports("etcdctl member add") || has_no_seeds && is_outside {
+        let is_removed = reports("removed");
+        if is_removed {
+            operator.removals.check(operator, name)?;
+        }
+        if is_removed && operator.rejoins(name) {
+            restart_to_rejoin(operator, name, status.node_id);
+        } else if is_removed || reports("etcdctl member add") || has_no_seeds && is_outside {
             for via in names.iter().filter(|via| *via != name) {
                 if add_member(operator, via, name).await.is_ok() {
                     break;
@@ -101,6 +120,17 @@ async fn correct_members(operator: &Operator) {
                 let _ = remove_member(operator, name, &retired.name).await;
             }
         }
+    }
+    Ok(())
+}
+
+/// Restarts a removed incarnation once. It must then rejoin without help.
+fn restart_to_rejoin(operator: &Operator, name: &str, node_id: NodeId) {
+    if operator.with_machine(name, |machine| machine.rejoining_id.replace(node_id)) != Some(node_id)
+    {
+        operator.findings.record_coverage("restarted_to_rejoin");
+        operator.take_down(name, false, Duration::ZERO);
+        operator.replaced_at.replace(Some(Instant::now()));
     }
 }
 

@@ -1,5 +1,7 @@
 //! The settings of each node, as the features of a run determine them.
 
+use std::time::Duration;
+
 use conuredb::actors::node::{NodeOptions, Protection};
 use conuredb::actors::raft::context::RaftTiming;
 use conuredb::env::Random;
@@ -97,6 +99,17 @@ impl Operator {
         );
     }
 
+    /// Returns whether a node has `membership.rejoin`. A non-voter has no seeds through which it could.
+    pub fn rejoins(&self, name: &str) -> bool {
+        self.features.has(Feature::Rejoin) && !self.settings(name).is_learner
+    }
+
+    /// Returns `membership.remove_dead_after`. It is about ten minimum election timeouts, like the lowest value of a real node.
+    pub(super) fn remove_dead_after(&self) -> Option<Duration> {
+        let time = slow_links::adjust_deadline(&self.world, Duration::from_secs(3));
+        self.features.has(Feature::RemoveDead).then_some(time)
+    }
+
     /// Returns the options for the next start of a node.
     pub(super) fn node_options(&self, name: &str) -> NodeOptions {
         let (settings, is_etcd_mode) = (self.settings(name), self.features.has(Feature::EtcdMode));
@@ -110,6 +123,9 @@ impl Operator {
                 others.map(|other| if is_etcd_mode { raft_addr(&other) } else { other }).collect();
             options.founds = options.seeds.is_empty() && !settings.is_learner;
         }
+        options.rules.rejoins = self.rejoins(name);
+        options.rules.odd_voters = self.features.has(Feature::OddVoters);
+        options.rules.remove_dead_after = self.remove_dead_after();
         if is_etcd_mode {
             options.http_advertise_addr.clear();
         }

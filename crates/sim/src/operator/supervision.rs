@@ -1,8 +1,8 @@
 //! The supervision of the nodes. Dead nodes are restarted, and a node that exits or rejects its disk without an injected
 //! fault is a violation.
 //!
-//! A node with a corrupted disk replaces itself with a new incarnation; the operator only starts it. If it cannot
-//! start, it gets an empty disk and joins through its seeds under its old name.
+//! A node with a corrupted disk replaces itself with a new incarnation; the operator only starts it. If its identity
+//! is lost, it gets an empty disk and joins through its seeds under its old name.
 
 use std::cell::Cell;
 
@@ -14,14 +14,11 @@ use tokio::time::{Duration, Instant, sleep};
 use super::convergence::POLL_INTERVAL;
 use super::{MachineState, Operator, RESTART_DELAY};
 use crate::coverage::Condition;
+use crate::exemptions::LOST_IDENTITY;
 
 /// The time that a node may keep running without its data directory. The node checks for the directory every second,
 /// and this allows for two failed checks.
 const MISSING_DIRECTORY_TIMEOUT: Duration = Duration::from_millis(3_500);
-
-/// The number of exits due to corruption after which the operator gives a node an empty disk. This is needed if the
-/// node's stored state predates the joining of its peers, because they then do not replace it.
-const MAX_CORRUPTION_EXITS: u32 = 8;
 
 /// The number of failed starts after which a machine is considered lost.
 const MAX_FAILED_STARTS: u32 = 20;
@@ -73,6 +70,7 @@ impl Operator {
 
     /// Checks every machine once, and restarts or replaces nodes as needed.
     pub async fn supervise(&self) {
+        self.removals.observe_faults(self);
         for name in self.names() {
             self.check_access_rules(&name);
             let fatal_error = self.world.fatal_error(&name);
@@ -108,14 +106,6 @@ impl Operator {
             }
             if is_corrupted && reports_corruption(reason) {
                 self.check_marked_as_corrupt(&name);
-                let exits = self.with_machine(&name, |machine| {
-                    machine.corruption_exits += 1;
-                    machine.corruption_exits
-                });
-                if exits > MAX_CORRUPTION_EXITS {
-                    self.replace(&name).await;
-                    continue;
-                }
             }
             // Sometimes cut the power after a disk error too, since unsynced data may be lost.
             let is_power_cut = has_disk_errors && self.world.random.below(2) == 0;
@@ -143,9 +133,7 @@ impl Operator {
         let is_unmarked = self
             .incarnation(name)
             .is_some_and(|(id, standing)| Some(id) == corrupted_id && standing.takes_part());
-        // Before the first write, its store may not know the peers that can replace it.
-        let knows_peers = self.world.state(name).is_some_and(|state| state.revision() > 1);
-        if is_unmarked && can_write && knows_peers {
+        if is_unmarked && can_write {
             self.findings.violation(
                 &self.world,
                 format!("{name} exited on corruption without recording it"),
@@ -205,7 +193,11 @@ impl Operator {
             (machine.has_disk_errors, machine.is_full, machine.failed_starts)
         });
         let is_corruption_error = reports_corruption(&error.to_string());
-        if is_corruption_error && is_corrupted || self.is_superseded(name, &error.to_string()) {
+        let has_lost_identity =
+            is_corruption_error && is_corrupted && self.incarnation(name).is_none();
+        if self.findings.exempts(LOST_IDENTITY, has_lost_identity)
+            || self.is_superseded(name, &error.to_string())
+        {
             return Box::pin(self.replace(name)).await;
         } else if is_full && !is_corruption_error {
             self.free_disks(name);

@@ -22,6 +22,7 @@ use tokio::time::sleep;
 
 use super::{Workload, admin, credentials};
 use crate::client::issue_admin_token;
+use crate::exemptions::RATE_LIMIT;
 use crate::features::Feature;
 use crate::group::Observer;
 use crate::grpc::{self, Caller, Status, code};
@@ -76,19 +77,35 @@ impl Workload {
             self.findings.uses(Feature::Etcd);
         }
         if let Err(status) = &result {
-            self.check_error(node, start_count, path, status);
+            self.check_error(node, start_count, caller, path, status);
         }
         result
     }
 
     /// Reports an error that no fault of this run explains.
-    fn check_error(&self, node: &str, start_count: u64, path: &str, status: &Status) {
+    fn check_error(
+        &self,
+        node: &str,
+        start_count: u64,
+        caller: &Caller,
+        path: &str,
+        status: &Status,
+    ) {
         self.world.trace(format_args!("{path} at {node}: {status}"));
         let message_contains = |text| status.message.contains(text);
         let is_expected = match status.code {
-            code::UNAVAILABLE | code::RESOURCE_EXHAUSTED => true,
+            code::UNAVAILABLE => true,
+            code::RESOURCE_EXHAUSTED if message_contains("space exceeded") => self.may_lack_space(),
+            code::RESOURCE_EXHAUSTED => {
+                let has_rate_limit = caller.authorization != admin().authorization;
+                message_contains("too many requests")
+                    && (self.findings.exempts(RATE_LIMIT, has_rate_limit)
+                        || self.may_be_overloaded())
+            }
             code::UNKNOWN => {
-                message_contains("the write was applied") && message_contains("too many requests")
+                message_contains("the write was applied")
+                    && message_contains("too many requests")
+                    && self.may_be_overloaded()
             }
             code::NOT_FOUND => message_contains("lease not found"),
             code::DATA_LOSS => return self.findings.record_storage_error(node, start_count),

@@ -15,7 +15,6 @@ use serde_json::Value;
 
 use super::{Workload, matrix};
 use crate::client::issue_admin_token;
-use crate::coverage::Condition;
 use crate::features::{Choose, Feature};
 use crate::group::Observer;
 use crate::grpc::Caller;
@@ -47,7 +46,8 @@ impl Workload {
         let (code, target) = (problem["code"].as_str().unwrap_or_default(), &request.target);
         self.world.trace(format_args!("{target} at {node}: {code} {}", problem["detail"]));
         match code {
-            "no_leader" | "not_ready" | "timeout" | "storage_full" => {}
+            "no_leader" | "not_ready" | "timeout" => {}
+            "storage_full" if self.may_lack_space() => {}
             "too_stale" | "revision_in_future" if target.contains("stale") => {}
             "revision_trimmed" if self.options.trims_history => {}
             // The value of a touch was gone before it could be read back.
@@ -55,13 +55,7 @@ impl Workload {
             "refused"
                 if self.has(Feature::MixedLevels)
                     && problem.to_string().contains("older release") => {}
-            "overloaded"
-                if [Feature::SmallLimits, Feature::OddMember, Feature::NoisyClient]
-                    .into_iter()
-                    .any(|feature| self.has(feature)) =>
-            {
-                self.findings.meets(Condition::AtLimit)
-            }
+            "overloaded" if self.may_be_overloaded() => {}
             "unauthorized" if self.has(Feature::Users) => {
                 issue_admin_token(&self.world, &self.random_node()).await
             }

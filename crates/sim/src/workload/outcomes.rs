@@ -2,9 +2,13 @@
 
 use conuredb::types::{Expiry, Lease, Outcome, Record, TxnResult};
 
-/// Returns whether the outcomes are equal, except that their times may differ by `tolerance_ms`, and that `second` may have
+/// Returns whether the outcomes are equal, except that `is_same_time` compares their times, and that `second` may have
 /// dropped the results of reads.
-pub(super) fn is_same_outcome(first: &Outcome, second: &Outcome, tolerance_ms: u64) -> bool {
+pub(super) fn is_same_outcome(
+    first: &Outcome,
+    second: &Outcome,
+    is_same_time: &dyn Fn(u64, u64) -> bool,
+) -> bool {
     match (first, second) {
         (
             Outcome::Txn { succeeded, revision, results },
@@ -19,21 +23,25 @@ pub(super) fn is_same_outcome(first: &Outcome, second: &Outcome, tolerance_ms: u
                 && results
                     .iter()
                     .zip(second)
-                    .all(|(first, second)| is_same_result(first, second, tolerance_ms))
+                    .all(|(first, second)| is_same_result(first, second, is_same_time))
         }
         (Outcome::Lease(lease), Outcome::Lease(second)) => {
             *lease == Lease { expires_at_ms: lease.expires_at_ms, ..*second }
-                && lease.expires_at_ms.abs_diff(second.expires_at_ms) <= tolerance_ms
+                && is_same_time(lease.expires_at_ms, second.expires_at_ms)
         }
         (Outcome::Modified(first), Outcome::Modified(second)) => {
             first.ttl_ms == second.ttl_ms
-                && is_same_record(&first.record, &second.record, tolerance_ms)
+                && is_same_record(&first.record, &second.record, is_same_time)
         }
         _ => first == second,
     }
 }
 
-fn is_same_result(first: &TxnResult, second: &TxnResult, tolerance_ms: u64) -> bool {
+fn is_same_result(
+    first: &TxnResult,
+    second: &TxnResult,
+    is_same_time: &dyn Fn(u64, u64) -> bool,
+) -> bool {
     match (first, second) {
         (TxnResult::Found { .. }, TxnResult::Forgotten) => true,
         (
@@ -42,18 +50,21 @@ fn is_same_result(first: &TxnResult, second: &TxnResult, tolerance_ms: u64) -> b
         ) => {
             (items.len(), has_more) == (second.len(), second_has_more)
                 && items.iter().zip(second).all(|((key, record), (second_key, second))| {
-                    key == second_key && is_same_record(record, second, tolerance_ms)
+                    key == second_key && is_same_record(record, second, is_same_time)
                 })
         }
         _ => first == second,
     }
 }
 
-fn is_same_record(record: &Record, second: &Record, tolerance_ms: u64) -> bool {
+fn is_same_record(
+    record: &Record,
+    second: &Record,
+    is_same_time: &dyn Fn(u64, u64) -> bool,
+) -> bool {
     match (record.end, second.end) {
         (Expiry::At { ms }, Expiry::At { ms: second_ms }) => {
-            ms.abs_diff(second_ms) <= tolerance_ms
-                && *record == Record { end: record.end, ..second.clone() }
+            is_same_time(ms, second_ms) && *record == Record { end: record.end, ..second.clone() }
         }
         _ => record == second,
     }

@@ -100,9 +100,10 @@ impl Workload {
                     call.request_id.clone(),
                 )
                 .await?;
-                // The model's times are those of the log clock, and cannot be compared.
                 self.claim(call, &outcome, |expected| {
-                    is_same_outcome(expected, &outcome, u64::MAX)
+                    is_same_outcome(expected, &outcome, &|log_ms, wall_ms| {
+                        self.deadlines.agree(log_ms, wall_ms)
+                    })
                 })?;
                 Ok(outcome)
             }
@@ -144,7 +145,7 @@ impl Workload {
         let reply = reply.map_err(|error| failure(error == NoResponse::NotSent, "no response"))?;
         if http::writes::has_outcome(&reply) {
             return self.claim(call, &reply, |outcome| {
-                http::writes::reports(&reply, &call.operation, outcome)
+                http::writes::reports(&reply, &call.operation, outcome, &self.deadlines)
             });
         }
         self.handle_problem(node, request, &reply.json).await;

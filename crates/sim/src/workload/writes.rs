@@ -127,7 +127,8 @@ impl Workload {
         let node = self.random_node();
         let Ok(again) = self.attempt(route, &node, call).await else { return };
         self.findings.meets(Condition::RequestSentTwice);
-        if !is_same_outcome(first, &again, CLOCK_TOLERANCE_MS) {
+        if !is_same_outcome(first, &again, &|one, other| one.abs_diff(other) <= CLOCK_TOLERANCE_MS)
+        {
             let message = format!(
                 "{description} returned {}, but {} when resent",
                 format_result(&Ok(first.clone())),

@@ -369,3 +369,21 @@ fn leader_that_inherits_its_own_removal_makes_no_other_change() {
         });
     }
 }
+
+#[test]
+fn removed_node_rejoins_although_all_members_that_it_knew_have_left() {
+    World::run(4, |world| async move {
+        start_three_nodes(&world).await;
+        world.crash("n3");
+        remove(&world, "n1", "n3").await.expect("removal failed");
+        world.start("n4", &["n1"]).await;
+        wait_for_voters(&world, &["n1", "n2", "n4"], 3).await;
+        for name in ["n2", "n1"] {
+            remove(&world, "n4", name).await.expect("removal failed");
+            world.crash(name);
+        }
+        let rules = Rules { rejoins: true, ..Rules::default() };
+        world.try_start("n3", NodeOptions { rules, ..options("n3", &["n4"]) }).await.unwrap();
+        wait_for_voters(&world, &["n3", "n4"], 2).await;
+    });
+}

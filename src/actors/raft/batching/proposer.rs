@@ -114,6 +114,7 @@ impl Proposer {
                 }
                 Some((turn, entry)) = committing.next() => {
                     let entry: Committed = entry;
+                    assert!(entry.waiting.len() <= uncommitted, "an entry ends only once");
                     uncommitted -= entry.waiting.len();
                     if entry.is_committed {
                         let waiting = next_batch.len() + self.queue.waiting();
@@ -199,6 +200,11 @@ impl Proposer {
     async fn propose(&self, batch: Batch) -> (u64, impl Future<Output = Committed> + use<>) {
         let tracked = self.track(&batch);
         let term = tracked.as_ref().map(|tracked| tracked.tag.term).or(batch.term());
+        assert!(!batch.is_empty(), "an entry has at least one command");
+        assert!(
+            batch.term().is_none() || batch.term() == term,
+            "a tracked write is appended only in its term"
+        );
         let (mut payload, waiting) = batch.into_parts();
         if let Some(tracked) = &tracked {
             tracked.tag.id.append_to(&mut payload);

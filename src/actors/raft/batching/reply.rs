@@ -52,6 +52,7 @@ impl Committed {
 }
 
 fn send_outcomes(waiting: Vec<oneshot::Sender<Attempt>>, outcomes: Vec<Outcome>) {
+    assert_eq!(waiting.len(), outcomes.len(), "each command of an entry has one outcome");
     for (reply, outcome) in waiting.into_iter().zip(outcomes) {
         let _ = reply.send(Attempt::Done(outcome));
     }

@@ -30,6 +30,7 @@ use super::standby::keep_connections_open;
 use crate::actors::messages::RequestError;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
+use crate::actors::raft::observer::{self, DelayPoint};
 use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::types::{Metrics, TypeConfig, Vote};
@@ -234,7 +235,9 @@ async fn wait_for_lease_expiry<'a>(
         let ignoring = context.departures.ignore(leader);
         let remaining = remaining();
         if remaining.is_zero() {
-            return context.departures.is_known_failed(leader).then_some(ignoring);
+            let ignoring = context.departures.is_known_failed(leader).then_some(ignoring)?;
+            observer::delay(DelayPoint::Takeover).await;
+            return Some(ignoring);
         }
         drop(ignoring);
         sleep(remaining).await;

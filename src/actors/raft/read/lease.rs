@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::read_log_id_if_acknowledged;
 use crate::actors::raft::context::{Context, MAX_VOTE_PROMISE};
+use crate::actors::raft::observer::{self, Event};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::NodeId;
 
@@ -62,5 +63,8 @@ pub(super) async fn read_index(context: &Context) -> Option<u64> {
     // openraft's metrics lag behind its core. Trust their membership only if they have reached the read index.
     let has_lease = metrics.last_log_index >= Some(read.index)
         && metrics.membership_config.get_joint_config().iter().all(is_majority);
+    if has_lease {
+        observer::notify(metrics.id, Event::LeaseRead { term: read.term });
+    }
     has_lease.then_some(read.index)
 }

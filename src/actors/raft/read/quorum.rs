@@ -25,6 +25,7 @@ use tokio::time::sleep;
 use super::read_log_id_if_acknowledged;
 use crate::actors::messages::RequestError;
 use crate::actors::raft::context::Context;
+use crate::actors::raft::observer::{self, DelayPoint, Event};
 use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::types::{Raft, Vote};
@@ -69,6 +70,7 @@ impl Quorum {
         if context.level() < since::TERM_QUERY || planted(PlantedBug::ReadWithoutQuorum) {
             return None;
         }
+        observer::delay(DelayPoint::ReadIndex).await;
         let lease = context.timing.leader_lease();
         let LogId { term, index } = match last_entry_if_applied(context) {
             Some(end) => end,
@@ -84,7 +86,8 @@ impl Quorum {
                 && metrics.last_log_index >= Some(index)
                 && metrics.membership_config.log_id()
                     == metrics.committed_membership_config.log_id();
-            is_stable.then(|| metrics.membership_config.clone())?
+            (is_stable || planted(PlantedBug::OutdatedMetricsTrusted))
+                .then(|| metrics.membership_config.clone())?
         };
         let [voters] = membership.get_joint_config().as_slice() else { return None };
         let own = *voters.get(&context.own_id())?;
@@ -101,7 +104,13 @@ impl Quorum {
             let request = context.peers.ask(id, node, Lane::Heartbeat, &Request::AskTerm, lease);
             matches!(request.await, Ok(Response::Term(reported)) if reported == term)
         };
-        self.enough_confirm(others, needed, confirms_term).await.then_some(index)
+        if !self.enough_confirm(others, needed, confirms_term).await {
+            return None;
+        }
+        if voters.len() > 1 {
+            observer::notify(own, Event::ConfirmedRead { term });
+        }
+        Some(index)
     }
 
     /// Returns whether `needed` of the voters in `others` confirm.
@@ -114,6 +123,7 @@ impl Quorum {
     where
         F: Future<Output = bool>,
     {
+        assert!(needed <= others.len(), "a quorum cannot exceed the voters");
         if needed == 0 {
             return true;
         }
@@ -168,7 +178,8 @@ pub(crate) fn term_to_report(context: &Context) -> Option<u64> {
     stored_term(context).filter(|_| context.level() >= since::TERM_REPORT)
 }
 
-fn stored_term(context: &Context) -> Option<u64> {
+/// Returns the term of the vote in the log.
+pub(crate) fn stored_term(context: &Context) -> Option<u64> {
     term_of(&context.log.load().as_ref()?.state())
 }
 

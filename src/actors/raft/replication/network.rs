@@ -33,11 +33,13 @@ use super::transfer::{self, Pace, SendError};
 use super::voter_logs::VoterLogs;
 use crate::actors::peer::link::LinkError;
 use crate::actors::raft::leadership::failure_tracker::FailureTracker;
+use crate::actors::raft::observer::{self, Event};
 use crate::actors::raft::purge::CatchUps;
 use crate::actors::raft::read::lease::Promise;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::state_machine::SnapshotData;
 use crate::actors::raft::types::{PeerNode, TypeConfig, Vote};
+use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{NodeId, since};
 
 /// The factory that creates a client for each peer.
@@ -173,6 +175,8 @@ impl PeerClient {
         let last = rpc.entries.last().map(|entry| entry.log_id.index).or(prev_index);
         // Read this before sending. An acknowledgement recorded later may be newer than this request's response.
         let acknowledged_index = self.acknowledged.get(self.target, &vote);
+        let term = vote.leader_id.term;
+        observer::notify(self.own_id, Event::Led { term });
         let response = self.send_append(rpc, limit).await?;
         let matched = match &response {
             AppendEntriesResponse::Success => last,
@@ -184,10 +188,14 @@ impl PeerClient {
                     .notify_log_regression(acknowledged_index.unwrap_or_default(), limit)
                     .await);
             }
+            AppendEntriesResponse::Conflict if planted(PlantedBug::ConflictHintCounted) => {
+                prev_index
+            }
             AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => None,
         };
         if let Some(index) = matched {
             self.acknowledged.note(self.target, vote, index);
+            observer::notify(self.own_id, Event::Counted { term, peer: self.target, index });
         }
         Ok(response)
     }
@@ -226,6 +234,7 @@ impl PeerClient {
     ) -> RPCError<TypeConfig> {
         let error = LogRegressed { name: self.node.name.clone(), acknowledged };
         log::error!("{error}");
+        observer::notify(self.own_id, Event::FoundRegression { peer: self.target });
         let request = Request::LogRegressed { node_id: self.target, acknowledged };
         let result = self.peers.ask(self.target, &self.node, Lane::Forward, &request, limit).await;
         if let Err(reason) = result {
@@ -313,6 +322,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         // In a voluntary transfer the leader notifies its followers, which then vote immediately. A failed leader
         // cannot, so a takeover uses `Succeed`, which has each voter verify the failure.
         let (term, own_last) = (rpc.vote.leader_id.term, rpc.last_log_id);
+        observer::notify(self.own_id, Event::Voted { term, candidate: self.own_id });
         let failed_leader =
             self.failure_tracker.replaced_leader(term).filter(|_| rpc.leadership_transfer);
         let (request, lane) = match failed_leader {
@@ -346,6 +356,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let term = request.from_leader().leader_id.term;
+        observer::notify(self.own_id, Event::HandedOver { term });
         let request = Request::TransferLeader(request);
         match self.send_rpc(request, option.soft_ttl(), RPCTypes::TransferLeader).await? {
             Response::TransferLeader(response) => Ok(response),

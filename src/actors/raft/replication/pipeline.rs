@@ -164,6 +164,7 @@ where
     async fn next_result(&mut self) -> Option<(Result, bool)> {
         loop {
             let is_idle = self.in_flight.is_empty();
+            assert!(!is_idle || self.bytes_in_flight == 0, "each response releases its bytes");
             let has_capacity = self.in_flight.len() < MAX_IN_FLIGHT_REQUESTS
                 && self.bytes_in_flight < MAX_IN_FLIGHT_BYTES;
             let is_due = self.is_due();
@@ -206,6 +207,7 @@ where
 
     fn send_request(&mut self, request: Request) {
         let summary = RequestSummary::new(&request);
+        assert!(self.in_flight.len() < MAX_IN_FLIGHT_REQUESTS, "the pipeline is bounded");
         if request.entries.is_empty() {
             self.to_suppress = self.in_flight.len();
         }

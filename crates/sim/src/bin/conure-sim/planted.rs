@@ -40,6 +40,7 @@ mod built {
             PlantedBug::OF_BACKUPS,
             PlantedBug::OF_TOTALS,
             PlantedBug::OF_RUNS,
+            PlantedBug::OF_CONSENSUS,
             PlantedBug::OF_RELEASES,
         ]
         .concat()
@@ -126,6 +127,9 @@ mod built {
             _ if bug.is_of_replicas() => Scenario::Replicas,
             _ if PlantedBug::OF_BACKUPS.contains(&bug) => with("backup"),
             PlantedBug::MissingLogTakenForEmpty => with("file_lost"),
+            PlantedBug::FailedLeaderRenewsLease | PlantedBug::OutdatedMetricsTrusted => {
+                with("delayed_tasks")
+            }
             _ => Scenario::Cluster(Selection::default()),
         };
         let (jobs, plant) = (args.jobs.count(), Some(bug.name().into()));

@@ -3,8 +3,8 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use conure_simulation::coverage;
 use conure_simulation::report::Totals;
+use conure_simulation::{coverage, exemptions};
 
 use crate::cli::RunArgs;
 use crate::failure;
@@ -95,8 +95,17 @@ fn summarize(totals: &Totals, elapsed: Duration, failed: &mut [u64]) {
     if !totals.covered.is_empty() {
         println!("covered:");
     }
+    let mut exempted = String::new();
     for (situation, count) in &totals.covered {
-        println!("  {count:>8} {situation}");
+        match exemptions::ALL.iter().find(|exemption| exemption.name == situation) {
+            Some(exemption) => {
+                exempted += &format!("\n  {count:>8} {situation} (docs/{})", exemption.manual)
+            }
+            None => println!("  {count:>8} {situation}"),
+        }
+    }
+    if !exempted.is_empty() {
+        println!("allowed by the manual:{exempted}");
     }
     failed.sort_unstable();
     if !failed.is_empty() {

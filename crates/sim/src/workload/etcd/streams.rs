@@ -120,7 +120,7 @@ impl Workload {
         let node = self.random_node();
         let start_count = self.world.start_count(&node);
         if let Err(status) = self.listen(&node, is_done).await {
-            self.check_error(&node, start_count, WATCH, &status);
+            self.check_error(&node, start_count, &admin(), WATCH, &status);
             self.recover(&status).await;
         }
         sleep(self.duration_below(50)).await;

@@ -116,7 +116,11 @@ impl Workload {
         self.observe_revision(revision);
         for page in 0..MAX_PAGES {
             self.findings.checked(1);
-            expected::check(&reply.json, &self.predict(query, revision, page, &reply)?)?;
+            expected::check(
+                &reply.json,
+                &self.predict(query, revision, page, &reply)?,
+                &self.deadlines,
+            )?;
             let Some(cursor) = reply.json["next"].as_str().filter(|_| page + 1 < MAX_PAGES) else {
                 break;
             };

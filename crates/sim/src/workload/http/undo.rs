@@ -41,7 +41,7 @@ impl Workload {
         }
         lines.retain(|line| line["progress"].is_null());
         let state = self.reference.state_at(revision)?;
-        expected::check(&lines.into(), &expected::items(&state, PREFIX))?;
+        expected::check(&lines.into(), &expected::items(&state, PREFIX), &self.deadlines)?;
         self.findings.record_coverage(if is_trimmed {
             "undo_from_backup"
         } else {

@@ -72,6 +72,7 @@ impl Workload {
                 expected::check(
                     &std::mem::take(&mut pending).into(),
                     &self.events_until(id, watch)?,
+                    &self.deadlines,
                 )?;
                 watch.position = Some(id);
             }

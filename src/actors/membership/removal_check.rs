@@ -1,0 +1,74 @@
+//! The way in which a member learns of a removal that nobody has told it of.
+//!
+//! It may have been down, and a leader that completes its predecessor's change sends no notification. So a member without a
+//! leader asks the members that it knows. Since these may all have been replaced meanwhile, it also looks for other nodes of its
+//! cluster at their addresses, and through `cluster` and `seeds`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+
+use super::contact::Contact;
+use super::{Shared, TICK};
+use crate::actors::raft::members::removal::NoteRemoval;
+use crate::actors::raft::rpc::MemberStanding;
+
+/// The time without leader contact after which a member checks whether it has been removed.
+const REMOVAL_CHECK_AFTER: Duration = Duration::from_secs(3);
+
+/// The pause between two searches for unknown members, each of which opens new connections.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(3);
+
+impl Shared {
+    pub(super) async fn watch_for_removal(self) {
+        let ask_known =
+            async || self.admin.query_own_membership().await == MemberStanding::NotMember;
+        let ask_unknown = async || self.ask_unknown_members().await;
+        join(self.repeat_check(TICK, ask_known), self.repeat_check(SEARCH_INTERVAL, ask_unknown))
+            .await;
+    }
+
+    async fn repeat_check(&self, interval: Duration, is_removed: impl AsyncFn() -> bool) {
+        loop {
+            self.admin.context().next_tick(interval).await;
+            // Read the id first. A join during the query starts a new incarnation, to which the result does not apply.
+            let node_id = self.admin.own_id();
+            let may_be_removed = self.admin.time_since_leader_contact() >= REMOVAL_CHECK_AFTER
+                && !self.admin.leads()
+                && self.admin.removed_incarnation().is_none()
+                && (self.own_member().is_some() || self.admin.was_member());
+            if may_be_removed && is_removed().await {
+                let _ = self.removal.send(NoteRemoval { node_id }).await;
+            }
+        }
+    }
+
+    /// Returns whether a node of this cluster that this one does not know confirms the removal.
+    async fn ask_unknown_members(&self) -> bool {
+        let (own, known) = ((self.info)(), self.admin.known_members());
+        let configured = self.configured_contacts().into_iter().map(|it| self.raft_addresses(it));
+        let mut addresses = BTreeSet::from_iter(join_all(configured).await.concat());
+        addresses.extend(known.iter().map(|member| member.raft_addr.clone()));
+        addresses.remove(&own.raft_addr);
+        let confirms = async |address: &String| {
+            let Ok(node) = self.admin.fetch_peer_info(address).await else { return false };
+            node.cluster_id == own.cluster_id
+                && known
+                    .iter()
+                    .all(|it| it.node_id != node.node_id || it.raft_addr != node.raft_addr)
+                && self.admin.query_own_membership_at(&node).await == MemberStanding::NotMember
+        };
+        join_all(addresses.iter().map(confirms)).await.contains(&true)
+    }
+
+    async fn raft_addresses(&self, contact: Contact) -> Vec<String> {
+        match contact {
+            Contact::Peer(address) => vec![address],
+            Contact::Http(seed) => {
+                let cluster = self.seeds.cluster(&seed).await.ok().flatten();
+                cluster.into_iter().flat_map(|it| it.members).map(|it| it.raft_addr).collect()
+            }
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! The handlers of Raft's own requests, which a leader or a candidate sends.
+
+use std::sync::Arc;
+
+use openraft::async_runtime::WatchReceiver;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
+};
+use tokio::time::Instant;
+
+use super::batching::propose::RaftHandle;
+use super::context::Context;
+use super::leadership::takeover;
+use super::observer::{self, Event};
+use super::rpc::Response;
+use super::types::TypeConfig;
+use crate::actors::messages::RequestError;
+use crate::planted_bugs::{PlantedBug, planted};
+use crate::types::NodeId;
+
+/// The incarnation that receives one request.
+pub(super) struct Follower<'a> {
+    context: &'a Context,
+    raft: Arc<RaftHandle>,
+    id: NodeId,
+}
+
+impl Follower<'_> {
+    /// Returns an error if Raft is not running.
+    pub fn new(context: &Context) -> Result<Follower<'_>, RequestError> {
+        let raft = context.raft()?;
+        Ok(Follower { context, id: *raft.node_id(), raft })
+    }
+
+    pub async fn append(
+        &self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<Response, RequestError> {
+        self.append_entries(rpc).await.map(Response::Append)
+    }
+
+    pub async fn heartbeat(
+        &self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<Response, RequestError> {
+        let promise = self.context.timing.vote_promise();
+        let (term, until) = (rpc.vote.leader_id.term, Instant::now() + promise);
+        let response = self.append_entries(rpc).await?;
+        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+            observer::notify(self.id, Event::Promised { term, until });
+        }
+        Ok(Response::Heartbeat { response, promise_ms: promise.as_millis() as u64 })
+    }
+
+    pub async fn vote(&self, rpc: VoteRequest<TypeConfig>) -> Result<Response, RequestError> {
+        self.refuse_vote_after_restart(rpc.leadership_transfer)?;
+        Ok(self.respond_to_vote(self.raft.vote(rpc).await.map_err(raft_stopped)?))
+    }
+
+    pub async fn pre_vote(&self, rpc: VoteRequest<TypeConfig>) -> Result<Response, RequestError> {
+        self.refuse_vote_after_restart(rpc.leadership_transfer)?;
+        Ok(Response::Vote(self.raft.pre_vote(rpc).await.map_err(raft_stopped)?))
+    }
+
+    /// A recent restart needs no refusal here: `takeover::vote` waits for the read lease itself.
+    pub async fn takeover_vote(
+        &self,
+        leader: NodeId,
+        rpc: VoteRequest<TypeConfig>,
+    ) -> Result<Response, RequestError> {
+        Ok(self.respond_to_vote(takeover::vote(self.context, leader, rpc).await?))
+    }
+
+    pub async fn transfer(
+        &self,
+        request: TransferLeaderRequest<TypeConfig>,
+    ) -> Result<Response, RequestError> {
+        let result = self.raft.handle_transfer_leader(request).await.map_err(raft_stopped)?;
+        Ok(Response::TransferLeader(result))
+    }
+
+    async fn append_entries(
+        &self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RequestError> {
+        if self.context.departures.is_ignored(rpc.vote.leader_id.voted_for)
+            && !planted(PlantedBug::FailedLeaderRenewsLease)
+        {
+            let reason = "the leader is considered failed, and its successor is being elected";
+            return Err(RequestError::NotReady { reason: reason.into() });
+        }
+        // Record the contact on arrival. The response waits for the disk, and a slow disk must not make the leader look
+        // lost.
+        if rpc.vote >= self.raft.metrics().borrow_watched().vote {
+            self.context.note_message_from_leader(&rpc.vote);
+        }
+        let term = rpc.vote.leader_id.term;
+        let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
+        let response = self.raft.append_entries(rpc).await.map_err(raft_stopped)?;
+        if let (AppendEntriesResponse::Success, Some(last)) = (&response, last) {
+            observer::notify(self.id, Event::Acknowledged { term, index: last.index });
+        }
+        Ok(response)
+    }
+
+    fn respond_to_vote(&self, response: VoteResponse<TypeConfig>) -> Response {
+        if response.vote_granted {
+            let leader = response.vote.leader_id;
+            observer::notify(
+                self.id,
+                Event::Voted { term: leader.term, candidate: leader.voted_for },
+            );
+        }
+        Response::Vote(response)
+    }
+
+    /// Refuses to vote shortly after a restart, except in a leadership transfer. This node no longer knows when it last
+    /// acknowledged a leader, and that leader's read lease relies on it not voting for another.
+    fn refuse_vote_after_restart(&self, is_transfer: bool) -> Result<(), RequestError> {
+        let has_just_started = !self.context.remaining_restart_promise().is_zero();
+        let may_have_acknowledged =
+            || self.context.log.load_full().is_some_and(|log| log.state().vote.is_some());
+        if has_just_started && !is_transfer && may_have_acknowledged() {
+            let reason = "this node has just started and does not vote yet".into();
+            return Err(RequestError::NotReady { reason });
+        }
+        Ok(())
+    }
+}
+
+fn raft_stopped(error: impl std::fmt::Display) -> RequestError {
+    RequestError::NotReady { reason: format!("Raft stopped: {error}") }
+}
