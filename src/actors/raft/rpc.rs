@@ -291,3 +291,6 @@ impl Request {
         )
     }
 }
+
+#[cfg(test)]
+mod golden;

@@ -156,3 +156,29 @@ async fn invalid_or_missing_hello_fails_within_the_timeout() {
         assert!(result.is_err());
     }
 }
+
+#[test]
+fn handshake_has_its_released_bytes() {
+    let (name, raft_addr, http_addr) = ("n".into(), "r".into(), "h".into());
+    let info = PeerInfo { cluster_id: ClusterId(1), node_id: 2, name, raft_addr, http_addr };
+    let rest = [1, 2, 1, b'n', 1, b'r', 1, b'h', 4];
+    for (purpose, bytes) in
+        [(Purpose::Member { expect: 3 }, &[11, 0, 3][..]), (Purpose::Introduction, &[11, 1])]
+    {
+        let hello = Hello { magic: MAGIC, version: 11, purpose, info: info.clone(), nonce: 4 };
+        assert_eq!(codec::encode(&hello).unwrap(), [b"ConureDB", bytes, &rest].concat());
+    }
+    let welcome =
+        Reply::Welcome { welcome: Welcome { version: 11, info, nonce: 4 }, proof: [5; 32] };
+    assert_eq!(codec::encode(&welcome).unwrap(), [&[0, 11][..], &rest, &[5; 32]].concat());
+    assert_eq!(codec::encode(&Reply::Accepted).unwrap(), [1]);
+    for (reject, bytes) in [
+        (Reject::Version { theirs: 6, ours: 7 }, &[2, 0, 6, 7][..]),
+        (Reject::WrongCluster { theirs: ClusterId(6), ours: ClusterId(7) }, &[2, 1, 6, 7]),
+        (Reject::WrongNode { name: "n".into(), found: 6, wanted: 7 }, &[2, 2, 1, b'n', 6, 7]),
+        (Reject::WrongSecret, &[2, 3]),
+        (Reject::OtherCertificate { why: "w".into() }, &[2, 4, 1, b'w']),
+    ] {
+        assert_eq!(codec::encode(&Reply::Reject(reject)).unwrap(), bytes);
+    }
+}
