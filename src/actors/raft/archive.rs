@@ -10,12 +10,12 @@ use tokio::time::{Instant, timeout_at};
 
 use super::actor::{RaftActor, Shared};
 use super::context::Context;
+use super::format;
 use super::read::wait_applied;
 use super::state_machine::committed;
 use super::types::Entry;
 use crate::actors::messages::RequestError;
 use crate::actors::messages::internal::InstallRestored;
-use crate::codec;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::backup::Import;
 use crate::storage::identity::Standing;
@@ -54,7 +54,7 @@ pub(crate) fn decode_entry(
     index: u64,
     commands: &mut Vec<kv::Entry>,
 ) -> io::Result<()> {
-    let entry: Entry = codec::decode_shared(payload).map_err(io::Error::other)?;
+    let entry: Entry = format::decode(payload)?;
     if entry.log_id.index != index {
         return Err(io::Error::other(format!(
             "expected entry {index}, found {}",
@@ -66,13 +66,13 @@ pub(crate) fn decode_entry(
 
 pub(crate) fn has_commands(entry: &LogEntry) -> bool {
     planted(PlantedBug::ObjectEndsWithBlank)
-        || codec::decode_shared::<Entry>(&entry.payload)
+        || format::decode::<Entry>(&entry.payload)
             .is_ok_and(|it| matches!(it.payload, EntryPayload::Normal(_)))
 }
 
 /// Returns whether an entry has no command other than ticks.
 pub(crate) fn is_idle_entry(entry: &LogEntry) -> bool {
-    codec::decode_shared::<Entry>(&entry.payload).is_ok_and(|entry| match entry.payload {
+    format::decode::<Entry>(&entry.payload).is_ok_and(|entry| match entry.payload {
         EntryPayload::Normal(batch) => {
             batch.open().is_ok_and(|all| all.iter().all(|it| it.operation == Operation::Tick))
         }

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
-};
+use openraft::raft::{self, AppendEntriesRequest, TransferLeaderRequest, VoteResponse};
 use tokio::time::Instant;
 
 use super::batching::propose::RaftHandle;
 use super::context::Context;
+use super::format::{Invalid, require};
 use super::leadership::takeover;
 use super::observer::{self, Event};
-use super::rpc::Response;
-use super::types::TypeConfig;
+use super::replication::transfer;
+use super::rpc::{AppendEntriesResponse, Response, VoteRequest};
+use super::types::{RaftLogId, SnapshotMeta, TypeConfig, Vote, log_id};
 use crate::actors::messages::RequestError;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::NodeId;
@@ -52,37 +52,50 @@ impl Follower<'_> {
         Ok(Response::Heartbeat { response, promise_ms: promise.as_millis() as u64 })
     }
 
-    pub async fn vote(&self, rpc: VoteRequest<TypeConfig>) -> Result<Response, RequestError> {
+    pub async fn vote(&self, rpc: VoteRequest) -> Result<Response, RequestError> {
         self.refuse_vote_after_restart(rpc.leadership_transfer)?;
-        Ok(self.respond_to_vote(self.raft.vote(rpc).await.map_err(raft_stopped)?))
+        Ok(self.respond_to_vote(self.raft.vote(self.candidacy(rpc)?).await.map_err(raft_stopped)?))
     }
 
-    pub async fn pre_vote(&self, rpc: VoteRequest<TypeConfig>) -> Result<Response, RequestError> {
+    pub async fn pre_vote(&self, rpc: VoteRequest) -> Result<Response, RequestError> {
         self.refuse_vote_after_restart(rpc.leadership_transfer)?;
-        Ok(Response::Vote(self.raft.pre_vote(rpc).await.map_err(raft_stopped)?))
+        Ok(Response::Vote(self.raft.pre_vote(self.candidacy(rpc)?).await.map_err(raft_stopped)?))
     }
 
     /// A recent restart needs no refusal here: `takeover::vote` waits for the read lease itself.
     pub async fn takeover_vote(
         &self,
         leader: NodeId,
-        rpc: VoteRequest<TypeConfig>,
+        rpc: VoteRequest,
     ) -> Result<Response, RequestError> {
-        Ok(self.respond_to_vote(takeover::vote(self.context, leader, rpc).await?))
+        Ok(self.respond_to_vote(takeover::vote(self.context, leader, self.candidacy(rpc)?).await?))
     }
 
     pub async fn transfer(
         &self,
         request: TransferLeaderRequest<TypeConfig>,
     ) -> Result<Response, RequestError> {
+        self.check_leader(request.from_leader(), [])?;
         let result = self.raft.handle_transfer_leader(request).await.map_err(raft_stopped)?;
         Ok(Response::TransferLeader(result))
+    }
+
+    pub async fn install_snapshot(
+        &self,
+        transfer: u64,
+        vote: Vote,
+        meta: SnapshotMeta,
+    ) -> Result<Response, RequestError> {
+        self.check_leader(&vote, &meta.last_log_id)?;
+        transfer::end(&self.context.storage, &self.raft, transfer, vote, meta).await
     }
 
     async fn append_entries(
         &self,
         rpc: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RequestError> {
+    ) -> Result<AppendEntriesResponse, RequestError> {
+        let ids = rpc.entries.iter().map(|entry| &entry.log_id);
+        self.check_leader(&rpc.vote, ids.chain(&rpc.prev_log_id).chain(&rpc.leader_commit))?;
         if self.context.departures.is_ignored(rpc.vote.leader_id.voted_for)
             && !planted(PlantedBug::FailedLeaderRenewsLease)
         {
@@ -96,11 +109,56 @@ impl Follower<'_> {
         }
         let term = rpc.vote.leader_id.term;
         let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
-        let response = self.raft.append_entries(rpc).await.map_err(raft_stopped)?;
+        let response = match self.raft.append_entries(rpc).await.map_err(raft_stopped)? {
+            raft::AppendEntriesResponse::Success => AppendEntriesResponse::Success,
+            raft::AppendEntriesResponse::PartialSuccess(upto) => {
+                AppendEntriesResponse::PartialSuccess(upto)
+            }
+            raft::AppendEntriesResponse::Conflict => AppendEntriesResponse::Conflict,
+            raft::AppendEntriesResponse::HigherVote(vote) => {
+                AppendEntriesResponse::HigherVote(vote)
+            }
+        };
         if let (AppendEntriesResponse::Success, Some(last)) = (&response, last) {
             observer::notify(self.id, Event::Acknowledged { term, index: last.index });
         }
         Ok(response)
+    }
+
+    /// Refuses a request that no leader can have sent. `ids` are entries of the sender's log.
+    fn check_leader<'a>(
+        &self,
+        vote: &Vote,
+        ids: impl IntoIterator<Item = &'a RaftLogId>,
+    ) -> Result<(), Invalid> {
+        require(
+            vote.committed && vote.leader_id.voted_for != self.id,
+            "the sender is not another node that was elected",
+        )?;
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let is_rival = metrics.vote.committed
+            && metrics.vote.leader_id.term == vote.leader_id.term
+            && metrics.vote != *vote;
+        require(!is_rival, "the term has another leader")?;
+        // The log of an earlier leader may differ. Raft refuses its request.
+        let committed =
+            metrics.local_committed.filter(|_| *vote >= metrics.vote).map(|id| log_id(&id));
+        let Some(committed) = committed.filter(|id| id.term <= vote.leader_id.term) else {
+            return Ok(());
+        };
+        let agrees = |id: &RaftLogId| log_id(id).cmp(&committed) == id.index.cmp(&committed.index);
+        require(ids.into_iter().all(agrees), "the sender's log contradicts a committed entry")
+    }
+
+    /// Converts a vote request for openraft, unless no candidate can have sent it.
+    fn candidacy(&self, rpc: VoteRequest) -> Result<raft::VoteRequest<TypeConfig>, Invalid> {
+        let VoteRequest { vote, last_log_id, leadership_transfer } = rpc;
+        require(
+            !vote.committed && vote.leader_id.voted_for != self.id,
+            "the sender is not another candidate",
+        )?;
+        Ok(raft::VoteRequest { vote, last_log_id, leadership_transfer })
     }
 
     fn respond_to_vote(&self, response: VoteResponse<TypeConfig>) -> Response {
@@ -125,6 +183,13 @@ impl Follower<'_> {
             return Err(RequestError::NotReady { reason });
         }
         Ok(())
+    }
+}
+
+impl From<Invalid> for RequestError {
+    fn from(error: Invalid) -> RequestError {
+        log::warn!("refused a request from a peer: {error}");
+        RequestError::Refused { detail: error.to_string() }
     }
 }
 

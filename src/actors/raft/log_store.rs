@@ -10,20 +10,19 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
 use actix::Addr;
-use bytes::Bytes;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{OptionalSend, alias::LogIdOf};
 use tokio::sync::watch;
 
 use super::batching::propose::BatchSequence;
 use super::blocking::read_from_disk;
+use super::format;
 use super::freshness::ApplyLag;
 use super::read_ahead::ReadAheadSender;
-use super::types::{Entry, TypeConfig, Vote, expected_bytes, log_id, raft_log_id};
+use super::types::{Entry, TypeConfig, Vote, log_id, raft_log_id};
 use crate::actors::fatal_cause::FatalCause;
 use crate::actors::log::{LogActor, persist};
 use crate::actors::messages::internal::{Persist, SaveCommitted};
-use crate::codec;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::log::{Log, LogEntry};
 
@@ -43,17 +42,17 @@ pub struct LogStore {
     apply_lag: Option<(Arc<ApplyLag>, watch::Receiver<u64>)>,
 }
 
+/// Decodes the vote that a log stores.
+pub fn decode_vote(bytes: &[u8]) -> io::Result<Vote> {
+    format::decode(&bytes.to_vec().into())
+}
+
 fn io_error(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
     io::Error::other(error)
 }
 
 fn encode_entries(entries: impl IntoIterator<Item = Entry>) -> io::Result<Vec<LogEntry>> {
-    let encode = |entry: Entry| {
-        let payload =
-            codec::encode_expecting(&entry, expected_bytes([&entry])).map_err(io_error)?;
-        Ok(LogEntry { id: log_id(&entry.log_id), payload: payload.into() })
-    };
-    entries.into_iter().map(encode).collect()
+    entries.into_iter().map(|entry| format::encode_entry(&entry)).collect()
 }
 
 impl LogStore {
@@ -125,7 +124,7 @@ impl LogStore {
             .read(start..end, max_bytes)
             .inspect_err(|error| self.fatal_cause.note(error))
             .map_err(io_error)?;
-        entries.iter().map(|entry| codec::decode_shared(&entry.payload).map_err(io_error)).collect()
+        entries.iter().map(format::decode_entry).collect()
     }
 
     /// Converts `range` to a half-open index range, clamped to the entries in the log.
@@ -160,7 +159,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        self.log.state().vote.map(|vote| codec::decode(&vote).map_err(io_error)).transpose()
+        self.log.state().vote.map(|vote| format::decode(&vote)).transpose()
     }
 
     async fn limited_get_log_entries(
@@ -231,7 +230,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if planted(PlantedBug::VoteNotPersisted) {
             return Ok(());
         }
-        let bytes = Bytes::from(codec::encode(vote).map_err(io_error)?);
+        let bytes = format::encode(vote).map_err(io_error)?;
         self.log.save_vote(bytes).map_err(io_error)?;
         persist(&self.actor).await
     }

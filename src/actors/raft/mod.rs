@@ -2,7 +2,7 @@
 //!
 //! Suggested reading order:
 //!
-//! * [`types`]: openraft's type configuration;
+//! * [`types`]: openraft's type configuration; `format`: the bytes of those types;
 //! * [`log_store`]: openraft's log storage, on top of the log actor;
 //! * [`state_machine`]: openraft's state machine, on top of the storage actor;
 //! * `replay`: the replay of the log at startup;
@@ -41,6 +41,7 @@ mod check_in;
 mod conformance;
 pub mod context;
 mod follower;
+mod format;
 pub mod freshness;
 mod full_disks;
 mod instance;

@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use super::batching::propose::RaftHandle;
 use super::context::Context;
+use super::format::decode_entry;
 use super::instance::Instance;
 use super::state_machine::{committed, stored_members};
 use super::types::{self, StoredMembership};
@@ -24,7 +25,6 @@ use crate::actors::messages::diagnostics::Backlog;
 use crate::actors::messages::entry::changes_access;
 use crate::actors::messages::internal::Apply;
 use crate::actors::storage::PrepareBacklog;
-use crate::codec;
 use crate::knobs;
 use crate::storage::identity::Standing;
 use crate::storage::kv::{Entry, KvSnapshot, Payload};
@@ -118,10 +118,9 @@ pub(super) fn logged_entries(
     let state = log.state();
     let first = state.purged.map_or(0, |id| id.index + 1);
     let mut range = range.start.max(first)..range.end.min(state.next_index().unwrap_or(0));
-    let decode = |entry: &LogEntry| codec::decode_shared(&entry.payload).map_err(io::Error::other);
     std::iter::from_fn(move || read_batch(log, &mut range).transpose()).flat_map(move |batch| {
         match batch {
-            Ok(entries) => entries.iter().map(decode).collect(),
+            Ok(entries) => entries.iter().map(decode_entry).collect(),
             Err(error) => vec![Err(error)],
         }
     })
@@ -129,8 +128,7 @@ pub(super) fn logged_entries(
 
 /// Appends the state machine's entries for one log entry to `decoded`.
 pub(super) fn decode_into(entry: &LogEntry, decoded: &mut Vec<Entry>) -> io::Result<()> {
-    let entry = codec::decode_shared(&entry.payload).map_err(io::Error::other)?;
-    committed(entry)?.open_into(decoded).map(drop).map_err(io::Error::other)
+    committed(decode_entry(entry)?)?.open_into(decoded).map(drop).map_err(io::Error::other)
 }
 
 async fn replay(context: &Context, log: &Log) -> io::Result<Backlog> {

@@ -1,6 +1,7 @@
 //! The RPC messages between nodes, carried as frame payloads.
 //!
-//! Raft's own RPCs use openraft's types. The others forward requests to the leader or introduce a node to a cluster.
+//! Besides Raft's own RPCs, they forward requests to the leader or introduce a node to a cluster. `format` defines the bytes of
+//! openraft's types.
 //! Every request fits in one frame; snapshots are sent in chunks.
 //!
 //! Bincode numbers variants by position. New variants must therefore be appended, and may be sent only at the protocol
@@ -8,12 +9,13 @@
 
 use bytes::Bytes;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteResponse,
 };
 use serde::{Deserialize, Serialize};
 
-use super::types::{ENVELOPE_BYTES, SnapshotMeta, TypeConfig, Vote, expected_bytes};
+use super::format;
+use super::types::{ENVELOPE_BYTES, RaftLogId, SnapshotMeta, TypeConfig, Vote, expected_bytes};
 use crate::actors::messages::diagnostics::Depth;
 use crate::actors::messages::entry::ProposalId;
 use crate::actors::messages::relay::NodeRequest;
@@ -23,10 +25,10 @@ use crate::types::{AskedBy, ClusterId, LogId, NodeId, Operation, Outcome, Reques
 /// A request to a peer.
 #[derive(Serialize, Deserialize)]
 pub enum Request {
-    Append(AppendEntriesRequest<TypeConfig>),
-    Vote(VoteRequest<TypeConfig>),
-    PreVote(VoteRequest<TypeConfig>),
-    TransferLeader(TransferLeaderRequest<TypeConfig>),
+    Append(#[serde(with = "format")] AppendEntriesRequest<TypeConfig>),
+    Vote(VoteRequest),
+    PreVote(VoteRequest),
+    TransferLeader(#[serde(with = "format")] TransferLeaderRequest<TypeConfig>),
     /// Starts a snapshot transfer. The chunks follow in order, and then `SnapshotEnd`.
     SnapshotBegin,
     /// One chunk of a snapshot.
@@ -37,7 +39,9 @@ pub enum Request {
     },
     SnapshotEnd {
         transfer: u64,
+        #[serde(with = "format")]
         vote: Vote,
+        #[serde(with = "format")]
         meta: SnapshotMeta,
     },
     /// A write forwarded to the leader. It is never forwarded twice: a node that is not the leader refuses it.
@@ -85,7 +89,7 @@ pub enum Request {
     /// Requests a takeover vote: a vote for the sender as the successor of `leader`, which has failed.
     Succeed {
         leader: NodeId,
-        vote: VoteRequest<TypeConfig>,
+        vote: VoteRequest,
     },
     /// Requests the node's current term, as recorded with its vote in its log.
     AskTerm,
@@ -105,7 +109,7 @@ pub enum Request {
         timeout_ms: u64,
     },
     /// An empty append whose response includes the follower's promise not to vote. From protocol level 9 on.
-    Heartbeat(AppendEntriesRequest<TypeConfig>),
+    Heartbeat(#[serde(with = "format")] AppendEntriesRequest<TypeConfig>),
     /// A follower's periodic request for the read index, with the state of its disk. No read is waiting for the
     /// response. From protocol level 9 on.
     CheckIn {
@@ -169,15 +173,15 @@ pub enum Request {
 /// The response to the corresponding [`Request`].
 #[derive(Serialize, Deserialize)]
 pub enum Response {
-    Append(AppendEntriesResponse<TypeConfig>),
-    Vote(VoteResponse<TypeConfig>),
-    TransferLeader(TransferLeaderResponse<TypeConfig>),
+    Append(AppendEntriesResponse),
+    Vote(#[serde(with = "format")] VoteResponse<TypeConfig>),
+    TransferLeader(#[serde(with = "format")] TransferLeaderResponse<TypeConfig>),
     SnapshotBegun {
         transfer: u64,
     },
     /// The snapshot chunk was stored.
     SnapshotPieceTaken,
-    SnapshotEnd(SnapshotResponse<TypeConfig>),
+    SnapshotEnd(#[serde(with = "format")] SnapshotResponse<TypeConfig>),
     Written(Outcome),
     ReadIndex {
         index: u64,
@@ -206,7 +210,7 @@ pub enum Response {
     Term(u64),
     /// The responder helps to elect no other leader for `promise_ms` after it has accepted the heartbeat.
     Heartbeat {
-        response: AppendEntriesResponse<TypeConfig>,
+        response: AppendEntriesResponse,
         promise_ms: u64,
     },
     /// The read index, and the members whose disk is full.
@@ -234,6 +238,31 @@ pub enum Response {
     Outlook(String),
     /// The terms and payloads of consecutive log entries.
     Entries(Vec<(u64, Bytes)>),
+}
+
+/// A candidate's request for a vote or a pre-vote.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct VoteRequest {
+    #[serde(with = "format")]
+    pub vote: Vote,
+    #[serde(with = "format")]
+    pub last_log_id: Option<RaftLogId>,
+    /// Whether the candidate succeeds the leader of the previous term, so that voters need not wait for that leader's lease.
+    pub leadership_transfer: bool,
+}
+
+/// A follower's response to an append.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum AppendEntriesResponse {
+    /// The follower's log is durable up to the end of the request.
+    Success,
+    /// No node sends this.
+    PartialSuccess(#[serde(with = "format")] Option<RaftLogId>),
+    /// The follower lacks the entry before those of the request.
+    Conflict,
+    HigherVote(#[serde(with = "format")] Vote),
 }
 
 /// The result of a membership query.

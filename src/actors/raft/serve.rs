@@ -157,12 +157,9 @@ impl PeerService {
                 result.inspect_err(|error| log_snapshot_failure(info, error))
             }
             Request::SnapshotEnd { transfer, vote, meta } => {
-                let finishing = async {
-                    let raft = self.context.raft()?;
-                    log::info!("received a snapshot from {}", info.name);
-                    transfer::end(&self.context.storage, &raft, transfer, vote, meta).await
-                };
-                finishing.await.inspect_err(|error| log_snapshot_failure(info, error))
+                log::info!("received a snapshot from {}", info.name);
+                let result = self.follower()?.install_snapshot(transfer, vote, meta).await;
+                result.inspect_err(|error| log_snapshot_failure(info, error))
             }
             Request::Write { operation, request_id, timeout_ms, trace } => {
                 self.write(info, None, forwarded(operation, request_id, timeout_ms, trace), None)

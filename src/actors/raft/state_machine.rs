@@ -14,6 +14,7 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, alias::SnapshotOf};
 use tokio::sync::watch;
 
+use super::format;
 use super::replication::transfer;
 use super::survey::MAX_LAG;
 use super::tracker::ProposalTracker;
@@ -28,7 +29,6 @@ use crate::actors::messages::internal::{
     ApplyCommitted, ApplyTracked, GetReader, Install, LastSnapshot, TakeSnapshot,
 };
 use crate::actors::storage::{PrepareBacklog, StorageActor};
-use crate::codec;
 use crate::storage::kv::{self, KvSnapshot, Payload};
 use crate::types::LogId;
 
@@ -131,7 +131,7 @@ pub(super) fn committed(entry: Entry) -> Result<Committed, io::Error> {
         EntryPayload::Blank => Payload::Blank,
         EntryPayload::Membership(membership) => {
             let members = membership.nodes().map(|(id, _)| *id).collect();
-            let entry = Bytes::from(codec::encode(&membership).map_err(io_error)?);
+            let entry = format::encode(&membership).map_err(io_error)?;
             Payload::Membership { entry, members }
         }
     };
@@ -145,7 +145,7 @@ pub(super) fn stored_membership(
     match stored {
         None => Ok(StoredMembership::default()),
         Some((id, bytes)) => {
-            let membership = codec::decode(&bytes).map_err(io_error)?;
+            let membership = format::decode(&bytes)?;
             Ok(StoredMembership::new(Some(raft_log_id(id)), membership))
         }
     }

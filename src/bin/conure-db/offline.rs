@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use conuredb::actors::raft::types::Vote;
-use conuredb::codec;
+use conuredb::actors::raft::log_store::decode_vote;
 use conuredb::storage::TreeId;
 use conuredb::storage::disk::{self, Disk, FileDisk};
 use conuredb::storage::encryption::{EncryptedDisk, Keyring, Rekey};
@@ -203,7 +202,7 @@ pub fn format_key_span(keys: &KeySpan) -> String {
 
 /// Formats an encoded Raft vote, in hexadecimal if it cannot be decoded.
 pub fn format_vote(bytes: &[u8]) -> String {
-    match codec::decode::<Vote>(bytes) {
+    match decode_vote(bytes) {
         Ok(vote) => vote.to_string(),
         Err(_) => hex(bytes),
     }

@@ -212,11 +212,12 @@ mod tests {
 
     #[test]
     fn the_longest_entry_fits_into_a_request_to_a_peer() {
-        let max_id = LogId { term: u64::MAX, index: u64::MAX };
+        // These numbers have the longest encoding.
+        let max_id = LogId { term: 1 << 62, index: 1 << 62 };
         let payload = EncodedBatch::new(vec![7; codec::MAX_ENCODED_BYTES - REQUEST_OVERHEAD_BYTES]);
         let request = Request::Append(AppendEntriesRequest {
-            vote: Vote::new_committed(u64::MAX, u64::MAX),
-            prev_log_id: Some(raft_log_id(max_id)),
+            vote: Vote::new_committed(max_id.term, u64::MAX),
+            prev_log_id: Some(raft_log_id(LogId { index: max_id.index - 1, ..max_id })),
             entries: vec![Entry {
                 log_id: raft_log_id(max_id),
                 payload: EntryPayload::Normal(payload),

@@ -25,6 +25,7 @@ use tokio::sync::watch;
 use super::admin::peer_node;
 use crate::actors::messages::{Member, RequestError};
 use crate::actors::raft::actor::{RaftActor, Shared};
+use crate::actors::raft::format;
 use crate::actors::raft::log_store::LogStore;
 use crate::actors::raft::types::{EncodedBatch, Entry, Membership, PeerNode, raft_log_id};
 use crate::codec::{self, CodecError};
@@ -160,12 +161,12 @@ fn single_voter(node_id: NodeId, node: PeerNode) -> Membership {
 /// then announces them like any address change.
 pub fn membership_of_one(node_id: NodeId, name: &str) -> Result<Bytes, CodecError> {
     let node = PeerNode { name: name.to_owned(), wants_vote: true, ..PeerNode::default() };
-    codec::encode(&single_voter(node_id, node)).map(Bytes::from)
+    format::encode(&single_voter(node_id, node))
 }
 
 /// Returns the encoded membership of a restored store that begins with these voters.
 pub fn membership_of(voters: &[Member]) -> Result<Bytes, CodecError> {
     let nodes = BTreeMap::from_iter(voters.iter().map(|it| (it.node_id, peer_node(it, true))));
     let membership = Membership::new(vec![nodes.keys().copied().collect()], nodes);
-    codec::encode(&membership.expect("there is a voter, and all voters are nodes")).map(Bytes::from)
+    format::encode(&membership.expect("there is a voter, and all voters are nodes"))
 }

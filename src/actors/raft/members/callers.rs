@@ -83,10 +83,11 @@ fn authorize(status: CallerStatus, is_client_request: bool) -> Result<(), &'stat
 mod tests {
     use std::time::Duration;
 
-    use openraft::raft::{AppendEntriesRequest, VoteRequest};
+    use openraft::raft::AppendEntriesRequest;
 
     use super::*;
     use crate::actors::messages::Join;
+    use crate::actors::raft::rpc::VoteRequest;
     use crate::actors::raft::types::Vote;
     use crate::types::AskedBy;
 
@@ -111,7 +112,8 @@ mod tests {
 
     #[test]
     fn removed_node_is_refused_and_unknown_node_may_request_votes() {
-        let vote = VoteRequest::new(Vote::new(3, 2), None);
+        let vote =
+            VoteRequest { vote: Vote::new(3, 2), last_log_id: None, leadership_transfer: false };
         let append = AppendEntriesRequest {
             vote: vote.vote,
             prev_log_id: None,

@@ -10,10 +10,10 @@ use openraft::EntryPayload;
 
 pub(crate) use self::decision::{Contents, Decision, Fault, Part, decide};
 use super::recover::describe_gap;
+use crate::actors::raft::format;
 use crate::actors::raft::replay::{logged_entries, logged_memberships};
 use crate::actors::raft::state_machine::{stored_members, stored_membership};
 use crate::actors::raft::types::Vote;
-use crate::codec;
 use crate::storage::disk::{Disk, OverlayDisk};
 use crate::storage::error::StorageError;
 use crate::storage::identity::{self, Identity, IdentityError, Standing};
@@ -237,8 +237,7 @@ fn is_of_other_cluster(
     }
     // Only a node that has joined can have a checkpoint from before its own membership.
     let Some(log) = log.filter(|_| identity.standing != Standing::Founder) else { return Ok(true) };
-    let vote = log.state().vote.map(|vote| codec::decode::<Vote>(&vote));
-    let vote = vote.transpose().map_err(io::Error::other)?;
+    let vote = log.state().vote.map(|vote| format::decode::<Vote>(&vote)).transpose()?;
     let mut named = Vec::from_iter(vote.map(|vote| vote.leader_id.voted_for));
     for members in logged_memberships(log, 0..u64::MAX) {
         named.extend(members?.iter().map(|member| member.node_id));

@@ -25,11 +25,11 @@ use tokio::time::sleep;
 use super::read_log_id_if_acknowledged;
 use crate::actors::messages::RequestError;
 use crate::actors::raft::context::Context;
+use crate::actors::raft::format;
 use crate::actors::raft::observer::{self, DelayPoint, Event};
 use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::types::{Raft, Vote};
-use crate::codec;
 #[doc(hidden)]
 pub use crate::compat::names::actors_raft_read_quorum::*;
 use crate::planted_bugs::{PlantedBug, planted};
@@ -184,7 +184,7 @@ pub(crate) fn stored_term(context: &Context) -> Option<u64> {
 }
 
 fn term_of(log: &LogState) -> Option<u64> {
-    codec::decode::<Vote>(log.vote.as_ref()?).ok().map(|vote| vote.leader_id.term)
+    format::decode::<Vote>(log.vote.as_ref()?).ok().map(|vote| vote.leader_id.term)
 }
 
 #[cfg(test)]

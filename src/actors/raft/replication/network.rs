@@ -36,7 +36,7 @@ use crate::actors::raft::leadership::failure_tracker::FailureTracker;
 use crate::actors::raft::observer::{self, Event};
 use crate::actors::raft::purge::CatchUps;
 use crate::actors::raft::read::lease::Promise;
-use crate::actors::raft::rpc::{Request, Response};
+use crate::actors::raft::rpc::{self, Request, Response};
 use crate::actors::raft::state_machine::SnapshotData;
 use crate::actors::raft::types::{PeerNode, TypeConfig, Vote};
 use crate::planted_bugs::{PlantedBug, planted};
@@ -177,7 +177,16 @@ impl PeerClient {
         let acknowledged_index = self.acknowledged.get(self.target, &vote);
         let term = vote.leader_id.term;
         observer::notify(self.own_id, Event::Led { term });
-        let response = self.send_append(rpc, limit).await?;
+        let response = match self.send_append(rpc, limit).await? {
+            rpc::AppendEntriesResponse::Success => AppendEntriesResponse::Success,
+            rpc::AppendEntriesResponse::Conflict if prev_index.is_some() => {
+                AppendEntriesResponse::Conflict
+            }
+            rpc::AppendEntriesResponse::HigherVote(higher) if higher > vote => {
+                AppendEntriesResponse::HigherVote(higher)
+            }
+            _ => return mismatch(),
+        };
         let matched = match &response {
             AppendEntriesResponse::Success => last,
             AppendEntriesResponse::PartialSuccess(upto) => upto.map(|id| id.index),
@@ -205,7 +214,7 @@ impl PeerClient {
         &self,
         rpc: AppendEntriesRequest<TypeConfig>,
         limit: Duration,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<rpc::AppendEntriesResponse, RPCError<TypeConfig>> {
         let (term, since) = (rpc.vote.leader_id.term, Instant::now());
         let level = self.peers.dialer().versions.level();
         let request = match self.lane {
@@ -215,7 +224,7 @@ impl PeerClient {
         match self.send_rpc(request, limit, RPCTypes::AppendEntries).await? {
             Response::Append(response) => Ok(response),
             Response::Heartbeat { response, promise_ms } => {
-                if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+                if !matches!(response, rpc::AppendEntriesResponse::HigherVote(_)) {
                     let duration = Duration::from_millis(promise_ms);
                     self.peers.promises().insert(self.target, Promise { term, since, duration });
                 }
@@ -277,6 +286,11 @@ struct LogRegressed {
     acknowledged: u64,
 }
 
+fn vote_request(request: &VoteRequest<TypeConfig>) -> rpc::VoteRequest {
+    let VoteRequest { vote, last_log_id, leadership_transfer } = *request;
+    rpc::VoteRequest { vote, last_log_id, leadership_transfer }
+}
+
 fn mismatch<T>() -> Result<T, RPCError<TypeConfig>> {
     Err(RPCError::Network(NetworkError::new(&PeerError::Mismatch)))
 }
@@ -326,8 +340,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let failed_leader =
             self.failure_tracker.replaced_leader(term).filter(|_| rpc.leadership_transfer);
         let (request, lane) = match failed_leader {
-            Some(leader) => (Request::Succeed { leader, vote: rpc }, Lane::Forward),
-            None => (Request::Vote(rpc), self.lane),
+            Some(leader) => (Request::Succeed { leader, vote: vote_request(&rpc) }, Lane::Forward),
+            None => (Request::Vote(vote_request(&rpc)), self.lane),
         };
         let limit = option.soft_ttl();
         let result = self.peers.ask(self.target, &self.node, lane, &request, limit).await;
@@ -345,7 +359,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        match self.send_rpc(Request::PreVote(rpc), option.soft_ttl(), RPCTypes::Vote).await? {
+        match self
+            .send_rpc(Request::PreVote(vote_request(&rpc)), option.soft_ttl(), RPCTypes::Vote)
+            .await?
+        {
             Response::Vote(response) => Ok(response),
             _ => mismatch(),
         }

@@ -210,9 +210,9 @@ fn lines<T: Serialize + DeserializeOwned>(samples: Vec<(&str, T)>) -> String {
     text
 }
 
-fn stored_line<T: Serialize + DeserializeOwned + PartialEq>(name: &str, value: &T) -> String {
-    let bytes = codec::encode(value).unwrap();
-    assert!(codec::decode::<T>(&bytes).unwrap() == *value, "{name}");
+fn stored_line<T: format::Format + PartialEq>(name: &str, value: &T) -> String {
+    let bytes = format::encode(value).unwrap();
+    assert!(format::decode::<T>(&bytes).unwrap() == *value, "{name}");
     line(name, &bytes)
 }
 
@@ -222,7 +222,7 @@ fn messages_and_records_have_their_released_bytes() {
         lines(requests()),
         lines(responses()),
         lines(errors()),
-        lines::<AppendEntriesResponse<TypeConfig>>(samples! { AppendEntriesResponse:
+        lines(samples! { AppendEntriesResponse:
             Success, PartialSuccess(Some(id(300))), Conflict, HigherVote(leader()),
         }),
         lines(samples! { NodeRequest:
