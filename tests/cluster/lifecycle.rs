@@ -342,7 +342,7 @@ async fn node_exits_when_data_directory_is_deleted() {
     assert!(node.log().contains(&expected), "{}", node.log_tail());
 }
 
-/// Fails if `crates/histogram` no longer replaces the upstream histogram library, whose tables add 26 MB.
+/// Fails if openraft builds the tables of its histogram library, which take 26 MB.
 #[tokio::test]
 #[cfg_attr(any(not(target_os = "linux"), feature = "portable"), ignore = "needs Linux")]
 async fn idle_node_allocates_less_than_30_mb() {

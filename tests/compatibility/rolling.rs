@@ -220,6 +220,36 @@ async fn rolling_upgrade_from_0_6() {
     upgrade_under_load(&RELEASE_0_6).await;
 }
 
+/// The two releases have different versions of the Raft library.
+#[tokio::test]
+#[ignore = "needs conure-db 0.6.0"]
+async fn mixed_cluster_survives_transfers_and_kills_of_each_leader() {
+    let (old, new) = (RELEASE_0_6.program(), PathBuf::from(env!("CARGO_BIN_EXE_conure-db")));
+    let mut cluster = bootstrap_cluster(&old).await;
+    let load = Load::start(&cluster, CLIENTS);
+    for (number, program) in [(0, &new), (1, &new), (0, &old), (1, &old)] {
+        replace(&mut cluster.nodes[number], program).await;
+        // This order has a transfer from each node to each other.
+        for successor in [0, 1, 2, 0, 2, 1, 0] {
+            make_leader(&cluster.nodes[successor]).await;
+            load.wait_for_writes(WRITES_PER_STEP).await;
+        }
+        for node in &mut cluster.nodes {
+            make_leader(node).await;
+            let pause = longest_pause(&load, async { node.kill() }).await;
+            println!("writes paused for {pause:?} after the kill of {}", node.name);
+            node.restart().await;
+            node.wait_until_ready().await;
+        }
+    }
+    load.stop().await.verify(&cluster).await;
+}
+
+async fn make_leader(node: &Node) {
+    let transfer = async || (node.transfer(&node.name).await.status == 200).then_some(());
+    until(&format!("{} to lead", node.name), transfer).await;
+}
+
 /// Upgrades two nodes, rolls them back, and upgrades all three. No step may lose a write or stop the cluster.
 async fn upgrade_under_load(release: &Release) {
     let old_program = release.program();

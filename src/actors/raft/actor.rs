@@ -24,7 +24,7 @@ use super::batching::propose::{BatchSequence, ProposalObservers, RaftHandle};
 use super::check_in;
 use super::context::Context;
 use super::leadership;
-use super::leadership::{apply_stall, first_election, heartbeats, stall};
+use super::leadership::{apply_stall, fitness, heartbeats, log_stall};
 use super::log_store::LogStore;
 use super::members::{level, removal};
 use super::monitor;
@@ -39,7 +39,6 @@ use super::state_machine::StateMachine;
 use super::timing::{clock_sync, expiry, retention};
 use super::tracker::ProposalTracker;
 use super::types::Raft;
-use super::uncancellable::uncancellable;
 #[doc(hidden)] // Its path in release 0.1.
 pub use crate::actors::identity_store::IdentityStore;
 use crate::actors::log::LogActor;
@@ -172,6 +171,7 @@ impl Shared {
             log_end.clone(),
         )
         .with_fatal_cause(fatal_cause.clone())
+        .for_node()
         .with_apply_lag(self.context.freshness.apply_lag().clone(), self.context.applied.clone())
         .with_read_ahead(ReadAheadSender {
             storage: self.context.storage.clone(),
@@ -186,7 +186,7 @@ impl Shared {
         let storage = self.context.storage.clone();
         let state_machine =
             StateMachine::with_tracker(storage, store_generation, tracker.clone(), fatal_cause)
-                .with_log_end(log_end.subscribe());
+                .with_log(log_store.clone());
         let creating = Raft::new(identity.node_id, config, network, log_store, state_machine);
         let seed = self.context.random.next_u64();
         let seeded = DeterministicRng::<openraft::TokioRuntime>::scope(seed, creating);
@@ -204,7 +204,7 @@ impl Shared {
             &self.spawner,
         ));
         self.context.raft.store(Some(raft.clone()));
-        self.spawner.spawn(first_election::run(self.context.clone(), raft.clone()));
+        self.spawner.spawn(fitness::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(replay::clear_backlog(self.context.clone(), raft.clone()));
         self.spawner.spawn(check_in::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(monitor::run(self.context.clone(), raft.clone()));
@@ -218,7 +218,7 @@ impl Shared {
         self.spawner.spawn(retention::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(level::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(heartbeats::run(self.context.clone(), raft.clone()));
-        self.spawner.spawn(stall::run(self.context.clone(), raft.clone()));
+        self.spawner.spawn(log_stall::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(apply_stall::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(monitor::checkpoints(self.context.clone(), raft));
         Ok(())
@@ -238,24 +238,22 @@ impl Shared {
             snapshot_policy: SnapshotPolicy::LogsSinceLast(timing.checkpoint_entries),
             // Disable automatic purging: `super::purge` decides when to purge.
             max_in_snapshot_log_to_keep: u64::MAX,
-            // A restarted leader must win an election before it serves: its applied state may be older than before.
+            // A restarted leader would otherwise campaign at once, even if its cluster has a successor.
             enable_leader_restore: Some(false),
             enable_pre_vote: Some(true),
-            // See `first_election`.
+            // See `fitness`.
             enable_elect: false,
             // Replicate entries in parallel with the leader's own fsync.
             broadcast_submitted_on_append: Some(true),
-            backoff: "50ms 100ms ..500ms".into(),
+            backoff: Some("50ms 100ms ..500ms".into()),
             ..Config::default()
         }
     }
 
     pub(super) async fn stop(&self) {
         let Some(raft) = self.context.raft.swap(None) else { return };
-        // If its shutdown is cancelled, openraft panics in the next request that notices the stop.
-        let stopping = uncancellable(async move { raft.shutdown().await });
         // Raft does not process the shutdown while it waits for space on a full disk to save a vote.
-        match timeout(STOP_TIMEOUT, stopping).await {
+        match timeout(STOP_TIMEOUT, raft.try_shutdown()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => log::warn!("Raft did not shut down cleanly: {error}"),
             Err(_) => log::warn!("Raft shutdown timed out after {STOP_TIMEOUT:?}"),

@@ -6,8 +6,9 @@
 use std::sync::Arc;
 
 use actix::Actor;
-use openraft::entry::RaftEntry;
-use openraft::storage::{RaftLogReader, RaftLogStorage};
+use futures_util::TryStreamExt;
+use openraft::EntryPayload;
+use openraft::storage::RaftLogReader;
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft_rt::deterministic_rng::DeterministicRng;
 use tokio::sync::watch;
@@ -15,7 +16,7 @@ use tokio::task::LocalSet;
 
 use super::log_store::LogStore;
 use super::state_machine::StateMachine;
-use super::types::{Entry, TypeConfig, raft_log_id};
+use super::types::{EncodedBatch, Entry, TypeConfig, raft_log_id};
 use crate::actors::OnFatal;
 use crate::actors::identity_store::tests::identity_store;
 use crate::actors::log::LogActor;
@@ -76,16 +77,17 @@ fn log_and_state_machine_pass_openraft_storage_suite() {
 }
 
 #[test]
-fn replication_read_of_purged_entries_returns_nothing() {
+fn openraft_holds_no_commands_of_the_entries_to_apply() {
     run(async {
-        let ((), mut log, _) = Builder.build().await.unwrap();
-        let id = |index| raft_log_id(LogId { term: 1, index });
-        log.begin_with((0..6).map(|index| Entry::new_blank(id(index)))).await.unwrap();
-        log.purge(id(2)).await.unwrap();
-        for (start, expected) in [(1, &[][..]), (2, &[]), (3, &[3, 4, 5])] {
-            let entries = log.limited_get_log_entries(start, 6).await.unwrap();
-            let indexes: Vec<u64> = entries.iter().map(|entry| entry.log_id.index).collect();
-            assert_eq!(indexes, expected, "from {start}");
-        }
+        let mut log = Builder.build().await.unwrap().1.for_node();
+        let entries = |payload: EntryPayload<_, _>| {
+            let ids = (0..6).map(|index| raft_log_id(LogId { term: index / 2, index }));
+            Vec::from_iter(ids.map(|log_id| Entry { log_id, payload: payload.clone() }))
+        };
+        let stored = entries(EntryPayload::Normal(EncodedBatch::new(vec![7; 100])));
+        log.begin_with(stored.clone()).await.unwrap();
+        let held: Vec<_> = log.entries_stream(1..5).await.try_collect().await.unwrap();
+        assert_eq!(held, entries(EntryPayload::Blank)[1..5]);
+        assert_eq!(log.stream(1..5).try_collect::<Vec<_>>().await.unwrap(), stored[1..5]);
     });
 }

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::{self, AppendEntriesRequest, TransferLeaderRequest, VoteResponse};
+use openraft::raft::{
+    self, AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteResponse,
+};
 use tokio::time::Instant;
 
 use super::batching::propose::RaftHandle;
@@ -16,7 +18,7 @@ use super::rpc::{AppendEntriesResponse, Response, VoteRequest};
 use super::types::{RaftLogId, SnapshotMeta, TypeConfig, Vote, log_id};
 use crate::actors::messages::RequestError;
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::NodeId;
+use crate::types::{LogId, NodeId, since};
 
 /// The incarnation that receives one request.
 pub(super) struct Follower<'a> {
@@ -108,17 +110,26 @@ impl Follower<'_> {
             self.context.note_message_from_leader(&rpc.vote);
         }
         let term = rpc.vote.leader_id.term;
-        let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
+        let (last, is_empty) = (rpc.last_log_id(), rpc.entries.is_empty());
         let response = match self.raft.append_entries(rpc).await.map_err(raft_stopped)? {
-            raft::AppendEntriesResponse::Success => AppendEntriesResponse::Success,
-            raft::AppendEntriesResponse::PartialSuccess(upto) => {
-                AppendEntriesResponse::PartialSuccess(upto)
+            Ok(_) => AppendEntriesResponse::Success,
+            Err(AppendError::Conflict { hint: Some(hint), .. })
+                if self.context.level() >= since::CONFLICT_HINTS =>
+            {
+                AppendEntriesResponse::ConflictWithHint(hint.log_ids)
             }
-            raft::AppendEntriesResponse::Conflict => AppendEntriesResponse::Conflict,
-            raft::AppendEntriesResponse::HigherVote(vote) => {
-                AppendEntriesResponse::HigherVote(vote)
-            }
+            Err(AppendError::Conflict { .. }) => AppendEntriesResponse::Conflict,
+            Err(AppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
         };
+        // openraft answers a heartbeat without waiting for the disk.
+        if is_empty
+            && response == AppendEntriesResponse::Success
+            && self.context.peers.stalls.is_log_stalled()
+        {
+            return Err(RequestError::NotReady {
+                reason: "the log of this node has stalled".into(),
+            });
+        }
         if let (AppendEntriesResponse::Success, Some(last)) = (&response, last) {
             observer::notify(self.id, Event::Acknowledged { term, index: last.index });
         }
@@ -147,8 +158,16 @@ impl Follower<'_> {
         let Some(committed) = committed.filter(|id| id.term <= vote.leader_id.term) else {
             return Ok(());
         };
-        let agrees = |id: &RaftLogId| log_id(id).cmp(&committed) == id.index.cmp(&committed.index);
-        require(ids.into_iter().all(agrees), "the sender's log contradicts a committed entry")
+        let log = self.context.log.load();
+        let stored_term = |index| log.as_ref()?.term_at(index);
+        let agrees = |id: LogId| {
+            id.cmp(&committed) == id.index.cmp(&committed.index)
+                && (id >= committed || stored_term(id.index).is_none_or(|term| term == id.term))
+        };
+        require(
+            ids.into_iter().map(log_id).all(agrees),
+            "the sender's log contradicts a committed entry",
+        )
     }
 
     /// Converts a vote request for openraft, unless no candidate can have sent it.
@@ -158,7 +177,15 @@ impl Follower<'_> {
             !vote.committed && vote.leader_id.voted_for != self.id,
             "the sender is not another candidate",
         )?;
-        Ok(raft::VoteRequest { vote, last_log_id, leadership_transfer })
+        let leadership_transfer_from = self.transferring_leader(&vote, leadership_transfer);
+        Ok(raft::VoteRequest { vote, last_log_id, leadership_transfer_from })
+    }
+
+    /// Returns the leader that this node follows, if the candidate's transfer comes from that leader. The request does not name it,
+    /// but a successor always campaigns in the next term, and a term has one leader.
+    fn transferring_leader(&self, candidate: &Vote, is_transfer: bool) -> Option<Vote> {
+        let followed = self.raft.metrics().borrow_watched().vote;
+        (is_transfer && followed.leader_id.term + 1 == candidate.leader_id.term).then_some(followed)
     }
 
     fn respond_to_vote(&self, response: VoteResponse<TypeConfig>) -> Response {

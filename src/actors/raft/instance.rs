@@ -15,9 +15,9 @@ use tokio::time::Instant;
 
 use super::batching::propose::RaftHandle;
 use super::context::{Context, RaftTiming};
+use super::monitor;
 use super::types::{Metrics, PeerNode};
 use super::write::{Attempt, propose};
-use super::{leadership, monitor};
 use crate::actors::messages::{Member, Write};
 use crate::types::{Level, NodeId, Operation};
 
@@ -57,16 +57,6 @@ impl<'a> Instance<'a> {
         self.context.has_failing_disk().await
     }
 
-    /// Returns the voter to which [`Self::step_aside`] would transfer the leadership.
-    pub fn best_successor(&self) -> Option<Member> {
-        leadership::best_successor(self.context, self.handle)
-    }
-
-    /// Transfers the leadership, and logs the result.
-    pub async fn step_aside(&self, deadline: Instant) {
-        leadership::step_aside(self.context, self.handle, deadline).await;
-    }
-
     pub async fn next_tick(&self, interval: Duration) {
         self.context.next_tick(interval).await;
     }
@@ -101,10 +91,6 @@ impl<'a> Instance<'a> {
 
     pub fn staleness(&self) -> Option<Duration> {
         self.context.staleness()
-    }
-
-    pub fn led_for(&self) -> Duration {
-        self.context.led_for()
     }
 
     pub fn own_id(&self) -> NodeId {

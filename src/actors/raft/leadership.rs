@@ -1,15 +1,15 @@
 //! Leadership transfer and failover: on operator request, at shutdown, on a stalled or full disk and when the leader fails.
 //!
 //! Once an openraft leader has started a transfer, it accepts no more writes in its term, and this cannot be undone.
-//! The target must therefore have responded recently. If it still fails to take over, a normal election follows, which
-//! any voter may win.
+//! The target must therefore have responded recently. If it still fails to take over, an election follows, which any voter
+//! may win. [`fitness`] decides when a node hands over by itself, and when it may campaign.
 
 pub mod apply_stall;
 pub mod detector;
 pub mod failure_tracker;
-pub mod first_election;
+pub mod fitness;
 pub(crate) mod heartbeats;
-pub mod stall;
+pub mod log_stall;
 mod standby;
 pub mod takeover;
 
@@ -20,6 +20,7 @@ use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, sleep};
 
+use self::fitness::Fitness;
 use super::context::Context;
 use super::replication::peers::{Lane, PeerError};
 use super::types::{Metrics, Raft, members};
@@ -85,12 +86,10 @@ pub async fn transfer_leadership(
     }
 }
 
-/// Returns the best successor among the other voters that responded recently: one that is not stalled and has free disk
-/// space if possible, and then the most up-to-date. `None` if there is none or this node is not the leader.
+/// Returns the best successor among the other voters that responded recently: the fittest, and then the most up-to-date.
+/// `None` if there is none or this node is not the leader.
 pub(super) fn best_successor(context: &Context, raft: &Raft) -> Option<Member> {
-    let full_members = context.full_members();
-    let metrics = raft.metrics();
-    let metrics = metrics.borrow_watched();
+    let metrics = raft.metrics().borrow_watched().clone();
     let replication = metrics.replication.as_ref()?;
     members(&metrics.membership_config)
         .into_iter()
@@ -99,10 +98,8 @@ pub(super) fn best_successor(context: &Context, raft: &Raft) -> Option<Member> {
         .filter(|(silent_for, _)| *silent_for <= context.timing.transfer_target_timeout())
         .max_by_key(|(silent_for, Member { node_id, .. })| {
             let matched = replication.get(node_id).and_then(|matched| matched.as_ref());
-            let applies = !context.peers.stalls.includes(*node_id);
             (
-                applies,
-                !full_members.contains(node_id),
+                Fitness::of_member(context, *node_id),
                 matched.map(|id| id.index),
                 Reverse(*silent_for),
             )

@@ -4,14 +4,16 @@
 //! returns. The log actor provides durability: the reply to a [`Persist`] message covers everything staged before it.
 //! `save_vote` waits for that reply, whereas `append` passes openraft's callback along and returns.
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::io;
-use std::ops::{Bound, RangeBounds};
-use std::sync::Arc;
+use std::ops::{Bound, Range, RangeBounds};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use actix::Addr;
+use futures_util::stream::{self, BoxStream, StreamExt};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
-use openraft::{OptionalSend, alias::LogIdOf};
+use openraft::{EntryPayload, OptionalSend, alias::LogIdOf};
 use tokio::sync::watch;
 
 use super::batching::propose::BatchSequence;
@@ -25,6 +27,7 @@ use crate::actors::log::{LogActor, persist};
 use crate::actors::messages::internal::{Persist, SaveCommitted};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::log::{Log, LogEntry};
+use crate::types::LogId;
 
 /// The maximum bytes of entries read for one replication request or one apply step. A larger entry is read alone.
 const MAX_READ_BYTES: u64 = 4 * 1024 * 1024;
@@ -40,6 +43,10 @@ pub struct LogStore {
     fatal_cause: FatalCause,
     /// The record of commits, and the applied index plus one.
     apply_lag: Option<(Arc<ApplyLag>, watch::Receiver<u64>)>,
+    /// See [`LogStore::for_node`].
+    is_for_node: bool,
+    /// The indexes of the membership entries that were appended, until they are applied.
+    membership_indexes: Arc<Mutex<BTreeSet<u64>>>,
 }
 
 /// Decodes the vote that a log stores.
@@ -71,8 +78,20 @@ impl LogStore {
             end,
             read_ahead: None,
             apply_lag: None,
+            is_for_node: false,
+            membership_indexes: Arc::default(),
             fatal_cause: FatalCause::default(),
         }
+    }
+
+    /// Departs from openraft's storage contract in two points (docs/design/consensus.md, "Raft library"):
+    ///
+    /// * The entries to apply are placeholders, because openraft would hold any amount of them in memory. The state machine
+    ///   must read the real ones with [`LogStore::stream`].
+    /// * The stored vote is reported as undecided, because openraft would delay the first election by a whole leader lease.
+    ///   `Context::remaining_restart_promise` protects the old leader's reads instead.
+    pub(super) fn for_node(self) -> LogStore {
+        LogStore { is_for_node: true, ..self }
     }
 
     /// Records each commit in `lag`.
@@ -102,6 +121,52 @@ impl LogStore {
     pub async fn begin_with(&self, entries: impl IntoIterator<Item = Entry>) -> io::Result<()> {
         self.stage(encode_entries(entries)?)?;
         persist(&self.actor).await
+    }
+
+    /// Reads entries in bounded steps.
+    pub(super) fn stream(
+        &self,
+        Range { start, end }: Range<u64>,
+    ) -> BoxStream<'_, io::Result<Entry>> {
+        stream::unfold(start, move |next| async move {
+            if next >= end {
+                return None;
+            }
+            self.preload(next, end).await;
+            let step = self.read(next, end, MAX_READ_BYTES);
+            let next = match &step {
+                Ok(entries) if !entries.is_empty() => next + entries.len() as u64,
+                _ => end,
+            };
+            let items: Vec<Result<Entry, io::Error>> = match step {
+                Ok(entries) => entries.into_iter().map(Ok).collect(),
+                Err(error) => vec![Err(error)],
+            };
+            Some((stream::iter(items), next))
+        })
+        .flatten()
+        .boxed()
+    }
+
+    /// Returns blank entries with the ids of `range`. A new membership entry stays, because openraft completes the change from it.
+    fn placeholders(&self, range: Range<u64>) -> impl Iterator<Item = io::Result<Entry>> + Send {
+        let memberships =
+            BTreeSet::from_iter(self.membership_indexes().extract_if(..range.end, |_| true));
+        range.map(move |index| {
+            let entry = if memberships.contains(&index) {
+                self.read(index, index + 1, MAX_READ_BYTES)?.pop()
+            } else {
+                let id = self.log.term_at(index).map(|term| raft_log_id(LogId { term, index }));
+                id.map(|log_id| Entry { log_id, payload: EntryPayload::Blank })
+            };
+            entry.ok_or_else(|| {
+                io::Error::other(format!("the log lacks the committed entry {index}"))
+            })
+        })
+    }
+
+    fn membership_indexes(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.membership_indexes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn stage(&self, entries: Vec<LogEntry>) -> io::Result<()> {
@@ -159,7 +224,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        self.log.state().vote.map(|vote| format::decode(&vote)).transpose()
+        let vote = self.log.state().vote.map(|vote| format::decode::<Vote>(&vote)).transpose()?;
+        Ok(vote.map(|vote| Vote { committed: vote.committed && !self.is_for_node, ..vote }))
     }
 
     async fn limited_get_log_entries(
@@ -168,13 +234,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
         self.preload(start, end).await;
-        let mut entries = self.read(start, end, MAX_READ_BYTES)?;
-        // A replication task of a former leader may request entries that have been purged. It would send later entries
-        // as if they directly followed `start - 1`. An empty result makes it send a heartbeat instead.
-        if entries.first().is_some_and(|entry| entry.log_id.index != start) {
-            entries.clear();
-        }
-        Ok(entries)
+        self.read(start, end, MAX_READ_BYTES)
     }
 
     async fn entries_stream<RB>(
@@ -184,29 +244,12 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        use futures_util::stream::{self, StreamExt};
-
         let (start, end) = self.bounds(range);
-        let store = &*self;
-        // Read in bounded steps: the range may cover the whole log after a restart.
-        stream::unfold(start, move |next| async move {
-            if next >= end {
-                return None;
-            }
-            store.preload(next, end).await;
-            let step = store.read(next, end, MAX_READ_BYTES);
-            let next = match &step {
-                Ok(entries) if !entries.is_empty() => next + entries.len() as u64,
-                _ => end,
-            };
-            let items: Vec<Result<Entry, io::Error>> = match step {
-                Ok(entries) => entries.into_iter().map(Ok).collect(),
-                Err(error) => vec![Err(error)],
-            };
-            Some((stream::iter(items), next))
-        })
-        .flatten()
-        .boxed()
+        if self.is_for_node {
+            stream::iter(self.placeholders(start..end)).boxed()
+        } else {
+            self.stream(start..end)
+        }
     }
 }
 
@@ -256,7 +299,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let announce = |entry: &Entry| self.read_ahead.iter().for_each(|it| it.announce(entry));
+        let announce = |entry: &Entry| {
+            self.read_ahead.iter().for_each(|it| it.announce(entry));
+            if self.is_for_node && matches!(entry.payload, EntryPayload::Membership(_)) {
+                self.membership_indexes().insert(entry.log_id.index);
+            }
+        };
         let encoded = encode_entries(entries.into_iter().inspect(announce))?;
         // This wait blocks all of Raft on this node, so a leader applies backpressure much earlier (`propose.rs`).
         if !self.log.has_room_for(&encoded) {

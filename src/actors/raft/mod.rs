@@ -70,5 +70,4 @@ pub(super) mod survey;
 pub mod timing;
 mod tracker;
 pub mod types;
-mod uncancellable;
 pub mod write;

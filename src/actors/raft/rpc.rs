@@ -263,6 +263,8 @@ pub enum AppendEntriesResponse {
     /// The follower lacks the entry before those of the request.
     Conflict,
     HigherVote(#[serde(with = "format")] Vote),
+    /// A conflict, with some ids of the follower's log up to its last. They acknowledge nothing. From protocol level 12 on.
+    ConflictWithHint(#[serde(with = "format")] Vec<RaftLogId>),
 }
 
 /// The result of a membership query.

@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use actix::{Addr, MailboxError};
 use bytes::Bytes;
-use futures_util::{FutureExt, Stream, StreamExt};
+use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, alias::SnapshotOf};
-use tokio::sync::watch;
 
 use super::format;
+use super::log_store::LogStore;
 use super::replication::transfer;
 use super::survey::MAX_LAG;
 use super::tracker::ProposalTracker;
@@ -50,8 +50,8 @@ pub struct StateMachine {
     generation: u64,
     tracker: Arc<ProposalTracker>,
     fatal_cause: FatalCause,
-    /// The index after the last entry of the log.
-    log_end: Option<watch::Receiver<u64>>,
+    /// The source of the entries, if openraft passes only placeholders.
+    log: Option<LogStore>,
 }
 
 fn actor_stopped(_: MailboxError) -> io::Error {
@@ -74,13 +74,43 @@ impl StateMachine {
         tracker: Arc<ProposalTracker>,
         fatal_cause: FatalCause,
     ) -> StateMachine {
-        StateMachine { storage, generation, tracker, fatal_cause, log_end: None }
+        StateMachine { storage, generation, tracker, fatal_cause, log: None }
     }
 
-    /// Lets the store prepare for a backlog of entries.
-    pub(super) fn with_log_end(mut self, log_end: watch::Receiver<u64>) -> StateMachine {
-        self.log_end = Some(log_end);
+    /// Reads the entries to apply from `log`: see [`LogStore::for_node`].
+    pub(super) fn with_log(mut self, log: LogStore) -> StateMachine {
+        self.log = Some(log);
         self
+    }
+
+    async fn apply_in_batches(
+        &self,
+        entries: impl Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin,
+    ) -> io::Result<()> {
+        let mut entries = entries.fuse();
+        // Wait for the first entry. Further entries join the same commit only if they are ready.
+        while let Some(first) = entries.next().await {
+            let mut batch = vec![first?];
+            let mut len_bytes = expected_bytes(batch.iter().map(|(entry, _)| entry));
+            while len_bytes < APPLY_BYTES
+                && let Some(Some(next)) = entries.next().now_or_never()
+            {
+                let next = next?;
+                let index = batch[0].0.log_id.index + batch.len() as u64;
+                assert_eq!(next.0.log_id.index, index, "entries are applied without gaps");
+                len_bytes += expected_bytes([&next.0]);
+                batch.push(next);
+            }
+            let applied_end = batch[0].0.log_id.index + batch.len() as u64;
+            self.apply_batch(batch).await?;
+            let log_end = self.log.as_ref().map_or(applied_end, LogStore::next_index);
+            // A backlog consists of large entries, or of many.
+            if len_bytes >= APPLY_BYTES || log_end > applied_end + MAX_LAG {
+                let remaining = applied_end..log_end;
+                self.storage.send(PrepareBacklog(remaining)).await.map_err(actor_stopped)?;
+            }
+        }
+        Ok(())
     }
 
     /// Applies one batch and sends the outcomes to the waiting proposals.
@@ -183,30 +213,25 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut entries = entries.fuse();
-        // Wait for the first entry. Further entries join the same commit only if they are ready.
-        while let Some(first) = entries.next().await {
-            let mut batch = vec![first?];
-            let mut len_bytes = expected_bytes(batch.iter().map(|(entry, _)| entry));
-            while len_bytes < APPLY_BYTES
-                && let Some(Some(next)) = entries.next().now_or_never()
-            {
-                let next = next?;
-                let index = batch[0].0.log_id.index + batch.len() as u64;
-                assert_eq!(next.0.log_id.index, index, "entries are applied without gaps");
-                len_bytes += expected_bytes([&next.0]);
-                batch.push(next);
-            }
-            let applied_end = batch[0].0.log_id.index + batch.len() as u64;
-            self.apply_batch(batch).await?;
-            let log_end = self.log_end.as_ref().map_or(applied_end, |end| *end.borrow());
-            // A backlog consists of large entries, or of many.
-            if len_bytes >= APPLY_BYTES || log_end > applied_end + MAX_LAG {
-                let remaining = applied_end..log_end;
-                self.storage.send(PrepareBacklog(remaining)).await.map_err(actor_stopped)?;
-            }
-        }
-        Ok(())
+        let Some(log) = &self.log else { return self.apply_in_batches(entries).await };
+        let placeholders: Vec<_> = entries.try_collect().await?;
+        let start = placeholders.first().map_or(0, |(first, _)| first.log_id.index);
+        let stored = log
+            .stream(start..start + placeholders.len() as u64)
+            .map(Some)
+            .chain(stream::repeat_with(|| None));
+        let entries =
+            stream::iter(placeholders).zip(stored).map(|((placeholder, responder), stored)| {
+                let entry = stored.transpose()?.filter(|entry| entry.log_id == placeholder.log_id);
+                let missing = || {
+                    io::Error::other(format!(
+                        "the log lacks the committed entry {}",
+                        placeholder.log_id
+                    ))
+                };
+                Ok((entry.ok_or_else(missing)?, responder))
+            });
+        self.apply_in_batches(entries.boxed()).await
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {

@@ -1,6 +1,11 @@
 //! openraft's type configuration, and conversions between its types and ours.
 
+use std::convert::Infallible;
+use std::fmt;
+
+use openraft::errors::MembershipError;
 use openraft::impls::leader_id_std;
+use openraft::membership::RaftMembershipEdit;
 use openraft_rt::deterministic_rng::DeterministicRng;
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +32,29 @@ pub const ENVELOPE_BYTES: usize = 96;
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Outcomes(pub Vec<Outcome>);
 
+/// The membership of the next entry, exactly as `members::admin` has planned it.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct NextMembership(pub(super) Membership);
+
+impl fmt::Display for NextMembership {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl RaftMembershipEdit<Membership> for NextMembership {
+    type Error = Infallible;
+
+    fn apply(
+        self,
+        _: &Membership,
+        _: bool,
+    ) -> Result<Membership, MembershipError<NodeId, Infallible>> {
+        Ok(self.0)
+    }
+}
+
 openraft::declare_raft_types!(
     /// Entries are encoded batches and responses are their outcomes. Leader ids are standard Raft (one leader per
     /// term), so a log id is a term and an index. The code that starts a node seeds the runtime's random numbers.
@@ -35,6 +63,7 @@ openraft::declare_raft_types!(
         R = Outcomes,
         NodeId = u64,
         Node = PeerNode,
+        MembershipEdit = NextMembership,
         Term = u64,
         LeaderId = leader_id_std::LeaderId<u64, u64>,
         AsyncRuntime = DeterministicRng<openraft::TokioRuntime>,

@@ -46,9 +46,6 @@ describe_api() {
 describe_release() {
     local release=$1 to=$2
     extract_release "$release" "$WORK/source"
-    # crates/histogram replaces a dependency and has the same version in both source trees. They share a build
-    # directory, so its files must be identical in both.
-    cp --archive crates/histogram "$WORK/source/crates/"
     (cd "$WORK/source" && describe_api "$WORK/baseline")
     rm -rf "$WORK/source"
     mkdir -p "$(dirname "$to")"

@@ -128,14 +128,19 @@ fn frequent_elections_and_restarts_do_not_keep_an_abandoned_lease_alive() {
 /// The leader keeps its term, so the writes that it accepted before it noticed the outage commit afterwards.
 #[test]
 fn writes_during_an_outage_consume_no_lease() {
-    for outage in [1_500, 3_000].map(Duration::from_millis) {
+    for (outage_ms, is_of_disk) in [(1_500, false), (3_000, false), (3_000, true)] {
+        let outage = Duration::from_millis(outage_ms);
         World::run(1, |world| async move {
             start_with_default_timeouts(&world, &NAMES).await;
             world.kill("n3");
             let (long, short) = (grant(&world, TTL).await, grant(&world, TTL / 40).await);
             sleep(Duration::from_millis(200)).await;
             let before = remaining(&world, long).await.expect("the lease has expired");
-            isolate(&world, "n1", &NAMES);
+            if is_of_disk {
+                world.stall_log("n2", tokio::time::Instant::now() + outage);
+            } else {
+                isolate(&world, "n1", &NAMES);
+            }
             let write_at = async |tenth: u32| {
                 sleep(outage * tenth / 10).await;
                 clients::put(&world, "n1", "load", b"", None).await

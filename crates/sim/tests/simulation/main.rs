@@ -17,6 +17,7 @@ mod full_disk;
 mod full_leader;
 mod health;
 mod hung_members;
+mod invalid_messages;
 mod lease_clock;
 mod lease_reads;
 mod lost_files;

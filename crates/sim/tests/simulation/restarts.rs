@@ -9,7 +9,10 @@ use conuredb::storage::disk::Disk;
 use conuredb::storage::disk::{Calls, Fault};
 use tokio::time::sleep;
 
-use super::{NAMES, add_first_user, start_three_nodes};
+use super::{
+    NAMES, add_first_user, options, start_three_nodes, start_with_default_timeouts,
+    with_default_timeouts,
+};
 
 /// Returns whether a node lets anyone in, or `None` if it applies no rules yet.
 fn is_open(world: &World, name: &str) -> Option<bool> {
@@ -47,6 +50,8 @@ fn without_the_commit_index_only_a_change_of_access_withholds_the_rules() {
         World::run(2, |world| async move {
             start_three_nodes(&world).await;
             if has_user {
+                // The checkpoint that follows the join must not include the user.
+                sleep(Duration::from_secs(1)).await;
                 add_first_user(&world, "n1").await.unwrap();
             }
             kill_all_when_idle(&world).await;
@@ -98,4 +103,20 @@ fn change_of_access_is_applied_only_once_it_is_in_the_local_log() {
             wait_for(&world, "the user", async |world| is_open(world, name).filter(|it| !it)).await;
         });
     }
+}
+
+#[test]
+fn restarted_cluster_has_a_leader_after_one_election_timeout() {
+    World::run(1, |world| async move {
+        start_with_default_timeouts(&world, &NAMES).await;
+        kill_all_when_idle(&world).await;
+        let started = world.elapsed();
+        for name in ["n2", "n3"] {
+            let mut options = options(name, &NAMES);
+            options.timing = with_default_timeouts(options.timing);
+            world.try_start(name, options).await.unwrap();
+        }
+        clients::leader(&world, &["n2", "n3"]).await;
+        assert!(world.elapsed() - started < Duration::from_millis(2_500));
+    });
 }

@@ -1,6 +1,6 @@
 //! The old member's side of a succession: it looks for a successor, stops, and refuses to start again.
 //!
-//! A node asks all member addresses before its first election (`raft::leadership::first_election`). Later it asks only those at which
+//! A node asks all member addresses before its first election (`raft::leadership::fitness`). Later it asks only those at which
 //! a connection has reached the wrong node.
 
 use std::io;

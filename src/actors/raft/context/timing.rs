@@ -105,8 +105,7 @@ impl RaftTiming {
     }
 
     /// Returns the time that openraft waits for the response to a heartbeat. It is the largest value that openraft's
-    /// configuration allows: just below the minimum election timeout. openraft also checks its election timer every
-    /// 13/64 of this time.
+    /// configuration allows: just below the minimum election timeout.
     pub(crate) fn heartbeat_timeout(&self) -> Duration {
         let longest = self.election_timeout_min.saturating_sub(Duration::from_millis(1));
         longest.max(self.heartbeat_interval)
@@ -128,7 +127,7 @@ impl RaftTiming {
     /// Returns how long a request that no leader has accepted keeps retrying. It covers several elections, although the
     /// first usually succeeds. With long timeouts it covers at least one.
     pub fn no_leader_timeout(&self) -> Duration {
-        // The margin covers openraft's timer tick and the votes.
+        // The margin covers the votes.
         let one_election = self.contact_timeout() + self.election_timeout_min / 2;
         (2 * self.contact_timeout()).min(NO_LEADER_TIMEOUT_CAP).max(one_election)
     }

@@ -5,8 +5,7 @@
 //! over twice as long itself, or once its disk is overdue. Members of releases before 0.6 cannot be asked, so beside them it
 //! probes its disks. The log cannot show the stall: a leader proposes nothing while its store is busy.
 //!
-//! A stalled node is not ready, hands over its leadership, and tells the others, so that they do not hand it back. It
-//! campaigns only if no other member wins an election, since it may have entries that they lack.
+//! A stalled node is not ready and unfit to lead ([`super::fitness`]). It tells the others, so that they do not hand over to it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -45,6 +44,7 @@ const REASON: &str = "its store has stopped applying committed entries";
 #[derive(Default)]
 pub(crate) struct Stalls {
     is_own: AtomicBool,
+    pub(super) is_log_stalled: AtomicBool,
     notices: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
@@ -52,6 +52,11 @@ impl Stalls {
     /// Returns a description if this node is stalled.
     pub fn own(&self) -> Option<&'static str> {
         self.is_own.load(Ordering::Relaxed).then_some(REASON)
+    }
+
+    /// Returns whether the log of this node has stalled (`log_stall`).
+    pub fn is_log_stalled(&self) -> bool {
+        self.is_log_stalled.load(Ordering::Relaxed)
     }
 
     pub fn includes(&self, member: NodeId) -> bool {
@@ -116,7 +121,7 @@ impl StoreMonitor<'_> {
             {
                 self.raft.next_tick(CHECK_INTERVAL).await;
             } else if wait.becomes_stall(committed_end).await {
-                wait.stand_back().await;
+                wait.report_stall().await;
             }
         }
     }
@@ -180,31 +185,20 @@ impl Wait<'_> {
         false
     }
 
-    /// Keeps this node from leading until the wait ends.
-    async fn stand_back(&self) {
-        let (stalls, timeout) = (&self.task.peers.stalls, self.task.raft.timing.contact_timeout());
+    /// Reports the stall until the wait ends.
+    async fn report_stall(&self) {
+        let stalls = &self.task.peers.stalls;
         knobs::probe("store_stalled");
         log::warn!("this node has stalled: {REASON}; check the disk of its data directory");
         stalls.is_own.store(true, Ordering::Relaxed);
-        let mut leader_seen_at = Instant::now();
         loop {
-            if self.task.raft.leader().is_some() {
-                leader_seen_at = Instant::now();
-            }
-            self.task.raft.runtime_config().elect(leader_seen_at.elapsed() > timeout);
-            let hand_over = async {
-                if self.task.raft.best_successor().is_some_and(|it| !stalls.includes(it.node_id)) {
-                    self.task.raft.step_aside(Instant::now() + timeout).await;
-                }
-            };
-            tokio::join!(biased; self.ask_members(), hand_over);
+            self.ask_members().await;
             if !self.continues().await {
                 break;
             }
         }
         log::info!("the stall has ended after {:.1?}", self.since.elapsed());
         stalls.is_own.store(false, Ordering::Relaxed);
-        self.task.raft.runtime_config().elect(true);
         self.ask_members().await;
     }
 

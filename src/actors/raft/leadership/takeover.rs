@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::detector::{Detector, FollowedLeader};
 use super::failure_tracker::IgnoreGuard;
+use super::fitness::Fitness;
 use super::standby::keep_connections_open;
 use crate::actors::messages::RequestError;
 use crate::actors::raft::batching::propose::RaftHandle;
@@ -203,10 +204,9 @@ async fn choose_successor(
     agreeing.iter().max().filter(|_| is_agreed).map(|(.., Reverse(id))| *id)
 }
 
-/// Returns whether this node's disk is full or its store is stalled, and the protocol level lets it tell the other voters.
+/// Returns whether this node is unfit to lead, and the protocol level lets it tell the other voters.
 fn prefers_another(context: &Context) -> bool {
-    (context.is_full() || context.peers.stalls.own().is_some())
-        && context.level() >= since::CHECK_IN
+    Fitness::own(context) < Fitness::Fit && context.level() >= since::CHECK_IN
 }
 
 fn last_log_id(context: &Context) -> Option<LogId> {

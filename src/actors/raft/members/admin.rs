@@ -3,16 +3,15 @@
 
 mod calls;
 mod local;
+mod phases;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, PreconditionFailed, RaftError};
-use openraft::raft::Precondition;
-use openraft::{ChangeMembers, Membership};
 use tokio::time::{Instant, timeout_at};
 
 use crate::actors::messages::{Member, RequestError};
@@ -23,7 +22,7 @@ use crate::actors::raft::read::wait_applied;
 use crate::actors::raft::replay::unapplied_members;
 use crate::actors::raft::state_machine::{stored_members, stored_membership};
 use crate::actors::raft::survey::Survey;
-use crate::actors::raft::types::{PeerNode, Raft, members};
+use crate::actors::raft::types::{Membership, PeerNode, members};
 use crate::actors::raft::write::inner_timeout;
 #[doc(hidden)]
 pub use crate::compat::names::actors_raft_members_admin::*;
@@ -78,38 +77,9 @@ pub(crate) fn peer_node(member: &Member, wants_vote: bool) -> PeerNode {
     }
 }
 
-/// Converts a change to openraft's form. Removal and demotion of a voter both use `RemoveVoters`; the caller specifies
-/// whether it is retained as a learner. A learner is removed with `RemoveNodes`.
-fn to_raft_change(raft: &Raft, change: MemberChange) -> ChangeMembers<NodeId, PeerNode> {
-    match change {
-        MemberChange::AddLearner { member, wants_vote } => {
-            let mut replaced = members(&raft.metrics().borrow_watched().membership_config);
-            replaced
-                .retain(|it| !it.voter && it.name == member.name && it.node_id != member.node_id);
-            ChangeMembers::Batch(vec![
-                ChangeMembers::RemoveNodes(replaced.iter().map(|it| it.node_id).collect()),
-                ChangeMembers::AddNodes([(member.node_id, peer_node(&member, wants_vote))].into()),
-            ])
-        }
-        MemberChange::Promote(ids) => ChangeMembers::AddVoterIds(ids),
-        MemberChange::Readdress { member, wants_vote } => ChangeMembers::SetNodes(BTreeMap::from(
-            [(member.node_id, peer_node(&member, wants_vote))],
-        )),
-        MemberChange::Demote(id) => ChangeMembers::RemoveVoters(BTreeSet::from([id])),
-        MemberChange::Remove(id) => match raft.voter_ids().any(|voter| voter == id) {
-            true => ChangeMembers::RemoveVoters(BTreeSet::from([id])),
-            false => ChangeMembers::RemoveNodes(BTreeSet::from([id])),
-        },
-    }
-}
-
 /// A voter can be elected between the two phases of its own removal. It may only complete that removal: any other change would
 /// remove it with its first entry, and a leader that is no member must not write a second one.
-fn may_propose(
-    membership: &Membership<NodeId, PeerNode>,
-    leader: NodeId,
-    change: &MemberChange,
-) -> bool {
+fn may_propose(membership: &Membership, leader: NodeId, change: &MemberChange) -> bool {
     match &membership.get_joint_config()[..] {
         [old, new] if old.contains(&leader) && !new.contains(&leader) => {
             matches!(change, MemberChange::Promote(ids) if ids.is_empty())
@@ -167,20 +137,17 @@ impl Admin {
                 return Err(RequestError::NoLeader { reason });
             }
             let checked = *membership.log_id();
-            let unchanged = [Precondition::LastMembershipLogId { last_membership_log_id: checked }];
+            let phases = phases::plan(membership.membership(), &change)?;
             // Use a separate task: a change of voters has two phases, and the second must be proposed even if the
             // caller has stopped waiting.
-            let proposed = to_raft_change(&raft, change.clone());
-            let retain_as_learner = matches!(change, MemberChange::Demote(_));
-            let proposing = tokio::spawn(async move {
-                raft.change_membership_if(proposed, retain_as_learner, unchanged).await
-            });
+            let proposing =
+                tokio::spawn(async move { phases::commit(&raft, checked, phases).await });
             let proposed = timeout_at(deadline, proposing).await;
             let proposed = proposed.map(|joined| {
                 joined.unwrap_or(Err(RaftError::Fatal(openraft::errors::Fatal::Stopped)))
             });
             let reason = match proposed {
-                Ok(Ok(_)) => return Ok(()),
+                Ok(Ok(())) => return Ok(()),
                 // The first of the two phases may have been committed.
                 Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
                     return Err(RequestError::OutcomeUnknown {

@@ -36,7 +36,7 @@ use crate::types::{
     Access, AccessChange, AccountChange, ClusterId, Command, LogId, NodeId, Operation, ROOT,
 };
 
-type Payload = EntryPayload<EncodedBatch, NodeId, PeerNode>;
+type Payload = EntryPayload<EncodedBatch, Membership>;
 
 /// The password of `root` in a cluster that this node founds.
 pub(crate) struct RootPassword {

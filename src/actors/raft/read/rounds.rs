@@ -285,9 +285,7 @@ pub async fn confirm(raft: &RaftHandle, limit: Duration) -> Round {
         let committed = raft.metrics().borrow_watched().local_committed;
         return Ok(committed.map_or(0, |id| id.index));
     }
-    raft.hurry();
     let confirmed = timeout(limit, raft.get_read_linearizer(ReadPolicy::ReadIndex)).await;
-    raft.hurry();
     match confirmed {
         Ok(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
         Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_)))) => {

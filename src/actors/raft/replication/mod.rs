@@ -4,7 +4,6 @@
 //! * [`addresses`]: the choice of the address at which to dial a peer;
 //! * [`reachability`]: whether a follower can connect to its leader;
 //! * `round_trips`: the round-trip time to each peer;
-//! * `voter_logs`: what a new leader knows about its followers' logs;
 //! * [`network`]: openraft's network layer;
 //! * [`pipeline`]: pipelined appends;
 //! * [`transfer`]: chunked snapshot transfer.
@@ -19,4 +18,3 @@ pub mod pipeline;
 pub mod reachability;
 mod round_trips;
 pub mod transfer;
-mod voter_logs;

@@ -20,8 +20,8 @@ use openraft::errors::{
 };
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, ConflictHint, SnapshotResponse,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::TypeConfigExt;
 use openraft::{OptionalSend, RaftNetworkV2, StorageError};
@@ -30,15 +30,14 @@ use tokio::time::Instant;
 use super::peers::{Lane, PeerError, Peers};
 use super::pipeline::{self, EMPTY_REQUEST_DELAY, Signals};
 use super::transfer::{self, Pace, SendError};
-use super::voter_logs::VoterLogs;
 use crate::actors::peer::link::LinkError;
 use crate::actors::raft::leadership::failure_tracker::FailureTracker;
 use crate::actors::raft::observer::{self, Event};
 use crate::actors::raft::purge::CatchUps;
 use crate::actors::raft::read::lease::Promise;
-use crate::actors::raft::rpc::{self, Request, Response};
+use crate::actors::raft::rpc::{self, AppendEntriesResponse, Request, Response};
 use crate::actors::raft::state_machine::SnapshotData;
-use crate::actors::raft::types::{PeerNode, TypeConfig, Vote};
+use crate::actors::raft::types::{PeerNode, RaftLogId, TypeConfig, Vote};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{NodeId, since};
 
@@ -47,7 +46,6 @@ pub struct NetworkFactory {
     own_id: NodeId,
     peers: Peers,
     acknowledged: Acknowledged,
-    voter_logs: VoterLogs,
     signals: Signals,
     catch_ups: CatchUps,
     /// The rate limit for snapshots to each peer; 0 means unlimited.
@@ -91,7 +89,6 @@ impl NetworkFactory {
             own_id,
             peers,
             acknowledged,
-            voter_logs: VoterLogs::default(),
             signals,
             catch_ups,
             snapshot_bytes_per_second,
@@ -110,7 +107,6 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             node: node.clone(),
             peers: self.peers.clone(),
             acknowledged: self.acknowledged.clone(),
-            voter_logs: self.voter_logs.clone(),
             signals: self.signals.clone(),
             catch_ups: self.catch_ups.clone(),
             lane: Lane::Raft,
@@ -131,7 +127,6 @@ pub struct PeerClient {
     node: PeerNode,
     peers: Peers,
     acknowledged: Acknowledged,
-    voter_logs: VoterLogs,
     signals: Signals,
     catch_ups: CatchUps,
     lane: Lane,
@@ -158,55 +153,48 @@ impl PeerClient {
 
     async fn append(
         &self,
-        mut rpc: AppendEntriesRequest<TypeConfig>,
+        rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let limit = match rpc.entries.is_empty() {
             true => option.soft_ttl(),
             false => APPEND_TIMEOUT.max(option.soft_ttl()),
         };
-        if let Some(shortcut) = self.voter_logs.shorten(self.target, &mut rpc) {
-            self.acknowledged.note(self.target, rpc.vote, shortcut.last_index);
-            if shortcut.is_answered_locally {
-                return Ok(AppendEntriesResponse::PartialSuccess(rpc.prev_log_id));
-            }
-        }
-        let (vote, prev_index) = (rpc.vote, rpc.prev_log_id.map(|id| id.index));
-        let last = rpc.entries.last().map(|entry| entry.log_id.index).or(prev_index);
+        let (vote, prev, last) = (rpc.vote, rpc.prev_log_id, rpc.last_log_id());
         // Read this before sending. An acknowledgement recorded later may be newer than this request's response.
-        let acknowledged_index = self.acknowledged.get(self.target, &vote);
-        let term = vote.leader_id.term;
-        observer::notify(self.own_id, Event::Led { term });
-        let response = match self.send_append(rpc, limit).await? {
-            rpc::AppendEntriesResponse::Success => AppendEntriesResponse::Success,
-            rpc::AppendEntriesResponse::Conflict if prev_index.is_some() => {
-                AppendEntriesResponse::Conflict
+        let acknowledged = self.acknowledged.get(self.target, &vote);
+        observer::notify(self.own_id, Event::Led { term: vote.leader_id.term });
+        let hint = match self.send_append(rpc, limit).await? {
+            AppendEntriesResponse::Success => return Ok(self.acknowledge(vote, last)),
+            AppendEntriesResponse::HigherVote(higher) if higher > vote => {
+                return Ok(Err(AppendError::HigherVote(higher)));
             }
-            rpc::AppendEntriesResponse::HigherVote(higher) if higher > vote => {
-                AppendEntriesResponse::HigherVote(higher)
+            AppendEntriesResponse::Conflict => None,
+            AppendEntriesResponse::ConflictWithHint(mut ids)
+                if planted(PlantedBug::ConflictHintCounted) =>
+            {
+                return Ok(self.acknowledge(vote, ids.pop()));
             }
+            AppendEntriesResponse::ConflictWithHint(ids) => Some(ConflictHint::new(ids)),
             _ => return mismatch(),
         };
-        let matched = match &response {
-            AppendEntriesResponse::Success => last,
-            AppendEntriesResponse::PartialSuccess(upto) => upto.map(|id| id.index),
-            AppendEntriesResponse::Conflict
-                if prev_index.is_some() && prev_index <= acknowledged_index =>
-            {
-                return Err(self
-                    .notify_log_regression(acknowledged_index.unwrap_or_default(), limit)
-                    .await);
+        let Some(log_id) = prev else { return mismatch() };
+        match acknowledged {
+            Some(index) if log_id.index <= index => {
+                Err(self.notify_log_regression(index, limit).await)
             }
-            AppendEntriesResponse::Conflict if planted(PlantedBug::ConflictHintCounted) => {
-                prev_index
-            }
-            AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => None,
-        };
-        if let Some(index) = matched {
-            self.acknowledged.note(self.target, vote, index);
-            observer::notify(self.own_id, Event::Counted { term, peer: self.target, index });
+            _ => Ok(Err(AppendError::Conflict { log_id, hint })),
         }
-        Ok(response)
+    }
+
+    /// Records that the peer's log is durable up to `last`, and returns that result for openraft.
+    fn acknowledge(&self, vote: Vote, last: Option<RaftLogId>) -> AppendResult<TypeConfig> {
+        if let Some(RaftLogId { index, .. }) = last {
+            self.acknowledged.note(self.target, vote, index);
+            let counted = Event::Counted { term: vote.leader_id.term, peer: self.target, index };
+            observer::notify(self.own_id, counted);
+        }
+        Ok(last)
     }
 
     /// Sends an append. If it is a heartbeat that the peer accepts, records the peer's promise.
@@ -214,7 +202,7 @@ impl PeerClient {
         &self,
         rpc: AppendEntriesRequest<TypeConfig>,
         limit: Duration,
-    ) -> Result<rpc::AppendEntriesResponse, RPCError<TypeConfig>> {
+    ) -> Result<AppendEntriesResponse, RPCError<TypeConfig>> {
         let (term, since) = (rpc.vote.leader_id.term, Instant::now());
         let level = self.peers.dialer().versions.level();
         let request = match self.lane {
@@ -224,7 +212,7 @@ impl PeerClient {
         match self.send_rpc(request, limit, RPCTypes::AppendEntries).await? {
             Response::Append(response) => Ok(response),
             Response::Heartbeat { response, promise_ms } => {
-                if !matches!(response, rpc::AppendEntriesResponse::HigherVote(_)) {
+                if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
                     let duration = Duration::from_millis(promise_ms);
                     self.peers.promises().insert(self.target, Promise { term, since, duration });
                 }
@@ -287,8 +275,12 @@ struct LogRegressed {
 }
 
 fn vote_request(request: &VoteRequest<TypeConfig>) -> rpc::VoteRequest {
-    let VoteRequest { vote, last_log_id, leadership_transfer } = *request;
-    rpc::VoteRequest { vote, last_log_id, leadership_transfer }
+    let VoteRequest { vote, last_log_id, leadership_transfer_from: from } = *request;
+    assert!(
+        from.is_none_or(|from| from.leader_id.term + 1 == vote.leader_id.term),
+        "a successor campaigns in the next term"
+    );
+    rpc::VoteRequest { vote, last_log_id, leadership_transfer: from.is_some() }
 }
 
 fn mismatch<T>() -> Result<T, RPCError<TypeConfig>> {
@@ -302,7 +294,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         self.append(rpc, option).await
     }
 
@@ -335,21 +327,18 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         // In a voluntary transfer the leader notifies its followers, which then vote immediately. A failed leader
         // cannot, so a takeover uses `Succeed`, which has each voter verify the failure.
-        let (term, own_last) = (rpc.vote.leader_id.term, rpc.last_log_id);
+        let (term, rpc) = (rpc.vote.leader_id.term, vote_request(&rpc));
         observer::notify(self.own_id, Event::Voted { term, candidate: self.own_id });
         let failed_leader =
             self.failure_tracker.replaced_leader(term).filter(|_| rpc.leadership_transfer);
         let (request, lane) = match failed_leader {
-            Some(leader) => (Request::Succeed { leader, vote: vote_request(&rpc) }, Lane::Forward),
-            None => (Request::Vote(vote_request(&rpc)), self.lane),
+            Some(leader) => (Request::Succeed { leader, vote: rpc }, Lane::Forward),
+            None => (Request::Vote(rpc), self.lane),
         };
         let limit = option.soft_ttl();
         let result = self.peers.ask(self.target, &self.node, lane, &request, limit).await;
         match result.map_err(|error| self.rpc_error(error, RPCTypes::Vote, limit))? {
-            Response::Vote(response) => {
-                self.voter_logs.note_vote(self.target, term, own_last, &response);
-                Ok(response)
-            }
+            Response::Vote(response) => Ok(response),
             _ => mismatch(),
         }
     }
@@ -417,7 +406,12 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             }),
         };
         match &sent {
-            Ok(_) => metrics.snapshot_send.observe(started.elapsed()),
+            Ok(response) => {
+                if response.vote == vote {
+                    self.acknowledged.note(self.target, vote, upto);
+                }
+                metrics.snapshot_send.observe(started.elapsed());
+            }
             Err(_) => {
                 self.catch_ups.unregister(self.target, catch_up.number);
                 metrics.snapshot_send_failures.inc();

@@ -5,15 +5,9 @@
 //! that has arrived in the meantime together.
 //!
 //! An empty request carries the commit index. It is sent once nothing has been in flight for [`EMPTY_REQUEST_DELAY`], unless new
-//! entries carry the index first. The delay is skipped while follower reads wait for the commit index, and while
-//! openraft confirms its quorum, which also uses empty requests.
+//! entries carry the index first. The delay is skipped while follower reads wait for the commit index.
 //!
-//! An empty request is not sent while another request that ends at the same log id is in flight. openraft could not
-//! tell their responses apart: it would take the first response as proof that the peer still followed this leader when
-//! the newest of those requests was created. Leases and reads rely on that time being correct. If such requests overlap
-//! anyway, the earlier responses are suppressed and only the newest is reported.
-//!
-//! The first response that is not a complete success ends the stream. Requests sent after it may still arrive, which
+//! The first response that is not a success ends the stream. Requests sent after it may still arrive, which
 //! Raft tolerates on any network.
 
 use std::pin::Pin;
@@ -23,20 +17,19 @@ use std::time::Duration;
 use futures_util::stream::{self, FuturesOrdered, Stream, StreamExt};
 use openraft::base::BoxStream;
 use openraft::errors::RPCError;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use crate::actors::raft::batching::propose::BatchSequence;
-use crate::actors::raft::types::{RaftLogId, TypeConfig, expected_bytes};
+use crate::actors::raft::types::{TypeConfig, expected_bytes};
 #[doc(hidden)]
 pub use crate::compat::names::actors_raft_replication_pipeline::*;
 
 type Request = AppendEntriesRequest<TypeConfig>;
-type RpcResult = std::result::Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>>;
 
 /// The result of a request as reported to openraft.
-pub type Result = std::result::Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+pub type Result = std::result::Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// The maximum number of requests in flight to one peer.
 const MAX_IN_FLIGHT_REQUESTS: usize = 32;
@@ -55,39 +48,6 @@ pub const EMPTY_REQUEST_DELAY: Duration = Duration::from_millis(1);
 const COMMANDS_PER_DELAY_STEP: usize = 8;
 const MAX_DELAY_STEPS: usize = 8;
 
-/// A summary of a request: its previous log id, its last log id and the size of its entries.
-#[derive(Clone, Copy)]
-struct RequestSummary {
-    prev: Option<RaftLogId>,
-    last: Option<RaftLogId>,
-    len_bytes: usize,
-}
-
-impl RequestSummary {
-    fn new(request: &Request) -> RequestSummary {
-        RequestSummary {
-            prev: request.prev_log_id,
-            last: request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id),
-            len_bytes: expected_bytes(&request.entries),
-        }
-    }
-
-    /// Converts a response for openraft, and returns whether the stream may continue.
-    fn result(self, rpc_result: RpcResult) -> (Result, bool) {
-        let response = match rpc_result {
-            Ok(response) => response,
-            Err(error) => return (Err(error), false),
-        };
-        let stops_short = matches!(
-            &response,
-            AppendEntriesResponse::PartialSuccess(upto) if *upto != self.last
-        );
-        let result = response.into_stream_result(self.prev, self.last);
-        let may_continue = result.is_ok() && !stops_short;
-        (Ok(result), may_continue)
-    }
-}
-
 struct Pipeline<S, F, A>
 where
     A: Future,
@@ -104,8 +64,6 @@ where
     empty_request_at: Instant,
     in_flight: FuturesOrdered<A>,
     bytes_in_flight: usize,
-    /// The number of responses still to suppress.
-    to_suppress: usize,
 }
 
 /// The inputs from outside openraft that determine when requests are sent.
@@ -129,11 +87,11 @@ pub fn run<'a, S, F, A>(
 where
     S: Stream<Item = Request> + Send + 'a,
     F: Fn(Request) -> A + Send + 'a,
-    A: Future<Output = RpcResult> + Send + 'a,
+    A: Future<Output = Result> + Send + 'a,
 {
-    let send = move |summary: RequestSummary, request| {
-        let rpc_result = send(request);
-        async move { (summary, rpc_result.await) }
+    let send = move |len_bytes: usize, request| {
+        let result = send(request);
+        async move { (len_bytes, result.await) }
     };
     let pipeline = Pipeline {
         requests: Box::pin(requests),
@@ -145,11 +103,11 @@ where
         empty_request_at: Instant::now(),
         in_flight: FuturesOrdered::new(),
         bytes_in_flight: 0,
-        to_suppress: 0,
     };
     Box::pin(stream::unfold(Some(pipeline), async |pipeline| {
         let mut pipeline = pipeline?;
-        let (result, may_continue) = pipeline.next_result().await?;
+        let result = pipeline.next_result().await?;
+        let may_continue = matches!(result, Ok(Ok(_)));
         Some((result, may_continue.then_some(pipeline)))
     }))
 }
@@ -157,11 +115,11 @@ where
 impl<S, F, A> Pipeline<S, F, A>
 where
     S: Stream<Item = Request>,
-    F: Fn(RequestSummary, Request) -> A,
-    A: Future<Output = (RequestSummary, RpcResult)>,
+    F: Fn(usize, Request) -> A,
+    A: Future<Output = (usize, Result)>,
 {
     /// Sends due requests while waiting for the next result. Returns `None` after the last one.
-    async fn next_result(&mut self) -> Option<(Result, bool)> {
+    async fn next_result(&mut self) -> Option<Result> {
         loop {
             let is_idle = self.in_flight.is_empty();
             assert!(!is_idle || self.bytes_in_flight == 0, "each response releases its bytes");
@@ -170,16 +128,11 @@ where
             let is_due = self.is_due();
             tokio::select! {
                 biased;
-                Some((summary, rpc_result)) = self.in_flight.next() => {
-                    self.bytes_in_flight -= summary.len_bytes;
+                Some((len_bytes, result)) = self.in_flight.next() => {
+                    self.bytes_in_flight -= len_bytes;
                     let steps = 1 + self.signals.turns.commands() / COMMANDS_PER_DELAY_STEP;
                     self.empty_request_at = Instant::now() + self.empty_request_delay * steps.min(MAX_DELAY_STEPS) as u32;
-                    let (result, may_continue) = summary.result(rpc_result);
-                    let is_suppressed = self.to_suppress > 0 && may_continue;
-                    self.to_suppress = self.to_suppress.saturating_sub(1);
-                    if !is_suppressed {
-                        return Some((result, may_continue));
-                    }
+                    return Some(result);
                 }
                 request = self.requests.next(), if self.has_more_requests && has_capacity && is_due => {
                     match request {
@@ -206,14 +159,11 @@ where
     }
 
     fn send_request(&mut self, request: Request) {
-        let summary = RequestSummary::new(&request);
+        let len_bytes = expected_bytes(&request.entries);
         assert!(self.in_flight.len() < MAX_IN_FLIGHT_REQUESTS, "the pipeline is bounded");
-        if request.entries.is_empty() {
-            self.to_suppress = self.in_flight.len();
-        }
-        self.requested_end = summary.last.map_or(0, |id| id.index + 1);
-        self.bytes_in_flight += summary.len_bytes;
-        self.in_flight.push_back((self.send)(summary, request));
+        self.requested_end = request.last_log_id().map_or(0, |id| id.index + 1);
+        self.bytes_in_flight += len_bytes;
+        self.in_flight.push_back((self.send)(len_bytes, request));
     }
 }
 

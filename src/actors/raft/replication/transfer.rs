@@ -16,9 +16,7 @@ use std::time::Duration;
 use actix::Addr;
 use bytes::Bytes;
 use openraft::alias::SnapshotOf;
-use openraft::async_runtime::WatchReceiver;
-use openraft::errors::RaftError;
-use openraft::raft::{AppendEntriesRequest, SnapshotResponse};
+use openraft::raft::SnapshotResponse;
 use tokio::time::{Instant, sleep_until};
 
 use self::window::Window;
@@ -101,7 +99,7 @@ pub async fn send(
     log::info!("sent a snapshot of {chunks} chunks to {}", link.address());
     let end = Request::SnapshotEnd { transfer, vote, meta: snapshot.meta };
     match ask(&link, &end, pace.timeout).await? {
-        Response::SnapshotEnd(response) => Ok(response),
+        Response::SnapshotEnd(response) if response.vote >= vote => Ok(response),
         _ => Err(PeerError::Mismatch.into()),
     }
 }
@@ -199,7 +197,8 @@ pub async fn end(
     let received =
         map_storage_error(storage.send(FinishReceive { transfer }).await.map_err(unavailable)?)?;
     let response = if received.last.map(raft_log_id) == meta.last_log_id {
-        install(raft, transfer, vote, meta).await.map_err(unavailable)
+        let snapshot = openraft::Snapshot { meta, snapshot: SnapshotData::Received { transfer } };
+        raft.install_full_snapshot(vote, snapshot).await.map_err(unavailable)
     } else {
         let detail = format!(
             "snapshot mismatch: its metadata ends at {:?}, but its data ends at {:?}",
@@ -209,28 +208,4 @@ pub async fn end(
     };
     storage.do_send(DropReceived { transfer });
     Ok(Response::SnapshotEnd(response?))
-}
-
-/// Has Raft install a received snapshot, and returns once this node would still have its state after a crash.
-async fn install(
-    raft: &Raft,
-    transfer: u64,
-    vote: Vote,
-    meta: SnapshotMeta,
-) -> Result<SnapshotResponse<TypeConfig>, RaftError<TypeConfig>> {
-    let last = meta.last_log_id;
-    let snapshot = openraft::Snapshot { meta, snapshot: SnapshotData::Received { transfer } };
-    let response = raft.install_full_snapshot(vote, snapshot).await?;
-    // openraft skips a snapshot whose entries are in its log, although they may not be flushed yet. An append waits for that.
-    if raft.metrics().borrow_watched().snapshot < last {
-        let (prev_log_id, entries) = (last, Vec::new());
-        raft.append_entries(AppendEntriesRequest {
-            vote,
-            prev_log_id,
-            entries,
-            leader_commit: None,
-        })
-        .await?;
-    }
-    Ok(response)
 }

@@ -224,6 +224,7 @@ fn messages_and_records_have_their_released_bytes() {
         lines(errors()),
         lines(samples! { AppendEntriesResponse:
             Success, PartialSuccess(Some(id(300))), Conflict, HigherVote(leader()),
+            ConflictWithHint(vec![id(200), id(300)]),
         }),
         lines(samples! { NodeRequest:
             Status, Stats, Health, Metrics, Compact, LogFilter, SetLogFilter("info".into()),

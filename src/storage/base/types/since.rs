@@ -113,3 +113,6 @@ pub const CLOCK_BOUND: Level = 12;
 
 /// `Step::SetState`.
 pub const NODE_STATE: Level = 12;
+
+/// `AppendEntriesResponse::ConflictWithHint`.
+pub const CONFLICT_HINTS: Level = 12;

@@ -4,12 +4,12 @@ use std::sync::Mutex;
 
 use futures_util::FutureExt;
 use openraft::EntryPayload;
-use openraft::raft::StreamAppendError;
+use openraft::raft::AppendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::advance;
 
 use super::*;
-use crate::actors::raft::types::{Entry, Vote, raft_log_id};
+use crate::actors::raft::types::{Entry, RaftLogId, Vote, raft_log_id};
 use crate::types::LogId;
 
 fn at(index: u64) -> RaftLogId {
@@ -27,7 +27,7 @@ fn request(before: u64, last: u64) -> Request {
     }
 }
 
-type Reply = oneshot::Sender<RpcResult>;
+type Reply = oneshot::Sender<Result>;
 
 /// A peer whose responses the test controls.
 struct Peer {
@@ -71,7 +71,7 @@ impl Peer {
         let mut peer = self;
         peer.enqueue(request(0, 2));
         assert_eq!(peer.acknowledged(), None);
-        peer.respond(0, Success);
+        peer.accept(0);
         assert_eq!(peer.acknowledged(), Some(2));
         peer.enqueue(request(2, 2));
         peer
@@ -84,8 +84,13 @@ impl Peer {
         self.requests.send(request).unwrap();
     }
 
+    fn accept(&self, nth: usize) {
+        let (before, count) = self.arrived()[nth];
+        self.respond(nth, Ok(Some(at(before + count as u64))));
+    }
+
     /// Responds to the `nth` request received.
-    fn respond(&self, nth: usize, response: AppendEntriesResponse<TypeConfig>) {
+    fn respond(&self, nth: usize, response: AppendResult<TypeConfig>) {
         let reply = self.replies.lock().unwrap()[nth].take().unwrap();
         assert!(reply.send(Ok(response)).is_ok());
     }
@@ -108,17 +113,15 @@ impl Peer {
     }
 }
 
-use AppendEntriesResponse::{Conflict, PartialSuccess, Success};
-
 #[tokio::test(start_paused = true)]
 async fn requests_are_pipelined_and_responses_stay_in_order() {
     let mut peer = Peer::new();
     (0..3).for_each(|n| peer.enqueue(request(n, n + 1)));
     assert_eq!(peer.acknowledged(), None);
     assert_eq!(peer.arrived(), [(0, 1), (1, 1), (2, 1)]);
-    peer.respond(1, Success);
+    peer.accept(1);
     assert_eq!(peer.acknowledged(), None, "the first request has no response yet");
-    peer.respond(0, Success);
+    peer.accept(0);
     assert_eq!([peer.acknowledged(), peer.acknowledged()], [Some(1), Some(2)]);
     assert_eq!(peer.acknowledged(), None);
 }
@@ -130,7 +133,7 @@ async fn empty_request_waits_while_others_are_in_flight() {
     peer.enqueue(request(2, 2));
     assert_eq!(peer.acknowledged(), None);
     assert_eq!(peer.arrived(), [(0, 2)]);
-    peer.respond(0, Success);
+    peer.accept(0);
     assert_eq!([peer.acknowledged(), peer.acknowledged()], [Some(2), None]);
     assert_eq!(peer.arrived(), [(0, 2)], "new entries may still carry the commit index");
     advance(EMPTY_REQUEST_DELAY).await;
@@ -170,12 +173,12 @@ async fn reads_disable_the_delay() {
     peer.hurry_until.send_replace(Instant::now() + EMPTY_REQUEST_DELAY / 2);
     assert_eq!(peer.acknowledged(), None);
     assert_eq!(peer.arrived(), [(0, 2), (2, 0)]);
-    peer.respond(1, Success);
+    peer.accept(1);
     assert_eq!(peer.acknowledged(), Some(2));
     peer.enqueue(request(2, 2));
     assert_eq!(peer.acknowledged(), None);
     assert_eq!(peer.arrived().len(), 3, "the delay is still disabled");
-    peer.respond(2, Success);
+    peer.accept(2);
     advance(EMPTY_REQUEST_DELAY / 2).await;
     assert_eq!(peer.acknowledged(), Some(2));
     peer.enqueue(request(2, 2));
@@ -184,52 +187,24 @@ async fn reads_disable_the_delay() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn response_to_an_empty_request_replaces_earlier_ones() {
-    let mut peer = Peer::new();
-    peer.enqueue(request(0, 2));
-    peer.log_end.send_replace(9); // entries that openraft does not know of yet
-    peer.enqueue(request(2, 2));
-    assert_eq!(peer.acknowledged(), None);
-    assert_eq!(peer.arrived(), [(0, 2), (2, 0)]);
-    peer.respond(0, Success);
-    assert_eq!(
-        peer.acknowledged(),
-        None,
-        "the first response must be suppressed: both requests end at the same log id"
-    );
-    peer.respond(1, Success);
-    assert_eq!([peer.acknowledged(), peer.acknowledged()], [Some(2), None]);
-}
-
-#[tokio::test(start_paused = true)]
 async fn requests_to_a_hung_peer_are_bounded() {
     let mut peer = Peer::new();
     (0..2 * MAX_IN_FLIGHT_REQUESTS as u64).for_each(|n| peer.enqueue(request(n, n + 1)));
     assert_eq!(peer.acknowledged(), None);
     assert_eq!(peer.arrived().len(), MAX_IN_FLIGHT_REQUESTS);
-    peer.respond(0, Success);
+    peer.accept(0);
     assert_eq!([peer.acknowledged(), peer.acknowledged()], [Some(1), None]);
     assert_eq!(peer.arrived().len(), MAX_IN_FLIGHT_REQUESTS + 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn stream_ends_at_the_first_conflict_or_partial_success() {
-    let conflict = |result: &Option<Option<Result>>| match result {
-        Some(Some(Ok(Err(StreamAppendError::Conflict(at))))) => Some(at.index),
-        _ => None,
-    };
-    for response in [Conflict, PartialSuccess(Some(at(5)))] {
-        let mut peer = Peer::new();
-        peer.enqueue(request(4, 6));
-        peer.enqueue(request(6, 7));
-        assert_eq!(peer.acknowledged(), None);
-        let is_conflict = matches!(response, Conflict);
-        peer.respond(0, response);
-        let result = peer.poll_result();
-        match is_conflict {
-            true => assert_eq!(conflict(&result), Some(4), "{result:?}"),
-            false => assert!(matches!(result, Some(Some(Ok(Ok(Some(id))))) if id.index == 5)),
-        }
-        assert!(matches!(peer.poll_result(), Some(None)), "the stream has ended");
-    }
+async fn stream_ends_at_the_first_conflict() {
+    let mut peer = Peer::new();
+    peer.enqueue(request(4, 6));
+    peer.enqueue(request(6, 7));
+    assert_eq!(peer.acknowledged(), None);
+    let conflict = Err(AppendError::Conflict { log_id: at(4), hint: None });
+    peer.respond(0, conflict.clone());
+    assert_eq!(peer.poll_result(), Some(Some(Ok(conflict))));
+    assert_eq!(peer.poll_result(), Some(None), "the stream has ended");
 }

@@ -1,0 +1,123 @@
+//! The policy that decides whether this node is fit to lead. It alone switches elections on and off, and hands over because of
+//! a disk.
+//!
+//! * A leader hands over to a voter that is fitter than itself. Leadership thus does not circulate if all disks are full.
+//! * A stalled node campaigns only if no other member wins an election, since it may have entries that they lack.
+//! * A node that has just started campaigns only when it has looked for a successor of its cluster, and when any promise from
+//!   before its restart has expired. Two old members that are close to each other could otherwise elect a leader before a distant
+//!   successor has answered.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver;
+use tokio::time::{Instant, sleep};
+
+use super::{best_successor, step_aside, takeover};
+use crate::actors::raft::batching::propose::RaftHandle;
+use crate::actors::raft::context::{Context, peer_progress};
+use crate::actors::raft::monitor::is_running;
+use crate::types::{NodeId, since};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The most entries that the successor of a full leader may be missing. It cannot be elected before it has them.
+const MAX_SUCCESSOR_LAG: u64 = 16;
+
+/// How well a node could serve as the leader, from worst to best.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Fitness {
+    /// Its log or its store hangs (`log_stall`, `apply_stall`).
+    Stalled,
+    /// Its disk is full, so it would refuse the puts of the whole cluster ([`crate::actors::space`]).
+    Full,
+    Fit,
+}
+
+impl Fitness {
+    pub fn own(context: &Context) -> Fitness {
+        let (stalls, is_full) = (&context.peers.stalls, context.is_full());
+        // The log of a full disk may be waiting for space.
+        Fitness::new(stalls.own().is_some() || stalls.is_log_stalled() && !is_full, is_full)
+    }
+
+    pub fn of_member(context: &Context, id: NodeId) -> Fitness {
+        Fitness::new(context.peers.stalls.includes(id), context.full_members().contains(&id))
+    }
+
+    fn new(is_stalled: bool, is_full: bool) -> Fitness {
+        match (is_stalled, is_full) {
+            (true, _) => Fitness::Stalled,
+            (false, true) => Fitness::Full,
+            (false, false) => Fitness::Fit,
+        }
+    }
+
+    /// Returns whether a leader hands over. One that is only full still serves, so it waits until the successor `is_prepared`.
+    fn yields_to(self, successor: Fitness, is_prepared: bool) -> bool {
+        self < successor && (self == Fitness::Stalled || is_prepared)
+    }
+}
+
+/// Applies the policy until this Raft instance stops.
+pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
+    // Raft has published the members in its log by the time that it handles a request. Those in the store may be older.
+    if raft.with_raft_state(|_| ()).await.is_err()
+        || context.find_successor(context.members().members).await
+    {
+        return;
+    }
+    if raft.voter_ids().eq([context.own_id()]) && raft.trigger().elect(false).await.is_err() {
+        log::warn!("failed to start an election: Raft has stopped");
+    }
+    context.peers.dialer().spawner.spawn(takeover::run(context.clone(), raft.clone()));
+    sleep(context.remaining_restart_promise()).await;
+    let (mut leader_seen_at, mut is_enabled) = (Instant::now(), false);
+    while is_running(&context, &raft) {
+        let fitness = Fitness::own(&context);
+        if fitness != Fitness::Stalled || context.leader(&raft).is_some() {
+            leader_seen_at = Instant::now();
+        }
+        let may_campaign = fitness != Fitness::Stalled
+            || leader_seen_at.elapsed() > context.timing.contact_timeout();
+        if std::mem::replace(&mut is_enabled, may_campaign) != may_campaign {
+            raft.runtime_config().elect(may_campaign);
+        }
+        // A KVS node is the only member of its Raft cluster.
+        if context.is_eventual() && is_enabled {
+            return;
+        }
+        if fitness != Fitness::Fit && context.leads(&raft) {
+            hand_over(&context, &raft, fitness).await;
+        }
+        context.next_tick(CHECK_INTERVAL).await;
+    }
+}
+
+async fn hand_over(context: &Context, raft: &RaftHandle, own: Fitness) {
+    let Some(successor) = best_successor(context, raft) else { return };
+    // A new leader first waits for the followers to report their disks.
+    let knows_disks = context.level() >= since::CHECK_IN
+        && context.led_for() >= context.timing.election_timeout_min;
+    let progress =
+        peer_progress(&raft.metrics().borrow_watched(), std::slice::from_ref(&successor));
+    let has_caught_up = progress.values().any(|peer| peer.lag <= MAX_SUCCESSOR_LAG);
+    if own.yields_to(Fitness::of_member(context, successor.node_id), knows_disks && has_caught_up) {
+        let condition = if own == Fitness::Full { "is full" } else { "has stalled" };
+        log::warn!("the leader's disk {condition}; transferring leadership to {}", successor.name);
+        step_aside(context, raft, Instant::now() + context.timing.contact_timeout()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Fitness::{Fit, Full, Stalled};
+
+    #[test]
+    fn leader_yields_only_to_a_fitter_voter() {
+        let all = [Stalled, Full, Fit];
+        let table = |is_prepared| all.map(|own| all.map(|other| own.yields_to(other, is_prepared)));
+        assert_eq!(table(true), [[false, true, true], [false, false, true], [false; 3]]);
+        assert_eq!(table(false), [[false, true, true], [false; 3], [false; 3]]);
+    }
+}

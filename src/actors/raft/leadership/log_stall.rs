@@ -1,0 +1,85 @@
+//! Detection of a log whose disk hangs: no flush completes for twice the maximum election timeout.
+//!
+//! Entries still commit without a leader's disk. But they accumulate in its memory, which is bounded, and it stops applying once a
+//! checkpoint or a vote also waits for the disk. It therefore hands over ([`super::fitness`]). A follower stops acknowledging
+//! heartbeats, so that its leader neither counts on it nor hands over to it.
+//!
+//! A disk that is merely slow is not handled, because only an operator knows how slow is too slow. The metrics show it,
+//! and `POST /transfer` moves leadership.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::actors::raft::batching::propose::RaftHandle;
+use crate::actors::raft::context::Context;
+use crate::actors::raft::instance::Instance;
+use crate::storage::log::Lsn;
+
+/// The number of checks per stall timeout.
+const CHECKS_PER_TIMEOUT: u32 = 12;
+
+/// A detector that tracks how long staged data has waited without any flush completing.
+#[derive(Default)]
+struct StallDetector {
+    since: Option<(Lsn, Instant)>,
+}
+
+impl StallDetector {
+    /// Returns how long the log has been stuck at `durable`.
+    fn stalled_for(&mut self, has_staged: bool, durable: Lsn, now: Instant) -> Duration {
+        if !has_staged {
+            self.since = None;
+            return Duration::ZERO;
+        }
+        match self.since {
+            Some((at, since)) if at == durable => now - since,
+            _ => {
+                self.since = Some((durable, now));
+                Duration::ZERO
+            }
+        }
+    }
+}
+
+/// Monitors log flushes until this Raft instance stops.
+pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
+    let Context { log, peers, space, .. } = &*context;
+    let raft = Instance::new(&context, &raft);
+    let (stall_timeout, mut detector) = (raft.timing.contact_timeout(), StallDetector::default());
+    while let Some(log) = log.load_full().filter(|_| raft.is_running()) {
+        let is_stalled =
+            detector.stalled_for(log.staged_bytes() > 0, log.durable(), Instant::now())
+                >= stall_timeout;
+        peers.stalls.is_log_stalled.store(is_stalled, Ordering::Relaxed);
+        if is_stalled && !space.is_full() {
+            log::warn!(
+                "this node's disk has stalled, so it acknowledges no writes; check the disk of its log"
+            );
+        }
+        drop(log);
+        raft.next_tick(stall_timeout / CHECKS_PER_TIMEOUT).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn staged_data_without_flush_progress_is_a_stall() {
+        let (mut detector, started) = (StallDetector::default(), Instant::now());
+        let mut stalled_for = |has_staged, durable, after_ms| {
+            let now = started + Duration::from_millis(after_ms);
+            detector.stalled_for(has_staged, Lsn(durable), now).as_millis()
+        };
+        assert_eq!(stalled_for(true, 5, 0), 0);
+        assert_eq!(stalled_for(true, 5, 100), 100);
+        assert_eq!(stalled_for(true, 6, 200), 0, "a flush has completed");
+        assert_eq!(stalled_for(true, 6, 300), 100);
+        assert_eq!(stalled_for(false, 6, 400), 0, "nothing is staged");
+        assert_eq!(stalled_for(true, 6, 900), 0, "idle time does not count");
+    }
+}
