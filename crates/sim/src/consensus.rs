@@ -81,7 +81,7 @@ impl Observer for Checker {
     }
 
     fn delay(&self, point: DelayPoint) -> Option<Duration> {
-        let one_in = if point == DelayPoint::Takeover { 2 } else { 20 };
+        let one_in = if point == DelayPoint::Takeover { 2 } else { 3 };
         let is_delayed = self.delays_tasks.get() && self.world.random.one_in(one_in);
         is_delayed.then(|| Duration::from_millis(self.world.random.below(500)))
     }

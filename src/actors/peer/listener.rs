@@ -37,6 +37,7 @@ use super::versions::Versions;
 pub use crate::compat::names::actors_peer_listener::*;
 use crate::env::Random;
 use crate::metrics::{InFlight, Limit, Metrics};
+use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::NodeId;
 
 /// The maximum number of authenticated connections: four for each of 64 peers, since a peer opens one per lane (kind of
@@ -187,7 +188,11 @@ impl PeerServer {
         let name = info.name.clone();
         let mut changed = self.info.clone();
         let reset = async {
-            let _ = changed.wait_for(|info| info.node_id != incarnation).await;
+            let _ = changed
+                .wait_for(|info| {
+                    info.node_id != incarnation && !planted(PlantedBug::IncarnationNotChecked)
+                })
+                .await;
         };
         let mut renewals = self.renewals.clone();
         let renewal_grace_expired = async {

@@ -120,16 +120,19 @@ mod built {
         seeds: Range<u64>,
         args: &PlantedArgs,
     ) -> io::Result<Option<(u64, String)>> {
-        let with = |name: &str| {
-            Scenario::Cluster(Selection { with: vec![name.into()], without: Vec::new() })
+        let with = |names: &str| {
+            Scenario::Cluster(Selection {
+                with: names.split(',').map(String::from).collect(),
+                without: Vec::new(),
+            })
         };
         let scenario = match bug {
             _ if bug.is_of_replicas() => Scenario::Replicas,
             _ if PlantedBug::OF_BACKUPS.contains(&bug) => with("backup"),
             PlantedBug::MissingLogTakenForEmpty => with("file_lost"),
-            PlantedBug::FailedLeaderRenewsLease | PlantedBug::OutdatedMetricsTrusted => {
-                with("delayed_tasks")
-            }
+            PlantedBug::IncarnationNotChecked => with("bit_flip_page,scrub"),
+            PlantedBug::OutdatedMetricsTrusted => with("delayed_tasks,leader_transfer"),
+            PlantedBug::FailedLeaderRenewsLease => with("delayed_tasks"),
             _ => Scenario::Cluster(Selection::default()),
         };
         let (jobs, plant) = (args.jobs.count(), Some(bug.name().into()));
