@@ -41,7 +41,7 @@ impl Removals {
                 || world.is_paused(name)
                 || world.is_log_stalled(name)
                 || operator.lacks_space(name)
-                || operator.is_corrupted(name)
+                || operator.with_machine(name, |machine| machine.corrupted_id.is_some())
                 || links.iter().any(|(_, (from, to))| from == name || to == name)
         };
         for name in operator.machines().into_iter().filter(has_fault) {
