@@ -64,7 +64,7 @@ struct Leader {
     may_hold_lease: bool,
 }
 
-/// What an incarnation has told the others. The maps are by term.
+/// The votes, acknowledgements and promises of an incarnation, by term.
 #[derive(Default)]
 struct Incarnation {
     has_lease_reads: bool,

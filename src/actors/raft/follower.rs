@@ -104,8 +104,8 @@ impl Follower<'_> {
             let reason = "the leader is considered failed, and its successor is being elected";
             return Err(RequestError::NotReady { reason: reason.into() });
         }
-        // Record the contact on arrival. The response waits for the disk, and a slow disk must not make the leader look
-        // lost.
+        // Record the contact on arrival. The response may wait for the disk, and a slow disk must not make the leader
+        // look lost.
         if rpc.vote >= self.raft.metrics().borrow_watched().vote {
             self.context.note_message_from_leader(&rpc.vote);
         }

@@ -124,7 +124,7 @@ impl RaftHandle {
         &self.catch_ups
     }
 
-    /// Temporarily disables the delay on commit index updates and quorum checks, because reads are waiting for them.
+    /// Temporarily disables the delay on commit index updates, because reads are waiting for them.
     pub fn hurry(&self) {
         self.hurry_until.send_replace(Instant::now() + NO_DELAY_PERIOD);
     }

@@ -24,7 +24,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The most entries that the successor of a full leader may be missing. It cannot be elected before it has them.
 const MAX_SUCCESSOR_LAG: u64 = 16;
 
-/// How well a node could serve as the leader, from worst to best.
+/// The fitness of a node for leadership, in ascending order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fitness {
     /// Its log or its store hangs (`log_stall`, `apply_stall`).
