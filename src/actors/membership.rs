@@ -48,6 +48,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use arc_swap::ArcSwapOption;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
@@ -142,6 +143,8 @@ struct Shared {
     commit_rate: Arc<std::sync::Mutex<commit_rate::CommitRate>>,
     replacement: Arc<std::sync::Mutex<replacement::ReplacementRequests>>,
     rejoin: Rejoin,
+    /// The incarnation of this node whose admission a leader has denied (`removal_check.rs`).
+    denied_incarnation: Arc<ArcSwapOption<NodeId>>,
     /// The earliest time at which to retry a failed address announcement.
     next_announcement_at: Arc<std::sync::Mutex<Option<Instant>>>,
     /// The last logged result for each seed, used to suppress repeated log lines.
@@ -177,6 +180,7 @@ impl MembershipActor {
             commit_rate: Arc::default(),
             replacement: Arc::default(),
             rejoin,
+            denied_incarnation: Arc::default(),
             etcd_url: options.etcd_url.clone(),
             next_announcement_at: Arc::default(),
             last_seed_results: Arc::default(),

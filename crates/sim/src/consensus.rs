@@ -109,6 +109,9 @@ impl Cluster {
                 *highest = index.max(*highest);
             }
             Event::Promised { term, until } => drop(node.promises.insert(term, until - ROUNDING)),
+            // A request may arrive after its election is decided.
+            Event::Voted { term, candidate }
+                if self.leaders.get(&term).is_some_and(|it| it.id == candidate) => {}
             Event::Voted { term, candidate } => {
                 require(
                     *node.votes.entry(term).or_insert(candidate) == candidate,

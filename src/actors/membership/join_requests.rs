@@ -117,6 +117,7 @@ impl Shared {
             && self.admin.is_corrupt()
             && !has_quorum_without(&self.admin.known_members(), self.admin.own_id());
         self.should_rejoin()
+            || self.has_lost_admission()
             || self.own_member().is_none() && (self.admin.participates() || has_lost_members)
     }
 
@@ -162,8 +163,11 @@ impl Shared {
         }
     }
 
-    /// Returns whether to join as a voter. A member that has moved keeps its role.
+    /// Returns whether to join as a voter. A node that has moved, or has lost its admission, keeps its role.
     fn joins_as_voter(&self) -> bool {
+        if self.has_lost_admission() {
+            return !self.admin.is_permanent_learner();
+        }
         self.should_rejoin() || self.own_member().is_none_or(|own| own.voter)
     }
 

@@ -3,8 +3,12 @@
 //! It may have been down, and a leader that completes its predecessor's change sends no notification. So a member without a
 //! leader asks the members that it knows. Since these may all have been replaced meanwhile, it also looks for other nodes of its
 //! cluster at their addresses, and through `cluster` and `seeds`.
+//!
+//! A node that is not a member need not have been removed: the entry that added it may never have been committed. Only the leader
+//! can tell the two apart, and does so when it handles a join. So a node that has not applied its own admission asks to join again.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
@@ -29,7 +33,7 @@ impl Shared {
             .await;
     }
 
-    async fn repeat_check(&self, interval: Duration, is_removed: impl AsyncFn() -> bool) {
+    async fn repeat_check(&self, interval: Duration, is_non_member: impl AsyncFn() -> bool) {
         loop {
             self.admin.context().next_tick(interval).await;
             // Read the id first. A join during the query starts a new incarnation, to which the result does not apply.
@@ -38,10 +42,26 @@ impl Shared {
                 && !self.admin.leads()
                 && self.admin.removed_incarnation().is_none()
                 && (self.own_member().is_some() || self.admin.was_member());
-            if may_be_removed && is_removed().await {
+            if !may_be_removed || !is_non_member().await {
+                continue;
+            }
+            // A node that has no other nodes configured waits for an operator in both cases.
+            if self.has_unconfirmed_admission() && !self.targets.is_empty() {
+                self.denied_incarnation.store(Some(Arc::new(node_id)));
+            } else {
                 let _ = self.removal.send(NoteRemoval { node_id }).await;
             }
         }
+    }
+
+    fn has_unconfirmed_admission(&self) -> bool {
+        self.admin.participates() && !self.admin.was_member()
+    }
+
+    /// Returns whether only an unapplied entry lists this node as a member, and a leader has denied that it is one.
+    pub(super) fn has_lost_admission(&self) -> bool {
+        self.denied_incarnation.load().as_deref() == Some(&self.admin.own_id())
+            && self.has_unconfirmed_admission()
     }
 
     /// Returns whether a node of this cluster that this one does not know confirms the removal.

@@ -88,6 +88,8 @@ impl Follower<'_> {
         vote: Vote,
         meta: SnapshotMeta,
     ) -> Result<Response, RequestError> {
+        let last_term = meta.last_log_id.map_or(0, |id| log_id(&id).term);
+        require(last_term <= vote.leader_id.term, "a snapshot is newer than its leader")?;
         self.check_leader(&vote, &meta.last_log_id)?;
         transfer::end(&self.context.storage, &self.raft, transfer, vote, meta).await
     }

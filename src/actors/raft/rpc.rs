@@ -323,5 +323,19 @@ impl Request {
     }
 }
 
+impl Response {
+    /// Returns whether its indexes and times leave room for arithmetic. `format` checks those of Raft's own messages.
+    pub(crate) fn is_in_range(&self) -> bool {
+        const LIMIT: u64 = 1 << 60;
+        match *self {
+            Response::ReadIndex { index } | Response::CheckIn { index, .. } => index < LIMIT,
+            Response::Term(number) | Response::Applied { end: number } => number < LIMIT,
+            Response::Heartbeat { promise_ms, .. } => promise_ms < LIMIT,
+            Response::Clock { wall_ms, log_ms } => wall_ms.max(log_ms.unwrap_or(0)) < LIMIT,
+            _ => true,
+        }
+    }
+}
+
 #[cfg(test)]
 mod golden;

@@ -23,7 +23,9 @@ use super::{NAMES, start_three_nodes};
 const APPEND: u64 = 0;
 const VOTE: u64 = 1;
 const TRANSFER: u64 = 3;
+const SNAPSHOT_END: u64 = 6;
 const SENDER: u64 = 77;
+const ONE_VOTER: &[u64] = &[1, 1, SENDER, 1, SENDER, 0, 0, 0, 0];
 
 /// Sends a request as its numbers: `rpc/golden.txt` has examples. A flag, a length and the presence of a value are numbers too.
 async fn send(world: &World, name: &str, parts: &[&[u64]]) -> Response {
@@ -75,6 +77,10 @@ fn impossible_requests_are_refused_and_change_nothing() {
                 (
                     "no voters",
                     &[&[APPEND], &leader, &[1, term, last], &[1, term, last + 1, 2, 0, 0], &[0]],
+                ),
+                (
+                    "later snapshot",
+                    &[&[SNAPSHOT_END, 1], &leader, &[1, term + 2, last + 9], &[0], ONE_VOTER, &[0]],
                 ),
                 ("elected candidate", &[&[VOTE], &leader, &[1, term, last, 1]]),
                 ("own candidacy", &[&[VOTE], &vote(term + 1, own, false), &[1, term, last, 1]]),

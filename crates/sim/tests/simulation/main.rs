@@ -20,6 +20,7 @@ mod hung_members;
 mod invalid_messages;
 mod lease_clock;
 mod lease_reads;
+mod lost_admission;
 mod lost_files;
 mod membership;
 mod peer_seeds;

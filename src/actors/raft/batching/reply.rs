@@ -42,9 +42,12 @@ impl Committed {
             (Err(fatal), _) => (Resolution::Unknown, fatal.to_string()),
         };
         match resolution {
-            Resolution::Applied(outcomes) => send_outcomes(waiting, outcomes),
+            // The applied copy of the entry has come from a peer.
+            Resolution::Applied(outcomes) if outcomes.len() == waiting.len() => {
+                send_outcomes(waiting, outcomes)
+            }
             Resolution::Lost => send_failure(waiting, Attempt::leadership_changing),
-            Resolution::Unknown => {
+            Resolution::Applied(_) | Resolution::Unknown => {
                 send_failure(waiting, || Attempt::Unknown { reason: reason.clone() })
             }
         }

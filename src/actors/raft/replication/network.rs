@@ -166,7 +166,7 @@ impl PeerClient {
         observer::notify(self.own_id, Event::Led { term: vote.leader_id.term });
         let hint = match self.send_append(rpc, limit).await? {
             AppendEntriesResponse::Success => return Ok(self.acknowledge(vote, last)),
-            AppendEntriesResponse::HigherVote(higher) if higher > vote => {
+            AppendEntriesResponse::HigherVote(higher) if self.supersedes(higher, vote) => {
                 return Ok(Err(AppendError::HigherVote(higher)));
             }
             AppendEntriesResponse::Conflict => None,
@@ -185,6 +185,11 @@ impl PeerClient {
             }
             _ => Ok(Err(AppendError::Conflict { log_id, hint })),
         }
+    }
+
+    /// Returns whether a peer's vote ends the leadership `own`. A peer cannot make this node the leader of a later term.
+    fn supersedes(&self, reported: Vote, own: Vote) -> bool {
+        reported > own && !(reported.committed && reported.leader_id.voted_for == self.own_id)
     }
 
     /// Records that the peer's log is durable up to `last`, and returns that result for openraft.
@@ -385,7 +390,11 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let started = Instant::now();
         let upto = snapshot.meta.last_log_id.as_ref().map_or(0, |id| id.index);
         let mut catch_up = self.catch_ups.register(self.target, &self.node.name, upto);
-        let sending = transfer::send(link, vote, snapshot, pace, &metrics);
+        let sending = async {
+            let response = transfer::send(link, vote, snapshot, pace, &metrics).await?;
+            let is_valid = response.vote == vote || self.supersedes(response.vote, vote);
+            is_valid.then_some(response).ok_or(SendError::Peer(PeerError::Mismatch))
+        };
         let sent: Result<_, StreamingError<TypeConfig>> = tokio::select! {
             biased;
             closed = cancel => Err(closed.into()),

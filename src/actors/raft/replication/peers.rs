@@ -319,6 +319,7 @@ async fn ask_soon(
     let response = link.call_soon(payload, send_by, started + timeout).await?;
     match codec::decode(&response)? {
         Response::Failed(error) => Err(PeerError::Failed(error)),
-        response => Ok(response),
+        response if response.is_in_range() => Ok(response),
+        _ => Err(PeerError::Mismatch),
     }
 }

@@ -246,3 +246,10 @@ fn messages_and_records_have_their_released_bytes() {
         Vec::from_iter(differences).join("\n")
     );
 }
+
+#[test]
+fn response_that_would_overflow_is_out_of_range() {
+    assert!(Response::Clock { wall_ms: 1 << 45, log_ms: None }.is_in_range());
+    assert!(!Response::Clock { wall_ms: 0, log_ms: Some(1 << 63) }.is_in_range());
+    assert!(!Response::ReadIndex { index: u64::MAX }.is_in_range());
+}
