@@ -113,6 +113,7 @@ impl Follower<'_> {
         }
         let term = rpc.vote.leader_id.term;
         let (last, is_empty) = (rpc.last_log_id(), rpc.entries.is_empty());
+        let earlier_appends = is_empty.then(|| self.raft.appends_flushed());
         let response = match self.raft.append_entries(rpc).await.map_err(raft_stopped)? {
             Ok(_) => AppendEntriesResponse::Success,
             Err(AppendError::Conflict { hint: Some(hint), .. })
@@ -123,14 +124,10 @@ impl Follower<'_> {
             Err(AppendError::Conflict { .. }) => AppendEntriesResponse::Conflict,
             Err(AppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
         };
-        // openraft answers a heartbeat without waiting for the disk.
-        if is_empty
-            && response == AppendEntriesResponse::Success
-            && self.context.peers.stalls.is_log_stalled()
-        {
-            return Err(RequestError::NotReady {
-                reason: "the log of this node has stalled".into(),
-            });
+        // openraft answers a heartbeat without waiting for the disk, but the leaders of all releases take the answer as proof that
+        // this node can store entries.
+        if let (AppendEntriesResponse::Success, Some(flushed)) = (&response, earlier_appends) {
+            flushed.await;
         }
         if let (AppendEntriesResponse::Success, Some(last)) = (&response, last) {
             observer::notify(self.id, Event::Acknowledged { term, index: last.index });

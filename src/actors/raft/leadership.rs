@@ -53,8 +53,8 @@ pub async fn transfer_leadership(
     if since_response > context.timing.transfer_target_timeout() {
         let (name, elapsed_ms) = (&to.name, since_response.as_millis());
         let reason = format!(
-            "{name} has not responded for {elapsed_ms} ms, so leadership was not transferred; start {name}, or \
-             choose another node"
+            "{name} has not responded for {elapsed_ms} ms, so leadership was not transferred; start {name}, check its \
+             disk, or choose another node"
         );
         return Err(RequestError::NotReady { reason });
     }

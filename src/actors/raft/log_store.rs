@@ -317,7 +317,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             return Ok(());
         }
         let (batch_sequence, batch_number) =
-            (self.batch_sequence.clone(), self.batch_sequence.begun());
+            (self.batch_sequence.clone(), self.batch_sequence.staged());
         let done = move |result: Result<(), io::Error>| {
             batch_sequence.flushed(batch_number);
             callback.io_completed(result);

@@ -163,15 +163,29 @@ fn leader_of_older_members_hands_over_if_its_disks_stall_between_a_flush_and_its
 }
 
 #[test]
-fn follower_with_a_slow_log_confirms_reads_and_one_with_a_stalled_log_gets_no_leadership() {
+fn follower_gets_no_leadership_soon_after_its_log_stalls() {
     World::run(1, |world| async move {
         start_with_default_timeouts(&world, &NAMES).await;
         world.stall_log("n2", in_seconds(60));
-        world.stall_log("n3", in_seconds(4));
-        assert!(clients::put(&world, "n1", "k", b"", None).await.is_err());
-        clients::get(&world, "n1", "other").await.expect("the leader has lost its quorum");
-        sleep(Duration::from_secs(5)).await;
+        clients::put(&world, "n1", "k", b"", None).await.unwrap();
+        sleep(Duration::from_secs(2)).await;
         let refusal = clients::transfer(&world, "n1", "n2").await.unwrap_err();
         assert!(refusal.to_string().contains("leadership was not transferred"), "{refusal}");
+    });
+}
+
+#[test]
+fn leader_keeps_its_term_if_all_logs_stall_together() {
+    World::run(1, |world| async move {
+        start_with_default_timeouts(&world, &NAMES).await;
+        let term = async || clients::status(&world, "n1").await.unwrap().term;
+        let before = term().await;
+        for name in NAMES {
+            world.stall_log(name, in_seconds(5));
+        }
+        assert!(clients::put(&world, "n1", "k", b"", None).await.is_err());
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(term().await, before);
+        clients::put(&world, "n1", "k", b"", None).await.unwrap();
     });
 }

@@ -58,6 +58,7 @@ pub struct RaftHandle {
     tracker: Arc<ProposalTracker>,
     hurry_until: watch::Sender<Instant>,
     catch_ups: CatchUps,
+    sequence: Arc<BatchSequence>,
 }
 
 /// The parts of a node that follow its proposals.
@@ -104,14 +105,21 @@ impl RaftHandle {
     ) -> RaftHandle {
         let (proposals, queue) = queue::bounded(QUEUE_COMMANDS);
         let tracker = observers.tracker.clone();
-        let proposer = Proposer::new(raft.clone(), log.clone(), queue, sequence, observers);
+        let proposer = Proposer::new(raft.clone(), log.clone(), queue, sequence.clone(), observers);
         spawner.spawn(proposer.run());
-        RaftHandle { raft, proposals, tracker, hurry_until, catch_ups }
+        RaftHandle { raft, proposals, tracker, hurry_until, catch_ups, sequence }
     }
 
     /// Returns this node's current term. It may lag behind the stored vote.
     pub(crate) fn term(&self) -> u64 {
         self.raft.metrics().borrow_watched().current_term
+    }
+
+    /// Returns a future that completes when the appends which have reached the log by now are flushed.
+    pub(crate) fn appends_flushed(&self) -> impl Future<Output = ()> + use<> {
+        let staged = self.sequence.staged_appends.load(Ordering::Acquire);
+        let mut flushes = self.sequence.flushes.subscribe();
+        async move { drop(flushes.wait_for(|flushed| *flushed >= staged).await) }
     }
 
     /// Starts tracking a proposal for the current term, if the cluster's protocol level allows it.
@@ -178,19 +186,15 @@ impl RaftHandle {
 
 /// Progress shared by the proposer and the log store. Each proposed entry gets a sequence number, called its *turn*.
 /// The turn ends when the entry has been flushed, committed or refused, after which the next entry may be proposed.
+#[derive(Default)]
 pub struct BatchSequence {
     current: AtomicU64,
     /// The number of commands in the last proposed entry.
     commands: AtomicUsize,
     pub(super) ended: watch::Sender<u64>,
-    pub(super) flushes: watch::Sender<()>,
-}
-
-impl Default for BatchSequence {
-    fn default() -> BatchSequence {
-        let (ended, flushes) = (watch::Sender::new(0), watch::Sender::new(()));
-        BatchSequence { current: AtomicU64::new(0), commands: AtomicUsize::new(0), ended, flushes }
-    }
+    staged_appends: AtomicU64,
+    /// The number of those appends that have been flushed.
+    pub(super) flushes: watch::Sender<u64>,
 }
 
 impl BatchSequence {
@@ -210,9 +214,15 @@ impl BatchSequence {
         self.commands.load(Ordering::Relaxed)
     }
 
+    /// Reports an append to the log. Returns the turn to pass to [`BatchSequence::flushed`] when it is durable.
+    pub(crate) fn staged(&self) -> u64 {
+        self.staged_appends.fetch_add(1, Ordering::AcqRel);
+        self.begun()
+    }
+
     /// Reports that the entries up to `turn` have been flushed, which ends their turns.
     pub fn flushed(&self, turn: u64) {
-        self.flushes.send_replace(());
+        self.flushes.send_modify(|appends| *appends += 1);
         self.end(turn);
     }
 

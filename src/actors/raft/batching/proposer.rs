@@ -248,7 +248,7 @@ impl Proposer {
 /// The proposer's subscription to `BatchSequence`.
 struct SequenceSubscription {
     ended: watch::Receiver<u64>,
-    flushes: watch::Receiver<()>,
+    flushes: watch::Receiver<u64>,
 }
 
 impl SequenceSubscription {
@@ -267,7 +267,7 @@ impl SequenceSubscription {
             }
             Some(WaitCondition::LogCatchesUp) => {
                 while log.is_backlogged() && leads(raft) {
-                    let flushed = self.flushes.wait_for(|()| !log.is_backlogged());
+                    let flushed = self.flushes.wait_for(|_| !log.is_backlogged());
                     drop(timeout(LEADERSHIP_CHECK_INTERVAL, flushed).await);
                 }
             }

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use arc_swap::ArcSwapOption;
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
@@ -27,6 +28,7 @@ use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::space::Space;
 use crate::knobs;
 use crate::planted_bugs::{PlantedBug, planted};
+use crate::storage::log::Lsn;
 use crate::types::{NodeId, since};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -44,7 +46,8 @@ const REASON: &str = "its store has stopped applying committed entries";
 #[derive(Default)]
 pub(crate) struct Stalls {
     is_own: AtomicBool,
-    pub(super) is_log_stalled: AtomicBool,
+    /// The position at which `log_stall` has last found this node's log stalled.
+    pub(super) log_stalled_at: ArcSwapOption<Lsn>,
     notices: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
@@ -52,11 +55,6 @@ impl Stalls {
     /// Returns a description if this node is stalled.
     pub fn own(&self) -> Option<&'static str> {
         self.is_own.load(Ordering::Relaxed).then_some(REASON)
-    }
-
-    /// Returns whether the log of this node has stalled (`log_stall`).
-    pub fn is_log_stalled(&self) -> bool {
-        self.is_log_stalled.load(Ordering::Relaxed)
     }
 
     pub fn includes(&self, member: NodeId) -> bool {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, sleep};
 
-use super::{best_successor, step_aside, takeover};
+use super::{best_successor, log_stall, step_aside, takeover};
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::{Context, peer_progress};
 use crate::actors::raft::monitor::is_running;
@@ -38,7 +38,7 @@ impl Fitness {
     pub fn own(context: &Context) -> Fitness {
         let (stalls, is_full) = (&context.peers.stalls, context.is_full());
         // The log of a full disk may be waiting for space.
-        Fitness::new(stalls.own().is_some() || stalls.is_log_stalled() && !is_full, is_full)
+        Fitness::new(stalls.own().is_some() || log_stall::is_stalled(context) && !is_full, is_full)
     }
 
     pub fn of_member(context: &Context, id: NodeId) -> Fitness {

@@ -1,14 +1,13 @@
 //! Detection of a log whose disk hangs: no flush completes for twice the maximum election timeout.
 //!
 //! Entries still commit without a leader's disk. But they accumulate in its memory, which is bounded, and it stops applying once a
-//! checkpoint or a vote also waits for the disk. It therefore hands over ([`super::fitness`]). A follower stops acknowledging
-//! heartbeats, so that its leader neither counts on it nor hands over to it.
+//! checkpoint or a vote also waits for the disk. It therefore hands over ([`super::fitness`]). A follower's answers to
+//! heartbeats wait for its disk, so its leader neither counts on it nor hands over to it.
 //!
 //! A disk that is merely slow is not handled, because only an operator knows how slow is too slow. The metrics show it,
 //! and `POST /transfer` moves leadership.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -44,16 +43,23 @@ impl StallDetector {
     }
 }
 
+/// Returns whether this node's log is stalled. The first flush ends that, so that a leader whose followers recover together with it
+/// does not hand over.
+pub(super) fn is_stalled(context: &Context) -> bool {
+    let durable = || context.log.load().as_ref().map(|log| log.durable());
+    context.peers.stalls.log_stalled_at.load().as_deref().is_some_and(|at| durable() == Some(*at))
+}
+
 /// Monitors log flushes until this Raft instance stops.
 pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     let Context { log, peers, space, .. } = &*context;
     let raft = Instance::new(&context, &raft);
     let (stall_timeout, mut detector) = (raft.timing.contact_timeout(), StallDetector::default());
     while let Some(log) = log.load_full().filter(|_| raft.is_running()) {
+        let durable = log.durable();
         let is_stalled =
-            detector.stalled_for(log.staged_bytes() > 0, log.durable(), Instant::now())
-                >= stall_timeout;
-        peers.stalls.is_log_stalled.store(is_stalled, Ordering::Relaxed);
+            detector.stalled_for(log.staged_bytes() > 0, durable, Instant::now()) >= stall_timeout;
+        peers.stalls.log_stalled_at.store(is_stalled.then(|| Arc::new(durable)));
         if is_stalled && !space.is_full() {
             log::warn!(
                 "this node's disk has stalled, so it acknowledges no writes; check the disk of its log"

@@ -23,7 +23,7 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::outages::{CommitDelay, OutageDetector};
+use super::outages::OutageDetector;
 use crate::actors::messages::WriteQueue;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
@@ -75,12 +75,7 @@ impl Expiry<'_> {
         let expiry = async {
             while self.raft.is_running() {
                 self.raft.next_tick(POLL_INTERVAL).await;
-                let term = Term {
-                    task: self,
-                    number: self.raft.term(),
-                    short_terms: &short_terms,
-                    commit_delay: CommitDelay::default(),
-                };
+                let term = Term { task: self, number: self.raft.term(), short_terms: &short_terms };
                 term.lead().await;
             }
         };
@@ -161,7 +156,6 @@ struct Term<'a> {
     task: &'a Expiry<'a>,
     number: u64,
     short_terms: &'a watch::Sender<Duration>,
-    commit_delay: CommitDelay,
 }
 
 impl Term<'_> {
@@ -182,17 +176,12 @@ impl Term<'_> {
         }
     }
 
-    /// Returns the time since a quorum acknowledged this node and its entries, or `None` if it is not the leader of this term.
+    /// Returns the time since a quorum acknowledged this node as the leader, or `None` if it is not that of this term.
     fn ack_age(&self) -> Option<Duration> {
         let metrics = self.task.raft.metrics();
         let metrics = metrics.borrow_watched();
         let is_leader = metrics.state.is_leader() && metrics.current_term == self.number;
-        let age = self
-            .task
-            .raft
-            .last_contact(&metrics)
-            .filter(|_| is_leader && self.task.raft.is_running())?;
-        Some(age.max(self.commit_delay.observe(&metrics)))
+        self.task.raft.last_contact(&metrics).filter(|_| is_leader && self.task.raft.is_running())
     }
 
     /// Rewinds the lease clock if there is a time to rewind it to. Returns `false` if that could not be proposed.

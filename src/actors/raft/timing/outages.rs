@@ -4,13 +4,11 @@
 //! followers counted as one, nothing would expire although writes commit. They differ in that slowness repeats. The first
 //! delay therefore counts as an outage, and similar delays soon afterwards do not.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::expiry::GRACE;
-use crate::actors::raft::types::{Metrics, has_one_voter};
 
 /// A series ends when the quorum has been prompt for this long. Expiry has then progressed even after an outage.
 const MEMORY: Duration = GRACE.saturating_add(Duration::from_millis(250));
@@ -46,28 +44,6 @@ impl OutageDetector {
         age > self
             .slowness
             .map_or(self.usual_delay, |(delay, _)| MAX_TOLERATED_DELAY.min(2 * delay))
-    }
-}
-
-/// The time for which a leader's entries have waited for a quorum. Heartbeats do not show it, because they wait for no disk.
-#[derive(Default)]
-pub(super) struct CommitDelay {
-    /// The index of an uncommitted entry, and the time at which it was first seen.
-    sample: Mutex<Option<(u64, Instant)>>,
-}
-
-impl CommitDelay {
-    pub fn observe(&self, metrics: &Metrics) -> Duration {
-        if has_one_voter(&metrics.membership_config) {
-            return Duration::ZERO;
-        }
-        let is_waiting = |(index, _): &(u64, Instant)| {
-            metrics.local_committed.is_none_or(|id| id.index < *index)
-        };
-        let newest = metrics.last_log_index.map(|index| (index, Instant::now()));
-        let mut sample = self.sample.lock().unwrap_or_else(PoisonError::into_inner);
-        *sample = sample.filter(is_waiting).or(newest.filter(is_waiting));
-        sample.map_or(Duration::ZERO, |(_, seen_at)| seen_at.elapsed())
     }
 }
 
