@@ -21,7 +21,7 @@ pub struct PeerNode {
     pub name: String,
     pub raft_addr: String,
     pub http_addr: String,
-    /// Whether a learner should be promoted to voter once it has caught up.
+    /// Whether a learner should be promoted to voter once it has caught up. For voters, see `members::admin::phases`.
     pub wants_vote: bool,
 }
 

@@ -1,6 +1,7 @@
 //! Disk corruption: a node never serves corrupted data, and its peers replace it if they have a quorum without it.
 
 mod early_checkpoint;
+mod interruptions;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -194,36 +195,6 @@ fn corrupt_log_record_is_restored_from_peers() {
             .expect_err("a read from a corrupted node must fail");
         assert!(refused.to_string().contains("corrupt"), "{refused}");
         check_replaced_and_restored(&world, corrupted, previous_id, &leader, &marked).await;
-    });
-}
-
-/// Once the node has discarded its data, the leader no longer recognizes it, and admits it in the role that it requests.
-#[test]
-fn voter_whose_replacement_is_interrupted_becomes_a_voter_again() {
-    World::run(4, |world| async move {
-        // n3 catches up from a snapshot that lists it as a learner, and takes no later checkpoint.
-        start_two_nodes(&world).await;
-        world.start("n3", &["n1"]).await;
-        as_soon_as(|| stored_members(&world.state("n1").unwrap()).unwrap().len() == 3).await;
-        world.kill("n3");
-        for number in 0..200 {
-            let key = format!("early-{number}");
-            clients::put(&world, "n1", &key, &[7; 1_000], None).await.expect("write failed");
-        }
-        world.start("n3", &["n1"]).await;
-        clients::wait_for_voters(&world, &NAMES, 3).await;
-        let marked = put_marked(&world, "n1", 8).await;
-        wait_until_caught_up(&world, "n1", "n3").await;
-        world.kill("n3");
-        let disk = world.disk("n3").unwrap();
-        assert!(corrupt_marks(&disk, "log-") > 0, "the log was purged");
-        let previous_id = id_of(&world, "n1", "n3").await;
-        world.start("n3", &[]).await;
-        let disk: Arc<dyn Disk> = Arc::new(disk);
-        as_soon_as(|| Identity::load(&disk).unwrap().unwrap().node_id != previous_id).await;
-        world.crash("n1");
-        world.start("n1", &[]).await;
-        check_replaced_and_restored(&world, "n3", previous_id, "n2", &marked).await;
     });
 }
 

@@ -206,9 +206,12 @@ impl Admin {
             let since_response =
                 heartbeats.get(&id).and_then(|at| at.as_ref()).map(|at| at.elapsed());
             let leads = id == metrics.id;
+            // A voter keeps its role while its demotion has cleared the flag (`phases`).
+            let wants_vote = node.is_some_and(|node| node.wants_vote)
+                || metrics.membership_config.voter_ids().any(|voter| voter == id);
             Peer {
                 leads,
-                wants_vote: !member.voter && node.is_some_and(|node| node.wants_vote),
+                wants_vote: !member.voter && wants_vote,
                 lag: replication
                     .get(&id)
                     .and_then(|matched| matched.as_ref())

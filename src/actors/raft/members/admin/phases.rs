@@ -3,6 +3,9 @@
 //! Every change of the voters passes through joint consensus. openraft would change a single voter in one entry, which takes effect
 //! before it is committed. The member list could then show a removal or a demotion that the next leader undoes, and that node
 //! might have been wiped by then.
+//!
+//! A removal and a demotion have the same two sets of voters. So that a later leader completes the right one, the joint entry of a
+//! demotion clears `wants_vote` of the departing voter. The flag is set for all other voters, and again for the resulting learner.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +15,7 @@ use openraft::raft::Precondition;
 use super::{MemberChange, peer_node};
 use crate::actors::messages::RequestError;
 use crate::actors::raft::types::{Membership, NextMembership, Raft, RaftLogId, TypeConfig};
+use crate::types::NodeId;
 
 /// Returns the one or two memberships that lead from `current` to the result of `change`. They also complete an interrupted change.
 pub(super) fn plan(
@@ -22,6 +26,9 @@ pub(super) fn plan(
     let mut nodes = BTreeMap::from_iter(current.nodes().map(|(id, node)| (*id, node.clone())));
     let old = sets.last().cloned().unwrap_or_default();
     let mut new = old.clone();
+    let is_demoted =
+        |id: &NodeId| !old.contains(id) && nodes.get(id).is_some_and(|node| !node.wants_vote);
+    let mut demoted = BTreeSet::from_iter(voters.iter().copied().filter(is_demoted));
     match change {
         MemberChange::AddLearner { member, wants_vote } => {
             nodes.retain(|id, node| {
@@ -34,12 +41,22 @@ pub(super) fn plan(
         }
         MemberChange::Promote(ids) => new.extend(ids),
         MemberChange::Remove(id) if !voters.contains(id) => nodes.retain(|other, _| other != id),
-        MemberChange::Remove(id) | MemberChange::Demote(id) => new.retain(|other| other != id),
+        MemberChange::Remove(id) => {
+            new.remove(id);
+            demoted.remove(id);
+        }
+        MemberChange::Demote(id) => {
+            new.remove(id);
+            demoted.insert(*id);
+        }
     }
+    demoted.retain(|id| !new.contains(id));
     let joint = (!sets.contains(&new)).then(|| vec![old, new.clone()]);
     let membership = |sets: Vec<BTreeSet<_>>| {
-        if !matches!(change, MemberChange::Demote(_)) {
-            nodes.retain(|id, _| !voters.contains(id) || sets.iter().any(|set| set.contains(id)));
+        let votes = |id: &NodeId| sets.iter().any(|set| set.contains(id));
+        nodes.retain(|id, _| !voters.contains(id) || votes(id) || demoted.contains(id));
+        for (id, node) in nodes.iter_mut().filter(|(id, _)| voters.contains(id)) {
+            node.wants_vote = !(votes(id) && demoted.contains(id));
         }
         Membership::new(sets, nodes.clone())
             .map_err(|error| RequestError::Refused { detail: error.to_string() })
@@ -64,11 +81,23 @@ pub(super) async fn commit(
 
 #[cfg(test)]
 mod tests {
+    use super::MemberChange::{Demote, Promote, Remove};
     use super::*;
+    use crate::actors::raft::types::PeerNode;
 
-    /// Describes the voters and the nodes of each phase, in a cluster of the nodes 1 to 4.
-    fn phases(sets: &[&[u64]], change: MemberChange) -> Vec<String> {
-        let sets = sets.iter().map(|set| set.iter().copied().collect()).collect();
+    /// Returns a cluster of the voters 1 and 2, and the learners 3 and 4.
+    fn cluster() -> Membership {
+        let node = PeerNode { wants_vote: true, ..PeerNode::default() };
+        let nodes = BTreeMap::from_iter((1..=4).map(|id| (id, node.clone())));
+        Membership::new(vec![[1, 2].into()], nodes).unwrap()
+    }
+
+    fn interrupted(change: MemberChange) -> Membership {
+        plan(&cluster(), &change).unwrap().remove(0)
+    }
+
+    /// Describes the voters and the nodes of each phase.
+    fn phases(current: &Membership, change: MemberChange) -> Vec<String> {
         let describe = |phase: &Membership| {
             format!(
                 "{:?} of {:?}",
@@ -76,26 +105,33 @@ mod tests {
                 Vec::from_iter(phase.nodes().map(|(id, _)| id))
             )
         };
-        plan(&Membership::new_with_defaults(sets, 1..=4), &change)
-            .unwrap()
-            .iter()
-            .map(describe)
-            .collect()
+        let phases = plan(current, &change).unwrap();
+        assert!(phases.last().unwrap().nodes().all(|(_, node)| node.wants_vote));
+        phases.iter().map(describe).collect()
     }
 
     #[test]
     fn only_a_change_of_the_voters_has_two_phases() {
-        let (two, joint): (&[&[u64]], _) = (&[&[1, 2]], "[{1, 2}, {1}] of [1, 2, 3, 4]");
-        assert_eq!(phases(two, MemberChange::Remove(2)), [joint, "[{1}] of [1, 3, 4]"]);
-        assert_eq!(phases(two, MemberChange::Demote(2)), [joint, "[{1}] of [1, 2, 3, 4]"]);
-        assert_eq!(phases(two, MemberChange::Remove(3)), ["[{1, 2}] of [1, 2, 4]"]);
+        let joint = "[{1, 2}, {1}] of [1, 2, 3, 4]";
+        assert_eq!(phases(&cluster(), Remove(2)), [joint, "[{1}] of [1, 3, 4]"]);
+        assert_eq!(phases(&cluster(), Demote(2)), [joint, "[{1}] of [1, 2, 3, 4]"]);
+        assert_eq!(phases(&cluster(), Remove(3)), ["[{1, 2}] of [1, 2, 4]"]);
     }
 
     #[test]
-    fn interrupted_change_is_completed() {
-        let joint: &[&[u64]] = &[&[1, 2], &[1]];
-        assert_eq!(phases(joint, MemberChange::Promote([].into())), ["[{1}] of [1, 3, 4]"]);
+    fn interrupted_removal_is_completed() {
+        let joint = interrupted(Remove(2));
+        assert_eq!(phases(&joint, Promote([].into())), ["[{1}] of [1, 3, 4]"]);
         let promotion = ["[{1}, {1, 3}] of [1, 3, 4]", "[{1, 3}] of [1, 3, 4]"];
-        assert_eq!(phases(joint, MemberChange::Promote([3].into())), promotion);
+        assert_eq!(phases(&joint, Promote([3].into())), promotion);
+    }
+
+    #[test]
+    fn interrupted_demotion_keeps_the_member_unless_it_is_removed() {
+        let joint = interrupted(Demote(2));
+        assert_eq!(phases(&joint, Promote([].into())), ["[{1}] of [1, 2, 3, 4]"]);
+        assert_eq!(phases(&joint, Promote([2].into())), ["[{1, 2}] of [1, 2, 3, 4]"]);
+        assert_eq!(phases(&joint, Remove(4)), ["[{1}] of [1, 2, 3]"]);
+        assert_eq!(phases(&joint, Remove(2)), ["[{1}] of [1, 3, 4]"]);
     }
 }
