@@ -10,7 +10,9 @@ use conure_simulation::world::World;
 use conuredb::actors::membership::autopilot::Rules;
 use conuredb::actors::messages::Member;
 use conuredb::actors::node::NodeOptions;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::set_round_trip;
 
 const NODES: [&str; 4] = ["n1", "n2", "n3", "n4"];
 const DEAD_AFTER: Duration = Duration::from_secs(20);
@@ -192,4 +194,44 @@ async fn join_with_stalled_store(world: &World, name: &str, duration: Duration) 
         sleep(Duration::from_millis(1)).await;
     }
     world.stall_store(name, tokio::time::Instant::now() + duration);
+}
+
+#[test]
+fn voter_that_is_elected_during_its_demotion_keeps_its_vote() {
+    const ALL: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
+    World::run(1, |world| async move {
+        let rules = Rules { odd_voters: true, remove_dead_after: None, ..REMOVE_DEAD };
+        set_round_trip(&world, &ALL, Duration::from_millis(20));
+        start_cluster(&world, rules).await;
+        start(&world, "n5", &["n1"], rules).await;
+        wait_for_voters(&world, &ALL, 5).await;
+        let demotion = async {
+            loop {
+                let members = members(&world, "n1").await;
+                match members.into_iter().find(|it| !it.voter && it.name != "n5") {
+                    Some(member) => return member.name,
+                    None => sleep(Duration::from_millis(1)).await,
+                }
+            }
+        };
+        let interruption = async {
+            let demoted = timeout(Duration::from_secs(30), demotion).await.unwrap();
+            // Only the demoted voter keeps the entry, so no other can be elected.
+            let rest = others(&NODES[1..], &[&demoted]);
+            for name in &rest {
+                world.stall_log(name, Instant::now() + Duration::from_secs(1));
+            }
+            sleep(Duration::from_millis(100)).await;
+            world.crash("n1");
+            for name in rest {
+                world.crash(name);
+                start(&world, name, &["n1"], rules).await;
+            }
+            demoted
+        };
+        let (_, demoted) = tokio::join!(clients::remove(&world, "n1", "n5"), interruption);
+        sleep(Duration::from_secs(30)).await;
+        assert_eq!(leader(&world, &NODES[1..]).await, demoted);
+        assert_eq!(names(&members(&world, &demoted).await, true), NODES[1..]);
+    });
 }

@@ -137,7 +137,7 @@ impl Admin {
                 return Err(RequestError::NoLeader { reason });
             }
             let checked = *membership.log_id();
-            let phases = phases::plan(membership.membership(), &change)?;
+            let phases = phases::plan(membership.membership(), self.context.own_id(), &change)?;
             // Use a separate task: a change of voters has two phases, and the second must be proposed even if the
             // caller has stopped waiting.
             let proposing =

@@ -20,6 +20,7 @@ use crate::types::NodeId;
 /// Returns the one or two memberships that lead from `current` to the result of `change`. They also complete an interrupted change.
 pub(super) fn plan(
     current: &Membership,
+    leader: NodeId,
     change: &MemberChange,
 ) -> Result<Vec<Membership>, RequestError> {
     let (sets, voters) = (current.get_joint_config(), BTreeSet::from_iter(current.voter_ids()));
@@ -29,6 +30,8 @@ pub(super) fn plan(
     let is_demoted =
         |id: &NodeId| !old.contains(id) && nodes.get(id).is_some_and(|node| !node.wants_vote);
     let mut demoted = BTreeSet::from_iter(voters.iter().copied().filter(is_demoted));
+    // A voter that was elected during its own demotion keeps its vote, or a learner would lead.
+    new.extend(demoted.take(&leader));
     match change {
         MemberChange::AddLearner { member, wants_vote } => {
             nodes.retain(|id, node| {
@@ -93,7 +96,7 @@ mod tests {
     }
 
     fn interrupted(change: MemberChange) -> Membership {
-        plan(&cluster(), &change).unwrap().remove(0)
+        plan(&cluster(), 1, &change).unwrap().remove(0)
     }
 
     /// Describes the voters and the nodes of each phase.
@@ -105,7 +108,7 @@ mod tests {
                 Vec::from_iter(phase.nodes().map(|(id, _)| id))
             )
         };
-        let phases = plan(current, &change).unwrap();
+        let phases = plan(current, 1, &change).unwrap();
         assert!(phases.last().unwrap().nodes().all(|(_, node)| node.wants_vote));
         phases.iter().map(describe).collect()
     }
