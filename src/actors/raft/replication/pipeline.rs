@@ -5,8 +5,7 @@
 //! that has arrived in the meantime together.
 //!
 //! An empty request carries the commit index. It is sent once nothing has been in flight for [`EMPTY_REQUEST_DELAY`], unless new
-//! entries carry the index first. Those raise it at most once per `COMMIT_INTERVAL`, so that the peer applies small entries
-//! together. Both delays are skipped while follower reads wait for the commit index.
+//! entries carry the index first. The delay is skipped while follower reads wait for the commit index.
 //!
 //! The first response that is not a success ends the stream. Requests sent after it may still arrive, which
 //! Raft tolerates on any network.
@@ -23,7 +22,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use crate::actors::raft::batching::propose::BatchSequence;
-use crate::actors::raft::types::{RaftLogId, TypeConfig, expected_bytes};
+use crate::actors::raft::types::{TypeConfig, expected_bytes};
 #[doc(hidden)]
 pub use crate::compat::names::actors_raft_replication_pipeline::*;
 
@@ -49,10 +48,6 @@ pub const EMPTY_REQUEST_DELAY: Duration = Duration::from_millis(1);
 const COMMANDS_PER_DELAY_STEP: usize = 8;
 const MAX_DELAY_STEPS: usize = 8;
 
-/// The time for which new entries repeat the last commit index that was sent. Most of the cost of applying a small entry is that
-/// of the commit, so this saves a twelfth of a cluster's CPU time when one client writes continuously.
-const COMMIT_INTERVAL: Duration = Duration::from_millis(4);
-
 struct Pipeline<S, F, A>
 where
     A: Future,
@@ -67,9 +62,6 @@ where
     requested_end: u64,
     /// The earliest time at which an empty request may be sent.
     empty_request_at: Instant,
-    /// The last commit index that was sent, and the time until which new entries repeat it.
-    sent_commit: Option<RaftLogId>,
-    repeats_commit_until: Instant,
     in_flight: FuturesOrdered<A>,
     bytes_in_flight: usize,
 }
@@ -109,8 +101,6 @@ where
         empty_request_delay,
         requested_end: 0,
         empty_request_at: Instant::now(),
-        sent_commit: None,
-        repeats_commit_until: Instant::now(),
         in_flight: FuturesOrdered::new(),
         bytes_in_flight: 0,
     };
@@ -168,24 +158,7 @@ where
         has_entries || self.in_flight.is_empty() && may_send_empty()
     }
 
-    /// Returns the commit index to send with `request`. An earlier one is repeated only with an uncommitted entry, because openraft
-    /// sends another request when that entry commits.
-    fn commit_to_send(&mut self, request: &Request) -> Option<RaftLogId> {
-        let now = Instant::now();
-        let has_uncommitted_entry =
-            request.entries.last().map(|entry| entry.log_id) > request.leader_commit;
-        let may_repeat = has_uncommitted_entry
-            && now < self.repeats_commit_until
-            && now >= *self.signals.hurry_until.borrow();
-        if !may_repeat && self.sent_commit != request.leader_commit {
-            self.sent_commit = request.leader_commit;
-            self.repeats_commit_until = now + COMMIT_INTERVAL;
-        }
-        self.sent_commit
-    }
-
-    fn send_request(&mut self, mut request: Request) {
-        request.leader_commit = self.commit_to_send(&request);
+    fn send_request(&mut self, request: Request) {
         let len_bytes = expected_bytes(&request.entries);
         assert!(self.in_flight.len() < MAX_IN_FLIGHT_REQUESTS, "the pipeline is bounded");
         self.requested_end = request.last_log_id().map_or(0, |id| id.index + 1);

@@ -37,8 +37,6 @@ struct Peer {
     sequence: Arc<BatchSequence>,
     /// The previous index and the entry count of each request received.
     arrived: Arc<Mutex<Vec<(u64, usize)>>>,
-    /// The commit index of the last one.
-    commit: watch::Receiver<Option<RaftLogId>>,
     replies: Arc<Mutex<Vec<Option<Reply>>>>,
     results: BoxStream<'static, Result>,
 }
@@ -48,9 +46,7 @@ impl Peer {
         let (requests, mut queue) = mpsc::unbounded_channel();
         let (arrived, replies) = <(Arc<Mutex<Vec<_>>>, Arc<Mutex<Vec<Option<Reply>>>>)>::default();
         let recorded = (arrived.clone(), replies.clone());
-        let (received_commit, commit) = watch::channel(None);
         let send = move |request: Request| {
-            received_commit.send_replace(request.leader_commit);
             let (reply, receiver) = oneshot::channel();
             let before = request.prev_log_id.map_or(0, |id| id.index);
             recorded.0.lock().unwrap().push((before, request.entries.len()));
@@ -67,7 +63,7 @@ impl Peer {
             turns: sequence.clone(),
         };
         let results = run(request_stream, signals, EMPTY_REQUEST_DELAY, send);
-        Peer { requests, log_end, hurry_until, sequence, arrived, commit, replies, results }
+        Peer { requests, log_end, hurry_until, sequence, arrived, replies, results }
     }
 
     /// Has the peer acknowledge the first entries, and queues the empty request that carries their commit index.
@@ -86,13 +82,6 @@ impl Peer {
         self.log_end
             .send_if_modified(|log_end| std::mem::replace(log_end, end.max(*log_end)) < end);
         self.requests.send(request).unwrap();
-    }
-
-    /// Sends the entry `index` while `committed` is the commit index. Returns the commit index that arrives with it.
-    fn commit_sent_with(&mut self, index: u64, committed: u64) -> u64 {
-        self.enqueue(Request { leader_commit: Some(at(committed)), ..request(index - 1, index) });
-        assert_eq!(self.acknowledged(), None);
-        self.commit.borrow().unwrap().index
     }
 
     fn accept(&self, nth: usize) {
@@ -195,28 +184,6 @@ async fn reads_disable_the_delay() {
     peer.enqueue(request(2, 2));
     assert_eq!(peer.acknowledged(), None);
     assert_eq!(peer.arrived().len(), 3, "the delay applies again");
-}
-
-#[tokio::test(start_paused = true)]
-async fn new_entries_raise_the_commit_index_once_per_interval() {
-    let mut peer = Peer::new();
-    assert_eq!([2, 3, 4].map(|index| peer.commit_sent_with(index, index - 1)), [1, 1, 1]);
-    advance(COMMIT_INTERVAL).await;
-    assert_eq!([5, 6].map(|index| peer.commit_sent_with(index, index - 1)), [4, 4]);
-    assert_eq!(peer.commit_sent_with(7, 7), 7, "no further request may follow");
-    peer.hurry_until.send_replace(Instant::now() + COMMIT_INTERVAL);
-    assert_eq!(peer.commit_sent_with(9, 8), 8, "a read is waiting");
-}
-
-#[tokio::test(start_paused = true)]
-async fn empty_request_has_the_current_commit_index() {
-    let mut peer = Peer::new();
-    assert_eq!(peer.commit_sent_with(2, 1), 1);
-    peer.accept(0);
-    assert_eq!(peer.acknowledged(), Some(2));
-    peer.enqueue(Request { leader_commit: Some(at(2)), ..request(2, 2) });
-    advance(EMPTY_REQUEST_DELAY).await;
-    assert_eq!((peer.acknowledged(), *peer.commit.borrow()), (None, Some(at(2))));
 }
 
 #[tokio::test(start_paused = true)]
