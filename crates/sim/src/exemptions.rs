@@ -24,6 +24,10 @@ exemptions! {
     REQUESTED_REMOVAL = "exempt_requested_removal", "OPERATIONS.md#membership-changes";
     /// `membership.remove_dead_after` has removed a member that had a fault for that long.
     DEAD_MEMBER = "exempt_dead_member", "CONFIGURATION.md#membership";
+    /// A lost machine returns after a recovery and stops, and the operator empties its directory.
+    SUPERSEDED = "exempt_superseded", "guides/lost-quorum.md#when-lost-machines-return";
+    /// The protocol level rose while a node was no member, so the operator must upgrade it before it can join.
+    OUTDATED_NODE = "exempt_outdated_node", "COMPATIBILITY.md#upgrades-and-downgrades";
     /// A revision between a damaged object and the next verified backup cannot be restored.
     DAMAGED_OBJECT = "exempt_damaged_object", "BACKUP.md#gaps";
     /// The backup has a gap at revisions during which one of the other causes held.
@@ -38,7 +42,7 @@ exemptions! {
     QUOTA = "exempt_quota", "OPERATIONS.md#size-quota";
     /// A request is refused as one too many, and a member has small limits or expensive writes.
     OVERLOAD = "exempt_overload", "OPERATIONS.md#overload";
-    /// A user other than the administrator has exceeded the rate of requests or of failed logins.
+    /// A request is refused as one too many, and its user has a rate limit, or it has a password, whose failures are limited.
     RATE_LIMIT = "exempt_rate_limit", "SECURITY.md#users";
 }
 

@@ -34,7 +34,7 @@ mod verdict;
 mod writes;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::DerefMut;
 use std::rc::Rc;
 use std::time::Duration;
@@ -122,6 +122,8 @@ struct HistoryRead {
 /// The state that only simulated clients keep.
 #[derive(Default)]
 struct WorkloadState {
+    /// The addresses of the users that were given a rate limit.
+    rate_limited_hosts: BTreeSet<u8>,
     /// The key of each written value, indexed by value ID.
     values: Vec<Key>,
     ttls: BTreeMap<ValueId, Ttl>,

@@ -1,5 +1,6 @@
 //! The check of a restore to a point in time.
 
+use conuredb::actors::backup::ArchiveError;
 use conuredb::actors::messages::archive::Target;
 use conuredb::storage::kv::clock_steps::ClockStep;
 use conuredb::types::{KeyRange, Revision};
@@ -49,13 +50,20 @@ pub async fn check_random_time(
     let has_lagged = !steps.is_empty() && steps.iter().all(is_lag);
     let error = match restores.attempt(Target::Time(time_ms), None).await? {
         Ok(restored) => return check(restored, restored),
-        Err(error) => error.to_string(),
+        Err(error) => error,
     };
     let revision_at =
         |ms: u64| (0..=newest).rfind(|it| reference.applied_ms(*it) <= ms).unwrap_or(0);
-    let candidates = revision_at(at_ms.saturating_sub(CLOCK_TOLERANCE_MS))
-        ..=revision_at(at_ms + CLOCK_TOLERANCE_MS);
-    let is_ambiguous = has_lagged && error.contains("ambiguous") || operator.had_wrong_clock.get();
+    let had_wrong_clock = operator.had_wrong_clock.get();
+    // A wrong clock can have given that time to any revision.
+    let candidates = if had_wrong_clock {
+        0..=newest
+    } else {
+        revision_at(at_ms.saturating_sub(CLOCK_TOLERANCE_MS))
+            ..=revision_at(at_ms + CLOCK_TOLERANCE_MS)
+    };
+    let is_ambiguous = matches!(&error, ArchiveError::Refused(reason)
+        if had_wrong_clock || has_lagged && reason.contains("ambiguous"));
     if time_ms < first_ms
         || operator.findings.exempts(AMBIGUOUS_TIME, is_ambiguous)
         || operator.findings.exempts(DAMAGED_OBJECT, damages.affect(candidates, reference))

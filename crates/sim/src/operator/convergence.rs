@@ -8,6 +8,7 @@ use tokio::time::{Duration, Instant, sleep};
 use super::Operator;
 use super::changes::{add_member, remove_member};
 use crate::client::{members, status};
+use crate::exemptions::OUTDATED_NODE;
 use crate::features::Feature;
 use crate::slow_links::adjust_deadline;
 
@@ -85,7 +86,10 @@ async fn are_ready(operator: &Operator) -> bool {
 /// Upgrades the nodes that cannot join again, because the protocol level rose while they were no members.
 pub(super) fn upgrade_outdated_nodes(operator: &Operator) {
     let level = operator.level();
-    for name in operator.names().iter().filter(|name| operator.settings(name).level < level) {
+    let is_outdated = |name: &&String| {
+        operator.findings.exempts(OUTDATED_NODE, operator.settings(name).level < level)
+    };
+    for name in operator.names().iter().filter(is_outdated) {
         operator.change_settings(name, |settings| settings.level = NEWEST_LEVEL);
         operator.take_down(name, false, Duration::ZERO);
     }

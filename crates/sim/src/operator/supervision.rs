@@ -14,7 +14,7 @@ use tokio::time::{Duration, Instant, sleep};
 use super::convergence::POLL_INTERVAL;
 use super::{MachineState, Operator, RESTART_DELAY};
 use crate::coverage::Condition;
-use crate::exemptions::LOST_IDENTITY;
+use crate::exemptions::{LOST_IDENTITY, SUPERSEDED};
 
 /// The time that a node may keep running without its data directory. The node checks for the directory every second,
 /// and this allows for two failed checks.
@@ -142,7 +142,8 @@ impl Operator {
     }
 
     fn is_superseded(&self, name: &str, reason: &str) -> bool {
-        reason.contains("was superseded") && self.with_machine(name, |machine| machine.is_given_up)
+        let is_given_up = self.with_machine(name, |machine| machine.is_given_up);
+        self.findings.exempts(SUPERSEDED, is_given_up && reason.contains("was superseded"))
     }
 
     async fn start_if_due(&self, name: &str) {

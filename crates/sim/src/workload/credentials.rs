@@ -122,6 +122,7 @@ impl Workload {
         }
         self.findings.meets(Condition::OnePrefixOnly);
         if self.below(5) == 0 {
+            self.state.borrow_mut().rate_limited_hosts.insert(round as u8);
             self.change_access(AccessChange::SetRate {
                 name: user.clone(),
                 rate: NonZeroU32::new(1),

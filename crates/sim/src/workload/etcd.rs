@@ -97,7 +97,9 @@ impl Workload {
             code::UNAVAILABLE => true,
             code::RESOURCE_EXHAUSTED if message_contains("space exceeded") => self.may_lack_space(),
             code::RESOURCE_EXHAUSTED => {
-                let has_rate_limit = caller.authorization != admin().authorization;
+                let has_rate_limit = caller.authorization.starts_with("Basic ")
+                    || caller.authorization != admin().authorization
+                        && self.state.borrow().rate_limited_hosts.contains(&caller.host);
                 message_contains("too many requests")
                     && (self.findings.exempts(RATE_LIMIT, has_rate_limit)
                         || self.may_be_overloaded())
