@@ -252,6 +252,13 @@ pub struct VoteRequest {
     pub leadership_transfer: bool,
 }
 
+impl VoteRequest {
+    /// Creates the request of an ordinary election.
+    pub fn new(vote: Vote, last_log_id: Option<RaftLogId>) -> VoteRequest {
+        VoteRequest { vote, last_log_id, leadership_transfer: false }
+    }
+}
+
 /// A follower's response to an append.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

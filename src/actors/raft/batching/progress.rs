@@ -32,7 +32,8 @@ impl Progress {
     }
 
     pub fn note_committed(&mut self, turn: u64, latency: Duration) {
-        self.unapplied.insert(turn, Instant::now());
+        let earlier = self.unapplied.insert(turn, Instant::now());
+        assert!(earlier.is_none(), "an entry commits only once");
         if turn == self.sampled_turn && latency <= MAX_COMMIT_LATENCY {
             self.commit_latencies.push_front(latency);
             self.commit_latencies.truncate(LATENCY_SAMPLES);

@@ -64,7 +64,13 @@ pub(super) fn plan(
         Membership::new(sets, nodes.clone())
             .map_err(|error| RequestError::Refused { detail: error.to_string() })
     };
-    joint.into_iter().chain([vec![new]]).map(membership).collect()
+    let phases: Vec<_> =
+        joint.into_iter().chain([vec![new]]).map(membership).collect::<Result<_, _>>()?;
+    for (before, after) in [current].into_iter().chain(&phases).zip(&phases) {
+        let is_shared = |set| before.get_joint_config().contains(set);
+        assert!(after.get_joint_config().iter().any(is_shared), "consecutive quorums intersect");
+    }
+    Ok(phases)
 }
 
 /// Commits one membership after another, unless the membership entry `current` is no longer the last.
