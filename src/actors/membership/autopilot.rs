@@ -260,7 +260,10 @@ fn next_step(peers: &[Peer], rules: Rules, response_timeout: Duration) -> Option
 
     if rules.odd_voters && voters.len().is_multiple_of(2) {
         let others = voters.iter().filter(|voter| !voter.leads && can_spare(voter));
-        let weakest = others.max_by_key(|voter| (voter.silent_for > response_timeout, voter.lag));
+        // A new leader does not know the lag of a voter that has never responded to it, such as its failed predecessor.
+        let weakest = others.max_by_key(|voter| {
+            (voter.silent_for > response_timeout, voter.lag.unwrap_or(u64::MAX))
+        });
         return weakest.map(|voter| Step::Demote(voter.member.node_id));
     }
     None
@@ -360,5 +363,12 @@ pub(super) mod tests {
         assert_eq!(step("Lvsv", ODD), Some(Step::Demote(2)));
         assert_eq!(step("Lv", ODD), None, "never below three");
         assert_eq!(step("Lvvvv", ODD), None);
+    }
+
+    #[test]
+    fn new_leader_demotes_the_voter_that_has_not_responded_to_it() {
+        let mut peers = peers("Lvvv");
+        peers[1].lag = None;
+        assert_eq!(next_step(&peers, ODD, RESPONSE_TIMEOUT), Some(Step::Demote(1)));
     }
 }

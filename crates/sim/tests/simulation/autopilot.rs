@@ -232,6 +232,6 @@ fn voter_that_is_elected_during_its_demotion_keeps_its_vote() {
         let (_, demoted) = tokio::join!(clients::remove(&world, "n1", "n5"), interruption);
         sleep(Duration::from_secs(30)).await;
         assert_eq!(leader(&world, &NODES[1..]).await, demoted);
-        assert_eq!(names(&members(&world, &demoted).await, true), NODES[1..]);
+        assert_eq!(names(&members(&world, &demoted).await, true), NODES[1..], "{demoted} leads");
     });
 }
