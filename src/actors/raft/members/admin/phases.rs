@@ -14,7 +14,9 @@ use openraft::raft::Precondition;
 
 use super::{MemberChange, peer_node};
 use crate::actors::messages::RequestError;
-use crate::actors::raft::types::{Membership, NextMembership, Raft, RaftLogId, TypeConfig};
+use crate::actors::raft::types::{
+    Membership, NextMembership, PeerNode, Raft, RaftLogId, TypeConfig,
+};
 use crate::types::NodeId;
 
 /// Returns the one or two memberships that lead from `current` to the result of `change`. They also complete an interrupted change.
@@ -34,9 +36,11 @@ pub(super) fn plan(
     new.extend(demoted.take(&leader));
     match change {
         MemberChange::AddLearner { member, wants_vote } => {
-            nodes.retain(|id, node| {
-                node.name != member.name || voters.contains(id) || *id == member.node_id
-            });
+            // The learner replaces its previous incarnations, also one whose demotion this change completes.
+            let is_other =
+                |id: &NodeId, node: &PeerNode| node.name != member.name || *id == member.node_id;
+            demoted.retain(|id| is_other(id, &nodes[id]));
+            nodes.retain(|id, node| is_other(id, node) || voters.contains(id));
             nodes.entry(member.node_id).or_insert_with(|| peer_node(member, *wants_vote));
         }
         MemberChange::Readdress { member, wants_vote } => {
@@ -90,14 +94,15 @@ pub(super) async fn commit(
 
 #[cfg(test)]
 mod tests {
-    use super::MemberChange::{Demote, Promote, Remove};
+    use super::MemberChange::{AddLearner, Demote, Promote, Remove};
     use super::*;
-    use crate::actors::raft::types::PeerNode;
+    use crate::actors::messages::Member;
 
     /// Returns a cluster of the voters 1 and 2, and the learners 3 and 4.
     fn cluster() -> Membership {
-        let node = PeerNode { wants_vote: true, ..PeerNode::default() };
-        let nodes = BTreeMap::from_iter((1..=4).map(|id| (id, node.clone())));
+        let node =
+            |id| PeerNode { name: format!("n{id}"), wants_vote: true, ..PeerNode::default() };
+        let nodes = BTreeMap::from_iter((1..=4).map(|id| (id, node(id))));
         Membership::new(vec![[1, 2].into()], nodes).unwrap()
     }
 
@@ -133,6 +138,18 @@ mod tests {
         assert_eq!(phases(&joint, Promote([].into())), ["[{1}] of [1, 3, 4]"]);
         let promotion = ["[{1}, {1, 3}] of [1, 3, 4]", "[{1, 3}] of [1, 3, 4]"];
         assert_eq!(phases(&joint, Promote([3].into())), promotion);
+    }
+
+    #[test]
+    fn new_incarnation_replaces_a_member_whose_demotion_was_interrupted() {
+        let add = |name: &str| {
+            let (raft_addr, http_addr) = Default::default();
+            let member =
+                Member { node_id: 5, name: name.into(), raft_addr, http_addr, voter: false };
+            phases(&interrupted(Demote(2)), AddLearner { member, wants_vote: true })
+        };
+        assert_eq!(add("n2"), ["[{1}] of [1, 3, 4, 5]"]);
+        assert_eq!(add("n5"), ["[{1}] of [1, 2, 3, 4, 5]"]);
     }
 
     #[test]
