@@ -133,6 +133,11 @@ mod built {
             PlantedBug::IncarnationNotChecked => with("bit_flip_page,scrub"),
             PlantedBug::OutdatedMetricsTrusted => with("delayed_tasks,leader_transfer"),
             PlantedBug::FailedLeaderRenewsLease => with("delayed_tasks"),
+            // A replaced leader must keep a follower. Lease reads would delay its successor.
+            PlantedBug::FollowerTermIsQuorum => Scenario::Cluster(Selection {
+                with: vec!["five_nodes".into(), "connections_refused".into()],
+                without: vec!["lease_reads".into()],
+            }),
             _ => Scenario::Cluster(Selection::default()),
         };
         let (jobs, plant) = (args.jobs.count(), Some(bug.name().into()));
