@@ -106,7 +106,9 @@ async fn correct_members(operator: &Operator) -> Result<(), String> {
             *name == names[0] && world.start_count(name) == 1 || operator.settings(name).is_learner;
         let is_outside = !status.cluster_id.is_some() && operator.settings(name).is_learner
             || status.cluster_id.is_some() && reports("not yet received a membership");
-        let is_removed = reports("removed");
+        // A node without a cluster quotes the last answer to its request to join, and that may come from a removed node.
+        let is_removed = reports("removed")
+            && (status.cluster_id.is_some() || reports("cannot rejoin automatically"));
         if is_removed {
             operator.removals.check(operator, name)?;
         }
