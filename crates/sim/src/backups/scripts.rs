@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use conuredb::actors::messages::archive::Target;
+use conuredb::storage::disk::Disk;
 use conuredb::storage::encryption::{BLOCK_BYTES, EncryptedDisk, Keyring, Rekey};
 use conuredb::storage::log::Log;
 use tokio::time::{Duration, sleep};
@@ -229,9 +230,12 @@ impl Run {
         let (name, bytes) =
             files.iter().rfind(|(name, _)| name.ends_with(".seg")).expect("a log has a segment");
         let end = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64;
-        for offset in (0..=end).rev().step_by(BLOCK_BYTES).take(12) {
+        // Encrypted zeros may follow the last record, so its position is unknown.
+        for offset in (0..=end).step_by(BLOCK_BYTES) {
             let copy = disk.fork();
             copy.flip_bit(name, offset, 0);
+            // This file would reveal the loss too, but a power cut may leave it outdated. The marks alone must suffice.
+            copy.remove("commit").map_err(|error| error.to_string())?;
             let opened = Log::open(
                 Arc::new(EncryptedDisk::new(Arc::new(copy), self.keys())),
                 options("n1", &[]).log,

@@ -128,6 +128,9 @@ mod built {
         };
         let scenario = match bug {
             _ if bug.is_of_replicas() => Scenario::Replicas,
+            PlantedBug::TimelineWithoutTerm
+            | PlantedBug::DeleteBeforeReadBack
+            | PlantedBug::SingleMark => with("backup_script"),
             _ if PlantedBug::OF_BACKUPS.contains(&bug) => with("backup"),
             PlantedBug::MissingLogTakenForEmpty => with("file_lost"),
             PlantedBug::IncarnationNotChecked => with("bit_flip_page,scrub"),
