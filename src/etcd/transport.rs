@@ -5,4 +5,5 @@ pub(crate) mod body;
 pub(crate) mod http2;
 pub(crate) mod server;
 pub(crate) mod socket;
+mod throttle;
 pub(crate) mod workers;

@@ -278,3 +278,37 @@ async fn a_compressed_request_is_served_within_the_limit() {
     let stored = grpc_client(&node).await.get("k").await.unwrap();
     assert_eq!((stored.value.len(), stored.version), (600_000, 1));
 }
+
+#[tokio::test]
+async fn connection_outlasts_refused_calls_cancelled_calls_and_empty_frames() {
+    let node = start_node("node1", &[]).await;
+    let mut connection = Connection::connect(&node.etcd_addr().unwrap()).await;
+    let request = grpc_frame(&get("k").encode_to_vec());
+
+    // The requests arrive after their refusals.
+    let mut refused = Vec::new();
+    for _ in 0..3_000 {
+        refused.push(connection.open("/etcdserverpb.KV/Unknown").await);
+    }
+    while !refused.iter().all(|stream| connection.ended.contains_key(stream)) {
+        connection.read_frame().await;
+    }
+    for stream in refused {
+        connection.write(&frame(DATA, 0, stream, b"x")).await;
+        connection.consume_window(stream, 1);
+    }
+    assert!(connection.call(RANGE, &request).await.is_some());
+
+    // Three fields of the static table make a request: `POST`, `http` and `/`.
+    let cancelled = (connection.next_stream..).step_by(2).take(5_000).flat_map(|stream| {
+        let headers = frame(HEADERS, END_HEADERS, stream, &[0x83, 0x86, 0x84]);
+        [headers, frame(RST_STREAM, 0, stream, &8_u32.to_be_bytes())].concat()
+    });
+    connection.write(&Vec::from_iter(cancelled)).await;
+    connection.next_stream += 2 * 5_000;
+    assert!(connection.call(RANGE, &request).await.is_some());
+
+    let stream = connection.open(RANGE).await;
+    connection.write(&frame(DATA, 0, stream, &[]).repeat(1_000)).await;
+    assert!(connection.finish(stream, &request).await.is_some());
+}

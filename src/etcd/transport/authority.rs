@@ -5,6 +5,8 @@
 //! So the filter parses each header block and replaces the offending characters (see [`hpack`]). All other bytes pass
 //! unchanged and without a copy.
 //!
+//! It also drops empty `DATA` frames that do not end their stream. They mean nothing, but h2 closes a connection after a hundred.
+//!
 //! The filter rejects nothing. When it meets input that it cannot parse it turns itself off, and h2 reports the error.
 
 mod hpack;
@@ -17,7 +19,7 @@ use self::hpack::Rewriter;
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// The size of a frame header: length (u24), type (u8), flags (u8) and stream ID (u32), all big-endian.
-const FRAME_HEADER_BYTES: usize = 9;
+pub(super) const FRAME_HEADER_BYTES: usize = 9;
 
 /// The default of `SETTINGS_MAX_FRAME_SIZE`, which this server does not raise.
 const MAX_FRAME_BYTES: usize = 16 * 1024;
@@ -26,6 +28,7 @@ const MAX_FRAME_BYTES: usize = 16 * 1024;
 const MAX_BLOCK_BYTES: usize = 256 * 1024;
 const MAX_BLOCK_FRAMES: usize = 64;
 
+const DATA: u8 = 0x0;
 const HEADERS: u8 = 0x1;
 const CONTINUATION: u8 = 0x9;
 
@@ -121,6 +124,9 @@ impl Parser {
                     self.is_off = true;
                     Step::Pass(input.len())
                 });
+            }
+            if matches!(header, FrameHeader { kind: DATA, len_bytes: 0, flags: 0, .. }) {
+                return Step::Replace(FRAME_HEADER_BYTES, Vec::new());
             }
             self.skip_bytes = FRAME_HEADER_BYTES + header.len_bytes;
         }

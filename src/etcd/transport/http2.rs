@@ -34,6 +34,7 @@ use tonic::body::Body;
 
 use super::body::RequestBody;
 use super::socket::Socket;
+use super::throttle::Throttle;
 use crate::etcd::Etcd;
 use crate::etcd::coalescing::CoalescingWriter;
 use crate::etcd::rpc::route::{self, Client};
@@ -44,9 +45,13 @@ use crate::metrics::{GrpcMetrics, Limit};
 /// connection, and other clients open a stream for each watch or lease.
 const MAX_STREAMS: u32 = 100_000;
 
-/// The maximum number of streams that a client may open and reset before they are accepted. It is large because
-/// clients may cancel many calls at a time.
-const MAX_PENDING_RESETS: usize = 1_024;
+/// The maximum number of streams that a client may open and reset before they are accepted. Clients may cancel many calls at a
+/// time, so it exceeds what fits into one round of reading, after which all streams are accepted.
+const MAX_PENDING_RESETS: usize = READ_BYTES_PER_ROUND / 8;
+
+/// The number of streams that h2 remembers for a second after it has reset them. It ignores their frames, instead of answering each
+/// with another reset.
+const MAX_REMEMBERED_RESETS: usize = 1_024;
 
 /// The flow-control windows: the maximum unread request bytes of a stream and of a connection. The connection's window
 /// is larger, so that a few stalled streams do not block the others.
@@ -75,7 +80,9 @@ pub async fn serve<S>(
 {
     let options = &etcd.frontend.options;
     let read_budget = socket.read_budget();
-    let handshake = builder(options).handshake::<_, Bytes>(CoalescingWriter::new(socket));
+    let socket = Throttle::new(CoalescingWriter::new(socket));
+    let backlog = socket.backlog();
+    let handshake = builder(options).handshake::<_, Bytes>(socket);
     let Ok(Ok(mut connection)) = timeout(options.timeouts.request, handshake).await else { return };
     let pings = connection.ping_pong().expect("the ping handle is taken only once");
     let mut closing = pin!(closing.fuse());
@@ -104,6 +111,7 @@ pub async fn serve<S>(
                 etcd.frontend.metrics.limit_reached(Limit::Streams);
             }
         }
+        backlog.end_round();
         // If a request sends data here, h2 wakes this task, and the next poll writes the data.
         while let Poll::Ready(Some(())) = in_flight.poll_next_unpin(cx) {}
         Poll::Pending
@@ -123,6 +131,9 @@ fn builder(options: &Options) -> Builder {
         // Disable h2's limit on buffered DATA frames; the inboxes bound that memory instead. Any finite limit would
         // eventually be reached, because h2 never refunds frames that arrive for a reset stream.
         .data_frame_budget(usize::MAX)
+        // This limit too is for the lifetime of the connection. `Throttle` takes its place.
+        .max_local_error_reset_streams(None)
+        .max_concurrent_reset_streams(MAX_REMEMBERED_RESETS)
         .max_concurrent_streams(MAX_STREAMS)
         .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
         .max_header_list_size(u32::try_from(options.limits.max_header_bytes).unwrap_or(u32::MAX));
