@@ -195,6 +195,12 @@ async fn dry_run_judges_the_intended_flags_and_leaves_no_files() {
         ("--dry-run=renamed.db", 1, r#"PROBLEM   user "ro\tt" was not imported"#),
         ("--initial-cluster=other=http://127.0.0.1:1", 2, "--initial-cluster"),
         ("--initial-cluster-state=existing", 1, "set --initial-cluster-state new"),
+        (
+            "--name=it --initial-advertise-peer-urls=http://127.0.0.1:52850 \
+             --initial-cluster=it=http://127.0.0.1:52850,removed=http://127.0.0.1:1",
+            1,
+            "give every member --initial-cluster it=http://127.0.0.1:52850\n",
+        ),
         ("--wal-dir=.", 1, "is not empty"),
         ("--data-dir=.", 1, "is not empty"),
         ("--data-dir=saved.db/data", 1, "not a writable directory"),
@@ -202,8 +208,9 @@ async fn dry_run_judges_the_intended_flags_and_leaves_no_files() {
         ("--dry-run=missing.db", 2, "missing.db"),
         ("--dry-run=", 2, "--dry-run SNAPSHOT"),
     ] {
-        let (actual, output) =
-            run(&temp_dir, &["etcd", "--dry-run", "saved.db", "--auto-tls", &listen, flag]).await;
+        let mut arguments = vec!["etcd", "--dry-run", "saved.db", "--auto-tls", &listen];
+        arguments.extend(flag.split(' '));
+        let (actual, output) = run(&temp_dir, &arguments).await;
         assert!(actual == status && output.contains(expected), "{flag}: {actual}: {output}");
         assert_eq!(fs::read_dir(&temp_dir).unwrap().count(), 2, "{flag}");
     }

@@ -19,6 +19,7 @@ mod accounts;
 mod extension;
 mod fingerprint;
 mod limits;
+mod members;
 
 use std::collections::BTreeMap;
 use std::io::{Read, Seek};
@@ -29,6 +30,8 @@ pub use self::accounts::Accounts;
 pub use self::fingerprint::fingerprint;
 pub use self::limits::LimitViolations;
 use self::limits::{LongKeys, describe_large_value};
+#[doc(hidden)]
+pub use self::members::read_members;
 use super::external_sort::{ExternalSorter, SortedEntries, ValueLocation};
 use super::file;
 use super::restore::{NewNode, RestoreError, initialize_directory, prepare_directory};

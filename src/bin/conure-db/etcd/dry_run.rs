@@ -3,6 +3,8 @@
 //! It checks the flags, and imports the snapshot into a temporary directory. It binds no port, and leaves the data
 //! directory alone, so it can run beside etcd with the flags that will replace etcd's.
 
+mod members;
+
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -12,7 +14,7 @@ use std::time::Instant;
 use actix::System;
 use conuredb::actors::space::is_near_quota;
 use conuredb::config::Config;
-use conuredb::storage::backup::etcd::{EtcdError, import_etcd, read_accounts};
+use conuredb::storage::backup::etcd::{EtcdError, import_etcd, read_accounts, read_members};
 use conuredb::storage::backup::restore::RestoreError;
 use conuredb::storage::disk::Disk;
 use conuredb::storage::kv::Kv;
@@ -24,6 +26,7 @@ use tempfile::TempDir;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
+use self::members::{Mismatch, SavedMembers};
 use super::security::Certificates;
 use super::topology::Topology;
 use super::values::Values;
@@ -100,7 +103,7 @@ fn rehearse(
     );
     // Automatic TLS writes its certificates into the data directory.
     config.data_dir = scratch.to_owned();
-    check_flags(values, &mut config).map_err(Failure::CannotOpen)?;
+    let topology = check_flags(values, &mut config).map_err(Failure::CannotOpen)?;
     if values.text("initial-cluster-state") == Some("existing") {
         report.problems.push("the members would not find each other; set --initial-cluster-state new, and list all of them in --initial-cluster".into());
     }
@@ -124,6 +127,14 @@ fn rehearse(
     check_space(&*disk, scratch, snapshot_bytes)?;
     let unreadable =
         |error: RestoreError| Failure::CannotOpen(format!("{}: {error}", path.display()));
+    let members = SavedMembers::parse(&read_members(&file).map_err(unreadable)?)
+        .map_err(|cause| Failure::CannotOpen(format!("{}: {cause}", path.display())))?;
+    let name = values.text("name").unwrap_or(&config.node_id);
+    match members.compare(name, &topology.peer_url, topology.initial_members()) {
+        Some(Mismatch::Outdated(problem)) => report.problems.push(problem),
+        Some(Mismatch::Moved(note)) => report.notes.push(note),
+        None => {}
+    }
     let started = Instant::now();
     let accounts =
         match import_etcd(&disk, StoreOptions::default(), &new_node(&config.node_id)?, &file, true)
@@ -179,13 +190,14 @@ fn unusable_directory(flag: &str, directory: &Path, scratch: &Path) -> Option<St
 }
 
 /// Runs those checks of a start that do not depend on the data directory or on free ports.
-fn check_flags(values: &Values, config: &mut Config) -> Result<(), String> {
+fn check_flags(values: &Values, config: &mut Config) -> Result<Topology, String> {
     settings::policy(values, config)?;
     settings::kept_revisions(values)?;
     service::check_log_output(values)?;
     backup_options(config, "")?;
     let topology = Topology::read(values, config, false, None)?;
-    Certificates::load(values, &topology, config).map(drop)
+    Certificates::load(values, &topology, config)?;
+    Ok(topology)
 }
 
 fn check_space(disk: &dyn Disk, scratch: &Path, snapshot_bytes: u64) -> Result<(), Failure> {

@@ -72,6 +72,11 @@ impl Topology {
         Ok(topology)
     }
 
+    /// Returns the peer URLs of the initial cluster, which is this member alone unless the flags list others.
+    pub fn initial_members(&self) -> &[HttpAddr] {
+        if self.members.is_empty() { std::slice::from_ref(&self.peer_url) } else { &self.members }
+    }
+
     /// Replaces port 0 in this member's peer URL with the bound port.
     pub fn resolve_peer_port(&mut self, port: u16) {
         let own = self.peer_url.clone();
@@ -180,7 +185,8 @@ fn check_one_scheme(own: &HttpAddr, others: &[HttpAddr], origin: &str) -> Result
     })
 }
 
-fn is_same_endpoint(one: &HttpAddr, other: &HttpAddr) -> bool {
+/// Returns whether two URLs are equal, or resolve to a common address.
+pub fn is_same_endpoint(one: &HttpAddr, other: &HttpAddr) -> bool {
     let resolve = |url: &HttpAddr| {
         BTreeSet::from_iter(url.at.to_string().to_socket_addrs().into_iter().flatten())
     };
