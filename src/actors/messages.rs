@@ -46,7 +46,8 @@ pub use self::view::{
 pub(crate) use self::view::{Measurement, Usage, without_blocking};
 pub use self::watch::{Batch, Event, Feed, Watch, WatchStream, Watching};
 pub(crate) use super::admission::{
-    Capacity, ClientId, ConnectionId, Destination, NoPermit, Origin, Shares, Ticket, WriteQueue,
+    Capacity, ClientId, ConnectionId, Destination, NoPermit, Origin, Shares, Ticket, Transit,
+    WriteQueue,
 };
 pub use crate::api::problem::Applied;
 #[doc(hidden)]

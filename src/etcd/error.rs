@@ -49,7 +49,7 @@ pub enum EtcdError {
     TooManyRequests,
     NoLeader,
     TimedOut,
-    /// Also used for a write whose outcome is unknown.
+    /// A write whose outcome is unknown. If the leader has not changed, the call reports `TimedOut` instead.
     LeaderFailed,
     Corrupt,
     Stopped,

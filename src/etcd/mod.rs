@@ -39,6 +39,7 @@ mod policy;
 #[doc(hidden)]
 pub mod proto;
 mod rpc;
+mod tenure;
 mod transport;
 mod watch;
 
@@ -97,6 +98,7 @@ pub struct Etcd {
     closing: sync::watch::Sender<bool>,
     /// Whether there has been no leader for longer than an election takes.
     is_leaderless: sync::watch::Sender<bool>,
+    tenure: tenure::Tenure,
     tls: Option<(TlsAcceptor, Arc<ClientVerifier>)>,
 }
 
@@ -131,6 +133,7 @@ impl Etcd {
             acknowledged_revision: acknowledged,
             closing,
             is_leaderless,
+            tenure: tenure::Tenure::default(),
             tls,
         }
     }

@@ -41,6 +41,9 @@ const MAX_KEY_CHARS: usize = 64;
 /// The number of characters of other text that are logged. They hold any user name with the kind of its change.
 const MAX_TEXT_CHARS: usize = MAX_ACCOUNT_NAME_BYTES + 64;
 
+/// The routes of the two APIs that take a sample for `top`, and so must not appear in it.
+const SAMPLE_ROUTES: [&str; 2] = ["cluster_top", "/cluster/top"];
+
 const ACCESS_TARGET: &str = "conuredb::http::access";
 const SLOW_TARGET: &str = "conuredb::http::slow";
 
@@ -75,8 +78,7 @@ pub struct RequestTracker<'a> {
 impl<'a> RequestTracker<'a> {
     pub fn start(frontend: &'a Frontend, request: RequestInfo<'a>) -> Self {
         let _in_flight = InFlight::new(&frontend.metrics.http_in_flight);
-        // The requests for samples are among those that only admins can send.
-        let _registration = (request.required != RequiredPermission::Admin).then(|| {
+        let _registration = (!SAMPLE_ROUTES.contains(&request.route)).then(|| {
             frontend.sampler.register(OpenRequest {
                 context: request.context.clone(),
                 busy_since: (!request.waits_for_other_clients).then_some(request.started),

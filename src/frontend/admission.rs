@@ -8,7 +8,7 @@
 //! so their calls wait in FIFO order (`queue_read`).
 //!
 //! A read holds its permit from requesting a view until the response is built. Permits are acquired after the body
-//! has arrived, so that slow senders cannot exhaust them.
+//! has arrived, so that slow senders cannot exhaust them. Long scans can, so there is a reserve for the clients that have few of those.
 //!
 //! The responses of the etcd API have a separate budget, for which they wait ([`super::responses`]).
 //!
@@ -25,12 +25,15 @@ use tokio::time::{Instant, timeout_at};
 use self::byte_budget::ByteBudget;
 pub use self::byte_budget::{MemoryHold, STEP_BYTES, UNCOUNTED_BYTES};
 use super::options::Options;
+use super::reads::LongScans;
 use super::refusal::Refusal;
 use super::responses::{Reservation, ResponseBudget};
+use super::trace;
 use crate::codec::MAX_ENCODED_BYTES;
 use crate::metrics::{Limit, Metrics};
 
-/// The reserve of the byte budget is one in this many bytes. The rest holds the JSON response with the largest value.
+/// The reserve of the byte budget is one in this many bytes. The rest holds the JSON response with the largest value. The reserve
+/// of read permits has the same proportion.
 const RESERVE_DIVISOR: usize = 8;
 
 /// The maximum number of concurrent cluster changes. They are rare and serialized by the leader. A separate limit lets
@@ -54,6 +57,9 @@ pub type Permit = OwnedSemaphorePermit;
 /// The permits and the byte budget of one server, shared by its workers.
 pub struct Admission {
     reads: Arc<Semaphore>,
+    reserved_reads: Arc<Semaphore>,
+    read_reserve: usize,
+    pub(super) long_scans: Arc<LongScans>,
     admin: Arc<Semaphore>,
     watchers: Arc<Semaphore>,
     backups: Arc<Semaphore>,
@@ -70,8 +76,12 @@ impl Admission {
         let permits = |count: usize| Arc::new(Semaphore::new(count.min(Semaphore::MAX_PERMITS)));
         let budget_bytes = options.max_body_bytes_in_flight as usize;
         let reserve_bytes = budget_bytes / RESERVE_DIVISOR / STEP_BYTES * STEP_BYTES;
+        let reserved_reads = permits(options.limits.max_inflight_reads / RESERVE_DIVISOR);
         Admission {
             reads: permits(options.limits.max_inflight_reads),
+            read_reserve: reserved_reads.available_permits(),
+            reserved_reads,
+            long_scans: Arc::default(),
             admin: permits(MAX_INFLIGHT_ADMIN),
             watchers: permits(options.limits.max_watchers),
             backups: permits(MAX_BACKUPS),
@@ -84,12 +94,23 @@ impl Admission {
     }
 
     pub fn read(&self) -> Result<Permit, Refusal> {
-        self.permit(&self.reads, Limit::Reads)
+        self.try_read().ok_or_else(|| self.overloaded(Limit::Reads))
     }
 
     /// Waits in FIFO order for a read permit, at most until `deadline`. The caller must limit the number of waiters.
     pub async fn queue_read(&self, deadline: Instant) -> Result<Permit, Refusal> {
-        self.queue(&self.reads, Limit::Reads, deadline).await
+        match self.try_read() {
+            Some(permit) => Ok(permit),
+            None => self.queue(&self.reads, Limit::Reads, deadline).await,
+        }
+    }
+
+    fn try_read(&self) -> Option<Permit> {
+        self.reads.clone().try_acquire_owned().ok().or_else(|| {
+            let in_use = self.read_reserve - self.reserved_reads.available_permits();
+            let open = self.long_scans.reserve_for(trace::client(), self.read_reserve);
+            (in_use < open).then(|| self.reserved_reads.clone().try_acquire_owned().ok())?
+        })
     }
 
     /// Waits in FIFO order for a permit for an authentication read, at most until `deadline`.

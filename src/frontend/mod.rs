@@ -76,7 +76,7 @@ pub struct Frontend {
     descriptors: DescriptorBudget,
     pub(crate) reads: Reads,
     pub(crate) request_ids: RequestIds,
-    sampler: Sampler,
+    sampler: Arc<Sampler>,
     /// The way to the other members. The HTTP layer sets it, because it answers their requests.
     pub(crate) relay: OnceLock<Relay>,
     pub(crate) slow_log_limiter: LineLimiter,
@@ -99,6 +99,7 @@ pub struct Frontend {
 impl Frontend {
     pub fn new(gateway: Gateway, metrics: Arc<Metrics>, options: Options) -> Frontend {
         let security = gateway.security.clone();
+        let admission = Admission::new(&options, metrics.clone());
         Frontend {
             passwords: Passwords::new(security.random.next_u128()),
             signing_keys: SigningKeys::default(),
@@ -108,12 +109,12 @@ impl Frontend {
             cluster: None,
             has_users_file: false,
             has_caught_up: AtomicBool::new(false),
-            admission: Admission::new(&options, metrics.clone()),
             write_queue: gateway.write_queue(),
             descriptors: DescriptorBudget::new(usize::MAX, false),
-            reads: Reads::new(options.timeouts.request, None),
+            reads: Reads::new(options.timeouts.request, None).sharing(admission.long_scans.clone()),
+            admission,
             request_ids: RequestIds::new(options.request_id_base),
-            sampler: Sampler::default(),
+            sampler: Arc::default(),
             relay: OnceLock::new(),
             slow_log_limiter: LineLimiter::default(),
             unauthenticated_log_limiter: LineLimiter::default(),
@@ -140,6 +141,7 @@ impl Frontend {
     /// Makes reads wait for a simulated disk instead of a thread.
     #[doc(hidden)]
     pub fn with_simulated_reads(self, delay: ReadDelay) -> Frontend {
-        Frontend { reads: Reads::new(self.options.timeouts.request, Some(delay)), ..self }
+        let reads = Reads::new(self.options.timeouts.request, Some(delay));
+        Frontend { reads: reads.sharing(self.admission.long_scans.clone()), ..self }
     }
 }

@@ -118,7 +118,7 @@ pub async fn write(
     trace::record_write(operation.action(), operation.plan().as_ref());
     let entering = state.write_queue.enter(&operation, trace::client, Some(capacity), deadline);
     let permit = trace::time_node_call(entering).await;
-    let permit = permit.map_err(|NoPermit| state.admission.overloaded(Limit::Writes))?;
+    let permit = permit.map_err(|NoPermit| explain_missing_permit(state))?;
     let time_left = deadline.saturating_duration_since(Instant::now());
     let timeout = state.options.timeouts.write.min(time_left);
     let mut held = (permit, hold);
@@ -164,6 +164,14 @@ pub async fn write(
             }
         }
     }
+}
+
+/// Returns the refusal of a write that got no permit. Without a leader, the queue fills under any load.
+fn explain_missing_permit(state: &Frontend) -> Refusal {
+    if (state.gateway.state)().has_leader {
+        return state.admission.overloaded(Limit::Writes);
+    }
+    RequestError::NoLeader { reason: "earlier writes are still waiting for one".into() }.into()
 }
 
 /// Returns the limit because of which the state machine refused a write.

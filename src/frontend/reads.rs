@@ -4,8 +4,11 @@
 //! worker, from memory only. If it needs the disk, it is repeated on a pool of threads, which also lets the disk work on
 //! many reads at once. The pool has no queue of its own: requests wait for a free thread while they hold their
 //! admission permit, which bounds their number.
+//!
+//! Scans and measurements let other tasks run between their batches, and long ones take turns (`turns`).
 
 mod cursor;
+mod turns;
 
 use std::panic::resume_unwind;
 use std::sync::{Arc, LazyLock};
@@ -13,9 +16,11 @@ use std::time::Duration;
 
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::cursor::{BATCH_BYTES, BATCH_KEYS, Cursor};
+pub(super) use self::turns::{LongScans, Scan};
+use super::trace;
 use crate::actors::messages::{Measurement, RequestError, Usage, View, without_blocking};
 use crate::types::{Key, Record};
 
@@ -41,11 +46,41 @@ pub(crate) struct Reads {
     timeout: Duration,
     /// Set in a simulation, which has no threads.
     simulated: Option<ReadDelay>,
+    long_scans: Arc<LongScans>,
+    /// Set if this executor belongs to one request.
+    scan: Option<Arc<Scan>>,
 }
 
 impl Reads {
     pub fn new(timeout: Duration, simulated: Option<ReadDelay>) -> Reads {
-        Reads { timeout, simulated }
+        Reads { timeout, simulated, long_scans: Arc::default(), scan: None }
+    }
+
+    /// Registers the long scans in `long_scans`.
+    pub(super) fn sharing(self, long_scans: Arc<LongScans>) -> Reads {
+        Reads { long_scans, ..self }
+    }
+
+    /// Returns an executor whose scans count for the current request, also after its handler has returned.
+    pub fn for_current_request(&self) -> Reads {
+        Reads { scan: Some(self.current_scan()), ..self.clone() }
+    }
+
+    /// Records the time at which the scans of the current request fail.
+    pub fn set_deadline(&self, deadline: Instant) {
+        self.current_scan().set_deadline(deadline);
+    }
+
+    /// Lets other tasks run after a batch of point reads, as a scan does.
+    pub async fn pause_after_batch(&self) {
+        let scan = self.current_scan();
+        scan.add_keys(BATCH_KEYS);
+        drop(scan.pause_if_due().await);
+    }
+
+    fn current_scan(&self) -> Arc<Scan> {
+        let new = || Arc::new(Scan::new(self.long_scans.clone(), trace::client()));
+        self.scan.clone().unwrap_or_else(|| trace::scan_or_insert(new))
     }
 
     /// Returns the record of `key`.
@@ -57,7 +92,7 @@ impl Reads {
         self.run(view, key, |view, key| view.get(key)).await
     }
 
-    /// Advances a measurement. If there is no result yet, the caller should yield to other tasks and call again.
+    /// Advances a measurement. If there is no result yet, the caller should call again.
     pub async fn measure(
         &self,
         view: &Arc<dyn View>,
@@ -66,12 +101,15 @@ impl Reads {
         if measurement.range().is_empty() {
             return Ok(Some(Usage::default()));
         }
+        let scan = self.current_scan();
+        let _turn = scan.pause_if_due().await;
         let (usage, advanced) = self
             .run(view, measurement, |view, measurement| {
                 let mut advanced = measurement.clone();
                 Ok((view.measure(&mut advanced)?, advanced))
             })
             .await?;
+        scan.add_keys(if usage.is_some() { 1 } else { BATCH_KEYS });
         *measurement = advanced;
         Ok(usage)
     }

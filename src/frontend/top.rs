@@ -12,12 +12,16 @@ mod names;
 mod sampler;
 mod totals;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::time::Instant;
 
+pub(crate) use self::sampler::StreamLoad;
 pub(super) use self::sampler::{OpenRequest, Registration, Sampler};
 use self::totals::Totals;
+use super::trace::RequestContext;
 use super::{Frontend, node, trace};
 use crate::actors::messages::RequestError;
 use crate::actors::messages::relay::NodeRequest;
@@ -49,6 +53,25 @@ impl Query {
             .ok_or(("duration", format!("must be a duration from {min:?} to {max:?}")))?;
         Ok(Query { by, duration })
     }
+}
+
+/// The kinds of streams.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StreamKind {
+    /// Sends data as fast as the client reads it, as a backup does. Its time is load.
+    Transfer,
+    /// Mostly waits, as a watch does. Only its messages are load.
+    Subscription,
+}
+
+/// Begins to count the stream with which a request is answered.
+pub(crate) fn count_stream(
+    context: Arc<RequestContext>,
+    kind: StreamKind,
+    state: &Frontend,
+) -> StreamLoad {
+    let busy_since = (kind == StreamKind::Transfer).then(Instant::now);
+    state.sampler.register_stream(OpenRequest { context, busy_since, names_key: true })
 }
 
 /// Samples the requests of all members at the same time, and adds them up.

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::access_control::{AuthenticatedCaller, ClientCertificate, Permissions, Principal};
 use super::access_log::LogField;
+use super::reads::Scan;
 use super::request_key::RequestKey;
 use super::write_summary::WriteSummary;
 use crate::actors::messages::{ClientId, ConnectionId};
@@ -69,8 +70,9 @@ pub struct RequestContext {
     pub login_user: OnceLock<Box<str>>,
     /// For the log and `top`: the key that the request names, or the lease in its path.
     pub key: OnceLock<RequestKey>,
-    /// For the log and `top`: the first write of the request.
+    /// For the log and `top`: the first write of the request, or its read-only transaction.
     pub(super) write: OnceLock<WriteSummary>,
+    scan: OnceLock<Arc<Scan>>,
 }
 
 /// The time that a request has spent in one phase, in nanoseconds.
@@ -111,6 +113,7 @@ impl RequestContext {
             login_user: OnceLock::new(),
             key: OnceLock::new(),
             write: OnceLock::new(),
+            scan: OnceLock::new(),
         })
     }
 
@@ -157,9 +160,17 @@ fn is_safe_id(id: &str) -> bool {
     (1..=MAX_ID_BYTES).contains(&id.len()) && id.bytes().all(is_safe)
 }
 
+/// Returns the context of the current request.
+///
+/// # Panics
+/// Outside of a request.
+pub(crate) fn current() -> Arc<RequestContext> {
+    CURRENT.with(Arc::clone)
+}
+
 /// Attaches the current request's context to `work`, so that it can run in another task.
 pub fn with_current_context<F: Future>(work: F) -> impl Future<Output = F::Output> {
-    CURRENT.scope(CURRENT.with(Arc::clone), work)
+    CURRENT.scope(current(), work)
 }
 
 /// Returns the id of the current request.
@@ -178,6 +189,11 @@ pub(super) fn client() -> ClientId {
     let caller = caller();
     let user = (caller.who != Principal::Unauthenticated).then(|| caller.who.name());
     ClientId::new(user, connection())
+}
+
+/// Returns the progress of the current request's scans, which `new` creates for the first of them.
+pub(super) fn scan_or_insert(new: impl Fn() -> Arc<Scan>) -> Arc<Scan> {
+    CURRENT.try_with(|context| context.scan.get_or_init(&new).clone()).unwrap_or_else(|_| new())
 }
 
 /// Records that the client has other servers, and wants a response only from a member of the store.

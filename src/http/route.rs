@@ -31,6 +31,7 @@ use super::{
 };
 use crate::frontend::refusal::Refusal;
 use crate::frontend::request_key::RequestKey;
+use crate::frontend::top::{self, StreamKind};
 use crate::frontend::trace;
 
 /// Health probes, which need no client certificate because a kubelet cannot present one.
@@ -155,6 +156,9 @@ pub async fn serve(
     body.discard().await;
     let id = HeaderValue::from_str(&context.id).expect("request IDs are visible ASCII");
     let id_headers = [(SERVED_BY, state.served_by.clone()), (REQUEST_ID, id)];
+    let stream_kind =
+        if route == "watch" { StreamKind::Subscription } else { StreamKind::Transfer };
+    let reply = reply.counting_stream(|| top::count_stream(context.clone(), stream_kind, state));
     let mut response = reply.finish(id_headers, body.into_unread());
     if state.gateway.replica.is_some() && matched.is_some() {
         kvs::support::filter_headers(response.headers_mut());

@@ -83,6 +83,7 @@ mod server;
 mod snapshot;
 mod test_users;
 mod tls;
+mod top;
 mod txn;
 mod users;
 mod watch;

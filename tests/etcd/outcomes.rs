@@ -119,7 +119,7 @@ async fn change_is_not_reported_refused_after_leader_loss() {
     let request = MemberAddRequest { peer_urls: vec!["http://n4:7004".into()], is_learner: true };
     let added: Result<MemberAddResponse, Status> =
         client.unary("/etcdserverpb.Cluster/MemberAdd", request).await;
-    let unknown = "etcdserver: request timed out, possibly due to previous leader failure";
+    let unknown = "etcdserver: request timed out";
     assert_eq!(code_and_message(added), (Code::Unavailable, unknown.to_owned()));
     let promoted: Result<MembersResponse, Status> = client
         .unary("/etcdserverpb.Cluster/MemberPromote", MemberPromoteRequest { id: 7003 })

@@ -4,7 +4,9 @@
 //! direction is cut it holds the data back, as TCP does with lost packets. When a host dies, its connections close on
 //! both sides. A reset closes the connections between two hosts and drops the data in flight. Packet loss is modelled
 //! as an extra delay of one TCP retransmission timeout. Between distant hosts, a delay line follows each pump.
+//! If the bandwidth is limited, the pumps from one host to another take turns to send their packets.
 
+mod latency;
 mod link_faults;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,8 +17,9 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
+use self::latency::delay_line;
 pub(crate) use self::link_faults::LinkFaults;
 use conuredb::actors::peer::net::{Incoming, Listener, Network, Stream};
 use conuredb::env::Random;
@@ -24,8 +27,8 @@ use conuredb::env::Random;
 /// Bytes a direction of a connection holds before its writer waits.
 const PIPE_BYTES: usize = 64 * 1024;
 
-/// The number of chunks that a delay line holds, like a TCP window.
-const WINDOW_CHUNKS: usize = 256;
+/// The most that a pump forwards at a time on a link with a limited bandwidth.
+const PACKET_BYTES: usize = 8 * 1024;
 
 /// The maximum number of connections waiting to be accepted.
 const BACKLOG: usize = 64;
@@ -65,6 +68,10 @@ struct State {
     quality: BTreeMap<Link, LinkQuality>,
     /// The one-way latency between distant hosts. It is no fault, so it never heals.
     latencies: BTreeMap<Link, Duration>,
+    /// The bytes per second of each link, if they are limited.
+    bandwidth: Option<u32>,
+    /// The time at which each link will have sent the packets that wait for it.
+    busy_until: BTreeMap<Link, Instant>,
     /// The number of times each host has died. A connection ends when either host's count changes.
     deaths: BTreeMap<String, u64>,
     /// The number of resets per sorted pair of hosts.
@@ -169,6 +176,11 @@ impl SimNetwork {
     pub fn set_round_trip(&self, one: &str, other: &str, round_trip: Duration) {
         let links = [(one.to_string(), other.to_string()), (other.into(), one.into())];
         self.lock().latencies.extend(links.map(|link| (link, round_trip / 2)));
+    }
+
+    /// Limits the bytes per second that each link carries in each direction, or removes that limit.
+    pub fn set_bandwidth(&self, bytes_per_second: Option<u32>) {
+        self.change(|state| state.bandwidth = bytes_per_second);
     }
 
     /// Returns the longest round-trip time that was set between any two hosts.
@@ -278,6 +290,15 @@ impl SimNetwork {
         delay
     }
 
+    /// Queues a packet for its link. Returns the time until it has been sent.
+    fn transmission_time(&self, link: &Link, len_bytes: usize) -> Duration {
+        let (mut state, now) = (self.lock(), Instant::now());
+        let Some(bandwidth) = state.bandwidth else { return Duration::ZERO };
+        let busy_until = state.busy_until.entry(link.clone()).or_insert(now);
+        *busy_until = now.max(*busy_until) + Duration::from_secs(len_bytes as u64) / bandwidth;
+        *busy_until - now
+    }
+
     /// Waits until the direction is open. Returns `false` if the connection was closed meanwhile.
     async fn wait_until_open(&self, direction: &Direction) -> bool {
         let mut changes = self.changes.subscribe();
@@ -307,16 +328,18 @@ impl SimNetwork {
         let mut buffer = vec![0; PIPE_BYTES];
         let mut changes = self.changes.subscribe();
         loop {
+            let max_bytes = if self.lock().bandwidth.is_some() { PACKET_BYTES } else { PIPE_BYTES };
             let read = tokio::select! {
                 biased;
                 _ = changes.changed() => {
                     if !self.lock().is_connected(&direction) { break }
                     continue;
                 }
-                read = reader.read(&mut buffer) => read,
+                read = reader.read(&mut buffer[..max_bytes]) => read,
             };
             let Ok(read @ 1..) = read else { break };
-            sleep(self.delay(&direction.link)).await;
+            let transmission_time = self.transmission_time(&direction.link, read);
+            sleep(self.delay(&direction.link).max(transmission_time)).await;
             if !self.wait_until_open(&direction).await
                 || writer.write_all(&buffer[..read]).await.is_err()
             {
@@ -325,35 +348,6 @@ impl SimNetwork {
         }
         let _ = writer.shutdown().await;
     }
-}
-
-/// Returns a writer whose bytes, and whose end of stream, reach `writer` after `latency`.
-fn delay_line(mut writer: WriteHalf<DuplexStream>, latency: Duration) -> WriteHalf<DuplexStream> {
-    if latency.is_zero() {
-        return writer;
-    }
-    let (input, mut reader) = tokio::io::duplex(PIPE_BYTES);
-    let (sender, mut in_flight) = mpsc::channel(WINDOW_CHUNKS);
-    tokio::spawn(async move {
-        let mut buffer = vec![0; PIPE_BYTES];
-        loop {
-            let read = reader.read(&mut buffer).await.unwrap_or(0);
-            let sent = sender.send((Instant::now() + latency, buffer[..read].to_vec())).await;
-            if sent.is_err() || read == 0 {
-                break;
-            }
-        }
-    });
-    tokio::spawn(async move {
-        while let Some((arrival, chunk)) = in_flight.recv().await {
-            sleep_until(arrival).await;
-            if writer.write_all(&chunk).await.is_err() {
-                break;
-            }
-        }
-        let _ = writer.shutdown().await;
-    });
-    tokio::io::split(input).1
 }
 
 fn host_of(address: &str) -> &str {

@@ -3,6 +3,8 @@
 //! A simulated store takes no time, so runs with this feature multiply the estimated cost of all writes. Their ordinary load then
 //! waits in the write queues too, under all faults.
 
+mod full_link;
+
 use std::cell::Cell;
 
 use conuredb::etcd::proto::{DeleteRangeRequest, RequestOp, TxnRequest, TxnResponse};
@@ -38,10 +40,11 @@ const CHEAP_AMONG_EXPENSIVE: Contention =
 const EXPENSIVE_AMONG_CHEAP: Contention =
     Contention { noisy_connections: 4, noisy_keys: 12, quiet_keys: 128 };
 
-/// Checks that neither a cheap nor an expensive write starves.
+/// Checks that neither a cheap nor an expensive write starves, and that a full link costs other clients nothing but a short wait.
 pub async fn run(operator: &Operator) -> Result<(), String> {
     check_overtaking(operator, CHEAP_AMONG_EXPENSIVE).await?;
-    check_overtaking(operator, EXPENSIVE_AMONG_CHEAP).await
+    check_overtaking(operator, EXPENSIVE_AMONG_CHEAP).await?;
+    full_link::check(operator).await
 }
 
 /// Sends all noisy writes at once, and then the quiet one on another connection, which must overtake many of them.
@@ -64,9 +67,11 @@ async fn check_overtaking(operator: &Operator, contention: Contention) -> Result
     let noisy = (0..NOISY_CALLS).map(async |call| {
         let caller =
             Caller { host: FIRST_NOISY_HOST + call % noisy_connections, ..client::admin() };
-        let _: Result<TxnResponse, _> =
+        let result: Result<TxnResponse, _> =
             grpc::unary(world, &noisy_node, &caller, TXN_PATH, &noisy_txn, Duration::ZERO).await;
-        finished.update(|count| count + 1);
+        // A refused write has taken nobody's time.
+        let is_refused = result.is_err_and(|status| status.is_refusal());
+        finished.update(|count| count + u8::from(!is_refused));
     });
     let quiet = async {
         let txn = delete_missing_keys(quiet_keys);

@@ -3,15 +3,19 @@
 //! * `write_queue`: the limit on the writes in flight, and the order of those that wait;
 //! * `cost`: the estimate of a write's work;
 //! * `fair_queue`: fair queueing by cost;
+//! * `window`: the limit on the bytes that wait in a connection or in the log;
+//! * `service_time`: the time that a write needs once it has started;
 //! * `shares`: the rule for which clients may use the reserve of an exhausted resource;
 //! * `withdrawals`: forwarded writes whose caller has gone.
 
 mod cost;
 mod fair_queue;
+mod service_time;
 mod shares;
+mod window;
 mod withdrawals;
 mod write_queue;
 
 pub(crate) use self::shares::{ClientId, ConnectionId, Shares};
 pub(crate) use self::withdrawals::{Origin, Ticket};
-pub(crate) use self::write_queue::{Capacity, Destination, NoPermit, WriteQueue};
+pub(crate) use self::write_queue::{Capacity, Destination, NoPermit, Transit, WriteQueue};

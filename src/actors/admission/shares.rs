@@ -34,6 +34,11 @@ impl ClientId {
     pub fn new(user: Option<&str>, ConnectionId(connection): ConnectionId) -> ClientId {
         ClientId { user: user.map_or(0, hash), connection }
     }
+
+    /// Returns the number that all connections of the user have in common.
+    pub fn user(self) -> u64 {
+        self.user
+    }
 }
 
 fn hash(value: impl Hash) -> u64 {

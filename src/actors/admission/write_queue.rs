@@ -4,9 +4,12 @@
 //! in flight as the log and the store need to stay busy. The rest waits here, and is served fairly by cost: among users, and
 //! within a user's share among its connections. The writes of one connection keep their order.
 //!
-//! A forwarded write passes the queues of both nodes. That of the follower keeps the connection to the leader free.
+//! A forwarded write passes the queues of both nodes. That of the follower keeps the connection to the leader free. On either
+//! node, a [`Window`] also limits the bytes to what the network and the disks have been carrying.
 //!
 //! Renewals have a lane of their own, with the same limits. The cluster's own commands, such as expiry, do not wait here.
+
+mod transit;
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,9 +18,12 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
+pub(crate) use self::transit::Transit;
 use super::cost;
 use super::fair_queue::{FairQueue, Fifo, Queue};
+use super::service_time::{ServiceTime, Start};
 use super::shares::{ClientId, Shares};
+use super::window::Window;
 use super::withdrawals::Withdrawals;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::kv::KvReader;
@@ -41,6 +47,12 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// The cost from which a write waits for the end of a pause: that of 50 keys, or of a value of about 60 KB.
 const MIN_PAUSED_COST: Duration = Duration::from_micros(250);
+
+/// The size from which a write counts against the window. The limit on the number of writes bounds the smaller ones.
+const MIN_WINDOWED_BYTES: usize = 512;
+
+/// A write that has waited behind others starts only if it has this many times the least time that it needs.
+const TIME_MARGIN: u32 = 2;
 
 #[derive(Default)]
 pub(crate) struct WriteQueue {
@@ -81,7 +93,7 @@ pub(crate) struct Capacity {
     pub reserve: usize,
 }
 
-/// The error of a write that was neither proposed nor forwarded, because the queue was full or its time ran out.
+/// The error of a write that was neither proposed nor forwarded, because the queue was full or too little of its time was left.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct NoPermit;
 
@@ -93,6 +105,8 @@ pub(crate) struct WritePermit {
     uses_reserve: bool,
     /// The place in the queue, until the write is known to have left it.
     place: Option<(ClientId, u64)>,
+    /// Set if the write has waited. Only such writes show the service time of an overload.
+    start: Option<Start>,
 }
 
 /// The load that a write adds to its lane.
@@ -102,6 +116,7 @@ struct Load {
     cost: Duration,
     /// The part of the cost that counts while it is in flight to a [`Destination::FairLeader`].
     forwarding_cost: Duration,
+    windowed_bytes: u64,
     /// [`Capacity::in_flight`], or `None` for a forwarded write, which counts on the node of its client.
     max_own_writes: Option<usize>,
 }
@@ -115,6 +130,11 @@ struct Lane {
     /// Both sums are kept, because an election changes which one counts, also for the writes that have already started.
     cost_in_flight: Duration,
     forwarding_cost_in_flight: Duration,
+    windowed_bytes_in_flight: u64,
+    /// The part of those bytes that the leader has confirmed, and that wait in its queue and not in the connection.
+    bytes_at_leader: u64,
+    window: Window,
+    service_time: ServiceTime,
     own_in_flight: usize,
     own_total: usize,
     reserve_in_use: usize,
@@ -125,7 +145,7 @@ struct Waiter {
     client: ClientId,
     load: Load,
     since: Instant,
-    start: oneshot::Sender<()>,
+    start: oneshot::Sender<Start>,
 }
 
 impl WriteQueue {
@@ -146,16 +166,13 @@ impl WriteQueue {
         let load = Load {
             cost,
             forwarding_cost: cost.min(cost::of_bytes(operation) + MAX_FORWARDED_WORK),
+            windowed_bytes: windowed_bytes(operation),
             max_own_writes: capacity.map(|capacity| capacity.in_flight),
         };
         let (mut permit, start) = self.join(load, operation.is_renewal(), client, capacity)?;
         if let Some(start) = start {
-            // A write that began just before its deadline would end with an unknown outcome.
-            let latest_start = deadline - deadline.saturating_duration_since(Instant::now()) / 10;
             // Boxed, so that the future of a write that does not wait has no timer.
-            let started = Box::pin(timeout_at(latest_start, start)).await;
-            started.ok().and_then(Result::ok).ok_or(NoPermit)?;
-            permit.place = None;
+            Box::pin(permit.wait_for(start, deadline)).await?;
         }
         Ok(permit)
     }
@@ -171,6 +188,7 @@ impl WriteQueue {
             return;
         }
         self.destination.store(destination as u8, Ordering::Relaxed);
+        self.lane(false).window.reset();
         for is_renewal in [true, false] {
             self.lane(is_renewal).start_waiters(self.limit());
         }
@@ -208,13 +226,14 @@ impl WriteQueue {
         is_renewal: bool,
         client: impl FnOnce() -> ClientId,
         capacity: Option<Capacity>,
-    ) -> Result<(WritePermit, Option<oneshot::Receiver<()>>), NoPermit> {
+    ) -> Result<(WritePermit, Option<oneshot::Receiver<Start>>), NoPermit> {
         let permit = |uses_reserve, place| WritePermit {
             queue: self.clone(),
             load,
             is_renewal,
             uses_reserve,
             place,
+            start: None,
         };
         let (mut lane, limit) = (self.lane(is_renewal), self.limit());
         if lane.shares.total() == 0 && lane.has_room_for(load, limit) {
@@ -240,13 +259,16 @@ impl WriteQueue {
 
     fn limit(&self) -> Limit {
         if self.has_destination(Destination::OwnLog) {
-            let latency = Duration::from_micros(self.commit_latency_micros.load(Ordering::Relaxed));
-            Limit::Cost(LEADER_LIMIT + COMMIT_LATENCIES * latency)
+            Limit::Cost(LEADER_LIMIT + COMMIT_LATENCIES * self.commit_latency())
         } else if self.has_destination(Destination::FairLeader) {
             Limit::ForwardingCost(FOLLOWER_LIMIT)
         } else {
             Limit::Cost(FOLLOWER_LIMIT)
         }
+    }
+
+    fn commit_latency(&self) -> Duration {
+        Duration::from_micros(self.commit_latency_micros.load(Ordering::Relaxed))
     }
 
     fn has_destination(&self, destination: Destination) -> bool {
@@ -259,12 +281,51 @@ impl WriteQueue {
     }
 }
 
+fn windowed_bytes(operation: &Operation) -> u64 {
+    let len_bytes = operation.payload_bytes();
+    let is_exempt = len_bytes < MIN_WINDOWED_BYTES
+        || operation.is_renewal()
+        || planted(PlantedBug::WritesWaitInConnection);
+    if is_exempt { 0 } else { len_bytes as u64 }
+}
+
+impl WritePermit {
+    /// Waits until the write may start. Fails if it would then miss its deadline, and so end with an unknown outcome.
+    async fn wait_for(
+        &mut self,
+        start: oneshot::Receiver<Start>,
+        deadline: Instant,
+    ) -> Result<(), NoPermit> {
+        let queued_at = Instant::now();
+        let tenth = deadline.saturating_duration_since(queued_at) / 10;
+        let started = timeout_at(deadline - tenth, start).await;
+        let start = started.ok().and_then(Result::ok).ok_or(NoPermit)?;
+        self.place = None;
+        // A write that has hardly waited is always tried. It has the best chance, and it corrects an outdated estimate.
+        // A renewal is of use even if its response is late.
+        let waited = start.at - queued_at;
+        if waited > tenth && !self.is_renewal {
+            let needed = self.queue.lane(false).service_time.at_least(start);
+            // The write of a light client waits only for those in flight, and is refused only if it has no chance.
+            let margin = if waited > needed { TIME_MARGIN } else { 1 };
+            if start.at + margin * needed > deadline {
+                return Err(NoPermit);
+            }
+        }
+        self.start = Some(start);
+        Ok(())
+    }
+}
+
 impl Drop for WritePermit {
     fn drop(&mut self) {
         let mut lane = self.queue.lane(self.is_renewal);
         let was_waiting = self.place.is_some_and(|(client, number)| lane.withdraw(client, number));
         if !was_waiting {
             lane.finish(self.load);
+        }
+        if let Some(start) = self.start {
+            lane.service_time.record(start);
         }
         lane.own_total -= self.load.own_writes();
         lane.reserve_in_use -= usize::from(self.uses_reserve);
@@ -290,17 +351,26 @@ impl Lane {
             Limit::ForwardingCost(max) => self.forwarding_cost_in_flight < max,
         };
         is_below_limit
+            && (load.windowed_bytes == 0 || self.window.has_room_after(self.transit_bytes()))
             && !(self.is_paused && load.cost >= MIN_PAUSED_COST)
             && load.max_own_writes.is_none_or(|max_writes| self.own_in_flight < max_writes)
     }
 
+    /// Returns the bytes in the connection to the leader, or on a leader those in its log.
+    fn transit_bytes(&self) -> u64 {
+        // An embedding application may forward writes that have no permit.
+        self.windowed_bytes_in_flight.saturating_sub(self.bytes_at_leader)
+    }
+
     fn start(&mut self, load: Load) {
+        self.windowed_bytes_in_flight += load.windowed_bytes;
         self.cost_in_flight += load.cost;
         self.forwarding_cost_in_flight += load.forwarding_cost;
         self.own_in_flight += load.own_writes();
     }
 
     fn finish(&mut self, load: Load) {
+        self.windowed_bytes_in_flight -= load.windowed_bytes;
         self.cost_in_flight -= load.cost;
         self.forwarding_cost_in_flight -= load.forwarding_cost;
         self.own_in_flight -= load.own_writes();
@@ -313,7 +383,8 @@ impl Lane {
             self.shares.remove(waiter.client, waiter.load.nanos());
             self.start(waiter.load);
             // If the caller has just gone, its `WritePermit` is about to be dropped.
-            let _ = waiter.start.send(());
+            let start = Start { at: Instant::now(), cost_in_flight: self.cost_in_flight };
+            let _ = waiter.start.send(start);
         }
     }
 

@@ -3,7 +3,7 @@
 //! A [`Link`] connects on first use and reconnects on demand. Its task owns the connection. Callers queue requests (up
 //! to [`QUEUE_REQUESTS`]) and wait for the response with the same request number. The error shows whether the peer may
 //! have received a request: after [`LinkError::Unreachable`] it was never sent, after [`LinkError::Lost`] it may have
-//! been. A caller that can try another peer may withdraw a request that was not sent in time
+//! been. A caller that can try another peer may withdraw a request that has found no connection in time
 //! ([`LinkError::TakenBack`]).
 //!
 //! With a hung peer or a network that drops packets, TCP can keep retransmitting for minutes. The connection is
@@ -12,9 +12,11 @@
 //! After a certificate renewal, the next request uses a new connection. The old one stays open for its outstanding
 //! responses.
 
-use std::collections::BTreeMap;
+mod requests;
+
+use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,6 +24,7 @@ use tokio::io::BufReader;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use self::requests::{Call, PendingRequests, Reply};
 #[doc(hidden)] // Its path in release 0.1.
 pub use super::dial::Dialer;
 use super::frame::{self, Frame, FrameError, Kind, Outgoing};
@@ -47,8 +50,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// listener closes that connection shortly afterwards.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(50);
 
-/// The interval between checks for those responses.
-const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval at which a request that waits for a busy connection checks that it is still open.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The time after which an unreachable peer is worth a warning. A peer that restarts is back sooner.
 const WARN_AFTER: Duration = Duration::from_secs(5);
@@ -65,76 +68,6 @@ pub enum LinkError {
     /// The request may have been sent, but no response arrived.
     #[error("no response from {address}: {reason}")]
     Lost { address: String, reason: String },
-}
-
-struct Call {
-    payload: Bytes,
-    reply: Reply,
-}
-
-/// The reply channel of a request.
-struct Reply {
-    sender: oneshot::Sender<Result<Bytes, LinkError>>,
-    /// The flag that arbitrates between the link sending the request and the caller withdrawing it. The first to set it
-    /// wins.
-    claimed: Option<Arc<AtomicBool>>,
-    /// A gauge guard that counts the request while it is queued or pending.
-    _in_flight: InFlight,
-}
-
-impl Reply {
-    fn send(self, response: Result<Bytes, LinkError>) {
-        let _ = self.sender.send(response); // the caller may have given up
-    }
-
-    fn is_closed(&self) -> bool {
-        self.sender.is_closed()
-    }
-
-    /// Claims the request for sending, after which it cannot be withdrawn. Returns `false` if it was abandoned or
-    /// withdrawn.
-    fn claim(&self) -> bool {
-        !self.is_closed()
-            && self.claimed.as_ref().is_none_or(|claimed| !claimed.swap(true, Ordering::AcqRel))
-    }
-}
-
-/// The requests on a connection that are waiting for a response.
-struct PendingRequests {
-    /// By request number. A `BTreeMap`, so that a simulation wakes the waiters in a fixed order.
-    pending: Mutex<BTreeMap<u64, Reply>>,
-    last_received: Mutex<Instant>,
-    traffic: Arc<PeerTraffic>,
-}
-
-impl PendingRequests {
-    fn new(traffic: Arc<PeerTraffic>) -> PendingRequests {
-        let last_received = Mutex::new(Instant::now());
-        PendingRequests { pending: Mutex::default(), last_received, traffic }
-    }
-
-    fn pending(&self) -> MutexGuard<'_, BTreeMap<u64, Reply>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn last_received(&self) -> MutexGuard<'_, Instant> {
-        self.last_received.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Fails all pending requests with `Lost`.
-    fn fail_all(&self, address: &str, reason: &str) {
-        for reply in std::mem::take(&mut *self.pending()).into_values() {
-            let (address, reason) = (address.to_owned(), reason.to_owned());
-            reply.send(Err(LinkError::Lost { address, reason }));
-        }
-    }
-
-    /// Waits until every pending request has completed or been abandoned.
-    async fn wait_until_drained(&self) {
-        while self.pending().values().any(|reply| !reply.is_closed()) {
-            sleep(DRAIN_POLL_INTERVAL).await;
-        }
-    }
 }
 
 #[derive(Default)]
@@ -186,8 +119,8 @@ impl Link {
         self.call_soon(payload, None, deadline).await
     }
 
-    /// Like `call`, but withdraws the request if it has not been sent by `send_by`. The link keeps connecting for later
-    /// requests.
+    /// Like `call`, but withdraws an unsent request if there is no connection at `send_by` or later. The link keeps connecting
+    /// for later requests. On a connection that is only busy, the request waits until `deadline`.
     pub async fn call_soon(
         &self,
         payload: Bytes,
@@ -200,15 +133,16 @@ impl Link {
         let in_flight = InFlight::new(&self.metrics.peer_requests);
         let reply = Reply { sender, claimed: claimed.clone(), _in_flight: in_flight };
         let queue_deadline = send_by.unwrap_or(deadline).min(deadline);
-        match timeout_at(queue_deadline, self.calls.send(Call { payload, reply })).await {
-            Ok(Ok(())) => {}
-            Ok(Err(_)) => {
+        let queued = self.calls.send(Call { payload, reply });
+        match self.while_connected(queue_deadline, deadline, queued).await {
+            Some(Ok(())) => {}
+            Some(Err(_)) => {
                 return Err(LinkError::Unreachable {
                     address,
                     reason: "the connection is closing".into(),
                 });
             }
-            Err(_) => {
+            None => {
                 return Err(LinkError::Unreachable {
                     address,
                     reason: "the request queue is full".into(),
@@ -218,12 +152,12 @@ impl Link {
         let closing =
             |address| LinkError::Lost { address, reason: "the connection is closing".into() };
         if let Some(claimed) = claimed {
-            match timeout_at(queue_deadline, &mut response).await {
-                Ok(result) => return result.unwrap_or_else(|_| Err(closing(address))),
-                Err(_) if !claimed.swap(true, Ordering::AcqRel) => {
+            match self.while_connected(queue_deadline, deadline, &mut response).await {
+                Some(result) => return result.unwrap_or_else(|_| Err(closing(address))),
+                None if !claimed.swap(true, Ordering::AcqRel) => {
                     return Err(LinkError::TakenBack { address });
                 }
-                Err(_) => {}
+                None => {}
             }
         }
         match timeout_at(deadline, response).await {
@@ -231,6 +165,23 @@ impl Link {
             Err(_) => {
                 self.stalled.notify_one();
                 Err(LinkError::Lost { address, reason: "timed out".into() })
+            }
+        }
+    }
+
+    /// Waits for `work` until `at_least`, and then for as long as there is a connection, up to `at_most`.
+    async fn while_connected<F: Future>(
+        &self,
+        at_least: Instant,
+        at_most: Instant,
+        work: F,
+    ) -> Option<F::Output> {
+        let (mut work, mut until) = (pin!(work), at_least);
+        loop {
+            match timeout_at(until, &mut work).await {
+                Ok(output) => return Some(output),
+                Err(_) if until >= at_most || self.version().is_none() => return None,
+                Err(_) => until = at_most.min(Instant::now() + RECHECK_INTERVAL),
             }
         }
     }
@@ -418,6 +369,10 @@ async fn write_requests(
             if call.reply.claim() {
                 number = frame::next_number(number);
                 let mut pending = requests.pending();
+                // A client's write may have a very short timeout, which must not make an idle connection look dead.
+                if pending.is_empty() && call.reply.claimed.is_some() {
+                    *requests.last_received() = Instant::now();
+                }
                 // Abandoned requests stay in the table. Purge them whenever it has doubled, so that it holds at most
                 // about twice the number of live requests.
                 if pending.len() >= purge_threshold {

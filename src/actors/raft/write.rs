@@ -4,29 +4,25 @@
 //! once, or if it only renews leases. If the response to any other write is lost, this node's own log shows whether it
 //! was applied (`super::tracker`). Only if that fails too is the result [`RequestError::OutcomeUnknown`].
 
+mod forward;
 mod forwarded;
 
-use std::future::pending;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
+use self::forward::forward;
 pub(super) use self::forwarded::{Source, serve_from};
 use super::batching::propose::RaftHandle;
 use super::context::Context;
-use super::leadership::unless_replaced;
 use super::read::read;
-use super::replication::peers::{Lane, PeerError};
-use super::rpc::{Request, Response};
-use super::tracker::{ProposalTag, Resolution, TrackedProposal};
-use super::types::PeerNode;
+use super::rpc::Response;
+use super::tracker::ProposalTag;
 use crate::actors::messages::{
     Consistency, Destination, Origin, Read, RequestError, Write, request_id_for_log,
 };
-use crate::codec::CodecError;
 use crate::metrics::InFlight;
-use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::{Command, FIRST_LEVEL, Level, NodeId, Outcome, since};
+use crate::types::{Command, FIRST_LEVEL, Level, Outcome, since};
 
 /// The time in which a leader normally raises the protocol level after the last member was upgraded.
 const LEVEL_RAISE_WAIT: Duration = Duration::from_millis(500);
@@ -234,159 +230,17 @@ async fn propose_tagged(
     let command = super::planted::alter_command(context, command);
     let proposed = Instant::now();
     let _pending = InFlight::new(&context.metrics.proposals_pending);
+    let transit = context.peers.write_queue.begin_transit(&write.operation);
     let attempt = raft.propose_tagged(command, tag, deadline).await;
     if let Attempt::Done(_) = attempt {
+        if let Some(transit) = transit {
+            transit.note_applied();
+        }
         context.metrics.commit.observe(proposed.elapsed());
     } else {
         context.metrics.proposals_failed.inc();
     }
     attempt
-}
-
-async fn forward(
-    context: &Context,
-    raft: &RaftHandle,
-    leader: NodeId,
-    node: &PeerNode,
-    origin: &mut Origin,
-    write: &Write,
-    deadline: Instant,
-) -> Attempt {
-    let destination = if context.level() >= since::CLIENT_CONNECTIONS {
-        Destination::FairLeader
-    } else {
-        Destination::OlderLeader
-    };
-    context.peers.write_queue.set_destination(destination);
-    let tracked = if is_repeatable(write) { None } else { raft.track() };
-    let tag = tracked.as_ref().map(|tracked| tracked.tag);
-    let number = context.peers.write_queue.withdrawals.next_number();
-    let request = request_for(context, origin, number, write, tag, deadline);
-    let may_abandon = tag.is_some() || is_repeatable(write);
-    let withdraw = async {
-        origin.until_gone().await;
-        let timeout = deadline.saturating_duration_since(Instant::now());
-        let withdrawal = Request::Withdraw { number };
-        // The response to the write tells whether this was in time.
-        let _ = context.peers.ask(leader, node, Lane::Forward, &withdrawal, timeout).await;
-        pending().await
-    };
-    // A renewal that has arrived in time must count, although its caller has timed out.
-    let may_withdraw =
-        matches!(request, Request::ClientWrite { .. }) && !write.operation.is_renewal();
-    let attempt = tokio::select! {
-        biased;
-        attempt = send(context, raft, leader, node, &request, may_abandon, deadline) => attempt,
-        never = withdraw, if may_withdraw => never,
-    };
-    match (attempt, tracked) {
-        (Attempt::Unknown { reason }, Some(tracked)) => {
-            match resolve(context, raft, tracked, deadline).await {
-                Resolution::Applied(mut outcomes) => {
-                    outcomes.pop().map_or(Attempt::Unknown { reason }, Attempt::Done)
-                }
-                Resolution::Lost => Attempt::NotTaken { reason },
-                Resolution::Unknown => Attempt::Unknown { reason },
-            }
-        }
-        (attempt, _) => attempt,
-    }
-}
-
-/// Waits for this node's log to show what became of a forwarded write that got no response.
-///
-/// If only the connection has failed, the term does not end, and a write that never reached the leader stays
-/// unresolved. The wait therefore ends early if the leader is still in contact an election timeout later.
-async fn resolve(
-    context: &Context,
-    raft: &RaftHandle,
-    mut tracked: TrackedProposal,
-    deadline: Instant,
-) -> Resolution {
-    if planted(PlantedBug::LostResponseMeansLostWrite) {
-        return Resolution::Lost;
-    }
-    let timing = &context.timing;
-    let deadline = deadline.min(Instant::now() + timing.no_leader_timeout());
-    loop {
-        let next_check = deadline.min(Instant::now() + timing.election_timeout_max);
-        if let Ok(resolution) = timeout_at(next_check, tracked.resolution()).await {
-            return resolution;
-        }
-        let silence = context.freshness.time_since_contact();
-        let is_in_contact = silence.is_some_and(|silence| silence < timing.election_timeout_min);
-        if next_check == deadline || is_in_contact && raft.term() == tracked.tag.term {
-            return Resolution::Unknown;
-        }
-    }
-}
-
-/// Returns the request that forwards a write, in the newest form that the cluster's protocol level allows.
-fn request_for(
-    context: &Context,
-    origin: &Origin,
-    number: u64,
-    write: &Write,
-    tag: Option<ProposalTag>,
-    deadline: Instant,
-) -> Request {
-    let timeout = deadline.saturating_duration_since(Instant::now());
-    let timeout_ms = inner_timeout(timeout).as_millis() as u64;
-    let (operation, request_id, trace) =
-        (write.operation.clone(), write.request_id.clone(), write.trace.clone());
-    match tag {
-        _ if context.level() >= since::CLIENT_CONNECTIONS => {
-            let (tracking, connection) = (tag.map(|tag| (tag.id, tag.term)), origin.connection.0);
-            Request::ClientWrite {
-                operation,
-                request_id,
-                tracking,
-                connection,
-                number,
-                timeout_ms,
-                trace,
-            }
-        }
-        Some(ProposalTag { id, term }) => {
-            Request::TrackedWrite { operation, id, term, timeout_ms, trace }
-        }
-        None => Request::Write { operation, request_id, timeout_ms, trace },
-    }
-}
-
-/// Sends a write to the leader and waits for the response. `may_abandon` is whether its outcome can be learned without one.
-async fn send(
-    context: &Context,
-    raft: &RaftHandle,
-    leader: NodeId,
-    node: &PeerNode,
-    request: &Request,
-    may_abandon: bool,
-    deadline: Instant,
-) -> Attempt {
-    let timeout = deadline.saturating_duration_since(Instant::now());
-    // Connecting to a dead machine hangs instead of failing, and a new leader may be elected in the meantime.
-    let send_within = Some(context.timing.heartbeat_interval);
-    let response =
-        context.peers.ask_soon(leader, node, Lane::Forward, request, send_within, timeout);
-    match unless_replaced(context, raft, leader, may_abandon, response).await {
-        Ok(Response::Written(outcome)) => Attempt::Done(outcome),
-        Ok(_) => Attempt::Unknown { reason: PeerError::Mismatch.to_string() },
-        Err(PeerError::Failed(RequestError::OutcomeUnknown { reason })) => {
-            Attempt::Unknown { reason }
-        }
-        Err(PeerError::Failed(
-            RequestError::NoLeader { reason } | RequestError::NotReady { reason },
-        )) => Attempt::NotTaken { reason },
-        Err(PeerError::Failed(error)) => Attempt::Refused(error),
-        // `TooLarge` can only come from encoding the request, because a response of that size would not fit in a
-        // frame. The write was therefore never sent.
-        Err(PeerError::Codec(error @ CodecError::TooLarge { .. })) => {
-            Attempt::Refused(RequestError::Refused { detail: error.to_string() })
-        }
-        Err(error) if error.surely_unsent() => Attempt::NotTaken { reason: error.to_string() },
-        Err(error) => Attempt::Unknown { reason: error.to_string() },
-    }
 }
 
 /// Returns the timeout for a forwarded request. It is shorter, to leave time for the response to arrive.

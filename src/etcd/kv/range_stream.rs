@@ -19,7 +19,7 @@ use crate::etcd::error::{from_history_error, from_node_error, from_stream_refusa
 use crate::etcd::proto::{KeyValue, RangeRequest, RangeResponse, RangeStreamResponse};
 use crate::etcd::rpc::call::Call;
 use crate::etcd::rpc::stream::{RequestStream, ResponseSender};
-use crate::frontend::access_control;
+use crate::frontend::{access_control, trace};
 
 /// The lowest read rate of a client: it gets one more stall timeout for each such number of bytes in a chunk.
 const MIN_BYTES_PER_STALL_TIMEOUT: usize = 1024 * 1024;
@@ -30,6 +30,7 @@ pub async fn range_stream(
     call: Arc<Call>,
 ) -> Result<(), Status> {
     let Some(request) = requests.next().await.transpose()? else { return Ok(()) };
+    trace::record_key(&request.key);
     let query = RangeQuery::from_request(&request)?;
     if !query.is_unfiltered_ascending() {
         // etcd accepts a sort target that has no sort order. Sorting needs all keys, so they are one chunk.

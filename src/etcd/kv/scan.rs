@@ -8,7 +8,6 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::task::yield_now;
 use tonic::Status;
 
 use super::key_range;
@@ -209,11 +208,6 @@ struct Scanner<'a> {
 }
 
 impl Scanner<'_> {
-    async fn yield_and_check_deadline(&self) -> Result<(), Status> {
-        yield_now().await;
-        self.call.check_deadline()
-    }
-
     /// Returns whether the keys must be scanned with their values.
     fn reads_values(&self) -> bool {
         let is_unfiltered_in_order = self.query.is_in_key_order() && !self.query.is_filtered();
@@ -252,7 +246,7 @@ impl Scanner<'_> {
                 self.matched += usage.keys as usize;
                 return Ok(());
             }
-            self.yield_and_check_deadline().await?;
+            self.call.check_scan_deadline()?;
         }
     }
 
@@ -286,7 +280,7 @@ impl Scanner<'_> {
                 return self.count_remaining().await;
             }
             if entries.is_between_batches() {
-                self.yield_and_check_deadline().await?;
+                self.call.check_scan_deadline()?;
             }
         }
         Ok(())
@@ -333,7 +327,8 @@ impl Scanner<'_> {
             kvs.push(KeyValue::of(key.into_bytes(), record));
             if bytes_since_yield >= BATCH_BYTES {
                 bytes_since_yield = 0;
-                self.yield_and_check_deadline().await?;
+                self.call.frontend().reads.pause_after_batch().await;
+                self.call.check_scan_deadline()?;
             }
         }
         self.call.add_finished_bytes(self.bytes);

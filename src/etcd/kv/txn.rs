@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::vec;
 
 use bytes::Bytes;
-use tokio::task::yield_now;
 use tonic::Status;
 
 use super::convert;
@@ -24,8 +23,8 @@ use crate::etcd::proto::{
     RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 use crate::etcd::rpc::call::Call;
-use crate::frontend::access_control;
 use crate::frontend::admission::Permit;
+use crate::frontend::{access_control, trace};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{Operation, Outcome, RangeCompare, Revision, TxnPart, TxnPath};
 
@@ -34,6 +33,7 @@ pub async fn txn(request: TxnRequest, call: Arc<Call>) -> Result<TxnResponse, St
     let mut builder = match part.writes() {
         true => ResponseBuilder::for_write(part, &call).await?,
         false => {
+            trace::record_write("txn", Some(&part.plan()));
             // Authorize both branches, including the one that will not be taken.
             access_control::check_txn(call.frontend(), &part).map_err(from_node_error)?;
             ResponseBuilder::for_read(is_serializable(&request), &call).await?
@@ -263,7 +263,7 @@ impl<'a> ResponseBuilder<'a> {
     }
 }
 
-/// Returns whether a comparison holds for all keys of its range. Yields to other tasks as [`scan::find`] does.
+/// Returns whether a comparison holds for all keys of its range.
 async fn comparison_holds(
     compare: &RangeCompare,
     state: &Arc<dyn View>,
@@ -278,8 +278,7 @@ async fn comparison_holds(
         }
         has_no_keys = false;
         if entries.is_between_batches() {
-            yield_now().await;
-            call.check_deadline()?;
+            call.check_scan_deadline()?;
         }
     }
     Ok(!has_no_keys || compare.holds(None))

@@ -54,7 +54,6 @@ fn finalize(hasher: Hasher) -> u32 {
     hasher.finalize().max(1)
 }
 
-/// Hashes all records, yielding to other tasks between batches.
 async fn hash_keys(view: &Arc<dyn View>, hasher: &mut Hasher, call: &Call) -> Result<(), Status> {
     let mut entries =
         call.frontend().reads.scan(view, &KeyRange::default(), false, false, usize::MAX);
@@ -69,8 +68,7 @@ async fn hash_keys(view: &Arc<dyn View>, hasher: &mut Hasher, call: &Call) -> Re
         }
         hasher.update(&value);
         if entries.is_between_batches() {
-            yield_now().await;
-            call.check_deadline()?;
+            call.check_scan_deadline()?;
         }
     }
     Ok(())

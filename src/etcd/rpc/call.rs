@@ -206,6 +206,22 @@ impl Call {
             .map_err(|_| Status::deadline_exceeded("context deadline exceeded"))
     }
 
+    /// Returns a plain timeout in place of an error that blames a failed leader, if the leader has been the same throughout the
+    /// call. As in etcd, both leave the outcome of a write unknown.
+    pub fn corrected(&self, error: &Status) -> Option<Status> {
+        if EtcdError::of(error) != Some(EtcdError::LeaderFailed) {
+            return None;
+        }
+        let leading_since = self.etcd.tenure.observe(&self.state())?;
+        (leading_since <= self.arrived).then(|| EtcdError::TimedOut.into())
+    }
+
+    /// Like [`Call::check_deadline`], between two batches of a scan. The order of the scans depends on their deadlines.
+    pub fn check_scan_deadline(&self) -> Result<(), Status> {
+        self.frontend().reads.set_deadline(Instant::now() + self.time_left());
+        self.check_deadline()
+    }
+
     /// Fails if the call's deadline has passed.
     pub fn check_deadline(&self) -> Result<(), Status> {
         match self.time_left().is_zero() {

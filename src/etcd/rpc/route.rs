@@ -91,6 +91,9 @@ pub async fn serve(
         response = handling => response,
         error = wait_for_abort(endpoint, &call) => Status::from(error).into_http(),
     };
+    if let Some(status) = response.extensions().get().and_then(|status| call.corrected(status)) {
+        response = status.into_http();
+    }
     let failure = response.extensions().get::<Status>();
     failure.inspect(|status| error::report_limit(status, &frontend.metrics));
     let error_code = failure.map(|status| status.code() as usize);

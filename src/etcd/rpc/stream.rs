@@ -3,6 +3,8 @@
 //! Each call is a task that carries the context of its request ([`trace`]). It ends when the client disconnects, when
 //! the server stops, and, if the client requires a leader, after several election timeouts without one.
 
+mod load;
+
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,6 +22,7 @@ use tokio::time::{Instant, sleep};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use self::load::StreamResponse;
 use super::call::Call;
 use super::endpoint::Endpoint;
 use super::gateway;
@@ -67,7 +70,7 @@ pub fn streaming<Q, A, F>(
 ) -> BoxFuture<'static, Response<Body>>
 where
     Q: Message + Json + Default + 'static,
-    A: Message + Json + Default + 'static,
+    A: StreamResponse,
     F: Future<Output = Result<(), Status>> + Send + 'static,
 {
     Box::pin(async move {
@@ -83,7 +86,7 @@ where
         let requests = Reader::new(request.into_body(), decoder).into_stream();
         let streaming_call =
             StreamingCall { call: call.clone(), requires_leader, is_watch, handler };
-        let responses = streaming_call.spawn(requests);
+        let responses = load::counted(requests, &call, |requests| streaming_call.spawn(requests));
         if is_json {
             let lines = encode::messages(responses, Format::JsonLine, call);
             return gateway::streaming_response(lines).await.unwrap_or_else(Status::into_http);
@@ -128,12 +131,14 @@ pub async fn wait_for_leader(call: &Call) -> bool {
     true
 }
 
-/// Keeps `is_leaderless` up to date. One timer serves all streams.
+/// Keeps `is_leaderless` and `tenure` up to date. One timer serves all streams.
 pub async fn monitor_leader(etcd: &Etcd) {
+    let observe = || etcd.tenure.observe(&(etcd.frontend.gateway.state)());
+    observe();
     let mut missed = 0;
     loop {
         sleep(etcd.options.election_timeout).await;
-        let has_leader = (etcd.frontend.gateway.state)().has_leader;
+        let has_leader = observe().is_some();
         missed = if has_leader { 0 } else { MAX_MISSED_ELECTIONS.min(missed + 1) };
         let is_leaderless = missed == MAX_MISSED_ELECTIONS;
         etcd.is_leaderless
@@ -172,7 +177,7 @@ where
                 () = sender.closed() => return,
                 () = stopped => Err(EtcdError::Stopped.into()),
                 _ = is_leaderless.wait_for(|value| *value), if requires_leader => Err(EtcdError::NoLeader.into()),
-                result = handling => result,
+                result = handling => result.map_err(|status| call.corrected(&status).unwrap_or(status)),
             };
             if let Some(observation) = call.observation.get().filter(|_| !sender.is_closed()) {
                 observation.finish(result.as_ref().err().map_or(Code::Ok, Status::code) as usize);

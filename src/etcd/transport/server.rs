@@ -103,6 +103,8 @@ impl Etcd {
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         address: SocketAddr,
     ) {
+        // Without a listener, no timer does that.
+        self.tenure.observe(&(self.frontend.gateway.state)());
         let client = Client {
             address,
             certificate: None,

@@ -44,7 +44,7 @@ impl Reads {
     ) -> Cursor {
         let max_keys = expected_keys.clamp(1, BATCH_KEYS);
         Cursor {
-            reads: self.clone(),
+            reads: self.for_current_request(),
             view: view.clone(),
             next: BatchQuery { range: range.clone(), reverse, keys_only, max_keys },
             batch: Vec::new().into_iter(),
@@ -61,14 +61,19 @@ impl Cursor {
         self.batch.next()
     }
 
-    /// Returns whether the current batch is used up while more may follow. The caller should then yield to other tasks.
+    /// Returns whether the current batch is used up while more may follow.
     pub fn is_between_batches(&self) -> bool {
         self.batch.len() == 0 && !self.is_last_batch
     }
 
     async fn read_batch(&mut self) {
+        let scan = self.reads.current_scan();
+        let _turn = scan.pause_if_due().await;
         let read = self.reads.run(&self.view, &self.next, |view, query| Ok(query.read(view))).await;
         let (batch, is_full) = read.unwrap_or_else(|error| (vec![Err(error)], false));
+        // A batch that large values have filled counts as much as one of many keys.
+        let has_large_values = is_full && batch.len() < self.next.max_keys;
+        scan.add_keys(if has_large_values { BATCH_KEYS } else { batch.len().max(1) });
         if let (true, Some(Ok((last, _)))) = (is_full, batch.last()) {
             self.next.range.advance_past(last, self.next.reverse);
             self.next.max_keys = (2 * self.next.max_keys).min(BATCH_KEYS);

@@ -10,7 +10,7 @@ const MAX_NAME_BYTES: usize = 256;
 const FOLDER_DELIMITERS: &[u8] = b"/:";
 const MAX_FOLDER_DEPTH: usize = 3;
 
-/// The name of an unknown client, and the prefix of keys that are in no folder.
+/// The name of an unknown client, the key of a request that names none, and the prefix of keys that are in no folder.
 const NO_NAME: &str = "-";
 
 /// Returns the distinct names of a request. `key` is the one that it names outside of a write.
@@ -23,11 +23,11 @@ pub fn of_request(context: &RequestContext, key: Option<&RequestKey>, by: Groupi
         Grouping::Prefix | Grouping::Key => {
             let key = key.map(RequestKey::decode);
             let of_write = context.write.get().into_iter().flat_map(WriteSummary::keys);
-            let keys = of_write.chain(key.as_deref());
-            distinct(if by == Grouping::Key {
-                keys.collect()
-            } else {
-                keys.flat_map(folders).collect()
+            let keys = Vec::from_iter(of_write.chain(key.as_deref()));
+            distinct(match by {
+                _ if keys.is_empty() => vec![NO_NAME.as_bytes()],
+                Grouping::Key => keys,
+                _ => keys.into_iter().flat_map(folders).collect(),
             })
         }
         _ => vec![printable(context.caller().who.name().as_bytes())],

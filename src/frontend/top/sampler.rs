@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use bytes::Bytes;
 use slab::Slab;
 use tokio::time::Instant;
 
@@ -10,6 +11,7 @@ use super::names;
 use super::totals::Totals;
 use crate::actors::messages::RequestError;
 use crate::api::top::{Grouping, TopEntry};
+use crate::frontend::request_key::RequestKey;
 use crate::frontend::trace::RequestContext;
 
 /// The number of samples at a time. With the limits on their names, they hold less than 8 MiB together.
@@ -47,6 +49,21 @@ struct Counts {
 /// The entry of a request in flight. Dropping it ends the request.
 pub struct Registration<'a> {
     sampler: &'a Sampler,
+    slot: Slot,
+}
+
+/// The load of a stream after its response has begun. The request itself has been counted by then.
+pub struct StreamLoad {
+    sampler: Arc<Sampler>,
+    /// The request, without its time.
+    request: OpenRequest,
+    /// Set if the time of the stream counts.
+    slot: Option<Slot>,
+}
+
+/// The place of a request in the tables.
+#[derive(Clone, Copy)]
+struct Slot {
     shard: usize,
     index: usize,
 }
@@ -65,8 +82,36 @@ impl Default for Shards {
 
 impl Sampler {
     pub fn register(&self, request: OpenRequest) -> Registration<'_> {
+        Registration { sampler: self, slot: self.insert(request) }
+    }
+
+    /// Begins to count a stream. Its time counts only if the request has a `busy_since`.
+    pub fn register_stream(self: &Arc<Self>, mut request: OpenRequest) -> StreamLoad {
+        let slot = request.busy_since.map(|_| self.insert(request.clone()));
+        request.busy_since = None;
+        StreamLoad { sampler: self.clone(), request, slot }
+    }
+
+    fn insert(&self, request: OpenRequest) -> Slot {
         let shard = request.context.client.map_or(0, |it| usize::from(it.port() / 2)) % SHARDS;
-        Registration { sampler: self, shard, index: lock(&self.open.0[shard]).insert(request) }
+        Slot { shard, index: lock(&self.open.0[shard]).insert(request) }
+    }
+
+    fn remove(&self, Slot { shard, index }: Slot) -> OpenRequest {
+        lock(&self.open.0[shard]).remove(index)
+    }
+
+    /// Adds to all samples in progress. `key` takes the place of the one that the request names.
+    fn count(&self, request: &OpenRequest, requests: u64, bytes: u64, key: Option<&Bytes>) {
+        if !self.is_active.load(Ordering::Relaxed) {
+            return;
+        }
+        let (mut load, now) = (TopEntry::default(), Instant::now());
+        (load.requests, load.bytes) = (requests, bytes);
+        let key = key.cloned().map(RequestKey::Raw);
+        for counts in lock(&self.samples).iter_mut().flatten() {
+            counts.add(request, key.as_ref(), load.clone(), now);
+        }
     }
 
     pub(super) fn start(&self, by: Grouping) -> Result<Sample<'_>, RequestError> {
@@ -92,13 +137,32 @@ impl Sampler {
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        let request = lock(&self.sampler.open.0[self.shard]).remove(self.index);
-        if self.sampler.is_active.load(Ordering::Relaxed) {
-            let (mut load, now) = (TopEntry::default(), Instant::now());
-            (load.requests, load.bytes) = (1, request.context.bytes());
-            for counts in lock(&self.sampler.samples).iter_mut().flatten() {
-                counts.add(&request, load.clone(), now);
-            }
+        let request = self.sampler.remove(self.slot);
+        self.sampler.count(&request, 1, request.context.bytes(), None);
+    }
+}
+
+impl StreamLoad {
+    /// Returns whether a sample is in progress. Otherwise nothing needs to be measured.
+    pub fn is_sampled(&self) -> bool {
+        self.sampler.is_active.load(Ordering::Relaxed)
+    }
+
+    /// Counts a further request on the stream.
+    pub fn add_request(&self, len_bytes: usize) {
+        self.sampler.count(&self.request, 1, len_bytes as u64, None);
+    }
+
+    /// Counts a part of the response. `key` is set if the part concerns another key than the request.
+    pub fn add_response(&self, len_bytes: usize, key: Option<&Bytes>) {
+        self.sampler.count(&self.request, 0, len_bytes as u64, key);
+    }
+}
+
+impl Drop for StreamLoad {
+    fn drop(&mut self) {
+        if let Some(slot) = self.slot {
+            self.sampler.count(&self.sampler.remove(slot), 0, 0, None);
         }
     }
 }
@@ -113,7 +177,7 @@ impl Sample<'_> {
         for shard in &sample.sampler.open.0 {
             let requests = Vec::from_iter(lock(shard).iter().map(|(_, request)| request.clone()));
             for request in requests.iter().filter(|request| request.busy_since.is_some()) {
-                counts.add(request, TopEntry::default(), now);
+                counts.add(request, None, TopEntry::default(), now);
             }
         }
         counts.totals
@@ -128,10 +192,16 @@ impl Drop for Sample<'_> {
 
 impl Counts {
     /// Adds `load`, and the time that the request has spent within this sample until `now`.
-    fn add(&mut self, request: &OpenRequest, mut load: TopEntry, now: Instant) {
+    fn add(
+        &mut self,
+        request: &OpenRequest,
+        key: Option<&RequestKey>,
+        mut load: TopEntry,
+        now: Instant,
+    ) {
         let since = request.busy_since.map_or(now, |since| since.max(self.started));
         load.time_us = now.saturating_duration_since(since).as_micros() as u64;
-        let key = request.context.key.get().filter(|_| request.names_key);
+        let key = key.or(request.context.key.get().filter(|_| request.names_key));
         for name in names::of_request(&request.context, key, self.by) {
             self.totals.add(&name, &load);
         }

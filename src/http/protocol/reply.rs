@@ -27,6 +27,7 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::headers::{REVISION, STALE_MS};
+use crate::frontend::top::StreamLoad;
 use crate::http::admission::MemoryHold;
 use crate::types::Revision;
 
@@ -66,7 +67,7 @@ enum Content {
     None,
     Bytes(Bytes),
     /// A streamed body, produced while the client stays connected.
-    Stream(BoxBody),
+    Stream(BoxBody, Option<Box<StreamLoad>>),
 }
 
 impl Reply {
@@ -85,7 +86,7 @@ impl Reply {
     /// Creates a streaming response.
     pub fn stream(media_type: &'static str, body: BoxBody) -> Reply {
         Reply {
-            body: Content::Stream(body),
+            body: Content::Stream(body, None),
             ..Reply::new(StatusCode::OK, media_type, Bytes::new())
         }
     }
@@ -169,6 +170,14 @@ impl Reply {
         Reply { closes_connection: true, ..self }
     }
 
+    /// Lets `top` count the body, if that is a stream.
+    pub(crate) fn counting_stream(mut self, begin: impl FnOnce() -> StreamLoad) -> Reply {
+        if let Content::Stream(_, load) = &mut self.body {
+            *load = Some(Box::new(begin()));
+        }
+        self
+    }
+
     /// Builds the response for the protocol layer. `id_headers` holds the node name and request ID headers, and
     /// `unread` is the rest of the request body.
     pub fn finish(
@@ -202,7 +211,7 @@ impl MessageBody for Body {
         match &self.content {
             Content::None => BodySize::None,
             Content::Bytes(bytes) => BodySize::Sized(bytes.len() as u64),
-            Content::Stream(stream) => stream.size(),
+            Content::Stream(stream, _) => stream.size(),
         }
     }
 
@@ -215,7 +224,13 @@ impl MessageBody for Body {
                 let slice = SLICE_BYTES.min(bytes.len());
                 Poll::Ready(Some(Ok(bytes.split_to(slice))))
             }
-            Content::Stream(stream) => Pin::new(stream).poll_next(cx),
+            Content::Stream(stream, load) => {
+                let chunk = Pin::new(stream).poll_next(cx);
+                if let (Poll::Ready(Some(Ok(bytes))), Some(load)) = (&chunk, load) {
+                    load.add_response(bytes.len(), None);
+                }
+                chunk
+            }
             Content::Bytes(_) | Content::None => Poll::Ready(None),
         }
     }

@@ -106,6 +106,7 @@ impl NdjsonStream {
         let source = Arc::new(Mutex::new(source));
         rt::spawn(release_when_stalled(Arc::downgrade(&source)));
         let (state, has_yielded) = (State::Scanning, true);
+        let reads = reads.for_current_request();
         NdjsonStream {
             source,
             scan: Some(ChunkedScan { reads, plan, remaining: limit, hold, is_finished: false }),

@@ -5,15 +5,13 @@
 //! entry if any exists, whatever its size, so that a scan always makes progress. An entry is a record or, with a
 //! delimiter, a common prefix. The scan seeks past the keys of a common prefix instead of reading them.
 //!
-//! The scan runs on a worker that also serves other connections. It yields every [`ENTRIES_PER_YIELD`] entries and after
-//! every large entry.
+//! The scan runs on a worker that also serves other connections. Its cursor lets those run between its batches.
 
 use std::sync::Arc;
 
 use actix_web::HttpRequest;
 use bytes::Bytes;
 use serde::Serialize;
-use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use super::cursor::ScanPlan;
@@ -32,7 +30,7 @@ pub const MAX_PAGE_BYTES: usize = 8 * 1024 * 1024;
 /// The number of entries between yields to the worker's other connections.
 pub const ENTRIES_PER_YIELD: usize = 256;
 
-/// The entry size that forces a yield.
+/// The size of an entry that counts as a batch by itself.
 pub const LARGE_ENTRY_BYTES: usize = 64 * 1024;
 
 /// A page as unterminated JSON: `{"items":[…]` and, with a delimiter, `,"common_prefixes":[…]`.
@@ -105,7 +103,6 @@ pub async fn build(
         }
         is_full = writer.entries >= limit || writer.len_bytes() >= MAX_PAGE_BYTES;
         if writer.entries.is_multiple_of(ENTRIES_PER_YIELD) || entry_bytes >= LARGE_ENTRY_BYTES {
-            yield_now().await;
             is_full |= Instant::now() >= deadline;
         }
     }

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use memchr::memmem::Finder;
-use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use super::cursor::ScanPlan;
@@ -54,8 +53,11 @@ pub async fn build(
         examined_keys += 1;
         examined_bytes += key.as_bytes().len();
         last = Some(key);
-        if entries.is_between_batches() || record.value.len() >= LARGE_ENTRY_BYTES {
-            yield_now().await;
+        let is_large = record.value.len() >= LARGE_ENTRY_BYTES;
+        if is_large {
+            reads.pause_after_batch().await;
+        }
+        if is_large || entries.is_between_batches() {
             is_late = Instant::now() >= deadline;
         }
     }

@@ -34,7 +34,7 @@ pub async fn measure(
         if let Some(usage) = reads.measure(view, &mut measurement).await? {
             return Ok(usage);
         }
-        yield_now().await;
+        reads.set_deadline(deadline);
         if Instant::now() >= deadline {
             let detail = "timed out while counting keys; count smaller ranges";
             return Err(PageError::Refused(Problem::new(Code::Timeout, detail)));

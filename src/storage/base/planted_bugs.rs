@@ -148,6 +148,8 @@ pub enum PlantedBug {
     OutdatedMetricsTrusted,
     /// A leader counts the position that a follower reports with a conflict as an acknowledgement.
     ConflictHintCounted,
+    /// A follower sends writes of any size over the connection of its renewals and reads, however little the link carries.
+    WritesWaitInConnection,
 }
 
 impl PlantedBug {
@@ -238,6 +240,7 @@ impl PlantedBug {
         PlantedBug::MissingLogTakenForEmpty,
         PlantedBug::FetchingNodeDeniesKeys,
         PlantedBug::LeftNodeKeepsClients,
+        PlantedBug::WritesWaitInConnection,
     ];
 
     /// Returns whether the bug is in the eventually consistent store.
@@ -317,6 +320,7 @@ impl PlantedBug {
             PlantedBug::RecoveredNodeYields => "recovered-node-yields",
             PlantedBug::DenialTakenForDamage => "denial-taken-for-damage",
             PlantedBug::EmptyMemberUnreachable => "empty-member-unreachable",
+            PlantedBug::WritesWaitInConnection => "writes-wait-in-connection",
             PlantedBug::WritesWaitInOrder => "writes-wait-in-order",
             PlantedBug::ExpensiveWriteStarves => "expensive-write-starves",
             PlantedBug::MissingLogTakenForEmpty => "missing-log-taken-for-empty",

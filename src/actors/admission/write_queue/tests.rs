@@ -63,6 +63,7 @@ impl Fixture {
         let lane = self.queue.lane(false);
         assert!(lane.waiting.peek().is_none() && lane.cost_in_flight.is_zero());
         assert!(lane.forwarding_cost_in_flight.is_zero());
+        assert_eq!([lane.windowed_bytes_in_flight, lane.bytes_at_leader], [0; 2]);
         let counts = [lane.own_in_flight, lane.own_total, lane.reserve_in_use];
         assert_eq!((lane.shares.total(), counts), (0, [0; 3]));
     }
@@ -101,17 +102,23 @@ async fn limit_on_cost_grows_with_the_link_and_covers_forwarded_writes() {
     let _first = fixture.start(put(HUGE_BYTES));
     drop(fixture.queue("other", 1, put(1)));
     fixture.queue.set_commit_latency(Duration::from_millis(10));
-    let _second = fixture.start(put(HUGE_BYTES));
-    drop(fixture.queue("other", 1, put(1)));
+    let _second = fixture.start(put(1));
+    // The log is ahead of the link.
+    drop(fixture.queue("other", 1, put(MIN_WINDOWED_BYTES)));
 }
 
 #[tokio::test(start_paused = true)]
 async fn follower_is_held_up_by_bytes_but_not_by_an_expensive_write() {
     let fixture = Fixture::new(1_000, 1_000, 0);
     fixture.queue.set_destination(Destination::FairLeader);
-    let mut running = vec![fixture.start(expensive())];
-    running.extend((0..6).map(|_| fixture.start(put(HUGE_BYTES))));
-    drop((fixture.queue("other", 1, put(1)), running));
+    let first = fixture.start(expensive());
+    let running = Vec::from_iter((0..6).map(|_| {
+        let permit = fixture.start(put(HUGE_BYTES));
+        let mut transit = fixture.queue.begin_transit(&put(HUGE_BYTES)).unwrap();
+        transit.note_received(Duration::ZERO);
+        (transit, permit)
+    }));
+    drop((fixture.queue("other", 1, put(1)), first, running));
     // An older leader would serve the follower's writes in order.
     fixture.queue.set_destination(Destination::OlderLeader);
     drop((fixture.start(expensive()), fixture.queue("other", 1, put(1))));
@@ -175,4 +182,93 @@ async fn pause_holds_back_only_expensive_writes_and_is_not_extended() {
     drop(waiting.await.unwrap());
     assert_eq!(started.elapsed(), PAUSE);
     fixture.assert_idle();
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_writes_wait_until_the_connection_has_room_and_small_ones_do_not() {
+    let (fixture, large) = (Fixture::new(1_000, 1_000, 0), || put(1_000_000));
+    fixture.queue.set_destination(Destination::FairLeader);
+    let first = fixture.start(large());
+    let mut transit = fixture.queue.begin_transit(&large()).unwrap();
+    assert!(transit.needs_receipt);
+    let [second, mut third] = [(); 2].map(|()| fixture.queue("noisy", 1, large()));
+    drop((fixture.start(put(100)), fixture.start(renewal())));
+    sleep(Duration::from_secs(1)).await;
+    transit.note_received(Duration::ZERO);
+    let second = second.now_or_never().expect("the connection is empty").unwrap();
+    assert!((&mut third).now_or_never().is_none(), "the link is too slow for two");
+    drop((transit, first, second, third));
+    fixture.assert_idle();
+}
+
+/// Sends the writes of a user, `clients` at a time, until `service_time` returns `None`. It gives the time that each write takes after its
+/// start. Returns the numbers of writes that ended in time, that ended late, and that were refused.
+async fn overload(
+    fixture: &Fixture,
+    (user, clients): (&str, usize),
+    service_time: impl Fn() -> Option<Duration>,
+) -> [usize; 3] {
+    let (counts, id) =
+        (std::cell::RefCell::new([0; 3]), ClientId::new(Some(user), ConnectionId(1)));
+    let client = async |_| {
+        while service_time().is_some() {
+            let deadline = Instant::now() + TIMEOUT;
+            let operation = put(1);
+            let entering = fixture.queue.enter(&operation, || id, fixture.capacity, deadline);
+            let outcome = match entering.await {
+                Ok(_permit) => {
+                    sleep(service_time().unwrap_or_default()).await;
+                    usize::from(Instant::now() > deadline)
+                }
+                Err(NoPermit) => 2,
+            };
+            counts.borrow_mut()[outcome] += 1;
+        }
+    };
+    futures_util::future::join_all((0..clients).map(client)).await;
+    counts.into_inner()
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_that_would_end_late_is_refused() {
+    let (began, service_time) = (Instant::now(), Duration::from_millis(1_100));
+    let fixture = Fixture::new(4, 1_000, 0);
+    let service_time = || (began.elapsed() < 60 * service_time).then_some(service_time);
+    let [timely, late, refused] = overload(&fixture, ("noisy", 64), service_time).await;
+    assert!(timely >= 4 * 60 && late == 0 && refused > 0, "{timely} {late} {refused}");
+    fixture.assert_idle();
+}
+
+#[tokio::test(start_paused = true)]
+async fn light_client_is_not_refused_if_it_can_end_in_time() {
+    let (began, service_time) = (Instant::now(), Duration::from_millis(2_400));
+    let fixture = Fixture::new(4, 1_000, 0);
+    let service_time = || (began.elapsed() < 60 * service_time).then_some(service_time);
+    let quiet = async {
+        let mut counts = [0; 2];
+        while let Some(time) = service_time() {
+            sleep(time * 3 / 2).await;
+            let permit = match fixture.enter("quiet", 2, put(1)) {
+                Ok(permit) => permit,
+                Err(waiting) => waiting.await,
+            };
+            counts[usize::from(permit.is_err())] += 1;
+            sleep(time).await;
+        }
+        counts
+    };
+    let (noisy, quiet) = tokio::join!(overload(&fixture, ("noisy", 64), service_time), quiet);
+    assert!(noisy[2] > 0 && quiet[0] > 0 && quiet[1] == 0, "{noisy:?} {quiet:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn single_stall_causes_no_refusal() {
+    let (began, ms) = (Instant::now(), Duration::from_millis);
+    let service_time = || match began.elapsed().as_millis() {
+        100..110 => Some(ms(4_000)),
+        5_000.. => None,
+        _ => Some(ms(10)),
+    };
+    let fixture = Fixture::new(4, 1_000, 0);
+    assert_eq!(overload(&fixture, ("noisy", 64), service_time).await[1..], [0, 0]);
 }

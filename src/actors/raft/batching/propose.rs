@@ -165,7 +165,7 @@ impl RaftHandle {
                 Ok(Ok(attempt)) => attempt,
                 Ok(Err(_)) => Attempt::Unknown { reason: "Raft stopped".into() },
                 Err(_) => Attempt::Unknown {
-                    reason: "timed out waiting for a quorum to acknowledge the write".into(),
+                    reason: "timed out waiting for a quorum to store the write, or for the leader to apply it".into(),
                 },
             }
         }

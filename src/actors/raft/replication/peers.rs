@@ -1,7 +1,7 @@
 //! The links to other nodes, one per node and lane.
 //!
-//! Heartbeats, log entries, forwarded requests and snapshots each have their own connection, so that neither a snapshot
-//! nor a large entry delays a heartbeat.
+//! Heartbeats, log entries, forwarded requests, large forwarded writes and snapshots each have their own connection, so that
+//! nothing large delays a heartbeat, a renewal or a read index.
 //!
 //! Addresses come from the current membership ([`Peers::remember`]) and from the handshakes of members that have moved
 //! (`addresses.rs`). They are looked up here because openraft keeps a member's client even when its address changes.
@@ -38,6 +38,8 @@ pub enum Lane {
     Raft,
     Forward,
     Snapshot,
+    /// Forwarded writes that are large.
+    Bulk,
 }
 
 impl Lane {
@@ -46,7 +48,7 @@ impl Lane {
         match self {
             Lane::Heartbeat => "heartbeat",
             Lane::Raft => "raft",
-            Lane::Forward => "forward",
+            Lane::Forward | Lane::Bulk => "forward",
             Lane::Snapshot => "snapshot",
         }
     }
@@ -252,7 +254,7 @@ impl Peers {
         self.ask_soon(node_id, node, lane, request, None, timeout).await
     }
 
-    /// Like `ask`, but withdraws the request if it has not been sent within `send_within`. It is then certainly unsent.
+    /// Like `ask`, but withdraws the request if it is unsent after `send_within` for lack of a connection.
     pub async fn ask_soon(
         &self,
         node_id: NodeId,

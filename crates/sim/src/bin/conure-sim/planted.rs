@@ -132,6 +132,7 @@ mod built {
             | PlantedBug::DeleteBeforeReadBack
             | PlantedBug::SingleMark => with("backup_script"),
             _ if PlantedBug::OF_BACKUPS.contains(&bug) => with("backup"),
+            PlantedBug::WritesWaitInConnection => with("noisy_client"),
             PlantedBug::MissingLogTakenForEmpty => with("file_lost"),
             PlantedBug::IncarnationNotChecked => with("bit_flip_page,scrub"),
             PlantedBug::OutdatedMetricsTrusted => with("delayed_tasks,leader_transfer"),

@@ -1,0 +1,121 @@
+//! The limit on the bytes *in transit*: those of writes that nothing can overtake any more, because they are in the connection to
+//! the leader, or in the leader's log and not yet applied.
+//!
+//! Like a congestion window, it follows the delivery rate. Each write that arrives gives a sample: the bytes that have arrived
+//! since it left, and the time that this took. The window is what that rate delivers in [`TARGET_DELAY`] plus two round trips.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The time for which a write should wait behind the bytes of others.
+const TARGET_DELAY: Duration = Duration::from_millis(200);
+
+/// The window at the start, and its minimum. A link of 10 Mbit/s carries it in [`TARGET_DELAY`].
+pub(super) const MIN_WINDOW_BYTES: u64 = 256 * 1024;
+
+/// The most by which the window exceeds the bytes of a sample. Shaped links and disks pass a short burst far above their rate.
+const MAX_GROWTH: f64 = 4.0;
+
+/// The time without samples after which the window starts from its minimum again.
+const MAX_SAMPLE_AGE: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(super) struct Window {
+    estimate_bytes: u64,
+    sampled_at: Option<Instant>,
+    arrived_bytes: u64,
+}
+
+/// The start of a sample.
+#[derive(Clone, Copy)]
+pub(super) struct Departure {
+    at: Instant,
+    arrived_bytes: u64,
+}
+
+impl Window {
+    /// Returns whether another write may follow `transit_bytes`.
+    pub fn has_room_after(&self, transit_bytes: u64) -> bool {
+        transit_bytes < MIN_WINDOW_BYTES || transit_bytes < self.current_estimate_bytes()
+    }
+
+    pub fn depart(&self) -> Departure {
+        Departure { at: Instant::now(), arrived_bytes: self.arrived_bytes }
+    }
+
+    /// Records the arrival of a write. `round_trip` is the time that a small one takes on an idle path.
+    pub fn arrive(&mut self, departure: Departure, len_bytes: u64, round_trip: Duration) {
+        self.arrived_bytes += len_bytes;
+        let (delay, target) = (departure.at.elapsed(), TARGET_DELAY + 2 * round_trip);
+        let growth = target.div_duration_f64(delay).min(MAX_GROWTH);
+        let sample_bytes = ((self.arrived_bytes - departure.arrived_bytes) as f64 * growth) as u64;
+        // A write that was in time may not have filled the path, so it only shows a lower bound.
+        let kept_bytes = if delay <= target { self.current_estimate_bytes() } else { 0 };
+        self.estimate_bytes = sample_bytes.max(kept_bytes);
+        self.sampled_at = Some(Instant::now());
+    }
+
+    /// Returns to the minimum, because the path has changed.
+    pub fn reset(&mut self) {
+        self.sampled_at = None;
+    }
+
+    fn current_estimate_bytes(&self) -> u64 {
+        let is_current = self.sampled_at.is_some_and(|at| at.elapsed() < MAX_SAMPLE_AGE);
+        if is_current { self.estimate_bytes } else { 0 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use tokio::time::{sleep, sleep_until};
+
+    use super::*;
+
+    const WRITE_BYTES: u64 = 100_000;
+    const MS: Duration = Duration::from_millis(1);
+
+    /// Keeps the window full for twelve seconds. Returns the share of the rate that the last two have used, and their longest delay.
+    async fn fill(window: &mut Window, rate: f64, round_trip: Duration) -> (f64, Duration) {
+        let (began, mut in_transit) = (Instant::now(), VecDeque::new());
+        let (mut busy_until, mut used, mut longest) = (began, Duration::ZERO, Duration::ZERO);
+        let transmission = Duration::from_secs_f64(WRITE_BYTES as f64 / rate);
+        while began.elapsed() < 12_000 * MS {
+            while window.has_room_after(in_transit.len() as u64 * WRITE_BYTES) {
+                busy_until = busy_until.max(Instant::now()) + transmission;
+                in_transit.push_back((window.depart(), busy_until + round_trip));
+            }
+            let (departure, arrival) = in_transit.pop_front().unwrap();
+            sleep_until(arrival).await;
+            window.arrive(departure, WRITE_BYTES, round_trip);
+            if began.elapsed() > 10_000 * MS {
+                (used, longest) = (used + transmission, longest.max(departure.at.elapsed()));
+            }
+        }
+        (used.div_duration_f64(2_000 * MS), longest)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn window_fills_the_path_without_a_long_queue() {
+        for round_trip in [MS, 150 * MS] {
+            let mut window = Window::default();
+            for rate in [8e6, 50e6, 25e6, 2e6] {
+                let (used, delay) = fill(&mut window, rate, round_trip).await;
+                let limit = TARGET_DELAY + 2 * round_trip + 100 * MS;
+                assert!(used > 0.95 && delay < limit, "{rate} {round_trip:?}: {used} {delay:?}");
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn neither_a_burst_nor_an_old_sample_opens_the_window_wide() {
+        let mut window = Window::default();
+        window.arrive(window.depart(), WRITE_BYTES, Duration::ZERO);
+        assert!(window.has_room_after(3 * WRITE_BYTES) && !window.has_room_after(4 * WRITE_BYTES));
+        sleep(MAX_SAMPLE_AGE).await;
+        assert!(!window.has_room_after(MIN_WINDOW_BYTES));
+    }
+}
