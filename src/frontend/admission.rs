@@ -152,7 +152,7 @@ impl Admission {
         }
     }
 
-    pub(super) fn overloaded(&self, limit: Limit) -> Refusal {
+    fn overloaded(&self, limit: Limit) -> Refusal {
         self.metrics.limit_reached(limit);
         Refusal::Overloaded(format!(
             "this node has reached its limit on concurrent requests ({}); try again later",

@@ -169,7 +169,10 @@ pub async fn write(
 /// Returns the refusal of a write that got no permit. Without a leader, the queue fills under any load.
 fn explain_missing_permit(state: &Frontend) -> Refusal {
     if (state.gateway.state)().has_leader {
-        return state.admission.overloaded(Limit::Writes);
+        state.metrics.limit_reached(Limit::Writes);
+        let detail = "this node has reached its limit on concurrent requests (writes), or earlier writes take so long \
+            that this one would time out; try again later";
+        return Refusal::Overloaded(detail.into());
     }
     RequestError::NoLeader { reason: "earlier writes are still waiting for one".into() }.into()
 }

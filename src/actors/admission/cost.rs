@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::actors::messages::without_blocking;
 use crate::knobs;
 use crate::storage::kv::{KvReader, KvSnapshot};
-use crate::types::{KeyRange, LeaseId, Operation};
+use crate::types::{KeyRange, LeaseId, MAX_TXN_RESULT_BYTES, Operation};
 
 /// The lookup or write of a key that the request names.
 const KEY_NANOS: u64 = 5_000;
@@ -20,6 +20,9 @@ const DELETED_KEY_NANOS: u64 = 2_000;
 
 /// The number of keys that is assumed if counting them would need the disk or a scan.
 const UNKNOWN_KEYS: u64 = 1_000;
+
+/// The size that is assumed for the result of a read in that case.
+const UNKNOWN_RESULT_BYTES: u64 = 16 * 1024;
 
 /// The most ranges of a write whose keys are counted. Each count takes two descents of the tree.
 const MAX_COUNTED_RANGES: usize = 512;
@@ -49,6 +52,32 @@ pub(super) fn estimate(operation: &Operation, reader: Option<&KvReader>) -> Dura
 /// Returns the part of the cost that is due to the size of the request.
 pub(super) fn of_bytes(operation: &Operation) -> Duration {
     Duration::from_nanos(operation.payload_bytes() as u64 * BYTE_NANOS) * knobs::write_cost_factor()
+}
+
+/// Returns the cost of sending records back to a follower.
+pub(super) fn of_response(len_bytes: u64) -> Duration {
+    Duration::from_nanos(len_bytes * BYTE_NANOS)
+}
+
+/// Estimates the bytes of the records in the outcome of `operation`, if both branches ran. Never waits for the disk.
+pub(super) fn response_bytes(operation: &Operation, reader: Option<&KvReader>) -> u64 {
+    let (Some(plan), state) = (operation.plan(), LazyCell::new(|| reader.map(KvReader::snapshot)))
+    else {
+        return 0;
+    };
+    let mut total_bytes = 0;
+    plan.visit_footprint(|used| {
+        if !used.returns_values {
+            return;
+        }
+        let range = used.keys.to_range();
+        let usage =
+            state.as_ref().and_then(|state| without_blocking(|| state.usage_from_totals(&range)));
+        total_bytes += usage.and_then(Result::ok).flatten().map_or(UNKNOWN_RESULT_BYTES, |usage| {
+            usage.bytes.checked_div(usage.keys).unwrap_or(0) * usage.keys.min(used.max_keys)
+        });
+    });
+    total_bytes.min(MAX_TXN_RESULT_BYTES as u64)
 }
 
 /// Ignores errors, which the state machine reports if it reads the same pages.

@@ -39,6 +39,10 @@ impl ClientId {
     pub fn user(self) -> u64 {
         self.user
     }
+
+    pub fn connection(self) -> u64 {
+        self.connection
+    }
 }
 
 fn hash(value: impl Hash) -> u64 {

@@ -2,7 +2,11 @@
 //! the leader, or in the leader's log and not yet applied.
 //!
 //! Like a congestion window, it follows the delivery rate. Each write that arrives gives a sample: the bytes that have arrived
-//! since it left, and the time that this took. The window is what that rate delivers in [`TARGET_DELAY`] plus two round trips.
+//! since it left, and the time that this took. The window is what that rate delivers in [`TARGET_DELAY`] plus twice the *latency*,
+//! which is the delay of a small write on the empty path.
+//!
+//! The samples cannot tell a slow fsync or a long link from a lack of bandwidth, and a latency that is measured under load includes
+//! the queue that it permits. So while writes are late, a *probe* empties the path from time to time and measures it, as BBR does.
 
 use std::time::Duration;
 
@@ -11,7 +15,7 @@ use tokio::time::Instant;
 /// The time for which a write should wait behind the bytes of others.
 const TARGET_DELAY: Duration = Duration::from_millis(200);
 
-/// The window at the start, and its minimum. A link of 10 Mbit/s carries it in [`TARGET_DELAY`].
+/// The least window of a path without latency. A link of 10 Mbit/s carries it in [`TARGET_DELAY`].
 pub(super) const MIN_WINDOW_BYTES: u64 = 256 * 1024;
 
 /// The most by which the window exceeds the bytes of a sample. Shaped links and disks pass a short burst far above their rate.
@@ -20,11 +24,18 @@ const MAX_GROWTH: f64 = 4.0;
 /// The time without samples after which the window starts from its minimum again.
 const MAX_SAMPLE_AGE: Duration = Duration::from_secs(5);
 
+/// The least time between two probes.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+
 #[derive(Default)]
 pub(super) struct Window {
     estimate_bytes: u64,
     sampled_at: Option<Instant>,
     arrived_bytes: u64,
+    /// Only a probe raises it while there are samples.
+    latency: Duration,
+    last_probe: Option<Instant>,
+    is_probing: bool,
 }
 
 /// The start of a sample.
@@ -37,33 +48,70 @@ pub(super) struct Departure {
 impl Window {
     /// Returns whether another write may follow `transit_bytes`.
     pub fn has_room_after(&self, transit_bytes: u64) -> bool {
-        transit_bytes < MIN_WINDOW_BYTES || transit_bytes < self.current_estimate_bytes()
+        let min_bytes = MIN_WINDOW_BYTES as f64 * self.target().div_duration_f64(TARGET_DELAY);
+        !self.is_probing
+            && (transit_bytes < min_bytes as u64 || transit_bytes < self.current_estimate_bytes())
     }
 
-    pub fn depart(&self) -> Departure {
+    /// Records that a write leaves. `expected_latency` counts only after a time without samples.
+    pub fn depart(&mut self, expected_latency: Duration) -> Departure {
+        if !self.has_current_sample() {
+            self.latency = expected_latency;
+        }
         Departure { at: Instant::now(), arrived_bytes: self.arrived_bytes }
     }
 
-    /// Records the arrival of a write. `round_trip` is the time that a small one takes on an idle path.
-    pub fn arrive(&mut self, departure: Departure, len_bytes: u64, round_trip: Duration) {
+    /// Records the arrival of a write. Returns whether it has met a queue, or a higher latency than was known.
+    pub fn arrive(&mut self, departure: Departure, len_bytes: u64) -> bool {
+        let delay = departure.at.elapsed();
         self.arrived_bytes += len_bytes;
-        let (delay, target) = (departure.at.elapsed(), TARGET_DELAY + 2 * round_trip);
-        let growth = target.div_duration_f64(delay).min(MAX_GROWTH);
+        self.latency = self.latency.min(delay);
+        // A write that has just missed a group commit takes twice the latency.
+        let is_delayed = delay > 2 * self.latency + TARGET_DELAY / 2;
+        let min_growth = if is_delayed { 0.0 } else { 2.0 };
+        let growth = self.target().div_duration_f64(delay).clamp(min_growth, MAX_GROWTH);
         let sample_bytes = ((self.arrived_bytes - departure.arrived_bytes) as f64 * growth) as u64;
         // A write that was in time may not have filled the path, so it only shows a lower bound.
-        let kept_bytes = if delay <= target { self.current_estimate_bytes() } else { 0 };
+        let kept_bytes = if delay <= self.target() { self.current_estimate_bytes() } else { 0 };
         self.estimate_bytes = sample_bytes.max(kept_bytes);
         self.sampled_at = Some(Instant::now());
+        is_delayed
+    }
+
+    /// Returns `true` at most once in each [`PROBE_INTERVAL`].
+    pub fn take_turn_to_probe(&mut self) -> bool {
+        let is_due = self.last_probe.is_none_or(|at| at.elapsed() >= PROBE_INTERVAL);
+        if is_due {
+            self.last_probe = Some(Instant::now());
+        }
+        is_due
+    }
+
+    /// Closes the window until the end of the probe.
+    pub fn begin_probe(&mut self) {
+        self.is_probing = true;
+    }
+
+    pub fn end_probe(&mut self, latency: Option<Duration>) {
+        self.is_probing = false;
+        self.latency = latency.unwrap_or(self.latency);
     }
 
     /// Returns to the minimum, because the path has changed.
     pub fn reset(&mut self) {
-        self.sampled_at = None;
+        (self.sampled_at, self.latency) = (None, Duration::ZERO);
+    }
+
+    fn target(&self) -> Duration {
+        TARGET_DELAY + 2 * self.latency
+    }
+
+    fn has_current_sample(&self) -> bool {
+        self.sampled_at.is_some_and(|at| at.elapsed() < MAX_SAMPLE_AGE)
     }
 
     fn current_estimate_bytes(&self) -> u64 {
-        let is_current = self.sampled_at.is_some_and(|at| at.elapsed() < MAX_SAMPLE_AGE);
-        if is_current { self.estimate_bytes } else { 0 }
+        if self.has_current_sample() { self.estimate_bytes } else { 0 }
     }
 }
 
@@ -86,11 +134,14 @@ mod tests {
         while began.elapsed() < 12_000 * MS {
             while window.has_room_after(in_transit.len() as u64 * WRITE_BYTES) {
                 busy_until = busy_until.max(Instant::now()) + transmission;
-                in_transit.push_back((window.depart(), busy_until + round_trip));
+                // Under load, a measurement of the latency includes the queue.
+                let measured = round_trip + (busy_until - Instant::now());
+                let expected = if window.has_current_sample() { measured } else { round_trip };
+                in_transit.push_back((window.depart(expected), busy_until + round_trip));
             }
             let (departure, arrival) = in_transit.pop_front().unwrap();
             sleep_until(arrival).await;
-            window.arrive(departure, WRITE_BYTES, round_trip);
+            window.arrive(departure, WRITE_BYTES);
             if began.elapsed() > 10_000 * MS {
                 (used, longest) = (used + transmission, longest.max(departure.at.elapsed()));
             }
@@ -113,7 +164,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn neither_a_burst_nor_an_old_sample_opens_the_window_wide() {
         let mut window = Window::default();
-        window.arrive(window.depart(), WRITE_BYTES, Duration::ZERO);
+        let departure = window.depart(Duration::ZERO);
+        window.arrive(departure, WRITE_BYTES);
         assert!(window.has_room_after(3 * WRITE_BYTES) && !window.has_room_after(4 * WRITE_BYTES));
         sleep(MAX_SAMPLE_AGE).await;
         assert!(!window.has_room_after(MIN_WINDOW_BYTES));

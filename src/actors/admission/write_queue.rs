@@ -2,7 +2,8 @@
 //!
 //! The log cannot be reordered, so a write waits for all that were proposed before it. A node therefore keeps only as much work
 //! in flight as the log and the store need to stay busy. The rest waits here, and is served fairly by cost: among users, and
-//! within a user's share among its connections. The writes of one connection keep their order.
+//! within a user's share among its connections. The writes of one connection start in their order, but a large one
+//! may then be overtaken on its way to the leader.
 //!
 //! A forwarded write passes the queues of both nodes. That of the follower keeps the connection to the leader free. On either
 //! node, a [`Window`] also limits the bytes to what the network and the disks have been carrying.
@@ -15,7 +16,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
 pub(crate) use self::transit::Transit;
@@ -48,8 +49,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The cost from which a write waits for the end of a pause: that of 50 keys, or of a value of about 60 KB.
 const MIN_PAUSED_COST: Duration = Duration::from_micros(250);
 
-/// The size from which a write counts against the window. The limit on the number of writes bounds the smaller ones.
-const MIN_WINDOWED_BYTES: usize = 512;
+/// The size from which a write, or the response to a forwarded one, counts against the window. The limit on the number of writes
+/// bounds the smaller ones.
+const MIN_WINDOWED_BYTES: u64 = 512;
 
 /// A write that has waited behind others starts only if it has this many times the least time that it needs.
 const TIME_MARGIN: u32 = 2;
@@ -63,6 +65,7 @@ pub(crate) struct WriteQueue {
     pub withdrawals: Withdrawals,
     writes: Mutex<Lane>,
     renewals: Mutex<Lane>,
+    probe_is_due: Notify,
 }
 
 /// The next stage of the writes that leave the queue, which determines how many may be in flight.
@@ -162,11 +165,13 @@ impl WriteQueue {
         capacity: Option<Capacity>,
         deadline: Instant,
     ) -> Result<WritePermit, NoPermit> {
-        let cost = cost::estimate(operation, self.reader.as_ref());
+        let bytes = self.windowed_bytes(operation);
+        let cost =
+            cost::estimate(operation, self.reader.as_ref()) + cost::of_response(bytes.response);
         let load = Load {
             cost,
             forwarding_cost: cost.min(cost::of_bytes(operation) + MAX_FORWARDED_WORK),
-            windowed_bytes: windowed_bytes(operation),
+            windowed_bytes: bytes.total(),
             max_own_writes: capacity.map(|capacity| capacity.in_flight),
         };
         let (mut permit, start) = self.join(load, operation.is_renewal(), client, capacity)?;
@@ -267,7 +272,7 @@ impl WriteQueue {
         }
     }
 
-    fn commit_latency(&self) -> Duration {
+    pub fn commit_latency(&self) -> Duration {
         Duration::from_micros(self.commit_latency_micros.load(Ordering::Relaxed))
     }
 
@@ -279,14 +284,6 @@ impl WriteQueue {
         let lane = if is_renewal { &self.renewals } else { &self.writes };
         lane.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-fn windowed_bytes(operation: &Operation) -> u64 {
-    let len_bytes = operation.payload_bytes();
-    let is_exempt = len_bytes < MIN_WINDOWED_BYTES
-        || operation.is_renewal()
-        || planted(PlantedBug::WritesWaitInConnection);
-    if is_exempt { 0 } else { len_bytes as u64 }
 }
 
 impl WritePermit {

@@ -39,6 +39,7 @@ use super::state_machine::StateMachine;
 use super::timing::{clock_sync, expiry, retention};
 use super::tracker::ProposalTracker;
 use super::types::Raft;
+use super::write::probe;
 #[doc(hidden)] // Its path in release 0.1.
 pub use crate::actors::identity_store::IdentityStore;
 use crate::actors::log::LogActor;
@@ -217,6 +218,7 @@ impl Shared {
         self.spawner.spawn(expiry::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(retention::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(level::run(self.context.clone(), raft.clone()));
+        self.spawner.spawn(probe::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(heartbeats::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(log_stall::run(self.context.clone(), raft.clone()));
         self.spawner.spawn(apply_stall::run(self.context.clone(), raft.clone()));

@@ -91,11 +91,22 @@ pub async fn read(context: &Context, read: Read) -> Result<Pinned, RequestError>
                 }
             }
             Ok(Err(error)) => return Err(error),
+            Err(_) if is_following(context) => {
+                return Err(RequestError::TimedOut {
+                    waiting_for: "the leader's read index".into(),
+                });
+            }
             Err(_) => {
                 return Err(no_leader("timed out waiting for a quorum to confirm the leader"));
             }
         }
     }
+}
+
+/// Returns whether this node is in contact with another that leads.
+fn is_following(context: &Context) -> bool {
+    let leader = context.raft().ok().and_then(|raft| context.leader(&raft));
+    leader.is_some_and(|(leader, _)| leader != context.own_id())
 }
 
 fn refuse_unless_leader(context: &Context, raft: &Raft) -> Result<(), RequestError> {

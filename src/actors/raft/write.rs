@@ -6,6 +6,7 @@
 
 mod forward;
 mod forwarded;
+pub(super) mod probe;
 
 use std::time::Duration;
 
@@ -230,7 +231,8 @@ async fn propose_tagged(
     let command = super::planted::alter_command(context, command);
     let proposed = Instant::now();
     let _pending = InFlight::new(&context.metrics.proposals_pending);
-    let transit = context.peers.write_queue.begin_transit(&write.operation);
+    let queue = &context.peers.write_queue;
+    let transit = queue.begin_transit(&write.operation, || queue.commit_latency());
     let attempt = raft.propose_tagged(command, tag, deadline).await;
     if let Attempt::Done(_) = attempt {
         if let Some(transit) = transit {

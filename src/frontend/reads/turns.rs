@@ -5,7 +5,8 @@
 //!
 //! * Three of four turns go to the user's oldest scan, so that it finishes. Scans that have waited for half of their time are passed
 //!   over while there are others, or in a lasting overload each scan would get its turns just before its deadline.
-//! * The fourth goes to the scan that has read least, so that a short scan does not wait for a long one.
+//! * The fourth goes to the scan that has read least, so that a short scan does not wait for a long one. What it has read counts once
+//!   for each waiting scan of its connection, so that a connection gains nothing from their number.
 //!
 //! A turn lasts for one batch, so a scan that waits for its client or for memory blocks no other.
 
@@ -89,6 +90,7 @@ struct QueueState {
 
 struct Waiter {
     number: u64,
+    connection: u64,
     keys: usize,
     is_favored: bool,
     /// The time at which it has used half of the time until its deadline.
@@ -174,6 +176,7 @@ impl Scan {
         let mut state = lock(&queue.state);
         state.waiting.push(Waiter {
             number: *number,
+            connection: self.client.connection(),
             keys: *keys,
             is_favored: *is_favored,
             halfway,
@@ -222,7 +225,13 @@ impl QueueState {
         let (position, _) = if is_for_oldest {
             waiting.min_by_key(|(_, waiter)| (waiter.standing(now), waiter.number))?
         } else {
-            waiting.min_by_key(|(_, waiter)| (waiter.keys, waiter.number))?
+            let mut scans = HashMap::<u64, usize>::new();
+            self.waiting
+                .iter()
+                .for_each(|waiter| *scans.entry(waiter.connection).or_default() += 1);
+            waiting.min_by_key(|(_, waiter)| {
+                (waiter.keys * scans[&waiter.connection], waiter.number)
+            })?
         };
         Some((self.waiting.swap_remove(position), is_for_oldest))
     }

@@ -108,7 +108,14 @@ impl KvSnapshot {
     /// Returns the number of keys in `range`, unless the tree lacks totals.
     #[doc(hidden)]
     pub fn count_from_totals(&self, range: &KeyRange) -> Result<Option<u64>, StorageError> {
-        Ok(self.snapshot.totals(range)?.map(|totals| totals.keys))
+        Ok(self.usage_from_totals(range)?.map(|usage| usage.keys))
+    }
+
+    /// Returns the usage of `range`, unless the tree lacks totals.
+    #[doc(hidden)]
+    pub fn usage_from_totals(&self, range: &KeyRange) -> Result<Option<Usage>, StorageError> {
+        let totals = self.snapshot.totals(range)?;
+        Ok(totals.map(|totals| Usage { keys: totals.keys, bytes: totals.bytes }))
     }
 
     /// Advances a measurement of the state before `change`, which must be retained. Returns the result, or `None` after about a

@@ -104,7 +104,7 @@ async fn limit_on_cost_grows_with_the_link_and_covers_forwarded_writes() {
     fixture.queue.set_commit_latency(Duration::from_millis(10));
     let _second = fixture.start(put(1));
     // The log is ahead of the link.
-    drop(fixture.queue("other", 1, put(MIN_WINDOWED_BYTES)));
+    drop(fixture.queue("other", 1, put(MIN_WINDOWED_BYTES as usize)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -114,8 +114,8 @@ async fn follower_is_held_up_by_bytes_but_not_by_an_expensive_write() {
     let first = fixture.start(expensive());
     let running = Vec::from_iter((0..6).map(|_| {
         let permit = fixture.start(put(HUGE_BYTES));
-        let mut transit = fixture.queue.begin_transit(&put(HUGE_BYTES)).unwrap();
-        transit.note_received(Duration::ZERO);
+        let mut transit = fixture.queue.begin_transit(&put(HUGE_BYTES), Duration::default).unwrap();
+        transit.note_received();
         (transit, permit)
     }));
     drop((fixture.queue("other", 1, put(1)), first, running));
@@ -189,12 +189,12 @@ async fn large_writes_wait_until_the_connection_has_room_and_small_ones_do_not()
     let (fixture, large) = (Fixture::new(1_000, 1_000, 0), || put(1_000_000));
     fixture.queue.set_destination(Destination::FairLeader);
     let first = fixture.start(large());
-    let mut transit = fixture.queue.begin_transit(&large()).unwrap();
+    let mut transit = fixture.queue.begin_transit(&large(), Duration::default).unwrap();
     assert!(transit.needs_receipt);
     let [second, mut third] = [(); 2].map(|()| fixture.queue("noisy", 1, large()));
     drop((fixture.start(put(100)), fixture.start(renewal())));
     sleep(Duration::from_secs(1)).await;
-    transit.note_received(Duration::ZERO);
+    transit.note_received();
     let second = second.now_or_never().expect("the connection is empty").unwrap();
     assert!((&mut third).now_or_never().is_none(), "the link is too slow for two");
     drop((transit, first, second, third));
@@ -271,4 +271,53 @@ async fn single_stall_causes_no_refusal() {
     };
     let fixture = Fixture::new(4, 1_000, 0);
     assert_eq!(overload(&fixture, ("noisy", 64), service_time).await[1..], [0, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_responses_count_on_a_follower_until_they_arrive() {
+    // Without a store, the result of each read counts as 16 KiB.
+    let reads = vec![TxnOp::Get { key: Key::new("key").unwrap() }; 32];
+    let txn = Operation::Txn(Txn::new(Vec::new(), reads, Vec::new()).unwrap());
+    let fixture = Fixture::new(1_000, 1_000, 0);
+    drop([fixture.start(txn.clone()), fixture.start(txn.clone())]);
+    fixture.queue.set_destination(Destination::FairLeader);
+    let first = fixture.start(txn.clone());
+    let transit = fixture.queue.begin_transit(&txn, Duration::default).unwrap();
+    assert!(!transit.needs_receipt);
+    let second = fixture.queue("noisy", 1, txn);
+    transit.note_answered();
+    drop(first);
+    second.now_or_never().expect("the response has arrived").unwrap();
+    fixture.assert_idle();
+}
+
+/// The disk has become slow since the latency was last measured. It takes the same time for any number of bytes.
+#[tokio::test(start_paused = true)]
+async fn slow_fsync_is_not_taken_for_a_lack_of_bandwidth() {
+    let (fixture, began) = (Fixture::new(1_000, 1_000, 0), Instant::now());
+    let (queue, fsync) = (&fixture.queue, || sleep(Duration::from_millis(400)));
+    let (operation, recent_writes) = (put(100_000), std::cell::Cell::new(0));
+    let client = async |_| {
+        while began.elapsed() < 2 * TIMEOUT {
+            let deadline = Instant::now() + 2 * TIMEOUT;
+            let _permit = queue.enter(&operation, ClientId::default, None, deadline).await.unwrap();
+            let transit = queue.begin_transit(&operation, Duration::default).unwrap();
+            fsync().await;
+            transit.note_applied();
+            recent_writes.update(|count| count + usize::from(began.elapsed() > TIMEOUT));
+        }
+    };
+    let probing = async {
+        loop {
+            queue.until_probe_is_due().await;
+            queue.probe(|| fsync().map(|()| true)).await;
+        }
+    };
+    tokio::select! {
+        _ = futures_util::future::join_all((0..32).map(client)) => {}
+        () = probing => {}
+    }
+    // The least window would pass three writes per fsync.
+    assert!(recent_writes.get() >= 32 * 12, "{recent_writes:?}");
+    fixture.assert_idle();
 }

@@ -2,63 +2,152 @@
 
 use std::time::Duration;
 
-use super::{WriteQueue, windowed_bytes};
+use tokio::time::{Instant, timeout};
+
+use super::{Destination, MIN_WINDOWED_BYTES, WriteQueue};
+use crate::actors::admission::cost;
 use crate::actors::admission::window::{Departure, MIN_WINDOW_BYTES};
+use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::Operation;
 
 /// The bytes in transit from which a follower asks the leader to confirm a write. Below that, the window is no obstacle.
 const MIN_CONFIRMED_BYTES: u64 = MIN_WINDOW_BYTES / 2;
 
+/// The longest time for which a probe closes the window.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+/// The bytes of a write that count against the window.
+#[derive(Clone, Copy)]
+pub(super) struct WindowedBytes {
+    request: u64,
+    /// The records that the leader is expected to send back to a follower.
+    pub response: u64,
+}
+
 /// A write that counts against the window. It must be dropped when the attempt ends.
 pub(crate) struct Transit<'a> {
     queue: &'a WriteQueue,
-    len_bytes: u64,
+    bytes: WindowedBytes,
     departure: Departure,
     /// Whether a follower should learn when the leader has received the write.
     pub needs_receipt: bool,
     is_at_leader: bool,
 }
 
+/// A probe in progress. Dropping it opens the window again.
+struct Probe<'a> {
+    queue: &'a WriteQueue,
+    latency: Option<Duration>,
+}
+
+impl WindowedBytes {
+    pub fn total(self) -> u64 {
+        self.request + self.response
+    }
+}
+
 impl WriteQueue {
     /// Records that a write is being proposed or forwarded. Returns `None` if it does not count against the window.
-    pub fn begin_transit(&self, operation: &Operation) -> Option<Transit<'_>> {
-        let len_bytes = Some(windowed_bytes(operation)).filter(|len_bytes| *len_bytes > 0)?;
-        let lane = self.lane(false);
-        Some(Transit {
-            queue: self,
-            len_bytes,
-            departure: lane.window.depart(),
-            needs_receipt: lane.transit_bytes() >= MIN_CONFIRMED_BYTES,
-            is_at_leader: false,
-        })
+    pub fn begin_transit(
+        &self,
+        operation: &Operation,
+        expected_latency: impl FnOnce() -> Duration,
+    ) -> Option<Transit<'_>> {
+        let bytes = Some(self.windowed_bytes(operation)).filter(|bytes| bytes.total() > 0)?;
+        let (expected_latency, mut lane) = (expected_latency(), self.lane(false));
+        let departure = lane.window.depart(expected_latency);
+        // A write with a large response stays in transit until that has arrived.
+        let needs_receipt = bytes.response == 0 && lane.transit_bytes() >= MIN_CONFIRMED_BYTES;
+        // The least window has grown if the latency has.
+        lane.start_waiters(self.limit());
+        Some(Transit { queue: self, bytes, departure, needs_receipt, is_at_leader: false })
+    }
+
+    /// Waits until the window needs a probe. Cancel safe.
+    pub async fn until_probe_is_due(&self) {
+        self.probe_is_due.notified().await;
+    }
+
+    /// Measures the latency of the path. `round_trip` sends something small along it, and returns whether that has arrived.
+    pub async fn probe<F: Future<Output = bool>>(&self, round_trip: impl Fn() -> F) {
+        self.lane(false).window.begin_probe();
+        let mut probe = Probe { queue: self, latency: None };
+        let measuring = async {
+            // The first one waits behind the writes in transit.
+            round_trip().await.then_some(())?;
+            let sent = Instant::now();
+            round_trip().await.then(|| sent.elapsed())
+        };
+        probe.latency = timeout(PROBE_TIMEOUT, measuring).await.ok().flatten();
+        drop(probe);
+    }
+
+    pub(super) fn windowed_bytes(&self, operation: &Operation) -> WindowedBytes {
+        if operation.is_renewal() || planted(PlantedBug::WritesWaitInConnection) {
+            return WindowedBytes { request: 0, response: 0 };
+        }
+        let response = if self.has_destination(Destination::OwnLog) {
+            0
+        } else {
+            cost::response_bytes(operation, self.reader.as_ref())
+        };
+        let [request, response] = [operation.payload_bytes() as u64, response]
+            .map(|len_bytes| if len_bytes < MIN_WINDOWED_BYTES { 0 } else { len_bytes });
+        WindowedBytes { request, response }
     }
 }
 
 impl Transit<'_> {
+    pub fn len_bytes(&self) -> u64 {
+        self.bytes.total()
+    }
+
     /// Records that this node, the leader, has applied the write.
     pub fn note_applied(self) {
-        let latency = self.queue.commit_latency();
-        self.queue.lane(false).window.arrive(self.departure, self.len_bytes, latency);
+        self.arrive();
+    }
+
+    /// Records that the leader has answered the write.
+    pub fn note_answered(self) {
+        if self.bytes.response > 0 {
+            self.arrive();
+        }
     }
 
     /// Records that the leader has received the write, which makes room in the connection.
     ///
     /// # Panics
     /// If that was already recorded.
-    pub fn note_received(&mut self, round_trip: Duration) {
+    pub fn note_received(&mut self) {
         assert!(!self.is_at_leader, "a write arrives only once");
         self.is_at_leader = true;
+        self.arrive();
         let mut lane = self.queue.lane(false);
-        lane.window.arrive(self.departure, self.len_bytes, round_trip);
-        lane.bytes_at_leader += self.len_bytes;
+        lane.bytes_at_leader += self.len_bytes();
         lane.start_waiters(self.queue.limit());
+    }
+
+    fn arrive(&self) {
+        let mut lane = self.queue.lane(false);
+        let is_delayed = lane.window.arrive(self.departure, self.len_bytes());
+        if is_delayed && lane.shares.total() > 0 && lane.window.take_turn_to_probe() {
+            self.queue.probe_is_due.notify_one();
+        }
     }
 }
 
 impl Drop for Transit<'_> {
     fn drop(&mut self) {
         if self.is_at_leader {
-            self.queue.lane(false).bytes_at_leader -= self.len_bytes;
+            self.queue.lane(false).bytes_at_leader -= self.len_bytes();
         }
+    }
+}
+
+impl Drop for Probe<'_> {
+    fn drop(&mut self) {
+        let mut lane = self.queue.lane(false);
+        lane.window.end_probe(self.latency);
+        lane.start_waiters(self.queue.limit());
     }
 }

@@ -16,10 +16,11 @@ use crate::actors::raft::tracker::{ProposalTag, Resolution, TrackedProposal};
 use crate::actors::raft::types::PeerNode;
 use crate::codec::CodecError;
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::{NodeId, Operation, since};
+use crate::types::{NodeId, since};
 
-/// The size from which a write takes the bulk lane. The window leaves the other lane responsive, but cannot divide a large write.
-const MIN_BULK_BYTES: usize = 32 * 1024;
+/// The size of a write and its response from which it takes the bulk lane. The window leaves the other lane responsive, but cannot
+/// divide a large write.
+const MIN_BULK_BYTES: u64 = 32 * 1024;
 
 /// The connection over which a write goes to the leader.
 #[derive(Clone, Copy)]
@@ -50,8 +51,10 @@ pub(super) async fn forward(
     let number = context.peers.write_queue.withdrawals.next_number();
     let request = request_for(context, origin, number, write, tag, deadline);
     let may_abandon = tag.is_some() || is_repeatable(write);
-    let route = Route { leader, node, lane: lane_for(&write.operation) };
-    let transit = context.peers.write_queue.begin_transit(&write.operation);
+    let round_trip = || context.peers.round_trip(leader, &context.timing);
+    let mut transit = context.peers.write_queue.begin_transit(&write.operation, round_trip);
+    let is_bulk = transit.as_ref().is_some_and(|transit| transit.len_bytes() >= MIN_BULK_BYTES);
+    let route = Route { leader, node, lane: if is_bulk { Lane::Bulk } else { Lane::Forward } };
     let withdraw = async {
         origin.until_gone().await;
         let timeout = deadline.saturating_duration_since(Instant::now());
@@ -66,9 +69,12 @@ pub(super) async fn forward(
     let attempt = tokio::select! {
         biased;
         attempt = send(context, raft, route, &request, may_abandon, deadline) => attempt,
-        never = confirm_receipt(context, route, transit, deadline) => match never {},
+        never = confirm_receipt(context, route, transit.as_mut(), deadline) => match never {},
         never = withdraw, if may_withdraw => never,
     };
+    if let (Some(transit), Attempt::Done(_)) = (transit, &attempt) {
+        transit.note_answered();
+    }
     match (attempt, tracked) {
         (Attempt::Unknown { reason }, Some(tracked)) => {
             match resolve(context, raft, tracked, deadline).await {
@@ -83,27 +89,20 @@ pub(super) async fn forward(
     }
 }
 
-fn lane_for(operation: &Operation) -> Lane {
-    let is_bulk = operation.payload_bytes() >= MIN_BULK_BYTES
-        && !operation.is_renewal()
-        && !planted(PlantedBug::WritesWaitInConnection);
-    if is_bulk { Lane::Bulk } else { Lane::Forward }
-}
-
 /// Finds out when a write has left the connection, by sending a trivial request behind it. The write's own response cannot show
 /// that, because it also waits in the leader's queue.
 async fn confirm_receipt(
     context: &Context,
     Route { leader, node, lane }: Route<'_>,
-    mut transit: Option<Transit<'_>>,
+    transit: Option<&mut Transit<'_>>,
     deadline: Instant,
 ) -> Infallible {
-    if let Some(transit) = transit.as_mut().filter(|transit| transit.needs_receipt) {
+    if let Some(transit) = transit.filter(|transit| transit.needs_receipt) {
         let timeout = deadline.saturating_duration_since(Instant::now());
         // `Peers::ask` would take the time for a round trip.
         let link = context.peers.link(leader, node, lane);
         if peers::ask(&link, &Request::AskLease, timeout).await.is_ok() {
-            transit.note_received(context.peers.round_trip(leader, &context.timing));
+            transit.note_received();
         }
     }
     pending().await

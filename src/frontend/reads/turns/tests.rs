@@ -64,6 +64,15 @@ async fn short_scans_and_other_users_overtake() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn other_connection_of_the_same_user_overtakes() {
+    let fixture = Fixture::default();
+    let noisy = join_all((0..64).map(|_| fixture.run("shared", 400)));
+    let quiet = Scan::new(fixture.all.clone(), ClientId::new(Some("shared"), ConnectionId(2)));
+    let (_, end) = tokio::join!(noisy, fixture.read(&quiet, 80));
+    assert!(end < 1_000, "{end}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn scan_that_waits_for_its_client_blocks_no_other() {
     let (fixture, began) = (Fixture::default(), Instant::now());
     let stalled = Vec::from_iter((0..2 * MAX_OPEN_TURNS).map(|_| fixture.start("noisy")));

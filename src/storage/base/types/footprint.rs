@@ -26,6 +26,8 @@ pub struct KeyUse<'a> {
     pub writes: bool,
     /// The most keys of a range that applying the write visits.
     pub max_keys: u64,
+    /// Whether the outcome of the write holds the values.
+    pub returns_values: bool,
     pub(crate) is_put: bool,
     /// Whether it is a put that does not depend on the record that it replaces.
     pub(crate) is_blind: bool,
@@ -86,6 +88,7 @@ impl<'a> Step<'a> {
             reads: true,
             writes: false,
             max_keys: u64::MAX,
+            returns_values: false,
             is_put: false,
             is_blind: false,
             value_bytes,
@@ -113,7 +116,8 @@ impl<'a> Step<'a> {
                 visit(KeyUse { max_keys, ..write(Keys::Range(range), *with_previous) })
             }
             Step::Read(request) => {
-                visit(KeyUse { max_keys: request.limit as u64, ..read(request.keys, 0) })
+                let (max_keys, returns_values) = (request.limit as u64, !request.keys_only);
+                visit(KeyUse { max_keys, returns_values, ..read(request.keys, 0) })
             }
             Step::DeferredRead { range, .. } => {
                 visit(KeyUse { max_keys: 0, ..read(Keys::Range(range), 0) })

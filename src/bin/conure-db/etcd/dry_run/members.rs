@@ -19,6 +19,8 @@ struct Member {
     name: String,
     #[serde(rename = "peerURLs")]
     peer_urls: Vec<String>,
+    #[serde(default, rename = "isLearner")]
+    is_learner: bool,
 }
 
 /// A difference between the flags and the snapshot, with its explanation.
@@ -52,13 +54,16 @@ impl SavedMembers {
     pub fn compare(&self, name: &str, own_url: &HttpAddr, listed: &[HttpAddr]) -> Option<Mismatch> {
         let SavedMembers(saved) = self;
         let is_listed = |member: &Member| listed.iter().any(|url| member.is_at(url));
-        let is_same = saved.len() == listed.len() && saved.iter().all(is_listed);
+        // A learner may be left out, and added again after the migration.
+        let is_same = listed.iter().all(|url| saved.iter().any(|member| member.is_at(url)))
+            && saved.iter().all(|member| member.is_learner || is_listed(member));
         if is_same || saved.is_empty() || saved.len() == 1 && listed.len() == 1 {
             return None;
         }
         let keeps_address = saved.iter().any(|member| member.is_at(own_url));
         let keeps_name = saved.iter().any(|member| member.name == name);
-        let items = saved.iter().map(|member| format!("{}={}", member.name, member.peer_urls[0]));
+        let founders = saved.iter().filter(|member| !member.is_learner || member.is_at(own_url));
+        let items = founders.map(|member| format!("{}={}", member.name, member.peer_urls[0]));
         let flag = format!("--initial-cluster {}", Vec::from_iter(items).join(","));
         let (listed_count, saved_count) =
             (format_count(listed.len() as u64, "member"), saved.len());
@@ -69,7 +74,7 @@ impl SavedMembers {
         };
         Some(if keeps_address || keeps_name && listed.len() < saved_count {
             Mismatch::Outdated(format!(
-                "the cluster would not form as it is now, because {difference}; give every member {flag}"
+                "the cluster would not form as it is now, because {difference}; unless you intend to change the members, give every member {flag}"
             ))
         } else {
             Mismatch::Moved(format!(
@@ -106,6 +111,13 @@ mod tests {
         for (name, ports) in [("a", &[7, 8, 9][..]), ("trial", &[7])] {
             assert!(matches!(compare(name, ports), Some(Mismatch::Moved(_))), "{name}");
         }
+        let learner = br#"{"peerURLs":["http://127.0.0.1:5"],"name":"e","isLearner":true}"#;
+        let members = SavedMembers::parse(&[&documents[..], &[learner.to_vec()]].concat()).unwrap();
+        let urls = [1, 2, 3, 5].map(|port| parse_url(&format!("http://127.0.0.1:{port}")).unwrap());
+        let [short, voters, all] =
+            [2, 3, 4].map(|len| members.compare("a", &urls[0], &urls[..len]));
+        assert!(matches!(&short, Some(Mismatch::Outdated(it)) if it.ends_with(list)), "{short:?}");
+        assert!(voters.is_none() && all.is_none());
         assert!(SavedMembers::parse(&[b"{".to_vec()]).is_err());
     }
 }

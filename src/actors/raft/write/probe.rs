@@ -1,0 +1,48 @@
+//! The task that measures the latency of the path of writes, whenever the window of the write queue asks for that.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::Attempt;
+use crate::actors::raft::batching::propose::RaftHandle;
+use crate::actors::raft::context::Context;
+use crate::actors::raft::instance::Instance;
+use crate::actors::raft::replication::peers::{self, Lane, Peers};
+use crate::actors::raft::rpc::Request;
+use crate::knobs;
+use crate::types::{Operation, since};
+
+/// The interval between checks whether the Raft instance has stopped.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The timeout of a request. The probe gives up earlier, so a busy connection is not taken for a dead one.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Runs until this Raft instance stops.
+pub(in crate::actors::raft) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
+    let (raft, peers) = (Instance::new(&context, &raft), &context.peers);
+    while raft.is_running() {
+        tokio::select! {
+            biased;
+            () = peers.write_queue.until_probe_is_due() => {
+                knobs::probe("window_probed");
+                peers.write_queue.probe(|| round_trip(raft, peers)).await;
+            }
+            () = raft.next_tick(CHECK_INTERVAL) => {}
+        }
+    }
+}
+
+/// Commits an entry that changes nothing, or on a follower sends a trivial request over the connections that carry writes.
+async fn round_trip(raft: Instance<'_>, peers: &Peers) -> bool {
+    if raft.leads() {
+        return raft.level() >= since::LEASE_CLOCK
+            && matches!(raft.submit(Operation::Tick, REQUEST_TIMEOUT).await, Attempt::Done(_));
+    }
+    let Some((leader, node)) = raft.leader() else { return false };
+    let links = [Lane::Forward, Lane::Bulk].map(|lane| peers.link(leader, &node, lane));
+    let requests = links.iter().map(|link| peers::ask(link, &Request::AskLease, REQUEST_TIMEOUT));
+    join_all(requests).await.iter().all(Result::is_ok)
+}
