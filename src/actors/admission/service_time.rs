@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+/// The time in which a slow write is forgotten.
+const SLOWEST_MEMORY: Duration = Duration::from_secs(30);
+
 /// The start of a write.
 #[derive(Clone, Copy)]
 pub(super) struct Start {
@@ -14,11 +17,13 @@ pub(super) struct Start {
     pub cost_in_flight: Duration,
 }
 
-/// The last two samples. They do not overlap, so that a single stall is in only one of them.
 #[derive(Default)]
 pub(super) struct ServiceTime {
+    /// The last two samples. They do not overlap, so that a single stall is in only one of them.
     samples: [Sample; 2],
     sampled_at: Option<Instant>,
+    /// The slowest write of an overload, and its end.
+    slowest: Option<(Sample, Instant)>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -28,22 +33,42 @@ struct Sample {
 }
 
 impl ServiceTime {
-    /// Records that a write has just ended.
-    pub fn record(&mut self, start: Start) {
+    /// Records that a write has just ended. `has_waited_long` shows that there was an overload before it started.
+    pub fn record(&mut self, start: Start, has_waited_long: bool) {
+        let now = Instant::now();
+        let sample = Sample { cost_in_flight: start.cost_in_flight, time: now - start.at };
         if Some(start.at) >= self.sampled_at {
-            let sample = Sample { cost_in_flight: start.cost_in_flight, time: start.at.elapsed() };
             self.samples = [sample, self.samples[0]];
-            self.sampled_at = Some(Instant::now());
+            self.sampled_at = Some(now);
+        }
+        if has_waited_long && sample.time >= self.recent_slowest().time {
+            self.slowest = Some((sample, now));
         }
     }
 
-    /// Returns a lower bound for a write that has started. It assumes that less work in flight takes less time in proportion, so that
-    /// expensive writes predict little for a cheap one that runs alone.
-    pub fn at_least(&self, start: Start) -> Duration {
-        let [newer, older] = self.samples.map(|sample| {
-            let share = start.cost_in_flight.div_duration_f64(sample.cost_in_flight);
-            sample.time.mul_f64(share.min(1.0))
-        });
-        newer.min(older)
+    /// Returns the time that a write must have left at its start, after it has waited for `waited`.
+    pub fn required(&self, start: Start, waited: Duration) -> Duration {
+        let [newer, older] = self.samples.map(|sample| sample.scaled_to(start));
+        let (usual, slowest) = (newer.min(older), self.recent_slowest().scaled_to(start));
+        // The write of a light client waits only for those in flight, and is refused only if it has no chance.
+        if waited <= usual.max(slowest) {
+            return usual;
+        }
+        (2 * usual).max(slowest * 3 / 2)
+    }
+
+    fn recent_slowest(&self) -> Sample {
+        self.slowest.map_or(Sample::default(), |(sample, ended)| {
+            let weight = 1.0 - ended.elapsed().div_duration_f64(SLOWEST_MEMORY).min(1.0);
+            Sample { time: sample.time.mul_f64(weight), ..sample }
+        })
+    }
+}
+
+impl Sample {
+    /// Assumes that less work in flight takes less time in proportion, so that expensive writes predict little for a cheap one that
+    /// runs alone.
+    fn scaled_to(self, start: Start) -> Duration {
+        self.time.mul_f64(start.cost_in_flight.div_duration_f64(self.cost_in_flight).min(1.0))
     }
 }

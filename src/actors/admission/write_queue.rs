@@ -53,9 +53,6 @@ const MIN_PAUSED_COST: Duration = Duration::from_micros(250);
 /// bounds the smaller ones.
 const MIN_WINDOWED_BYTES: u64 = 512;
 
-/// A write that has waited behind others starts only if it has this many times the least time that it needs.
-const TIME_MARGIN: u32 = 2;
-
 #[derive(Default)]
 pub(crate) struct WriteQueue {
     reader: Option<KvReader>,
@@ -110,6 +107,8 @@ pub(crate) struct WritePermit {
     place: Option<(ClientId, u64)>,
     /// Set if the write has waited. Only such writes show the service time of an overload.
     start: Option<Start>,
+    /// Whether it has waited for more than a tenth of its time.
+    has_waited_long: bool,
 }
 
 /// The load that a write adds to its lane.
@@ -239,6 +238,7 @@ impl WriteQueue {
             uses_reserve,
             place,
             start: None,
+            has_waited_long: false,
         };
         let (mut lane, limit) = (self.lane(is_renewal), self.limit());
         if lane.shares.total() == 0 && lane.has_room_for(load, limit) {
@@ -301,11 +301,10 @@ impl WritePermit {
         // A write that has hardly waited is always tried. It has the best chance, and it corrects an outdated estimate.
         // A renewal is of use even if its response is late.
         let waited = start.at - queued_at;
-        if waited > tenth && !self.is_renewal {
-            let needed = self.queue.lane(false).service_time.at_least(start);
-            // The write of a light client waits only for those in flight, and is refused only if it has no chance.
-            let margin = if waited > needed { TIME_MARGIN } else { 1 };
-            if start.at + margin * needed > deadline {
+        self.has_waited_long = waited > tenth;
+        if self.has_waited_long && !self.is_renewal {
+            let required = self.queue.lane(false).service_time.required(start, waited);
+            if start.at + required > deadline {
                 return Err(NoPermit);
             }
         }
@@ -322,7 +321,7 @@ impl Drop for WritePermit {
             lane.finish(self.load);
         }
         if let Some(start) = self.start {
-            lane.service_time.record(start);
+            lane.service_time.record(start, self.has_waited_long);
         }
         lane.own_total -= self.load.own_writes();
         lane.reserve_in_use -= usize::from(self.uses_reserve);

@@ -240,6 +240,18 @@ async fn write_that_would_end_late_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn recurring_slow_writes_are_allowed_for() {
+    let (fixture, began) = (Fixture::new(4, 1_000, 0), Instant::now());
+    let service_time = || match began.elapsed().as_millis() {
+        60_000.. => None,
+        ms if ms % 3_000 < 300 => Some(Duration::from_millis(1_500)),
+        _ => Some(Duration::from_millis(200)),
+    };
+    let [timely, late, refused] = overload(&fixture, ("noisy", 128), service_time).await;
+    assert!(timely > 500 && late <= 8 && refused > 0, "{timely} {late} {refused}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn light_client_is_not_refused_if_it_can_end_in_time() {
     let (began, service_time) = (Instant::now(), Duration::from_millis(2_400));
     let fixture = Fixture::new(4, 1_000, 0);
@@ -320,4 +332,21 @@ async fn slow_fsync_is_not_taken_for_a_lack_of_bandwidth() {
     // The least window would pass three writes per fsync.
     assert!(recent_writes.get() >= 32 * 12, "{recent_writes:?}");
     fixture.assert_idle();
+}
+
+#[tokio::test(start_paused = true)]
+async fn probe_does_not_measure_a_write_that_has_overtaken_it() {
+    let (fixture, large) = (Fixture::new(1_000, 1_000, 0), || put(1_000_000));
+    let permit = std::cell::Cell::new(Some(fixture.start(large())));
+    let delays_ms = std::cell::RefCell::new([500, 500, 1].into_iter());
+    let round_trip = || async {
+        let delay_ms = delays_ms.borrow_mut().next().unwrap();
+        sleep(Duration::from_millis(delay_ms)).await;
+        if delays_ms.borrow().len() == 1 {
+            permit.take();
+        }
+        true
+    };
+    fixture.queue.probe(round_trip).await;
+    drop((fixture.start(large()), fixture.queue("noisy", 1, large())));
 }

@@ -16,6 +16,9 @@ const MIN_CONFIRMED_BYTES: u64 = MIN_WINDOW_BYTES / 2;
 /// The longest time for which a probe closes the window.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(2_500);
 
+/// The first round trip of a probe waits behind the writes in transit, and the second may wait for one that had just got its permit.
+const MAX_PROBE_ROUNDS: usize = 3;
+
 /// The bytes of a write that count against the window.
 #[derive(Clone, Copy)]
 pub(super) struct WindowedBytes {
@@ -73,13 +76,23 @@ impl WriteQueue {
         self.lane(false).window.begin_probe();
         let mut probe = Probe { queue: self, latency: None };
         let measuring = async {
-            // The first one waits behind the writes in transit.
-            round_trip().await.then_some(())?;
-            let sent = Instant::now();
-            round_trip().await.then(|| sent.elapsed())
+            let mut shortest = Duration::MAX;
+            for round in 0..MAX_PROBE_ROUNDS {
+                let is_empty = self.lane(false).transit_bytes() < MIN_CONFIRMED_BYTES;
+                let sent = Instant::now();
+                if !round_trip().await {
+                    return;
+                }
+                shortest = shortest.min(sent.elapsed());
+                if round > 0 {
+                    probe.latency = Some(shortest);
+                    if is_empty {
+                        return;
+                    }
+                }
+            }
         };
-        probe.latency = timeout(PROBE_TIMEOUT, measuring).await.ok().flatten();
-        drop(probe);
+        let _ = timeout(PROBE_TIMEOUT, measuring).await;
     }
 
     pub(super) fn windowed_bytes(&self, operation: &Operation) -> WindowedBytes {
