@@ -143,7 +143,6 @@ pub async fn unless_replaced<T>(
         () = replaced => {
             // Close the link: TCP would keep retransmitting the request with growing backoff and block later ones.
             context.peers.close(leader, Lane::Forward);
-            context.peers.close(leader, Lane::Bulk);
             Err(PeerError::Replaced)
         }
     }

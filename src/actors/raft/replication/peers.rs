@@ -38,8 +38,23 @@ pub enum Lane {
     Raft,
     Forward,
     Snapshot,
-    /// Forwarded writes that are large.
+}
+
+/// One of the connections to a member. [`Lane`] is released, and cannot get further variants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Channel {
+    Lane(Lane),
+    /// A second connection for forwarded writes, which takes the large ones.
     Bulk,
+}
+
+impl Channel {
+    fn lane(self) -> Lane {
+        match self {
+            Channel::Lane(lane) => lane,
+            Channel::Bulk => Lane::Forward,
+        }
+    }
 }
 
 impl Lane {
@@ -48,7 +63,7 @@ impl Lane {
         match self {
             Lane::Heartbeat => "heartbeat",
             Lane::Raft => "raft",
-            Lane::Forward | Lane::Bulk => "forward",
+            Lane::Forward => "forward",
             Lane::Snapshot => "snapshot",
         }
     }
@@ -58,7 +73,7 @@ impl Lane {
 #[derive(Clone)]
 pub struct Peers {
     dialer: Dialer,
-    links: Arc<Mutex<BTreeMap<(NodeId, Lane), Link>>>,
+    links: Arc<Mutex<BTreeMap<(NodeId, Channel), Link>>>,
     monitoring_links: Arc<Mutex<BTreeMap<NodeId, Link>>>,
     addresses: Arc<Mutex<Addresses>>,
     round_trips: Arc<Mutex<RoundTrips>>,
@@ -124,14 +139,18 @@ impl Peers {
 
     /// Returns the link to a member. Opens a new one if the address has changed.
     pub fn link(&self, node_id: NodeId, node: &PeerNode, lane: Lane) -> Link {
+        self.link_for(node_id, node, Channel::Lane(lane))
+    }
+
+    pub(crate) fn link_for(&self, node_id: NodeId, node: &PeerNode, channel: Channel) -> Link {
         let address = self.address(node_id, node);
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
-        match links.get(&(node_id, lane)) {
+        match links.get(&(node_id, channel)) {
             Some(link) if link.address() == address => link.clone(),
             _ => {
                 let purpose = Purpose::Member { expect: node_id };
                 let link = Link::open(self.dialer.clone(), &address, purpose);
-                links.insert((node_id, lane), link.clone());
+                links.insert((node_id, channel), link.clone());
                 link
             }
         }
@@ -169,7 +188,7 @@ impl Peers {
     /// Returns the protocol version of the heartbeat connection to a member, or `None` if there is none.
     pub fn version(&self, node_id: NodeId) -> Option<Level> {
         let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
-        links.get(&(node_id, Lane::Heartbeat))?.version()
+        links.get(&(node_id, Channel::Lane(Lane::Heartbeat)))?.version()
     }
 
     /// Returns whether any link to a member has an open connection.
@@ -185,9 +204,13 @@ impl Peers {
         }
     }
 
-    /// Removes a link, so that the next request opens a new one. The old link closes after its last request.
+    /// Removes the links of a lane, so that the next request opens a new one. An old link closes after its last request.
     pub fn close(&self, node_id: NodeId, lane: Lane) -> Option<Link> {
-        self.links.lock().unwrap_or_else(PoisonError::into_inner).remove(&(node_id, lane))
+        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        if lane == Channel::Bulk.lane() {
+            links.remove(&(node_id, Channel::Bulk));
+        }
+        links.remove(&(node_id, Channel::Lane(lane)))
     }
 
     /// Records the members' current addresses and drops the links to non-members.
@@ -251,7 +274,7 @@ impl Peers {
         request: &Request,
         timeout: Duration,
     ) -> Result<Response, PeerError> {
-        self.ask_soon(node_id, node, lane, request, None, timeout).await
+        self.ask_over(node_id, node, Channel::Lane(lane), request, None, timeout).await
     }
 
     /// Like `ask`, but withdraws the request if it is unsent after `send_within` for lack of a connection.
@@ -264,8 +287,21 @@ impl Peers {
         send_within: Option<Duration>,
         timeout: Duration,
     ) -> Result<Response, PeerError> {
-        let started = Instant::now();
-        let link = self.link(node_id, node, lane);
+        self.ask_over(node_id, node, Channel::Lane(lane), request, send_within, timeout).await
+    }
+
+    /// Like `ask_soon`, over any channel.
+    pub(crate) async fn ask_over(
+        &self,
+        node_id: NodeId,
+        node: &PeerNode,
+        channel: Channel,
+        request: &Request,
+        send_within: Option<Duration>,
+        timeout: Duration,
+    ) -> Result<Response, PeerError> {
+        let (started, lane) = (Instant::now(), channel.lane());
+        let link = self.link_for(node_id, node, channel);
         // These requests wait for neither a disk nor another node, so on an open connection they take one round trip.
         let is_immediate = matches!(request, Request::AskLease | Request::AskClock);
         let was_connected = link.version().is_some();

@@ -10,7 +10,7 @@ use crate::actors::messages::{Destination, Origin, RequestError, Transit, Write}
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::leadership::unless_replaced;
-use crate::actors::raft::replication::peers::{self, Lane, PeerError};
+use crate::actors::raft::replication::peers::{self, Channel, Lane, PeerError};
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::tracker::{ProposalTag, Resolution, TrackedProposal};
 use crate::actors::raft::types::PeerNode;
@@ -18,7 +18,7 @@ use crate::codec::CodecError;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{NodeId, since};
 
-/// The size of a write and its response from which it takes the bulk lane. The window leaves the other lane responsive, but cannot
+/// The size of a write and its response from which it takes the bulk channel. The window leaves the other one responsive, but cannot
 /// divide a large write.
 const MIN_BULK_BYTES: u64 = 32 * 1024;
 
@@ -27,7 +27,7 @@ const MIN_BULK_BYTES: u64 = 32 * 1024;
 struct Route<'a> {
     leader: NodeId,
     node: &'a PeerNode,
-    lane: Lane,
+    channel: Channel,
 }
 
 /// Sends a write to the leader once, and finds out what became of it.
@@ -54,13 +54,14 @@ pub(super) async fn forward(
     let round_trip = || context.peers.round_trip(leader, &context.timing);
     let mut transit = context.peers.write_queue.begin_transit(&write.operation, round_trip);
     let is_bulk = transit.as_ref().is_some_and(|transit| transit.len_bytes() >= MIN_BULK_BYTES);
-    let route = Route { leader, node, lane: if is_bulk { Lane::Bulk } else { Lane::Forward } };
+    let channel = if is_bulk { Channel::Bulk } else { Channel::Lane(Lane::Forward) };
+    let route = Route { leader, node, channel };
     let withdraw = async {
         origin.until_gone().await;
         let timeout = deadline.saturating_duration_since(Instant::now());
         let withdrawal = Request::Withdraw { number };
         // The response to the write tells whether this was in time.
-        let _ = context.peers.ask(leader, node, route.lane, &withdrawal, timeout).await;
+        let _ = context.peers.ask_over(leader, node, channel, &withdrawal, None, timeout).await;
         pending().await
     };
     // A renewal that has arrived in time must count, although its caller has timed out.
@@ -93,14 +94,14 @@ pub(super) async fn forward(
 /// that, because it also waits in the leader's queue.
 async fn confirm_receipt(
     context: &Context,
-    Route { leader, node, lane }: Route<'_>,
+    Route { leader, node, channel }: Route<'_>,
     transit: Option<&mut Transit<'_>>,
     deadline: Instant,
 ) -> Infallible {
     if let Some(transit) = transit.filter(|transit| transit.needs_receipt) {
         let timeout = deadline.saturating_duration_since(Instant::now());
         // `Peers::ask` would take the time for a round trip.
-        let link = context.peers.link(leader, node, lane);
+        let link = context.peers.link_for(leader, node, channel);
         if peers::ask(&link, &Request::AskLease, timeout).await.is_ok() {
             transit.note_received();
         }
@@ -173,7 +174,7 @@ fn request_for(
 async fn send(
     context: &Context,
     raft: &RaftHandle,
-    Route { leader, node, lane }: Route<'_>,
+    Route { leader, node, channel }: Route<'_>,
     request: &Request,
     may_abandon: bool,
     deadline: Instant,
@@ -181,9 +182,11 @@ async fn send(
     let timeout = deadline.saturating_duration_since(Instant::now());
     // Connecting to a dead machine hangs instead of failing, and a new leader may be elected in the meantime.
     let send_within = Some(context.timing.heartbeat_interval);
-    let response = context.peers.ask_soon(leader, node, lane, request, send_within, timeout);
-    let is_late_on_open_connection =
-        || Instant::now() >= deadline && context.peers.link(leader, node, lane).version().is_some();
+    let response = context.peers.ask_over(leader, node, channel, request, send_within, timeout);
+    let is_late_on_open_connection = || {
+        Instant::now() >= deadline
+            && context.peers.link_for(leader, node, channel).version().is_some()
+    };
     match unless_replaced(context, raft, leader, may_abandon, response).await {
         Ok(Response::Written(outcome)) => Attempt::Done(outcome),
         Ok(_) => Attempt::Unknown { reason: PeerError::Mismatch.to_string() },

@@ -9,7 +9,7 @@ use super::Attempt;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::instance::Instance;
-use crate::actors::raft::replication::peers::{self, Lane, Peers};
+use crate::actors::raft::replication::peers::{self, Channel, Lane, Peers};
 use crate::actors::raft::rpc::Request;
 use crate::knobs;
 use crate::types::{Operation, since};
@@ -42,7 +42,8 @@ async fn round_trip(raft: Instance<'_>, peers: &Peers) -> bool {
             && matches!(raft.submit(Operation::Tick, REQUEST_TIMEOUT).await, Attempt::Done(_));
     }
     let Some((leader, node)) = raft.leader() else { return false };
-    let links = [Lane::Forward, Lane::Bulk].map(|lane| peers.link(leader, &node, lane));
+    let links = [Channel::Lane(Lane::Forward), Channel::Bulk]
+        .map(|channel| peers.link_for(leader, &node, channel));
     let requests = links.iter().map(|link| peers::ask(link, &Request::AskLease, REQUEST_TIMEOUT));
     join_all(requests).await.iter().all(Result::is_ok)
 }
