@@ -221,6 +221,9 @@ storage:
   # A directory for the Raft log, for example on a dedicated disk. Default: the log is in data_dir.
   #log_dir: /mnt/log/conuredb
 
+  # How this node stores new values: value (zstd for each value), dictionary (after `conuresh compact` has trained one) or off.
+  #compression: value
+
   # The rate at which the background scrub rereads and verifies pages and log records, at most 1GiB. 0 disables it.
   #scrub_bytes_per_second: 4MiB
 

@@ -30,7 +30,7 @@ pub use conure_client::addr::{AddrError, HostPort, HttpAddr};
 
 pub use crate::logs::{Audit, LogFormat};
 use crate::text;
-use crate::types::{DEFAULT_MAX_VALUE_BYTES, Retention};
+use crate::types::{Compression, DEFAULT_MAX_VALUE_BYTES, Retention};
 #[doc(hidden)]
 pub use yaml::parse_yaml;
 
@@ -143,6 +143,8 @@ pub struct Config {
     pub workers: usize,
     /// The size of the store from which writes that grow it are refused; 0 for no limit.
     pub quota_bytes: u64,
+    /// The setting `storage.compression`.
+    pub compression: Compression,
     /// The file with the keys that encrypt data files and backups.
     pub encryption_key_file: Option<PathBuf>,
     /// The program that prints those keys, with its arguments.
@@ -330,6 +332,7 @@ impl Default for Config {
             log_slow_request: Duration::from_secs(1),
             workers: 0,
             quota_bytes: 0,
+            compression: Compression::default(),
             encryption_key_file: None,
             encryption_key_command: None,
             backup_to: None,

@@ -186,6 +186,8 @@ metrics! {
     db_file_bytes: gauge_bytes("db_file", "Size of the database file"),
     db_live_bytes: gauge_bytes("db_live", "Bytes of the database file used by the current state"),
     db_held_bytes: gauge_bytes("db_held", "Bytes of the database file used only by older states that are still being read"),
+    compression_ratio: ratio("compression_ratio", "Plain size of the keys, values and history divided by their stored size; NaN if unknown"),
+    compression_saved_bytes: gauge_bytes("compression_saved", "Plain size of the keys, values and history minus their stored size"),
     compacting: gauge("db_compacting", "1 while the database file is being compacted, otherwise 0"),
     compactions: counter("db_compactions", "Finished compactions of the database file"),
     db_dirty_bytes: gauge_bytes("db_dirty", "Size of the dirty pages not yet written to disk"),

@@ -11,6 +11,7 @@
 //! frame      frames between nodes, handshakes, and the requests in them
 //! command    the commands of log entries, decoded and applied
 //! snapshot   the chunks of a snapshot, received and installed
+//! value      compressed values and their dictionary, in such a snapshot
 //! object     the objects of a backup, encrypted backup files and key files
 //! bolt       an etcd snapshot file, imported
 //! http       an HTTP request: target, headers, body
@@ -33,16 +34,18 @@ pub mod object;
 pub mod patch;
 pub mod snapshot;
 pub mod store;
+pub mod value;
 
 /// A decoder and its name, which is also the name of its corpus.
 pub type Decoder = (&'static str, fn(&[u8]));
 
-pub const DECODERS: [Decoder; 12] = [
+pub const DECODERS: [Decoder; 13] = [
     ("store", store::decode),
     ("log", log::decode),
     ("frame", frame::decode),
     ("command", command::decode),
     ("snapshot", snapshot::decode),
+    ("value", value::decode),
     ("object", object::decode),
     ("bolt", bolt::decode),
     ("http", http::decode),

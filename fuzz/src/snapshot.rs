@@ -5,20 +5,26 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use conuredb::storage::backup::{Export, Import};
 use conuredb::storage::disk::MemDisk;
-use conuredb::storage::kv::Kv;
+use conuredb::storage::kv::{Kv, KvSnapshot};
 use conuredb::storage::store::StoreOptions;
 
 use super::patch::patches;
 use super::store::{populated_store, read_all};
 
-static CHUNKS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
-    let mut export = Export::new(populated_store().0.reader().snapshot());
+static CHUNKS: LazyLock<Vec<Vec<u8>>> =
+    LazyLock::new(|| export(populated_store().0.reader().snapshot()));
+
+pub fn decode(input: &[u8]) {
+    install_patched(CHUNKS.clone(), input);
+}
+
+pub fn export(state: KvSnapshot) -> Vec<Vec<u8>> {
+    let mut export = Export::new(state);
     std::iter::from_fn(|| export.next_chunk().expect("MemDisk does not fail")).collect()
-});
+}
 
 /// Imports the patched chunks, installs the snapshot and reads all of it.
-pub fn decode(input: &[u8]) {
-    let mut chunks = CHUNKS.clone();
+pub fn install_patched(mut chunks: Vec<Vec<u8>>, input: &[u8]) {
     let count = chunks.len();
     for patch in patches(input) {
         patch.apply(&mut chunks[patch.target_index(count)]);

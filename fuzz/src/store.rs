@@ -127,6 +127,7 @@ pub fn read_all(state: &KvSnapshot) {
         let records = state.records(&KeyRange::default(), reverse, reverse);
         let _ = records.take_while(Result::is_ok).count();
     }
+    let _ = (state.plain_digest(), state.data_size());
     let _ = state.applied_state();
     let _ = state.next_deadline_ms();
     if let Ok(changes) = state.changes(1, true) {

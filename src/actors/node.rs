@@ -50,7 +50,7 @@ use crate::storage::error::StorageError;
 use crate::storage::identity::{Identity, IdentityError, Standing};
 use crate::storage::kv::KvReader;
 use crate::storage::log::LogError;
-use crate::types::{Level, LogId, Retention};
+use crate::types::{Compression, Level, LogId, Retention};
 
 // Re-exports of the field types of `NodeOptions` and `Environment` that are defined in hidden modules.
 pub use super::membership::autopilot::Rules;
@@ -104,6 +104,18 @@ pub struct Protection {
     /// The keys of backups. [`Environment::disk`] must use the same.
     pub keys: Keyring,
     pub backup: Option<BackupOptions>,
+}
+
+/// Further settings of a node. Start from the default.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct StartOptions {
+    pub compression: Compression,
+    #[doc(hidden)]
+    pub protection: Protection,
+    /// The password hash of the admin `root`, which the node creates if it founds a cluster.
+    #[doc(hidden)]
+    pub root_password_hash: Option<String>,
 }
 
 /// The reason why a node failed to start.

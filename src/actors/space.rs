@@ -44,6 +44,7 @@ use tokio::sync::{Notify, watch};
 #[doc(hidden)]
 pub use self::quota::is_near_quota;
 use super::messages::RequestError;
+use crate::api::cluster::CompressionStatus;
 #[doc(hidden)]
 pub use crate::compat::names::actors_space::*;
 use crate::metrics::Metrics;
@@ -93,7 +94,8 @@ pub struct Space {
     /// The average duration of the log's recent fsyncs, published after each.
     pub(crate) log_fsyncs: watch::Sender<Duration>,
     pub(crate) store_disk: store_disk::StoreDisk,
-    pub(crate) store_usage: store_usage::SharedStoreUsage,
+    pub(crate) store_usage: store_usage::Shared<store_usage::StoreUsage>,
+    pub(crate) compression: store_usage::Shared<CompressionStatus>,
     metrics: Arc<Metrics>,
 }
 
@@ -129,6 +131,7 @@ impl Space {
             log_hold: Default::default(),
             store_disk: Default::default(),
             store_usage: Default::default(),
+            compression: Default::default(),
             log_fsyncs: Default::default(),
             metrics,
         };

@@ -33,6 +33,7 @@ pub mod observer;
 mod published;
 pub(crate) mod quota;
 mod receive;
+mod recompression;
 pub(crate) mod reorder;
 #[cfg(test)]
 mod tests;
@@ -119,6 +120,9 @@ pub struct StorageActor {
     needs_burst_checkpoint: bool,
     /// The file's length at the start of the compaction in progress.
     compacting: Option<u64>,
+    /// Whether that compaction was requested, and the recompression with which it then begins.
+    is_compaction_requested: bool,
+    recompression: Option<recompression::Progress>,
     /// The time for which a compaction has been worthwhile.
     sparse_time: Duration,
     /// Whether the next compaction step is scheduled.
@@ -165,6 +169,8 @@ impl StorageActor {
             last_checked_dirty_bytes: 0,
             needs_burst_checkpoint: false,
             compacting: None,
+            is_compaction_requested: false,
+            recompression: None,
             sparse_time: Duration::ZERO,
             is_compaction_step_scheduled: false,
             is_adding_totals: false,
@@ -217,6 +223,7 @@ impl StorageActor {
         self.metrics.history_changes.set(changes);
         self.metrics.history_bytes.set(bytes);
         self.publish_sizes();
+        self.publish_compression();
         self.published.publish(&self.kv, &state);
     }
 
@@ -358,6 +365,7 @@ impl Actor for StorageActor {
         self.publish_disk_requests();
         self.metrics.cache_limit_bytes.set(self.kv.pool_bytes());
         self.publish();
+        self.publish_dictionaries();
     }
 }
 
@@ -402,6 +410,7 @@ impl Handler<WipeStore> for StorageActor {
         self.abort_receiving();
         self.received.clear();
         let wiped = self.kv.wipe().map(|()| self.publish());
+        self.publish_dictionaries();
         self.read_opened_file(ctx);
         wiped.map(|()| self.generation).map_err(|error| self.fatal(error))
     }

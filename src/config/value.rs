@@ -15,7 +15,7 @@ use config::ValueKind;
 use super::{Audit, Config, FollowerMode, HostPort, LogFormat, Secret};
 use crate::logs::{self, FilterError};
 use crate::text::{self, DurationError, unquoted};
-use crate::types::is_node_name;
+use crate::types::{Compression, is_node_name};
 
 /// The problem with a value, phrased to follow the key: "is 0, outside the range 1 to 9".
 pub type Problem = String;
@@ -240,6 +240,15 @@ pub fn audit(raw: &ValueKind) -> Result<Audit, Problem> {
     }
 }
 
+pub fn compression(raw: &ValueKind) -> Result<Compression, Problem> {
+    // YAML 1.1 tools, such as Helm and Ansible, rewrite `off` to `false`.
+    if matches!(boolean(raw), Ok(false)) {
+        return Ok(Compression::Off);
+    }
+    let name = text(raw)?;
+    name.parse().map_err(|_| format!("is {name:?}"))
+}
+
 /// Parses a secret. No error message contains the text, even if it is invalid.
 pub fn secret(raw: &ValueKind) -> Result<Secret, Problem> {
     match raw {
@@ -349,6 +358,12 @@ impl Yaml for Audit {
             Audit::Changes => "changes".to_owned(),
             Audit::All => "all".to_owned(),
         }
+    }
+}
+
+impl Yaml for Compression {
+    fn yaml(&self) -> String {
+        self.name().to_owned()
     }
 }
 

@@ -11,6 +11,9 @@ use prometheus_client::registry::{Registry, Unit};
 /// A current value, such as a size, an index or a count.
 pub type Gauge = gauge::Gauge<u64, AtomicU64>;
 
+/// A gauge that is a quotient.
+pub type Ratio = gauge::Gauge<f64, AtomicU64>;
+
 /// A signed gauge: a difference, or a value that several threads add to and subtract from in any order.
 pub type Balance = gauge::Gauge;
 
@@ -60,6 +63,9 @@ macro_rules! type_of {
     (gauge_bytes) => {
         $crate::metrics::kinds::Gauge
     };
+    (ratio) => {
+        $crate::metrics::kinds::Ratio
+    };
     (balance) => {
         $crate::metrics::kinds::Balance
     };
@@ -89,6 +95,12 @@ pub fn gauge_bytes(registry: &mut Registry, name: &str, help: &str) -> Gauge {
     let gauge = Gauge::default();
     registry.register_with_unit(name, help, Unit::Bytes, gauge.clone());
     gauge
+}
+
+pub fn ratio(registry: &mut Registry, name: &str, help: &str) -> Ratio {
+    let ratio = Ratio::default();
+    registry.register(name, help, ratio.clone());
+    ratio
 }
 
 pub fn balance(registry: &mut Registry, name: &str, help: &str) -> Balance {

@@ -14,6 +14,7 @@ use super::exit::Failure;
 use super::export_format;
 use super::files::{FileArg, OutFile};
 use super::formats::writer::Writer;
+use super::lexer::escape;
 use super::output::for_terminal_or_script;
 use super::print;
 use super::progress::Progress;
@@ -154,6 +155,14 @@ impl Session {
             }
             if !status.compacting {
                 let new_bytes = status.db_bytes;
+                if let Some(error) =
+                    self.client.storage_status().await?.compression.and_then(|it| it.error)
+                {
+                    print::note(&format!(
+                        "{node} left some values as they were: {}",
+                        escape(error.as_bytes())
+                    ));
+                }
                 return self.print_result(
                     || {
                         for_terminal_or_script(

@@ -64,15 +64,20 @@ impl Session {
 
     pub(super) async fn status(&self) -> Result<(), Failure> {
         let status = self.client.status().await?;
-        let full_members = self.client.full_members().await?;
+        let storage = self.client.storage_status().await?;
+        let (full_members, compression) = (storage.full_members, storage.compression);
         let health = self.optional_health().await;
         self.print_result(
-            || print::status(&status) + &print::full_disks(&full_members) + &rows(health.as_ref()),
             || {
-                with_health(
-                    json::with_full_members(serde_json::json!(status), &full_members),
-                    health.as_ref(),
-                )
+                print::status(&status)
+                    + &print::compression(compression.as_ref())
+                    + &print::full_disks(&full_members)
+                    + &rows(health.as_ref())
+            },
+            || {
+                let document =
+                    json::with_compression(serde_json::json!(status), compression.as_ref());
+                with_health(json::with_full_members(document, &full_members), health.as_ref())
             },
         )
     }

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::exit::Failure;
 use super::spec::Spec;
+use crate::api::cluster::CompressionStatus;
 use crate::api::item::Entry;
 use crate::client::{Event, ExtendedTxnDone, Item, LogLevel, Members};
 
@@ -34,6 +35,17 @@ pub fn log_level(level: &LogLevel) -> Value {
 pub(super) fn with_full_members(mut document: Value, full_members: &[String]) -> Value {
     if !full_members.is_empty() {
         document["full_members"] = json!(full_members);
+    }
+    document
+}
+
+/// Adds the field `compression`, if the node reports it.
+pub(super) fn with_compression(
+    mut document: Value,
+    compression: Option<&CompressionStatus>,
+) -> Value {
+    if let Some(compression) = compression {
+        document["compression"] = json!(compression);
     }
     document
 }

@@ -10,7 +10,7 @@ use super::lexer::{escape, is_safe};
 use super::membership::are_replicas;
 use super::output::Output;
 use super::{columns, json};
-use crate::api::cluster::REPLICA_ROLE;
+use crate::api::cluster::{CompressionStatus, REPLICA_ROLE};
 use crate::client::{Event, Item, LeaseInfo, Member, Members, Status, Version};
 
 /// Maximum bytes of a value that `get` shows on a terminal.
@@ -165,6 +165,28 @@ pub fn status(status: &Status) -> String {
         format!("{} bytes, {} of them in use{compacting}", status.db_bytes, status.db_bytes_live),
     ));
     rows.iter().map(|(name, value)| format!("{name:<13}  {}\n", escape(value.as_bytes()))).collect()
+}
+
+/// Formats the line of `status` about compression, if the node reports it.
+pub(super) fn compression(status: Option<&CompressionStatus>) -> String {
+    let Some(status) = status else { return String::new() };
+    let mut line = status.setting.clone();
+    if let Some(ratio) = status.ratio {
+        line += &format!(
+            ", ratio {ratio:.2} ({} bytes stored as {})",
+            status.plain_bytes, status.stored_bytes
+        );
+    }
+    match (status.dictionaries, status.setting == "dictionary") {
+        (0, true) => line += ", no dictionary yet",
+        (0, false) | (1, true) => {}
+        (1, false) => line += ", 1 dictionary left",
+        (count, _) => line += &format!(", {count} dictionaries"),
+    }
+    if let Some(error) = &status.error {
+        line += &format!("; the last compaction left some values as they were: {error}");
+    }
+    format!("{:<13}  {}\n", "compression", escape(line.as_bytes()))
 }
 
 /// The note on a member whose disk is full.

@@ -72,6 +72,20 @@ pub fn find<T>(
     }
 }
 
+/// Returns the leaf under `root` that `key` belongs in.
+#[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
+pub fn find_leaf(pages: &impl Pages, root: PageRef, key: &[u8]) -> Result<PageRef, StorageError> {
+    let guard = &pin();
+    let (mut at, mut page) = (root, pages.node(root, guard)?);
+    while let node = Node::new(&page)
+        && !node.is_leaf()
+    {
+        at = node.child(node.child_slot(key));
+        page = pages.child(at, node.level() - 1, guard)?;
+    }
+    Ok(at)
+}
+
 /// Returns the value of `key`.
 pub fn get(
     pages: &impl Pages,

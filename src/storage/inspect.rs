@@ -11,6 +11,7 @@ pub mod page;
 pub mod survey;
 
 use std::io;
+use std::sync::Arc;
 
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
@@ -30,7 +31,7 @@ pub use crate::storage::verify::walk::{Corruption, KeySpan, LevelShape, TreeShap
 
 /// The B-tree file in its on-disk state.
 pub struct StoreFile {
-    pager: Pager,
+    pager: Arc<Pager>,
     meta_pages: MetaPages,
     len_bytes: u64,
 }
@@ -51,7 +52,11 @@ impl StoreFile {
         let meta_pages = open::read_meta_pages(&*file, &location)?;
         // Reads bypass the cache, so it needs no memory.
         let (cache, _) = Cache::new(0);
-        Ok(Some(StoreFile { pager: Pager::new(file, location, cache), meta_pages, len_bytes }))
+        Ok(Some(StoreFile {
+            pager: Arc::new(Pager::new(file, location, cache)),
+            meta_pages,
+            len_bytes,
+        }))
     }
 
     /// Returns the full path of the file.
@@ -91,7 +96,7 @@ impl StoreFile {
     fn is_live(&self, number: u64) -> Option<bool> {
         let mut map = self.free_map(&self.meta().ok()?).ok()?;
         let page = PageRef { number, birth: 0, span: 1 };
-        map.ensure_loaded(page, &self.pager).ok()?;
+        map.ensure_loaded(page, &*self.pager).ok()?;
         Some(map.is_live(page))
     }
 }

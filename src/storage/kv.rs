@@ -3,7 +3,7 @@
 //! [`Kv::apply`] applies entries in log order in a copy-on-write commit (`commit`). The commit holds the data, the
 //! revision, the sessions, the membership and the applied log id together, so a state on disk always records exactly
 //! which entries it contains. Applying is deterministic: it uses no local clock and no randomness, and the same log
-//! produces the same bytes in every tree on every node.
+//! produces the same entries on every node, apart from the compression of values (`values`).
 //!
 //! Rules:
 //! * Every command that writes takes one revision, however many keys it touches. A failed condition or a delete that
@@ -51,6 +51,7 @@ mod commit;
 mod deadlines;
 mod etcd;
 mod evaluate;
+mod file_compaction;
 mod historical_read;
 mod history;
 pub mod incarnations;
@@ -76,6 +77,7 @@ mod tests;
 mod time_window;
 mod tombstones;
 mod usage;
+mod values;
 mod versions;
 mod view;
 mod watch_backlog;
@@ -100,13 +102,14 @@ use self::retention::Policy;
 pub use self::tombstones::TombstoneScan;
 use self::tombstones::Tombstones;
 pub use self::usage::{Measurement, Usage};
+pub use self::values::{DataSize, Recompression};
+pub(in crate::storage) use self::values::{SavedBytes, ValueEncoder};
 pub use self::versions::{Version, Versions};
 pub use self::view::{KvReader, KvSnapshot, Records};
 use super::TreeId;
 use super::disk::{Disk, MemDisk};
 use super::engine::{Checkpoint, CheckpointDone, Store};
 use super::error::StorageError;
-use super::store::compact::CompactProgress;
 use super::store::{StoreOptions, StoreStats};
 #[doc(hidden)]
 pub use crate::compat::names::storage_kv::*;
@@ -216,6 +219,9 @@ pub struct Kv {
     durable_state: Option<KvSnapshot>,
     in_flight_state: Option<KvSnapshot>,
     tombstones: Tombstones,
+    encoder: ValueEncoder,
+    /// The number of the only recompression that may commit.
+    recompression_number: u64,
     /// The replication state, if the store is eventually consistent.
     replica: Option<Replica>,
     access: Arc<Access>,
@@ -249,6 +255,7 @@ impl Kv {
     ) -> Result<Kv, StorageError> {
         let state = KvSnapshot::new(store.snapshot());
         state.check()?;
+        let encoder = ValueEncoder::like(&state);
         let durable = state.applied().map(|_| state);
         let reader = KvReader::new(store.reader(), is_placeholder);
         let default_retention = Retention::default();
@@ -266,6 +273,8 @@ impl Kv {
             durable_state: durable,
             in_flight_state: None,
             tombstones: Tombstones::default(),
+            encoder,
+            recompression_number: 0,
             replica,
             access,
             access_listener: Box::new(|_| {}),
@@ -340,33 +349,6 @@ impl Kv {
         self.in_flight_state.is_some()
     }
 
-    /// Returns whether a file compaction is worthwhile. [`Kv::compact_step`] performs it.
-    pub fn wants_compaction(&self) -> bool {
-        self.store.wants_compaction()
-    }
-
-    /// Returns whether the data has not shrunk, so that further writes may use the free pages again.
-    #[doc(hidden)]
-    pub fn can_compaction_wait(&self) -> bool {
-        self.store.can_compaction_wait()
-    }
-
-    /// Returns whether the file is known to have a branch with a single child, which a file compaction repairs.
-    #[doc(hidden)]
-    pub fn needs_repair(&self) -> bool {
-        self.store.needs_repair()
-    }
-
-    /// Returns whether a file compaction could shrink the file at all.
-    pub fn can_compact(&self) -> bool {
-        self.store.can_compact()
-    }
-
-    /// Sets whether compaction must avoid growing the file temporarily, for lack of disk space.
-    pub fn confine_compaction(&mut self, is_confined: bool) {
-        self.store.confine_compaction(is_confined);
-    }
-
     /// Sets whether the disk is so low on space that every free page of the file must be used before it grows.
     #[doc(hidden)]
     pub fn set_space_low(&mut self, is_low: bool) {
@@ -377,12 +359,6 @@ impl Kv {
     #[doc(hidden)]
     pub fn replay_read_time(&self) -> Duration {
         self.store.replay_read_time()
-    }
-
-    /// Runs one step of online file compaction (see [`super::store::compact`]), which affects neither readers nor
-    /// outcomes. The caller begins the checkpoints that it needs with [`Kv::begin_checkpoint`], as usual.
-    pub fn compact_step(&mut self) -> Result<CompactProgress, StorageError> {
-        self.store.compact_step(self.store.compaction_step_pages())
     }
 
     /// Discards all data and creates an empty store.
@@ -418,6 +394,7 @@ impl Kv {
         self.reader.replace(self.store.reader(), is_new_generation);
         let state = KvSnapshot::new(self.store.snapshot());
         self.tombstones = Tombstones::default();
+        self.set_compression(self.compression());
         self.durable_state = state.applied().map(|_| state);
         self.in_flight_state = None;
         Ok(())

@@ -56,6 +56,7 @@
 //! disk            the trait for file I/O, with a real and an in-memory implementation
 //! log             the Raft log
 //! kv              the replicated state machine: keys, history, leases and users
+//! compression     zstd frames and dictionaries, for the values that `kv` stores
 //! engine          selects the engine under `kv`: `store`, or `rocks` with the feature `rocksdb`
 //! backup          snapshot streams and backup files
 //! encryption      encryption of data files and backups
@@ -73,6 +74,7 @@ pub mod backup;
 pub mod bolt;
 mod btree;
 pub(crate) mod compat;
+mod compression;
 pub mod disk;
 #[doc(hidden)]
 pub mod encryption;

@@ -1,5 +1,5 @@
-//! The part of a record's encoding that the B-tree needs for its totals: whether the record is a tombstone, and where its
-//! value begins. `kv::layout` has the whole encoding.
+//! The part of a record's encoding that the B-tree needs for its totals: whether the record is a tombstone, and how long its
+//! value is. `kv::layout` has the whole encoding.
 
 use crate::types::Revision;
 
@@ -9,11 +9,15 @@ pub const FLAG_ORDINAL: u8 = 4;
 pub const FLAG_LEASE: u8 = 8;
 pub const FLAG_STAMP: u8 = 0x10;
 pub const FLAG_REISSUED: u8 = 0x20;
+pub const FLAG_COMPRESSED: u8 = 0x40;
 pub const FLAG_WIDE: u8 = 0x80;
 
 /// The length of the two revisions and the version, without and with [`FLAG_WIDE`].
 pub const NARROW_BYTES: usize = 6 + 4 + 2;
 pub const WIDE_BYTES: usize = 3 * 8;
+
+/// The length of the field that ends the head of a compressed record.
+pub const PLAIN_LEN_BYTES: usize = 4;
 
 const DOT_BYTES: usize = 8 + 6 + 2;
 
@@ -42,14 +46,34 @@ const fn compute_head_len(flags: u8) -> usize {
     let expiry = if flags & (FLAG_EXPIRES | FLAG_LEASE) != 0 { 8 } else { 0 };
     let ordinal = if flags & FLAG_ORDINAL != 0 { 4 } else { 0 };
     let stamp = if flags & FLAG_STAMP != 0 { stamp_len(flags & FLAG_REISSUED != 0) } else { 0 };
-    1 + numbers + expiry + ordinal + stamp
+    let plain_len = if flags & FLAG_COMPRESSED != 0 { PLAIN_LEN_BYTES } else { 0 };
+    1 + numbers + expiry + ordinal + stamp + plain_len
+}
+
+/// Returns the length of the client's value, if the record that begins with `head` is compressed.
+#[inline]
+pub fn plain_len(head: &[u8]) -> Option<u32> {
+    let flags = head.first().filter(|flags| *flags & FLAG_COMPRESSED != 0)?;
+    Some(u32::from_le_bytes(*head.get(head_len(*flags) - PLAIN_LEN_BYTES..)?.first_chunk()?))
+}
+
+/// Returns by how much a record of `stored_len` bytes would be longer without compression. Replicated decisions must add this
+/// to every stored length, because each node compresses on its own.
+#[inline]
+pub fn saved_bytes(head: &[u8], stored_len: usize) -> usize {
+    plain_len(head).map_or(0, |plain_len| {
+        (head_len(head[0]) - PLAIN_LEN_BYTES + plain_len as usize).saturating_sub(stored_len)
+    })
 }
 
 /// Returns the length of the client's value in `stored_len` bytes that begin with `head`, or `None` for a tombstone.
 #[inline]
 pub fn value_len(head: &[u8], stored_len: usize) -> Option<usize> {
     let flags = head.first().copied().unwrap_or_default();
-    (flags & FLAG_DELETED == 0).then(|| stored_len.saturating_sub(head_len(flags)))
+    if flags & (FLAG_DELETED | FLAG_COMPRESSED) == 0 {
+        return Some(stored_len.saturating_sub(head_len(flags)));
+    }
+    (flags & FLAG_DELETED == 0).then(|| plain_len(head).unwrap_or_default() as usize)
 }
 
 /// Returns the revision of the delete that left `tombstone`, or `None` if it is truncated.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use conure_harness::incompressible;
 use conuredb::client::Client;
 use conuredb::storage::disk::{Disk, FileDisk};
 use conuredb::storage::engine::IS_ROCKSDB;
@@ -31,7 +32,7 @@ async fn fill(client: &Client) {
         put(format!("user/{:02}", n / 2).as_bytes(), format!("later {n}").into()).await;
     }
     put(b"bin\x00\xff", vec![0, 255, 10]).await;
-    put(b"large", vec![7; 1 << 20]).await;
+    put(b"large", incompressible(7, 1 << 20)).await;
     let hour = Duration::from_secs(3_600);
     client.put_with_ttl(b"session", "for a while", hour, Condition::None).await.unwrap();
     client.delete(b"user/39", Condition::None).await.unwrap();

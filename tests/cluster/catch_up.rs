@@ -1,6 +1,7 @@
 //! Catch-up under load: a node joins while clients write more entries than the log normally retains. It must need only
 //! one snapshot, followed by the log entries after that snapshot.
 
+use conure_harness::incompressible;
 use conuredb::types::Condition;
 use futures_util::future::join_all;
 
@@ -40,7 +41,8 @@ async fn node_joining_under_load_needs_one_snapshot() {
     let mut cluster = Cluster::start(1, FLAGS).await;
     let client = cluster.client(0);
     let put = async |prefix: &str, number: usize| {
-        let (key, value) = (format!("{prefix}/{number}"), vec![number as u8; VALUE_BYTES]);
+        let (key, value) =
+            (format!("{prefix}/{number}"), incompressible(number as u64, VALUE_BYTES));
         client.put(key.as_bytes(), value, Condition::None).await.unwrap();
     };
     for number in 0..INITIAL_VALUES {
@@ -86,7 +88,7 @@ async fn joining_node_and_the_health_report_show_the_progress_of_its_snapshot() 
     let (leader, client) = (&cluster.nodes[0], cluster.client(0));
     for number in 0..2 * INITIAL_VALUES {
         client
-            .put(number.to_string().as_bytes(), vec![7; VALUE_BYTES], Condition::None)
+            .put(number.to_string().as_bytes(), incompressible(7, VALUE_BYTES), Condition::None)
             .await
             .unwrap();
     }

@@ -7,6 +7,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
+use conure_harness::incompressible;
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -80,7 +81,7 @@ async fn full_gauge_equals(node: &Node, expected: f64) -> bool {
 }
 
 fn value(number: usize) -> Vec<u8> {
-    vec![number as u8; 256 * 1024]
+    incompressible(number as u64, 256 * 1024)
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! The process lifecycle of a node: graceful shutdown, restarts, directory locks and configuration.
 
+use conure_harness::incompressible;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -307,7 +308,8 @@ async fn idle_connections_never_stop_a_node() {
     // This client connects first and keeps its connection.
     let client = conure_harness::http().build().unwrap();
     let put = async |key: usize| {
-        let request = client.put(format!("{}/kv/{key}", node.url())).body(vec![1; 1 << 20]);
+        let request =
+            client.put(format!("{}/kv/{key}", node.url())).body(incompressible(1, 1 << 20));
         let reply = request.send().await.unwrap();
         let status = reply.status().as_u16();
         reply.bytes().await.unwrap();

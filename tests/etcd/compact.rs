@@ -19,7 +19,7 @@ async fn compact(client: &mut Client, revision: i64) -> Result<CompactionRespons
     client.unary("/etcdserverpb.KV/Compact", request).await
 }
 
-async fn hash_kv(client: &mut Client, revision: i64) -> Result<HashKvResponse, Status> {
+pub async fn hash_kv(client: &mut Client, revision: i64) -> Result<HashKvResponse, Status> {
     client.unary("/etcdserverpb.Maintenance/HashKV", HashKvRequest { revision }).await
 }
 

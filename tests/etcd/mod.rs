@@ -26,6 +26,7 @@
 //! concurrency   locks and elections
 //! keep_alive    leases and locks under faults
 //! compact       history compaction and hashes
+//! compression   members that store values differently
 //! errors        error codes and texts
 //! limits        limits on sizes and memory
 //! cold_data     data that is not in memory, through both APIs
@@ -56,6 +57,7 @@ mod client;
 mod cold_data;
 mod compact;
 mod compare;
+mod compression;
 mod concurrency;
 mod errors;
 mod etcdctl;

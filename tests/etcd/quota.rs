@@ -1,5 +1,6 @@
 //! The size quota.
 
+use conure_harness::incompressible;
 use conure_harness::{DEFAULT_TIMEOUT, until};
 use conuredb::etcd::proto::*;
 use conuredb::types::Condition;
@@ -10,7 +11,7 @@ use crate::etcd::members::start_three_nodes_with;
 use crate::etcd::node::{grpc_client, http_client, start_node};
 
 fn large_put(number: usize) -> PutRequest {
-    let (key, value) = (format!("k{number:03}").into(), vec![7; 64 << 10].into());
+    let (key, value) = (format!("k{number:03}").into(), incompressible(7, 64 << 10).into());
     PutRequest { key, value, ..PutRequest::default() }
 }
 

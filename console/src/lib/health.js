@@ -13,6 +13,7 @@ import { count } from "./format.js";
  * @property {number} db_bytes_live
  * @property {number} protocol_level
  * @property {boolean} compacting
+ * @property {{setting: string, ratio: number | null}} [compression]
  * @property {{key_id: string}} [encryption]
  * @property {{state: string, error: string | null, verified_revision: number | null, verified_at_ms: number | null}} [backup]
  *

@@ -67,6 +67,7 @@ function totals() {
   return facts({
     Keys: known(gauge(metrics, "keys"), number),
     Data: known(status?.db_bytes_live, size),
+    Compression: known(status?.compression?.ratio ?? undefined, (ratio) => `${ratio.toFixed(1)}×`),
     Revision: known(status?.revision, String),
     Term: !cluster.isKvs && known(status?.term, String),
   });

@@ -16,6 +16,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use clap::Args;
+use conure_harness::random_text;
 use serde::Serialize;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -145,7 +146,7 @@ fn request_error(source: ClientError) -> ClusterError {
 
 /// Writes at a node, and returns the version's uuid.
 async fn put(node: &mut HttpClient, key: impl Display) -> Result<String, ClientError> {
-    let value = format!("{{\"value\":\"{}\"}}", "v".repeat(VALUE_BYTES - 12));
+    let value = format!("{{\"value\":\"{}\"}}", random_text(0, VALUE_BYTES - 12));
     let response = node.send("PUT", &format!("/kv/{key}"), value.as_bytes()).await?;
     let response: serde_json::Value = serde_json::from_slice(&response).unwrap_or_default();
     Ok(response["uuid"].as_str().unwrap_or_default().to_owned())

@@ -6,13 +6,12 @@
 use bytes::Bytes;
 use reqwest::Method;
 use reqwest::header::CONTENT_TYPE;
-use serde::Deserialize;
 use serde_json::json;
 
 use super::Client;
 use super::call::{Call, Reply, Retry};
 use super::error::ClientError;
-use crate::api::cluster::{Compacting, Health, Join, MemberName, Members, Status};
+use crate::api::cluster::{Compacting, Health, Join, MemberName, Members, Status, StorageStatus};
 use crate::api::health::ClusterHealth;
 
 /// The result of a readiness check, with the reasons that the node reported.
@@ -58,12 +57,16 @@ impl Client {
     ///
     /// Fails with the [common errors](ClientError#common-errors).
     pub async fn full_members(&self) -> Result<Vec<String>, ClientError> {
-        #[derive(Deserialize)]
-        struct Disks {
-            #[serde(default)]
-            full_members: Vec<String>,
-        }
-        Ok(self.call(&Call::get("/status")).await?.json::<Disks>()?.full_members)
+        Ok(self.storage_status().await?.full_members)
+    }
+
+    /// Returns what the connected node reports about its storage, such as the ratio of compression.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the [common errors](ClientError#common-errors).
+    pub async fn storage_status(&self) -> Result<StorageStatus, ClientError> {
+        self.call(&Call::get("/status")).await?.json()
     }
 
     /// Lists the members of the cluster, and immediately adds their HTTP addresses to this client's failover list.

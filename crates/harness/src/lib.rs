@@ -26,6 +26,7 @@ pub mod ports;
 pub mod signal;
 pub mod size;
 pub mod timeouts;
+pub mod values;
 pub mod wait;
 
 pub use clock::WallClock;
@@ -39,4 +40,5 @@ pub use timeouts::{
     RELAXED_TIMEOUTS, TooSlow, too_slow_if, with_growing_timeout, with_growing_timeout_blocking,
     within,
 };
+pub use values::{incompressible, random_text};
 pub use wait::{DEFAULT_TIMEOUT, POLL_INTERVAL, until};

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use conure_harness::incompressible;
 use tokio::time::{Instant, sleep};
 
 use super::client;
@@ -59,7 +60,8 @@ pub async fn check_postponed(operator: &Operator, timeline: &Timeline) {
     let last_applied = |name| world.state(name)?.applied().map(|id| id.index);
     let before = names.iter().filter_map(|name| last_applied(name)).max();
     let Some(before) = before.filter(|_| is_postponing_enabled()) else { return };
-    let value = vec![b'c'; (USUAL_CHECKPOINT_BYTES >> knobs::get().checkpoint_shift) as usize / 10];
+    let value =
+        incompressible(0, (USUAL_CHECKPOINT_BYTES >> knobs::get().checkpoint_shift) as usize / 10);
     for _ in 0..BURST_PUTS {
         let changes = timeline.changes();
         let sample = changes.get(world.random.below(changes.len().max(1) as u64) as usize);

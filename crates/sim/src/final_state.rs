@@ -3,10 +3,8 @@
 use std::collections::BTreeSet;
 
 use conuredb::actors::messages::Consistency;
-use conuredb::storage::backup::Export;
 use conuredb::storage::kv::model::State;
 use memchr::memmem;
-use sha2::{Digest, Sha256};
 use tokio::time::{Duration, Instant, sleep};
 
 use crate::client::{status, view};
@@ -161,24 +159,15 @@ fn state_hashes(operator: &Operator) -> Option<Vec<(String, String)>> {
     }
     let mut hashes = Vec::new();
     for name in operator.names() {
-        let mut export = Export::new(operator.world.state(&name)?);
-        let mut hasher = Sha256::new();
-        loop {
-            match export.next_chunk() {
-                Ok(Some(chunk)) => hasher.update(&chunk),
-                Ok(None) => break,
-                Err(error) => {
-                    operator
-                        .world
-                        .trace(format_args!("failed to read the state of {name}: {error}"));
-                    operator
-                        .findings
-                        .record_storage_error(&name, operator.world.start_count(&name));
-                    return None;
-                }
+        let digest = match operator.world.state(&name)?.plain_digest() {
+            Ok(digest) => digest,
+            Err(error) => {
+                operator.world.trace(format_args!("failed to read the state of {name}: {error}"));
+                operator.findings.record_storage_error(&name, operator.world.start_count(&name));
+                return None;
             }
-        }
-        let hash = hasher.finalize().iter().take(6).map(|byte| format!("{byte:02x}")).collect();
+        };
+        let hash = digest.iter().take(6).map(|byte| format!("{byte:02x}")).collect();
         hashes.push((name, hash));
     }
     Some(hashes)

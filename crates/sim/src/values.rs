@@ -1,5 +1,6 @@
 //! The values that clients write. Each starts with the ID of its write, which determines all its bytes.
 
+use conure_harness::incompressible;
 use conuredb::types::parse_counter;
 
 use super::history::ValueId;
@@ -28,13 +29,17 @@ pub fn body(value: ValueId) -> Vec<u8> {
         _ => (mixed >> 48) % 900,
     };
     let mut bytes = format!("{value}:").into_bytes();
-    let prefix_len = bytes.len();
-    bytes.extend_from_slice(&mixed.to_le_bytes());
-    // Fill by doubling. This must be fast, because every value read is compared with it.
-    while bytes.len() < prefix_len + len as usize {
-        bytes.extend_from_within(prefix_len..);
+    let (prefix_len, len) = (bytes.len(), len as usize);
+    // This must be fast, because every value read is compared with it.
+    match mixed >> 36 & 3 {
+        // Does not compress.
+        0 => bytes.extend(incompressible(value, len)),
+        // Compresses to almost nothing.
+        1 => bytes.extend(mixed.to_le_bytes().repeat(len.div_ceil(8))),
+        // Compresses only with a dictionary.
+        _ => bytes.extend([incompressible(value, len / 8), incompressible(EMPTY, len)].concat()),
     }
-    bytes.truncate(prefix_len + len as usize);
+    bytes.truncate(prefix_len + len);
     bytes
 }
 

@@ -28,12 +28,13 @@ use tokio::task::LocalSet;
 use tokio::time::Instant;
 
 use super::environment::{Gateways, RemoteSeeds, SeededRandom, SimClock, SimSeeds, options};
+use super::features::Choose;
 use super::net::SimNetwork;
 use super::replicas::addresses::Addresses;
 use super::replicas::transport::SimTransport;
 use conuredb::actors::messages::Gateway;
 use conuredb::actors::messages::relay::Relay;
-use conuredb::actors::node::{Environment, Node, NodeError, NodeOptions, Protection};
+use conuredb::actors::node::{Environment, Node, NodeError, NodeOptions, Protection, StartOptions};
 use conuredb::actors::peer::net::NoNetwork;
 use conuredb::actors::replica::ReplicaOptions;
 use conuredb::actors::scrub::CurrentLog;
@@ -43,6 +44,7 @@ use conuredb::metrics::Metrics;
 use conuredb::storage::disk::{MemDisk, VolumeLimits};
 use conuredb::storage::identity::IdentityError;
 use conuredb::storage::kv::KvReader;
+use conuredb::types::Compression;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 pub(crate) use self::disks::limit_free_space;
@@ -106,7 +108,7 @@ pub type TraceListener = fn(&str);
 pub struct World {
     machines: Rc<RefCell<BTreeMap<String, Machine>>>,
     gateways: Gateways,
-    protections: Rc<RefCell<BTreeMap<String, Protection>>>,
+    start_options: Rc<RefCell<BTreeMap<String, StartOptions>>>,
     /// The simulated volume under the disks of nodes that start from now on.
     volume: Rc<RefCell<Option<VolumeLimits>>>,
     /// Whether responses to join requests are delivered. If not, the joining nodes retry.
@@ -129,7 +131,7 @@ impl World {
         World {
             machines: Rc::default(),
             gateways: Arc::default(),
-            protections: Rc::default(),
+            start_options: Rc::default(),
             volume: Rc::default(),
             delivers_join_responses: Arc::new(AtomicBool::new(true)),
             network: SimNetwork::new(random.clone()),
@@ -228,7 +230,12 @@ impl World {
 
     /// Sets the keys and the backup location for later starts on a machine.
     pub fn protect(&self, name: &str, protection: Protection) {
-        self.protections.borrow_mut().insert(name.into(), protection);
+        self.start_options.borrow_mut().entry(name.into()).or_default().protection = protection;
+    }
+
+    /// Sets how a machine stores values from its next start on.
+    pub fn set_compression(&self, name: &str, compression: Compression) {
+        self.start_options.borrow_mut().entry(name.into()).or_default().compression = compression;
     }
 
     /// Starts a node named `node_name` on a machine.
@@ -242,6 +249,7 @@ impl World {
     /// that a disk can be moved to any machine.
     pub async fn start_replica(&self, name: &str, replica: ReplicaOptions) {
         let options = NodeOptions { is_eventual: true, ..options("replica", &[]) };
+        self.set_compression(name, self.random.pick(Compression::ALL));
         let started = self.try_start_node(name, options, Some(replica)).await;
         started.unwrap_or_else(|error| panic!("{name} failed to start: {error}"));
     }
@@ -270,7 +278,7 @@ impl World {
         let fatal_errors = self.fatal_errors.clone();
         let machine = name.to_string();
         let metrics = Arc::new(Metrics::new("sim"));
-        let protection = self.protections.borrow().get(name).cloned().unwrap_or_default();
+        let start = self.start_options.borrow().get(name).cloned().unwrap_or_default();
         let disk = self
             .open_files(name)
             .map_err(|source| IdentityError::Io { file: name.into(), source })?;
@@ -299,7 +307,7 @@ impl World {
             }),
         };
         let actors = LocalSet::new();
-        let mut node = actors.run_until(Node::start_protected(options, env, protection)).await?;
+        let mut node = actors.run_until(Node::start_with(options, env, start)).await?;
         if let Some(replica) = replica {
             let transport = SimTransport::new(name, self, self.gateways.clone());
             let (transport, random) = (Arc::new(transport), self.random.clone());

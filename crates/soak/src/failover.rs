@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use conure_harness::incompressible;
 use conure_harness::{DEFAULT_TIMEOUT, until};
 use reqwest::Method;
 use rustix::process::Signal;
@@ -100,7 +101,7 @@ pub async fn run(common: &CommonArgs, args: &FailoverArgs) -> Result<bool, Failu
 /// Sends a request for each of `count` values of 1 MiB to the leader: `PUT` stores them, and `GET` loads them into the
 /// leader's memory.
 async fn request_values(fleet: &Fleet, count: u32, method: Method) -> Result<(), Failure> {
-    let (leader, value) = (fleet.leader().await?, Bytes::from(vec![7; 1 << 20]));
+    let (leader, value) = (fleet.leader().await?, Bytes::from(incompressible(7, 1 << 20)));
     for number in 0..count {
         let url = format!("{}/kv/resident/{number}", fleet.nodes[leader].url());
         let reply = fleet.http.send(method.clone(), url, &[], value.clone()).await;

@@ -15,6 +15,8 @@ use crate::types::{KeyRange, LeaseId, MAX_TXN_RESULT_BYTES, Operation};
 const KEY_NANOS: u64 = 5_000;
 /// A byte of the request, which is replicated, logged and stored.
 const BYTE_NANOS: u64 = 4;
+/// A plain byte of the values in a range that a guard compares.
+const COMPARED_BYTE_NANOS: u64 = 1;
 const SCANNED_KEY_NANOS: u64 = 100;
 const DELETED_KEY_NANOS: u64 = 2_000;
 
@@ -38,7 +40,9 @@ pub(super) fn estimate(operation: &Operation, reader: Option<&KvReader>) -> Dura
                 let key_nanos = if used.writes { DELETED_KEY_NANOS } else { SCANNED_KEY_NANOS };
                 ranges += 1;
                 let state = if ranges <= MAX_COUNTED_RANGES { state.as_ref() } else { None };
-                nanos += count_keys(state, range).min(used.max_keys) * key_nanos;
+                let (keys, bytes) = measure(state, range);
+                nanos += keys.min(used.max_keys) * key_nanos;
+                nanos += if used.compares_values { bytes * COMPARED_BYTE_NANOS } else { 0 };
             }
         });
     } else if let Operation::LeaseKeepAliveBatch { ids } = operation.unwrapped() {
@@ -80,10 +84,13 @@ pub(super) fn response_bytes(operation: &Operation, reader: Option<&KvReader>) -
     total_bytes.min(MAX_TXN_RESULT_BYTES as u64)
 }
 
-/// Ignores errors, which the state machine reports if it reads the same pages.
-fn count_keys(state: Option<&KvSnapshot>, range: &KeyRange) -> u64 {
-    let counted = state.and_then(|state| without_blocking(|| state.count_from_totals(range)));
-    counted.and_then(Result::ok).flatten().unwrap_or(UNKNOWN_KEYS)
+/// Returns the keys of a range and their plain bytes. Ignores errors, which the state machine reports if it reads the same pages.
+fn measure(state: Option<&KvSnapshot>, range: &KeyRange) -> (u64, u64) {
+    let usage = state.and_then(|state| without_blocking(|| state.usage_from_totals(range)));
+    usage
+        .and_then(Result::ok)
+        .flatten()
+        .map_or((UNKNOWN_KEYS, 0), |usage| (usage.keys, usage.bytes))
 }
 
 fn count_leased_keys(state: Option<&KvSnapshot>, id: LeaseId) -> u64 {

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::replica::{Mode, ReplicaReport, Replicas};
 use super::{Gateway, RequestError, WriteQueue};
+use crate::api::cluster::CompressionStatus;
 use crate::api::health::ClusterHealth;
 use crate::metrics::{BackupStatus, Limit, Metrics};
 use crate::types::{MemberAttributes, NodeId, Revision};
@@ -51,6 +52,7 @@ pub(crate) struct StorageState {
     pub backup: Option<BackupStatus>,
     /// The id of the encryption key.
     pub key_id: Option<String>,
+    pub compression: Option<CompressionStatus>,
 }
 
 /// Queries that bypass the actors' mailboxes, so that a stuck actor cannot block them.

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::arbiters::start_actor;
 use super::gateway::{Actors, Subscriptions, gateway};
 use super::open::{self, Opened};
-use super::{Environment, Node, NodeError, NodeOptions, Protection, Threads};
+use super::{Environment, Node, NodeError, NodeOptions, Protection, StartOptions, Threads};
 use crate::actors::OnFatal;
 use crate::actors::admission::WriteQueue;
 use crate::actors::fatal_cause::FatalCause;
@@ -74,6 +74,18 @@ impl Node {
         protection: Protection,
         password_hash: Option<String>,
     ) -> Result<Node, NodeError> {
+        let start =
+            StartOptions { protection, root_password_hash: password_hash, ..Default::default() };
+        Node::start_with(options, env, start).await
+    }
+
+    /// Works like [`Node::start`], with further settings.
+    pub async fn start_with(
+        options: NodeOptions,
+        env: Environment,
+        start: StartOptions,
+    ) -> Result<Node, NodeError> {
+        let StartOptions { compression, protection, root_password_hash: password_hash } = start;
         if let Some(id) = protection.keys.current_id() {
             log::info!("data files and backups are encrypted with key {id}");
         }
@@ -81,8 +93,9 @@ impl Node {
         let restores = !options.is_eventual
             && protection.backup.as_ref().is_some_and(|it| it.settings.restore_if_empty);
         let founds = options.founds && !restores;
-        let Opened { identity, log, log_writer, kv } =
+        let Opened { identity, log, log_writer, mut kv } =
             open::open_releasing_reserve(&NodeOptions { founds, ..options.clone() }, &env)?;
+        kv.set_compression(compression);
         let reserve_bytes = RESERVE_SEGMENTS * options.log.segment_bytes;
         let space = Space::open(env.disk.clone(), reserve_bytes, env.metrics.clone())
             .map_err(NodeError::Reserve)?;

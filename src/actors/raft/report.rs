@@ -197,6 +197,7 @@ impl Context {
             full_peers: self.space.peer_disks.full(),
             backup: sources.backup.load().as_deref().cloned(),
             key_id: sources.key_id.get().cloned(),
+            compression: Some(self.space.compression.get()),
         }
     }
 

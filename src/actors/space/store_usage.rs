@@ -20,19 +20,20 @@ pub(crate) struct StoreUsage {
     pub compactions: u64,
 }
 
+/// A value that the storage actor updates and others read.
 #[derive(Default)]
-pub(crate) struct SharedStoreUsage(Mutex<StoreUsage>);
+pub(crate) struct Shared<T>(Mutex<T>);
 
-impl SharedStoreUsage {
-    pub fn get(&self) -> StoreUsage {
-        *self.lock()
+impl<T: Clone> Shared<T> {
+    pub fn get(&self) -> T {
+        self.lock().clone()
     }
 
-    pub fn update(&self, change: impl FnOnce(&mut StoreUsage)) {
+    pub fn update(&self, change: impl FnOnce(&mut T)) {
         change(&mut self.lock());
     }
 
-    fn lock(&self) -> MutexGuard<'_, StoreUsage> {
+    fn lock(&self) -> MutexGuard<'_, T> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

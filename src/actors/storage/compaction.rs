@@ -95,6 +95,8 @@ impl StorageActor {
     /// Records the end of a compaction: it has finished or failed, or the store's file was replaced by a snapshot or a
     /// wipe.
     pub(super) fn end_compaction(&mut self) {
+        self.is_compaction_requested = false;
+        self.cancel_recompression();
         if self.compacting.take().is_some() {
             self.metrics.compactions.inc();
             self.space.store_usage.update(|usage| usage.compactions += 1);
@@ -162,6 +164,9 @@ impl StorageActor {
 
     fn compact_step(&mut self, ctx: &mut Context<Self>) {
         let Some(initial_bytes) = self.compacting.filter(|_| !self.closing) else { return };
+        if self.recompression.is_some() {
+            return;
+        }
         // A step would wait for one page after another, and hold up applying.
         if self.warmth.is_loading {
             return self.compact(ctx);
@@ -203,9 +208,13 @@ impl Handler<Compact> for StorageActor {
         }
         let stats = self.kv.stats();
         let started = self.compacting.is_none();
-        if started {
+        // A compaction that began by itself does not recompress.
+        if !std::mem::replace(&mut self.is_compaction_requested, true) {
             log::info!("compaction requested request_id={}", request_id_for_log(&message.trace));
-            self.begin_compaction();
+            if started {
+                self.begin_compaction();
+            }
+            self.begin_recompression(ctx);
             self.compact(ctx);
         }
         Ok(Compacting {

@@ -245,6 +245,7 @@ impl StorageActor {
         self.file_generation += 1;
         self.end_compaction();
         let installed = import.install(&mut self.kv).map(|()| self.publish());
+        self.publish_dictionaries();
         self.read_opened_file(ctx);
         installed.map_err(|error| self.fatal(error))
     }

@@ -44,6 +44,7 @@ impl StorageActor {
             }
             Ok(false) if was_running => {
                 log::info!("finished adding totals to the tree");
+                self.publish_compression();
                 return self.checkpoint(ctx);
             }
             Ok(false) => return,

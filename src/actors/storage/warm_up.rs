@@ -218,7 +218,7 @@ impl StorageActor {
     }
 
     /// Runs `step` in the background, and passes its result to `then` unless the file has been replaced meanwhile.
-    fn run_step<T: Send + 'static>(
+    pub(super) fn run_step<T: Send + 'static>(
         &mut self,
         step: impl FnOnce() -> T + Send + 'static,
         ctx: &mut Context<Self>,

@@ -26,7 +26,7 @@ use conuredb::storage::store::StoreOptions;
 use tokio::time::{sleep, timeout};
 
 use crate::kvs::users_file::UsersFile;
-use crate::options::{apply_size_limits, backup_options, node_options};
+use crate::options::{apply_size_limits, backup_options, node_options, start_options};
 use crate::running::runtime_of;
 
 /// The URL path at which a KVS node serves its peers.
@@ -149,7 +149,7 @@ impl CompanionStore {
             ..single_node_options(node_options(config, consensus.handle()))
         };
         let directory = env.disk.locate("");
-        let mut node = Node::start_protected(options.clone(), env, protection)
+        let mut node = Node::start_with(options.clone(), env, start_options(config, protection))
             .await
             .map_err(|error| format!(
                 "the eventual store cannot start: {error}. This concerns only {directory}; if you move that away, the \

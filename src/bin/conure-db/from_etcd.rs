@@ -4,10 +4,9 @@ use std::fs::{File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use conuredb::storage::backup::etcd::{Accounts, EtcdError, FromEtcd, import_etcd};
+use conuredb::storage::backup::etcd::{Accounts, EtcdError, FromEtcd, import_etcd_with};
 use conuredb::storage::backup::restore::{NewNode, RestoreError};
 use conuredb::storage::bolt::read::BoltError;
-use conuredb::storage::store::StoreOptions;
 use conuredb::storage::{identity, kv};
 use conuredb::types::Access;
 
@@ -15,6 +14,7 @@ use crate::backup::{
     RestoreArgs, format_finding, new_node, read_error, report_bad_input, shell_quote,
 };
 use crate::offline::{Failure, Verdict, format_count, open_target};
+use crate::options::import_options;
 
 /// The path of etcd's database file relative to each directory that the user may give: etcd's data directory, `member`,
 /// or `member/snap`.
@@ -28,7 +28,9 @@ pub fn run(args: &RestoreArgs, source: &Path, out: &mut dyn Write) -> Result<Ver
     let file = open(&path).map_err(Failure::CannotOpen)?;
     let disk = open_target(&args.data_dir, &args.keys.load()?)?;
     let node = new_node(&args.node_id)?;
-    match import_etcd(&disk, StoreOptions::default(), &node, file, !args.no_users) {
+    let mut options = import_options(args.compression);
+    options.with_accounts = !args.no_users;
+    match import_etcd_with(&disk, options, &node, file) {
         Ok(outcome) => {
             out.write_all(describe_restore(args, &path, &node, &outcome).as_bytes())?;
             Ok(Verdict::Intact)

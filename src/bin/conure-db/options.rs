@@ -3,8 +3,8 @@
 use actix::ArbiterHandle;
 use conuredb::actors::backup::BackupOptions;
 use conuredb::actors::node::{
-    LogOptions, Node, NodeOptions, RaftTiming, Rules, Secret, StoreOptions, Threads,
-    USUAL_CHECKPOINT_ENTRIES,
+    LogOptions, Node, NodeOptions, Protection, RaftTiming, Rules, Secret, StartOptions,
+    StoreOptions, Threads, USUAL_CHECKPOINT_ENTRIES,
 };
 use conuredb::codec::MAX_ENCODED_BYTES;
 use conuredb::config::{self, Config};
@@ -13,7 +13,8 @@ use conuredb::frontend::hash_password;
 use conuredb::http;
 use conuredb::logs::LogSwitch;
 use conuredb::os::{OsRandom, process};
-use conuredb::types::{NEWEST_LEVEL, Retention, hash_of};
+use conuredb::storage::backup::etcd::EtcdImportOptions;
+use conuredb::types::{Compression, NEWEST_LEVEL, Retention, hash_of};
 
 /// Returns the size of the page cache: `configured`, or a quarter of the memory if that is 0. Unused cache takes no memory.
 pub fn cache_bytes(configured: usize) -> usize {
@@ -102,6 +103,20 @@ pub fn node_options(config: &Config, consensus: ArbiterHandle) -> NodeOptions {
         },
         threads: Threads::Dedicated { consensus },
     }
+}
+
+/// Returns the settings that a node needs before it replays its log.
+pub fn start_options(config: &Config, protection: Protection) -> StartOptions {
+    let mut start = StartOptions::default();
+    (start.compression, start.protection) = (config.compression, protection);
+    start
+}
+
+/// Returns the options for importing an etcd snapshot with its users.
+pub fn import_options(compression: Compression) -> EtcdImportOptions {
+    let mut options = EtcdImportOptions::default();
+    (options.compression, options.with_accounts) = (compression, true);
+    options
 }
 
 /// Sets the quota, and turns the history limits that the operator set explicitly into hard limits, even if they equal the

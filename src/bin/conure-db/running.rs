@@ -35,7 +35,9 @@ use crate::eventual::{
 };
 use crate::kvs::protections;
 use crate::listen::Listeners;
-use crate::options::{apply_size_limits, http_options, node_options, root_password_hash};
+use crate::options::{
+    apply_size_limits, http_options, node_options, root_password_hash, start_options,
+};
 use crate::preparation::ReplayProbes;
 use crate::{preparation, replica_restore, workers};
 
@@ -119,13 +121,9 @@ impl RunningNode {
         let is_read_only = setup.eventual.as_ref().is_some_and(|settings| settings.is_read_only);
         let probes =
             ReplayProbes::start(setup.replay_sockets().map_err(|error| to_message(&error))?);
-        let started = Node::start_with_root(
-            options.clone(),
-            env.clone(),
-            setup.protection.clone(),
-            root_password_hash(config)?,
-        )
-        .await;
+        let mut start = start_options(config, setup.protection.clone());
+        start.root_password_hash = root_password_hash(config)?;
+        let started = Node::start_with(options.clone(), env.clone(), start).await;
         let mut node = started.map_err(|error| to_message(&error))?;
         setup.start_check.into_iter().for_each(|check| node.set_start_check(check));
         apply_size_limits(&node, config);

@@ -64,7 +64,9 @@ fn effect_of(key: &str) -> Option<Effect> {
         "raft.checkpoint_log_bytes" | "raft.keep_log_entries" => Applies,
         "storage.cache_bytes" | "storage.log_segment_bytes" | "storage.log_dir" => Applies,
         "storage.scrub_bytes_per_second" | "storage.history_max_age" => Applies,
-        "storage.history_max_changes" | "storage.history_max_bytes" => Applies,
+        "storage.history_max_changes" | "storage.history_max_bytes" | "storage.compression" => {
+            Applies
+        }
         "backup_to" | "backup.interval" | "backup.retention" | "backup.max_log_bytes" => Applies,
         "backup.snapshot_interval" | "backup.restore_if_empty" => Applies,
         "backup.verify_interval" | "backup.verify_bytes_per_second" => Applies,

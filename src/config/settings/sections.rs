@@ -138,6 +138,7 @@ pub static SETTINGS: &[Setting] = &[
         |raw| value::size_or_zero(raw, MIB..=1024 * GIB),
         "a size of at least 1MiB, such as 256MiB, or 0 for a quarter of the memory"
     ),
+    setting!("storage.compression", compression, value::compression, "value, dictionary or off"),
     setting!(
         "storage.log_segment_bytes",
         storage.log_segment_bytes,

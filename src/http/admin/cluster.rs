@@ -75,6 +75,9 @@ pub async fn status(
     if let Some(backup) = storage.backup {
         document["backup"] = json!(backup);
     }
+    if let Some(compression) = storage.compression {
+        document["compression"] = json!(compression);
+    }
     if let Some(key_id) = storage.key_id {
         document["encryption"] = json!({ "key_id": key_id });
     }

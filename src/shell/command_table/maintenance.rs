@@ -84,8 +84,8 @@ pub const COMPACT: Spec = Spec {
     name: "compact",
     aliases: &[],
     usage: "compact",
-    about: "shrink the database file of the connected node; like `etcdctl defrag`, it discards no history. Waits \
-        until the compaction has finished",
+    about: "shrink the database file of the connected node, and apply its setting of compression to existing values; like \
+        `etcdctl defrag`, it discards no history. Waits until the compaction has finished",
     options: &[flag("--no-wait", "start the compaction and return immediately")],
     arguments: 0..=0,
     examples: &["compact"],

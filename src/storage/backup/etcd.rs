@@ -18,6 +18,7 @@
 mod accounts;
 mod extension;
 mod fingerprint;
+mod keys;
 mod limits;
 mod members;
 
@@ -28,27 +29,30 @@ use std::sync::Arc;
 pub use self::accounts::Accounts;
 #[doc(hidden)]
 pub use self::fingerprint::fingerprint;
+use self::keys::sort_keys;
 pub use self::limits::LimitViolations;
-use self::limits::{LongKeys, describe_large_value};
+use self::limits::describe_large_value;
 #[doc(hidden)]
 pub use self::members::read_members;
-use super::external_sort::{ExternalSorter, SortedEntries, ValueLocation};
+use super::external_sort::SortedEntries;
 use super::file;
 use super::restore::{NewNode, RestoreError, initialize_directory, prepare_directory};
 use super::staging::StagingStore;
 #[doc(hidden)]
 pub use crate::compat::names::storage_backup_etcd::*;
 use crate::storage::bolt::read::{BoltError, BoltFile, Span};
-use crate::storage::bolt::{self, KeyValue, MAX_KEY_OFFSET, locate_key};
+use crate::storage::bolt::{self, KeyValue};
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
 use crate::storage::kv::layout::{self, Due, KvMetadata, StoredRecord};
-use crate::storage::kv::{self, DEADLINES, KV, KvSnapshot, LEASE_KEYS, LEASES, pause_log_clock};
+use crate::storage::kv::{
+    self, DEADLINES, KV, KvSnapshot, LEASE_KEYS, LEASES, SavedBytes, ValueEncoder, pause_log_clock,
+};
 use crate::storage::store::StoreOptions;
 use crate::storage::store::root::NEWEST_FORMAT;
 use crate::types::{
-    ClusterId, ETCD_MAX_TTL_S, Expiry, FIRST_LEVEL, Lease, LeaseId, LogId, MAX_KEY_BYTES,
-    MAX_LEASE_KEYS, MAX_LEASES, NEWEST_LEVEL, NodeId, Record, Revision,
+    ClusterId, Compression, ETCD_MAX_TTL_S, Expiry, FIRST_LEVEL, Lease, LeaseId, LogId,
+    MAX_KEY_BYTES, MAX_LEASE_KEYS, MAX_LEASES, NEWEST_LEVEL, NodeId, Record, Revision,
 };
 
 /// Batch sizes: bytes of records per commit, and leases per commit.
@@ -64,6 +68,18 @@ const MAX_RECORD_OVERHEAD_BYTES: usize = MAX_KEY_BYTES + 64;
 /// The log id that the imported store records as applied. It already includes the two entries, at indexes 0 and 1, with
 /// which every cluster begins.
 const BOOTSTRAP_LOG_ID: LogId = LogId { term: 0, index: 1 };
+
+/// The options of an import.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct EtcdImportOptions {
+    pub store: StoreOptions,
+    /// The members that the first membership lists, if the node is not alone.
+    pub members: Vec<NodeId>,
+    /// Whether users and roles are imported.
+    pub with_accounts: bool,
+    pub compression: Compression,
+}
 
 /// Summary of an import.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -127,9 +143,23 @@ pub fn import_etcd_for(
     options: StoreOptions,
     node: &NewNode,
     members: &[NodeId],
-    mut snapshot: impl Read + Seek,
+    snapshot: impl Read + Seek,
     with_accounts: bool,
 ) -> Result<(FromEtcd, Accounts), RestoreError> {
+    let members = members.to_vec();
+    let options =
+        EtcdImportOptions { store: options, members, with_accounts, ..Default::default() };
+    import_etcd_with(disk, options, node, snapshot)
+}
+
+/// Like [`restore_etcd`], with all options.
+pub fn import_etcd_with(
+    disk: &Arc<dyn Disk>,
+    options: EtcdImportOptions,
+    node: &NewNode,
+    mut snapshot: impl Read + Seek,
+) -> Result<(FromEtcd, Accounts), RestoreError> {
+    let EtcdImportOptions { store: options, members, with_accounts, compression } = options;
     prepare_directory(disk)?;
     let read_error = |source| BoltError::Read { offset: 0, source };
     if file::is_backup(&mut snapshot).map_err(read_error)? {
@@ -158,12 +188,12 @@ pub fn import_etcd_for(
             keys: 0,
             violations: sorted.violations,
         };
-        importer.import_keys(sorted.keys)?;
+        importer.import_keys(sorted.keys, compression)?;
         importer.import_leases(clock_ms)?;
         if own.is_some() {
             importer.import_deadlines()?;
         }
-        importer.finish(node, members, clock_ms, &accounts)?;
+        importer.finish(node, &members, clock_ms, &accounts)?;
         let Importer { staging, leases, revision, keys, .. } = importer;
         staging.move_into_place()?;
         let is_eventual = false;
@@ -183,78 +213,6 @@ pub fn read_accounts(snapshot: impl Read + Seek) -> Result<Accounts, RestoreErro
 
 fn corrupt(span: Span, what: &'static str) -> BoltError {
     BoltError::Damaged { offset: span.offset, what }
-}
-
-/// The sorted keys, the last revision, and the keys that are too long.
-struct SortedKeys {
-    keys: SortedEntries,
-    revision: Revision,
-    violations: LimitViolations,
-}
-
-/// Splits a key of etcd's bucket `key` into revision, sub-revision and tombstone marker.
-fn split_revision_key(revision_key: &[u8]) -> Option<(Revision, u32, &[u8])> {
-    let (revision, rest) = revision_key.split_first_chunk()?;
-    let (ordinal, rest) = rest.strip_prefix(b"_")?.split_first_chunk()?;
-    let ordinal = u64::from_be_bytes(*ordinal).try_into().ok()?;
-    Some((u64::from_be_bytes(*revision), ordinal, rest))
-}
-
-/// Finds the last change of each key, and the revision of the store. `saved_revision` is that of the snapshot, if known.
-fn sort_keys<F: Read + Seek>(
-    disk: &Arc<dyn Disk>,
-    file: &mut BoltFile<F>,
-    saved_revision: Revision,
-) -> Result<SortedKeys, RestoreError> {
-    let mut sorter = ExternalSorter::new(disk)?;
-    let mut long_keys = LongKeys::default();
-    // The revision of an empty etcd.
-    let mut revision = 1;
-    let mut previous = 0;
-    let mut changes = file.bucket(b"key")?.ok_or(BoltError::Foreign)?;
-    while let Some(change) = changes.next()? {
-        let span = change.value;
-        let (change_revision, ordinal, kind) =
-            split_revision_key(&change.key).ok_or(corrupt(span, "a change has no revision"))?;
-        let step =
-            change_revision.saturating_sub(std::mem::replace(&mut previous, change_revision));
-        revision = revision.max(change_revision);
-        // `etcdutl snapshot restore --bump-revision` writes a change with an empty value, which only raises the
-        // revision. It counts from the previous change, and ConureDB's snapshots omit deletes.
-        if span.bytes == 0 {
-            revision = revision.max(saved_revision.saturating_add(step));
-            continue;
-        }
-        let prefix = Span { bytes: span.bytes.min(MAX_KEY_OFFSET as u32), ..span };
-        let located = locate_key(changes.file().read(prefix)?);
-        let located = located
-            .filter(|(key_offset, len)| key_offset.saturating_add(*len) <= span.bytes.into());
-        let (key_offset, len) = located.ok_or(corrupt(span, "a change has no key"))?;
-        let key =
-            changes.file().read(Span { offset: span.offset + key_offset, bytes: len as u32 })?;
-        let is_tombstone = kind == b"t";
-        if key.len() > MAX_KEY_BYTES {
-            long_keys.apply(key, is_tombstone);
-        } else {
-            let bytes = if is_tombstone { 0 } else { span.bytes };
-            sorter.push(key, ValueLocation { offset: span.offset, bytes, ordinal })?;
-        }
-    }
-    // A compaction removes deletes, so the store's revision may be higher than that of any remaining change. It is
-    // then the compacted revision.
-    let mut bucket = file.bucket(b"meta")?.ok_or(BoltError::Foreign)?;
-    while let Some(entry) = bucket.next()? {
-        if matches!(&entry.key[..], b"scheduledCompactRev" | b"finishedCompactRev") {
-            let compacted = split_revision_key(bucket.file().read(entry.value)?).map(|(id, ..)| id);
-            revision = revision
-                .max(compacted.ok_or(corrupt(entry.value, "the compacted revision is invalid"))?);
-        }
-    }
-    Ok(SortedKeys {
-        keys: sorter.into_sorted()?,
-        revision,
-        violations: long_keys.into_violations(),
-    })
 }
 
 fn is_auth_enabled<F: Read + Seek>(file: &mut BoltFile<F>) -> Result<bool, BoltError> {
@@ -299,14 +257,19 @@ struct Importer<F> {
 
 impl<F: Read + Seek> Importer<F> {
     /// Writes the records in batches, one commit each.
-    fn import_keys(&mut self, mut keys: SortedEntries) -> Result<(), RestoreError> {
+    fn import_keys(
+        &mut self,
+        mut keys: SortedEntries,
+        compression: Compression,
+    ) -> Result<(), RestoreError> {
+        let mut encoder = ValueEncoder::with_dictionary(compression, None);
         loop {
             let mut txn = self.staging.store.begin();
             // Write the lease index after the records of the batch: inserting sequentially into one tree at a time
             // leaves its pages full.
             let mut lease_index_keys = Vec::new();
             txn.set_format(NEWEST_FORMAT);
-            let mut bytes = 0;
+            let (mut bytes, mut saved) = (0, SavedBytes::default());
             while bytes < COMMIT_BYTES {
                 let Some((key, location)) = keys.next()? else { break };
                 bytes += key.len() + location.bytes as usize;
@@ -338,10 +301,13 @@ impl<F: Read + Seek> Importer<F> {
                 }
                 let value = std::mem::take(&mut record.value);
                 let stored = StoredRecord { record, ordinal: location.ordinal, is_deleted: false };
-                let (head, len) = layout::encode_record_head(&stored);
-                txn.put_parts(KV, &key, &head[..len], &value)?;
+                let (body, plain_len) = encoder.encode(&value, NEWEST_LEVEL, &mut saved);
+                let mut head = Vec::new();
+                layout::append_head(&mut head, &stored, None, plain_len);
+                txn.put_parts(KV, &key, &head, body)?;
                 self.keys += 1;
             }
+            saved.add_to_store(&mut txn)?;
             for key in lease_index_keys {
                 txn.put(LEASE_KEYS, &key, &[])?;
             }

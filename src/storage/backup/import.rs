@@ -119,6 +119,7 @@ impl Import {
         metadata.revision = first_revision(&mut txn, metadata.revision, taken_at_ms, now_ms)?;
         metadata.trim_to(metadata.revision);
         metadata.change_bytes = 0;
+        kv::SavedBytes::clear_history(&mut txn)?;
         txn.put(kv::SYSTEM, kv::MEMBERSHIP, &[&encode_log_id(id)[..], membership].concat())?;
         txn.delete(kv::SYSTEM, kv::incarnations::INCARNATIONS)?;
         txn.delete(kv::SYSTEM, kv::incarnations::RETIRED_NAMES)?;

@@ -150,6 +150,8 @@ pub enum PlantedBug {
     ConflictHintCounted,
     /// A follower sends writes of any size over the connection of its renewals and reads, however little the link carries.
     WritesWaitInConnection,
+    /// History is trimmed by the stored length of its changes, which depends on the compression of each node.
+    TrimmedByStoredLength,
 }
 
 impl PlantedBug {
@@ -241,6 +243,7 @@ impl PlantedBug {
         PlantedBug::FetchingNodeDeniesKeys,
         PlantedBug::LeftNodeKeepsClients,
         PlantedBug::WritesWaitInConnection,
+        PlantedBug::TrimmedByStoredLength,
     ];
 
     /// Returns whether the bug is in the eventually consistent store.
@@ -321,6 +324,7 @@ impl PlantedBug {
             PlantedBug::DenialTakenForDamage => "denial-taken-for-damage",
             PlantedBug::EmptyMemberUnreachable => "empty-member-unreachable",
             PlantedBug::WritesWaitInConnection => "writes-wait-in-connection",
+            PlantedBug::TrimmedByStoredLength => "trimmed-by-stored-length",
             PlantedBug::WritesWaitInOrder => "writes-wait-in-order",
             PlantedBug::ExpensiveWriteStarves => "expensive-write-starves",
             PlantedBug::MissingLogTakenForEmpty => "missing-log-taken-for-empty",

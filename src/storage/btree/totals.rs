@@ -32,7 +32,7 @@ pub fn of_range(
     sum_between(
         pages,
         Node::new(&pages.node(root, guard)?),
-        Some(&range.start),
+        Some(&range.start[..]).filter(|start| !start.is_empty()),
         range.end.as_deref(),
         guard,
     )

@@ -154,6 +154,11 @@ impl Survey {
         let (problems, count) = walk.into_corruptions();
         self.unlisted = count - problems.len() as u64;
         self.findings.extend(problems.into_iter().map(store_finding));
+        // A scan would stop at the first corrupt page.
+        #[cfg(not(feature = "rocksdb"))]
+        if count == 0 {
+            self.check_values(store, &meta);
+        }
         self.store = Some(StoreSurvey {
             meta,
             metadata: KvMetadata::decode(&meta.root.metadata),
@@ -164,11 +169,34 @@ impl Survey {
         Ok(())
     }
 
+    /// Reports the compressed values that cannot be decoded.
+    #[cfg(not(feature = "rocksdb"))]
+    fn check_values(&mut self, store: &StoreFile, meta: &Meta) {
+        use crate::storage::store::snapshot::Snapshot;
+        use crate::storage::verify::walk::MAX_CORRUPTIONS;
+
+        let state = kv::KvSnapshot::new(Snapshot::of_file(store.pager.clone(), meta.root));
+        let checked = state.check_values(|tree, key, error| {
+            if self.findings.len() >= MAX_CORRUPTIONS {
+                self.unlisted += 1;
+                return;
+            }
+            let finding = error_finding(error);
+            let page = Some(finding.offset / PAGE_BYTES as u64);
+            self.findings.push(Finding {
+                page,
+                tree: Some((tree, KeySpan::single_key(key))),
+                ..finding
+            });
+        });
+        self.findings.extend(checked.err().map(error_finding));
+    }
+
     /// Loads all readable parts of the free map, and reports the others.
     fn load_free_map(&mut self, store: &StoreFile, meta: &Meta) -> Option<Freemap> {
         let (map, errors) = match store.free_map(meta) {
             Ok(mut map) => {
-                let errors = map.load_readable(&store.pager);
+                let errors = map.load_readable(&*store.pager);
                 (Some(map), errors)
             }
             Err(error) => (None, vec![error]),

@@ -9,16 +9,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::change::{self, ChangeBuffer, ChangeId, ChangeKind, ReplacedValue};
+use super::change::{self, ChangeBuffer, ChangeId, ChangeKind, Replaced, ReplacedValue};
 use super::history::{DeletedKey, HistorySize};
 use super::layout::{self, BadBytes, KvMetadata, StoredRecord};
 use super::replica::Replica;
 use super::retention::{MAX_TRIMS_PER_RETAIN, Policy};
-use super::{Entry, KV, MEMBERSHIP, Payload, SYSTEM, bad_value, incarnations, sessions};
+use super::values::{SavedBytes, ValueEncoder};
+use super::{Entry, KV, KvReader, MEMBERSHIP, Payload, SYSTEM, bad_value, incarnations, sessions};
 use crate::eventual::Stamp;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::engine::{Present, WriteTxn};
 use crate::storage::error::StorageError;
+use crate::storage::record_head::{self, PLAIN_LEN_BYTES};
 use crate::types::{
     Access, Caller, Condition, EtcdState, Expiry, Key, Modification, Operation, Outcome, Plan,
     Record, Revision, since,
@@ -26,6 +28,11 @@ use crate::types::{
 
 pub(super) struct Batch<'a> {
     pub(super) txn: WriteTxn<'a>,
+    /// The committed state, whose dictionaries decode the values of this commit too.
+    pub(super) committed: &'a KvReader,
+    pub(super) encoder: &'a mut ValueEncoder,
+    /// The amounts by which this commit has changed the savings of compression.
+    pub(super) saved: SavedBytes,
     pub(super) metadata: KvMetadata,
     pub(super) policy: Policy,
     /// The revision before the log entry that is being applied.
@@ -38,7 +45,7 @@ pub(super) struct Batch<'a> {
     pub(super) tombstones_added: i64,
     /// The size of the values that this commit has written although its entries do not contain them.
     pub(super) copied_bytes: usize,
-    /// The number of keys that this commit has visited in ranges.
+    /// The number of keys that this commit has visited in ranges. Decompressed bytes count too, by their cost.
     pub(super) scanned_keys: Cell<usize>,
     pub(super) command: CommandProgress,
     /// The next change to append to history.
@@ -268,27 +275,23 @@ impl<'a> Batch<'a> {
             value: Bytes::new(),
         };
         let mut new = StoredRecord { record, ordinal, is_deleted: false };
-        let Batch { txn, change, .. } = self;
+        let Batch { txn, change, encoder, metadata, saved, .. } = self;
+        let (body, plain_len) = encoder.encode(value, metadata.level(), saved);
         let (mut old_expiry, mut was_deleted) = (Expiry::Never, false);
-        let kept_body = txn.replace(KV, key.as_bytes(), value, |existing, head| {
-            let stored = existing
+        let kept_body = txn.replace(KV, key.as_bytes(), body, |existing, head| {
+            let replaced = existing
                 .as_ref()
                 .map(|existing| decode_replaced(key.as_bytes(), existing))
                 .transpose()?;
-            match &stored {
-                Some((StoredRecord { record: old, is_deleted: false, .. }, _)) => {
+            match replaced.as_ref().map(|replaced| &replaced.stored) {
+                Some(StoredRecord { record: old, is_deleted: false, .. }) => {
                     old_expiry = old.end;
                     new.record.create_revision = old.create_revision;
                     new.record.version = old.version + 1;
                 }
                 tombstone => was_deleted = tombstone.is_some(),
             }
-            let (bytes, len) = layout::encode_record_head(&new);
-            head.extend_from_slice(&bytes[..len]);
-            if let Some(stamp) = stamp {
-                layout::add_stamp(head, stamp);
-            }
-            let replaced = stored.as_ref().map(|(stored, value)| (stored, value.clone()));
+            layout::append_head(head, &new, stamp, plain_len);
             change.encode(ChangeKind::Put, key.as_bytes(), replaced);
             Ok(true)
         })?;
@@ -318,16 +321,14 @@ impl<'a> Batch<'a> {
         let Batch { txn, change, .. } = self;
         let mut old_expiry = None;
         let kept_body = txn.replace(KV, key, &[], |existing, head| {
-            let stored =
+            let replaced =
                 existing.as_ref().map(|existing| decode_replaced(key, existing)).transpose()?;
-            let Some((stored, value)) = stored.filter(|(stored, _)| !stored.is_deleted) else {
+            let Some(replaced) = replaced.filter(|replaced| !replaced.stored.is_deleted) else {
                 return Ok(false);
             };
-            let (bytes, len) =
-                layout::encode_record_head(&StoredRecord::tombstone(revision, ordinal));
-            head.extend_from_slice(&bytes[..len]);
-            old_expiry = Some(stored.record.end);
-            change.encode(kind, key, Some((&stored, value)));
+            layout::append_head(head, &StoredRecord::tombstone(revision, ordinal), None, None);
+            old_expiry = Some(replaced.stored.record.end);
+            change.encode(kind, key, Some(replaced));
             Ok(true)
         })?;
         let Some(old_expiry) = old_expiry else { return Ok(false) };
@@ -356,16 +357,22 @@ impl<'a> Batch<'a> {
 fn decode_replaced<'a>(
     key: &[u8],
     existing: &'a Present<'_>,
-) -> Result<(StoredRecord, ReplacedValue<'a>), StorageError> {
+) -> Result<Replaced<'a>, StorageError> {
     let mut inline = existing.head();
+    let plain_len = record_head::plain_len(inline);
     let stored = layout::decode_record_head(&mut inline).map_err(bad_value)?;
-    if inline.is_empty() && change::key_fits_head(key) && existing.keep_body() {
-        return Ok((stored, ReplacedValue::Moved));
+    // The head in the change has no stamp.
+    let head_len =
+        || layout::encode_record_head(&stored).1 + plain_len.map_or(0, |_| PLAIN_LEN_BYTES);
+    if inline.is_empty() && change::key_fits_head(key, head_len()) && existing.keep_body() {
+        return Ok(Replaced { stored, plain_len, value: ReplacedValue::Moved });
     }
     let overflow = existing.body()?;
     match (inline.is_empty(), overflow.is_empty()) {
-        (_, true) => Ok((stored, ReplacedValue::Inline(inline))),
-        (true, false) => Ok((stored, ReplacedValue::Overflow(overflow))),
+        (_, true) => Ok(Replaced { stored, plain_len, value: ReplacedValue::Inline(inline) }),
+        (true, false) => {
+            Ok(Replaced { stored, plain_len, value: ReplacedValue::Overflow(overflow) })
+        }
         (false, false) => {
             Err(bad_value(BadBytes("a record's value is split between its head and its body")))
         }

@@ -16,6 +16,7 @@ use super::{KV, bad_value};
 #[doc(hidden)]
 pub use crate::compat::names::storage_kv_by_change::*;
 use crate::storage::error::StorageError;
+use crate::storage::record_head;
 use crate::types::{Key, Record};
 
 /// The memory limit of a round, which holds keys and a [`SortEntry`] for each.
@@ -75,8 +76,7 @@ impl ByChange {
         self.keys.clear();
         let mut entries = self.state.entries(KV);
         let failure = entries.visit(|entry| {
-            let mut rest = entry.head();
-            let stored = match layout::decode_record_head(&mut rest) {
+            let stored = match layout::decode_record_head(&mut entry.head()) {
                 Ok(stored) => stored,
                 Err(error) => return ControlFlow::Break(bad_value(error)),
             };
@@ -85,7 +85,8 @@ impl ByChange {
             if stored.is_deleted || change < from || is_later {
                 return ControlFlow::Continue(());
             }
-            let value_bytes = entry.value_len() - (entry.head().len() - rest.len());
+            let value_bytes =
+                record_head::value_len(entry.head(), entry.value_len()).unwrap_or_default();
             let len_bytes = (self.measure)(entry.key, &stored.record, value_bytes);
             let (key_offset, key_bytes) = (self.keys.len(), entry.key.len());
             self.keys.extend_from_slice(entry.key);

@@ -4,11 +4,15 @@
 //! value thus stays in the leaf, and scans of the change index need not read values. A key that is too long for the
 //! leaf is stored with the value instead. `layout` documents the bytes.
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, Bytes};
 
-use super::layout::{self, BadBytes, MAX_RECORD_HEAD_BYTES, StoredRecord};
+use super::layout::{self, BadBytes, KvMetadata, MAX_RECORD_HEAD_BYTES, StoredRecord};
 use crate::storage::StoredValue;
-use crate::types::Revision;
+use crate::storage::btree::node::remainder_len;
+use crate::storage::compression::EncodedValue;
+use crate::storage::pages::page::PAGE_BYTES;
+use crate::storage::record_head::{self, PLAIN_LEN_BYTES};
+use crate::types::{Revision, since};
 
 const PUT_NEW: u8 = 0;
 const PUT_OVERWRITE: u8 = 1;
@@ -18,8 +22,7 @@ const EXPIRE: u8 = 3;
 /// The length of the fields before the replaced record.
 pub const FIXED_BYTES: usize = 1 + 2;
 
-/// The longest key that fits into the head of a stored value.
-const MAX_INLINE_KEY_BYTES: usize = MAX_HEAD_BYTES - FIXED_BYTES - MAX_RECORD_HEAD_BYTES;
+/// The maximum length of the head of a stored value.
 const MAX_HEAD_BYTES: usize = 255;
 
 /// The kind of a change to a key.
@@ -88,7 +91,7 @@ impl ChangeId {
     }
 }
 
-/// A decoded change. If only its head was read, the replaced record has no value.
+/// A decoded change. The replaced record has its value only if `KvSnapshot::change` returned it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeEntry<K> {
     pub kind: ChangeKind,
@@ -101,20 +104,53 @@ pub fn change_len(key: &[u8], stored_len: usize) -> u64 {
     (FIXED_BYTES + key.len() + stored_len) as u64
 }
 
-/// Estimates the additional disk space for the change that deletes a record of `stored_len` bytes. A large value is
-/// moved, not copied. The result decides whether history records a write, which all nodes must agree on, so it must not
-/// change within a protocol level.
-pub fn disk_cost(key: &[u8], stored_len: usize) -> u64 {
+/// Estimates the additional disk space for the change that deletes a record of `record_len` plain bytes, of which `value_len` are
+/// its value. The result decides whether history records a write, which all nodes must agree on, so it must not change within a
+/// protocol level.
+pub fn disk_cost(key: &[u8], record_len: usize, value_len: usize, metadata: &KvMetadata) -> u64 {
     const OVERHEAD_BYTES: usize = 64;
     const MIN_MOVED_BYTES: usize = 4_096;
-    let is_moved = stored_len >= MIN_MOVED_BYTES && key_fits_head(key);
-    (OVERHEAD_BYTES + 2 * key.len() + if is_moved { 0 } else { stored_len }) as u64
+    let may_be_compressed = metadata.level() >= since::COMPRESSION;
+    let head_len = MAX_RECORD_HEAD_BYTES + if may_be_compressed { PLAIN_LEN_BYTES } else { 0 };
+    // The overflow pages of a large value are moved. What it has in the leaf is copied, which may be all of a compressed one.
+    let remainder = remainder_len(value_len, metadata.format());
+    let copied_bytes = match record_len >= MIN_MOVED_BYTES && key_fits_head(key, head_len) {
+        true if may_be_compressed => PAGE_BYTES / 2,
+        true => remainder,
+        false => record_len + remainder,
+    };
+    (OVERHEAD_BYTES + 2 * key.len() + copied_bytes) as u64
 }
 
-/// Returns whether `key` fits into the head of its change. The body is then only the replaced value, whose overflow
-/// pages can be moved to the change without copying.
-pub fn key_fits_head(key: &[u8]) -> bool {
-    key.len() <= MAX_INLINE_KEY_BYTES
+/// Returns whether `key` fits into the head of its change, after a record head of this length. The body is then only the replaced
+/// value, whose overflow pages can be moved to the change without copying.
+#[inline]
+pub fn key_fits_head(key: &[u8], record_head_len: usize) -> bool {
+    FIXED_BYTES + record_head_len.max(MAX_RECORD_HEAD_BYTES) + key.len() <= MAX_HEAD_BYTES
+}
+
+/// The position of the replaced record in a stored change.
+pub struct ReplacedSpan<'a> {
+    pub key_len: usize,
+    /// The bytes that begin with the record's head.
+    pub head: &'a [u8],
+    /// The length of that head and of the stored value.
+    pub stored_len: usize,
+}
+
+/// Locates the replaced record in a change of `stored_len` bytes that begins with `head`.
+#[inline]
+pub fn replaced_span(head: &[u8], stored_len: usize) -> Option<ReplacedSpan<'_>> {
+    let (&[kind, low, high], head) = head.split_first_chunk()?;
+    let key_len = usize::from(u16::from_le_bytes([low, high]));
+    let stored_len = stored_len.checked_sub(FIXED_BYTES + key_len)?;
+    (kind != PUT_NEW).then_some(ReplacedSpan { key_len, head, stored_len })
+}
+
+/// Returns by how much a change would be longer without compression.
+#[inline]
+pub fn saved_bytes(head: &[u8], stored_len: usize) -> usize {
+    replaced_span(head, stored_len).map_or(0, |it| record_head::saved_bytes(it.head, it.stored_len))
 }
 
 /// Appends a delete of the record with the encoded `record_head`, up to its value. Returns the length of the change's head.
@@ -124,11 +160,21 @@ pub fn append_delete(out: &mut Vec<u8>, key: &[u8], record_head: &[u8]) -> usize
     out.extend_from_slice(&[DELETE, low, high]);
     out.extend_from_slice(record_head);
     out.extend_from_slice(key);
-    FIXED_BYTES + record_head.len() + if key_fits_head(key) { key.len() } else { 0 }
+    FIXED_BYTES
+        + record_head.len()
+        + if key_fits_head(key, record_head.len()) { key.len() } else { 0 }
 }
 
-/// The value of a replaced record.
-#[derive(Clone)]
+/// The record that a change replaces.
+pub struct Replaced<'a> {
+    /// The record without its value.
+    pub stored: StoredRecord,
+    /// See [`EncodedValue::plain_len`].
+    pub plain_len: Option<u32>,
+    pub value: ReplacedValue<'a>,
+}
+
+/// The stored value of a replaced record.
 pub enum ReplacedValue<'a> {
     /// A value in the leaf.
     Inline(&'a [u8]),
@@ -138,59 +184,50 @@ pub enum ReplacedValue<'a> {
 }
 
 /// A reusable buffer that encodes a change into its two stored parts, head and body.
+#[derive(Default)]
 pub struct ChangeBuffer {
-    head: [u8; MAX_HEAD_BYTES],
-    head_len: usize,
+    /// The head of the replaced record.
+    record_head: Vec<u8>,
+    head: Vec<u8>,
     body: Vec<u8>,
     /// A large value, which is not copied. If it is set, `body` is empty.
     overflow: Bytes,
 }
 
 impl ChangeBuffer {
-    pub fn new() -> ChangeBuffer {
-        let (body, overflow) = (Vec::new(), Bytes::new());
-        ChangeBuffer { head: [0; MAX_HEAD_BYTES], head_len: 0, body, overflow }
-    }
-
     /// Encodes a change, overwriting the previous one. A large value is copied only if its key is long.
-    pub fn encode(
-        &mut self,
-        kind: ChangeKind,
-        key: &[u8],
-        replaced: Option<(&StoredRecord, ReplacedValue<'_>)>,
-    ) {
+    pub fn encode(&mut self, kind: ChangeKind, key: &[u8], replaced: Option<Replaced<'_>>) {
+        self.record_head.clear();
+        self.head.clear();
         self.body.clear();
         self.overflow = Bytes::new();
-        let mut out = &mut self.head[..];
-        out.put_u8(match (kind, &replaced) {
+        let kind = match (kind, &replaced) {
             (ChangeKind::Put, None) => PUT_NEW,
             (ChangeKind::Put, Some(_)) => PUT_OVERWRITE,
             (ChangeKind::Delete, _) => DELETE,
             (ChangeKind::Expire, _) => EXPIRE,
-        });
-        out.put_u16_le(key.len() as u16);
-        if let Some((record, _)) = &replaced {
-            let (head, len) = layout::encode_record_head(record);
-            out.put_slice(&head[..len]);
+        };
+        let [low, high] = (key.len() as u16).to_le_bytes();
+        self.head.extend_from_slice(&[kind, low, high]);
+        if let Some(replaced) = &replaced {
+            layout::append_head(&mut self.record_head, &replaced.stored, None, replaced.plain_len);
+            self.head.extend_from_slice(&self.record_head);
         }
-        if key_fits_head(key) {
-            out.put_slice(key);
+        if key_fits_head(key, self.record_head.len()) {
+            self.head.extend_from_slice(key);
         } else {
             self.body.extend_from_slice(key);
         }
-        self.head_len = MAX_HEAD_BYTES - out.len();
-        match replaced {
-            None | Some((_, ReplacedValue::Moved)) => {}
-            Some((_, ReplacedValue::Inline(value))) => self.body.extend_from_slice(value),
-            Some((_, ReplacedValue::Overflow(value))) if self.body.is_empty() => {
-                self.overflow = value
-            }
-            Some((_, ReplacedValue::Overflow(value))) => self.body.extend_from_slice(&value),
+        match replaced.map(|replaced| replaced.value) {
+            None | Some(ReplacedValue::Moved) => {}
+            Some(ReplacedValue::Inline(value)) => self.body.extend_from_slice(value),
+            Some(ReplacedValue::Overflow(value)) if self.body.is_empty() => self.overflow = value,
+            Some(ReplacedValue::Overflow(value)) => self.body.extend_from_slice(&value),
         }
     }
 
     pub fn head(&self) -> &[u8] {
-        &self.head[..self.head_len]
+        &self.head
     }
 
     pub fn body(&self) -> &[u8] {
@@ -198,22 +235,27 @@ impl ChangeBuffer {
     }
 }
 
-/// Decodes a whole change. The key and the value share the buffers of `stored`.
-pub fn decode_change(stored: StoredValue) -> Result<ChangeEntry<Bytes>, BadBytes> {
+/// Parses a whole change into its fields and the stored value of the replaced record. Both share the buffers of `stored`.
+pub fn parse_change(stored: StoredValue) -> Result<(ChangeEntry<Bytes>, EncodedValue), BadBytes> {
     let StoredValue { mut head, mut body } = stored;
-    let (kind, key_len, mut replaced) = decode_fixed(&mut head)?;
+    let plain_len = replaced_span(&head, head.len() + body.len())
+        .and_then(|it| record_head::plain_len(it.head));
+    let (kind, key_len, replaced) = decode_fixed(&mut head)?;
     let key_buffer = if head.is_empty() { &mut body } else { &mut head };
     if key_buffer.len() < key_len {
         return Err(BadBytes("a change's key is truncated"));
     }
     let key = key_buffer.split_to(key_len);
-    let value = layout::remaining_value(head, body)?;
-    match &mut replaced {
-        Some(replaced) => replaced.record.value = value,
-        None if value.is_empty() => {}
-        None => return Err(BadBytes("a change that replaced no record contains a value")),
+    let bytes = layout::remaining_value(head, body)?;
+    if replaced.is_none() && !bytes.is_empty() {
+        return Err(BadBytes("a change that replaced no record contains a value"));
     }
-    Ok(ChangeEntry { kind, key, replaced })
+    Ok((ChangeEntry { kind, key, replaced }, EncodedValue { bytes, plain_len }))
+}
+
+/// Returns the key of a change, without decoding its value.
+pub fn decode_key(stored: StoredValue) -> Result<Bytes, BadBytes> {
+    Ok(parse_change(stored)?.0.key)
 }
 
 /// Decodes the part of a change that is in the leaf. The value is omitted, and so is a key that is stored with the
@@ -250,14 +292,14 @@ mod tests {
     proptest! {
         #[test]
         fn changes_round_trip_inline_and_with_overflow(
-            key in proptest::collection::vec(any::<u8>(), 1..400),
+            key in proptest::collection::vec(any::<u8>(), 1..400).prop_union(proptest::collection::vec(any::<u8>(), 209..217)),
             value in proptest::collection::vec(any::<u8>(), 0..64),
-            (kind, ordinal, is_overflow) in any::<(u8, u32, bool)>(),
+            (kind, ordinal, is_overflow, is_wide) in any::<(u8, u32, bool, bool)>(),
+            plain_len in proptest::option::of(128..1_u32 << 21),
             end in expiries(),
         ) {
-            let record = Record {
-                create_revision: 7, mod_revision: 8, version: 9, end, value: value.into()
-            };
+            let version = if is_wide { 1 << 16 } else { 9 };
+            let record = Record { create_revision: 7, mod_revision: 8, version, end, value: Bytes::new() };
             let replaced = StoredRecord { record, ordinal, is_deleted: kind == 3 };
             let (kind, replaced) = match kind % 4 {
                 0 => (ChangeKind::Put, None),
@@ -265,35 +307,42 @@ mod tests {
                 2 => (ChangeKind::Delete, Some(replaced)),
                 _ => (ChangeKind::Expire, Some(replaced)),
             };
-            let mut encoded = ChangeBuffer::new();
+            let value = match &replaced {
+                Some(stored) if !stored.is_deleted => EncodedValue { bytes: value.into(), plain_len },
+                _ => EncodedValue::default(),
+            };
+            let mut encoded = ChangeBuffer::default();
             encoded.encode(ChangeKind::Delete, b"another", None);
-            let borrowed = replaced.as_ref().map(|stored| {
-                let value = &stored.record.value;
-                (stored, if is_overflow { ReplacedValue::Overflow(value.clone()) } else { ReplacedValue::Inline(value) })
-            });
-            encoded.encode(kind, &key, borrowed);
-            let change = ChangeEntry { kind, key: Bytes::from(key.clone()), replaced: replaced.clone() };
+            encoded.encode(kind, &key, replaced.clone().map(|stored| Replaced {
+                stored,
+                plain_len: value.plain_len,
+                value: if is_overflow { ReplacedValue::Overflow(value.bytes.clone()) } else { ReplacedValue::Inline(&value.bytes) },
+            }));
+            prop_assert!(encoded.head().len() <= MAX_HEAD_BYTES);
             let whole = [encoded.head(), encoded.body()].concat();
-            let stored_len = whole.len() - FIXED_BYTES - key.len();
-            prop_assert_eq!(change_len(&key, stored_len), whole.len() as u64);
-            let inline = StoredValue { head: whole.into(), body: Bytes::new() };
-            prop_assert_eq!(decode_change(inline), Ok(change.clone()));
+            let head_len = replaced.as_ref().map_or(0, |stored| layout::encode_record_head(stored).1);
+            let value_len = value.plain_len.map_or(value.bytes.len(), |len| len as usize);
+            prop_assert_eq!(change_len(&key, head_len + value_len), (whole.len() + saved_bytes(encoded.head(), whole.len())) as u64);
+            let inline_key = decode_change_head(encoded.head()).unwrap().key;
+            let max_key_len = if value.plain_len.is_some() { 215.min(248 - head_len) } else { 215 };
+            prop_assert_eq!(inline_key, (key.len() <= max_key_len).then_some(&key[..]));
+            let parsed = Ok((ChangeEntry { kind, key: Bytes::from(key.clone()), replaced }, value));
+            prop_assert_eq!(&parse_change(StoredValue { head: whole.into(), body: Bytes::new() }), &parsed);
             let overflowed = StoredValue {
                 head: Bytes::copy_from_slice(encoded.head()),
                 body: Bytes::copy_from_slice(encoded.body()),
             };
-            prop_assert_eq!(decode_change(overflowed), Ok(change));
-            let inline_key = decode_change_head(encoded.head()).unwrap().key;
-            prop_assert_eq!(inline_key, (key.len() <= MAX_INLINE_KEY_BYTES).then_some(&key[..]));
+            prop_assert_eq!(parse_change(overflowed), parsed);
         }
 
         #[test]
         fn garbage_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
             let _ = ChangeId::decode(&bytes);
             let _ = decode_change_head(&bytes);
+            saved_bytes(&bytes, bytes.len());
             let (head, body) = bytes.split_at(bytes.len() / 2);
             let (head, body) = (Bytes::copy_from_slice(head), Bytes::copy_from_slice(body));
-            let _ = decode_change(StoredValue { head, body });
+            let _ = parse_change(StoredValue { head, body });
         }
     }
 }

@@ -392,7 +392,7 @@ fn read_change(
     let key = match key {
         Some(key) => wanted(key).then(|| Bytes::copy_from_slice(key)),
         None => {
-            let key = change::decode_change(entry.value()?).map_err(bad_value)?.key;
+            let key = change::decode_key(entry.value()?).map_err(bad_value)?;
             wanted(&key).then_some(key)
         }
     };

@@ -10,6 +10,7 @@ use super::batch::{Batch, CommandProgress};
 use super::change::ChangeBuffer;
 use super::layout::KvMetadata;
 use super::prefetch::plans_of;
+use super::values::SavedBytes;
 use super::{Entry, Kv, replica};
 use crate::storage::error::StorageError;
 use crate::storage::store::txn::PREFETCH_KEYS;
@@ -84,6 +85,9 @@ impl Kv {
         let metadata = KvMetadata::decode(txn.metadata());
         let mut batch = Batch {
             txn,
+            committed: &self.reader,
+            encoder: &mut self.encoder,
+            saved: SavedBytes::default(),
             metadata,
             policy: self.policy.clone(),
             revision_before_entry: metadata.revision,
@@ -93,7 +97,7 @@ impl Kv {
             copied_bytes: 0,
             scanned_keys: 0.into(),
             command: CommandProgress::default(),
-            change: ChangeBuffer::new(),
+            change: ChangeBuffer::default(),
             replica: self.replica.clone(),
             is_replica_changed: false,
             access: self.access.clone(),
@@ -131,6 +135,7 @@ impl Kv {
             }
         }
         batch.metadata.put(&mut batch.txn);
+        batch.saved.add_to_store(&mut batch.txn)?;
         if let Some(replica) = batch.replica.as_ref().filter(|_| batch.is_replica_changed) {
             replica::store(&mut batch.txn, replica)?;
         }

@@ -29,6 +29,7 @@ use bytes::{Buf, Bytes};
 use super::batch::Batch;
 use super::change::{self, ChangeEntry, ChangeId, ChangeKind};
 use super::{CHANGES, KV, SYSTEM, bad_value, layout, retention};
+use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::TreeId;
 use crate::storage::engine::{EntryRef, KeptBody, WriteTxn};
 use crate::storage::error::StorageError;
@@ -44,7 +45,7 @@ const TRIM_BATCH: u64 = 256;
 /// Maximum changes that a command trims in addition to the number that is proportional to what it added.
 const MAX_EXTRA_TRIMS: u64 = 512;
 
-/// An amount of history.
+/// An amount of history. The bytes are those without compression, which all nodes agree on.
 #[derive(Clone, Copy, Default)]
 pub(super) struct HistorySize {
     pub changes: u64,
@@ -73,7 +74,9 @@ struct Cutoff {
 /// One of the oldest changes, which may be trimmed.
 struct TrimCandidate {
     id: ChangeId,
+    /// Its length without compression, and what compression saves of that.
     len_bytes: u64,
+    saved_bytes: u64,
     deleted: Option<DeletedKey>,
 }
 
@@ -102,9 +105,15 @@ impl Batch<'_> {
         id: ChangeId,
         kept_body: Option<KeptBody>,
     ) -> Result<(), StorageError> {
-        let len_bytes =
-            put_change(&mut self.txn, id, self.change.head(), self.change.body(), kept_body)?;
-        self.count_changes(id.revision, HistorySize { changes: 1, bytes: len_bytes })
+        let (head, body) = (self.change.head(), self.change.body());
+        let stored_len = head.len() + kept_body.as_ref().map_or(body.len(), KeptBody::len_bytes);
+        let saved_bytes = change::saved_bytes(head, stored_len) as u64;
+        put_change(&mut self.txn, id, head, body, kept_body)?;
+        self.saved.move_to_history(saved_bytes);
+        self.count_changes(
+            id.revision,
+            HistorySize { changes: 1, bytes: stored_len as u64 + saved_bytes },
+        )
     }
 
     /// Accounts for changes that [`put_change`] has stored.
@@ -166,7 +175,8 @@ impl Batch<'_> {
             self.trimmed_through = last.id.revision;
             self.txn.delete_below(CHANGES, &last.id.end())?;
             self.read_ahead_keys(batch.iter().filter_map(|it| Some(&it.deleted.as_ref()?.key[..])));
-            for TrimCandidate { len_bytes, deleted, .. } in batch {
+            for TrimCandidate { len_bytes, saved_bytes, deleted, .. } in batch {
+                self.saved.history -= saved_bytes as i64;
                 self.metadata.change_bytes -= len_bytes;
                 deleted.map_or(Ok(()), |deleted| self.remove_tombstone(&deleted))?;
             }
@@ -210,6 +220,7 @@ impl Batch<'_> {
             self.collect_candidates(bounds.clone(), TRIM_BATCH, &mut batch, |_| true)?;
             let Some(last) = batch.last() else { break };
             bounds.start = Bound::Excluded(Bytes::copy_from_slice(&last.id.encode()));
+            self.saved.history -= batch.iter().map(|it| it.saved_bytes as i64).sum::<i64>();
             for deleted in batch.iter().filter_map(|candidate| candidate.deleted.as_ref()) {
                 self.remove_tombstone(deleted)?;
             }
@@ -247,20 +258,19 @@ impl Batch<'_> {
     }
 }
 
-/// Stores a change that consists of `head`, and `kept_body` or else `body`. Returns its length.
+/// Stores a change that consists of `head`, and `kept_body` or else `body`.
 pub(super) fn put_change(
     txn: &mut WriteTxn<'_>,
     id: ChangeId,
     head: &[u8],
     body: &[u8],
     kept_body: Option<KeptBody>,
-) -> Result<u64, StorageError> {
-    let body_bytes = kept_body.as_ref().map_or(body.len(), KeptBody::len_bytes);
+) -> Result<(), StorageError> {
     match kept_body {
         Some(kept_body) => txn.put_kept(CHANGES, &id.encode(), head, kept_body)?,
         None => txn.put_parts(CHANGES, &id.encode(), head, body)?,
     };
-    Ok((head.len() + body_bytes) as u64)
+    Ok(())
 }
 
 /// Returns whether a tree entry belongs to history only: a change, a tombstone, or a time mark (see `retention`).
@@ -284,8 +294,11 @@ fn read_candidate(entry: &EntryRef<'_>) -> Result<TrimCandidate, StorageError> {
     let deleted = match (kind, key) {
         (ChangeKind::Put, _) => None,
         (_, Some(key)) => Some(Bytes::copy_from_slice(key)),
-        (_, None) => Some(change::decode_change(entry.value()?).map_err(bad_value)?.key),
+        (_, None) => Some(change::decode_key(entry.value()?).map_err(bad_value)?),
     };
     let deleted = deleted.map(|key| DeletedKey { id, key });
-    Ok(TrimCandidate { id, len_bytes: entry.value_len() as u64, deleted })
+    let saved_bytes = change::saved_bytes(entry.head(), entry.value_len()) as u64;
+    let uncounted_bytes = if planted(PlantedBug::TrimmedByStoredLength) { saved_bytes } else { 0 };
+    let len_bytes = entry.value_len() as u64 + saved_bytes - uncounted_bytes;
+    Ok(TrimCandidate { id, len_bytes, saved_bytes, deleted })
 }

@@ -9,20 +9,22 @@
 //!   bit 2: changes up to `trimmed` remain; bits 16 to 31: protocol level minus `FIRST_LEVEL`) ·
 //!   applied term u64 · applied index u64 · revision u64 · sessions u64 (count) ·
 //!   trimmed u64 (last revision whose changes are gone) ·
-//!   change bytes u64 (values of tree 4; the tree counts its own entries) · clock_ms u64
+//!   change bytes u64 (values of tree 4 as if uncompressed; the tree counts its own entries) · clock_ms u64
 //! tree 0, records: key → record
 //!   flags u8 · create_revision u48 · mod_revision minus create_revision u32 · version u16 ·
-//!   [expires_at_ms u64, or lease u64] · [ordinal u32] · [stamp, see `stamp`] · value
+//!   [expires_at_ms u64, or lease u64] · [ordinal u32] · [stamp, see `stamp`] ·
+//!   [plain length u32] · value
 //!   If the value is too large for a leaf, the fields before it stay in the leaf. If one of the
 //!   three numbers does not fit, all are u64 ("wide"), with mod_revision in full. Widths are
 //!   fixed so that an overwrite does not split a full leaf for one more byte.
 //!   flags: bit 0 expires · bit 1 tombstone (create_revision and version are 0) ·
 //!   bit 2 nonzero ordinal · bit 3 attached to a lease (excludes bit 0) ·
 //!   bit 4 stamped, like every record of an eventually consistent store ·
-//!   bit 5 the stamp is that of a reissued version · bit 7 wide
+//!   bit 5 the stamp is that of a reissued version · bit 6 the value is a zstd frame · bit 7 wide
 //! tree 1, system: "membership" → term u64 · index u64 · the membership entry, opaque
 //!   "incarnations" → current and former members, see `incarnations` ·
-//!   "retention" → history limits · "mark/" revision u64 big-endian → time, see `retention`
+//!   "retention" → history limits · "mark/" revision u64 big-endian → time, see `retention` ·
+//!   "compression/"… → dictionaries and savings of this node, see `values`
 //! tree 2, sessions: client name → session
 //!   sequence u64 · used_at u64 (log index, plus 2^63 for an opaque key) · outcome, see `outcome`
 //! tree 3, session ages: used_at u64 big-endian · client name → nothing
@@ -39,28 +41,24 @@
 //! trees 8 and 9, stamps and replica: only in an eventually consistent store, see `replica`
 //! ```
 
+mod record;
 mod stamp;
 
 use bytes::{Buf, BufMut, Bytes};
 
+pub(crate) use self::record::{EncodedRecord, append_head, remaining_value};
+pub use self::record::{
+    MAX_RECORD_HEAD_BYTES, RECORD_HEAD_BYTES, StoredRecord, add_stamp, decode_record,
+    decode_record_head, decode_stamped, decode_stamped_head, encode_record_head,
+};
 pub use self::stamp::{put_stamp, take_stamp};
 #[doc(hidden)]
 pub use crate::compat::names::storage_kv_layout::*;
-use crate::eventual::Stamp;
 use crate::storage::error::UNSUPPORTED_LEVEL;
 use crate::storage::pages::page::MAX_TXN;
 pub use crate::storage::record_head::stamp_len;
-use crate::storage::record_head::{
-    FLAG_DELETED, FLAG_EXPIRES, FLAG_LEASE, FLAG_ORDINAL, FLAG_REISSUED, FLAG_STAMP, FLAG_WIDE,
-    NARROW_BYTES, WIDE_BYTES, head_len,
-};
-use crate::storage::{METADATA_BYTES, Metadata, StoredValue};
-use crate::types::{
-    Expiry, FIRST_LEVEL, Lease, LeaseId, Level, LogId, NEWEST_LEVEL, Record, Revision,
-};
-
-/// The length of a record head that is not wide and has no optional fields.
-pub const RECORD_HEAD_BYTES: usize = 1 + NARROW_BYTES;
+use crate::storage::{METADATA_BYTES, Metadata};
+use crate::types::{FIRST_LEVEL, Lease, LeaseId, Level, LogId, NEWEST_LEVEL, Revision};
 
 /// The flags of the metadata.
 const APPLIED: u64 = 1;
@@ -167,163 +165,6 @@ impl KvMetadata {
         }
         is_valid.then_some(()).ok_or(BadBytes("the root has an invalid revision or log index"))
     }
-}
-
-/// An entry of the `KV` tree: a key's record or its tombstone.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StoredRecord {
-    /// For a tombstone only `mod_revision` is meaningful: it is the revision of the delete.
-    pub record: Record,
-    /// The position, within its revision, of the change that wrote this record.
-    pub ordinal: u32,
-    pub is_deleted: bool,
-}
-
-impl StoredRecord {
-    /// Creates the tombstone of a deleted key.
-    pub fn tombstone(revision: Revision, ordinal: u32) -> StoredRecord {
-        let record = Record {
-            create_revision: 0,
-            mod_revision: revision,
-            version: 0,
-            end: Expiry::Never,
-            value: Bytes::new(),
-        };
-        StoredRecord { record, ordinal, is_deleted: true }
-    }
-
-    /// Returns the record, unless this is a tombstone.
-    pub fn live(self) -> Option<Record> {
-        (!self.is_deleted).then_some(self.record)
-    }
-}
-
-impl From<Record> for StoredRecord {
-    fn from(record: Record) -> StoredRecord {
-        StoredRecord { record, ordinal: 0, is_deleted: false }
-    }
-}
-
-/// The maximum length of a record head, excluding the stamp.
-pub const MAX_RECORD_HEAD_BYTES: usize = 1 + WIDE_BYTES + 8 + 4;
-
-/// Encodes a record head without the stamp. Returns the buffer and the length used.
-pub fn encode_record_head(stored: &StoredRecord) -> ([u8; MAX_RECORD_HEAD_BYTES], usize) {
-    let StoredRecord { record, ordinal, is_deleted } = stored;
-    let flag = |flag, is_set| if is_set { flag } else { 0 };
-    let narrow = narrow_fields(record);
-    let mut head = [0; MAX_RECORD_HEAD_BYTES];
-    let mut out = &mut head[..];
-    out.put_u8(
-        flag(FLAG_EXPIRES, matches!(record.end, Expiry::At { .. }))
-            | flag(FLAG_LEASE, matches!(record.end, Expiry::WithLease(_)))
-            | flag(FLAG_DELETED, *is_deleted)
-            | flag(FLAG_ORDINAL, *ordinal != 0)
-            | flag(FLAG_WIDE, narrow.is_none()),
-    );
-    match narrow {
-        Some((since_created, version)) => {
-            out.put_uint_le(record.create_revision, 6);
-            out.put_u32_le(since_created);
-            out.put_u16_le(version);
-        }
-        None => {
-            out.put_u64_le(record.create_revision);
-            out.put_u64_le(record.mod_revision);
-            out.put_u64_le(record.version);
-        }
-    }
-    match record.end {
-        Expiry::Never => {}
-        Expiry::At { ms } => out.put_u64_le(ms),
-        Expiry::WithLease(id) => out.put_u64_le(id.number()),
-    }
-    if *ordinal != 0 {
-        out.put_u32_le(*ordinal);
-    }
-    let len = MAX_RECORD_HEAD_BYTES - out.len();
-    (head, len)
-}
-
-/// Appends a stamp to the record head at the start of `head`.
-pub fn add_stamp(head: &mut Vec<u8>, stamp: &Stamp) {
-    head[0] |= FLAG_STAMP | if stamp.told.is_some() { FLAG_REISSUED } else { 0 };
-    put_stamp(head, stamp);
-}
-
-/// Returns the revisions since creation and the version, if the record fits the narrow encoding.
-fn narrow_fields(record: &Record) -> Option<(u32, u16)> {
-    let since_created = record.mod_revision.checked_sub(record.create_revision)?;
-    let fits_48_bits = record.create_revision >> 48 == 0;
-    let narrow = (u32::try_from(since_created).ok()?, u16::try_from(record.version).ok()?);
-    fits_48_bits.then_some(narrow)
-}
-
-/// Decodes a record. The value shares the buffers of `stored`.
-pub fn decode_record(stored: StoredValue) -> Result<StoredRecord, BadBytes> {
-    Ok(decode_stamped(stored)?.0)
-}
-
-/// Decodes a record and, in an eventually consistent store, its stamp.
-pub fn decode_stamped(stored: StoredValue) -> Result<(StoredRecord, Option<Stamp>), BadBytes> {
-    let StoredValue { head: mut bytes, body } = stored;
-    let (mut stored, stamp) = decode_stamped_head(&mut bytes)?;
-    stored.record.value = remaining_value(bytes, body)?;
-    Ok((stored, stamp))
-}
-
-/// Returns the value that remains after the head was decoded. It must be entirely in `head` or entirely in `body`.
-pub(super) fn remaining_value(head: Bytes, body: Bytes) -> Result<Bytes, BadBytes> {
-    match (head.is_empty(), body.is_empty()) {
-        (_, true) => Ok(head),
-        (true, false) => Ok(body),
-        (false, false) => Err(BadBytes("a record's value is split between its head and its body")),
-    }
-}
-
-/// Decodes a record head and advances `bytes` past it.
-pub fn decode_record_head(bytes: &mut impl Buf) -> Result<StoredRecord, BadBytes> {
-    Ok(decode_stamped_head(bytes)?.0)
-}
-
-/// Decodes a record head and, in an eventually consistent store, its stamp.
-#[inline(always)]
-pub fn decode_stamped_head(
-    bytes: &mut impl Buf,
-) -> Result<(StoredRecord, Option<Stamp>), BadBytes> {
-    const TRUNCATED: BadBytes = BadBytes("a record is too short");
-    if !bytes.has_remaining() {
-        return Err(TRUNCATED);
-    }
-    let flags = bytes.get_u8();
-    let has = |flag| flags & flag != 0;
-    const RECORD_FLAGS: u8 = FLAG_EXPIRES | FLAG_DELETED | FLAG_ORDINAL | FLAG_LEASE | FLAG_WIDE;
-    if flags & !(RECORD_FLAGS | FLAG_STAMP | FLAG_REISSUED) != 0
-        || has(FLAG_REISSUED) && !has(FLAG_STAMP)
-    {
-        return Err(BadBytes("a record has unknown flags"));
-    }
-    if 1 + bytes.remaining() < head_len(flags) {
-        return Err(TRUNCATED);
-    }
-    let (create_revision, mod_revision, version) = if has(FLAG_WIDE) {
-        (bytes.get_u64_le(), bytes.get_u64_le(), bytes.get_u64_le())
-    } else {
-        let create_revision = u64::from(bytes.get_u32_le()) | u64::from(bytes.get_u16_le()) << 32;
-        let mod_revision = create_revision + u64::from(bytes.get_u32_le());
-        (create_revision, mod_revision, bytes.get_u16_le().into())
-    };
-    let expiry = match (has(FLAG_EXPIRES), has(FLAG_LEASE)) {
-        (false, false) => Expiry::Never,
-        (true, false) => Expiry::At { ms: bytes.get_u64_le() },
-        (false, true) => Expiry::WithLease(lease_id(bytes.get_u64_le())?),
-        (true, true) => return Err(BadBytes("a record has both a TTL and a lease")),
-    };
-    let ordinal = if has(FLAG_ORDINAL) { bytes.get_u32_le() } else { 0 };
-    let stamp = has(FLAG_STAMP).then(|| take_stamp(bytes, has(FLAG_REISSUED)));
-    let value = Bytes::new();
-    let record = Record { create_revision, mod_revision, version, end: expiry, value };
-    Ok((StoredRecord { record, ordinal, is_deleted: has(FLAG_DELETED) }, stamp))
 }
 
 /// Converts a stored number to a lease id.

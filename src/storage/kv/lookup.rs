@@ -5,16 +5,19 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::batch::Batch;
-use super::layout::{self, BadBytes, StoredRecord};
+use super::layout::{self, BadBytes, EncodedRecord, StoredRecord};
 use super::{KV, bad_value};
 use crate::storage::engine::EntryRef;
 use crate::storage::error::StorageError;
-use crate::storage::record_head;
+use crate::storage::{StoredValue, record_head};
 use crate::types::plan::{Guard, Read};
 use crate::types::{
     ITEM_OVERHEAD_BYTES, Key, KeyRange, MAX_TXN_RANGE_ITEMS, RangeCompare, Record, Revision,
     TxnResult,
 };
+
+/// Decompressing this many bytes takes about as long as visiting a key.
+const DECODED_BYTES_PER_KEY: usize = 128;
 
 impl Batch<'_> {
     /// Returns the record or tombstone of `key`, without its value.
@@ -30,7 +33,30 @@ impl Batch<'_> {
 
     pub(super) fn live_record(&self, key: &[u8]) -> Result<Option<Record>, StorageError> {
         let Some(stored) = self.txn.get_stored(KV, key)? else { return Ok(None) };
-        Ok(layout::decode_record(stored).map_err(bad_value)?.live())
+        Ok(self.decode_record(key, stored)?.live())
+    }
+
+    fn decode_record(&self, key: &[u8], stored: StoredValue) -> Result<StoredRecord, StorageError> {
+        let EncodedRecord { mut stored, value, .. } =
+            EncodedRecord::parse(stored).map_err(bad_value)?;
+        stored.record.value = match value.plain_len {
+            None => value.bytes,
+            Some(plain_len) => {
+                self.scanned_keys
+                    .update(|count| count + plain_len as usize / DECODED_BYTES_PER_KEY);
+                self.committed.snapshot().decode_value(KV, key, value)?
+            }
+        };
+        Ok(stored)
+    }
+
+    fn decode_entry(&self, entry: &EntryRef<'_>, with_value: bool) -> Result<Record, StorageError> {
+        let stored = if with_value {
+            self.decode_record(entry.key, entry.value()?)?
+        } else {
+            layout::decode_record_head(&mut entry.head()).map_err(bad_value)?
+        };
+        Ok(stored.record)
     }
 
     pub(super) fn all_hold(&self, guards: &[Guard<'_>]) -> Result<bool, StorageError> {
@@ -60,7 +86,9 @@ impl Batch<'_> {
     ) -> Result<TxnResult, StorageError> {
         let mut items = Vec::new();
         let has_more = self.visit_live(&request.keys.to_range(), request.reverse, |entry, _| {
-            let value_bytes = if request.keys_only { 0 } else { entry.value_len() };
+            let record_len =
+                entry.value_len() + record_head::saved_bytes(entry.head(), entry.value_len());
+            let value_bytes = if request.keys_only { 0 } else { record_len };
             let item_bytes = entry.key.len() + value_bytes + ITEM_OVERHEAD_BYTES;
             if items.len() >= request.limit.min(MAX_TXN_RANGE_ITEMS) || item_bytes > *budget {
                 return Ok(false);
@@ -68,13 +96,13 @@ impl Batch<'_> {
             *budget -= item_bytes;
             let key = Key::new(Bytes::copy_from_slice(entry.key));
             let key = key.map_err(|_| bad_value(BadBytes("a key has an invalid length")))?;
-            items.push((key, decode(&entry, !request.keys_only)?));
+            items.push((key, self.decode_entry(&entry, !request.keys_only)?));
             Ok(true)
         })?;
         Ok(TxnResult::Found { items, has_more })
     }
 
-    /// Calls `visit` with each record of `range` and the length of its value, for as long as it returns `true`. Returns
+    /// Calls `visit` with each record of `range` and the plain length of its value, for as long as it returns `true`. Returns
     /// whether it was stopped.
     pub(super) fn visit_live(
         &self,
@@ -103,9 +131,9 @@ impl Batch<'_> {
         let has_failed = self.visit_live(&compare.range, false, |entry, _| {
             has_keys = true;
             if compare.reads_values() {
-                return Ok(compare.holds(Some(&decode(&entry, true)?)));
+                return Ok(compare.holds(Some(&self.decode_entry(&entry, true)?)));
             }
-            // Decoded in place: moving each record through `decode` takes as long as the scan.
+            // Decoded in place: moving each record through `decode_entry` takes as long as the scan.
             match &layout::decode_stamped_head(&mut entry.head()) {
                 Ok((stored, _)) => Ok(compare.holds(Some(&stored.record))),
                 Err(error) => Err(bad_value(BadBytes(error.0))),
@@ -113,13 +141,4 @@ impl Batch<'_> {
         })?;
         Ok(if has_keys { !has_failed } else { compare.holds(None) })
     }
-}
-
-fn decode(entry: &EntryRef<'_>, with_value: bool) -> Result<Record, StorageError> {
-    let stored = if with_value {
-        layout::decode_record(entry.value()?)
-    } else {
-        layout::decode_record_head(&mut entry.head())
-    };
-    Ok(stored.map_err(bad_value)?.record)
 }

@@ -12,7 +12,6 @@ use super::history::{HistorySize, put_change};
 use super::layout::{self, BadBytes, MAX_RECORD_HEAD_BYTES, StoredRecord};
 use super::{CHANGES, KV, bad_value};
 use crate::storage::btree::bulk_replace::Decision;
-use crate::storage::btree::node::remainder_len;
 use crate::storage::engine::{KeptBody, Present};
 use crate::storage::error::StorageError;
 use crate::storage::record_head;
@@ -29,6 +28,8 @@ pub(super) struct WriteSize {
     pub change_bytes: u64,
     /// An estimate of the additional disk space that its changes need.
     pub disk_bytes: u64,
+    /// What compression saves of its records. Unlike the other sizes, it differs between nodes.
+    pub saved_bytes: u64,
 }
 
 /// Records that were replaced by tombstones, and whose changes have yet to be stored.
@@ -73,7 +74,8 @@ impl Run {
         }
         let start = self.bytes.len();
         let head_len = change::append_delete(&mut self.bytes, key, head);
-        let has_kept_body = value.is_empty() && change::key_fits_head(key) && existing.keep_body();
+        let has_kept_body =
+            value.is_empty() && change::key_fits_head(key, head.len()) && existing.keep_body();
         if !value.is_empty() {
             self.bytes.extend_from_slice(value);
         } else if !has_kept_body {
@@ -105,6 +107,7 @@ impl Batch<'_> {
         self.assign_revision();
         self.unindex_range(range)?;
         let removed = self.txn.delete_range(KV, range.clone())?;
+        self.saved.records -= size.saved_bytes as i64;
         self.tombstones_added -= (removed - size.count) as i64;
         self.discard_history()?;
         Ok(size.count)
@@ -122,27 +125,28 @@ impl Batch<'_> {
 
     /// Counts the live records of a range, and the size of the changes that would replace them.
     pub(super) fn measure_range(&self, range: &KeyRange) -> Result<WriteSize, StorageError> {
-        let format = self.metadata.format();
         let mut size = WriteSize::default();
         self.visit_live(range, false, |entry, value_len| {
             size.count += 1;
-            size.change_bytes += change::change_len(entry.key, entry.value_len());
-            size.disk_bytes += change::disk_cost(entry.key, entry.value_len());
-            // A remainder is copied when its value moves to history.
-            size.disk_bytes += remainder_len(value_len, format) as u64;
+            let saved_bytes = record_head::saved_bytes(entry.head(), entry.value_len());
+            let record_len = entry.value_len() + saved_bytes;
+            size.change_bytes += change::change_len(entry.key, record_len);
+            size.disk_bytes += change::disk_cost(entry.key, record_len, value_len, &self.metadata);
+            size.saved_bytes += saved_bytes as u64;
             Ok(true)
         })?;
         Ok(size)
     }
 
-    /// Works like [`Batch::measure_range`] without a scan, but its sizes are upper bounds. Returns `None` without totals.
+    /// Works like [`Batch::measure_range`] without a scan, but its sizes are upper bounds, and it omits the savings. Returns `None` without totals.
     fn max_write_size(&self, range: &KeyRange) -> Result<Option<WriteSize>, StorageError> {
         Ok(self.txn.totals(range)?.map(|totals| WriteSize {
             count: totals.keys,
             change_bytes: totals.bytes
                 + totals.keys * change::change_len(&[], MAX_RECORD_HEAD_BYTES),
             disk_bytes: 2 * totals.bytes
-                + totals.keys * change::disk_cost(&[], MAX_RECORD_HEAD_BYTES),
+                + totals.keys * change::disk_cost(&[], MAX_RECORD_HEAD_BYTES, 0, &self.metadata),
+            saved_bytes: 0,
         }))
     }
 
@@ -203,11 +207,15 @@ impl Batch<'_> {
 
     /// Moves the changes of `run` to history, and updates the indexes.
     fn store_changes(&mut self, run: &mut Run) -> Result<(), StorageError> {
-        let kept_bytes: usize = run.kept_bodies.iter().map(KeptBody::len_bytes).sum();
-        let added = HistorySize {
-            changes: run.deletions.len() as u64,
-            bytes: (run.bytes.len() + kept_bytes) as u64,
-        };
+        let mut added = HistorySize { changes: run.deletions.len() as u64, bytes: 0 };
+        let mut kept_lengths = run.kept_bodies.iter().map(KeptBody::len_bytes);
+        for deletion in &run.deletions {
+            let kept_len = if deletion.has_kept_body { kept_lengths.next() } else { None };
+            let stored_len = deletion.change.len() + kept_len.unwrap_or_default();
+            let saved_bytes = change::saved_bytes(&run.bytes[deletion.change.clone()], stored_len);
+            added.bytes += (stored_len + saved_bytes) as u64;
+            self.saved.move_to_history(saved_bytes as u64);
+        }
         let (mut deletions, mut kept_bodies) = (&run.deletions[..], run.kept_bodies.drain(..));
         while let [first, rest @ ..] = deletions {
             let (head, body) = run.bytes[first.change.clone()].split_at(first.head_len);

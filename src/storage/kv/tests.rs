@@ -4,6 +4,8 @@
 mod access;
 mod by_change;
 mod compact;
+#[cfg(not(feature = "rocksdb"))]
+mod compression;
 mod deadlines;
 mod etcd;
 mod frozen_levels;

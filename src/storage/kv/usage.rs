@@ -212,7 +212,7 @@ impl PastRange<'_> {
         let change = change::decode_change_head(entry.head()).map_err(bad_value)?;
         let key = match change.key {
             Some(key) => key,
-            None => &change::decode_change(entry.value()?).map_err(bad_value)?.key[..],
+            None => &change::decode_key(entry.value()?).map_err(bad_value)?[..],
         };
         if !self.range.contains(key) {
             return Ok(());
@@ -242,9 +242,8 @@ fn record_bytes(record: &EntryRef<'_>) -> Option<usize> {
 
 /// Returns the length of the key and the value of the live record that a change replaced.
 fn replaced_bytes(change: &EntryRef<'_>) -> Result<usize, BadBytes> {
-    // The key lies between the record's head and its value.
-    let record = change.head().get(change::FIXED_BYTES..);
-    let bytes = record
-        .and_then(|head| record_head::value_len(head, change.value_len() - change::FIXED_BYTES));
+    let record = change::replaced_span(change.head(), change.value_len());
+    let bytes =
+        record.and_then(|it| Some(it.key_len + record_head::value_len(it.head, it.stored_len)?));
     bytes.ok_or(BadBytes("a change lacks the record that it replaced"))
 }

@@ -169,13 +169,19 @@ impl KvSnapshot {
     /// Returns the record or tombstone of `key`.
     pub(super) fn get_stored(&self, key: &[u8]) -> Result<Option<StoredRecord>, StorageError> {
         let stored = self.snapshot.get_stored(KV, key)?;
-        stored.map(|stored| layout::decode_record(stored).map_err(bad_value)).transpose()
+        stored.map(|stored| Ok(self.decode_record(key, stored)?.0)).transpose()
     }
 
     /// Returns a change, with the record that it replaced.
     pub(super) fn change(&self, id: ChangeId) -> Result<Option<ChangeEntry<Bytes>>, StorageError> {
-        let stored = self.snapshot.get_stored(CHANGES, &id.encode())?;
-        stored.map(|stored| change::decode_change(stored).map_err(bad_value)).transpose()
+        let Some(stored) = self.snapshot.get_stored(CHANGES, &id.encode())? else {
+            return Ok(None);
+        };
+        let (mut change, value) = change::parse_change(stored).map_err(bad_value)?;
+        if let Some(replaced) = &mut change.replaced {
+            replaced.record.value = self.decode_value(CHANGES, &id.encode(), value)?;
+        }
+        Ok(Some(change))
     }
 
     /// Returns the raw entries of any tree, for exporting a snapshot.
@@ -240,9 +246,7 @@ fn read_record(
     let Some((location, mut record)) = find_live(state, &entry, change)? else { return Ok(None) };
     if !keys_only {
         record = match location {
-            RecordLocation::Current => {
-                layout::decode_record(entry.value()?).map_err(bad_value)?.record
-            }
+            RecordLocation::Current => state.decode_record(entry.key, entry.value()?)?.0.record,
             RecordLocation::ReplacedBy(_) => state.fetch(entry.key, location)?,
         };
     }

@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::storage::btree::node::{MAX_NODE_PAGES, Node, Payload};
+use crate::storage::compression::DictionaryCache;
 use crate::storage::disk::DiskFile;
 use crate::storage::disk::device::Device;
 use crate::storage::error::{LastCorruption, StorageError};
@@ -172,6 +173,8 @@ pub struct Pager {
     last_corruption: LastCorruption,
     /// Whether a branch with a single child was read since the last compaction, which repairs those.
     pub has_read_single_child: AtomicBool,
+    /// The dictionaries that the readers of this file share.
+    pub(crate) dictionaries: DictionaryCache,
 }
 
 impl Pager {
@@ -184,6 +187,7 @@ impl Pager {
             cache,
             last_corruption: LastCorruption::default(),
             has_read_single_child: false.into(),
+            dictionaries: DictionaryCache::default(),
         }
     }
 

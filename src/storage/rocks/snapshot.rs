@@ -13,6 +13,7 @@ use super::range::{Iter, Range};
 use super::store::Database;
 use super::txn::Floors;
 use super::{key_in, split_value, stored};
+use crate::storage::compression::DictionaryCache;
 use crate::storage::error::StorageError;
 use crate::storage::pages::page::TxnId;
 use crate::storage::pages::pager::StoredValue;
@@ -87,6 +88,21 @@ impl Snapshot {
 
     pub(crate) fn warm_up(&self) -> Option<crate::storage::WarmUp> {
         None
+    }
+
+    pub(crate) fn dictionaries(&self) -> &DictionaryCache {
+        &self.database().dictionaries
+    }
+
+    /// Returns the error for an entry whose contents are corrupt, and records it.
+    pub(crate) fn corrupt_entry(
+        &self,
+        _: TreeId,
+        _: &[u8],
+        expected: &str,
+        found: &str,
+    ) -> StorageError {
+        self.database().corruption_error(expected.to_owned(), found.to_owned())
     }
 
     pub(super) fn floors(&self) -> &Floors {

@@ -13,6 +13,7 @@ use super::ROOT;
 use super::files::Home;
 use super::snapshot::{Committed, Reader, Snapshot, State};
 use super::txn::{Draft, WriteTxn};
+use crate::storage::compression::DictionaryCache;
 use crate::storage::disk::Disk;
 use crate::storage::error::{LastCorruption, StorageError};
 use crate::storage::pages::meta::{META_BYTES, Meta, MetaError};
@@ -57,10 +58,19 @@ pub struct Database {
     // Declared before `home`, so that it is closed before its directory can be removed.
     pub rocks: Rocks,
     pub damage: LastCorruption,
+    pub dictionaries: DictionaryCache,
     home: Home,
 }
 
 impl Database {
+    /// Returns the error for an entry that cannot be decoded, and records it.
+    pub fn corruption_error(&self, expected: String, found: String) -> StorageError {
+        let error =
+            StorageError::Corrupt { file: self.home.location(), offset: 0, expected, found };
+        self.damage.note(&error);
+        error
+    }
+
     /// Converts a RocksDB error, and records it if it indicates corruption.
     pub fn failed(&self, action: &'static str, error: rocksdb::Error) -> StorageError {
         let error = storage_error(self.home.location(), action, error);
@@ -136,7 +146,8 @@ impl Store {
         let cache = Cache::new_lru_cache(options.cache_bytes).map_err(failed)?;
         let (home, rocks) = Home::open(disk, name, rocks_options(&cache))?;
         let rocks = Rocks(Some(rocks));
-        let database = Arc::new(Database { rocks, damage: LastCorruption::default(), home });
+        let (damage, dictionaries) = Default::default();
+        let database = Arc::new(Database { rocks, damage, dictionaries, home });
         let root = read_root(&database)?;
         let floors = std::array::from_fn(|tree| vec![tree as u8]);
         let state = Committed { database: Arc::clone(&database), root, floors };
@@ -281,6 +292,8 @@ impl Store {
     pub(crate) fn add_totals(&mut self, _: usize) -> Result<bool, StorageError> {
         Ok(false)
     }
+
+    pub(crate) fn restart_compaction(&mut self) {}
 
     pub fn compact_step(&mut self, _: u32) -> Result<CompactProgress, StorageError> {
         Ok(CompactProgress::Done)

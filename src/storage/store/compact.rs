@@ -106,7 +106,7 @@ pub struct Compaction {
 }
 
 /// The checkpoint that a compaction waits for.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 enum Wait {
     /// A checkpoint that includes this transaction.
     Txn(TxnId),
@@ -134,6 +134,8 @@ pub struct CompactionTrigger {
     peak_entries: [u64; TREES],
     /// The peak number of live pages since the last compaction.
     peak_live_pages: u64,
+    /// The checkpoint that must precede the next compaction.
+    first_wait: Option<Wait>,
     /// Whether the disk has no space for the file to grow.
     must_not_grow: bool,
     /// Whether a checkpoint left a hole in the file. A write to those free pages may find the disk full.
@@ -226,11 +228,21 @@ impl Store {
         self.compaction.is_some()
     }
 
+    /// Makes the next step begin a new compaction, which first waits for the pages that commits have replaced so far.
+    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
+    pub(crate) fn restart_compaction(&mut self) {
+        self.compaction = None;
+        self.compaction_trigger.first_wait = Some(Wait::Txn(self.root().txn));
+    }
+
     /// Runs the next step of the compaction, starting one if none is in progress. A step is at most one commit of about
     /// `budget_pages`. An error rolls back the step and aborts the compaction.
     pub fn compact_step(&mut self, budget_pages: u32) -> Result<CompactProgress, StorageError> {
         let result = match self.compaction.take() {
             Some(compaction) => self.advance(compaction, budget_pages),
+            None if !self.is_wait_over(self.compaction_trigger.first_wait) => {
+                Ok(CompactProgress::NeedsCheckpoint)
+            }
             None => {
                 self.compaction_trigger.peak_entries = [0; TREES];
                 self.compaction_trigger.peak_live_pages = 0;

@@ -27,6 +27,7 @@ use bytes::Bytes;
 
 use crate::storage::btree;
 use crate::storage::btree::node::Totals;
+use crate::storage::compression::DictionaryCache;
 use crate::storage::error::StorageError;
 use crate::storage::pages::cache::{Guard, PageView};
 use crate::storage::pages::page::{PageRef, TxnId};
@@ -91,6 +92,12 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// Returns a snapshot of a root in a file that no store has open.
+    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the offline check does not support that engine
+    pub(crate) fn of_file(pager: Arc<Pager>, root: Root) -> Snapshot {
+        Snapshot { pager, root: Arc::new(root), uncached: Some(Arc::default()) }
+    }
+
     /// Returns a snapshot of the same state that does not fill the page cache, for a large scan. Pages that are not
     /// cached are read without being added to the cache, except branches.
     pub fn uncached(&self) -> Snapshot {
@@ -151,6 +158,25 @@ impl Snapshot {
     #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
     pub(crate) fn totals(&self, range: &KeyRange) -> Result<Option<Totals>, StorageError> {
         btree::totals::of_range(self, self.root.tree(RECORDS), range)
+    }
+
+    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
+    pub(crate) fn dictionaries(&self) -> &DictionaryCache {
+        &self.pager.dictionaries
+    }
+
+    /// Returns the error for an entry whose contents are corrupt, with the position of its leaf, and records it.
+    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
+    pub(crate) fn corrupt_entry(
+        &self,
+        tree: TreeId,
+        key: &[u8],
+        expected: &str,
+        found: &str,
+    ) -> StorageError {
+        let leaf = self.tree_root(tree).and_then(|root| btree::find_leaf(self, root, key).ok());
+        let leaf = leaf.unwrap_or(PageRef { number: 0, birth: 0, span: 1 });
+        self.damaged(leaf, expected.to_owned(), found.to_owned())
     }
 
     /// Returns the pager, for callers that bypass the cache.

@@ -25,7 +25,7 @@ use crate::storage::pages::pager::{Pager, Pages};
 use crate::storage::store::root::{Tree, TreeId};
 
 /// Maximum number of problems recorded; further ones are only counted. Each holds two keys of up to 4 KiB.
-const MAX_CORRUPTIONS: usize = 1_000;
+pub(crate) const MAX_CORRUPTIONS: usize = 1_000;
 
 /// Statistics of a tree.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -104,7 +104,7 @@ impl KeyBounds<'_> {
 }
 
 impl KeySpan {
-    fn single_key(key: &[u8]) -> KeySpan {
+    pub(crate) fn single_key(key: &[u8]) -> KeySpan {
         KeySpan { low: key.to_vec(), high: Some([key, &[0]].concat()) }
     }
 

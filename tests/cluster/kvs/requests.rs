@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use conure_harness::random_text;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
@@ -171,7 +172,7 @@ async fn quota_refuses_clients_but_not_replication() {
     nodes.start_with(1, &[("CONURE_QUOTA_BYTES", "1MiB".into())]);
     nodes.start(2);
     for key in ["a", "b", "c", "d"] {
-        nodes.put(2, key, &json!("x".repeat(400_000))).await;
+        nodes.put(2, key, &json!(random_text(0, 600_000))).await;
     }
     nodes.wait_until_equal(&[1, 2]).await;
     let (status, body) = nodes.request(1, Method::PUT, "/kv/e", "1").await;

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use conure_harness::random_text;
 use reqwest::Method;
 use serde_json::json;
 
@@ -94,7 +95,7 @@ async fn health_covers_a_rejecting_seed_and_the_storage_of_other_members() {
     nodes.start_with(2, &[("CONURE_QUOTA_BYTES", "1MiB".into())]);
     nodes.start_with(3, &[("CONURE_CLUSTER_SECRET", "another".into())]);
     until_doctor_says(&nodes, 3, "warning [seed_unreachable] node3").await;
-    nodes.put(1, "large", &json!("x".repeat(1_500_000))).await;
+    nodes.put(1, "large", &json!(random_text(0, 1_500_000))).await;
     until_doctor_says(
         &nodes,
         1,

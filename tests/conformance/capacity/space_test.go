@@ -2,6 +2,7 @@ package capacity
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"io"
 	"os"
@@ -9,7 +10,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"strconv"
-	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -25,9 +25,11 @@ func TestSpace(t *testing.T) {
 	for _, size := range []int{100, 300, 500, 1000, 1300, 1500, 1900, 2000, 2500, 3000, 4000, 4200, 5500, 6000, 6045, 6500, 8000, 10000, 14000, 16384, 32768} {
 		t.Run(strconv.Itoa(size), func(t *testing.T) {
 			etcd := cluster.Start(t, cluster.Options{System: cluster.Etcd, Nodes: 1}).Nodes[0]
-			count, value := 32<<20/(size+100), strings.Repeat("v", size)
+			// Random values do not compress, so the table compares the layouts of the pages.
+			count, value := 32<<20/(size+100), make([]byte, size)
+			_, _ = rand.Read(value)
 			putAll(t, etcd.Admin(), count, func(i int) clientv3.Op {
-				return clientv3.OpPut(fmt.Sprintf("/registry/pods/default/web-%08x", uint32(i)*2654435761), value)
+				return clientv3.OpPut(fmt.Sprintf("/registry/pods/default/web-%08x", uint32(i)*2654435761), string(value))
 			})
 			imported := importedBytes(t, etcd.Admin())
 			status, err := etcd.Admin().Status(t.Context(), etcd.URL)

@@ -6,7 +6,7 @@ use conuredb::actors::node::{NodeOptions, Protection};
 use conuredb::actors::raft::context::RaftTiming;
 use conuredb::env::Random;
 use conuredb::frontend::options::Options;
-use conuredb::types::{Level, NEWEST_LEVEL, Retention};
+use conuredb::types::{Compression, Level, NEWEST_LEVEL, Retention};
 
 use super::Operator;
 use crate::client::REQUEST_TIMEOUT;
@@ -113,6 +113,8 @@ impl Operator {
     /// Returns the options for the next start of a node.
     pub(super) fn node_options(&self, name: &str) -> NodeOptions {
         let (settings, is_etcd_mode) = (self.settings(name), self.features.has(Feature::EtcdMode));
+        // The setting differs between the nodes, and between the starts of each.
+        self.world.set_compression(name, self.world.random.pick(Compression::ALL));
         let mut options = options(name, &[]);
         if self.is_in_initial_cluster(name) {
             options.cluster = self.initial_cluster.borrow().clone();

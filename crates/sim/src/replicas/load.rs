@@ -107,8 +107,12 @@ impl<'a> Load<'a> {
             return;
         }
         self.value_counter.set(self.value_counter.get() + 1);
-        let (value, condition) =
-            (Bytes::from(format!("{} by {node}", self.value_counter.get())), Condition::None);
+        // Every fourth value is long enough to be compressed.
+        let width = if self.value_counter.get().is_multiple_of(4) { 200 } else { 0 };
+        let (value, condition) = (
+            Bytes::from(format!("{} by {node:width$}", self.value_counter.get())),
+            Condition::None,
+        );
         let operation = match is_delete {
             true => Operation::Delete { key: key.clone(), condition },
             false => {

@@ -70,7 +70,11 @@ impl World {
     }
 
     fn keys(&self, name: &str) -> Keyring {
-        self.protections.borrow().get(name).map(|it| it.keys.clone()).unwrap_or_default()
+        self.start_options
+            .borrow()
+            .get(name)
+            .map(|it| it.protection.keys.clone())
+            .unwrap_or_default()
     }
 
     /// Limits the free space on each disk of a machine. `None` removes the limit.

@@ -1,5 +1,6 @@
 //! Full disks: a leader refuses puts and recovers automatically; a follower waits and catches up.
 
+use conure_harness::incompressible;
 use conure_simulation::client::{self as clients, wait_for};
 use conure_simulation::world::World;
 use conuredb::actors::messages::RequestError;
@@ -10,7 +11,7 @@ use conuredb::types::Outcome;
 use super::{NAMES, other_nodes, start_three_nodes};
 
 fn value(number: usize) -> Vec<u8> {
-    vec![number as u8; 8_000]
+    incompressible(number as u64, 8_000)
 }
 
 /// Puts `key-0`, `key-1`, … until the disk is full, and returns the number of acknowledged puts.
@@ -124,7 +125,7 @@ fn snapshot_uses_the_reserve_on_a_full_disk() {
         let replaced = other_nodes(&leader)[0];
         world.crash(replaced);
         // Enough data to purge the log: more than the free space, but less than the reserve.
-        let small = |number: usize| vec![number as u8; 1_000];
+        let small = |number: usize| incompressible(number as u64, 1_000);
         for number in 0..60 {
             let key = format!("key-{number}");
             clients::put(&world, &leader, &key, &small(number), None).await.expect("put failed");

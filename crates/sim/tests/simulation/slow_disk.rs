@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use conure_harness::incompressible;
 use conure_simulation::client as clients;
 use conure_simulation::world::World;
 use futures_util::future::join_all;
@@ -25,7 +26,7 @@ fn leader_with_slow_disk_keeps_running() {
             let follower = other_nodes(&leader)[0];
             let puts =
                 join_all((0..VALUES).map(|number| {
-                    let (world, value) = (&world, vec![number as u8; VALUE_BYTES]);
+                    let (world, value) = (&world, incompressible(number as u64, VALUE_BYTES));
                     async move {
                         clients::put(world, follower, &format!("k{number}"), &value, None).await
                     }

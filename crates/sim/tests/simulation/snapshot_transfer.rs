@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use conure_harness::incompressible;
 use conure_simulation::client::{get, put, status, wait_for, wait_for_voters};
 use conure_simulation::environment::{options, raft_addr};
 use conure_simulation::world::World;
@@ -135,7 +136,7 @@ async fn forward(
 }
 
 fn value(number: u64) -> Vec<u8> {
-    number.to_le_bytes().repeat(VALUE_BYTES / 8)
+    incompressible(number, VALUE_BYTES)
 }
 
 /// Returns the file of the snapshot that `n2` is receiving.

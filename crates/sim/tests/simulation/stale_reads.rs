@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use conure_harness::incompressible;
 use conure_simulation::client as clients;
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
@@ -54,7 +55,7 @@ fn follower_receiving_snapshot_is_not_ready_and_honors_max_stale() {
         .await;
         world.kill("n3");
         for number in 0..60 {
-            let (key, value) = (format!("other-{number}"), vec![number; 8 << 10]);
+            let (key, value) = (format!("other-{number}"), incompressible(number, 8 << 10));
             clients::put(&world, "n1", &key, &value, None).await.expect("write failed");
         }
         clients::put(&world, "n1", "k", b"new", None).await.expect("write failed");

@@ -49,6 +49,36 @@ pub struct Status {
     pub open: bool,
 }
 
+/// The field `compression` of `GET /status`: how one node stores values.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct CompressionStatus {
+    /// The form of new values: `value`, `dictionary` or `off`.
+    pub setting: String,
+    /// `plain_bytes` divided by `stored_bytes`. `None`, with both 0, if the node does not know them.
+    pub ratio: Option<f64>,
+    /// The size of the keys, the values and the history without compression.
+    pub plain_bytes: u64,
+    /// Their size as this node stores them, without the overhead of pages.
+    pub stored_bytes: u64,
+    /// The number of dictionaries in the store.
+    pub dictionaries: u64,
+    /// The reason why the last requested compaction left some values as they were.
+    pub error: Option<String>,
+}
+
+/// The fields of `GET /status` that describe the node's storage and are not in [`Status`].
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct StorageStatus {
+    /// The members whose disk is full.
+    pub full_members: Vec<String>,
+    /// `None` from a release before 0.7.
+    pub compression: Option<CompressionStatus>,
+}
+
 /// The response of `POST /compact`: the state of the database file when the compaction started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]

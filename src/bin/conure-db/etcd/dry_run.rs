@@ -14,7 +14,7 @@ use std::time::Instant;
 use actix::System;
 use conuredb::actors::space::is_near_quota;
 use conuredb::config::Config;
-use conuredb::storage::backup::etcd::{EtcdError, import_etcd, read_accounts, read_members};
+use conuredb::storage::backup::etcd::{EtcdError, import_etcd_with, read_accounts, read_members};
 use conuredb::storage::backup::restore::RestoreError;
 use conuredb::storage::disk::Disk;
 use conuredb::storage::kv::Kv;
@@ -36,6 +36,7 @@ use crate::from_etcd::{self, is_etcd_directory};
 use crate::keys::KeySource;
 use crate::offline::{Failure, Verdict, format_count, format_size, open_target, quoted, run_tool};
 use crate::options::backup_options;
+use crate::options::import_options;
 
 /// The free space that the import needs, as a multiple of the snapshot's size. It leaves room for an etcd on the same disk.
 const SPACE_FACTOR: u64 = 3;
@@ -136,33 +137,36 @@ fn rehearse(
         None => {}
     }
     let started = Instant::now();
-    let accounts =
-        match import_etcd(&disk, StoreOptions::default(), &new_node(&config.node_id)?, &file, true)
-        {
-            Ok((summary, accounts)) => {
-                let (keys, leases) =
-                    (format_count(summary.keys, "key"), format_count(summary.leases, "lease"));
-                report.facts.push(format!(
-                    "snapshot  {}, with {keys} and {leases} at revision {}",
-                    format_size(snapshot_bytes),
-                    summary.revision
-                ));
-                let parent = scratch.parent().unwrap_or(scratch).display();
-                report.facts.push(format!(
-                    "import    took {:.1} s in {parent}",
-                    started.elapsed().as_secs_f64()
-                ));
-                report.examine_store(disk, &config)?;
-                accounts
-            }
-            Err(RestoreError::Etcd(error @ EtcdError::Misfits(_))) => {
-                report
-                    .problems
-                    .push(format!("the import would be refused, so its size is unknown: {error}"));
-                read_accounts(&file).map_err(unreadable)?
-            }
-            Err(error) => return Err(unreadable(error)),
-        };
+    let accounts = match import_etcd_with(
+        &disk,
+        import_options(config.compression),
+        &new_node(&config.node_id)?,
+        &file,
+    ) {
+        Ok((summary, accounts)) => {
+            let (keys, leases) =
+                (format_count(summary.keys, "key"), format_count(summary.leases, "lease"));
+            report.facts.push(format!(
+                "snapshot  {}, with {keys} and {leases} at revision {}",
+                format_size(snapshot_bytes),
+                summary.revision
+            ));
+            let parent = scratch.parent().unwrap_or(scratch).display();
+            report.facts.push(format!(
+                "import    took {:.1} s in {parent}",
+                started.elapsed().as_secs_f64()
+            ));
+            report.examine_store(disk, &config)?;
+            accounts
+        }
+        Err(RestoreError::Etcd(error @ EtcdError::Misfits(_))) => {
+            report
+                .problems
+                .push(format!("the import would be refused, so its size is unknown: {error}"));
+            read_accounts(&file).map_err(unreadable)?
+        }
+        Err(error) => return Err(unreadable(error)),
+    };
     report.facts.push(format!("accounts  {}", from_etcd::summarize_accounts(&accounts.access)));
     if accounts.access.is_open() && config.root_password.is_some() {
         report.problems.push("the store would be open despite the root password; enable authentication in etcd first".into());

@@ -11,13 +11,12 @@ use conuredb::actors::raft::members::recover::Survivor;
 use conuredb::config::Config;
 use conuredb::env::{Clock, Random};
 use conuredb::os::{OsClock, OsRandom};
-use conuredb::storage::backup::etcd::{fingerprint, import_etcd_for};
+use conuredb::storage::backup::etcd::{fingerprint, import_etcd_with};
 use conuredb::storage::backup::restore::NewNode;
 use conuredb::storage::disk::{self, Disk, OverlayDisk};
 use conuredb::storage::encryption::{Keyring, Rekey};
 use conuredb::storage::identity::{Identity, Standing};
-use conuredb::storage::store::StoreOptions;
-use conuredb::types::{ClusterId, NodeId};
+use conuredb::types::{ClusterId, Compression, NodeId};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
@@ -26,6 +25,7 @@ use super::force_flag;
 use super::restored::Restored;
 use crate::from_etcd;
 use crate::offline::format_count;
+use crate::options::import_options;
 use crate::options::peer_secret;
 
 const LEFT_OVER: &str = "ignoring --force-new-cluster, which is left over from an earlier start. To force another cluster, start \
@@ -67,11 +67,12 @@ impl Recovery {
             clock: Arc::new(OsClock),
             progress: self.progress.clone(),
         };
+        let compression = config.compression;
         let store = move |outcome| {
             self.progress.send_replace("importing the restored snapshot".into());
             restored.stamp.record(&self.directory)?;
             self.directory.replace_node(&self.keys, |disk| {
-                create_node(disk, name, node_id, &database, outcome)
+                create_node(disk, name, node_id, &database, outcome, compression)
             })
         };
         let stored =
@@ -137,6 +138,7 @@ fn create_node(
     node_id: NodeId,
     database: &File,
     outcome: Outcome,
+    compression: Compression,
 ) -> io::Result<()> {
     let (cluster_id, voters, now_ms) = match outcome {
         Outcome::Import { cluster_id, voters, now_ms } => (cluster_id, voters, now_ms),
@@ -159,10 +161,10 @@ fn create_node(
     );
     let membership = membership_of(&voters).map_err(Error::other)?;
     let node = NewNode { name, node_id, cluster_id, membership, now_ms };
-    let ids = Vec::from_iter(voters.iter().map(|voter| voter.node_id));
+    let mut options = import_options(compression);
+    options.members = Vec::from_iter(voters.iter().map(|voter| voter.node_id));
     let (summary, accounts) =
-        import_etcd_for(disk, StoreOptions::default(), &node, &ids, database, true)
-            .map_err(Error::other)?;
+        import_etcd_with(disk, options, &node, database).map_err(Error::other)?;
     accounts.notes.iter().for_each(|note| log::warn!("{note}"));
     log::info!(
         "imported {}, {} and {} at revision {}",

@@ -16,6 +16,10 @@ pub fn add_to(schemas: &mut Map<String, Value>) {
         cluster_id: text(), version: text(), db_bytes: number(), db_bytes_live: number(),
         compacting: flag(), compactions: number(), oldest_revision: number(), protocol_level: number(),
         open: flag(), full_members?: list(text()),
+        compression?: object(fields! {
+            setting: one_of(&["value", "dictionary", "off"]), ratio: or_null(json!({ "type": "number" })),
+            plain_bytes: number(), stored_bytes: number(), dictionaries: number(), error: or_null(text()),
+        }),
         encryption?: object(fields! { key_id: text() }),
         backup?: object(fields! {
             state: one_of(&["standby", "starting", "ok", "behind", "refused", "shared"]),

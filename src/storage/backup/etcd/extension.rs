@@ -10,7 +10,7 @@ use crate::codec;
 use crate::storage::backup::restore::RestoreError;
 use crate::storage::bolt::read::{BoltError, BoltFile};
 use crate::storage::bolt::{DEADLINES_BUCKET, EXTENSION_BUCKET, EXTENSION_KEY, Extension};
-use crate::storage::kv::layout::{self, Due};
+use crate::storage::kv::layout::{self, Due, EncodedRecord};
 use crate::storage::kv::{DEADLINES, KV};
 use crate::types::Expiry;
 
@@ -46,14 +46,14 @@ impl<F: Read + Seek> Importer<F> {
                 let Ok((ms, Due::Record(key))) = layout::split_deadline(&entry.key) else {
                     return Err(invalid().into());
                 };
-                let stored = txn.get_stored(KV, key)?.and_then(|it| layout::decode_record(it).ok());
-                let mut stored =
-                    stored.filter(|it| it.record.end == Expiry::Never).ok_or_else(invalid)?;
-                stored.record.end = Expiry::At { ms };
-                let (head, len) = layout::encode_record_head(&stored);
-                txn.put_parts(KV, key, &head[..len], &stored.record.value)?;
+                let stored = txn.get_stored(KV, key)?.and_then(|it| EncodedRecord::parse(it).ok());
+                let mut record = stored
+                    .filter(|it| it.stored.record.end == Expiry::Never)
+                    .ok_or_else(invalid)?;
+                record.stored.record.end = Expiry::At { ms };
+                txn.put_parts(KV, key, &record.head(), &record.value.bytes)?;
                 txn.put(DEADLINES, &entry.key, &[])?;
-                bytes += entry.key.len() + stored.record.value.len();
+                bytes += entry.key.len() + record.value.bytes.len();
             }
             txn.commit()?;
             self.staging.checkpoint_if_needed()?;

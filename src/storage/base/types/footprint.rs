@@ -28,6 +28,8 @@ pub struct KeyUse<'a> {
     pub max_keys: u64,
     /// Whether the outcome of the write holds the values.
     pub returns_values: bool,
+    /// Whether it is a guard that reads the values of a range, which may have to be decompressed.
+    pub compares_values: bool,
     pub(crate) is_put: bool,
     /// Whether it is a put that does not depend on the record that it replaces.
     pub(crate) is_blind: bool,
@@ -89,6 +91,7 @@ impl<'a> Step<'a> {
             writes: false,
             max_keys: u64::MAX,
             returns_values: false,
+            compares_values: false,
             is_put: false,
             is_blind: false,
             value_bytes,
@@ -129,9 +132,10 @@ impl<'a> Step<'a> {
                             read(Keys::One(&it.key), value.len())
                         }
                         Guard::Key(it) => read(Keys::One(&it.key), 0),
-                        Guard::Range(it) if let RangeOperand::Value(value) = &it.to => {
-                            read(Keys::Range(&it.range), value.len())
-                        }
+                        Guard::Range(it) if let RangeOperand::Value(value) = &it.to => KeyUse {
+                            compares_values: true,
+                            ..read(Keys::Range(&it.range), value.len())
+                        },
                         Guard::Range(it) => read(Keys::Range(&it.range), 0),
                     });
                 }

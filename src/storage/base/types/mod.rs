@@ -8,6 +8,7 @@
 
 mod access;
 mod command_text;
+mod compression;
 mod etcd;
 mod footprint;
 mod lease;
@@ -32,6 +33,7 @@ pub use conure_types::api::cluster::AskedBy;
 pub use conure_types::types::*;
 
 pub use self::access::*;
+pub use self::compression::{Compression, UnknownCompression};
 pub use self::etcd::*;
 #[doc(hidden)]
 pub use self::footprint::{KeyUse, Keys};

@@ -116,3 +116,6 @@ pub const NODE_STATE: Level = 12;
 
 /// `AppendEntriesResponse::ConflictWithHint`.
 pub const CONFLICT_HINTS: Level = 12;
+
+/// Stored values may be compressed.
+pub const COMPRESSION: Level = 12;

@@ -1,7 +1,11 @@
 //! Round-trip tests of the encodings, and decoding of malformed input.
 
 use super::*;
+use crate::eventual::Stamp;
 use crate::eventual::{Dot, HybridTimestamp, Origin};
+use crate::storage::StoredValue;
+use crate::storage::record_head::WIDE_BYTES;
+use crate::types::{Expiry, Record};
 use proptest::prelude::*;
 
 /// Generates every kind of record expiry.

@@ -10,7 +10,7 @@ use super::{EXPIRY_PREFIX, REPLICA, Replica, STAMPS, VersionMeta};
 use crate::eventual::step::{Content, ReplicatedRecord};
 use crate::storage::engine::EntryRef;
 use crate::storage::error::StorageError;
-use crate::storage::kv::layout::{self, BadBytes};
+use crate::storage::kv::layout::BadBytes;
 use crate::storage::kv::view::KvSnapshot;
 use crate::storage::kv::{KV, bad_value};
 use crate::storage::store::cursor::Bounds;
@@ -24,7 +24,7 @@ impl KvSnapshot {
         key: Key,
     ) -> Result<Option<ReplicatedRecord>, StorageError> {
         let stored = self.snapshot.get_stored(KV, key.as_bytes())?;
-        let stored = stored.map(layout::decode_stamped).transpose().map_err(bad_value)?;
+        let stored = stored.map(|stored| self.decode_record(key.as_bytes(), stored)).transpose()?;
         let with_record =
             stored.and_then(|stored| Some((VersionMeta::from_record(&stored)?, stored.0)));
         let (meta, content) = match with_record {

@@ -13,7 +13,7 @@ use crate::eventual::{GcHorizon, Stamp, Vector};
 use crate::storage::TreeId;
 use crate::storage::engine::EntryRef;
 use crate::storage::error::StorageError;
-use crate::storage::kv::layout::{self, BadBytes};
+use crate::storage::kv::layout::BadBytes;
 use crate::storage::kv::view::KvSnapshot;
 use crate::storage::kv::{KV, bad_value};
 use crate::storage::store::cursor::Bounds;
@@ -46,13 +46,17 @@ pub(super) struct Version<'a> {
 
 impl Version<'_> {
     /// Converts the version to a replicated record, which omits the value unless `with_value` is set.
-    fn to_replicated(&self, with_value: bool) -> Result<ReplicatedRecord, StorageError> {
+    fn to_replicated(
+        &self,
+        state: &KvSnapshot,
+        with_value: bool,
+    ) -> Result<ReplicatedRecord, StorageError> {
         let VersionMeta { stamp, is_deleted, end_ms } = self.meta;
         let content = match self.entry {
             _ if !is_deleted && !with_value => Content::Left,
-            Some(entry) => Content::Value(
-                layout::decode_record(entry.value()?).map_err(bad_value)?.record.value,
-            ),
+            Some(entry) => {
+                Content::Value(state.decode_record(self.key, entry.value()?)?.0.record.value)
+            }
             None => self.meta.tombstone_content(),
         };
         Ok(ReplicatedRecord { key: copy_key(self.key)?, stamp, end_ms, content })
@@ -218,7 +222,7 @@ impl KvSnapshot {
             scanned += 1;
             let Version { key, ref meta, .. } = version;
             if wanted(meta) {
-                let record = version.to_replicated(with_value(meta))?;
+                let record = version.to_replicated(self, with_value(meta))?;
                 // Count the stamp too: it is about as large as a short key.
                 bytes += record.payload_bytes() + size_of::<Stamp>();
                 records.push(record);

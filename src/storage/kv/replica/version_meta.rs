@@ -9,7 +9,9 @@ use crate::eventual::{GcHorizon, HybridTimestamp, Stamp};
 use crate::storage::TreeId;
 use crate::storage::error::StorageError;
 use crate::storage::kv::batch::Batch;
-use crate::storage::kv::layout::{self, BadBytes, StoredRecord, put_stamp, stamp_len, take_stamp};
+use crate::storage::kv::layout::{
+    self, BadBytes, EncodedRecord, StoredRecord, put_stamp, stamp_len, take_stamp,
+};
 use crate::storage::kv::{KV, bad_value};
 use crate::types::Expiry;
 
@@ -178,15 +180,13 @@ impl Batch<'_> {
         stamp: Stamp,
     ) -> Result<(), StorageError> {
         let stored = self.txn.get_stored(KV, key)?;
-        let stored = stored.map(layout::decode_stamped).transpose().map_err(bad_value)?;
-        let Some((stored, Some(_))) = stored else {
+        let stored = stored.map(EncodedRecord::parse).transpose().map_err(bad_value)?;
+        let Some(mut record) = stored.filter(|record| record.stamp.is_some()) else {
             self.txn.put(STAMPS, key, &encode_tombstone(&VersionMeta { stamp, ..*meta }))?;
             return Ok(());
         };
-        let (bytes, len) = layout::encode_record_head(&stored);
-        let mut head = bytes[..len].to_vec();
-        layout::add_stamp(&mut head, &stamp);
-        self.txn.put_parts(KV, key, &head, &stored.record.value)?;
+        record.stamp = Some(stamp);
+        self.txn.put_parts(KV, key, &record.head(), &record.value.bytes)?;
         Ok(())
     }
 

@@ -42,6 +42,7 @@ fn assert_digests(level: Level, count: u64, expected_logs: &str, expected_result
     let (mut logs, mut results) = (crc32fast::Hasher::new(), crc32fast::Hasher::new());
     for seed in 0..count {
         let mut kv = open(&MemDisk::new());
+        kv.set_compression(Compression::Value);
         for entries in random_log(level, seed).chunks(ENTRIES_PER_COMMIT) {
             for entry in entries {
                 if let Payload::Command(command) | Payload::Judged { command, .. } = &entry.payload

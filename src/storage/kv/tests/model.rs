@@ -10,7 +10,7 @@ mod checks;
 mod machine;
 mod matrix;
 
-pub(super) use self::checks::contents;
+pub(super) use self::checks::{contents, plain_contents};
 use super::*;
 use crate::storage::kv::model::commands::random_entry;
 use crate::storage::kv::model::{Model, State};

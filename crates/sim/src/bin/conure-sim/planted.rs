@@ -133,6 +133,7 @@ mod built {
             | PlantedBug::SingleMark => with("backup_script"),
             _ if PlantedBug::OF_BACKUPS.contains(&bug) => with("backup"),
             PlantedBug::WritesWaitInConnection => with("noisy_client"),
+            PlantedBug::TrimmedByStoredLength => with("small_history"),
             PlantedBug::MissingLogTakenForEmpty => with("file_lost"),
             PlantedBug::IncarnationNotChecked => with("bit_flip_page,scrub"),
             PlantedBug::OutdatedMetricsTrusted => with("delayed_tasks,leader_transfer"),

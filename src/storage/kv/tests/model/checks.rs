@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use super::*;
 use crate::storage::TreeId;
-use crate::storage::kv::change::{ChangeEntry, decode_change};
+use crate::storage::kv::change::{ChangeEntry, parse_change};
 use crate::storage::kv::deadlines::LEASE_SECTION;
 use crate::storage::kv::tests::totals::assert_usage;
 use crate::storage::kv::{
@@ -221,10 +221,11 @@ impl Model {
         self.check_indexes(state);
         assert_eq!(state.entries(KV).count(), live + self.tombstones());
         assert_eq!(state.entries(CHANGES).count(), self.retained.len());
-        let bytes: usize = state.entries(CHANGES).map(|entry| entry.unwrap().1.len()).sum();
+        let bytes: usize =
+            plain_contents(state)[CHANGES.index()].iter().map(|(_, change)| change.len()).sum();
         assert_eq!(state.metadata.change_bytes, bytes as u64);
         let seen = state.entries(CHANGES).visit(|entry| {
-            let ChangeEntry { replaced, .. } = decode_change(entry.value().unwrap()).unwrap();
+            let (ChangeEntry { replaced, .. }, _) = parse_change(entry.value().unwrap()).unwrap();
             let is_older = |at: Revision| at < state.revision();
             assert!(replaced.is_none_or(|replaced| is_older(replaced.record.mod_revision)));
             ControlFlow::<()>::Continue(())
@@ -248,4 +249,14 @@ pub fn collect_records(records: crate::storage::kv::Records) -> State {
 
 pub fn contents(state: &KvSnapshot) -> Vec<Vec<(Bytes, Bytes)>> {
     TreeId::all().map(|tree| state.entries(tree).map(|entry| entry.unwrap()).collect()).collect()
+}
+
+/// Returns the contents without compression, and checks the recorded savings.
+pub fn plain_contents(state: &KvSnapshot) -> Vec<Vec<(Bytes, Bytes)>> {
+    let mut trees = Vec::from_iter(TreeId::all().map(|_| Vec::new()));
+    let add = |tree: TreeId, key: &[u8], value| {
+        trees[tree.index()].push((Bytes::copy_from_slice(key), value))
+    };
+    state.visit_plain_entries(add).unwrap();
+    trees
 }

@@ -11,10 +11,17 @@ use super::*;
 
 #[derive(Debug, Clone)]
 enum Transition {
-    Apply { seed: u64 },
+    Apply {
+        seed: u64,
+    },
     Checkpoint,
     Crash,
     Install,
+    /// Changes the setting, and runs some steps of a recompression.
+    Compress {
+        setting: Compression,
+        steps: usize,
+    },
 }
 
 /// The expected state, and the log that produces it.
@@ -58,6 +65,7 @@ impl ReferenceStateMachine for Reference {
             1 => Just(Transition::Checkpoint),
             1 => Just(Transition::Crash),
             1 => Just(Transition::Install),
+            2 => (prop::sample::select(Compression::ALL), 0..8_usize).prop_map(|(setting, steps)| Transition::Compress { setting, steps }),
         ]
         .boxed()
     }
@@ -106,6 +114,15 @@ impl StateMachineTest for StoreTest {
                 install(kv.reader().snapshot(), &mut target);
                 kv = target;
             }
+            Transition::Compress { setting, steps } => {
+                kv.set_compression(setting);
+                let mut job = kv.begin_recompression().unwrap();
+                for _ in 0..steps {
+                    let Some(mut next) = job else { break };
+                    next.prepare().unwrap();
+                    job = kv.commit_recompression(next).unwrap();
+                }
+            }
             Transition::Apply { .. } => {
                 let last = expected.log.last().unwrap();
                 assert_eq!(kv.apply(vec![last.clone()]).unwrap()[0], expected.outcome, "{last:?}");
@@ -125,12 +142,12 @@ impl StateMachineTest for StoreTest {
     fn teardown(world: World, Expected { model, log, .. }: Expected) {
         let state = world.kv.reader().snapshot();
         model.check(&state);
-        // The result must not depend on how the log is split into commits.
+        // The result must not depend on how the log is split into commits, nor on compression.
         let mut at_once = open_with(&MemDisk::new(), model.retention());
         at_once.apply(log).unwrap();
         let at_once = at_once.reader().snapshot();
         assert_eq!(at_once.metadata(), state.metadata());
-        assert_eq!(contents(&at_once), contents(&state));
+        assert_eq!(contents(&at_once), plain_contents(&state));
     }
 }
 

@@ -1,5 +1,5 @@
 //! Crash workload for the log and the state machine together, as in a node: durable entries are applied, with
-//! concurrent checkpoints, log purges, compaction and the migration to totals; startup replays the log.
+//! concurrent checkpoints, log purges, recompression, compaction and the migration to totals; startup replays the log.
 //!
 //! A state of this workload consists of the vote, the last log ID, and the records after all entries are applied. The
 //! first index of the log is not compared, but there must be no gap between the store and the log.
@@ -9,18 +9,19 @@ mod model;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use conure_harness::incompressible;
 use conuredb::actors::storage::PinnedView;
 use conuredb::codec;
 use conuredb::storage::disk::{Disk, MemDisk};
 use conuredb::storage::inspect::survey::{Finding, survey};
 use conuredb::storage::kv::model::Model;
-use conuredb::storage::kv::{Entry, FILE, Kv, Payload};
+use conuredb::storage::kv::{Entry, FILE, Kv, Payload, Recompression};
 use conuredb::storage::log::{Log, LogEntry, LogWriter};
 use conuredb::storage::store::Store;
 use conuredb::storage::store::compact::CompactProgress;
 use conuredb::types::{
-    Alarm, AlarmKind, Command, Condition, Key, KeyRange, LeaseId, Lifetime, LogId, NEWEST_LEVEL,
-    NestedTxn, Operation, RangeCompare, RangeOperand, Relation, Retention, TxnPart,
+    Alarm, AlarmKind, Command, Compression, Condition, Key, KeyRange, LeaseId, Lifetime, LogId,
+    NEWEST_LEVEL, NestedTxn, Operation, RangeCompare, RangeOperand, Relation, Retention, TxnPart,
 };
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -49,13 +50,15 @@ impl Subject for Node {
         rng: &mut StdRng,
         history: &mut History<State>,
     ) -> Result<(), Failure> {
-        let (storage, _) = NodeStorage::open(disk)?;
+        let (mut storage, _) = NodeStorage::open(disk)?;
+        storage.kv.set_compression(Compression::Value);
         let model = Model::new(Retention::default().changes);
         NodeWorkload {
             storage,
             history,
             rng,
             term: 1,
+            recompression: None,
             committed: State::default(),
             committed_model: model.clone(),
             model,
@@ -77,7 +80,7 @@ impl Subject for Node {
     fn write_after_recovery(disk: &MemDisk, recovered: &State) -> (State, Result<(), Failure>) {
         let last = recovered.last.map_or(LogId { term: 1, index: 0 }, |last| last);
         let id = LogId { term: last.term + 1, index: last.index + 1 };
-        let (key, value) = ("gone on", vec![7; 2_500]);
+        let (key, value) = ("gone on", incompressible(7, 2_500));
         let operation = put(key.as_bytes(), value.clone());
         let mut next = recovered.clone();
         next.revision += 1;
@@ -197,6 +200,7 @@ fn read(kv: &Kv, log: &Log) -> Result<State, Failure> {
     {
         return Err(message.into());
     }
+    state.plain_digest()?;
     let log = log.state();
     if state.applied() != log.last {
         return Err(format!("applied up to {:?}, expected {:?}", state.applied(), log.last).into());
@@ -227,6 +231,7 @@ struct NodeWorkload<'a> {
     history: &'a mut History<State>,
     rng: &'a mut StdRng,
     term: u64,
+    recompression: Option<Recompression>,
     /// The state after the durable entries. They count as committed because the node is the only voter.
     committed: State,
     committed_model: Model,
@@ -237,7 +242,8 @@ struct NodeWorkload<'a> {
 impl NodeWorkload<'_> {
     fn run(mut self) -> Result<(), Failure> {
         for _ in 0..STEPS {
-            match self.rng.random_range(0..20) {
+            match self.rng.random_range(0..24) {
+                20.. => self.recompress()?,
                 0..7 => self.propose()?,
                 7..9 => {
                     let vote = Bytes::from(vec![self.rng.random(); 17]);
@@ -274,6 +280,27 @@ impl NodeWorkload<'_> {
             true => Ok(()),
             false => Err("the state machine differs from the model".into()),
         }
+    }
+
+    /// Runs a few steps of a recompression. A new one has another setting.
+    fn recompress(&mut self) -> Result<(), Failure> {
+        let kv = &mut self.storage.kv;
+        if self.recompression.is_none() {
+            let settings = [
+                Compression::Off,
+                Compression::Value,
+                Compression::Dictionary,
+                Compression::Dictionary,
+            ];
+            kv.set_compression(settings[self.rng.random_range(0..settings.len())]);
+            self.recompression = kv.begin_recompression()?;
+        }
+        for _ in 0..self.rng.random_range(1..6) {
+            let Some(mut job) = self.recompression.take() else { break };
+            job.prepare()?;
+            self.recompression = kv.commit_recompression(job)?;
+        }
+        Ok(())
     }
 
     fn push_state(&mut self, change: impl FnOnce(&mut State)) {
@@ -339,7 +366,14 @@ impl NodeWorkload<'_> {
                     5..9 => 1_900,
                     _ => 300,
                 };
-                put(&key(nth), vec![self.rng.random(); self.rng.random_range(0..max_len)])
+                // Values compress by themselves, only with a dictionary, or not at all.
+                let len = self.rng.random_range(0..max_len);
+                let value = match self.rng.random_range(0..4) {
+                    0 => vec![self.rng.random(); len],
+                    1 => incompressible(self.rng.random(), len),
+                    _ => [vec![self.rng.random()], incompressible(0, len)].concat(),
+                };
+                put(&key(nth), value)
             }
         }
     }

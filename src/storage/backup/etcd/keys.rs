@@ -1,0 +1,85 @@
+//! The first pass of an import, which finds the last change of each key and sorts the keys.
+
+use std::io::{Read, Seek};
+use std::sync::Arc;
+
+use super::corrupt;
+use super::limits::{LimitViolations, LongKeys};
+use crate::storage::backup::external_sort::{ExternalSorter, SortedEntries, ValueLocation};
+use crate::storage::backup::restore::RestoreError;
+use crate::storage::bolt::read::{BoltError, BoltFile, Span};
+use crate::storage::bolt::{MAX_KEY_OFFSET, locate_key};
+use crate::storage::disk::Disk;
+use crate::types::{MAX_KEY_BYTES, Revision};
+
+/// The sorted keys, the last revision, and the keys that are too long.
+pub struct SortedKeys {
+    pub keys: SortedEntries,
+    pub revision: Revision,
+    pub violations: LimitViolations,
+}
+
+/// Splits a key of etcd's bucket `key` into revision, sub-revision and tombstone marker.
+fn split_revision_key(revision_key: &[u8]) -> Option<(Revision, u32, &[u8])> {
+    let (revision, rest) = revision_key.split_first_chunk()?;
+    let (ordinal, rest) = rest.strip_prefix(b"_")?.split_first_chunk()?;
+    let ordinal = u64::from_be_bytes(*ordinal).try_into().ok()?;
+    Some((u64::from_be_bytes(*revision), ordinal, rest))
+}
+
+/// Finds the last change of each key, and the revision of the store. `saved_revision` is that of the snapshot, if known.
+pub fn sort_keys<F: Read + Seek>(
+    disk: &Arc<dyn Disk>,
+    file: &mut BoltFile<F>,
+    saved_revision: Revision,
+) -> Result<SortedKeys, RestoreError> {
+    let mut sorter = ExternalSorter::new(disk)?;
+    let mut long_keys = LongKeys::default();
+    // The revision of an empty etcd.
+    let mut revision = 1;
+    let mut previous = 0;
+    let mut changes = file.bucket(b"key")?.ok_or(BoltError::Foreign)?;
+    while let Some(change) = changes.next()? {
+        let span = change.value;
+        let (change_revision, ordinal, kind) =
+            split_revision_key(&change.key).ok_or(corrupt(span, "a change has no revision"))?;
+        let step =
+            change_revision.saturating_sub(std::mem::replace(&mut previous, change_revision));
+        revision = revision.max(change_revision);
+        // `etcdutl snapshot restore --bump-revision` writes a change with an empty value, which only raises the
+        // revision. It counts from the previous change, and ConureDB's snapshots omit deletes.
+        if span.bytes == 0 {
+            revision = revision.max(saved_revision.saturating_add(step));
+            continue;
+        }
+        let prefix = Span { bytes: span.bytes.min(MAX_KEY_OFFSET as u32), ..span };
+        let located = locate_key(changes.file().read(prefix)?);
+        let located = located
+            .filter(|(key_offset, len)| key_offset.saturating_add(*len) <= span.bytes.into());
+        let (key_offset, len) = located.ok_or(corrupt(span, "a change has no key"))?;
+        let key =
+            changes.file().read(Span { offset: span.offset + key_offset, bytes: len as u32 })?;
+        let is_tombstone = kind == b"t";
+        if key.len() > MAX_KEY_BYTES {
+            long_keys.apply(key, is_tombstone);
+        } else {
+            let bytes = if is_tombstone { 0 } else { span.bytes };
+            sorter.push(key, ValueLocation { offset: span.offset, bytes, ordinal })?;
+        }
+    }
+    // A compaction removes deletes, so the store's revision may be higher than that of any remaining change. It is
+    // then the compacted revision.
+    let mut bucket = file.bucket(b"meta")?.ok_or(BoltError::Foreign)?;
+    while let Some(entry) = bucket.next()? {
+        if matches!(&entry.key[..], b"scheduledCompactRev" | b"finishedCompactRev") {
+            let compacted = split_revision_key(bucket.file().read(entry.value)?).map(|(id, ..)| id);
+            revision = revision
+                .max(compacted.ok_or(corrupt(entry.value, "the compacted revision is invalid"))?);
+        }
+    }
+    Ok(SortedKeys {
+        keys: sorter.into_sorted()?,
+        revision,
+        violations: long_keys.into_violations(),
+    })
+}

@@ -1,0 +1,44 @@
+//! The setting for the compression of stored values.
+
+/// How a node stores the values that it writes. Every node can read all forms, so the members of a cluster may differ.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Compression {
+    /// Values are not compressed.
+    Off,
+    /// Each value is compressed on its own.
+    #[default]
+    Value,
+    /// Each value is compressed with a dictionary, once a requested compaction has trained one.
+    Dictionary,
+}
+
+impl Compression {
+    /// All settings.
+    pub const ALL: &[Compression] =
+        &[Compression::Off, Compression::Value, Compression::Dictionary];
+
+    /// Returns the name in the configuration.
+    pub fn name(self) -> &'static str {
+        match self {
+            Compression::Off => "off",
+            Compression::Value => "value",
+            Compression::Dictionary => "dictionary",
+        }
+    }
+}
+
+impl std::str::FromStr for Compression {
+    type Err = UnknownCompression;
+
+    fn from_str(name: &str) -> Result<Compression, UnknownCompression> {
+        let found = Compression::ALL.iter().find(|it| it.name().eq_ignore_ascii_case(name));
+        found.copied().ok_or(UnknownCompression)
+    }
+}
+
+/// The error for a name that is not a [`Compression`].
+#[derive(Debug, thiserror::Error)]
+#[error("expected value, dictionary or off")]
+#[non_exhaustive]
+pub struct UnknownCompression;
