@@ -64,7 +64,7 @@ pub(crate) use backup::Place;
 pub use backup::{BackupLocation, BackupSettings};
 pub use cli::Cli;
 pub use error::{ConfigError, ConfigErrors};
-pub use files::{data_dir, node_id};
+pub use files::{compression, data_dir, node_id};
 pub use host::HostName;
 pub use origin::WebOrigin;
 

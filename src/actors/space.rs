@@ -41,6 +41,7 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 
+pub(crate) use self::quota::Quota;
 #[doc(hidden)]
 pub use self::quota::is_near_quota;
 use super::messages::RequestError;

@@ -120,8 +120,8 @@ pub struct StorageActor {
     needs_burst_checkpoint: bool,
     /// The file's length at the start of the compaction in progress.
     compacting: Option<u64>,
-    /// Whether that compaction was requested, and the recompression with which it then begins.
-    is_compaction_requested: bool,
+    /// Why that compaction runs, and the recompression with which a requested one begins.
+    compaction_cause: compaction::Cause,
     recompression: Option<recompression::Progress>,
     /// The time for which a compaction has been worthwhile.
     sparse_time: Duration,
@@ -169,7 +169,7 @@ impl StorageActor {
             last_checked_dirty_bytes: 0,
             needs_burst_checkpoint: false,
             compacting: None,
-            is_compaction_requested: false,
+            compaction_cause: compaction::Cause::Automatic,
             recompression: None,
             sparse_time: Duration::ZERO,
             is_compaction_step_scheduled: false,

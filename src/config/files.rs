@@ -11,6 +11,7 @@ use config::ValueKind;
 use super::error::{ConfigError, ConfigErrors};
 use super::{Cli, Config, Secret, layers, paths, settings, value};
 use crate::text;
+use crate::types::Compression;
 
 impl Config {
     /// Loads the configuration of this process. A secret given as a file is read into [`Config::cluster_secret`].
@@ -141,6 +142,18 @@ pub fn node_id(argument: &str) -> Result<String, String> {
         true => Ok(Config::default().node_id),
         false => value::node_name(&ValueKind::String(argument.to_owned())),
     }
+}
+
+/// Resolves `storage.compression` for an offline tool, from its flag or else from its variable.
+pub fn compression(argument: Option<&str>) -> Result<Compression, String> {
+    const VARIABLE: &str = "CONURE_STORAGE__COMPRESSION";
+    let variable = std::env::var(VARIABLE).ok().filter(|text| !is_empty_variable(VARIABLE, text));
+    let Some(text) = argument.map(str::to_owned).or(variable) else {
+        return Ok(Compression::default());
+    };
+    let origin = if argument.is_some() { "--compression" } else { VARIABLE };
+    value::compression(&ValueKind::String(text))
+        .map_err(|problem| format!("{origin} {problem}; expected value, dictionary or off"))
 }
 
 /// The minimum length of the admin token.

@@ -246,7 +246,8 @@ pub fn compression(raw: &ValueKind) -> Result<Compression, Problem> {
         return Ok(Compression::Off);
     }
     let name = text(raw)?;
-    name.parse().map_err(|_| format!("is {name:?}"))
+    let found = Compression::ALL.iter().find(|it| it.name().eq_ignore_ascii_case(&name));
+    found.copied().ok_or_else(|| format!("is {name:?}"))
 }
 
 /// Parses a secret. No error message contains the text, even if it is invalid.

@@ -19,6 +19,7 @@ use super::output::for_terminal_or_script;
 use super::print;
 use super::progress::Progress;
 use super::run::Session;
+use crate::api::cluster::CompressionStatus;
 use crate::client::{ReadOptions, Scan};
 
 /// Interval for polling the progress of a compaction.
@@ -149,19 +150,14 @@ impl Session {
             let status = self.client.status().await?;
             if status.node_id != *node {
                 print::note(&format!(
-                    "lost contact with {node}; the compaction continues in the background"
+                    "lost contact with {node}; the compaction continues in the background, unless that node has stopped"
                 ));
                 return Ok(());
             }
             if !status.compacting {
                 let new_bytes = status.db_bytes;
-                if let Some(error) =
-                    self.client.storage_status().await?.compression.and_then(|it| it.error)
-                {
-                    print::note(&format!(
-                        "{node} left some values as they were: {}",
-                        escape(error.as_bytes())
-                    ));
+                if let Some(compression) = self.client.storage_status().await?.compression {
+                    check_recompression(node, &compression, status.compactions)?;
                 }
                 return self.print_result(
                     || {
@@ -177,6 +173,26 @@ impl Session {
     }
 }
 
+/// Reports a compaction that has ended without converting all values. `compactions` is the node's count of ended ones.
+fn check_recompression(
+    node: &str,
+    status: &CompressionStatus,
+    compactions: u64,
+) -> Result<(), Failure> {
+    if compactions == 0 {
+        return Err(Failure::Extra(format!(
+            "{node} was restarted before the compaction had finished; compact again"
+        )));
+    }
+    let Some(error) = &status.error else { return Ok(()) };
+    let message = format!("{node} left some values as they were: {}", escape(error.as_bytes()));
+    if status.failure().is_some() {
+        return Err(Failure::Extra(message));
+    }
+    print::note(&message);
+    Ok(())
+}
+
 /// Opens the output on a separate thread: opening a named pipe blocks until it has a reader, and Ctrl-C must be able to
 /// interrupt that.
 async fn open_output(file: FileArg) -> Result<(FileArg, OutFile), Failure> {
@@ -186,4 +202,22 @@ async fn open_output(file: FileArg) -> Result<(FileArg, OutFile), Failure> {
         Ok((file, out))
     });
     opened.await.map_err(|why| Failure::Output(why.into()))?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compaction_fails_after_a_restart_or_if_the_setting_was_not_applied() {
+        let is_ok = |setting: &str, dictionaries, error: Option<&str>, compactions| {
+            let mut status = CompressionStatus::default();
+            (status.setting, status.dictionaries, status.error) =
+                (setting.into(), dictionaries, error.map(Into::into));
+            check_recompression("node1", &status, compactions).is_ok()
+        };
+        assert!(is_ok("off", 0, None, 1) && is_ok("value", 0, Some("full"), 1));
+        assert!(!is_ok("value", 0, None, 0));
+        assert!(!is_ok("off", 0, Some("full"), 1) && !is_ok("value", 1, Some("full"), 1));
+    }
 }

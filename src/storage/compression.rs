@@ -25,9 +25,9 @@ const LEVEL: i32 = 3;
 /// A value is stored compressed if that saves at least `1 / MIN_SAVING_DIVISOR` of it.
 const MIN_SAVING_DIVISOR: usize = 8;
 
-/// After this many consecutive values of a size class have not shrunk, only one in [`BACKOFF_INTERVAL`] is tried.
+/// After this many consecutive values of a size class have not shrunk, about one in [`BACKOFF_INTERVAL`] is tried.
 const FAILURES_BEFORE_BACKOFF: u8 = 16;
-const BACKOFF_INTERVAL: u8 = 64;
+const BACKOFF_INTERVAL: u64 = 32;
 
 /// The most dictionaries in a store. It has more than one only if compactions were interrupted.
 pub const MAX_DICTIONARIES: usize = 16;
@@ -131,6 +131,8 @@ pub struct Compressor {
     frame: Vec<u8>,
     /// For each power of two, the consecutive values of that length that were not compressed.
     failures: [u8; VALUE_BYTES.end().ilog2() as usize + 1],
+    /// The state of a linear congruential generator. With a fixed interval, values that alternate could hide one kind forever.
+    random: u64,
 }
 
 impl Compressor {
@@ -158,12 +160,12 @@ impl Compressor {
             return None;
         }
         let class = value.len().ilog2() as usize;
-        let failures = match self.failures[class] {
-            count if count == FAILURES_BEFORE_BACKOFF + BACKOFF_INTERVAL => FAILURES_BEFORE_BACKOFF,
-            count => count,
-        };
-        let has_shrunk = failures <= FAILURES_BEFORE_BACKOFF && self.fill_frame(value);
-        self.failures[class] = if has_shrunk { 0 } else { failures + 1 };
+        let failures = self.failures[class];
+        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        let is_tried = failures < FAILURES_BEFORE_BACKOFF
+            || (self.random >> 40).is_multiple_of(BACKOFF_INTERVAL);
+        let has_shrunk = is_tried && self.fill_frame(value);
+        self.failures[class] = if has_shrunk { 0 } else { failures.saturating_add(1) };
         has_shrunk.then_some(&self.frame)
     }
 

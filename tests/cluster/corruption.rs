@@ -3,6 +3,8 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 
+use conure_harness::incompressible;
+
 use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS};
 use crate::harness::load::Load;
 use crate::harness::process::{Node, conure_db, run, until};
@@ -42,7 +44,7 @@ fn identity(node: &Node) -> Vec<u8> {
 )]
 async fn corrupt_node_is_replaced_by_peers_under_load() {
     let mut cluster = Cluster::start(3, RELAXED_TIMEOUTS).await;
-    let value = [MARKER, &[7; 100_000]].concat();
+    let value = [MARKER, &incompressible(7, 100_000)].concat();
     cluster.nodes[0].put_with_retries("/kv/marked", value.clone()).await;
     let load = Load::start(&cluster, 4);
     load.wait_for_writes(200).await;

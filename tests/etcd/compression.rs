@@ -147,8 +147,18 @@ async fn quota_counts_stored_bytes_and_stops_decompression() {
     // After a kill, the replay would store the values in the new form.
     node.terminate().await.unwrap();
     restart_with(&mut node, "off").await;
-    let (_, warning) = shell(&node, &["compact"]).await;
-    assert!(warning.contains("raise the quota"), "{warning}");
+    let output = run(conuresh_at(&node.url(), &["compact"])).await;
+    assert!(
+        !output.status.success()
+            && String::from_utf8_lossy(&output.stderr).contains("raise the quota"),
+        "{output:?}"
+    );
+    let defragment = DefragmentRequest {};
+    let refusal = grpc_client(&node)
+        .await
+        .unary::<_, DefragmentResponse>("/etcdserverpb.Maintenance/Defragment", defragment)
+        .await;
+    assert!(refusal.unwrap_err().message().contains("raise the quota"));
     let live_bytes = http_client(&node).status().await.unwrap().db_bytes_live;
     assert!((1 << 20..7 << 19).contains(&live_bytes), "{live_bytes}");
     assert!(contents(&node).await == before);

@@ -13,6 +13,7 @@ use crate::storage::KEPT_CACHE_BYTES;
 use crate::storage::engine::IS_ROCKSDB;
 use crate::storage::error::StorageError;
 use crate::storage::store::compact::CompactProgress;
+use crate::types::Compression;
 
 /// The delay between compaction steps, which leaves time for several batches and for readers.
 const COMPACTION_STEP_DELAY: Duration = Duration::from_millis(2);
@@ -36,6 +37,15 @@ const IDLE_TIME_FACTOR: u32 = 20;
 /// A checkpoint is worthwhile if it frees 1/`GAIN_DIVISOR` of the file, and at least `MIN_GAIN_BYTES`.
 const GAIN_DIVISOR: u64 = 8;
 const MIN_GAIN_BYTES: u64 = 8 << 20;
+
+/// The reason for the compaction in progress.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    Automatic,
+    Requested,
+    /// Another request has arrived since. It needs a new dictionary, because this one may have text of keys that are now deleted.
+    RequestedAgain,
+}
 
 impl StorageActor {
     /// Starts a compaction if one is worthwhile, and schedules the next step of the one in progress.
@@ -95,8 +105,8 @@ impl StorageActor {
     /// Records the end of a compaction: it has finished or failed, or the store's file was replaced by a snapshot or a
     /// wipe.
     pub(super) fn end_compaction(&mut self) {
-        self.is_compaction_requested = false;
-        self.cancel_recompression();
+        let cause = std::mem::replace(&mut self.compaction_cause, Cause::Automatic);
+        self.cancel_recompression(cause == Cause::RequestedAgain);
         if self.compacting.take().is_some() {
             self.metrics.compactions.inc();
             self.space.store_usage.update(|usage| usage.compactions += 1);
@@ -162,6 +172,13 @@ impl StorageActor {
         }
     }
 
+    /// Makes the compaction in progress start over with a recompression.
+    fn serve_request(&mut self, ctx: &mut Context<Self>) {
+        self.compaction_cause = Cause::Requested;
+        self.begin_recompression(ctx);
+        self.compact(ctx);
+    }
+
     fn compact_step(&mut self, ctx: &mut Context<Self>) {
         let Some(initial_bytes) = self.compacting.filter(|_| !self.closing) else { return };
         if self.recompression.is_some() {
@@ -175,6 +192,9 @@ impl StorageActor {
         match self.kv.compact_step() {
             Ok(CompactProgress::Stepped) => self.compact(ctx),
             Ok(CompactProgress::NeedsCheckpoint) => self.checkpoint(ctx),
+            Ok(CompactProgress::Done) if self.compaction_cause == Cause::RequestedAgain => {
+                self.serve_request(ctx)
+            }
             Ok(CompactProgress::Done) => {
                 self.publish_sizes();
                 self.end_compaction();
@@ -208,14 +228,14 @@ impl Handler<Compact> for StorageActor {
         }
         let stats = self.kv.stats();
         let started = self.compacting.is_none();
-        // A compaction that began by itself does not recompress.
-        if !std::mem::replace(&mut self.is_compaction_requested, true) {
+        if self.compaction_cause == Cause::Automatic {
             log::info!("compaction requested request_id={}", request_id_for_log(&message.trace));
             if started {
                 self.begin_compaction();
             }
-            self.begin_recompression(ctx);
-            self.compact(ctx);
+            self.serve_request(ctx);
+        } else if self.kv.compression() == Compression::Dictionary {
+            self.compaction_cause = Cause::RequestedAgain;
         }
         Ok(Compacting {
             begun: started,

@@ -7,7 +7,7 @@ use actix::prelude::*;
 use tokio::sync::oneshot;
 
 use super::StorageActor;
-use crate::actors::space::is_near_quota;
+use crate::actors::space::{Quota, is_near_quota};
 use crate::api::cluster::CompressionStatus;
 use crate::knobs;
 use crate::storage::error::StorageError;
@@ -19,6 +19,12 @@ const CHECKPOINT_BYTES: u64 = 16 << 20;
 /// Longer values also split leaves, so the store may grow by this many times as much as they do.
 const GROWTH_FACTOR: u64 = 2;
 
+/// A new dictionary makes some values a little longer before others shrink. They may grow by the quota divided by this.
+const RETRAINING_DIVISOR: u64 = 16;
+
+/// The sizes are published in this unit, like that of the file. Exact ones would tell every user how well each write compressed.
+const SIZE_UNIT_BYTES: u64 = 4_096;
+
 /// The reason why a recompression ended early.
 #[derive(Debug, thiserror::Error)]
 enum Interruption {
@@ -26,6 +32,8 @@ enum Interruption {
     Space,
     #[error("the store would come close to its quota; raise the quota, then compact again")]
     Quota,
+    #[error("a snapshot, a full disk or an error has interrupted it; compact again")]
+    Cancelled,
     #[error("{0}")]
     Storage(#[from] StorageError),
 }
@@ -37,6 +45,21 @@ pub(super) struct Progress {
     growth_bytes: i64,
     /// The pages that it has dirtied since its last checkpoint.
     unsaved_bytes: u64,
+}
+
+impl Progress {
+    /// Returns whether the prepared step leaves the store clear of its quota, near which a leader shortens the history of all members.
+    fn fits_quota(&self, job: &Recompression, quota: &Quota, dictionaries: u64) -> bool {
+        if job.adds_dictionary() {
+            // Each interrupted attempt leaves its dictionary behind.
+            return dictionaries < 2 || !quota.is_near();
+        }
+        let Ok(step_bytes @ 1..) = u64::try_from(job.growth_bytes()) else { return true };
+        let tolerated_bytes =
+            if job.uses_dictionary() { quota.limit_bytes() / RETRAINING_DIVISOR } else { 0 };
+        self.growth_bytes <= tolerated_bytes as i64
+            || !is_near_quota(quota.used_bytes() + GROWTH_FACTOR * step_bytes, quota.limit_bytes())
+    }
 }
 
 impl StorageActor {
@@ -54,29 +77,26 @@ impl StorageActor {
         }
     }
 
-    /// Abandons the recompression in progress, if any.
-    pub(super) fn cancel_recompression(&mut self) {
+    /// Abandons the recompression in progress, if any, and one that `is_queued`.
+    pub(super) fn cancel_recompression(&mut self, is_queued: bool) {
         self.kv.cancel_recompression();
-        if self.recompression.take().is_some() {
-            let reason =
-                "the compaction was interrupted by a full disk or a snapshot; compact again";
-            self.space.compression.update(|status| status.error = Some(reason.into()));
+        if self.recompression.take().is_some() || is_queued {
+            self.report_interruption(&Interruption::Cancelled);
         }
     }
 
     /// Publishes what compression saves. Keeps the last figures if the store cannot be read.
     pub(super) fn publish_compression(&self) {
         let Ok(size) = self.kv.reader().snapshot().data_size() else { return };
-        let ratio =
-            size.map(|size| size.plain_bytes.max(1) as f64 / size.stored_bytes.max(1) as f64);
-        let size = size.unwrap_or_default();
+        let round = |bytes: u64| bytes.div_ceil(SIZE_UNIT_BYTES).saturating_mul(SIZE_UNIT_BYTES);
+        let [plain_bytes, stored_bytes] =
+            size.map_or([0; 2], |it| [it.plain_bytes, it.stored_bytes].map(round));
+        let ratio = size.map(|_| plain_bytes.max(1) as f64 / stored_bytes.max(1) as f64);
         self.metrics.compression_ratio.set(ratio.unwrap_or(f64::NAN));
-        self.metrics
-            .compression_saved_bytes
-            .set(size.plain_bytes.saturating_sub(size.stored_bytes));
+        self.metrics.compression_saved_bytes.set(plain_bytes.saturating_sub(stored_bytes));
         self.space.compression.update(|status| {
             status.ratio = ratio.map(|ratio| (ratio * 100.0).round() / 100.0);
-            (status.plain_bytes, status.stored_bytes) = (size.plain_bytes, size.stored_bytes);
+            (status.plain_bytes, status.stored_bytes) = (plain_bytes, stored_bytes);
         });
     }
 
@@ -111,14 +131,9 @@ impl StorageActor {
         if self.space.is_scarce() {
             return Err(Interruption::Space);
         }
-        let (growth_bytes, quota) = (job.growth_bytes(), &self.space.quota);
-        progress.growth_bytes += growth_bytes;
-        // Near its quota, a leader would shorten the history of all members.
-        let used_bytes = quota.used_bytes() + GROWTH_FACTOR * growth_bytes.unsigned_abs();
-        if growth_bytes > 0
-            && progress.growth_bytes > 0
-            && is_near_quota(used_bytes, quota.limit_bytes())
-        {
+        progress.growth_bytes += job.growth_bytes();
+        let dictionaries = self.space.compression.get().dictionaries;
+        if !progress.fits_quota(&job, &self.space.quota, dictionaries) {
             return Err(Interruption::Quota);
         }
         let dirty_bytes = self.kv.dirty_bytes();

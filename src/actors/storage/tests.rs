@@ -1,5 +1,8 @@
 //! Tests of the storage actor on an in-memory disk.
 
+#[cfg(not(feature = "rocksdb"))]
+mod recompression;
+
 use std::sync::Arc;
 
 use actix::Actor;

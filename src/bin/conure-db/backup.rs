@@ -22,7 +22,7 @@ use conuredb::storage::encryption::Keyring;
 use conuredb::storage::encryption::stream::{self, Decryptor};
 use conuredb::storage::store::StoreOptions;
 use conuredb::text::{self, NotText};
-use conuredb::types::{ClusterId, Compression, MAX_NODE_NAME_BYTES};
+use conuredb::types::{ClusterId, MAX_NODE_NAME_BYTES};
 use serde_json::{Value, json};
 
 pub use self::report::{
@@ -84,9 +84,9 @@ pub struct RestoreArgs {
     /// With --from-etcd, leave out users and roles, so that authentication is off
     #[arg(long, conflicts_with = "from")]
     pub no_users: bool,
-    /// With --from-etcd, how to store the values: value or off
-    #[arg(long, value_name = "HOW", env = "CONURE_STORAGE__COMPRESSION", default_value = "value")]
-    pub compression: Compression,
+    /// With --from-etcd, how to store the values: value or off [default: CONURE_STORAGE__COMPRESSION, or value]
+    #[arg(long, value_name = "HOW", conflicts_with = "from")]
+    pub compression: Option<String>,
     /// Restore this revision of a continuous backup, instead of the newest
     #[arg(long, value_name = "N", conflicts_with_all = ["at", "from_etcd"])]
     pub revision: Option<u64>,

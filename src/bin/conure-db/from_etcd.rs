@@ -4,6 +4,7 @@ use std::fs::{File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use conuredb::config;
 use conuredb::storage::backup::etcd::{Accounts, EtcdError, FromEtcd, import_etcd_with};
 use conuredb::storage::backup::restore::{NewNode, RestoreError};
 use conuredb::storage::bolt::read::BoltError;
@@ -24,11 +25,13 @@ const DATABASE_PATHS: [&str; 3] = ["member/snap/db", "snap/db", "db"];
 const MARKERS: [&str; 3] = ["member/snap", "member/wal", "snap/db"];
 
 pub fn run(args: &RestoreArgs, source: &Path, out: &mut dyn Write) -> Result<Verdict, Failure> {
+    let compression =
+        config::compression(args.compression.as_deref()).map_err(Failure::CannotOpen)?;
     let path = find_database(source).map_err(Failure::CannotOpen)?;
     let file = open(&path).map_err(Failure::CannotOpen)?;
     let disk = open_target(&args.data_dir, &args.keys.load()?)?;
     let node = new_node(&args.node_id)?;
-    let mut options = import_options(args.compression);
+    let mut options = import_options(compression);
     options.with_accounts = !args.no_users;
     match import_etcd_with(&disk, options, &node, file) {
         Ok(outcome) => {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tonic::Status;
 
-use crate::actors::messages::Compact;
+use crate::actors::messages::{Compact, RequestError};
 use crate::etcd::error;
 use crate::etcd::proto::{DefragmentRequest, DefragmentResponse};
 use crate::etcd::rpc::call::Call;
@@ -31,6 +31,11 @@ pub async fn defragment(
     while node::status(frontend).await.map_err(error::from_node_error)?.compacting {
         call.check_deadline()?;
         sleep(POLL_INTERVAL).await;
+    }
+    if let Some(cause) = frontend.gateway.storage().compression.as_ref().and_then(|it| it.failure())
+    {
+        let detail = format!("the compaction left some values as they were: {cause}");
+        return Err(error::from_node_error(RequestError::Refused { detail }));
     }
     Ok(DefragmentResponse {})
 }

@@ -40,17 +40,21 @@ fn only_values_that_shrink_are_compressed() {
 }
 
 #[test]
-fn backoff_applies_to_one_size_and_ends() {
-    let mut compressor = Compressor::default();
-    for seed in 0..1_000 {
-        assert!(compressor.compress_with_backoff(&random_bytes(seed, 1_000)).is_none());
+fn backoff_applies_to_one_size_and_ends_even_if_values_alternate() {
+    let (random, mut total_skipped) = (random_bytes(1, 1_000), 0);
+    for failures in 300..308 {
+        let mut compressor = Compressor::default();
+        assert!((0..failures).all(|_| compressor.compress_with_backoff(&random).is_none()));
+        assert!(compressor.compress_with_backoff(&[0; 4_000]).is_some());
+        let results = Vec::from_iter((0..400).map(|_| {
+            compressor.compress_with_backoff(&random);
+            compressor.compress_with_backoff(&[0; 1_000]).is_some()
+        }));
+        let skipped = results.iter().take_while(|has_shrunk| !**has_shrunk).count();
+        assert!(skipped < 200 && !results[skipped..].contains(&false), "{skipped}");
+        total_skipped += skipped;
     }
-    assert!(compressor.compress_with_backoff(&[0; 4_000]).is_some());
-    let results =
-        Vec::from_iter((0..100).map(|_| compressor.compress_with_backoff(&[0; 1_000]).is_some()));
-    let skipped = results.iter().take_while(|has_shrunk| !**has_shrunk).count();
-    assert!((1..usize::from(BACKOFF_INTERVAL)).contains(&skipped), "{skipped}");
-    assert!(!results[skipped..].contains(&false));
+    assert!(total_skipped > 0);
 }
 
 #[test]

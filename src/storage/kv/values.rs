@@ -170,6 +170,11 @@ impl KvSnapshot {
         Ok(Some(DataSize { plain_bytes, stored_bytes }))
     }
 
+    /// Returns the size of history as this node stores it.
+    pub fn stored_history_bytes(&self) -> Result<u64, StorageError> {
+        Ok(self.metadata.change_bytes.saturating_sub_signed(self.saved_bytes()?.history))
+    }
+
     /// Returns the number of dictionaries.
     pub fn dictionary_count(&self) -> Result<usize, StorageError> {
         Ok(self.dictionary_keys()?.len())

@@ -84,6 +84,7 @@ impl BesideArgs {
             batch: 1,
             clients: self.clients,
             value_bytes: self.value_bytes,
+            values: None,
             seconds: self.seconds,
             rounds: self.rounds,
             keys: self.keys,

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
+use super::samples::Samples;
+
 /// The maximum number of clients that one thread can drive. With more, the benchmark would measure the load generator.
 const MAX_CLIENTS: i64 = 10_000;
 
@@ -26,6 +28,9 @@ pub struct ClusterArgs {
     /// Size of each value in bytes
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=1_048_576))]
     pub value_bytes: u32,
+    /// Write the values of this export, in JSON Lines, instead of random bytes
+    #[arg(long, value_name = "FILE", value_parser = Samples::read, conflicts_with = "value_bytes")]
+    pub values: Option<Samples>,
     /// Measured duration of a round in seconds
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3_600))]
     pub seconds: u32,

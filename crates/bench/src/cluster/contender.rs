@@ -46,7 +46,8 @@ impl Contender {
         eprintln!("starting {system}");
         let running = RunningSystem::start(system, args, dir).await?;
         let started_empty = args.target.is_empty() || system != System::Conure;
-        let keys = Rc::new(Keys::new(args.keys, args.value_bytes, args.run.seed, started_empty));
+        let keys = Keys::new(args.keys, args.value_bytes, args.run.seed, started_empty);
+        let keys = Rc::new(keys.with_samples(args.values.clone()));
         let mut rng = Rng::new(args.run.seed, 0);
         if args.op.reads() || args.delays.read_ms.is_some() {
             eprintln!("{system}: loading {} keys", args.keys);

@@ -9,11 +9,13 @@ use bytes::Bytes;
 
 use super::args::Dist;
 use super::client::Pair;
+use super::samples::Samples;
 use crate::data::{Rng, Values};
 
 /// All keys of a system, with the write count of each.
 pub struct Keys {
     values: Values,
+    samples: Option<Samples>,
     /// The write count by key number; 0 for a key that was never written.
     generations: RefCell<Vec<u32>>,
     /// Whether the system started empty. Nodes that were already running may have keys from earlier runs.
@@ -25,8 +27,21 @@ impl Keys {
     pub fn new(count: u32, value_bytes: u32, seed: u64, started_empty: bool) -> Keys {
         Keys {
             values: Values::new(value_bytes as usize, seed),
+            samples: None,
             generations: RefCell::new(vec![0; count as usize]),
             started_empty,
+        }
+    }
+
+    /// Uses `samples` instead of random values.
+    pub fn with_samples(self, samples: Option<Samples>) -> Keys {
+        Keys { samples, ..self }
+    }
+
+    fn value(&self, number: usize, generation: u32) -> Bytes {
+        match &self.samples {
+            Some(samples) => samples.value(number, generation),
+            None => self.values.value(number, generation),
         }
     }
 
@@ -48,7 +63,7 @@ impl Keys {
 
     /// Returns the value for the next write of a key.
     pub fn next_value(&self, number: usize) -> Bytes {
-        self.values.value(number, self.generations.borrow()[number] + 1)
+        self.value(number, self.generations.borrow()[number] + 1)
     }
 
     /// Records that the write of `next_value` was acknowledged.
@@ -59,7 +74,7 @@ impl Keys {
     /// Checks a read against the key's latest write.
     pub fn check(&self, number: usize, found: Option<&Bytes>) -> Result<(), String> {
         let generation = self.generations.borrow()[number];
-        let expected = (generation > 0).then(|| self.values.value(number, generation));
+        let expected = (generation > 0).then(|| self.value(number, generation));
         match (found, expected) {
             (None, None) => Ok(()),
             (Some(_), None) if !self.started_empty => Ok(()),

@@ -55,6 +55,7 @@ mod probes;
 pub mod process;
 pub mod report;
 pub mod round;
+mod samples;
 pub mod security;
 #[cfg_attr(not(target_os = "linux"), path = "slow_disk/unsupported.rs")]
 pub mod slow_disk;

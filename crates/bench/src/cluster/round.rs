@@ -87,7 +87,8 @@ pub async fn run_with(
         Op::Txn => u64::from(args.batch),
         _ => 0,
     };
-    let pair_bytes = Keys::name(0).len() as u64 + u64::from(args.value_bytes);
+    let value_bytes = args.values.as_ref().map_or(args.value_bytes.into(), |it| it.mean_bytes());
+    let pair_bytes = Keys::name(0).len() as u64 + value_bytes;
     let processes = running.processes();
     let mut measurement =
         shared.window.measure(tasks, running.system, processes, puts * pair_bytes).await?;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use conure_harness::incompressible;
 use conuredb::actors::messages::Write;
 use conuredb::actors::messages::replica::{GetReplicas, ReplicaMember, Replicas};
 use conuredb::eventual::step::{Coverage, Step};
@@ -201,7 +202,7 @@ fn full_node_takes_deletes_and_then_catches_up() {
         });
         let (condition, lifetime) = (Condition::None, Lifetime::Unbounded);
         for name in deleted.iter().chain(&kept) {
-            let value = Bytes::from(vec![0; 16_000]);
+            let value = Bytes::from(incompressible(0, 16_000));
             write(&world, "n1", Operation::Put { key: key(name), value, condition, lifetime })
                 .await;
             sleep(Duration::from_millis(30)).await;

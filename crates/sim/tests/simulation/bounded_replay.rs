@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use conure_harness::incompressible;
 use conure_simulation::client::{put, wait_for, wait_for_voters};
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
@@ -39,7 +40,9 @@ async fn start_filled(world: &World, names: &[&str]) {
 /// Sends `KEYS` puts to this number of keys.
 async fn scatter_puts(world: &World, keys: usize) {
     for number in 0..KEYS {
-        put(world, "n1", &(number * 7 % keys).to_string(), &[7; 1_500], None).await.unwrap();
+        put(world, "n1", &(number * 7 % keys).to_string(), &incompressible(7, 1_500), None)
+            .await
+            .unwrap();
     }
 }
 
@@ -60,7 +63,9 @@ fn log_that_a_slow_volume_cannot_read_in_time_causes_a_checkpoint() {
             wait_for_voters(&world, &["n1"], 1).await;
             let checkpoint_after = async |puts: usize| {
                 for number in 0..puts {
-                    put(&world, "n1", &number.to_string(), &[7; 30_000], None).await.unwrap();
+                    put(&world, "n1", &number.to_string(), &incompressible(7, 30_000), None)
+                        .await
+                        .unwrap();
                 }
                 sleep(Duration::from_secs(2)).await;
                 world.resource_usage("n1").unwrap().checkpoint_index
@@ -118,7 +123,10 @@ fn full_disk_ends_the_warm_up() {
         World::run(1, async |world| {
             start_filled(&world, &["n1"]).await;
             world.set_free_space("n1", free_bytes);
-            while free_bytes.is_some() && put(&world, "n1", "0", &[7; 1_500], None).await.is_ok() {}
+            while free_bytes.is_some()
+                && put(&world, "n1", "0", &incompressible(7, 1_500), None).await.is_ok()
+            {
+            }
             world.crash("n1");
             world.try_start("n1", roomy_options("n1")).await.unwrap();
             sleep(Duration::from_secs(1)).await;

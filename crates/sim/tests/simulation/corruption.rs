@@ -6,6 +6,7 @@ mod interruptions;
 use std::sync::Arc;
 use std::time::Duration;
 
+use conure_harness::incompressible;
 use conure_simulation::client::{self as clients, wait_for};
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
@@ -42,11 +43,13 @@ pub fn corrupt_marks(disk: &MemDisk, prefix: &str) -> usize {
 /// Puts a record that contains [`MARK`], followed by `others` more records. The marked value is large enough for an
 /// overflow page, which is read only for that value.
 pub async fn put_marked(world: &World, node: &str, others: usize) -> Vec<u8> {
-    let marked = [MARK, &[0; 2_000]].concat();
+    let marked = [MARK, &incompressible(0, 2_000)].concat();
     clients::put(world, node, "marked", &marked, None).await.expect("write failed");
     for number in 0..others {
         let key = format!("key-{number}");
-        clients::put(world, node, &key, &[7; 1_000], None).await.expect("write failed");
+        clients::put(world, node, &key, &incompressible(7, 1_000), None)
+            .await
+            .expect("write failed");
     }
     marked
 }
@@ -371,7 +374,7 @@ fn single_node_reports_corruption_and_serves_intact_data() {
         let Err(RequestError::Storage { detail }) = refused else { panic!("{refused:?}") };
         assert!(detail.contains("damaged at byte"), "{detail}");
         let read = clients::get(&world, "n1", "key-7").await.expect("read failed");
-        assert_eq!(read.as_deref(), Some(&[7; 1_000][..]));
+        assert_eq!(read.as_deref(), Some(&incompressible(7, 1_000)[..]));
     });
 }
 

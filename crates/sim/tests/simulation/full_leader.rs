@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use conure_harness::incompressible;
 use conure_simulation::client::{self as clients, wait_for};
 use conure_simulation::world::World;
 use conuredb::actors::messages::RequestError;
@@ -13,7 +14,7 @@ use super::{NAMES, put_eventually, start_three_nodes};
 pub async fn fill_disks(world: &World, names: &[&str]) {
     names.iter().for_each(|name| world.set_free_space(name, Some(0)));
     wait_for(world, "the disks to be full", async |world| {
-        let _ = clients::put(world, "n1", "filler", &[0; 2_000], None).await;
+        let _ = clients::put(world, "n1", "filler", &incompressible(0, 2_000), None).await;
         names.iter().all(|name| world.is_disk_full(name)).then_some(())
     })
     .await;

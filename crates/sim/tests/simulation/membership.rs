@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use conure_harness::incompressible;
 use conure_simulation::client::{
     self as clients, are_healthy, get, join, join_request, leader, put, remove, send_join, status,
     wait_for, wait_for_voters,
@@ -89,7 +90,7 @@ fn node_that_lost_its_disk_rejoins_as_new_incarnation_from_snapshot() {
         world.crash(lost);
         // Enough writes to purge the log, so that the new node needs a snapshot.
         for number in 0..200u32 {
-            put(&world, &leader_name, &format!("k{number}"), &[7; 1_000], None)
+            put(&world, &leader_name, &format!("k{number}"), &incompressible(7, 1_000), None)
                 .await
                 .expect("write failed");
         }
@@ -101,7 +102,7 @@ fn node_that_lost_its_disk_rejoins_as_new_incarnation_from_snapshot() {
         assert_ne!(id_of(&world, &leader_name, lost).await, previous_id, "an id was used twice");
         for number in [0, 57, 199] {
             let read = get(&world, lost, &format!("k{number}")).await.expect("read failed");
-            assert_eq!(read.as_deref(), Some(&[7; 1_000][..]), "k{number}");
+            assert_eq!(read.as_deref(), Some(&incompressible(7, 1_000)[..]), "k{number}");
         }
         // The installed snapshot survives a crash of the new node.
         world.crash(lost);
@@ -137,7 +138,7 @@ fn snapshot_transfer_resumes_after_disconnect() {
         // The snapshot has several chunks that take one second each to send, so the transfer outlasts the link cuts
         // below.
         for number in 0..200u32 {
-            put(&world, &leader_name, &format!("k{number}"), &[7; 16_000], None)
+            put(&world, &leader_name, &format!("k{number}"), &incompressible(7, 16_000), None)
                 .await
                 .expect("write failed");
         }
@@ -172,7 +173,7 @@ fn snapshot_transfer_resumes_after_disconnect() {
         .await;
         for number in [0, 57, 99] {
             let read = get(&world, lost, &format!("k{number}")).await.expect("read failed");
-            assert_eq!(read.as_deref(), Some(&[7; 16_000][..]), "k{number}");
+            assert_eq!(read.as_deref(), Some(&incompressible(7, 16_000)[..]), "k{number}");
         }
     });
 }

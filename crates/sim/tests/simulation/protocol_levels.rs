@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use conure_harness::incompressible;
 use conure_simulation::client::{
     self as clients, get, join, put, remove, status, wait_for, wait_for_voters,
 };
@@ -257,7 +258,7 @@ fn verdict_knows_the_full_disk_of_an_older_member() {
         world.kill("n3");
         world.set_free_space("n2", Some(0));
         wait_for(&world, "a refused put", async |world| {
-            let result = put(world, "n1", "k", &[0; 2_000], None).await;
+            let result = put(world, "n1", "k", &incompressible(0, 2_000), None).await;
             matches!(result, Err(RequestError::StorageFull { .. })).then_some(())
         })
         .await;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use conure_harness::incompressible;
 use conure_simulation::client::{self as clients, wait_for};
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
@@ -18,7 +19,8 @@ async fn start_leader(world: &World) {
     let timing = RaftTiming { snapshot_bytes_per_second: 1 << 20, ..defaults.timing };
     world.try_start("n1", NodeOptions { timing, ..defaults }).await.expect("node failed to start");
     for number in 0..128 {
-        put_eventually(world, "n1", &format!("key-{number}"), &[number; 16 << 10]).await;
+        put_eventually(world, "n1", &format!("key-{number}"), &incompressible(number, 16 << 10))
+            .await;
     }
     sleep(Duration::from_secs(2)).await;
 }

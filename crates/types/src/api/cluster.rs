@@ -58,14 +58,22 @@ pub struct CompressionStatus {
     pub setting: String,
     /// `plain_bytes` divided by `stored_bytes`. `None`, with both 0, if the node does not know them.
     pub ratio: Option<f64>,
-    /// The size of the keys, the values and the history without compression.
+    /// The size of the keys, the values and the history without compression, rounded up to 4 KiB.
     pub plain_bytes: u64,
-    /// Their size as this node stores them, without the overhead of pages.
+    /// Their size as this node stores them, without the overhead of pages, rounded likewise.
     pub stored_bytes: u64,
     /// The number of dictionaries in the store.
     pub dictionaries: u64,
     /// The reason why the last requested compaction left some values as they were.
     pub error: Option<String>,
+}
+
+impl CompressionStatus {
+    /// Returns the error if the last requested compaction counts as failed. With the default setting and without a dictionary
+    /// it does not, because the values that it left are merely larger than they could be.
+    pub fn failure(&self) -> Option<&str> {
+        self.error.as_deref().filter(|_| self.setting != "value" || self.dictionaries > 0)
+    }
 }
 
 /// The fields of `GET /status` that describe the node's storage and are not in [`Status`].

@@ -126,7 +126,8 @@ impl Enforcer<'_> {
             return Ok(None);
         }
         let effective = state.history_bounds()?;
-        let own = self.space.history_bounds(self.retention, effective, state.kept_changes().1);
+        let own =
+            self.space.history_bounds(self.retention, effective, state.stored_history_bytes()?);
         if own.space_bytes != effective.space_bytes {
             match own.space_bytes {
                 Some(bytes) => log::info!(

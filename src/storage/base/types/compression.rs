@@ -27,18 +27,3 @@ impl Compression {
         }
     }
 }
-
-impl std::str::FromStr for Compression {
-    type Err = UnknownCompression;
-
-    fn from_str(name: &str) -> Result<Compression, UnknownCompression> {
-        let found = Compression::ALL.iter().find(|it| it.name().eq_ignore_ascii_case(name));
-        found.copied().ok_or(UnknownCompression)
-    }
-}
-
-/// The error for a name that is not a [`Compression`].
-#[derive(Debug, thiserror::Error)]
-#[error("expected value, dictionary or off")]
-#[non_exhaustive]
-pub struct UnknownCompression;

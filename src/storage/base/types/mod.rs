@@ -33,7 +33,7 @@ pub use conure_types::api::cluster::AskedBy;
 pub use conure_types::types::*;
 
 pub use self::access::*;
-pub use self::compression::{Compression, UnknownCompression};
+pub use self::compression::Compression;
 pub use self::etcd::*;
 #[doc(hidden)]
 pub use self::footprint::{KeyUse, Keys};

@@ -208,6 +208,16 @@ impl Recompression {
         Ok(())
     }
 
+    /// Returns whether the prepared step adds a dictionary.
+    pub fn adds_dictionary(&self) -> bool {
+        matches!(self.phase, Phase::Adopting(Some(_)))
+    }
+
+    /// Returns whether values are being rewritten with a dictionary.
+    pub fn uses_dictionary(&self) -> bool {
+        self.rewriter.encoder.compressor.dictionary().is_some()
+    }
+
     /// Returns by how many bytes the prepared step makes the values longer.
     pub fn growth_bytes(&self) -> i64 {
         self.rewriter.prepared.iter().map(|rewrite| rewrite.growth_bytes).sum()

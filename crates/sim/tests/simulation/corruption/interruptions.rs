@@ -39,7 +39,9 @@ fn voter_whose_replacement_is_interrupted_becomes_a_voter_again() {
         world.kill("n3");
         for number in 0..200 {
             let key = format!("early-{number}");
-            clients::put(&world, "n1", &key, &[7; 1_000], None).await.expect("write failed");
+            clients::put(&world, "n1", &key, &incompressible(7, 1_000), None)
+                .await
+                .expect("write failed");
         }
         world.start("n3", &["n1"]).await;
         clients::wait_for_voters(&world, &NAMES, 3).await;
