@@ -28,7 +28,7 @@ pub(super) struct WriteSize {
     pub change_bytes: u64,
     /// An estimate of the additional disk space that its changes need.
     pub disk_bytes: u64,
-    /// What compression saves of its records. Unlike the other sizes, it differs between nodes.
+    /// The bytes that compression saves in its records. Unlike the other sizes, this differs between nodes.
     pub saved_bytes: u64,
 }
 

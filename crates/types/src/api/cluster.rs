@@ -49,7 +49,7 @@ pub struct Status {
     pub open: bool,
 }
 
-/// The field `compression` of `GET /status`: how one node stores values.
+/// The field `compression` of `GET /status`: one node's setting and its effect.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
 #[serde(default)]
 #[non_exhaustive]

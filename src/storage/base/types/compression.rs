@@ -1,6 +1,6 @@
 //! The setting for the compression of stored values.
 
-/// How a node stores the values that it writes. Every node can read all forms, so the members of a cluster may differ.
+/// The compression of the values that a node writes. Every node can read all forms, so the members of a cluster may differ.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Compression {

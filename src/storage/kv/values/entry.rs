@@ -13,7 +13,7 @@ use crate::storage::{TreeId, record_head};
 /// The trees of such entries. Values move only from the first to the second.
 pub const VALUE_TREES: [TreeId; 2] = [KV, CHANGES];
 
-/// What the head of an entry says about its value.
+/// The size and the form of a value, read from the head of its entry.
 #[derive(Clone, Copy)]
 pub struct ValueSize {
     pub plain_len: usize,
