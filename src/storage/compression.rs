@@ -20,7 +20,9 @@ use super::record_head::PLAIN_LEN_BYTES;
 /// limit is part of the format: it bounds what a reader allocates.
 pub const VALUE_BYTES: RangeInclusive<usize> = 128..=2 << 20;
 
-const LEVEL: i32 = 3;
+/// The levels of zstd without and with a dictionary. docs/design/storage.md compares the alternatives.
+const LEVEL: i32 = 1;
+const DICTIONARY_LEVEL: i32 = 3;
 
 /// A value is stored compressed if that saves at least `1 / MIN_SAVING_DIVISOR` of it.
 const MIN_SAVING_DIVISOR: usize = 8;
@@ -139,7 +141,7 @@ impl Compressor {
     /// Returns a compressor that uses a dictionary, or `None` if that is malformed.
     pub fn with_dictionary(bytes: &[u8]) -> Option<Compressor> {
         Some(Compressor {
-            dictionary: Some(CDict::try_create(bytes, LEVEL)?),
+            dictionary: Some(CDict::try_create(bytes, DICTIONARY_LEVEL)?),
             ..Compressor::default()
         })
     }
