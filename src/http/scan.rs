@@ -35,6 +35,7 @@ use crate::types::{Condition, KeyRange, Operation, Revision};
 use cursor::{Cursor, ScanPlan};
 use ndjson::NdjsonStream;
 use page::Page;
+use pins::Demand;
 
 /// The page size if the request has no `limit`.
 const DEFAULT_LIMIT: usize = 100;
@@ -58,6 +59,7 @@ pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
     }
     let is_ndjson = headers::wants(request, headers::NDJSON);
     let limit = params.count("limit")?;
+    let last_page_entries = if headers::is_last_page(request.headers())? { limit } else { None };
     let (read, plan, fingerprint, permit) = match params.bytes("cursor") {
         None => {
             let plan = parse_plan(&params)?;
@@ -101,8 +103,11 @@ pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
         return Ok(reply.stale_for(stale_for).revision(revision));
     }
     let max_limit = state.options.limits.max_scan_results;
-    let to_cursor = |remaining| {
-        state.pinned_views.pin(read);
+    let demand = if params.has("cursor") { Demand::Shown } else { Demand::Unknown };
+    let to_cursor = |remaining, entries| {
+        if last_page_entries != Some(entries) {
+            state.pinned_views.pin(read, demand);
+        }
         Cursor { revision, fingerprint, remaining }.encode() + &node_tag(state)
     };
     let reply = if plan.usage {
@@ -110,7 +115,7 @@ pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
         let page =
             usage::build(&state.reads, &view.uncached(), plan, limit, deadline, &mut hold).await;
         let (mut usage, remaining) = page.map_err(|error| error.into_problem(request))?;
-        usage.next = remaining.map(to_cursor);
+        usage.next = remaining.map(|plan| to_cursor(plan, usage.common_prefixes.len()));
         Reply::sorted_json(&usage)
     } else {
         let limit = limit.unwrap_or(DEFAULT_LIMIT).min(max_limit);
@@ -120,7 +125,7 @@ pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
             page::build(&state.reads, &view, plan, limit, deadline, &mut hold).await
         };
         let mut page = page.map_err(|error| error.into_problem(request))?;
-        let next = page.next.take().map(to_cursor);
+        let next = page.next.take().map(|plan| to_cursor(plan, page.entries));
         page_reply(page, next, revision)
     };
     Ok(reply.holding(hold).header(vary.0, vary.1).stale_for(stale_for).revision(revision))
@@ -313,6 +318,7 @@ async fn view_for_cursor(
     }
     let (current, permit) = node::read_unrestricted(query, request, state).await?;
     let view = history::view_at(&*current.view, cursor.revision).map_err(|problem| {
+        state.pinned_views.note_failed_scan();
         problem
             .hint("restart the scan, or continue from the last key with start= at a later revision")
     })?;

@@ -331,6 +331,11 @@ pub const IDEMPOTENCY_KEY: Header = header(
     HeaderFormat::Pattern("^[ -~]+$"),
     "A unique text such as a UUID, or `<client>:<sequence>`. A write that is retried with the same key is applied only once.",
 );
+pub const LAST_PAGE: Header = header(
+    "X-Conure-Last-Page",
+    HeaderFormat::Pattern("^(true|false)$"),
+    "With `true`, a page that has `limit` entries pins no revision, because the client will not ask for the next one.",
+);
 pub const LAST_EVENT_ID: Header = header(
     "Last-Event-ID",
     HeaderFormat::Pattern(r"^([0-9a-f]+\.)?[0-9]*$"),

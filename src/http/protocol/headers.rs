@@ -11,6 +11,7 @@
 use actix_web::HttpRequest;
 use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 
+use crate::api::item::LAST_PAGE_HEADER;
 use crate::http::error::Problem;
 use crate::types::{Condition, LeaseId, MAX_CLIENT_BYTES, RequestId, Revision};
 
@@ -157,6 +158,15 @@ pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<RequestId>, Problem
         ));
     }
     Ok(Some(parsed.unwrap_or_else(|| RequestId::opaque(key.as_bytes()))))
+}
+
+/// Parses `X-Conure-Last-Page`.
+pub(crate) fn is_last_page(headers: &HeaderMap) -> Result<bool, Problem> {
+    match single_value(headers, &HeaderName::from_static(LAST_PAGE_HEADER))? {
+        None | Some("false") => Ok(false),
+        Some("true") => Ok(true),
+        Some(_) => Err(Problem::parameter(LAST_PAGE_HEADER, "must be true or false")),
+    }
 }
 
 /// Returns whether `Accept` explicitly lists JSON.

@@ -36,6 +36,7 @@ pub const LARGE_ENTRY_BYTES: usize = 64 * 1024;
 /// A page as unterminated JSON: `{"items":[…]` and, with a delimiter, `,"common_prefixes":[…]`.
 pub struct Page {
     pub json: Vec<u8>,
+    pub entries: usize,
     /// The remainder of the scan.
     pub next: Option<ScanPlan>,
 }
@@ -109,6 +110,7 @@ pub async fn build(
     let mut rest = reads.scan(view, &remaining.range, remaining.reverse, true, 1);
     let has_more = is_full && rest.next().await.transpose()?.is_some();
     Ok(Page {
+        entries: writer.entries,
         json: writer.finish(remaining.delimiter.is_some()),
         next: has_more.then_some(remaining),
     })

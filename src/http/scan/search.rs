@@ -33,7 +33,7 @@ pub async fn build(
     let mut is_late = false;
     while examined_keys < MAX_EXAMINED_KEYS && examined_bytes < MAX_EXAMINED_BYTES && !is_late {
         let Some((key, mut record)) = entries.next().await.transpose()? else {
-            return Ok(Page { json: writer.finish(false), next: None });
+            return Ok(Page { entries: writer.entries, json: writer.finish(false), next: None });
         };
         if finder.find(key.as_bytes()).is_some() {
             if writer.entries >= limit || writer.len_bytes() >= MAX_PAGE_BYTES {
@@ -64,5 +64,5 @@ pub async fn build(
     if let Some(key) = last {
         plan.advance_past(&key, None);
     }
-    Ok(Page { json: writer.finish(false), next: Some(plan) })
+    Ok(Page { entries: writer.entries, json: writer.finish(false), next: Some(plan) })
 }

@@ -144,7 +144,10 @@ async fn every_documented_parameter_and_header_is_read() {
                     is_unknown
                 }
                 _ if parameter["schema"].get("pattern").is_some() => {
-                    let probe = valid.clone().header(&format!("{name}: naïve"));
+                    let mut probe = valid.clone().header(&format!("{name}: naïve"));
+                    if name == "X-Conure-Last-Page" {
+                        probe = probe.target("/kv?prefix=");
+                    }
                     probe.send(&server).await.status != 400
                 }
                 // These headers accept any value, so an invalid one cannot show that they are read. The documented

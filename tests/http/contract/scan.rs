@@ -127,19 +127,40 @@ async fn cursor_works_on_any_node_while_revision_is_retained() {
 }
 
 #[actix_web::test]
+async fn first_pages_do_not_evict_a_revision_that_their_history_has() {
+    let server = server_with_keys(with_one_pin(), &["a", "b"]).await;
+    let first = server.get("/kv?prefix=&limit=1").await.json();
+    for key in ["c", "d", "e"] {
+        server.put(&format!("/kv/{key}"), b"").await;
+        assert!(server.get("/kv?prefix=&limit=1").await.json()["next"].is_string());
+    }
+    *server.fake.oldest.lock().unwrap() = 6;
+    let rest = server.get(&format!("/kv?cursor={}", first["next"].as_str().unwrap())).await;
+    assert_eq!(keys(&rest), ["b"]);
+}
+
+fn with_one_pin() -> HttpOptions {
+    let limits = Limits { max_pinned_scans: 1, ..Limits::default() };
+    HttpOptions { limits, ..HttpOptions::default() }
+}
+
+#[actix_web::test]
 async fn pin_beyond_the_limit_evicts_the_earlier_pin() {
-    let options = HttpOptions {
-        limits: Limits { max_pinned_scans: 1, ..Limits::default() },
-        ..HttpOptions::default()
-    };
-    let server = server_with_keys(options, &["a", "b"]).await;
+    let server = server_with_keys(with_one_pin(), &["a", "b"]).await;
     let first = server.get("/kv?prefix=&limit=1").await.json();
     server.put("/kv/c", b"").await;
+    *server.fake.oldest.lock().unwrap() = 4;
     let second = server.get("/kv?prefix=&limit=1").await.json();
     server.put("/kv/d", b"").await;
     *server.fake.oldest.lock().unwrap() = 5;
     let target = |page: &Value| format!("/kv?cursor={}", page["next"].as_str().unwrap());
+    let is_limit_reported = async || {
+        let metrics = server.get("/metrics").await;
+        String::from_utf8_lossy(&metrics.body).contains("\"pinned_scans\"} 1")
+    };
+    assert!(!is_limit_reported().await, "the evicted cursor may never be used");
     server.get(&target(&first)).await.assert_problem(410, "revision_trimmed");
+    assert!(is_limit_reported().await);
     assert_eq!(keys(&server.get(&target(&second)).await), ["b", "c"]);
 }
 

@@ -15,6 +15,10 @@ use serde::{Deserialize, Serialize, Serializer};
 pub use crate::compat::names::api_item::*;
 use crate::types::{BadLeaseId, LeaseId, Record, Revision};
 
+/// The request header, with the value `true`, by which a client says that it will not continue a page that has `limit` entries.
+#[doc(hidden)]
+pub const LAST_PAGE_HEADER: &str = "x-conure-last-page";
+
 /// Standard base64 with padding, using SIMD instructions if the CPU has them.
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 pub static BASE64: LazyLock<engine::Simd> =

@@ -6,8 +6,8 @@ use super::{
 };
 use crate::http::contract::parameters::{
     self as p, DELETED, ETAG, Header, IDEMPOTENCY_KEY, IF_MATCH, IF_NONE_MATCH_READ,
-    IF_NONE_MATCH_WRITE, LAST_EVENT_ID, LEASE, OPTIONAL_STORE_REVISION, Parameter, STALE_MS,
-    STORE_REVISION, TTL, UNBUFFERED, VARY,
+    IF_NONE_MATCH_WRITE, LAST_EVENT_ID, LAST_PAGE, LEASE, OPTIONAL_STORE_REVISION, Parameter,
+    STALE_MS, STORE_REVISION, TTL, UNBUFFERED, VARY,
 };
 use crate::http::contract::{Body, Content, Endpoint, Operation, Path, Resource, Success, Verb};
 use crate::http::error::Code;
@@ -178,7 +178,10 @@ pub static RESOURCES: &[Resource] = &[
         path: Path::Exact("/kv"),
         label: "kv",
         operations: &[
-            read("read", &[p::ONE_KEY, p::READ_KEY, p::RANGE, p::READ_RANGE], READ_RESPONSES),
+            Operation {
+                headers: &[IF_MATCH, IF_NONE_MATCH_READ, LAST_PAGE],
+                ..read("read", &[p::ONE_KEY, p::READ_KEY, p::RANGE, p::READ_RANGE], READ_RESPONSES)
+            },
             put("put", &[p::ONE_KEY, p::PUT_KEY]),
             delete("delete", &[p::ONE_KEY, p::DELETE_KEY, p::DELETE_RANGE]),
             modify("modify", &[p::ONE_KEY, p::MODIFY_KEY]),
