@@ -8,6 +8,7 @@ are decimal strings. Most operations are those of the library. The others are:
 * `increment` runs `count` updates of a counter concurrently, and `burst` as many puts. It returns how many failed.
 * `append` adds `value` to the end of a value with `update`. With `existing`, it creates no key.
 * `usage` returns the count and the bytes, and `folders` also the prefix of each folder that ends with a colon.
+* `get_many` reads the comma-separated keys in `value`. `page` returns the items and the next token.
 * `delete_batches` deletes a prefix, `count` keys at a time.
 * `start_node` switches to a temporary node, and returns its URLs. `stop_node` closes it.
 * `add` adds the number in `value`, with a minimum of 0. `order` does that to the key and to `to` in a transaction.

@@ -70,3 +70,18 @@ def test_failing_job_does_not_block_the_others(queue):
         queue.work_once(int)
     queue.work_once(int)
     assert [it.text for it in queue.db.scan("queue/")] == ["no number"]
+
+
+def test_job_that_kills_its_worker_goes_to_the_back_and_is_set_aside(queue):
+    def die_while_working():
+        with queue.db.lease(60) as lease:
+            return queue.claim(lease.id).text
+
+    queue.submit("poison")
+    for number in range(queue.MAX_ATTEMPTS):
+        queue.submit(str(number))
+        assert die_while_working() == "poison"
+        queue.work_once(int)
+    queue.submit("9")
+    queue.work_once(int)
+    assert [(it.key.split(b"/")[1], it.text) for it in queue.db.scan("queue/")] == [(b"failed", "poison")]

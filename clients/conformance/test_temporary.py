@@ -47,6 +47,23 @@ node = conuredb.testing.TemporaryNode()
         until(lambda: not any(tmp_path.iterdir()))
 
 
+def test_four_nodes_share_a_tmpfs_of_64_mb(tmp_path):
+    program = """
+import os, conuredb.testing
+nodes = [conuredb.testing.TemporaryNode() for _ in range(4)]
+for node in nodes:
+    for number in range(20):
+        node.client.put(f"k{number}", os.urandom(50_000))
+for node in nodes[1:]:
+    node.close()
+nodes[0].client.put("largest", os.urandom(8 << 20))
+"""
+    mount = ["unshare", "--mount", "sh", "-c", 'mount -t tmpfs -o size=64m test "$0" && TMPDIR=$0 "$@"', tmp_path]
+    if subprocess.run([*mount, "true"], capture_output=True).returncode:
+        pytest.skip("mounting needs root")
+    subprocess.run([*mount, sys.executable, "-c", program], check=True)
+
+
 def test_url_with_a_path(connect, library):
     with TemporaryNode("--eventual") as node:
         db = connect(library, [f"{node.url}/eventual/"])

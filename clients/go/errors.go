@@ -4,7 +4,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -87,7 +89,7 @@ func responseError(server string, status int, body []byte) *Error {
 		status = problem.Status
 	} else {
 		e.Code, e.Applied = "bad_response", AppliedUnknown
-		e.Detail = fmt.Sprintf("status %d is not from ConureDB's HTTP API: %.200q", status, body)
+		e.Detail = fmt.Sprintf("status %d is not from ConureDB's HTTP API: %.200q", status, summary(body))
 		if status >= 300 && status < 500 {
 			e.Applied = AppliedNo
 		}
@@ -103,6 +105,19 @@ func responseError(server string, status int, body []byte) *Error {
 		e.kind = ErrUnavailable
 	}
 	return e
+}
+
+var htmlTitle, htmlTag = regexp.MustCompile(`(?i)<title[^>]*>([^<]+)`), regexp.MustCompile(`<[^>]*>?`)
+
+// summary returns the start of a text as one line, or of an HTML page its title or else its text.
+func summary(body []byte) string {
+	text := strings.TrimSpace(string(body[:min(len(body), 4096)]))
+	if title := htmlTitle.FindStringSubmatch(text); strings.HasPrefix(text, "<") && title != nil {
+		text = title[1]
+	} else if strings.HasPrefix(text, "<") {
+		text = htmlTag.ReplaceAllString(text, " ")
+	}
+	return strings.Join(strings.Fields(text), " ")
 }
 
 func aborted(cause error) *Error {

@@ -1,6 +1,7 @@
 package conuredb
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -9,12 +10,52 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 )
+
+// concurrentGets is the number of gets that one [Client.GetMany] has in flight.
+const concurrentGets = 16
 
 // Get returns a key, or [ErrNotFound].
 func (c *Client) Get(ctx context.Context, key string, options ...Option) (Item, error) {
 	return fetchItem(ctx, c.send, http.MethodGet, key, options)
+}
+
+// GetMany returns the keys in the given order, all as of one revision, with nil for each that does not exist.
+func (c *Client) GetMany(ctx context.Context, keys []string, options ...Option) ([]*Item, error) {
+	items := make([]*Item, len(keys))
+	if len(keys) == 0 {
+		return items, nil
+	}
+	var first struct{ Revision uint64 }
+	query := url.Values{"start": {keys[0]}, "end": {keys[0] + "\x00"}, "keys_only": {"true"}}
+	if r := newCall(http.MethodGet, "/kv", query, &first, options...); !query.Has("revision") {
+		if err := c.send(ctx, r); err != nil {
+			return nil, err
+		}
+		options = append(slices.Clone(options), AtRevision(first.Revision))
+	}
+	for start := 0; start < len(keys); start += concurrentGets {
+		var gets sync.WaitGroup
+		failures := make([]error, min(concurrentGets, len(keys)-start))
+		for i := range failures {
+			gets.Add(1)
+			go func() {
+				defer gets.Done()
+				if item, err := c.Get(ctx, keys[start+i], options...); err == nil {
+					items[start+i] = &item
+				} else if !errors.Is(err, ErrNotFound) {
+					failures[i] = err
+				}
+			}()
+		}
+		gets.Wait()
+		if err := cmp.Or(failures...); err != nil {
+			return nil, err
+		}
+	}
+	return items, nil
 }
 
 func fetchItem(ctx context.Context, send func(context.Context, *call) error, method, key string, options []Option) (Item, error) {
@@ -85,7 +126,7 @@ func (c *Client) DeleteInBatches(ctx context.Context, prefix string, batchSize i
 // Revision returns the revision of the store. The prefix is any that the user may read.
 func (c *Client) Revision(ctx context.Context, prefix string) (uint64, error) {
 	var page struct{ Revision uint64 }
-	err := c.send(ctx, newCall(http.MethodGet, "/kv", url.Values{"prefix": {prefix}}, &page, KeysOnly(), PageSize(1)))
+	err := c.send(ctx, newCall(http.MethodGet, "/kv", url.Values{"prefix": {prefix}}, &page, KeysOnly(), PageSize(1), lastPage))
 	return page.Revision, err
 }
 
@@ -105,7 +146,10 @@ func (c *Client) Scan(ctx context.Context, prefix string, options ...Option) ite
 					return
 				}
 				pageSize, _ := strconv.Atoi(query.Get("limit"))
-				PageSize(min(pageSize, *r.maxItems-yielded))(r)
+				if remaining := *r.maxItems - yielded; remaining <= pageSize {
+					PageSize(remaining)(r)
+					lastPage(r)
+				}
 			}
 			if err := c.send(ctx, r); err != nil {
 				yield(Item{}, err)

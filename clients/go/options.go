@@ -63,7 +63,7 @@ func Reverse() Option { return parameter("reverse", true) }
 // KeysOnly omits the values of a scan.
 func KeysOnly() Option { return parameter("keys_only", true) }
 
-// Limit sets the most keys that a scan reads in total, or the most folders.
+// Limit sets the most keys that a scan reads in total, or that a page has, or the most folders.
 func Limit(keys int) Option { return func(r *call) { r.maxItems = &keys } }
 
 // Delimiter sets the end of a folder's name for [Client.Folders]. The default is "/".
@@ -80,6 +80,9 @@ func WithPrevious() Option { return parameter("prev", true) }
 
 // MaxBytes limits the keys and values of a mirror, plus 256 bytes per key. The default is 64 MiB.
 func MaxBytes(limit int) Option { return func(r *call) { r.maxBytes = limit } }
+
+// lastPage tells the server that no page follows a full one, so that it pins no revision.
+func lastPage(r *call) { r.header.Set("X-Conure-Last-Page", "true") }
 
 func parameter(name string, value any) Option {
 	return func(r *call) { r.query.Set(name, fmt.Sprint(value)) }

@@ -57,8 +57,9 @@ impl CompletionSource for ServerSource {
             read: ReadOptions { stale: true, ..ReadOptions::default() },
             ..Scan::default()
         };
-        let response =
-            self.runtime.block_on(async { timeout(FETCH_TIMEOUT, self.client.scan(&scan)).await });
+        let response = self.runtime.block_on(async {
+            timeout(FETCH_TIMEOUT, self.client.scan_page(&scan, None, true)).await
+        });
         let Ok(Ok(page)) = response else { return Vec::new() };
         page.items.into_iter().take(MAX_KEYS).map(|item| item.key.to_vec()).collect()
     }

@@ -80,10 +80,8 @@ impl Session {
         let mut is_first = true;
         loop {
             scan.limit = Some(remaining.min(PAGE_ITEMS));
-            let page = match &substring {
-                Some(substring) => self.client.search(&scan, substring).await?,
-                None => self.client.scan(&scan).await?,
-            };
+            let page =
+                self.client.scan_page(&scan, substring.as_deref(), remaining <= PAGE_ITEMS).await?;
             if page.items.is_empty() && page.next.is_some() {
                 scan.cursor = page.next;
                 continue;

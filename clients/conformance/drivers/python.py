@@ -83,6 +83,11 @@ class Driver:
         match op:
             case "get":
                 return await done(db.get(key, revision=revision, **flags))
+            case "get_many":
+                return await done(db.get_many(filter(None, value.split(b",")), revision=revision, **flags))
+            case "page":
+                page = await done(db.page(key, revision=revision, **flags))
+                return page.items, page.next
             case "put":
                 return str(
                     await done(

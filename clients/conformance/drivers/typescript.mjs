@@ -33,6 +33,17 @@ async function audit() {
 
 const operations = {
   get: ({ key, revision, stale }) => db.get(key, { revision, stale }),
+  get_many: ({ value, revision, stale }) =>
+    db.getMany(
+      value
+        .toString("latin1")
+        .split(",")
+        .filter(Boolean)
+        .map((it) => Buffer.from(it, "latin1")),
+      { revision, stale },
+    ),
+  page: ({ key, limit, token, reverse, revision }) =>
+    db.page({ prefix: key, limit, token, reverse, revision }).then((page) => [page.items, page.next]),
   put: ({ key, value, ttl, lease, revision, absent, keep }) =>
     db.put(key, value, { ttl, lease, ifRevision: revision, ifAbsent: absent, keepTtl: keep }),
   delete: ({ key, revision }) => db.delete(key, { ifRevision: revision }),

@@ -1,5 +1,6 @@
 // The limits on connections.
 
+import { now } from "./clock.js";
 import { type Signals, sleep } from "./waiting.js";
 
 export const IS_BROWSER = !("process" in globalThis) && ("document" in globalThis || "importScripts" in globalThis);
@@ -60,7 +61,7 @@ class Lane {
     }
     let admit = () => {};
     const turn = new Promise<void>((resolve) => this.#waiting.add((admit = resolve)));
-    await sleep(deadline - performance.now(), signals, turn);
+    await sleep(deadline - now(), signals, turn);
     return !this.#waiting.delete(admit);
   }
 

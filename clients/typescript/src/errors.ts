@@ -80,7 +80,7 @@ export function fromResponse(server: string, status: number, body: string): Conu
     status,
     applied,
     code: "bad_response",
-    detail: `status ${status} is not from ConureDB's HTTP API: ${body.slice(0, 200)}`,
+    detail: `status ${status} is not from ConureDB's HTTP API: ${JSON.stringify(summary(body))}`,
   };
   try {
     const document = JSON.parse(body);
@@ -93,6 +93,27 @@ export function fromResponse(server: string, status: number, body: string): Conu
     problem.detail += "; this server may be older than the client, and need an upgrade";
   const Class = TRANSIENT_STATUSES.includes(problem.status) ? Unavailable : (CLASSES[problem.code] ?? ConureError);
   return new Class(`${server}: ${problem.detail}`, problem.code, problem.applied);
+}
+
+/** Returns the start of a text as one line, or of an HTML page its title or else its text. */
+function summary(body: string): string {
+  let text = body.slice(0, 4096).trim();
+  if (text.startsWith("<")) text = /<title[^>]*>([^<]+)/i.exec(text)?.[1] ?? text.replace(/<[^>]*>?/g, " ");
+  return text.replace(/\s+/g, " ").trim().slice(0, 200);
+}
+
+/**
+ * Returns whether an error of `fetch` stands for a failure of the network. The standard has a `TypeError` for that. The other
+ * forms are those of node-fetch, Bun and Cloudflare Workers. Next.js throws errors to control its rendering.
+ */
+export function isNetworkFailure(error: unknown): boolean {
+  const { name, code, errno, retryable } = (error ?? {}) as Record<string, unknown>;
+  return (
+    /^(Type|Fetch|Network|Abort|Timeout)Error$/.test(`${name}`) ||
+    /^(E[A-Z]|UND_ERR_|Connection|FailedToOpenSocket)/.test(`${code}`) ||
+    errno !== undefined ||
+    retryable === true
+  );
 }
 
 /** Converts a failure of `fetch`. Only Node.js tells whether the request was sent. */

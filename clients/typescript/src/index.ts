@@ -1,5 +1,4 @@
 export { Client } from "./client.js";
-export type { LockOptions } from "./client.js";
 export {
   AccessDenied,
   ConditionFailed,
@@ -12,19 +11,22 @@ export {
 export type { Applied } from "./errors.js";
 export type {
   AddOptions,
+  ClientOptions,
   CopyOptions,
   DeletePrefixOptions,
   FolderOptions,
+  LockOptions,
+  MirrorOptions,
+  PageOptions,
   PutOptions,
   ReadOptions,
   ScanOptions,
   UpdateOptions,
   WatchOptions,
-} from "./keys.js";
+} from "./options.js";
 export type { Lease, Lock } from "./lease.js";
-export type { Mirror, MirrorOptions } from "./mirror.js";
-export type { Bounds, Change, Data, Item, Lifetime, Options, Usage } from "./model.js";
+export type { Mirror } from "./mirror.js";
+export type { Bounds, Change, Data, Item, Lifetime, Options, Page, Usage } from "./model.js";
 export type { Snapshot } from "./replica.js";
-export type { ClientOptions } from "./transport.js";
 export * as txn from "./txn.js";
 export type { Watch } from "./watch.js";

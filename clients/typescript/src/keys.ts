@@ -1,19 +1,20 @@
 // The calls on keys.
 
+import { IS_BROWSER } from "./connections.js";
 import { ConureError, hasCode } from "./errors.js";
 import {
-  type Bounds,
   type Change,
   DEADLINE,
   type Data,
   Item,
-  type Lifetime,
   type Options,
+  type Page,
   type Usage,
   type Wire,
   type WireUsage,
   base64,
   bounds,
+  concat,
   duration,
   integer,
   lifetime,
@@ -24,67 +25,31 @@ import {
   toChange,
   toUsage,
 } from "./model.js";
-import { type ClientOptions, type Reply, Transport } from "./transport.js";
+import {
+  type AddOptions,
+  type ClientOptions,
+  type CopyOptions,
+  type DeletePrefixOptions,
+  type FolderOptions,
+  NAMES,
+  type PageOptions,
+  type PutOptions,
+  type ReadOptions,
+  type ScanOptions,
+  type UpdateOptions,
+  type WatchOptions,
+  checked,
+} from "./options.js";
+import { readPage } from "./page.js";
+import { type Reply, Transport } from "./transport.js";
 import type { Compare, Op, Result } from "./txn.js";
 import { update } from "./update.js";
 import { type Watch, openWatch } from "./watch.js";
 
-export interface ReadOptions extends Options {
-  revision?: bigint;
-  /** Reads a node's local state, which needs no leader. */
-  stale?: boolean;
-  /** Like `stale`, if that state is at most this many seconds old. */
-  maxStale?: number;
-}
+/** The gets that one `getMany` has in flight. */
+const CONCURRENT_GETS = 16;
 
-export interface PutOptions extends Options, Lifetime {
-  ifRevision?: bigint;
-  ifAbsent?: boolean;
-}
-
-export interface AddOptions extends Options, Bounds {}
-
-export interface CopyOptions extends Options {
-  /** Replaces the new key if it exists. */
-  overwrite?: boolean;
-  /** A condition on the original key. */
-  ifRevision?: bigint;
-}
-
-export interface ScanOptions extends ReadOptions {
-  prefix?: Data;
-  start?: Data;
-  /** Exclusive. */
-  end?: Data;
-  /** A part of the key. */
-  contains?: Data;
-  reverse?: boolean;
-  keysOnly?: boolean;
-  /** The most keys to read in total. */
-  limit?: number;
-  pageSize?: number;
-}
-
-export interface FolderOptions extends ReadOptions {
-  /** The end of a folder's name. Default: "/". */
-  delimiter?: Data;
-}
-
-export interface DeletePrefixOptions extends Options {
-  /** Deletes only this many keys in each write. That is not atomic, but lets other requests run. */
-  batchSize?: number;
-}
-
-export interface UpdateOptions extends Options {
-  /** The seconds after which the key expires, if the update creates it. */
-  ttl?: number;
-}
-
-export type WatchOptions = Options & { fromRevision?: bigint; previous?: boolean } & (
-    { key: Data; prefix?: never } | { prefix: Data; key?: never }
-  );
-
-type Page = { items: Wire[]; next: string | null; revision: string };
+type WirePage = { items: Wire[]; next: string | null; revision: string };
 type UsagePage = WireUsage & { common_prefixes: WireUsage[]; next: string | null };
 type WireResult = {
   item?: Wire;
@@ -101,11 +66,12 @@ export class Keys {
   readonly transport: Transport;
 
   constructor(servers: string | readonly string[] = "http://127.0.0.1:8081", options: ClientOptions = {}) {
-    this.transport = new Transport(servers, options);
+    this.transport = new Transport(servers, checked("Client", options, NAMES.client));
   }
 
   /** Returns the key, or null if it does not exist. */
   async get(key: Data, options: ReadOptions = {}): Promise<Item | null> {
+    checked("get", options, NAMES.read);
     const call = {
       target: target("/kv", { key, ...reading(options) }),
       headers: { Accept: "application/json" },
@@ -115,8 +81,26 @@ export class Keys {
     return toItem(this.transport.send(call));
   }
 
+  /** Returns the keys in the given order, all as of one revision, with null for each that does not exist. */
+  async getMany(keys: readonly Data[], options: ReadOptions = {}): Promise<(Item | null)[]> {
+    if (!Array.isArray(keys)) throw new TypeError("getMany takes an array of keys; use get for a single one");
+    const { signal, stale, maxStale } = checked("getMany", options, NAMES.read);
+    const read = { signal, stale, maxStale, revision: options.revision, [DEADLINE]: this.transport.deadline };
+    if (keys.length && read.revision === undefined) {
+      const range = { start: toBytes(keys[0]), end: concat(keys[0], "\0"), keys_only: true };
+      read.revision = BigInt((await this.#page({ ...range, ...reading(read) }, read)).revision);
+    }
+    const items: (Item | null)[] = [];
+    while (items.length < keys.length) {
+      const batch = keys.slice(items.length, items.length + CONCURRENT_GETS);
+      items.push(...(await Promise.all(batch.map((key) => this.get(key, read)))));
+    }
+    return items;
+  }
+
   /** Stores a value, and returns the revision. Without `ttl`, `lease` or `keepTtl` the key becomes permanent. */
   async put(key: Data, value: Data, options: PutOptions = {}): Promise<bigint> {
+    checked("put", options, NAMES.put);
     // The copy keeps a retry identical if the caller reuses its buffer.
     const body = typeof value === "string" ? value : toBytes(value).slice();
     const reply = await this.transport.write({
@@ -136,6 +120,7 @@ export class Keys {
 
   /** Deletes a key, and returns whether it existed. */
   async delete(key: Data, options: Pick<PutOptions, "ifRevision" | "signal"> = {}): Promise<boolean> {
+    checked("delete", options, NAMES.delete);
     const { response } = await this.transport.write({
       method: "DELETE",
       target: target("/kv", { key }),
@@ -146,7 +131,8 @@ export class Keys {
   }
 
   /** Deletes the keys with a prefix in one write, and returns their number. */
-  async deletePrefix(prefix: Data, { batchSize, signal }: DeletePrefixOptions = {}): Promise<number> {
+  async deletePrefix(prefix: Data, options: DeletePrefixOptions = {}): Promise<number> {
+    const { batchSize, signal } = checked("deletePrefix", options, NAMES.deletePrefix);
     const range = target("/kv", { prefix, limit: batchSize });
     let deleted = 0;
     try {
@@ -163,23 +149,27 @@ export class Keys {
 
   /** Adds to a counter atomically and returns the sum, or throws `OutOfBounds`. A missing key counts as 0. */
   async add(key: Data, delta: number | bigint = 1, options: AddOptions = {}): Promise<bigint> {
+    checked("add", options, NAMES.add);
     return BigInt(
       JSON.parse((await this.#modify({ key, add: integer(delta), ...bounds(options) }, options)).text).value,
     );
   }
 
   /** Makes a key expire in `ttl` seconds and returns it, or null if it does not exist. */
-  async touch(key: Data, ttl: number, { signal }: Options = {}): Promise<Item | null> {
+  async touch(key: Data, ttl: number, options: Options = {}): Promise<Item | null> {
+    const { signal } = checked("touch", options, NAMES.common);
     return toItem(this.#modify({ key, ttl: duration(ttl) ?? "" }, { signal }));
   }
 
   /** Copies a value and its expiry, and returns the revision. Without `overwrite`, `to` must not exist. */
   async copy(key: Data, to: Data, options: CopyOptions = {}): Promise<bigint> {
+    checked("copy", options, NAMES.copy);
     return revisionOf(await this.#modify({ key, copy_to: toBytes(to), overwrite: options.overwrite }, options));
   }
 
   /** Like `copy`, and deletes `key` in the same revision. */
   async rename(key: Data, to: Data, options: CopyOptions = {}): Promise<bigint> {
+    checked("rename", options, NAMES.copy);
     return revisionOf(await this.#modify({ key, rename_to: toBytes(to), overwrite: options.overwrite }, options));
   }
 
@@ -192,20 +182,22 @@ export class Keys {
     change: (old: Item | null) => T | Promise<T>,
     options: UpdateOptions = {},
   ): Promise<T> {
-    return (await update(this, key, change, { ...options, create: true })) as T;
+    return (await update(this, key, change, { ...checked("update", options, NAMES.update), create: true })) as T;
   }
 
   /** Like `update`, but a missing key stays missing, and the result is then null. */
   async updateExisting<T extends Data>(
     key: Data,
     change: (old: Item) => T | Promise<T>,
-    { signal }: Options = {},
+    options: Options = {},
   ): Promise<T | null> {
+    const { signal } = checked("updateExisting", options, NAMES.common);
     return update(this, key, (old) => change(old as Item), { signal, create: false });
   }
 
   /** Runs `then` if all comparisons hold, and `otherwise` if not, as one atomic write. */
   async txn(compare: Compare[], then: Op[], otherwise: Op[] = [], options: Options = {}): Promise<Result> {
+    checked("txn", options, NAMES.common);
     const { text } = await this.transport.write({
       method: "POST",
       target: "/txn",
@@ -227,25 +219,44 @@ export class Keys {
 
   /** Returns the revision of the store. `prefix` is any that the user may read. */
   async revision(prefix: Data = "", options: Options = {}): Promise<bigint> {
-    return BigInt((await this.#page({ prefix, keys_only: true, limit: 1 }, options)).revision);
+    checked("revision", options, NAMES.common);
+    return BigInt((await this.#page({ prefix, keys_only: true, limit: 1 }, options, true)).revision);
   }
 
   /** Yields keys in order, all as of one revision. */
   async *scan(options: ScanOptions = {}): AsyncGenerator<Item, void> {
     if (typeof options !== "object" || ArrayBuffer.isView(options))
       throw new TypeError('scan takes options, such as { prefix: "app/" }');
-    const { prefix = "", start, end, contains, reverse, keysOnly, pageSize = 1000 } = options;
+    const {
+      prefix = "",
+      start,
+      end,
+      contains,
+      reverse,
+      keysOnly,
+      pageSize = 1000,
+    } = checked("scan", options, NAMES.scan);
     let remaining = options.limit ?? Infinity;
     if (remaining < 0 || Math.floor(remaining) !== remaining)
       throw new TypeError("the limit of a scan must be a whole number; omit it to read all keys");
     for (let query: object = { prefix, start, end, contains, reverse, keys_only: keysOnly }; remaining > 0;) {
       const limit = Math.min(pageSize, remaining);
-      const { items, next } = await this.#page({ ...reading(options), ...query, limit }, options);
+      const { items, next } = await this.#page({ ...reading(options), ...query, limit }, options, limit === remaining);
       remaining -= items.length;
       for (const item of items) yield new Item(item);
       if (!next) return;
       query = { cursor: next, revision: undefined };
     }
+  }
+
+  /**
+   * Returns the first keys, or with the `next` of a page as `token`, those that follow that page. A token fits in a URL
+   * and does not expire. Each page shows the keys as they are when it is read.
+   */
+  async page(options: PageOptions = {}): Promise<Page> {
+    if (typeof options !== "object" || ArrayBuffer.isView(options))
+      throw new TypeError('page takes options, such as { prefix: "app/" }');
+    return readPage(this, checked("page", options, NAMES.page));
   }
 
   /** Returns the number of keys with a prefix, without reading them. */
@@ -255,11 +266,13 @@ export class Keys {
 
   /** Returns the number and the size of the keys with a prefix. */
   async usage(prefix: Data = "", options: ReadOptions = {}): Promise<Usage> {
+    checked("usage", options, NAMES.read);
     return toUsage(await this.#page<UsagePage>({ prefix, usage: true, ...reading(options) }, options), toBytes(prefix));
   }
 
   /** Yields the usage of each folder in order. A folder ends with the first delimiter after the prefix. */
   async *folders(prefix: Data = "", options: FolderOptions = {}): AsyncGenerator<Usage, void> {
+    checked("folders", options, NAMES.folders);
     const query = { prefix, usage: true, delimiter: options.delimiter ?? "/", ...reading(options) };
     for (let position = {}; ;) {
       const page = await this.#page<UsagePage>({ ...query, ...position }, options);
@@ -270,9 +283,10 @@ export class Keys {
   }
 
   /** Yields the retained versions of a key, newest first. */
-  async *history(key: Data, { signal }: Options = {}): AsyncGenerator<Change, void> {
+  async *history(key: Data, options: Options = {}): AsyncGenerator<Change, void> {
+    const { signal } = checked("history", options, NAMES.common);
     for (let revision: string | null | undefined; revision !== null;) {
-      const page: Page = await this.#page({ key, history: true, revision }, { signal });
+      const page: WirePage = await this.#page({ key, history: true, revision }, { signal });
       for (const item of page.items) yield toChange({ ...item, key_base64: base64(key) });
       revision = page.next;
     }
@@ -282,7 +296,8 @@ export class Keys {
    * Yields each change of a key or prefix once, from `fromRevision` or from the time at which it opens. This client's
    * writes wait for that, and so does `ready`.
    */
-  watch({ key, prefix, fromRevision, previous, signal }: WatchOptions): Watch {
+  watch(options: WatchOptions): Watch {
+    const { key, prefix, fromRevision, previous, signal } = checked("watch", options, NAMES.watch);
     const cursor = {
       target: target("/watch", { key, prefix, from_revision: fromRevision, prev: previous }),
       position: fromRevision,
@@ -300,8 +315,14 @@ export class Keys {
     return this.transport.write({ method: "POST", target: target("/kv", query), headers, signal: options.signal });
   }
 
-  async #page<T = Page>(query: Parameters<typeof target>[1], { signal, [DEADLINE]: deadline }: Options): Promise<T> {
-    return parse((await this.transport.send({ target: target("/kv", query), signal, deadline })).text);
+  /** With `isLast`, no page follows a full one, so the server pins no revision. A browser would need a preflight to say so. */
+  async #page<T = WirePage>(
+    query: Parameters<typeof target>[1],
+    { signal, [DEADLINE]: deadline }: Options,
+    isLast = false,
+  ): Promise<T> {
+    const headers = isLast && !IS_BROWSER ? { "X-Conure-Last-Page": "true" } : undefined;
+    return parse((await this.transport.send({ target: target("/kv", query), headers, signal, deadline })).text);
   }
 }
 

@@ -1,8 +1,10 @@
 // Leases that renew themselves, and the queue of locks and elections (docs/design/clients.md).
 
+import { now } from "./clock.js";
 import { ConureError, HistoryTrimmed, LeaseLost, aborted, hasCode } from "./errors.js";
-import type { Keys, WatchOptions } from "./keys.js";
+import type { Keys } from "./keys.js";
 import { DEADLINE, type Data, type Item, type Options, concat, duration, parse, target } from "./model.js";
+import { NAMES, type WatchOptions, checked } from "./options.js";
 import { type Compare, createRevision, put } from "./txn.js";
 import { MAX_TIMER_MS, backoffMs, onAbort, sleep } from "./waiting.js";
 
@@ -22,7 +24,7 @@ export class Lease {
   protected readonly keys: Keys;
   readonly #ttlMs: number;
   /** When the last successful renewal was sent. The server starts counting later. */
-  #renewed = performance.now();
+  #renewed = now();
   /** Whether the lease was held until its first release. */
   #wasHeld?: boolean;
   #mayBeRevoked = false;
@@ -47,7 +49,8 @@ export class Lease {
    * Revokes the lease, which deletes its keys. Throws `LeaseLost` if it may have ended earlier; after any other error, the
    * call can be repeated. `signal` ends only the wait, and is ignored if it is already aborted.
    */
-  async release({ signal }: Options = {}): Promise<void> {
+  async release(options: Options = {}): Promise<void> {
+    const { signal } = checked("release", options, NAMES.common);
     this.#wasHeld ??= this.held;
     const lost = this.end();
     const [revocation, cancel] = [(this.#revocation ??= this.#revoke()), signal?.aborted ? undefined : signal];
@@ -67,7 +70,7 @@ export class Lease {
     });
     this.id = JSON.parse(text).id;
     // A failover or the wait for a connection may have used up the time.
-    if (performance.now() - this.#renewed > this.#ttlMs / 3) await this.#renew(signal, deadline);
+    if (now() - this.#renewed > this.#ttlMs / 3) await this.#renew(signal, deadline);
     void this.#keepAlive();
     void this.#expire();
     return this;
@@ -102,11 +105,11 @@ export class Lease {
   }
 
   get #leftMs(): number {
-    return this.#renewed + TRUSTED_SHARE * this.#ttlMs - performance.now();
+    return this.#renewed + TRUSTED_SHARE * this.#ttlMs - now();
   }
 
   async #renew(signal?: AbortSignal, deadline?: number): Promise<void> {
-    const [sent, { transport }] = [performance.now(), this.keys];
+    const [sent, { transport }] = [now(), this.keys];
     const call = { lane: "keepalive", attemptMs: this.#ttlMs / 4, signal, deadline } as const;
     await transport.send({ ...call, method: "POST", target: `/leases/${this.id}/keepalive` });
     if (this.lockKey) await transport.send({ ...call, target: target("/kv", { key: this.lockKey }) });
@@ -115,7 +118,7 @@ export class Lease {
 
   async #keepAlive(): Promise<void> {
     while (this.held) {
-      await sleep(Math.max(this.#renewed + this.#ttlMs / 3 - performance.now(), backoffMs(1)), [this.signal]);
+      await sleep(Math.max(this.#renewed + this.#ttlMs / 3 - now(), backoffMs(1)), [this.signal]);
       await this.#renew(this.signal).catch((error) => hasCode(error, "lease_not_found", "key_not_found") && this.end());
     }
   }

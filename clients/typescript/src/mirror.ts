@@ -1,16 +1,13 @@
 // A live copy of a prefix: its connection, and the waits for it.
 
+import { now } from "./clock.js";
 import { AccessDenied, ConureError, Unavailable, fromResponse, hasCode } from "./errors.js";
 import { type Data, type Item, type Options, target, toByteString, toBytes } from "./model.js";
+import { type MirrorOptions, NAMES, checked } from "./options.js";
 import { LOADING, Replica, type Snapshot } from "./replica.js";
 import type { Transport } from "./transport.js";
 import { backoffMs, onAbort, sleep } from "./waiting.js";
 import { CLUSTER_ID, blocks, closable } from "./watch.js";
-
-export interface MirrorOptions extends Options {
-  /** The limit on the keys and values, plus 256 bytes per key. Default: 64 MiB. */
-  maxBytes?: number;
-}
 
 /** The server sends a heartbeat every second. */
 const MAX_SILENCE_MS = 5000;
@@ -26,6 +23,8 @@ export class Mirror {
   /** The time of the last message, while the stream is in sync. */
   #confirmedAt = -Infinity;
   #error: ConureError | null = null;
+  /** An error with which `fetch` has refused the first load. A framework needs to get it back unchanged. */
+  #refusal?: unknown;
 
   /** @internal */
   constructor(transport: Transport, { maxBytes = 64 * 2 ** 20 }: MirrorOptions) {
@@ -57,7 +56,7 @@ export class Mirror {
 
   /** Whether the mirror has caught up, and has heard from its server in the last 5 s. */
   get isCurrent(): boolean {
-    return !this.#closing.signal.aborted && performance.now() - this.#confirmedAt < MAX_SILENCE_MS;
+    return !this.#closing.signal.aborted && now() - this.#confirmedAt < MAX_SILENCE_MS;
   }
 
   /** The last failure since the mirror was current. */
@@ -66,7 +65,8 @@ export class Mirror {
   }
 
   /** Waits until the mirror includes a revision. Throws `Unavailable` after the client's timeout. */
-  async waitFor(revision: bigint, { signal }: Options = {}): Promise<void> {
+  async waitFor(revision: bigint, options: Options = {}): Promise<void> {
+    const { signal } = checked("waitFor", options, NAMES.common);
     await this.#wait(() => this.revision >= revision, signal, this.#transport.deadline);
     if (!(this.revision >= revision))
       throw new Unavailable(
@@ -76,7 +76,8 @@ export class Mirror {
   }
 
   /** Yields the current state, and again after each change until `close`. A slow reader skips states. */
-  changes({ signal }: Options = {}): AsyncGenerator<Snapshot, void> {
+  changes(options: Options = {}): AsyncGenerator<Snapshot, void> {
+    const { signal } = checked("changes", options, NAMES.common);
     return closable(signal, (ended) => this.#states(ended));
   }
 
@@ -95,13 +96,13 @@ export class Mirror {
   }
 
   async #wait(isReached: () => boolean, signal?: AbortSignal, deadline = Infinity): Promise<void> {
-    while (!isReached() && performance.now() < deadline) {
+    while (!isReached() && now() < deadline) {
       this.#transport.throwIfEnded(signal);
       if (this.#closing.signal.aborted) throw new ConureError("the mirror is closed", "closed");
-      if (this.#error && (!this.#replica.generation || isLasting(this.#error))) throw this.#error;
+      if (this.#error && (!this.#replica.generation || isLasting(this.#error))) throw this.#refusal ?? this.#error;
       let wake = () => {};
       const updated = new Promise<void>((resolve) => this.#waiters.add((wake = resolve)));
-      await sleep(deadline - performance.now(), [signal, this.#closing.signal], updated);
+      await sleep(deadline - now(), [signal, this.#closing.signal], updated);
       this.#waiters.delete(wake);
     }
   }
@@ -110,10 +111,10 @@ export class Mirror {
     const [{ signal }, { deadline }] = [this.#closing, this.#transport];
     const unsubscribe = onAbort([this.#transport.closed], () => this.close());
     for (let failures = 0; !signal.aborted; failures++) {
-      const opened = performance.now();
+      const opened = now();
       try {
         await this.#follow(resource, signal);
-        if (!this.#replica.generation && performance.now() > deadline)
+        if (!this.#replica.generation && now() > deadline)
           throw new Unavailable(
             "the watch keeps ending before the keys are loaded; does a proxy buffer it?",
             "unreachable",
@@ -129,7 +130,7 @@ export class Mirror {
       this.#confirmedAt = -Infinity;
       this.#replica.discardPending();
       this.#waiters.forEach((wake) => wake());
-      if (performance.now() - opened > 1000) failures = 0;
+      if (now() - opened > 1000) failures = 0;
       await sleep(isLasting(this.#error) ? LASTING_RETRY_MS : backoffMs(failures), [signal]);
     }
     unsubscribe();
@@ -147,7 +148,12 @@ export class Mirror {
       ...(replica.position && { "Last-Event-ID": replica.position }),
       ...(known && { [CLUSTER_ID]: known }),
     };
-    const reply = await transport.send({ target: resource, signal, deadline, isStream: true, headers });
+    const reply = await transport
+      .send({ target: resource, signal, deadline, isStream: true, headers })
+      .catch((error) => {
+        if (!replica.generation && !(error instanceof ConureError)) this.#refusal = error;
+        throw error;
+      });
     this.#clusterId = reply.response.headers.get(CLUSTER_ID) ?? known;
     // The position must not outlive its cluster, even if this connection delivers nothing.
     if (this.#clusterId !== known) replica.position = LOADING;
@@ -159,8 +165,7 @@ export class Mirror {
         break;
       }
       replica.accept(block);
-      if (block.event === "synced" || this.#confirmedAt > -Infinity)
-        [this.#confirmedAt, this.#error] = [performance.now(), null];
+      if (block.event === "synced" || this.#confirmedAt > -Infinity) [this.#confirmedAt, this.#error] = [now(), null];
       if (block.id) this.#waiters.forEach((wake) => wake());
     }
     // The position of a KVS node names that node, and is valid only there.

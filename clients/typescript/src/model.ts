@@ -8,7 +8,7 @@ export const DEADLINE = Symbol("deadline");
 
 export interface Options {
   signal?: AbortSignal;
-  /** The end of an operation that consists of several calls, as `performance.now()`. @internal */
+  /** The end of an operation that consists of several calls, by the clock of clock.ts. @internal */
   [DEADLINE]?: number;
 }
 
@@ -29,8 +29,9 @@ export type Wire = Partial<
 
 const encoder = new TextEncoder();
 const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
+const strictDecoder = new TextDecoder("utf-8", { ignoreBOM: true, fatal: true });
 
-/** A key and its value. */
+/** A key and its value. `JSON.stringify` writes both as text, or as `{ base64 }`, and the revisions as strings. */
 export class Item {
   readonly key: Uint8Array;
   readonly value: Uint8Array;
@@ -64,6 +65,32 @@ export class Item {
   json<T = unknown>(): T {
     return JSON.parse(this.text.trimStart());
   }
+
+  /** A replacer gets this result instead of the item, so it keeps the item's methods and bytes. @internal */
+  toJSON(): object {
+    const [key, value] = [this.key, this.value].map(serializable);
+    const fields = { ...this, key, value, revision: `${this.revision}`, createRevision: `${this.createRevision}` };
+    return Object.setPrototypeOf(fields, Item.prototype);
+  }
+}
+
+/** Returns a view of `bytes` that appears in JSON as its text, or as `{ base64 }` if it is not UTF-8. */
+function serializable(bytes: Uint8Array): Uint8Array {
+  const toJSON = (): string | object => {
+    try {
+      return strictDecoder.decode(bytes);
+    } catch {
+      return { base64: base64(bytes) };
+    }
+  };
+  return Object.defineProperty(bytes.subarray(), "toJSON", { value: toJSON });
+}
+
+/** Consecutive keys of a prefix. */
+export interface Page {
+  items: Item[];
+  /** The token of the following page, or null on the last one. */
+  next: string | null;
 }
 
 /** A change of a key. Unless it is a put, only `key`, `revision` and `previous` are meaningful. */
@@ -173,7 +200,10 @@ export function toByteString(data: Data): string {
 }
 
 function fromField(text: string | undefined, encoded = ""): Uint8Array {
-  if (text !== undefined) return encoder.encode(text);
+  return text === undefined ? fromBase64(encoded) : encoder.encode(text);
+}
+
+export function fromBase64(encoded: string): Uint8Array {
   const string = atob(encoded);
   return new Uint8Array(string.length).map((_, at) => string.charCodeAt(at));
 }

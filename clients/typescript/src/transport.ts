@@ -1,5 +1,6 @@
 // Failover, exactly-once retries and login.
 
+import { now, startTimer, stopTimer } from "./clock.js";
 import { BROWSER_LIMIT, IS_BROWSER, type Lanes, countStream, createLanes, hasRoomForStream } from "./connections.js";
 import {
   type Applied,
@@ -10,20 +11,11 @@ import {
   fromNetwork,
   fromResponse,
   hasCode,
+  isNetworkFailure,
 } from "./errors.js";
 import { type Data, base64 } from "./model.js";
+import type { ClientOptions } from "./options.js";
 import { type Signals, backoffMs, onAbort, sleep } from "./waiting.js";
-
-export interface ClientOptions {
-  /** With a password, the client logs in, and again when its token expires. */
-  user?: string;
-  password?: string;
-  token?: string;
-  /** The seconds after which a call fails, including all waits and retries. Default: 15. */
-  timeout?: number;
-  /** Replaces the global `fetch`, for example to present a client certificate. */
-  fetch?: (url: string, init: RequestInit) => Promise<Response>;
-}
 
 export interface Call {
   signal?: AbortSignal;
@@ -91,14 +83,13 @@ export class Transport {
 
   /** The deadline of an operation that starts now. */
   get deadline(): number {
-    return performance.now() + this.timeoutMs;
+    return now() + this.timeoutMs;
   }
 
   /** Sends a write under an idempotency key. A session has one write in flight, so each write borrows one. */
   async write(call: Call): Promise<Reply> {
     const deadline = call.deadline ?? this.deadline;
-    if (this.#openings.size)
-      await sleep(deadline - performance.now(), this.#signals(call), Promise.all(this.#openings));
+    if (this.#openings.size) await sleep(deadline - now(), this.#signals(call), Promise.all(this.#openings));
     return this.#inLane(call, deadline, async () => {
       const session = this.#sessions.pop() ?? { id: crypto.getRandomValues(new Uint32Array(4)).join("-"), sequence: 0 };
       (call.headers ??= {})["Idempotency-Key"] = `${session.id}:${++session.sequence}`;
@@ -146,7 +137,7 @@ export class Transport {
     const isAdmitted = await lane.enter(deadline, this.#signals(call));
     try {
       this.#check(call);
-      if (isAdmitted && performance.now() < deadline) return await send();
+      if (isAdmitted && now() < deadline) return await send();
       throw new Unavailable(
         "timed out before a connection was free; make fewer calls at once, or raise the timeout",
         "unreachable",
@@ -190,42 +181,42 @@ export class Transport {
    */
   supervise(server: string, wait: "request" | "stream", timeoutMs: number, giveUp: () => void): () => void {
     const probeIntervalMs = wait === "stream" ? STREAM_PROBE_INTERVAL_MS : PROBE_INTERVAL_MS;
-    const end = performance.now() + timeoutMs;
+    const end = now() + timeoutMs;
     let isActive = true;
     const check = (): void => {
-      const leftMs = end - performance.now();
+      const leftMs = end - now();
       if (leftMs <= 0) return giveUp();
-      timer = setTimeout(check, Math.min(probeIntervalMs, leftMs));
+      timer = startTimer(check, Math.min(probeIntervalMs, leftMs));
       if (this.#servers.length === 1) return;
       void this.#probe(server).then((health) => {
         if (isActive && (health === "silent" || (health === "not ready" && wait === "stream"))) giveUp();
       });
     };
-    let timer = setTimeout(check, Math.min(probeIntervalMs, timeoutMs));
+    let timer = startTimer(check, Math.min(probeIntervalMs, timeoutMs));
     return () => {
       isActive = false;
-      clearTimeout(timer);
+      stopTimer(timer);
     };
   }
 
   #probe(server: string): Promise<Health> {
     const last = this.#probes.get(server);
-    if (last && performance.now() - last.at < PROBE_INTERVAL_MS) return last.health;
+    if (last && now() - last.at < PROBE_INTERVAL_MS) return last.health;
     const signal = AbortSignal.timeout(PROBE_TIMEOUT_MS);
     // A server that refuses connections may be completing its last requests.
     const health = this.#fetch(`${server}/readyz`, { signal })
       .then((response) => response.text().then((): Health => (response.status === 503 ? "not ready" : "ready")))
       .catch((): Health => (signal.aborted ? "silent" : "ready"));
-    this.#probes.set(server, { at: performance.now(), health });
+    this.#probes.set(server, { at: now(), health });
     return health;
   }
 
   /** Waits for the login that all calls share. Each gets its own error, because `applied` differs between them. */
   async #awaitLogin(deadline: number, signal?: AbortSignal): Promise<void> {
     const login = (this.#login ??= this.#logIn(this.deadline).finally(() => (this.#login = undefined)));
-    let failure: ConureError | undefined = new Unavailable("timed out waiting for the login", "unreachable");
+    let failure: unknown = new Unavailable("timed out waiting for the login", "unreachable");
     await sleep(
-      deadline - performance.now(),
+      deadline - now(),
       [signal],
       login.then(
         () => (failure = undefined),
@@ -233,7 +224,9 @@ export class Transport {
       ),
     );
     this.throwIfEnded(signal);
-    if (failure) throw new (failure.constructor as typeof ConureError)(failure.message, failure.code);
+    if (failure instanceof ConureError)
+      throw new (failure.constructor as typeof ConureError)(failure.message, failure.code);
+    if (failure) throw failure;
   }
 
   async #logIn(deadline: number): Promise<void> {
@@ -253,7 +246,7 @@ export class Transport {
     let refusal: ConureError | undefined;
     for (let failures = 1; ; failures++) {
       this.#check(call);
-      const sent = performance.now();
+      const sent = now();
       const result = await this.#attempt(server, call, Math.max(1, deadline - sent));
       if (!(result instanceof ConureError)) return result;
       if (call.applied !== "yes" && result.applied !== "no") call.applied = result.applied;
@@ -262,11 +255,11 @@ export class Transport {
       if (call.signal?.reason?.name === "TimeoutError") this.leave(server);
       this.#check(call);
       if (result.code !== "unreachable")
-        [refusal, slowestRefusalMs] = [result, Math.max(slowestRefusalMs, performance.now() - sent)];
+        [refusal, slowestRefusalMs] = [result, Math.max(slowestRefusalMs, now() - sent)];
       server = this.leave(server);
       const pauseMs = failures % this.#servers.length ? 0 : backoffMs(failures / this.#servers.length - 1);
       // An attempt that the deadline cuts off would turn "not applied" into "unknown".
-      if (performance.now() + pauseMs + 1.25 * slowestRefusalMs + 50 >= deadline) throw refusal ?? result;
+      if (now() + pauseMs + 1.25 * slowestRefusalMs + 50 >= deadline) throw refusal ?? result;
       await sleep(pauseMs, this.#signals(call));
     }
   }
@@ -291,13 +284,15 @@ export class Transport {
     // The store below /eventual has the users of its cluster.
     const base = call.target === "/login" ? server.replace(/\/eventual$/, "") : server;
     let isSuccess = false;
+    let response: Response | undefined;
     try {
-      const response = await this.#fetch(base + call.target, {
+      response = await this.#fetch(base + call.target, {
         method: call.method,
         headers: call.headers,
         body: call.body as BodyInit,
         redirect: "manual",
-        cache: call.method ? undefined : "no-store",
+        // A framework may cache even a POST. A browser does not, and would repeat the preflight.
+        cache: IS_BROWSER && call.method ? undefined : "no-store",
         signal: controller.signal,
         ...(IS_BROWSER && { priority: call.lane ? "high" : "low" }),
       });
@@ -305,6 +300,7 @@ export class Transport {
       const text = isSuccess && call.isStream ? "" : await response.text();
       return isSuccess ? { server, response, text, close: giveUp } : fromResponse(server, response.status, text);
     } catch (error) {
+      if (!response && !controller.signal.aborted && !isNetworkFailure(error)) throw error;
       return Object.assign(fromNetwork(server, error), isSuccess && { applied: "yes" });
     } finally {
       stop();

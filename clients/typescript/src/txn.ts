@@ -1,6 +1,7 @@
 // The comparisons, operations and results of `Client.txn`.
 
 import { type Bounds, type Data, type Item, type Lifetime, base64, bounds, integer, lifetime } from "./model.js";
+import { NAMES, checked } from "./options.js";
 
 export type Relation = "=" | "!=" | "<" | "<=" | ">" | ">=";
 export type Compare = Readonly<{ is: Relation; [field: string]: unknown }>;
@@ -26,11 +27,13 @@ export const createRevision = (key: Data, is: Relation, operand: bigint): Compar
 export const version = (key: Data, is: Relation, operand: number): Compare => compare(key, is, { version: operand });
 
 export function put(key: Data, data: Data, options: Lifetime = {}): Op {
+  checked("txn.put", options, NAMES.lifetime);
   return { op: "put", key_base64: base64(key), value_base64: base64(data), ...lifetime(options) };
 }
 
 /** Like `Client.add`. If it fails, the transaction throws and writes nothing. */
 export function add(key: Data, delta: number | bigint = 1, options: Bounds = {}): Op {
+  checked("txn.add", options, NAMES.bounds);
   return { op: "add", key_base64: base64(key), delta: integer(delta), ...bounds(options) };
 }
 

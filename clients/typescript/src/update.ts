@@ -3,8 +3,9 @@
 // The write normally requires the revision that was read. A touch changes that revision too, so after a conflict that has
 // left the value as it was, a transaction compares the value instead.
 
+import { now } from "./clock.js";
 import { ConureError, Unavailable, hasCode } from "./errors.js";
-import type { Keys, UpdateOptions } from "./keys.js";
+import type { Keys } from "./keys.js";
 import { DEADLINE, type Data, type Item, type Lifetime, type Options, toBytes } from "./model.js";
 import * as txn from "./txn.js";
 import { backoffMs, sleep } from "./waiting.js";
@@ -19,18 +20,18 @@ export async function update<T extends Data>(
   db: Keys,
   key: Data,
   change: (old: Item | null) => T | Promise<T>,
-  { ttl, create, signal }: UpdateOptions & { create: boolean },
+  { ttl, create, signal }: Options & { ttl?: number; create: boolean },
 ): Promise<T | null> {
   let { deadline } = db.transport;
   let last: Computed<T> | undefined;
   for (let conflicts = 0; ; conflicts++) {
-    const started = performance.now();
+    const started = now();
     const old = await db.get(key, { signal, [DEADLINE]: deadline });
     if (!old && !create) return null;
-    const readAt = performance.now();
+    const readAt = now();
     const isUnchanged = Boolean(old && last?.input && areEqual(old.value, last.input));
     if (!last || !isUnchanged) last = await compute(change, old);
-    const [changeMs, pauseMs] = [performance.now() - readAt, backoffMs(conflicts, 5)];
+    const [changeMs, pauseMs] = [now() - readAt, backoffMs(conflicts, 5)];
     deadline += changeMs;
     const options = { signal, [DEADLINE]: deadline };
     try {
@@ -41,7 +42,7 @@ export async function update<T extends Data>(
     } catch (error) {
       if (!hasCode(error, "condition_failed", "lease_not_found") || error.applied !== "no") throw error;
       // A round that the deadline cuts off would have an unknown outcome.
-      if (performance.now() + pauseMs + 2 * (performance.now() - started - changeMs) >= deadline) throw error;
+      if (now() + pauseMs + 2 * (now() - started - changeMs) >= deadline) throw error;
     }
     await sleep(pauseMs, [signal, db.transport.closed]);
   }
@@ -89,8 +90,6 @@ async function replace(db: Keys, old: Item, value: Data, readAt: number, options
     if (!hasCode(error, "bad_parameter", "refused") || error.applied !== "no") throw error;
   }
   return put(
-    old.ttl === undefined
-      ? { lease: old.lease }
-      : { ttl: Math.max(old.ttl - (performance.now() - readAt) / 1000, 0.001) },
+    old.ttl === undefined ? { lease: old.lease } : { ttl: Math.max(old.ttl - (now() - readAt) / 1000, 0.001) },
   );
 }

@@ -1,3 +1,5 @@
+import { startTimer, stopTimer } from "./clock.js";
+
 export type Signals = readonly (AbortSignal | undefined)[];
 
 /** One event listener serves all calls that share a signal. Node.js warns of more than ten, and searches them linearly. */
@@ -24,15 +26,15 @@ export const MAX_TIMER_MS = 2 ** 31 - 1;
 
 /** Waits for a time, or until one of `signals` is aborted, or until `work` has settled. */
 export async function sleep(ms: number, signals: Signals, work?: Promise<unknown>): Promise<void> {
-  let timer: ReturnType<typeof setTimeout> | undefined;
+  let timer: number | undefined;
   let unsubscribe: (() => void) | undefined;
   await new Promise<void>((resolve) => {
     const wake = () => resolve();
-    timer = setTimeout(wake, Math.max(0, Math.min(ms, MAX_TIMER_MS)));
+    timer = startTimer(wake, Math.max(0, Math.min(ms, MAX_TIMER_MS)));
     unsubscribe = onAbort(signals, wake);
     work?.then(wake, wake);
   });
-  clearTimeout(timer);
+  stopTimer(timer);
   unsubscribe?.();
 }
 

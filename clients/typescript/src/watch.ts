@@ -1,5 +1,6 @@
 // Watches that resume without a gap or a duplicate.
 
+import { now } from "./clock.js";
 import { AccessDenied, Unavailable, fromResponse } from "./errors.js";
 import { type Change, parse, toChange } from "./model.js";
 import type { Reply, Transport } from "./transport.js";
@@ -88,7 +89,7 @@ async function* follow(
     const headers = { ...(lastId && { "Last-Event-ID": lastId }), ...(clusterId && { [CLUSTER_ID]: clusterId }) };
     const reply = await transport.send({ target: cursor.target, signal, deadline, isStream: true, headers });
     clusterId = reply.response.headers.get(CLUSTER_ID) ?? clusterId;
-    const opened = performance.now();
+    const opened = now();
     let [received, isLive, { timeoutMs }] = [0, false, transport];
     for await (const { event, data, id } of blocks(transport, reply, deadline, signal)) {
       transport.throwIfEnded(signal);
@@ -111,10 +112,10 @@ async function* follow(
     transport.throwIfEnded(signal);
     // The position of a KVS node names that node, and is valid only there.
     if (!lastId.includes(".")) transport.leave(reply.server);
-    failures = performance.now() - opened < 1000 ? failures + 1 : 0;
+    failures = now() - opened < 1000 ? failures + 1 : 0;
     const pauseMs = backoffMs(failures);
-    if (isLive) deadline = performance.now() + pauseMs + timeoutMs;
-    else if (performance.now() + pauseMs >= deadline)
+    if (isLive) deadline = now() + pauseMs + timeoutMs;
+    else if (now() + pauseMs >= deadline)
       throw new Unavailable(`${reply.server}: the watch sent no data; does a proxy buffer it?`, "unreachable");
     await sleep(pauseMs, [signal, transport.closed]);
   }
@@ -142,7 +143,7 @@ export async function* blocks(
       const stop = transport.supervise(
         server,
         "stream",
-        Math.max(1, Math.min(IDLE_TIMEOUT_MS, deadline - performance.now())),
+        Math.max(1, Math.min(IDLE_TIMEOUT_MS, deadline - now())),
         close,
       );
       const chunk = await reader?.read().catch(() => undefined);

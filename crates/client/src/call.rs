@@ -225,8 +225,9 @@ pub fn classify_error_response(
     let parsed =
         parsed.filter(|it| [&it.code, &it.title, &it.detail].iter().any(|it| !it.is_empty()));
     let mut problem = parsed.unwrap_or_else(|| {
-        let start = String::from_utf8_lossy(&body[..body.len().min(200)]);
-        Problem { title: format!("unexpected response {:?}", start.trim()), ..Problem::default() }
+        let title =
+            format!("unexpected response {:?}, from a proxy or another program", summary(body));
+        Problem { title, ..Problem::default() }
     });
     problem.status = status.as_u16();
     problem.server = server.to_owned();
@@ -256,6 +257,25 @@ pub fn classify_error_response(
     Failure { error, retry_after, redirect, is_transient, extensions: Box::new(extensions) }
 }
 
+/// Returns the start of a text as one line, or of an HTML page its title or else its text.
+fn summary(body: &[u8]) -> String {
+    const EXAMINED_BYTES: usize = 4_096;
+    const MAX_CHARACTERS: usize = 200;
+    let body = String::from_utf8_lossy(&body[..body.len().min(EXAMINED_BYTES)]);
+    let texts = match body.trim_start().strip_prefix('<') {
+        None => vec![&body[..]],
+        Some(page) => {
+            let elements = || page.split('<').filter_map(|element| element.split_once('>'));
+            let title = elements().find(|(tag, text)| {
+                tag.to_ascii_lowercase().starts_with("title") && !text.is_empty()
+            });
+            title.map_or_else(|| elements().map(|(_, text)| text).collect(), |(_, text)| vec![text])
+        }
+    };
+    let words = Vec::from_iter(texts.into_iter().flat_map(str::split_whitespace));
+    words.join(" ").chars().take(MAX_CHARACTERS).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
@@ -266,6 +286,23 @@ mod tests {
         let (status, body) = (StatusCode::from_u16(status).unwrap(), document.to_string());
         classify_error_response("", &Call::get("/"), status, &Default::default(), body.as_bytes())
             .extensions
+    }
+
+    #[test]
+    fn error_page_of_a_proxy_becomes_one_line() {
+        for (body, line) in [
+            (
+                "<html>\r\n<head><TITLE>502 Bad\r\n Gateway</TITLE></head><body>nginx",
+                "502 Bad Gateway",
+            ),
+            (
+                "<html><body><h1>503 Unavailable</h1>\nNo server.\n</body>",
+                "503 Unavailable No server.",
+            ),
+            ("no healthy\nupstream: 1 < 2\n", "no healthy upstream: 1 < 2"),
+        ] {
+            assert_eq!(summary(body.as_bytes()), line);
+        }
     }
 
     #[test]

@@ -3,16 +3,17 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use reqwest::header::HeaderName;
 
 use super::Client;
 use super::call::Call;
 use super::error::ClientError;
 use super::kv::{Scan, range_target};
-use crate::api::item::{Item, Page};
+use crate::api::item::{Item, LAST_PAGE_HEADER, Page};
 use crate::types::Revision;
 
 /// The page size of a limited iteration whose scan sets none.
-const DEFAULT_PAGE_ITEMS: usize = 100;
+pub(super) const DEFAULT_PAGE_ITEMS: usize = 100;
 
 /// An iterator over the items of a range, returned by [`Client::items`].
 pub struct Items {
@@ -64,7 +65,27 @@ impl Client {
     ///
     /// Refused by a server older than release 0.5. Other errors are the same as for `scan`.
     pub async fn search(&self, scan: &Scan, substring: &[u8]) -> Result<Page, ClientError> {
-        self.call(&Call::get(range_target(scan).param("contains", substring))).await?.json()
+        self.scan_page(scan, Some(substring), false).await
+    }
+
+    /// Works like [`Client::scan`] or [`Client::search`]. With `is_last`, the caller does not continue after a page of
+    /// `scan.limit` items, so the server pins no revision for that.
+    #[doc(hidden)]
+    pub async fn scan_page(
+        &self,
+        scan: &Scan,
+        substring: Option<&[u8]>,
+        is_last: bool,
+    ) -> Result<Page, ClientError> {
+        let mut target = range_target(scan);
+        if let Some(substring) = substring {
+            target = target.param("contains", substring);
+        }
+        let mut call = Call::get(target);
+        if is_last {
+            call = call.header(HeaderName::from_static(LAST_PAGE_HEADER), "true");
+        }
+        self.call(&call).await?.json()
     }
 }
 
@@ -96,10 +117,9 @@ impl Items {
                     Some(remaining.min(self.scan.limit.unwrap_or(DEFAULT_PAGE_ITEMS)));
             }
             self.is_done = true; // stays set if the request fails
-            let page = match &self.substring {
-                Some(substring) => self.client.search(&self.scan, substring).await?,
-                None => self.client.scan(&self.scan).await?,
-            };
+            let is_last = self.remaining.is_some() && self.remaining == self.scan.limit;
+            let page =
+                self.client.scan_page(&self.scan, self.substring.as_deref(), is_last).await?;
             self.is_done = page.next.is_none();
             self.scan.cursor = page.next;
             self.revision = Some(page.revision);

@@ -58,6 +58,8 @@
 //! add, touch, copy   modify.rs    writes derived from the current value
 //! mirror             mirror.rs    a live copy of a prefix
 //! items              items.rs     a whole range, page by page
+//! page               page.rs      a page with a token for the next one
+//! get_many           many.rs      several keys at one revision
 //! count, folders     usage.rs     the number and the size of keys
 //! stream             stream.rs    a whole range as one response, split by lines.rs
 //! history            history.rs   the versions of a key
@@ -111,9 +113,11 @@ mod leases;
 mod lines;
 mod liveness;
 mod lock;
+mod many;
 mod mirror;
 mod modify;
 mod observe;
+mod page;
 mod past;
 mod queue;
 mod replicas;
@@ -143,6 +147,7 @@ pub use lock::{LOCK_PREFIX, Lock};
 pub use mirror::{Mirror, MirrorError, Snapshot};
 pub use modify::{AddError, Added, CopyOptions};
 pub use observe::{Observation, Samples};
+pub use page::KeyPage;
 pub use past::{Moment, PastEvent, PastKeys};
 pub use queue::RecipeError;
 pub use stream::Records;

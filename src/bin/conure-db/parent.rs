@@ -20,6 +20,10 @@ const TEMPORARY_DEFAULTS: [(&str, &str); 7] = [
     ("workers", "2"),
 ];
 
+/// The size of a temporary node's log segments. A node allocates four at its start, and containers often have a tmpfs of 64 MB.
+/// It is below what the setting allows, so a large value gets a file of its own, for which no space is reserved.
+const TEMPORARY_SEGMENT_BYTES: u64 = 1 << 20;
+
 #[derive(clap::Args, Clone, Copy, Default, PartialEq)]
 pub struct ParentFlags {
     /// Print the addresses as a line of JSON once the node serves them; port 0 in a listen address chooses a free one
@@ -70,6 +74,9 @@ pub fn temporary_config(cli: &Cli) -> Result<(Config, TempDir), String> {
     }
     if config.https_addr.is_some() && !is_set(&"https_addr") {
         config.https_addr = Some(HostPort { host: "127.0.0.1".into(), port: 0 });
+    }
+    if !is_set(&"storage.log_segment_bytes") {
+        config.storage.log_segment_bytes = TEMPORARY_SEGMENT_BYTES;
     }
     let directory = TempDir::with_prefix("conure-temporary-").map_err(|error| {
         format!("cannot create a temporary directory: {error}; set TMPDIR to choose its location")

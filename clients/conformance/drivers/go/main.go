@@ -15,6 +15,7 @@ import (
 	"net/http"
 	"os"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -94,6 +95,23 @@ func execute(r request) (result any, err error) {
 			return nil, nil
 		}
 		return item(found), err
+	case "get_many":
+		keys := strings.FieldsFunc(string(r.Value), func(c rune) bool { return c == ',' })
+		found, err := db.GetMany(ctx, keys, r.options(conuredb.AtRevision)...)
+		items := make([]object, len(found))
+		for i, it := range found {
+			if it != nil {
+				items[i] = item(*it)
+			}
+		}
+		return items, err
+	case "page":
+		page, err := db.Page(ctx, key, r.Token, r.options(conuredb.AtRevision)...)
+		items := []object{}
+		for _, it := range page.Items {
+			items = append(items, item(it))
+		}
+		return []any{items, page.Next}, err
 	case "put":
 		revision, err := db.Put(ctx, key, r.Value, r.options(conuredb.IfRevision)...)
 		return fmt.Sprint(revision), err

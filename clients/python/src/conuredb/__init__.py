@@ -3,7 +3,8 @@
     db = Client(["http://node1:8081", "http://node2:8081"])
     db.put("app/color", "blue", ttl=30)
 
-Keys and values are bytes; text is encoded as UTF-8. Durations are seconds. `conuredb.testing` starts nodes for tests.
+Keys and values are bytes; text is encoded as UTF-8. Durations are seconds or a `timedelta`.
+`conuredb.testing` starts nodes for tests.
 """
 
 from . import txn
@@ -13,7 +14,7 @@ from ._async.mirror import AsyncMirror
 from ._async.watch import AsyncWatch
 from ._errors import AccessDenied, ConditionFailed, Error, HistoryTrimmed, LeaseLost, OutOfBounds, Unavailable
 from ._mirror import Snapshot
-from ._model import Event, Item, Usage
+from ._model import Event, Item, Page, Usage
 from ._sync.client import Client
 from ._sync.lease import Lease, Lock
 from ._sync.mirror import Mirror
@@ -37,6 +38,7 @@ __all__ = [
     "Lock",
     "Mirror",
     "OutOfBounds",
+    "Page",
     "Snapshot",
     "Unavailable",
     "Usage",

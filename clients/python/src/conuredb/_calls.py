@@ -3,13 +3,15 @@
 import json
 import math
 import operator
-import time
+from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Callable, Generator, Iterable
+from contextlib import suppress
 from typing import Any, TypeVar
 
 import httpx
 
 from . import txn as operations
+from ._clock import Duration, now
 from ._cluster import UNBOUNDED, Call, Scope, backoff
 from ._errors import ConditionFailed, Error, LeaseLost, Unavailable
 from ._model import (
@@ -17,6 +19,7 @@ from ._model import (
     Document,
     Event,
     Item,
+    Page,
     Ttl,
     Usage,
     bytes_field,
@@ -34,9 +37,13 @@ Plan = Generator[Call, httpx.Response, T]
 
 # The largest sum of the old and the new value that an update sends. Proxies commonly accept bodies of 1 MiB.
 _MAX_COMPARED_BYTES = 512 << 10
+# Tells the server that no page follows a full one, so that it pins no revision.
+_LAST_PAGE = "X-Conure-Last-Page"
+# The gets that one `get_many` has in flight.
+CONCURRENT_GETS = 16
 
 
-def reading(revision: int | None, stale: bool, max_stale: float | None) -> Document:
+def reading(revision: int | None, stale: bool, max_stale: Duration | None) -> Document:
     return {"revision": revision, "stale": stale or max_stale is not None, "max_stale": duration(max_stale)}
 
 
@@ -44,7 +51,7 @@ def get(key: Data, options: Document) -> Plan[Item | None]:
     return _item(Call("GET", target("/kv", key=key, **options)))
 
 
-def touch(key: Data, ttl: float) -> Plan[Item | None]:
+def touch(key: Data, ttl: Duration) -> Plan[Item | None]:
     return _item(Call("POST", target("/kv", key=key, ttl=duration(ttl) or ""), b"", is_write=True))
 
 
@@ -67,7 +74,7 @@ def put(
     return int(response.headers["x-conure-revision"])
 
 
-def add(key: Data, delta: int, low: int | None, high: int | None, ttl: float | None) -> Plan[int]:
+def add(key: Data, delta: int, low: int | None, high: int | None, ttl: Duration | None) -> Plan[int]:
     resource = target("/kv", key=key, add=integer(delta) or "", min=integer(low), max=integer(high), ttl=duration(ttl))
     return int((yield Call("POST", resource, b"", is_write=True)).json()["value"])
 
@@ -110,7 +117,51 @@ def txn(compare: Iterable[Compare], then: Iterable[Op], otherwise: Iterable[Op])
 
 
 def revision(prefix: Data) -> Plan[int]:
-    return int((yield Call("GET", target("/kv", prefix=prefix, keys_only=True, limit=1))).json()["revision"])
+    return _revision_of({"prefix": prefix})
+
+
+def common_revision(key: bytes, options: Document) -> Plan[Document]:
+    """Returns the options with which several keys are read at one revision. `key` is one that the user may read."""
+    if options["revision"] is not None:
+        return options
+    return {**options, "revision": (yield from _revision_of({"start": key, "end": key + b"\0"}, options))}
+
+
+def _revision_of(selection: Document, options: Document | None = None) -> Plan[int]:
+    resource = target("/kv", **selection, **(options or {}), keys_only=True, limit=1)
+    return int((yield Call("GET", resource, None, {_LAST_PAGE: "true"})).json()["revision"])
+
+
+def key_list(keys: Iterable[Data]) -> list[bytes]:
+    if isinstance(keys, str | bytes):
+        raise TypeError("expected a list of keys; use get for a single one")
+    return [to_bytes(key) for key in keys]
+
+
+def page(selection: Document, limit: int, token: str | None, options: Document) -> Plan[Page]:
+    """Reads the keys after the one in `token`. The prefix still applies, so a forged token reveals no other keys."""
+    if operator.index(limit) < 1:
+        raise Error("the limit of a page must be at least 1", "bad_parameter")
+    if token:
+        last = _key_of(token, to_bytes(selection["prefix"]))
+        selection = {**selection, **({"end": last} if selection["reverse"] else {"start": last + b"\0"})}
+    scan = Scan(selection, limit + 1, options, limit + 1)
+    items: list[Item] = []
+    while scan.has_more:
+        items += yield from scan.page()
+    return Page(items[:limit], _token_of(items[limit - 1].key) if items[limit:] else None)
+
+
+def _token_of(key: bytes) -> str:
+    return urlsafe_b64encode(key).decode().rstrip("=")
+
+
+def _key_of(token: str, prefix: bytes) -> bytes:
+    with suppress(ValueError):
+        key = urlsafe_b64decode(token + "==")
+        if _token_of(key) == token and key.startswith(prefix):
+            return key
+    raise Error("invalid token; pass the `next` of a page with the same prefix", "bad_parameter")
 
 
 def usage(prefix: Data, options: Document) -> Plan[Usage]:
@@ -130,7 +181,8 @@ class Scan:
 
     def page(self) -> Plan[list[Item]]:
         self._options["limit"] = min(self._options["limit"], self._remaining)
-        page = (yield Call("GET", target("/kv", **self._selection, **self._options))).json()
+        headers = {_LAST_PAGE: "true"} if self._options["limit"] == self._remaining else {}
+        page = (yield Call("GET", target("/kv", **self._selection, **self._options), None, headers)).json()
         self._selection, self._options["revision"] = {"cursor": page["next"]}, None
         self._remaining -= len(page["items"])
         self.revision, self.has_more = page["revision"], bool(page["next"]) and self._remaining > 0
@@ -170,7 +222,7 @@ class Update:
     has left the value as it was, a transaction compares the value instead.
     """
 
-    def __init__(self, key: Data, ttl: float | None, timeout: float) -> None:
+    def __init__(self, key: Data, ttl: Duration | None, timeout: float) -> None:
         self._key, self._ttl, self._conflicts, self._started = key, ttl, 0, 0.0
         self._old: Item | None = None
         self.scope = UNBOUNDED.within(timeout)
@@ -178,16 +230,16 @@ class Update:
 
     def read(self) -> Plan[bool]:
         """Returns whether the key exists."""
-        self._started, earlier = time.monotonic(), self._old
+        self._started, earlier = now(), self._old
         self._old = yield from get(self._key, {})
         self._is_unchanged = bool(earlier and self._old and earlier.value == self._old.value)
         return self._old is not None
 
     def apply(self, change: Callable[[Any], Data]) -> None:
-        self._read_at = time.monotonic()
+        self._read_at = now()
         if not self._is_unchanged:
             self.value = to_bytes(change(self._old.value if self._old else None))
-        change_time = time.monotonic() - self._read_at
+        change_time = now() - self._read_at
         self.scope, self._started = Scope(self.scope.deadline + change_time), self._started + change_time
 
     def write(self) -> Plan[float | None]:
@@ -201,7 +253,7 @@ class Update:
         except (ConditionFailed, LeaseLost) as error:
             pause, self._conflicts = backoff(self._conflicts, 0.005), self._conflicts + 1
             # A round that the deadline cuts off would have an unknown outcome.
-            if error.applied != "no" or pause + 2 * (time.monotonic() - self._started) >= self.scope.time_left:
+            if error.applied != "no" or pause + 2 * (now() - self._started) >= self.scope.time_left:
                 raise
             return pause
 
@@ -226,7 +278,7 @@ class Update:
             # These two codes mean that a member is older than release 0.5.
             if error.code not in ("bad_parameter", "refused") or error.applied != "no":
                 raise
-        ttl = None if old.ttl is None else max(old.ttl + self._read_at - time.monotonic(), 0.001)
+        ttl = None if old.ttl is None else max(old.ttl + self._read_at - now(), 0.001)
         return (yield from put(self._key, self.value, ttl, old.lease, old.revision))
 
 

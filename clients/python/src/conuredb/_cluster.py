@@ -5,7 +5,6 @@ import os
 import random
 import secrets
 import ssl
-import time
 from base64 import b64encode
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -14,6 +13,7 @@ from typing import Literal
 
 import httpx
 
+from ._clock import Duration, now, seconds
 from ._errors import Applied, ConditionFailed, Error, Unavailable, from_response
 from ._lane import Lane
 from ._server import Server
@@ -57,10 +57,10 @@ class Scope:
 
     @property
     def time_left(self) -> float:
-        return self.deadline - time.monotonic()
+        return self.deadline - now()
 
-    def within(self, seconds: float) -> "Scope":
-        return Scope(min(self.deadline, time.monotonic() + seconds), self.check, self.outlives_client)
+    def within(self, timeout: float) -> "Scope":
+        return Scope(min(self.deadline, now() + timeout), self.check, self.outlives_client)
 
 
 UNBOUNDED = Scope()
@@ -81,7 +81,7 @@ class _Process:
 
     def __init__(self, urls: list[str], tls: ssl.SSLContext) -> None:
         self.pid = os.getpid()
-        self.servers = [Server(url, tls) for url in urls]
+        self.servers = [Server(url, tls, position) for position, url in enumerate(urls)]
         self.current = self.servers[0]
         self.lanes = create_lanes()
         self.sessions: list[tuple[str, int]] = []
@@ -95,7 +95,7 @@ class Cluster:
         password: str,
         token: str | None,
         tls: ssl.SSLContext | None,
-        timeout: float,
+        timeout: Duration,
     ) -> None:
         addresses = [it.strip() for it in (servers.split(",") if isinstance(servers, str) else servers)]
         if not addresses:
@@ -105,7 +105,7 @@ class Cluster:
             raise ValueError("the token has characters other than printable ASCII; copy it again")
         self.tls = tls or ssl.create_default_context()
         self.basic = user and "Basic " + b64encode(f"{user}:{password}".encode()).decode()
-        self.timeout = timeout
+        self.timeout = seconds(timeout)
         self.is_closed = False
         self._urls = [it if "://" in it else f"{'https' if tls else 'http'}://{it}" for it in addresses]
         self._process = _Process(self._urls, self.tls)
@@ -119,7 +119,7 @@ class Cluster:
     def leave(self, server: Server) -> Server:
         """Returns the next server, and makes later calls begin there."""
         process = self.process
-        following = process.servers[(process.servers.index(server) + 1) % len(process.servers)]
+        following = process.servers[(server.position + 1) % len(process.servers)]
         if process.current is server:
             process.current = following
         return following
@@ -132,7 +132,7 @@ class Cluster:
 
     def pauses(self, scope: Scope, step: float, server: Server | None, is_stream: bool) -> Iterator[float]:
         """Divides a wait for `server`, or else for a connection, into steps. Raises when the wait must end."""
-        since = time.monotonic()
+        since = now()
         while (time_left := scope.time_left + _TIMEOUT_MARGIN) > 0:
             yield min(step, time_left)
             self.check(scope)
@@ -188,7 +188,7 @@ class Attempts:
         if (time_left := self._scope.time_left) <= 0:
             raise self._error or _unsent()
         self._may_log_in &= not self.needs_login
-        self.needs_login, self.token, self._sent = False, self._cluster.token, time.monotonic()
+        self.needs_login, self.token, self._sent = False, self._cluster.token, now()
         return Exchange(self.server, self._call, self.token, time_left)
 
     def pause_after(self, error: Error) -> float:
@@ -202,7 +202,7 @@ class Attempts:
         if not isinstance(error, Unavailable):
             raise error
         if is_refusal := error.code != "unreachable":
-            self._slowest_refusal = max(self._slowest_refusal, time.monotonic() - self._sent)
+            self._slowest_refusal = max(self._slowest_refusal, now() - self._sent)
         if is_refusal or not self._error or self._error.code == "unreachable":
             self._error = error
         self.server, self._failures = self._cluster.leave(self.server), self._failures + 1

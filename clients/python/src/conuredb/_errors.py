@@ -1,6 +1,7 @@
 """The errors of the client."""
 
 import json
+import re
 from base64 import b64decode
 from typing import Literal
 
@@ -65,7 +66,7 @@ def from_response(server: str, status: int, body: bytes) -> Error:
         code, detail, applied = problem["code"], problem["detail"], problem["applied"]
         status = problem["status"]
     except (ValueError, KeyError, TypeError):
-        code, detail = "bad_response", f"status {status} is not from ConureDB's HTTP API: {body[:200]!r}"
+        code, detail = "bad_response", f"status {status} is not from ConureDB's HTTP API: {_summary(body)!r}"
         applied = "no" if 300 <= status < 500 else "unknown"
     if code == "out_of_bounds":
         error = OutOfBounds(f"{server}: {detail}", code, applied)
@@ -77,3 +78,12 @@ def from_response(server: str, status: int, body: bytes) -> Error:
         detail += "; this server may be older than the client, and need an upgrade"
     kind = Unavailable if status in _TRANSIENT_STATUSES else _CLASSES.get(code, Error)
     return kind(f"{server}: {detail}", code, applied)
+
+
+def _summary(body: bytes) -> str:
+    """Returns the start of a text as one line, or of an HTML page its title or else its text."""
+    text = body[:4096].decode(errors="replace").strip()
+    if text.startswith("<"):
+        title = re.search(r"<title[^>]*>([^<]+)", text, re.IGNORECASE)
+        text = title[1] if title else re.sub(r"<[^>]*>?", " ", text)
+    return " ".join(text.split())[:200]

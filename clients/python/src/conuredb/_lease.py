@@ -4,13 +4,13 @@ import math
 import os
 import re
 import threading
-import time
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from . import _calls, txn
 from ._calls import Plan
+from ._clock import Duration, now, seconds
 from ._cluster import UNBOUNDED, Call, Scope, backoff
 from ._errors import Error, LeaseLost, Unavailable
 from ._model import Data, Document, Item, duration, target, to_bytes
@@ -29,10 +29,10 @@ _LEASE_ID = re.compile(rb"-?[0-9a-fA-F]{1,16}")
 class LeaseState:
     id: str
 
-    def __init__(self, ttl: float) -> None:
-        self._ttl, self._pid = ttl, os.getpid()
+    def __init__(self, ttl: Duration) -> None:
+        self._ttl, self._pid = seconds(ttl), os.getpid()
         # When the last successful renewal was sent. The server starts counting later.
-        self._renewed = time.monotonic()
+        self._renewed = now()
         self._has_ended = self._may_be_revoked = self._is_revoked = False
         # Whether the lease was held until its first release.
         self._was_held: bool | None = None
@@ -55,7 +55,7 @@ class LeaseState:
 
     @property
     def _renewal_pause(self) -> float:
-        return max(self._renewed + self._ttl / 3 - time.monotonic(), backoff(1))
+        return max(self._renewed + self._ttl / 3 - now(), backoff(1))
 
     def _lost(self) -> LeaseLost:
         cause = "belongs to the parent process" if self._is_inherited else "has ended, or could not be renewed in time"
@@ -68,11 +68,11 @@ class LeaseState:
     def _grant(self) -> Plan[None]:
         self.id = (yield Call("POST", target("/leases", ttl=duration(self._ttl)), is_write=True)).json()["id"]
         # A failover or the wait for a connection may have used up the time.
-        if time.monotonic() - self._renewed > self._ttl / 3:
+        if now() - self._renewed > self._ttl / 3:
             yield from self._renew()
 
     def _renew(self) -> Plan[None]:
-        sent, timeout = time.monotonic(), min(7, self._ttl / 4)
+        sent, timeout = now(), min(7, self._ttl / 4)
         try:
             yield Call("POST", f"/leases/{self.id}/keepalive", lane="keepalive", idle_timeout=timeout)
             # Deleting the key of a lock also passes the lock on.
@@ -92,7 +92,7 @@ class LeaseState:
     def _revoke(self) -> Plan[Error | None]:
         """Returns the error of a revocation that can be repeated."""
         try:
-            if not self._is_revoked:
+            if not (self._is_revoked or self._is_inherited):
                 response = yield Call("DELETE", f"/leases/{self.id}", lane="release", is_write=True)
                 if self._lock_key and not (yield from _was_deleted(self._lock_key, response.json())):
                     self._was_held = False
@@ -109,7 +109,7 @@ class LockState(LeaseState):
     key: bytes
     fencing_token: int = 0
 
-    def __init__(self, ttl: float) -> None:
+    def __init__(self, ttl: Duration) -> None:
         super().__init__(ttl)
         self._entry = threading.Lock()
 
@@ -129,6 +129,7 @@ class LockState(LeaseState):
 
     def _queue_up(self, prefix: bytes, value: Data) -> Plan[Cursor | None]:
         """Joins the queue once. Returns the watch of the predecessor, or None at the head."""
+        self._check_held()
         if not self._lock_key:
             self.key = prefix + self.id.encode()
             self.fencing_token = yield from _calls.put(self.key, value, None, self.id, None, True)
@@ -147,8 +148,8 @@ class LockUnavailable(Unavailable, TimeoutError):
 class Wait:
     """The limits on the acquisition of a lock: `scope` for the wait in the queue, and `requests` for all else."""
 
-    def __init__(self, timeout: float | None, call_timeout: float) -> None:
-        timeout = math.inf if timeout is None else timeout
+    def __init__(self, timeout: Duration | None, call_timeout: float) -> None:
+        timeout = math.inf if timeout is None else seconds(timeout)
         self.is_try, self.scope, self._call_timeout = timeout <= 0, UNBOUNDED.within(timeout), call_timeout
         self.requests = UNBOUNDED.within(call_timeout if self.is_try else max(timeout, _MIN_JOIN_TIMEOUT))
 

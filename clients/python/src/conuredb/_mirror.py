@@ -4,9 +4,9 @@ import json
 import math
 import os
 import threading
-import time
 from collections.abc import Iterator, Mapping
 
+from ._clock import now
 from ._cluster import Cluster, Exchange, Scope
 from ._errors import AccessDenied, Error, HistoryTrimmed, Unavailable, from_response
 from ._model import Data, Document, Item, item_fields, target, to_bytes
@@ -112,7 +112,7 @@ class Replica(Cursor):
 
     def pause(self, cluster: Cluster, scope: Scope) -> float:
         self.confirmed_at = -math.inf
-        if not self.generation and time.monotonic() > self._first_opened + cluster.timeout:
+        if not self.generation and now() > self._first_opened + cluster.timeout:
             raise self._server.unreachable("the watch keeps ending before the keys are loaded", "no")
         return super().pause(cluster, scope)
 
@@ -131,7 +131,7 @@ class Replica(Cursor):
         if position and (position != _LOADING or kind == "synced"):
             self._commit(int(position.rpartition(".")[2]))
             if kind == "synced" or self.confirmed_at > -math.inf:
-                self.confirmed_at, self.error = time.monotonic(), None
+                self.confirmed_at, self.error = now(), None
         self._last_id = position or self._last_id
 
     def _commit(self, revision: int) -> None:
@@ -186,7 +186,7 @@ class Reads:
     def is_current(self) -> bool:
         """Whether the mirror has caught up, and has heard from its server in the last 5 s."""
         replica = self._live()
-        return not replica.is_closed and time.monotonic() - replica.confirmed_at < _MAX_SILENCE
+        return not replica.is_closed and now() - replica.confirmed_at < _MAX_SILENCE
 
     @property
     def error(self) -> Error | None:

@@ -9,9 +9,11 @@ from dataclasses import dataclass
 from typing import Any, Literal
 from urllib.parse import quote_from_bytes
 
+from ._clock import Duration, seconds
+
 Data = bytes | str
 Document = dict[str, Any]
-Ttl = float | Literal["keep"] | None
+Ttl = Duration | Literal["keep"] | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +45,14 @@ class Event(Item):
     kind: Literal["put", "delete", "expire"] = "put"
     previous: Item | None = None
     """The key before the change, if it existed and the watch has `previous=True`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Page:
+    """Consecutive keys of a prefix. `next` is the token of the following page, or None on the last one."""
+
+    items: list[Item]
+    next: str | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,8 +92,8 @@ def to_bytes(data: Data) -> bytes:
     raise TypeError(f"expected bytes or str, got {type(data).__name__}; convert it, or use put_json")
 
 
-def duration(seconds: Ttl) -> str | None:
-    return seconds if seconds is None or isinstance(seconds, str) else f"{math.ceil(seconds * 1000)}ms"
+def duration(length: Ttl) -> str | None:
+    return length if length is None or isinstance(length, str) else f"{math.ceil(seconds(length) * 1000)}ms"
 
 
 def integer(number: int | None) -> str | None:

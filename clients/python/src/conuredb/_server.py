@@ -5,11 +5,11 @@ calls wait. Watches also leave a server that is not ready, which before release 
 """
 
 import ssl
-import time
 from typing import Literal
 
 import httpx
 
+from ._clock import now
 from ._errors import Applied, Unavailable
 from ._threads import submit
 
@@ -21,8 +21,8 @@ _Health = Literal["ready", "not ready", "silent"]
 
 
 class Server:
-    def __init__(self, url: str, tls: ssl.SSLContext) -> None:
-        self.url = url.rstrip("/")
+    def __init__(self, url: str, tls: ssl.SSLContext, position: int) -> None:
+        self.url, self.position = url.rstrip("/"), position
         try:
             parsed = httpx.URL(self.url)
             if parsed.scheme not in ("http", "https") or not parsed.host or parsed.userinfo or parsed.query:
@@ -35,13 +35,13 @@ class Server:
 
     def is_lost(self, since: float, is_stream: bool) -> bool:
         """Returns whether a wait that began at `since` should end. Starts a probe if one is due."""
-        now, (probed, health) = time.monotonic(), self._verdict
+        probed, health = self._verdict
         interval = _STREAM_PROBE_INTERVAL if is_stream else _REQUEST_PROBE_INTERVAL
-        if now < since + interval:
+        if now() < since + interval:
             return False
         if probed > since and (health == "silent" or (is_stream and health == "not ready")):
             return True
-        if now >= probed + interval and not self._is_probing:
+        if now() >= probed + interval and not self._is_probing:
             self._is_probing = True
             submit(self._probe)
         return False
@@ -59,4 +59,4 @@ class Server:
         except (httpx.HTTPError, OSError):
             pass  # A server that refuses connections may be completing its last requests.
         finally:
-            self._verdict, self._is_probing = (time.monotonic(), health), False
+            self._verdict, self._is_probing = (now(), health), False

@@ -41,6 +41,18 @@ def submit(work: Callable[[], T]) -> Future[T]:
     return future
 
 
+def start_thread(name: str, work: Callable[[], None]) -> None:
+    pid = os.getpid()
+
+    def run() -> None:
+        work()
+        # Under gevent, a thread outlives a fork. `threading` has then forgotten it, and would fail at its end.
+        if os.getpid() != pid:
+            threading.Event().wait()
+
+    threading.Thread(target=run, name=name, daemon=True).start()
+
+
 def _free_thread() -> "_Inbox | None":
     """Returns None if no thread can run, as during the shutdown of the interpreter."""
     if sys.is_finalizing():
@@ -50,7 +62,7 @@ def _free_thread() -> "_Inbox | None":
         return idle.pop()
     inbox: _Inbox = queue.SimpleQueue()
     with suppress(RuntimeError):
-        threading.Thread(target=_serve, args=[inbox, idle], name="conuredb", daemon=True).start()
+        start_thread("conuredb", partial(_serve, inbox, idle))
         return inbox
     return None
 

@@ -1,11 +1,11 @@
 """The position of a watch, from which it resumes without a gap or a duplicate."""
 
 import json
-import time
 from collections import deque
 from collections.abc import Iterator
 from contextlib import suppress
 
+from ._clock import now
 from ._cluster import Call, Cluster, Exchange, Scope, backoff
 from ._errors import AccessDenied, Unavailable, from_response
 from ._model import Data, Document, Event, target, to_event
@@ -47,7 +47,7 @@ class Cursor:
         return Call("GET", self._target, None, headers, lane=None, is_stream=True, idle_timeout=_IDLE_TIMEOUT)
 
     def connected(self, exchange: Exchange) -> None:
-        self._server, self._opened = exchange.server, time.monotonic()
+        self._server, self._opened = exchange.server, now()
         self._cluster_id = exchange.response.headers.get(_CLUSTER_ID, self._cluster_id)
         self._line, self._received, self.is_live = bytearray(), 0, False
         self._block: dict[str, str] = {}
@@ -70,7 +70,7 @@ class Cursor:
 
     def pause(self, cluster: Cluster, scope: Scope) -> float:
         """Returns the time until the next connection, which must be made within `scope`."""
-        self._failures = self._failures + 1 if time.monotonic() - self._opened < 1 else 0
+        self._failures = self._failures + 1 if now() - self._opened < 1 else 0
         if scope.time_left <= 0:
             raise self._server.unreachable("the watch sent no data; does a proxy buffer it?", "no")
         # The position of a KVS node names that node, and is valid only there.

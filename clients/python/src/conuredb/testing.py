@@ -1,7 +1,7 @@
 """A temporary node for the tests of an application.
 
-With pytest, the fixture `conure_node` is a new `TemporaryNode` for each test, and `conure_db` is its client. To pass
-flags, define your own `conure_node` that yields a `TemporaryNode`.
+With pytest, the fixture `conure_node` is a new `TemporaryNode` for each test, `conure_db` is its client, and
+`conure_async_db` an `AsyncClient`. To pass flags, define your own `conure_node` that yields a `TemporaryNode`.
 """
 
 import json

@@ -4,6 +4,7 @@ from base64 import b64encode
 from dataclasses import dataclass
 from typing import Literal, NewType
 
+from ._clock import Duration
 from ._model import Data, Document, Item, Ttl, duration, integer, to_bytes
 
 Compare = NewType("Compare", Document)
@@ -56,7 +57,9 @@ def put(key: Data, value: Data, *, ttl: Ttl = None, lease: str | None = None) ->
     return Op({name: field for name, field in fields.items() if field is not None})
 
 
-def add(key: Data, delta: int = 1, *, min: int | None = None, max: int | None = None, ttl: float | None = None) -> Op:
+def add(
+    key: Data, delta: int = 1, *, min: int | None = None, max: int | None = None, ttl: Duration | None = None
+) -> Op:
     """Like `Client.add`. If it fails, the transaction raises and writes nothing."""
     fields = {"delta": integer(delta), "min": integer(min), "max": integer(max), "ttl": duration(ttl)}
     return Op({"op": "add", **_encode(key=key), **{name: it for name, it in fields.items() if it is not None}})

@@ -129,6 +129,19 @@ impl Driver {
                 ranges::execute(db, op, Scan { prefix: key.into(), read, ..Scan::default() }, count)
                     .await?
             }
+            "get_many" => {
+                let keys =
+                    Vec::from_iter(value.split(|byte| *byte == b',').filter(|key| !key.is_empty()));
+                let items = db.get_many(&keys, read).await?;
+                items.iter().map(|found| json!(found.as_ref().map(item))).collect()
+            }
+            "page" => {
+                let (limit, reverse) = (request.0["limit"].as_u64(), request.0["reverse"] == true);
+                let limit = limit.map(|limit| limit as usize);
+                let scan = Scan { prefix: key.into(), limit, reverse, read, ..Scan::default() };
+                let page = db.page(scan, request.0["token"].as_str()).await?;
+                json!([Vec::from_iter(page.items.iter().map(item)), page.next])
+            }
             "append" => recipes::append(db, request).await?,
             "start_node" => {
                 let node =

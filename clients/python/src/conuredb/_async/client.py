@@ -7,10 +7,11 @@ from contextlib import suppress
 from typing import Any, Literal, overload
 
 from .. import _calls
-from .._cluster import DEFAULT_SERVER, Cluster
+from .._clock import Duration
+from .._cluster import DEFAULT_SERVER, UNBOUNDED, Cluster
 from .._lease import LEAVE_TIMEOUT, Election, election_prefix, lock_prefix, read_queue
 from .._mirror import DEFAULT_MAX_BYTES, Replica
-from .._model import Data, Event, Item, Ttl, Usage
+from .._model import Data, Event, Item, Page, Ttl, Usage
 from .._watch import Cursor
 from ..txn import Compare, Op, Result
 from .lease import AsyncLease, AsyncLock, Holding
@@ -30,15 +31,33 @@ class AsyncClient:
         password: str = "",
         token: str | None = None,
         tls: ssl.SSLContext | None = None,
-        timeout: float = 15,
+        timeout: Duration = 15,
     ) -> None:
         self._transport = Transport(Cluster(servers, user, password, token, tls, timeout))
 
     async def get(
-        self, key: Data, *, revision: int | None = None, stale: bool = False, max_stale: float | None = None
+        self, key: Data, *, revision: int | None = None, stale: bool = False, max_stale: Duration | None = None
     ) -> Item | None:
         """Returns the key, or None if it does not exist. A stale read needs no leader."""
         return await self._transport.run(_calls.get(key, _calls.reading(revision, stale, max_stale)))
+
+    async def get_many(
+        self,
+        keys: Iterable[Data],
+        *,
+        revision: int | None = None,
+        stale: bool = False,
+        max_stale: Duration | None = None,
+    ) -> list[Item | None]:
+        """Returns the keys in the given order, all as of one revision, with None for each that does not exist."""
+        if not (names := _calls.key_list(keys)):
+            return []
+        scope, options = UNBOUNDED.within(self._transport.cluster.timeout), _calls.reading(revision, stale, max_stale)
+        options = await self._transport.run(_calls.common_revision(names[0], options), scope)
+        items: list[Item | None] = []
+        while batch := names[len(items) : len(items) + _calls.CONCURRENT_GETS]:
+            items += await asyncio.gather(*(self._transport.run(_calls.get(key, options), scope) for key in batch))
+        return items
 
     async def put(
         self,
@@ -82,12 +101,12 @@ class AsyncClient:
         return deletion.deleted
 
     async def add(
-        self, key: Data, delta: int = 1, *, min: int | None = None, max: int | None = None, ttl: float | None = None
+        self, key: Data, delta: int = 1, *, min: int | None = None, max: int | None = None, ttl: Duration | None = None
     ) -> int:
         """Adds to a counter atomically and returns the sum, or raises `OutOfBounds`. `ttl` applies to a new key."""
         return await self._transport.run(_calls.add(key, delta, min, max, ttl))
 
-    async def touch(self, key: Data, ttl: float) -> Item | None:
+    async def touch(self, key: Data, ttl: Duration) -> Item | None:
         """Gives a key a new TTL and returns it, or None if it does not exist."""
         return await self._transport.run(_calls.touch(key, ttl))
 
@@ -100,18 +119,20 @@ class AsyncClient:
         return await self._transport.run(_calls.copy(key, if_revision, rename_to=to, overwrite=overwrite))
 
     @overload
-    async def update(self, key: Data, change: Callable[[bytes | None], Data], *, ttl: float | None = None) -> bytes: ...
+    async def update(
+        self, key: Data, change: Callable[[bytes | None], Data], *, ttl: Duration | None = None
+    ) -> bytes: ...
 
     @overload
     async def update(self, key: Data, change: Callable[[bytes], Data], *, create: Literal[False]) -> bytes | None: ...
 
     @overload
     async def update(
-        self, key: Data, change: Callable[[bytes | None], Data], *, ttl: float | None = None, create: bool
+        self, key: Data, change: Callable[[bytes | None], Data], *, ttl: Duration | None = None, create: bool
     ) -> bytes | None: ...
 
     async def update(
-        self, key: Data, change: Callable[[Any], Data], *, ttl: float | None = None, create: bool = True
+        self, key: Data, change: Callable[[Any], Data], *, ttl: Duration | None = None, create: bool = True
     ) -> bytes | None:
         """Replaces a value with `change(old)` atomically, keeps its expiry, and returns the new value.
 
@@ -150,7 +171,7 @@ class AsyncClient:
         page_size: int = 1000,
         revision: int | None = None,
         stale: bool = False,
-        max_stale: float | None = None,
+        max_stale: Duration | None = None,
     ) -> AsyncGenerator[Item, None]:
         """Yields keys in order, all as of one revision, and at most `limit` of them.
 
@@ -169,15 +190,36 @@ class AsyncClient:
             for item in await self._transport.run(pages.page()):
                 yield item
 
+    async def page(
+        self,
+        prefix: Data = "",
+        *,
+        limit: int = 100,
+        token: str | None = None,
+        contains: Data | None = None,
+        reverse: bool = False,
+        keys_only: bool = False,
+        revision: int | None = None,
+        stale: bool = False,
+        max_stale: Duration | None = None,
+    ) -> Page:
+        """Returns the first `limit` keys, or with the `next` of a page as `token`, those that follow that page.
+
+        A token fits in a URL and does not expire. Each page shows the keys as they are when it is read.
+        """
+        selection = {"prefix": prefix, "contains": contains, "reverse": reverse, "keys_only": keys_only}
+        options = _calls.reading(revision, stale, max_stale)
+        return await self._transport.run(_calls.page(selection, limit, token, options))
+
     async def count(
-        self, prefix: Data = "", *, revision: int | None = None, stale: bool = False, max_stale: float | None = None
+        self, prefix: Data = "", *, revision: int | None = None, stale: bool = False, max_stale: Duration | None = None
     ) -> int:
         """Returns the number of keys with a prefix, without reading them."""
         usage = await self.usage(prefix, revision=revision, stale=stale, max_stale=max_stale)
         return usage.count
 
     async def usage(
-        self, prefix: Data = "", *, revision: int | None = None, stale: bool = False, max_stale: float | None = None
+        self, prefix: Data = "", *, revision: int | None = None, stale: bool = False, max_stale: Duration | None = None
     ) -> Usage:
         """Returns the number and the size of the keys with a prefix."""
         return await self._transport.run(_calls.usage(prefix, _calls.reading(revision, stale, max_stale)))
@@ -189,7 +231,7 @@ class AsyncClient:
         delimiter: Data = "/",
         revision: int | None = None,
         stale: bool = False,
-        max_stale: float | None = None,
+        max_stale: Duration | None = None,
     ) -> AsyncGenerator[Usage, None]:
         """Yields the usage of each folder in order. A folder ends with the first `delimiter` after the prefix."""
         pages = _calls.Folders(prefix, delimiter, _calls.reading(revision, stale, max_stale))
@@ -222,7 +264,7 @@ class AsyncClient:
         """Returns a live copy of the keys with a prefix. `async with` or `await` loads it."""
         return AsyncMirror(self._transport, Replica(prefix, max_bytes))
 
-    def lease(self, ttl: float = 10) -> Holding[AsyncLease]:
+    def lease(self, ttl: Duration = 10) -> Holding[AsyncLease]:
         """Keeps a new lease alive for the duration of an `async with` block."""
 
         async def grant() -> AsyncLease:
@@ -233,17 +275,19 @@ class AsyncClient:
 
         return Holding(grant)
 
-    def lock(self, name: Data, *, ttl: float = 10, timeout: float | None = None) -> Holding[AsyncLock]:
+    def lock(self, name: Data, *, ttl: Duration = 10, timeout: Duration | None = None) -> Holding[AsyncLock]:
         """Holds a lock for the duration of an `async with` block. Raises `TimeoutError` after waiting for `timeout`."""
         return Holding(lambda: AsyncLock(self._transport, ttl)._acquire(lock_prefix(name), b"", timeout))
 
-    async def try_lock(self, name: Data, *, ttl: float = 10) -> AsyncLock | None:
+    async def try_lock(self, name: Data, *, ttl: Duration = 10) -> AsyncLock | None:
         """Acquires a lock if it is free. An `async with` block on the result releases it."""
         with suppress(TimeoutError):
             return await AsyncLock(self._transport, ttl)._acquire(lock_prefix(name), b"", 0)
         return None
 
-    def campaign(self, name: Data, value: Data, *, ttl: float = 10, timeout: float | None = None) -> Holding[AsyncLock]:
+    def campaign(
+        self, name: Data, value: Data, *, ttl: Duration = 10, timeout: Duration | None = None
+    ) -> Holding[AsyncLock]:
         """Like `lock`, for the leadership of an election. Observers see `value`."""
         return Holding(lambda: AsyncLock(self._transport, ttl)._acquire(election_prefix(name), value, timeout))
 

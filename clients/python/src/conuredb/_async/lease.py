@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Generic, ParamSpec, TypeVar
 
+from .._clock import Duration, seconds
 from .._cluster import RELEASE, UNBOUNDED
 from .._errors import Error
 from .._lease import LEAVE_TIMEOUT, LeaseState, LockState, Wait
@@ -23,14 +24,14 @@ T = TypeVar("T")
 class AsyncLease(LeaseState):
     """A lease that is renewed until it is released or lost. A release continues if its caller is canceled."""
 
-    def __init__(self, transport: Transport, ttl: float) -> None:
+    def __init__(self, transport: Transport, ttl: Duration) -> None:
         super().__init__(ttl)
         self._transport, self._ended = transport, asyncio.Event()
         self._revocation: asyncio.Task[Error | None] | None = None
 
-    async def wait_lost(self, timeout: float = math.inf) -> bool:
+    async def wait_lost(self, timeout: Duration = math.inf) -> bool:
         """Waits until the lease is released or may be lost. Returns False if `timeout` passes first."""
-        scope = UNBOUNDED.within(timeout)
+        scope = UNBOUNDED.within(seconds(timeout))
         while self.held and scope.time_left > 0:
             with suppress(asyncio.TimeoutError):
                 await asyncio.wait_for(self._ended.wait(), min(scope.time_left, self._validity.time_left))
@@ -93,7 +94,7 @@ class AsyncLock(AsyncLease, LockState):
         """Replaces the value that the observers of an election see."""
         await self._transport.run(self._proclaim(value))
 
-    async def _acquire(self, prefix: bytes, value: Data, timeout: float | None) -> "AsyncLock":
+    async def _acquire(self, prefix: bytes, value: Data, timeout: Duration | None) -> "AsyncLock":
         wait = Wait(timeout, self._transport.cluster.timeout)
         with wait.limiting():
             await self._transport.run(wait.begin(self, prefix), wait.requests)

@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator, Callable, Generator
 from contextlib import aclosing, suppress
 from typing import Any
 
+from .._clock import Duration, seconds
 from .._cluster import Scope
 from .._mirror import Reads, Replica, Snapshot
 from .transport import Transport
@@ -20,9 +21,9 @@ class AsyncMirror(Reads):
         self._task: asyncio.Task[None] | None = None
         self._pid = 0
 
-    async def wait_for(self, revision: int, timeout: float | None = None) -> None:
+    async def wait_for(self, revision: int, timeout: Duration | None = None) -> None:
         """Waits until the mirror includes a revision. Raises `Unavailable` after `timeout`, or that of the client."""
-        timeout = self._transport.cluster.timeout if timeout is None else timeout
+        timeout = self._transport.cluster.timeout if timeout is None else seconds(timeout)
         with suppress(asyncio.TimeoutError):
             await asyncio.wait_for(self._wait(lambda: self.revision >= revision), timeout)
         if self.revision < revision:

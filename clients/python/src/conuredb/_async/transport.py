@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import time
 import weakref
 from collections.abc import Callable, Coroutine
 from contextlib import nullcontext
@@ -12,6 +11,7 @@ from typing import Any, TypeVar, cast
 import httpx
 
 from .._calls import Plan
+from .._clock import now
 from .._cluster import (
     REQUEST_POOL,
     STREAM_POOL,
@@ -73,7 +73,7 @@ class Transport:
             if open_watch := self.unopened.pop()():
                 open_watch()
         if call.is_write and (openings := self._resources.openings):
-            await asyncio.wait(list(openings), timeout=min(max(openings.values()) - time.monotonic(), scope.time_left))
+            await asyncio.wait(list(openings), timeout=min(max(openings.values()) - now(), scope.time_left))
         with self._resources.lanes[call.lane].ticket() if call.lane else nullcontext() as ticket:
             if ticket:
                 await self.wait(asyncio.wrap_future(ticket), scope)
@@ -120,7 +120,7 @@ class Transport:
 
     def delay_writes(self, opening: asyncio.Future[None]) -> None:
         openings = self._resources.openings
-        openings[opening] = time.monotonic() + min(_MAX_OPENING_WAIT, self.cluster.timeout / 2)
+        openings[opening] = now() + min(_MAX_OPENING_WAIT, self.cluster.timeout / 2)
         opening.add_done_callback(lambda _: openings.pop(opening, None))
 
     async def close(self, timeout: float) -> None:

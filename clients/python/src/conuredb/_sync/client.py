@@ -4,13 +4,16 @@ import ssl
 import time
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Literal, overload
 
 from .. import _calls
-from .._cluster import DEFAULT_SERVER, Cluster
+from .._clock import Duration
+from .._cluster import DEFAULT_SERVER, UNBOUNDED, Cluster
 from .._lease import Election, election_prefix, lock_prefix, read_queue
 from .._mirror import DEFAULT_MAX_BYTES, Replica
-from .._model import Data, Event, Item, Ttl, Usage
+from .._model import Data, Event, Item, Page, Ttl, Usage
+from .._threads import submit
 from .._watch import Cursor
 from ..txn import Compare, Op, Result
 from .lease import Lease, Lock
@@ -34,15 +37,34 @@ class Client:
         password: str = "",
         token: str | None = None,
         tls: ssl.SSLContext | None = None,
-        timeout: float = 15,
+        timeout: Duration = 15,
     ) -> None:
         self._transport = Transport(Cluster(servers, user, password, token, tls, timeout))
 
     def get(
-        self, key: Data, *, revision: int | None = None, stale: bool = False, max_stale: float | None = None
+        self, key: Data, *, revision: int | None = None, stale: bool = False, max_stale: Duration | None = None
     ) -> Item | None:
         """Returns the key, or None if it does not exist. A stale read needs no leader."""
         return self._transport.run(_calls.get(key, _calls.reading(revision, stale, max_stale)))
+
+    def get_many(
+        self,
+        keys: Iterable[Data],
+        *,
+        revision: int | None = None,
+        stale: bool = False,
+        max_stale: Duration | None = None,
+    ) -> list[Item | None]:
+        """Returns the keys in the given order, all as of one revision, with None for each that does not exist."""
+        if not (names := _calls.key_list(keys)):
+            return []
+        scope, options = UNBOUNDED.within(self._transport.cluster.timeout), _calls.reading(revision, stale, max_stale)
+        options = self._transport.run(_calls.common_revision(names[0], options), scope)
+        items: list[Item | None] = []
+        while batch := names[len(items) : len(items) + _calls.CONCURRENT_GETS]:
+            reads = [submit(partial(self._transport.run, _calls.get(key, options), scope)) for key in batch]
+            items += [read.result() for read in reads]
+        return items
 
     def put(
         self,
@@ -86,12 +108,12 @@ class Client:
         return deletion.deleted
 
     def add(
-        self, key: Data, delta: int = 1, *, min: int | None = None, max: int | None = None, ttl: float | None = None
+        self, key: Data, delta: int = 1, *, min: int | None = None, max: int | None = None, ttl: Duration | None = None
     ) -> int:
         """Adds to a counter atomically and returns the sum, or raises `OutOfBounds`. `ttl` applies to a new key."""
         return self._transport.run(_calls.add(key, delta, min, max, ttl))
 
-    def touch(self, key: Data, ttl: float) -> Item | None:
+    def touch(self, key: Data, ttl: Duration) -> Item | None:
         """Gives a key a new TTL and returns it, or None if it does not exist."""
         return self._transport.run(_calls.touch(key, ttl))
 
@@ -104,18 +126,18 @@ class Client:
         return self._transport.run(_calls.copy(key, if_revision, rename_to=to, overwrite=overwrite))
 
     @overload
-    def update(self, key: Data, change: Callable[[bytes | None], Data], *, ttl: float | None = None) -> bytes: ...
+    def update(self, key: Data, change: Callable[[bytes | None], Data], *, ttl: Duration | None = None) -> bytes: ...
 
     @overload
     def update(self, key: Data, change: Callable[[bytes], Data], *, create: Literal[False]) -> bytes | None: ...
 
     @overload
     def update(
-        self, key: Data, change: Callable[[bytes | None], Data], *, ttl: float | None = None, create: bool
+        self, key: Data, change: Callable[[bytes | None], Data], *, ttl: Duration | None = None, create: bool
     ) -> bytes | None: ...
 
     def update(
-        self, key: Data, change: Callable[[Any], Data], *, ttl: float | None = None, create: bool = True
+        self, key: Data, change: Callable[[Any], Data], *, ttl: Duration | None = None, create: bool = True
     ) -> bytes | None:
         """Replaces a value with `change(old)` atomically, keeps its expiry, and returns the new value.
 
@@ -152,7 +174,7 @@ class Client:
         page_size: int = 1000,
         revision: int | None = None,
         stale: bool = False,
-        max_stale: float | None = None,
+        max_stale: Duration | None = None,
     ) -> Generator[Item, None, None]:
         """Yields keys in order, all as of one revision, and at most `limit` of them.
 
@@ -170,15 +192,36 @@ class Client:
         while pages.has_more:
             yield from self._transport.run(pages.page())
 
+    def page(
+        self,
+        prefix: Data = "",
+        *,
+        limit: int = 100,
+        token: str | None = None,
+        contains: Data | None = None,
+        reverse: bool = False,
+        keys_only: bool = False,
+        revision: int | None = None,
+        stale: bool = False,
+        max_stale: Duration | None = None,
+    ) -> Page:
+        """Returns the first `limit` keys, or with the `next` of a page as `token`, those that follow that page.
+
+        A token fits in a URL and does not expire. Each page shows the keys as they are when it is read.
+        """
+        selection = {"prefix": prefix, "contains": contains, "reverse": reverse, "keys_only": keys_only}
+        options = _calls.reading(revision, stale, max_stale)
+        return self._transport.run(_calls.page(selection, limit, token, options))
+
     def count(
-        self, prefix: Data = "", *, revision: int | None = None, stale: bool = False, max_stale: float | None = None
+        self, prefix: Data = "", *, revision: int | None = None, stale: bool = False, max_stale: Duration | None = None
     ) -> int:
         """Returns the number of keys with a prefix, without reading them."""
         usage = self.usage(prefix, revision=revision, stale=stale, max_stale=max_stale)
         return usage.count
 
     def usage(
-        self, prefix: Data = "", *, revision: int | None = None, stale: bool = False, max_stale: float | None = None
+        self, prefix: Data = "", *, revision: int | None = None, stale: bool = False, max_stale: Duration | None = None
     ) -> Usage:
         """Returns the number and the size of the keys with a prefix."""
         return self._transport.run(_calls.usage(prefix, _calls.reading(revision, stale, max_stale)))
@@ -190,7 +233,7 @@ class Client:
         delimiter: Data = "/",
         revision: int | None = None,
         stale: bool = False,
-        max_stale: float | None = None,
+        max_stale: Duration | None = None,
     ) -> Generator[Usage, None, None]:
         """Yields the usage of each folder in order. A folder ends with the first `delimiter` after the prefix."""
         pages = _calls.Folders(prefix, delimiter, _calls.reading(revision, stale, max_stale))
@@ -218,24 +261,24 @@ class Client:
         """Loads the keys with a prefix, and keeps them current until the mirror is closed."""
         return Mirror(self._transport, Replica(prefix, max_bytes))
 
-    def lease(self, ttl: float = 10) -> Lease:
+    def lease(self, ttl: Duration = 10) -> Lease:
         """Grants a lease, and keeps it alive."""
         lease = Lease(self._transport, ttl)
         self._transport.run(lease._grant())
         lease._start_renewing()
         return lease
 
-    def lock(self, name: Data, *, ttl: float = 10, timeout: float | None = None) -> Lock:
+    def lock(self, name: Data, *, ttl: Duration = 10, timeout: Duration | None = None) -> Lock:
         """Acquires a lock. Raises `TimeoutError` after waiting for `timeout`."""
         return Lock(self._transport, ttl)._acquire(lock_prefix(name), b"", timeout)
 
-    def try_lock(self, name: Data, *, ttl: float = 10) -> Lock | None:
+    def try_lock(self, name: Data, *, ttl: Duration = 10) -> Lock | None:
         """Acquires a lock if it is free."""
         with suppress(TimeoutError):
             return self.lock(name, ttl=ttl, timeout=0)
         return None
 
-    def campaign(self, name: Data, value: Data, *, ttl: float = 10, timeout: float | None = None) -> Lock:
+    def campaign(self, name: Data, value: Data, *, ttl: Duration = 10, timeout: Duration | None = None) -> Lock:
         """Like `lock`, for the leadership of an election. Observers see `value`."""
         return Lock(self._transport, ttl)._acquire(election_prefix(name), value, timeout)
 

@@ -6,11 +6,12 @@ from concurrent import futures
 from contextlib import suppress
 from typing import TypeVar
 
+from .._clock import Duration, seconds
 from .._cluster import RELEASE, UNBOUNDED
 from .._errors import Error
 from .._lease import LEAVE_TIMEOUT, LeaseState, LockState, Wait
 from .._model import Data
-from .._threads import submit
+from .._threads import start_thread, submit
 from .transport import Transport
 from .watch import wait_for_change
 
@@ -20,7 +21,7 @@ L = TypeVar("L", bound="Lease")
 class Lease(LeaseState):
     """A lease that is renewed until it is released or lost. A `with` block releases it."""
 
-    def __init__(self, transport: Transport, ttl: float) -> None:
+    def __init__(self, transport: Transport, ttl: Duration) -> None:
         super().__init__(ttl)
         self._transport = transport
         self._ended, self._releasing = threading.Event(), threading.RLock()
@@ -32,9 +33,9 @@ class Lease(LeaseState):
     def __exit__(self, error_class: object, error: BaseException | None = None, *_: object) -> None:
         self._exit(error)
 
-    def wait_lost(self, timeout: float = math.inf) -> bool:
+    def wait_lost(self, timeout: Duration = math.inf) -> bool:
         """Waits until the lease is released or may be lost. Returns False if `timeout` passes first."""
-        scope = UNBOUNDED.within(timeout)
+        scope = UNBOUNDED.within(seconds(timeout))
         while self.held and scope.time_left > 0:
             self._ended.wait(min(scope.time_left, self._validity.time_left))
         return not self.held
@@ -72,7 +73,7 @@ class Lease(LeaseState):
             self._ended.set()
 
     def _start_renewing(self) -> None:
-        threading.Thread(target=self._keep_alive, name="conuredb-lease", daemon=True).start()
+        start_thread("conuredb-lease", self._keep_alive)
 
     def _start_release(self) -> futures.Future[Error | None]:
         with self._releasing:
@@ -94,7 +95,7 @@ class Lock(Lease, LockState):
         """Replaces the value that the observers of an election see."""
         self._transport.run(self._proclaim(value))
 
-    def _acquire(self, prefix: bytes, value: Data, timeout: float | None) -> "Lock":
+    def _acquire(self, prefix: bytes, value: Data, timeout: Duration | None) -> "Lock":
         wait = Wait(timeout, self._transport.cluster.timeout)
         with wait.limiting():
             self._transport.run(wait.begin(self, prefix), wait.requests)

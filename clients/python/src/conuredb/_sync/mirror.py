@@ -5,9 +5,12 @@ import os
 import threading
 import time
 from collections.abc import Callable, Generator
+from functools import partial
 
+from .._clock import Duration, now, seconds
 from .._cluster import Scope
 from .._mirror import LOCK, Reads, Replica, Snapshot
+from .._threads import start_thread
 from .transport import Transport
 from .watch import follow
 
@@ -28,9 +31,9 @@ class Mirror(Reads):
             self.close()
             raise
 
-    def wait_for(self, revision: int, timeout: float | None = None) -> None:
+    def wait_for(self, revision: int, timeout: Duration | None = None) -> None:
         """Waits until the mirror includes a revision. Raises `Unavailable` after `timeout`, or that of the client."""
-        timeout = self._transport.cluster.timeout if timeout is None else timeout
+        timeout = self._transport.cluster.timeout if timeout is None else seconds(timeout)
         if not self._wait(lambda: self._replica.revision >= revision, min(timeout, threading.TIMEOUT_MAX)):
             raise self._behind(revision)
 
@@ -67,7 +70,7 @@ class Mirror(Reads):
             replica = self._started()
             while self._reloading_since is not None:
                 timeout = self._transport.cluster.timeout if replica.is_live else _CONTACT_TIMEOUT
-                time_left = self._reloading_since + timeout - time.monotonic()
+                time_left = self._reloading_since + timeout - now()
                 if time_left <= 0 or replica.is_closed or replica.error or replica.confirmed_at > -math.inf:
                     self._reloading_since = None
                 else:
@@ -80,16 +83,14 @@ class Mirror(Reads):
             if self._pid != os.getpid():
                 if self._pid:
                     self._replica.reload()
-                    self._reloading_since = time.monotonic()
+                    self._reloading_since = now()
                 self._pid = os.getpid()
-                args = self._transport, self._replica, self._updated
-                threading.Thread(target=_run, args=args, name="conuredb-mirror", daemon=True).start()
+                start_thread("conuredb-mirror", partial(_run, self._transport, self._replica, self._updated, self._pid))
         return self._replica
 
     def _wait(self, is_reached: Callable[[], bool], timeout: float | None = None) -> bool:
-        replica = self._started()
-
         def has_ended() -> bool:
+            replica = self._started()
             if is_reached():
                 return True
             replica.check()
@@ -99,14 +100,23 @@ class Mirror(Reads):
             return self._updated.wait_for(has_ended, timeout)
 
 
-def _run(transport: Transport, replica: Replica, updated: threading.Condition) -> None:
+def _run(transport: Transport, replica: Replica, updated: threading.Condition, pid: int) -> None:
+    """Keeps the replica current. Under gevent it outlives a fork, and must then leave it to the child's own thread."""
+
+    def check() -> None:
+        if os.getpid() != pid:
+            raise ChildProcessError
+        replica.check_open()
+
     while not replica.is_closed:
         try:
-            for _ in follow(transport, replica, Scope(check=replica.check_open)):
+            for _ in follow(transport, replica, Scope(check=check)):
                 with updated:
                     updated.notify_all()
         except Exception as error:
             with updated:
-                pause = replica.fail(error, transport.cluster)
                 updated.notify_all()
+                if os.getpid() != pid:
+                    return
+                pause = replica.fail(error, transport.cluster)
             time.sleep(pause)

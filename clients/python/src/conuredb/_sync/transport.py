@@ -14,6 +14,7 @@ from .._cluster import REQUEST_POOL, STREAM_POOL, UNBOUNDED, Attempts, Call, Clu
 from .._errors import Error
 from .._server import Server
 from .._threads import submit
+from . import sockets
 
 T = TypeVar("T")
 
@@ -95,6 +96,7 @@ class Transport:
             http = httpx.HTTPTransport(
                 verify=self.cluster.tls, limits=STREAM_POOL if exchange.is_stream else REQUEST_POOL
             )
+        exchange.request.extensions["trace"] = sockets.tracker()
         try:
             with exchange:
                 if exchange.needs_body(http.handle_request(exchange.request)):

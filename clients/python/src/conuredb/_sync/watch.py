@@ -131,6 +131,7 @@ def follow(transport: Transport, cursor: Cursor, scope: Scope) -> Steps:
     while True:
         exchange = transport.send(cursor.call(), opening)
         with suppress(*RESUMABLE), closing(_Stream(transport, exchange)) as stream:
+            transport.cluster.check(scope)
             cursor.connected(exchange)
             while chunk := stream.read(scope if cursor.is_live else opening):
                 cursor.feed(chunk)
@@ -151,7 +152,9 @@ class _Stream:
     def read(self, scope: Scope) -> bytes:
         self._transport.cluster.check(scope)
         self._read = submit(self._next_chunk)
-        return self._transport.wait(self._read, scope, self._server, is_stream=True)
+        chunk = self._transport.wait(self._read, scope, self._server, is_stream=True)
+        self._transport.cluster.check(scope)
+        return chunk
 
     def close(self) -> None:
         self._transport.streams.discard(self.close)
