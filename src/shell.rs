@@ -96,6 +96,8 @@ use type_ahead::TypeAhead;
 
 pub use command_table::COMMANDS;
 pub use extra::{Done, Extra, Vocabulary};
+#[doc(hidden)]
+pub use help::command_index;
 pub use output::{Output, for_terminal_or_script};
 #[doc(hidden)]
 pub use password::{prompt_new_password, warn_about_piped_password};

@@ -4,18 +4,52 @@ use std::fmt::Write;
 
 use super::spec::Spec;
 
-/// Returns a short list of the commands. `help COMMAND` describes one in full.
+/// The names of the built-in commands, by task.
+const GROUPS: &[(&str, &[&str])] = &[
+    ("Read", &["get", "scan", "watch", "history", "diff", "ttl", "du"]),
+    ("Write", &["put", "delete", "add", "touch", "copy", "rename", "cas", "txn"]),
+    ("Coordinate", &["lease", "lock", "elect"]),
+    ("Move data", &["import", "export", "backup", "undo"]),
+    ("Monitor", &["status", "doctor", "health", "top", "members"]),
+    ("Operate", &["join", "remove", "transfer", "spare", "compact", "log-level", "standalone"]),
+    ("Control access", &["login", "logout", "whoami", "user", "role", "token"]),
+    ("Use the shell", &["help", "exit"]),
+];
+
+/// Returns the names of the built-in commands, with one line for each task.
+pub fn command_index() -> String {
+    let mut text = String::new();
+    for (task, names) in GROUPS {
+        push_entry(&mut text, task, &names.join(", "));
+    }
+    text
+}
+
+/// Returns the commands by task, each with a summary. `help COMMAND` describes one in full.
 pub fn overview(commands: impl Iterator<Item = &'static Spec>) -> String {
-    let mut text = String::from("Commands:\n");
-    for spec in commands {
-        push_entry(&mut text, spec.name, summary(spec.about));
+    let mut remaining = Vec::from_iter(commands);
+    let mut text = String::new();
+    for (task, names) in GROUPS {
+        let specs = names.iter().filter_map(|name| {
+            Some(remaining.remove(remaining.iter().position(|spec| spec.name == *name)?))
+        });
+        push_group(&mut text, task, specs);
+    }
+    if !remaining.is_empty() {
+        push_group(&mut text, "Only in this shell", remaining.into_iter());
     }
     text.push_str(
-        "\nEvery command accepts `-o json`, `-o table` or `-o plain` as its output format.\n\
+        "Every command accepts `-o json`, `-o table` or `-o plain` as its output format.\n\
          Quote words as in a shell: \"two words\", 'literal', escapes \\n \\t \\\\ \\xNN.\n\
          Run `help COMMAND` for details and examples.\n",
     );
     text
+}
+
+fn push_group(text: &mut String, heading: &str, specs: impl Iterator<Item = &'static Spec>) {
+    text.extend([heading, ":\n"]);
+    specs.for_each(|spec| push_entry(text, spec.name, summary(spec.about)));
+    text.push('\n');
 }
 
 /// Returns the text up to the first colon or semicolon that is not between backticks.
@@ -80,6 +114,16 @@ fn wrap(text: &mut String, prefix: &str, words: &str) {
 mod tests {
     use super::*;
     use crate::shell::command_table::COMMANDS;
+
+    #[test]
+    fn every_command_is_in_one_group() {
+        let mut grouped =
+            Vec::from_iter(GROUPS.iter().flat_map(|(_, names)| names.iter().copied()));
+        let mut all = Vec::from_iter(COMMANDS.iter().map(|spec| spec.name));
+        grouped.sort_unstable();
+        all.sort_unstable();
+        assert_eq!(grouped, all);
+    }
 
     #[test]
     fn help_fits_80_columns() {

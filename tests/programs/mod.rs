@@ -10,4 +10,5 @@
 mod conuresh;
 mod demo;
 mod first_run;
+mod help;
 mod offline;

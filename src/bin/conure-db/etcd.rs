@@ -96,8 +96,11 @@ pub fn insert_subcommand(mut args: Vec<OsString>) -> Vec<OsString> {
 
 pub fn run(args: &Args) -> ExitCode {
     let has = |name| args.words.iter().any(|word| values::flag_name(word) == Some(name));
-    if has("help") || has("h") {
+    if has("help") {
         return service::print(&flags::help());
+    }
+    if has("h") {
+        return service::print(flags::SHORT_HELP);
     }
     if has("probe") {
         return liveness::probe();

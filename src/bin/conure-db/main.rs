@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! serve             reads the settings and runs a node (the default without a subcommand)
+//! help              lays out the short and the long help
 //! running           starts and stops a node and its servers
 //! keys              loads the encryption keys
 //! preparation       answers probes during long work before a node starts
@@ -47,6 +48,7 @@ mod etcd;
 mod etcd_port;
 mod eventual;
 mod from_etcd;
+mod help;
 mod inspect;
 mod keys;
 mod kvs;
@@ -93,18 +95,18 @@ struct Program {
 
 #[derive(Subcommand)]
 enum Command {
-    Check(check::Args),
-    Inspect(inspect::Args),
+    Demo(demo::Args),
+    Etcd(etcd::Args),
+    Kvs(kvs::Args),
+    Metastore(metastore::Args),
     Backups(location::ListArgs),
     VerifyBackup(backup::VerifyArgs),
     Restore(backup::RestoreArgs),
-    Cert(cert::Args),
+    Check(check::Args),
+    Inspect(inspect::Args),
     Recover(recover::Args),
     ConfirmRecovery(confirm_recovery::Args),
-    Metastore(metastore::Args),
-    Kvs(kvs::Args),
-    Etcd(etcd::Args),
-    Demo(demo::Args),
+    Cert(cert::Args),
     Completions(Completions),
     Man(Man),
 }
@@ -125,11 +127,16 @@ fn main() -> ExitCode {
     code
 }
 
+fn command() -> clap::Command {
+    help::grouped(Program::command())
+}
+
 /// Parses the arguments of this process, and exits if they are invalid.
 fn parse() -> Program {
     let arguments = kvs::insert_subcommand(metastore::arguments(std::env::args_os()));
     let arguments = etcd::insert_subcommand(arguments);
-    let command = metastore::with_usage(ignore_empty_variables(Program::command()), &arguments);
+    let command = metastore::with_usage(ignore_empty_variables(command()), &arguments);
+    let command = help::with_short_help(command, &arguments);
     Program::from_arg_matches(&command.get_matches_from(arguments))
         .unwrap_or_else(|error| error.exit())
 }
@@ -155,7 +162,7 @@ fn run(program: Program) -> ExitCode {
         Some(Command::Kvs(args)) => kvs::run(&args),
         Some(Command::Etcd(args)) => etcd::run(&args),
         Some(Command::Demo(args)) => demo::run(&args),
-        Some(Command::Completions(args)) => args.run(Program::command()),
-        Some(Command::Man(args)) => args.run(Program::command()),
+        Some(Command::Completions(args)) => args.run(command()),
+        Some(Command::Man(args)) => args.run(command()),
     }
 }

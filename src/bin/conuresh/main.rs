@@ -107,6 +107,37 @@ fn after_help() -> String {
     format!("{}\n{}", shell::overview(), shell::exit::CODES)
 }
 
+/// Returns the output of `-h`, which fits on one screen.
+fn short_help() -> String {
+    format!(
+        "\
+The command-line shell for ConureDB
+
+Usage: conuresh [OPTIONS] [COMMAND]...
+
+Without a command, it opens a prompt, or reads commands from a pipe.
+
+Examples:
+  conuresh put app/color blue      store a value
+  conuresh scan app/               list the keys with a prefix
+  conuresh --server db1:8081 doctor
+                                   check a cluster, and get remedies
+
+Commands:
+{}
+Options:
+  --server URL          servers, comma-separated [default: 127.0.0.1:8081]
+  --ca FILE             CA certificate, for servers with TLS
+  --token-file FILE     token to authenticate with; or run `login` once
+  --timeout DURATION    timeout of a command, with all retries [default: 15s]
+  -o FORMAT             output as plain, table or json
+
+`conuresh help COMMAND` describes a command, with examples. `conuresh --help`
+lists all options, commands and exit codes.",
+        shell::command_index()
+    )
+}
+
 /// Reads the certificates that the flags name.
 fn tls(cli: &Cli) -> Result<Tls, TlsError> {
     let [ca, certificate, key] = [&cli.ca, &cli.cert, &cli.key].map(Option::as_deref);
@@ -152,7 +183,11 @@ fn main() -> ExitCode {
     if let Some(code) = shell::guard() {
         return code;
     }
-    let matches = ignore_empty_variables(Cli::command()).get_matches();
+    let mut command = ignore_empty_variables(Cli::command());
+    if std::env::args_os().any(|argument| argument == "-h") {
+        command = command.override_help(short_help());
+    }
+    let matches = command.get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match &cli.doc_command {
         Some(DocCommand::Completions(args)) => return args.run(describe::full_command()),

@@ -123,6 +123,38 @@ pub fn suggestion(name: &str) -> String {
     }
 }
 
+/// The output of `-h`.
+pub const SHORT_HELP: &str = "\
+Run a ConureDB node in place of etcd
+
+Usage: conure-db etcd [FLAG]...
+
+Examples:
+  conure-db etcd --data-dir data          run one member, on port 2379
+  conure-db etcd --config-file etcd.yml   run with the file of an etcd member
+  conure-db etcd --dry-run snapshot.db    rehearse a migration
+
+Run a member:
+  --name NAME, --data-dir DIR, --config-file PATH
+  --listen-client-urls URLS, --advertise-client-urls URLS
+
+Form a cluster:
+  --listen-peer-urls URLS, --initial-advertise-peer-urls URLS
+  --initial-cluster NAME=URL,..., --initial-cluster-state new|existing
+
+Use TLS:
+  --cert-file PATH, --key-file PATH, --trusted-ca-file PATH
+  --peer-cert-file PATH, --peer-key-file PATH, --peer-trusted-ca-file PATH
+
+Beyond etcd:
+  --http-addr HOST:PORT       serve the HTTP API and the web console
+  --root-password-file PATH   make a new cluster require a login
+  --set KEY=VALUE             change a node setting
+
+The flags have etcd's meaning, and can be given as ETCD_* variables.
+`--help` lists all of them, and docs/ETCD.md describes the differences.
+";
+
 pub fn help() -> String {
     let line = |Flag { name, treatment, .. }| match treatment {
         Setting(key) => format!("  --{name:<40}sets {key}\n"),
@@ -146,6 +178,14 @@ pub fn help() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn short_help_has_only_real_flags() {
+        let names = SHORT_HELP.split_whitespace().filter_map(|word| word.strip_prefix("--"));
+        for name in names {
+            assert!(all().any(|flag| flag.name == name), "{name}");
+        }
+    }
 
     #[test]
     fn every_flag_is_documented_under_its_treatment() {
