@@ -93,6 +93,17 @@ step_lints() {
         -- -D warnings
 }
 
+# Checks that `cargo demo` and the tests select the same features of every crate, so that they share one build.
+step_features() {
+    local list=(cargo tree --locked --quiet --prefix none --no-dedupe --format '{p} {f}')
+    "${list[@]}" --package conuredb --features dev --edges normal,no-proc-macro | sort --unique >"$WORK/demo-features"
+    "${list[@]}" --workspace --edges normal,dev,no-proc-macro | sort --unique >"$WORK/test-features"
+    if comm -23 "$WORK/demo-features" "$WORK/test-features" | grep .; then
+        echo 'The tests enable other features of these crates. Add those to the feature "dev" in Cargo.toml.' >&2
+        return 1
+    fi
+}
+
 # Lints the RocksDB engine, which no other step of the default run compiles. Naming a library directory avoids building RocksDB
 # itself; nothing is linked, so it need not be there.
 step_rocksdb_lints() {
