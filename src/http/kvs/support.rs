@@ -113,6 +113,7 @@ pub fn keeps_header(name: &str) -> Option<bool> {
         // These refer to the revisions and the log of this node.
         "etag" | "if-match" | "if-none-match" | "idempotency-key" | "last-event-id" => Some(true),
         "x-conure-revision" | "x-conure-applied-index" | "x-conure-cluster-id" => Some(true),
+        "x-conure-last-page" => Some(true),
         "x-conure-deleted" | "x-conure-ttl" | "x-conure-served-by" | "x-request-id" => Some(true),
         "cache-control" | "vary" | "content-disposition" | "x-accel-buffering" => Some(true),
         "content-security-policy" | "cross-origin-resource-policy" => Some(true),
