@@ -32,6 +32,7 @@ pub mod versions;
 
 use std::future::Future;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 /// A handle that spawns tasks on a runtime and cancels them all when the node is closed or dropped.
@@ -56,6 +57,11 @@ impl Spawner {
     }
 
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    /// Not generic, so that tokio's task code is compiled once instead of once per caller.
+    fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
         let mut cancelled = self.cancelled.clone();
         self.runtime.spawn(async move {
             tokio::select! {
