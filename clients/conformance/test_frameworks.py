@@ -140,10 +140,27 @@ for (const user of [undefined, "ada"]) for (const use of uses) {
   assert.equal(calls, 1);
 }
 const failures = [new TypeError("fetch failed"), Object.assign(new Error("reset"), { code: "ECONNRESET" })];
+failures.push(new Error("wrapped", { cause: failures[0] }));
 const flaky = (url, init) => (failures.length ? Promise.reject(failures.pop()) : fetch(url, init));
 assert.equal(await new Client(process.env.SERVER, { fetch: flaky, timeout: 60 }).get("k"), null);
 """
     run("patched.mjs", program, "node")
+
+
+def test_error_of_fetch_hides_neither_an_outcome_nor_the_next_server(run):
+    program = """
+import assert from "node:assert";
+import { Client } from "conuredb";
+const errors = [new TypeError("fetch failed")];
+const failing = () => Promise.reject(errors.pop() ?? new Error("circuit open"));
+const write = new Client(process.env.SERVER, { fetch: failing, timeout: 3 }).add("k");
+await assert.rejects(write, { applied: "unknown" });
+const selective = (url, init) => (url.startsWith(process.env.SERVER) ? fetch(url, init) : failing());
+const db = new Client(["http://broken.invalid", process.env.SERVER], { fetch: selective, timeout: 60 });
+await assert.rejects(db.get("k"), { message: "circuit open" });
+assert.equal(await db.get("k"), null);
+"""
+    run("circuit.mjs", program, "node")
 
 
 def test_error_page_of_a_proxy_is_one_line(connect, library):
@@ -222,6 +239,24 @@ test("fake timers", async () => {
 }, 60000);
 """
     run("timers.test.js", program, "npx", "--yes", "jest@29.7.0")
+
+
+@pytest.mark.long
+def test_lock_is_renewed_once_jest_has_restored_the_timers(run):
+    program = """
+jest.useFakeTimers();
+const { Client } = require("conuredb");
+test("real timers", async () => {
+  jest.useRealTimers();
+  let renew;
+  const renewal = new Promise((resolve) => (renew = resolve));
+  const observed = (url, init) => (url.includes("keep") && renew(), fetch(url, init));
+  const db = new Client(process.env.SERVER, { timeout: 60, fetch: observed });
+  await db.withLock("l", () => renewal, { ttl: 15 });
+  db.close();
+}, 60000);
+"""
+    run("restored.test.js", program, "npx", "--yes", "jest@29.7.0")
 
 
 @pytest.mark.long

@@ -102,17 +102,22 @@ function summary(body: string): string {
   return text.replace(/\s+/g, " ").trim().slice(0, 200);
 }
 
+/** Ends the walk along a cycle of causes. */
+const MAX_WRAPPERS = 8;
+
 /**
  * Returns whether an error of `fetch` stands for a failure of the network. The standard has a `TypeError` for that. The other
- * forms are those of node-fetch, Bun and Cloudflare Workers. Next.js throws errors to control its rendering.
+ * forms are those of node-fetch, Bun and Cloudflare Workers. A wrapper of `fetch` may pass one on as a `cause`.
+ * Next.js throws errors to control its rendering.
  */
-export function isNetworkFailure(error: unknown): boolean {
-  const { name, code, errno, retryable } = (error ?? {}) as Record<string, unknown>;
+export function isNetworkFailure(error: unknown, wrappers = 0): boolean {
+  const { name, code, errno, retryable, cause } = (error ?? {}) as Record<string, unknown>;
   return (
     /^(Type|Fetch|Network|Abort|Timeout)Error$/.test(`${name}`) ||
     /^(E[A-Z]|UND_ERR_|Connection|FailedToOpenSocket)/.test(`${code}`) ||
     errno !== undefined ||
-    retryable === true
+    retryable === true ||
+    (cause !== undefined && wrappers < MAX_WRAPPERS && isNetworkFailure(cause, wrappers + 1))
   );
 }
 

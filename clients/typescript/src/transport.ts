@@ -300,7 +300,12 @@ export class Transport {
       const text = isSuccess && call.isStream ? "" : await response.text();
       return isSuccess ? { server, response, text, close: giveUp } : fromResponse(server, response.status, text);
     } catch (error) {
-      if (!response && !controller.signal.aborted && !isNetworkFailure(error)) throw error;
+      // Once an attempt of a write may have been applied, the caller needs an error that says so.
+      const isInDoubt = call.method && call.applied && call.applied !== "no";
+      if (!response && !controller.signal.aborted && !isInDoubt && !isNetworkFailure(error)) {
+        this.leave(server);
+        throw error;
+      }
       return Object.assign(fromNetwork(server, error), isSuccess && { applied: "yes" });
     } finally {
       stop();
