@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
+from conuredb import Error
 
 from nodes import HTTP, until
 
@@ -46,7 +47,7 @@ def test_four_workers_claim_each_job_once(queue, pool, has_backlog):
         until(lambda job=job: job in done)
     list(workers)
     assert sorted(done) == sorted(jobs) and queue.db.count("queue/") == 0
-    assert queue.db.txn.call_count == len(jobs)
+    assert queue.db.rename.call_count == len(jobs)
 
 
 def test_job_returns_when_its_lease_ends(queue, pool, conure_node):
@@ -69,7 +70,17 @@ def test_failing_job_does_not_block_the_others(queue):
     with pytest.raises(ValueError):
         queue.work_once(int)
     queue.work_once(int)
-    assert [it.text for it in queue.db.scan("queue/")] == ["no number"]
+    [job] = queue.db.scan("queue/job/")
+    assert job.text == "no number" and 0 < queue.db.get(queue.claim_key(job.key)).ttl <= queue.RETRY_SECONDS
+
+
+def test_refused_claim_costs_no_attempt(queue):
+    queue.submit("1")
+    with queue.db.lease(60) as lease:
+        pass
+    with pytest.raises(Error, match="lease"):
+        queue.claim(lease.id)
+    assert [it.key[-2:] for it in queue.db.scan("queue/")] == [b".0"]
 
 
 def test_job_that_kills_its_worker_goes_to_the_back_and_is_set_aside(queue):
