@@ -7,7 +7,7 @@ import pytest
 
 from conftest import fails
 from driver import Item
-from nodes import Proxy, running
+from nodes import Proxy, nginx, running, until
 
 
 @pytest.fixture(scope="module")
@@ -92,6 +92,16 @@ def test_get_many_does_not_see_a_write_between_its_requests(connect, library, cl
     db = connect(library, [Proxy(cluster[0], before=write_before_the_second_key).url])
     assert db.get_many(value=b"%ba,%bb" % (key, key)) == [None, None]
     assert db.get(key + b"b").value == b"late"
+
+
+def test_get_many_refuses_to_mix_the_revisions_of_kvs_nodes(connect, library, tmp_path):
+    with running(tmp_path, size=2, kvs=True) as nodes, nginx(nodes) as balancer:
+        revision = connect(library, [nodes[0].url]).put(b"k", b"v")
+        until(lambda: nodes[1].call("GET", "/kv?key=k"))
+        keys = b",".join([b"k"] * 8)
+        assert connect(library, [nodes[0].url]).get_many(value=keys) == [Item(b"k", b"v", revision)] * 8
+        with fails("bad_parameter"):
+            connect(library, [balancer]).get_many(value=keys)
 
 
 def test_delete_in_batches(db, key):

@@ -28,13 +28,16 @@ func (c *Client) GetMany(ctx context.Context, keys []string, options ...Option) 
 	if len(keys) == 0 {
 		return items, nil
 	}
+	ctx = withDeadline(ctx, c.deadline(ctx))
 	var first struct{ Revision uint64 }
 	query := url.Values{"start": {keys[0]}, "end": {keys[0] + "\x00"}, "keys_only": {"true"}}
 	if r := newCall(http.MethodGet, "/kv", query, &first, options...); !query.Has("revision") {
 		if err := c.send(ctx, r); err != nil {
 			return nil, err
 		}
-		options = append(slices.Clone(options), AtRevision(first.Revision))
+		// The gets may reach other nodes, which must know where the revision is from.
+		source := parameter("revision_from", r.response.Header.Get("X-Conure-Served-By"))
+		options = append(slices.Clone(options), AtRevision(first.Revision), source)
 	}
 	for start := 0; start < len(keys); start += concurrentGets {
 		var gets sync.WaitGroup

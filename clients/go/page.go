@@ -44,7 +44,7 @@ func (c *Client) Page(ctx context.Context, prefix, token string, options ...Opti
 		}
 	}
 	page := Page{Items: []Item{}}
-	for item, err := range c.Scan(ctx, prefix, options...) {
+	for item, err := range c.Scan(withDeadline(ctx, c.deadline(ctx)), prefix, options...) {
 		if err != nil {
 			return Page{}, err
 		}

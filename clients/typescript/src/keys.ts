@@ -71,29 +71,26 @@ export class Keys {
 
   /** Returns the key, or null if it does not exist. */
   async get(key: Data, options: ReadOptions = {}): Promise<Item | null> {
-    checked("get", options, NAMES.read);
-    const call = {
-      target: target("/kv", { key, ...reading(options) }),
-      headers: { Accept: "application/json" },
-      signal: options.signal,
-      deadline: options[DEADLINE],
-    };
-    return toItem(this.transport.send(call));
+    return this.#get({ key, ...reading(checked("get", options, NAMES.read)) }, options);
   }
 
   /** Returns the keys in the given order, all as of one revision, with null for each that does not exist. */
   async getMany(keys: readonly Data[], options: ReadOptions = {}): Promise<(Item | null)[]> {
     if (!Array.isArray(keys)) throw new TypeError("getMany takes an array of keys; use get for a single one");
-    const { signal, stale, maxStale } = checked("getMany", options, NAMES.read);
-    const read = { signal, stale, maxStale, revision: options.revision, [DEADLINE]: this.transport.deadline };
-    if (keys.length && read.revision === undefined) {
-      const range = { start: toBytes(keys[0]), end: concat(keys[0], "\0"), keys_only: true };
-      read.revision = BigInt((await this.#page({ ...range, ...reading(read) }, read)).revision);
+    let query = reading(checked("getMany", options, NAMES.read));
+    const [signal, deadline] = [options.signal, this.transport.deadline];
+    if (keys.length && options.revision === undefined) {
+      const range = target("/kv", { start: keys[0], end: concat(keys[0], "\0"), keys_only: true, ...query });
+      const { text, response } = await this.transport.send({ target: range, signal, deadline });
+      // The gets may reach other nodes, which must know where the revision is from.
+      const source = response.headers.get("x-conure-served-by") ?? undefined;
+      query = { ...query, revision: parse<WirePage>(text).revision, revision_from: source };
     }
+    const get = (key: Data) => this.#get({ key, ...query }, { signal, [DEADLINE]: deadline });
     const items: (Item | null)[] = [];
     while (items.length < keys.length) {
       const batch = keys.slice(items.length, items.length + CONCURRENT_GETS);
-      items.push(...(await Promise.all(batch.map((key) => this.get(key, read)))));
+      items.push(...(await Promise.all(batch.map(get))));
     }
     return items;
   }
@@ -261,7 +258,8 @@ export class Keys {
 
   /** Returns the number of keys with a prefix, without reading them. */
   async count(prefix: Data = "", options: ReadOptions = {}): Promise<number> {
-    return (await this.usage(prefix, options)).count;
+    const query = { prefix, usage: true, ...reading(checked("count", options, NAMES.read)) };
+    return (await this.#page<UsagePage>(query, options)).count;
   }
 
   /** Returns the number and the size of the keys with a prefix. */
@@ -308,6 +306,11 @@ export class Keys {
   /** Ends all calls and watches with the error `closed`. Leases that were not released expire. */
   close(): void {
     this.transport.close();
+  }
+
+  #get(query: Parameters<typeof target>[1], { signal, [DEADLINE]: deadline }: Options): Promise<Item | null> {
+    const headers = { Accept: "application/json" };
+    return toItem(this.transport.send({ target: target("/kv", query), headers, signal, deadline }));
   }
 
   #modify(query: Parameters<typeof target>[1], options: PutOptions): Promise<Reply> {

@@ -222,7 +222,11 @@ impl Client {
         key: &[u8],
         read: ReadOptions,
     ) -> Result<Option<Item>, ClientError> {
-        let call = Call::get(key_target(key).read_params(read)).header(ACCEPT, "application/json");
+        self.fetch_item(key_target(key).read_params(read)).await
+    }
+
+    pub(super) async fn fetch_item(&self, target: Target) -> Result<Option<Item>, ClientError> {
+        let call = Call::get(target).header(ACCEPT, "application/json");
         let Some(reply) = none_if_not_found(self.call(&call).await)? else { return Ok(None) };
         reply.json().map(Some)
     }

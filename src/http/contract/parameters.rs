@@ -123,6 +123,12 @@ pub const READ_KEY: &[Parameter] = &[
     MAX_STALE,
     REDIRECT,
     REVISION,
+    parameter(
+        "revision_from",
+        Kind::Bytes,
+        "The node that reported `revision`, as in `X-Conure-Served-By`. A member that has not reached the revision then \
+         responds with `too_stale`, and any other KVS node refuses it.",
+    ),
     parameter("history", Kind::Flag, "Returns the versions of the key, newest first."),
     LIMIT,
 ];

@@ -45,13 +45,35 @@ pub async fn read_unrestricted(
     state: &State,
 ) -> Result<(ReadView, Permit), Problem> {
     let revision = params.revision("revision")?;
+    let is_reported = is_reported_revision(params, state)?;
     let query = node::read_request(params, state)?;
     let (current, permit) = node::read_unrestricted(query, request, state).await?;
+    let reached = current.view.revision();
     let view = match revision {
         None => current.view,
+        Some(revision) if is_reported && revision > reached => {
+            let detail =
+                format!("this node is at revision {reached}, and has not yet reached {revision}");
+            return Err(Problem::new(Code::TooStale, detail).with("revision", reached));
+        }
         Some(revision) => view_at(&*current.view, revision)?,
     };
     Ok((ReadView { view, ..current }, permit))
+}
+
+/// Returns whether the request names the node that reported its revision. A replica counts its own revisions, so it refuses
+/// one of another node, which would denote an unrelated state.
+fn is_reported_revision(params: &Params, state: &State) -> Result<bool, Problem> {
+    let Some(source) = params.bytes("revision_from") else { return Ok(false) };
+    if !params.has("revision") {
+        return Err(Problem::parameter("revision_from", "requires revision"));
+    }
+    if state.gateway.replica.is_some() && source != state.served_by.as_bytes() {
+        let detail = "is not this node, and each KVS node has its own revisions; to read several keys at one \
+            revision, send all requests to one node";
+        return Err(Problem::parameter("revision_from", detail));
+    }
+    Ok(true)
 }
 
 /// Returns `view` as of `revision`.

@@ -95,8 +95,8 @@ pub fn of_parameter(name: &str, operation: &str) -> Option<Support> {
         "initial" => ALWAYS,
         // Every read is local, and no node is a follower.
         "stale" | "redirect" => ALWAYS,
-        // Revisions are those of this node. A cursor names its node, and others refuse it.
-        "revision" | "from_revision" | "at" | "cursor" => ALWAYS,
+        // Revisions are those of this node. A cursor and `revision_from` name their node, and others refuse them.
+        "revision" | "revision_from" | "from_revision" | "at" | "cursor" => ALWAYS,
         // A read with one of these is a range request, which `check` guards.
         "prefix" | "start" | "end" | "limit" | "reverse" | "keys_only" | "contains" => ALWAYS,
         "count_only" | "usage" | "delimiter" | "by" | "duration" => ALWAYS,

@@ -34,7 +34,7 @@ pub struct Pins {
     table: Arc<Mutex<Table>>,
 }
 
-/// What a node knows about the use of a cursor that it issues.
+/// Whether the client is known to use the cursors of a scan.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Demand {
     /// The cursor is that of a first page, which may be all that the client wants.

@@ -57,6 +57,17 @@ async fn range_is_paginated_at_past_revision() {
 }
 
 #[actix_web::test]
+async fn revision_of_another_member_can_be_retried_until_it_is_reached() {
+    let server = server_with_history().await;
+    let target = "/kv/k?stale=true&revision=7&revision_from=other";
+    let behind = server.get(target).await.assert_problem(503, "too_stale");
+    assert_eq!((&behind["revision"], &behind["retryable"]), (&json!(6), &json!(true)));
+    server.put("/kv/k", b"seven").await;
+    assert_eq!(server.get(target).await.text(), "seven");
+    server.get("/kv/k?revision_from=other").await.assert_problem(400, "bad_parameter");
+}
+
+#[actix_web::test]
 async fn trimmed_and_future_revisions_are_refused() {
     let server = server_with_history().await;
     let future = server.get("/kv/k?revision=7").await.assert_problem(400, "revision_in_future");

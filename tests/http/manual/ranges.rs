@@ -23,6 +23,7 @@ cases! {
     "| `GET /kv/K?revision=N` |" => key_is_read_at_past_revision,
     "| `GET /kv?prefix=P&revision=N` |" => range_is_read_at_past_revision,
     "| `revision=N` |" => stale_read_honours_revision,
+    "| `revision_from=NODE` |" => revision_that_another_member_reported_is_retryable,
     "| `GET /kv?key=K&history=true` |" => history_lists_changes_of_key,
 }
 
@@ -201,6 +202,13 @@ async fn stale_read_honours_revision(fixture: &Fixture) {
     fixture.store("exact", "v2").await;
     let target = format!("/kv/exact?revision={first}&stale=true");
     assert_eq!(fixture.get_until(200, &target).await.text(), "v1");
+}
+
+async fn revision_that_another_member_reported_is_retryable(fixture: &Fixture) {
+    let written = fixture.store("reported", "v").await;
+    let target = |at: u64| format!("/kv/reported?stale=true&revision={at}&revision_from=other");
+    assert_eq!(fixture.get_until(200, &target(written)).await.text(), "v");
+    fixture.get(&target(written + 1_000_000)).await.assert_problem(503, "too_stale");
 }
 
 async fn history_lists_changes_of_key(fixture: &Fixture) {

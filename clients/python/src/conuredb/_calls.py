@@ -117,19 +117,21 @@ def txn(compare: Iterable[Compare], then: Iterable[Op], otherwise: Iterable[Op])
 
 
 def revision(prefix: Data) -> Plan[int]:
-    return _revision_of({"prefix": prefix})
+    return int((yield _first_key({"prefix": prefix})).json()["revision"])
 
 
 def common_revision(key: bytes, options: Document) -> Plan[Document]:
     """Returns the options with which several keys are read at one revision. `key` is one that the user may read."""
     if options["revision"] is not None:
         return options
-    return {**options, "revision": (yield from _revision_of({"start": key, "end": key + b"\0"}, options))}
+    response = yield _first_key({"start": key, "end": key + b"\0", **options})
+    # The gets may reach other nodes, which must know where the revision is from.
+    source = response.headers["x-conure-served-by"]
+    return {**options, "revision": response.json()["revision"], "revision_from": source}
 
 
-def _revision_of(selection: Document, options: Document | None = None) -> Plan[int]:
-    resource = target("/kv", **selection, **(options or {}), keys_only=True, limit=1)
-    return int((yield Call("GET", resource, None, {_LAST_PAGE: "true"})).json()["revision"])
+def _first_key(selection: Document) -> Call:
+    return Call("GET", target("/kv", **selection, keys_only=True, limit=1), None, {_LAST_PAGE: "true"})
 
 
 def key_list(keys: Iterable[Data]) -> list[bytes]:
