@@ -156,7 +156,7 @@ limits:
   # Maximum number of items in one page of a scan, regardless of the requested limit.
   #max_scan_results: 10000
 
-  # Maximum number of revisions pinned for paginated scans. At the limit, the one idle longest is evicted.
+  # Maximum number of states pinned for paginated scans. Beyond it, revisions share a state, or the least needed is evicted.
   #max_pinned_scans: 64
 
   # Maximum number of comparisons in a transaction, and of operations in each branch, 1 to 1024. Larger transactions get
