@@ -46,13 +46,22 @@ pub fn start_node(
     Process::start(&program()?, name.into(), dir, &[Path::new("kvs"), &file])
 }
 
-/// Waits until all nodes have the same data.
+/// Returns the digest of a node's data, or null while the node does not answer for the store.
+async fn digest_of_member(address: &str) -> Value {
+    let health = get_json(address, "/health").await.unwrap_or_default();
+    if health["mode"] != "normal" || health["status"] != "ok" {
+        return Value::Null;
+    }
+    get_json(address, "/members/digest").await.unwrap_or_default()
+}
+
+/// Waits until all nodes have the same data and serve it. A new node has the data before it becomes a member.
 pub async fn wait_until_equal(addresses: &[String]) -> Result<(), ClusterError> {
     let started = Instant::now();
     loop {
         let mut digests: Vec<Value> = Vec::new();
         for address in addresses {
-            digests.push(get_json(address, "/members/digest").await.unwrap_or_default());
+            digests.push(digest_of_member(address).await);
         }
         if !digests[0].is_null() && digests.iter().all(|digest| *digest == digests[0]) {
             return Ok(());
