@@ -143,6 +143,8 @@ async fn keys_per_lease_are_limited(fixture: &Fixture) {
     }
     let target = format!("/kv/full/more?lease={}", id.as_str().unwrap());
     fixture.put(&target, "v").await.assert_problem(409, "lease_limit");
+    // A follower may be seconds behind now, and the reads of later cases would time out.
+    fixture.get_until(200, "/kv/full/0").await;
 }
 
 async fn older_sequence_number_is_superseded(fixture: &Fixture) {
