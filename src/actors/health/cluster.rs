@@ -132,12 +132,12 @@ fn judge_writes(
             "Upgrading: the leader runs a release before 0.5, which does not report its state.";
         return Writes::Unknown { summary: summary.into() };
     }
-    if followed.is_some() || may_commit_elsewhere(survey, prediction) {
+    if followed.is_some() || may_commit_unseen(survey, prediction) {
         let unseen = if followed.is_some() { "the leader" } else { "a quorum" };
         let remedy = "Ask another member. Either the unreachable members hang, or the network of this one has failed.";
         problems.of(name)("cut_off", Warning, format!("{name} cannot reach {unseen}"), remedy);
         let summary = format!(
-            "State unknown: {name} reaches {reached} of {total} voters, and cannot tell whether writes commit without it."
+            "State unknown: {name} reaches {reached} of {total} voters, and cannot tell whether writes commit."
         );
         return Writes::Unknown { summary };
     }
@@ -168,13 +168,13 @@ fn followed_leader(survey: &Survey, prediction: &Prediction<'_>) -> Option<NodeI
     })
 }
 
-/// Returns whether the voters that gave no report may be part of a working quorum.
-fn may_commit_elsewhere(survey: &Survey, prediction: &Prediction<'_>) -> bool {
+/// Returns whether the voters that gave no report may be part of a working quorum. Even for the leader, a voter can
+/// be unreachable while it acknowledges entries, because the survey may need a new connection.
+fn may_commit_unseen(survey: &Survey, prediction: &Prediction<'_>) -> bool {
     let is_unseen =
         |id| matches!(survey.answers.get(&id), Some(Answer::Unreachable(_) | Answer::OlderRelease));
-    let other_leader = survey.leader().filter(|(leader, ..)| leader.node_id != survey.own_id);
     is_majority(&survey.voters(), is_unseen)
-        || other_leader.is_some_and(|(_, _, it)| {
+        || survey.leader().is_some_and(|(_, _, it)| {
             is_majority(&it.voters, |id| {
                 survey.can_store(id)
                     || prediction.serves_unseen(id)

@@ -96,6 +96,26 @@ fn node_whose_open_connections_work_reports_no_lost_quorum() {
     });
 }
 
+#[test]
+fn leader_counts_a_voter_that_gives_no_report_while_that_acknowledges_it() {
+    World::run(1, async |world| {
+        Site::create(world.clone(), Down(&["n1"]), false).await;
+        // A new leader has connections for its entries, but none for a survey.
+        let put = async |world: &World| clients::put(world, "n2", "k", b"v", None).await.ok();
+        clients::wait_for(&world, "a put", put).await;
+        let (leader, follower) = if world.is_leader("n2") { ("n2", "n3") } else { ("n3", "n2") };
+        world.network.refuse_new(leader, follower);
+        let health = world.gateway(leader).unwrap().health().await;
+        assert_eq!(health.verdict, Unknown, "{health:?}");
+        clients::put(&world, leader, "k", b"v", None).await.unwrap();
+
+        set_hung(&world, follower, true);
+        sleep(Duration::from_secs(3)).await;
+        let health = world.gateway(leader).unwrap().health().await;
+        assert_eq!(health.verdict, Unavailable, "{health:?}");
+    });
+}
+
 /// Returns the verdict of `n2` when it has a disk fault and has lost `n3`, and whether a put at the leader succeeds.
 fn verdict_without_n3(disk_fault: Condition, lose_n3: fn(&World)) -> (Verdict, bool) {
     let check = async |world: World| {
