@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::conditions::Condition::{self, *};
 use self::conditions::Site;
-use super::{NAMES, other_nodes, set_hung};
+use super::{NAMES, other_nodes, put_eventually, set_hung};
 
 /// The time within which puts must resume after a failure, and a restarted member must be ready.
 const RECOVERY_TIME: Duration = Duration::from_secs(10);
@@ -101,8 +101,7 @@ fn leader_counts_a_voter_that_gives_no_report_while_that_acknowledges_it() {
     World::run(1, async |world| {
         Site::create(world.clone(), Down(&["n1"]), false).await;
         // A new leader has connections for its entries, but none for a survey.
-        let put = async |world: &World| clients::put(world, "n2", "k", b"v", None).await.ok();
-        clients::wait_for(&world, "a put", put).await;
+        put_eventually(&world, "n2", "k", b"v").await;
         let (leader, follower) = if world.is_leader("n2") { ("n2", "n3") } else { ("n3", "n2") };
         world.network.refuse_new(leader, follower);
         let health = world.gateway(leader).unwrap().health().await;
