@@ -29,10 +29,18 @@ pub struct ConsensusChecks;
 
 impl ConsensusChecks {
     pub fn start(operator: &Operator) -> ConsensusChecks {
+        ConsensusChecks::observe(&operator.world, &operator.findings, operator.delays_tasks.clone())
+    }
+
+    fn observe(
+        world: &World,
+        findings: &Findings,
+        delays_tasks: Rc<Cell<bool>>,
+    ) -> ConsensusChecks {
         observer::set(Some(Box::new(Checker {
-            world: operator.world.clone(),
-            findings: operator.findings.clone(),
-            delays_tasks: operator.delays_tasks.clone(),
+            world: world.clone(),
+            findings: findings.clone(),
+            delays_tasks,
             cluster: RefCell::default(),
         })));
         ConsensusChecks
@@ -89,13 +97,16 @@ impl Observer for Checker {
 
 impl Cluster {
     fn check(&mut self, id: NodeId, event: Event) -> Result<(), &'static str> {
+        // The leases of a leader end with its process, whether or not the next one runs Raft.
+        if matches!(event, Event::Started { .. } | Event::StartedWithoutRaft) {
+            let own_terms = self.leaders.values_mut().filter(|leader| leader.id == id);
+            own_terms.for_each(|leader| leader.may_hold_lease = false);
+        }
         let node = self.nodes.entry(id).or_default();
         let require = |holds: bool, problem| if holds { Ok(()) } else { Err(problem) };
         match event {
             Event::Started { term, last_index, has_lease_reads } => {
                 node.has_lease_reads = has_lease_reads;
-                let own_terms = self.leaders.values_mut().filter(|leader| leader.id == id);
-                own_terms.for_each(|leader| leader.may_hold_lease = false);
                 let known_term = node.votes.keys().chain(node.acknowledged.keys()).max();
                 require(known_term <= Some(&term), "a restart lost a vote")?;
                 // Only a later leader can have truncated the log.
@@ -104,6 +115,7 @@ impl Cluster {
                     "a restart lost an acknowledged entry",
                 )?;
             }
+            Event::StartedWithoutRaft => {}
             Event::Acknowledged { term, index } => {
                 let highest = node.acknowledged.entry(term).or_default();
                 *highest = index.max(*highest);
@@ -161,5 +173,59 @@ impl Cluster {
             _ => return Err("the simulator does not know this event"),
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use conuredb::actors::node::NodeOptions;
+    use conuredb::actors::raft::context::RaftTiming;
+    use conuredb::storage::disk::Disk;
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::client;
+    use crate::environment::{options, with_default_timeouts};
+
+    fn slow_options(name: &str, seeds: &[&str]) -> NodeOptions {
+        let defaults = options(name, seeds);
+        NodeOptions { timing: with_default_timeouts(defaults.timing), ..defaults }
+    }
+
+    /// The new process tells the voters that it serves no lease reads, and the old one can serve none either.
+    #[test]
+    fn promise_ends_when_the_leader_restarts_without_its_log() {
+        World::run(1, async |world| {
+            let findings = Findings::default();
+            let _checks = ConsensusChecks::observe(&world, &findings, Rc::default());
+            world.try_start("n1", slow_options("n1", &[])).await.unwrap();
+            for name in ["n2", "n3"] {
+                world.try_start(name, slow_options(name, &["n1"])).await.unwrap();
+            }
+            client::wait_for_voters(&world, &["n1", "n2", "n3"], 3).await;
+            sleep(Duration::from_secs(5)).await;
+            assert!(world.is_leader("n1"));
+
+            world.kill("n1");
+            let killed_at = Instant::now();
+            for disk in world.disks("n1") {
+                for name in disk.list().unwrap().iter().filter(|name| name.ends_with(".seg")) {
+                    disk.remove(name).unwrap();
+                }
+            }
+            let options = slow_options("n1", &["n2"]);
+            let timing = RaftTiming { lease_clock_drift: None, ..options.timing };
+            world.try_start("n1", NodeOptions { timing, ..options }).await.unwrap();
+            // Its connections prompt the voters to ask it about lease reads.
+            sleep(timing.election_timeout_min * 6 / 10).await;
+            world.crash("n1");
+
+            while !world.is_leader("n2") && !world.is_leader("n3") {
+                sleep(Duration::from_millis(1)).await;
+            }
+            let promise = timing.election_timeout_min - timing.heartbeat_interval;
+            assert!(killed_at.elapsed() < promise, "elected after {:?}", killed_at.elapsed());
+            assert_eq!(findings.into_report(1, 0).violations, Vec::<String>::new());
+        });
     }
 }

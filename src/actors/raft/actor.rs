@@ -132,6 +132,7 @@ impl Shared {
     pub(super) async fn start(&self) -> Result<(), String> {
         let identity = self.identity_store.identity();
         if !identity.standing.takes_part() {
+            observer::notify(identity.node_id, Event::StartedWithoutRaft);
             removal::log_status(&identity);
             return Ok(());
         }
