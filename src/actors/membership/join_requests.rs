@@ -39,7 +39,7 @@ pub(super) async fn contact_seeds(shared: Shared, bootstrap: Recipient<Bootstrap
         addresses = shared.find_cluster( &bootstrap) => addresses,
     };
     let has_moved = !shared.needs_to_join();
-    for seed in addresses.into_iter().chain(shared.member_addresses_if_moved()) {
+    for seed in addresses.into_iter().chain(shared.members_to_ask()) {
         if has_moved && own.contains(&seed) {
             continue; // all members may share one seed list
         }
@@ -136,9 +136,9 @@ impl Shared {
         own.raft_addr != info.raft_addr || own.http_addr != info.http_addr
     }
 
-    /// Returns the addresses of the other members if this node has moved, and nothing otherwise.
-    fn member_addresses_if_moved(&self) -> impl Iterator<Item = Contact> + use<> {
-        let own = self.own_member().filter(|own| self.has_moved(own));
+    /// Returns the addresses of the other members if this node has moved or has lost its admission, and nothing otherwise.
+    fn members_to_ask(&self) -> impl Iterator<Item = Contact> + use<> {
+        let own = self.own_member().filter(|own| self.has_moved(own) || self.has_lost_admission());
         let others = own.map(|own| {
             self.members().into_iter().filter(move |member| member.node_id != own.node_id)
         });

@@ -5,7 +5,8 @@
 //! cluster at their addresses, and through `cluster` and `seeds`.
 //!
 //! A node that is not a member need not have been removed: the entry that added it may never have been committed. Only the leader
-//! can tell the two apart, and does so when it handles a join. So a node that has not applied its own admission asks to join again.
+//! can tell the two apart, and does so when it handles a join. So a node that has not applied its own admission asks to join again,
+//! through its seeds and through the members in its log.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -45,8 +46,7 @@ impl Shared {
             if !may_be_removed || !is_non_member().await {
                 continue;
             }
-            // A node that has no other nodes configured waits for an operator in both cases.
-            if self.has_unconfirmed_admission() && !self.targets.is_empty() {
+            if self.has_unconfirmed_admission() {
                 self.denied_incarnation.store(Some(Arc::new(node_id)));
             } else {
                 let _ = self.removal.send(NoteRemoval { node_id }).await;
