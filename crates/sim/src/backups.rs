@@ -3,6 +3,7 @@
 //! ```text
 //! bucket     the simulated location and its faults
 //! oracle     the backup of a random run, and the checks of its invariants
+//! progress   the wait for a backup that is slow
 //! restores   restores from the location
 //! scripts    sequences of faults that are too rare to occur at random
 //! fixture    the cluster of those scripts and of the tests
@@ -12,6 +13,7 @@ pub mod bucket;
 mod damages;
 mod fixture;
 pub(crate) mod oracle;
+pub(crate) mod progress;
 pub(crate) mod restores;
 pub(crate) mod scripts;
 #[cfg(test)]
@@ -25,6 +27,7 @@ use crate::world::TraceListener;
 
 /// Values of `conuredb_backup_state`.
 const OK: u64 = 2;
+const BEHIND: u64 = 4;
 const REFUSED: u64 = 5;
 const SHARED: u64 = 6;
 

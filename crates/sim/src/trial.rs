@@ -15,6 +15,7 @@ use tokio::time::{Duration, Instant, sleep};
 
 pub use self::lasting::FOREVER;
 use self::lasting::LastingFault;
+use crate::backups::progress::while_catching_up;
 use crate::client::{REQUEST_TIMEOUT, members};
 use crate::exemptions::DEAD_MEMBER;
 use crate::features::{Choose, Feature};
@@ -106,7 +107,10 @@ impl Trial<'_> {
         probe.until("the expiry", has_expired).await?;
         if operator.features.has(Feature::Backup) {
             let revision = self.reference.model().revision();
-            probe.until("the backup", async || operator.backup.check_reached(revision)).await?;
+            let has_revision = async || operator.backup.check_reached(revision);
+            let wait = async || probe.until("the backup", &has_revision).await;
+            while_catching_up(&operator.world, &operator.backup.bucket, &operator.names(), wait)
+                .await?;
         }
         operator.findings.record_coverage("progress_despite_lasting_faults");
         Ok(())

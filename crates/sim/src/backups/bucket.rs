@@ -109,6 +109,11 @@ impl Bucket {
         self.delayed_request(0, effect)
     }
 
+    /// Returns the name of the last object with log entries.
+    pub(crate) fn newest_log_object(&self) -> Option<String> {
+        self.state().objects.keys().rfind(|name| name.contains("/log/")).cloned()
+    }
+
     fn delayed_request<T: Send + 'static>(
         &self,
         added_ms: u64,

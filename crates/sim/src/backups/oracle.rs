@@ -316,17 +316,15 @@ impl Backup {
         operator: &Operator,
         reference: &Reference,
     ) -> Result<(Restores, Inventory), String> {
-        let newest_log =
-            || self.bucket.state().objects.keys().rfind(|name| name.contains("/log/")).cloned();
         loop {
-            let listed_log = newest_log();
+            let listed_log = self.bucket.newest_log_object();
             let restores = self.restores(operator, Truth::Model(reference.clone())).await?;
             let inventory = restores.catalog.inventory(&restores.archive);
             operator.world.trace(format_args!("{inventory:?}"));
             match self.check_complete(&inventory, &restores, reference, operator) {
                 Err(error) => {
                     let has_grown = async {
-                        while newest_log() == listed_log {
+                        while self.bucket.newest_log_object() == listed_log {
                             sleep(Duration::from_secs(1)).await;
                         }
                     };

@@ -1,8 +1,11 @@
 //! A location that is down or slow while the leader changes or purges its log. The backup must continue without a gap.
 
 use conuredb::actors::messages::archive::Target;
+use conuredb::types::{Condition, Lifetime, Operation};
+use tokio::time::{Duration, sleep};
 
 use super::{OK, Run, script};
+use crate::backups::progress::while_catching_up;
 use crate::client;
 use crate::world::World;
 
@@ -79,4 +82,45 @@ fn late_timeline_of_a_deposed_leader_sorts_below_that_of_its_successor() {
         let has_tie = timelines.windows(2).any(|pair| pair[0][..8] == pair[1][..8]);
         assert!(has_tie, "no two timelines with data have the same number: {timelines:?}");
     });
+}
+
+#[test]
+fn long_log_on_a_slow_link_is_reported_until_it_is_uploaded() {
+    script(
+        |run| run.options.object_bytes = 4_000,
+        async |run| {
+            let world = &run.world;
+            run.bucket.state().delay_ms = 400;
+            // These writes fill the log, but create no revision.
+            for _ in 0..60 {
+                let operation = Operation::Put {
+                    key: client::key_of("missing"),
+                    value: vec![0; 5_000].into(),
+                    condition: Condition::ModRevision(1),
+                    lifetime: Lifetime::Unbounded,
+                };
+                client::write(world, "n1", operation, None).await.unwrap();
+            }
+            client::put(world, "n1", "last", b"1", None).await.unwrap();
+            let (metrics, gateway) = (world.metrics("n1").unwrap(), world.gateway("n1").unwrap());
+            let wait = async || {
+                sleep(Duration::from_secs(15)).await;
+                if metrics.backup_revision.get() == metrics.revision.get() {
+                    return Ok(());
+                }
+                let problems = gateway.health().await.problems;
+                assert!(problems.iter().any(|it| it.code == "backup_failing"), "{problems:?}");
+                Err("the backup is behind".to_owned())
+            };
+            let started = world.elapsed();
+            while_catching_up(world, &run.bucket, &run.names, &wait).await.unwrap();
+            assert!(world.elapsed() - started >= Duration::from_secs(30), "one wait was enough");
+
+            run.bucket.state().is_down = true;
+            client::put(world, "n1", "last", b"2", None).await.unwrap();
+            let started = world.elapsed();
+            while_catching_up(world, &run.bucket, &run.names, &wait).await.unwrap_err();
+            assert!(world.elapsed() - started < Duration::from_secs(30), "nothing was uploaded");
+        },
+    );
 }
