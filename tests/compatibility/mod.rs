@@ -10,7 +10,7 @@
 //!
 //! `single_child.rs` opens and repairs a file with a fault of release 0.4.
 //!
-//! Rolling upgrades need the released programs, named by the variables `CONURE_DB_0_1` to `CONURE_DB_0_6`, and are ignored
+//! Rolling upgrades need the released programs, named by the variables `CONURE_DB_0_1` to `CONURE_DB_0_7`, and are ignored
 //! by default. `.ci/run upgrade` builds the programs from git history and runs these tests.
 
 mod kvs;

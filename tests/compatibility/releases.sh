@@ -8,6 +8,7 @@ declare -rA RELEASE_COMMITS=(
     [0.4.0]=2728928ba9b3239da4ca62a1e6a327f84c0fd085
     [0.5.0]=0ce0d29414a4c5af126a2e7a8e55b4892e23374b
     [0.6.0]=decf52d889ca65ef642530143daa4820f8fa8a0d
+    [0.7.0]=d5fce0b30d85b1a2d34e3d916573241fa4ec36d1
 )
 
 # Writes the sources of release VERSION into the folder TO.

@@ -32,6 +32,7 @@ pub const RELEASE_0_3: Release = Release { variable: "CONURE_DB_0_3", level: 8, 
 pub const RELEASE_0_4: Release = Release { variable: "CONURE_DB_0_4", level: 9, store_format: 7 };
 pub const RELEASE_0_5: Release = Release { variable: "CONURE_DB_0_5", level: 10, store_format: 8 };
 pub const RELEASE_0_6: Release = Release { variable: "CONURE_DB_0_6", level: 11, store_format: 9 };
+pub const RELEASE_0_7: Release = Release { variable: "CONURE_DB_0_7", level: 12, store_format: 10 };
 
 impl Release {
     pub fn program(&self) -> PathBuf {
@@ -220,6 +221,12 @@ async fn rolling_upgrade_from_0_6() {
     upgrade_under_load(&RELEASE_0_6).await;
 }
 
+#[tokio::test]
+#[ignore = "needs conure-db 0.7.0"]
+async fn rolling_upgrade_from_0_7() {
+    upgrade_under_load(&RELEASE_0_7).await;
+}
+
 /// The two releases have different versions of the Raft library.
 #[tokio::test]
 #[ignore = "needs conure-db 0.6.0"]
@@ -309,7 +316,7 @@ async fn upgrade_under_load(release: &Release) {
     assert!(!node.wait_for_exit().await.success());
     let readable_format = release.store_format;
     let refused =
-        node.log_lines(&format!("format version 10, this release reads version {readable_format}"));
+        node.log_lines(&format!("format version 11, this release reads version {readable_format}"));
     assert_eq!(refused.len(), 1, "{}", node.log_tail());
     // With an empty directory, the released program requests to join, and both sides log the version mismatch.
     node.wipe();

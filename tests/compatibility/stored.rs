@@ -20,6 +20,7 @@ const RELEASE_0_3: &str = "e58f310";
 pub const RELEASE_0_4: &str = "2728928";
 const RELEASE_0_5: &str = "0ce0d29";
 const RELEASE_0_6: &str = "decf52d";
+const RELEASE_0_7: &str = "d5fce0b";
 
 /// The name of the Raft node that wrote the files.
 pub const NAME: &str = "n1";
@@ -231,7 +232,7 @@ async fn backup_of_0_2_is_restored() {
 
 #[tokio::test]
 async fn killed_clusters_open_at_new_addresses() {
-    for release in [RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6] {
+    for release in [RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7] {
         assert_cluster_opens(release).await;
     }
 }
@@ -260,7 +261,7 @@ async fn assert_cluster_opens(release: &str) {
     assert_users_and_lease(&apis[0], &expected).await;
     for node in &mut nodes {
         let has_totals = || {
-            [RELEASE_0_5, RELEASE_0_6].contains(&release)
+            [RELEASE_0_5, RELEASE_0_6, RELEASE_0_7].contains(&release)
                 || node.log().contains("finished adding totals")
         };
         until("the totals", async || has_totals().then_some(())).await;
@@ -271,7 +272,7 @@ async fn assert_cluster_opens(release: &str) {
 
 #[tokio::test]
 async fn backups_of_clusters_are_restored() {
-    for release in [RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6] {
+    for release in [RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7] {
         let dir = restore_backup(release, "cluster.backup.gz").await;
         let expected = expected_records(release, "cluster.ndjson.gz", 145).await;
         assert_opens(&dir.path().join("restored"), &expected, Some(ROOT)).await;
@@ -280,7 +281,7 @@ async fn backups_of_clusters_are_restored() {
 
 #[tokio::test]
 async fn killed_kvs_nodes_open() {
-    for release in [RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6] {
+    for release in [RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7] {
         assert_kvs_node_opens(release).await;
     }
 }
@@ -306,7 +307,7 @@ async fn assert_kvs_node_opens(release: &str) {
 
 #[tokio::test]
 async fn killed_and_moved_metastore_nodes_open() {
-    for release in [RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6] {
+    for release in [RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7] {
         assert_metastore_node_opens(release).await;
     }
 }
@@ -357,7 +358,7 @@ async fn encrypted_node_and_backups_of_0_4_have_the_same_records() {
 #[cfg(not(feature = "rocksdb"))]
 #[tokio::test]
 async fn killed_encrypted_nodes_and_locations_open_and_continue() {
-    for release in [RELEASE_0_4, RELEASE_0_5, RELEASE_0_6] {
+    for release in [RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7] {
         assert_encrypted_node_continues(release).await;
     }
 }
@@ -395,7 +396,7 @@ async fn assert_encrypted_node_continues(release: &str) {
 
 #[tokio::test]
 async fn killed_members_open_in_etcd_mode() {
-    for release in [RELEASE_0_4, RELEASE_0_5, RELEASE_0_6] {
+    for release in [RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7] {
         assert_etcd_member_opens(release).await;
     }
 }
@@ -415,15 +416,17 @@ async fn assert_etcd_member_opens(release: &str) {
 }
 
 #[tokio::test]
-async fn recovered_node_of_0_6_opens() {
-    let dir = extract(RELEASE_0_6, "recovered-killed.tar.gz").await;
-    let expected = expected_records(RELEASE_0_6, "recovered.ndjson.gz", 145).await;
-    assert_opens(&dir.path().join("recovered"), &expected, Some(ROOT)).await;
+async fn recovered_nodes_open() {
+    for release in [RELEASE_0_6, RELEASE_0_7] {
+        let dir = extract(release, "recovered-killed.tar.gz").await;
+        let expected = expected_records(release, "recovered.ndjson.gz", 145).await;
+        assert_opens(&dir.path().join("recovered"), &expected, Some(ROOT)).await;
+    }
 }
 
 #[tokio::test]
 async fn etcd_snapshots_are_restored() {
-    for release in [RELEASE_0_5, RELEASE_0_6] {
+    for release in [RELEASE_0_5, RELEASE_0_6, RELEASE_0_7] {
         assert_etcd_snapshot_is_restored(release).await;
     }
 }

@@ -148,7 +148,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Plane, 
     plane = Plane(folder / "plane", programs / "conure-db")
     try:
         plane.start()
-        images = {tag: programs for tag in ["0.7.0", "next", "v1.0.0"]}
+        images = {tag: programs for tag in ["0.8.0", "next", "v1.0.0"]}
         images["broken"] = _broken(folder / "broken", programs)
         agent = Agent(plane, folder / "machines", images)
         agent.start()

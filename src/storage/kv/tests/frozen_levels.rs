@@ -1,7 +1,7 @@
 //! Entries of a released protocol level apply exactly as they did in its release, or replicas and backups diverge.
 //!
 //! The digests cover the outcomes of random logs and every stored byte. They were recorded with the state machine of
-//! release 0.5.0, or 0.6.0 for level 11. Never update them to make a change pass; give the change a new level.
+//! release 0.5.0, or of the release that froze a later level. Never update them to make a change pass; give the change a new level.
 
 use super::model::{contents, entry_at};
 use super::*;
@@ -15,13 +15,14 @@ const ENTRIES: u64 = 300;
 const ENTRIES_PER_COMMIT: usize = 20;
 
 /// The newest level of the logs, their number, their digest, and the digest of their results.
-const DIGESTS: [(Level, u64, &str, &str); 6] = [
+const DIGESTS: [(Level, u64, &str, &str); 7] = [
     (6, 5, "49fe4eb0", "a3dbf00d"),
     (7, 5, "bdffcfd1", "715286a5"),
     (8, 5, "814dd761", "6185fa3c"),
     (9, 5, "74965ce2", "785920b6"),
     (10, 30, "63a1d7b9", "e21326ed"),
     (11, 30, "05086d97", "ec63a45e"),
+    (12, 30, "c12c81e2", "51f50e05"),
 ];
 
 #[test]
@@ -32,10 +33,11 @@ fn released_levels_apply_as_recorded() {
 }
 
 #[test]
-#[ignore = "long: 2,000 logs"]
-fn levels_10_and_11_apply_as_recorded_in_many_logs() {
+#[ignore = "long: 3,000 logs"]
+fn levels_from_10_on_apply_as_recorded_in_many_logs() {
     assert_digests(10, 1_000, "5d9ddf57", "ee3be26d");
     assert_digests(11, 1_000, "14c365fd", "2c28c532");
+    assert_digests(12, 1_000, "673ad8a3", "68b8eb35");
 }
 
 fn assert_digests(level: Level, count: u64, expected_logs: &str, expected_results: &str) {
