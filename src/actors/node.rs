@@ -2,7 +2,8 @@
 //! clients.
 //!
 //! ```text
-//! start:  identity ▸ log ▸ store ▸ replay ▸ Raft ▸ membership ▸ peer server ▸ (HTTP, by the binary)
+//! start:  identity ▸ log ▸ store ▸ replay ▸ Raft ▸ membership ▸ peer server ▸
+//!         scrub ▸ replica ▸ health checks ▸ (HTTP, by the binary)
 //! close:  watches ▸ (HTTP drains) ▸ scrub ▸ replica ▸ backup ▸ membership ▸
 //!         Raft transfers leadership and stops ▸ checkpoint ▸ final log flush
 //! ```
@@ -29,6 +30,8 @@ use tokio::sync::watch;
 
 pub use self::arbiters::Threads;
 pub use self::environment::Environment;
+#[doc(hidden)]
+pub use self::replica::Replication;
 use super::backup::{BackupOptions, Uploader};
 use super::log::LogActor;
 use super::membership::MembershipActor;
@@ -106,16 +109,38 @@ pub struct Protection {
     pub backup: Option<BackupOptions>,
 }
 
-/// Further settings of a node. Start from the default.
+/// Further settings of a node. Start from the default, which has no quota, no scrub and no health checks.
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub struct StartOptions {
     pub compression: Compression,
+    /// See [`Node::set_quota`].
+    pub quota_bytes: u64,
+    /// Whether [`Retention::changes`] is a hard limit even at its default: see [`Node::fix_history_limits`].
+    pub has_fixed_history_changes: bool,
+    /// The same for [`Retention::bytes`].
+    pub has_fixed_history_bytes: bool,
+    /// See [`Node::start_scrub`].
+    pub scrub_bytes_per_second: u64,
+    /// See [`Node::start_health_checks`].
+    pub checks_health: bool,
     #[doc(hidden)]
     pub protection: Protection,
     /// The password hash of the admin `root`, which the node creates if it founds a cluster.
     #[doc(hidden)]
     pub root_password_hash: Option<String>,
+    /// See [`Node::set_start_check`].
+    #[doc(hidden)]
+    pub start_check: Option<StartCheck>,
+    /// See [`Node::admit_nodes_without_secret`].
+    #[doc(hidden)]
+    pub admits_nodes_without_secret: bool,
+    /// See [`Node::list_as`].
+    #[doc(hidden)]
+    pub listed_name: Option<String>,
+    /// The replication of an eventually consistent store.
+    #[doc(hidden)]
+    pub replication: Option<Replication>,
 }
 
 /// The reason why a node failed to start.

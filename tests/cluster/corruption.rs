@@ -13,8 +13,8 @@ use crate::harness::process::{Node, conure_db, run, until};
 const MARKER: &[u8] = b"this is where the disk forgets";
 
 /// Corrupts every occurrence of the marker in the store file, and returns the number of occurrences.
-fn corrupt_marker(node: &Node) -> usize {
-    let path = node.data_dir().join("conure.db");
+fn corrupt_marker(node: &Node, store: &str) -> usize {
+    let path = node.data_dir().join(store);
     let (bytes, file) = (fs::read(&path).unwrap(), fs::File::options().write(true).open(&path));
     let matches = bytes.windows(MARKER.len()).enumerate().filter(|(_, window)| *window == MARKER);
     let file = file.unwrap();
@@ -51,7 +51,10 @@ async fn corrupt_node_is_replaced_by_peers_under_load() {
     // Corrupt the bootstrap node, which has no seed nodes configured. It may be the leader or a follower by now.
     let node = &mut cluster.nodes[0];
     node.terminate().await;
-    assert!(corrupt_marker(node) > 0, "the shutdown checkpoint must contain the marker");
+    assert!(
+        corrupt_marker(node, "conure.db") > 0,
+        "the shutdown checkpoint must contain the marker"
+    );
     assert!(!is_intact(node).await);
     let old_identity = identity(node);
     node.restart().await;
@@ -71,4 +74,29 @@ async fn corrupt_node_is_replaced_by_peers_under_load() {
     let node = &mut cluster.nodes[0];
     node.terminate().await;
     assert!(is_intact(node).await);
+}
+
+#[tokio::test]
+#[cfg_attr(
+    feature = "rocksdb",
+    ignore = "RocksDB compresses the marker that this test searches for"
+)]
+async fn scrub_covers_the_eventual_store() {
+    let mut node = Node::start("node1", &["--eventual"]).await;
+    let value = [MARKER, &incompressible(7, 100_000)].concat();
+    until("a write", async || {
+        (node.put("/eventual/kv/cold", value.clone()).await.status < 300).then_some(())
+    })
+    .await;
+    assert!(node.terminate().await.success());
+    assert!(corrupt_marker(&node, "eventual/conure.db") > 0);
+    node.restart().await;
+    until("the scrub to find the corrupt value", async || {
+        node.get("/eventual/metrics")
+            .await
+            .text()
+            .contains("\nconuredb_scrub_damaged 1")
+            .then_some(())
+    })
+    .await;
 }

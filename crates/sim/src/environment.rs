@@ -229,6 +229,9 @@ fn host_of(seed: &str) -> &str {
     seed.strip_prefix("http://").and_then(|address| address.split(':').next()).unwrap_or(seed)
 }
 
+/// The rate of the scrub, on the nodes that have one.
+pub(crate) const SCRUB_BYTES_PER_SECOND: u64 = 1 << 20;
+
 /// Returns the settings of the node on a machine.
 pub fn options(machine: &str, seeds: &[&str]) -> NodeOptions {
     NodeOptions {

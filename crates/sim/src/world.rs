@@ -34,6 +34,7 @@ use super::replicas::addresses::Addresses;
 use super::replicas::transport::SimTransport;
 use conuredb::actors::messages::Gateway;
 use conuredb::actors::messages::relay::Relay;
+use conuredb::actors::node::Replication;
 use conuredb::actors::node::{Environment, Node, NodeError, NodeOptions, Protection, StartOptions};
 use conuredb::actors::peer::net::NoNetwork;
 use conuredb::actors::replica::ReplicaOptions;
@@ -51,6 +52,7 @@ pub(crate) use self::disks::limit_free_space;
 pub use self::inspect::ResourceUsage;
 use self::servers::Servers;
 use self::slow_reads::SlowReads;
+use crate::environment::SCRUB_BYTES_PER_SECOND;
 
 /// A machine. Its disk and clock outlive the nodes that run on it.
 struct Machine {
@@ -228,14 +230,19 @@ impl World {
         self.start_as(name, name, seeds).await;
     }
 
+    /// Changes the options for later starts on a machine.
+    pub fn change_start_options(&self, name: &str, change: impl FnOnce(&mut StartOptions)) {
+        change(self.start_options.borrow_mut().entry(name.into()).or_default());
+    }
+
     /// Sets the keys and the backup location for later starts on a machine.
     pub fn protect(&self, name: &str, protection: Protection) {
-        self.start_options.borrow_mut().entry(name.into()).or_default().protection = protection;
+        self.change_start_options(name, |start| start.protection = protection);
     }
 
     /// Sets how a machine stores values from its next start on.
     pub fn set_compression(&self, name: &str, compression: Compression) {
-        self.start_options.borrow_mut().entry(name.into()).or_default().compression = compression;
+        self.change_start_options(name, |start| start.compression = compression);
     }
 
     /// Starts a node named `node_name` on a machine.
@@ -250,6 +257,10 @@ impl World {
     pub async fn start_replica(&self, name: &str, replica: ReplicaOptions) {
         let options = NodeOptions { is_eventual: true, ..options("replica", &[]) };
         self.set_compression(name, self.random.pick(Compression::ALL));
+        self.change_start_options(name, |start| {
+            start.scrub_bytes_per_second = SCRUB_BYTES_PER_SECOND;
+            start.checks_health = true;
+        });
         let started = self.try_start_node(name, options, Some(replica)).await;
         started.unwrap_or_else(|error| panic!("{name} failed to start: {error}"));
     }
@@ -278,7 +289,7 @@ impl World {
         let fatal_errors = self.fatal_errors.clone();
         let machine = name.to_string();
         let metrics = Arc::new(Metrics::new("sim"));
-        let start = self.start_options.borrow().get(name).cloned().unwrap_or_default();
+        let mut start = self.start_options.borrow().get(name).cloned().unwrap_or_default();
         let disk = self
             .open_files(name)
             .map_err(|source| IdentityError::Io { file: name.into(), source })?;
@@ -288,7 +299,7 @@ impl World {
                 Some(_) => Arc::new(NoNetwork),
                 None => self.network.host(name),
             },
-            clock: clock.clone(),
+            clock,
             random: self.random.clone(),
             seeds: Arc::new(RemoteSeeds {
                 network: self.network.clone(),
@@ -306,13 +317,14 @@ impl World {
                 fatal_errors.lock().expect("mutex poisoned").push(error);
             }),
         };
+        start.replication = replica.map(|replica| {
+            Replication::new(
+                replica,
+                Arc::new(SimTransport::new(name, self, self.gateways.clone())),
+            )
+        });
         let actors = LocalSet::new();
-        let mut node = actors.run_until(Node::start_with(options, env, start)).await?;
-        if let Some(replica) = replica {
-            let transport = SimTransport::new(name, self, self.gateways.clone());
-            let (transport, random) = (Arc::new(transport), self.random.clone());
-            actors.run_until(async { node.start_replica(replica, transport, clock, random) }).await;
-        }
+        let node = actors.run_until(Node::start_with(options, env, start)).await?;
         let (gateway, reader, log) = (node.gateway(), node.reader(), node.log_in_use());
         let relay = node.relay();
         self.gateways.lock().expect("mutex poisoned").insert(name.into(), gateway.clone());

@@ -1,4 +1,5 @@
-//! Background maintenance that is configured after a node has started.
+//! The limits and the background maintenance of a node. [`Node::start_with`] sets them up as its
+//! [`StartOptions`](super::StartOptions) specify, and an application can also do so later.
 
 use std::time::Duration;
 

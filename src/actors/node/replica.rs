@@ -1,17 +1,57 @@
 //! Startup of the replica actor, which replicates an eventually consistent store.
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
 
 use super::Node;
 use super::arbiters::start_actor;
 use crate::actors::messages::relay::Relay;
-use crate::actors::messages::replica::{Mode, ReplicaAdmin, Replicas};
-use crate::actors::messages::{RequestError, Service, Write};
+use crate::actors::messages::replica::{GetLives, Mode, ReplicaAdmin, Replicas, SettingsProblem};
+use crate::actors::messages::{Gateway, RequestError, Service, Write};
 use crate::actors::replica::transport::ReplicaTransport;
 use crate::actors::replica::{LocalNode, ReplicaActor, ReplicaEnvironment, ReplicaOptions};
 use crate::env::{Clock, Random};
 
+/// The settings with which a node of an eventually consistent store replicates.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Replication {
+    pub options: ReplicaOptions,
+    pub transport: Arc<dyn ReplicaTransport>,
+    /// The longest that the start waits until the node accepts writes, or knows that it must fetch the data of its seeds first.
+    pub start_timeout: Option<Duration>,
+    /// Finds the problems of the node's settings after that wait, when its store is up to date.
+    pub review_settings: Option<SettingsReview>,
+}
+
+type SettingsReview = Arc<dyn Fn(&Gateway) -> Vec<SettingsProblem> + Send + Sync>;
+
+impl Replication {
+    pub fn new(options: ReplicaOptions, transport: Arc<dyn ReplicaTransport>) -> Replication {
+        Replication { options, transport, start_timeout: None, review_settings: None }
+    }
+}
+
 impl Node {
+    pub(super) async fn start_replication(
+        &mut self,
+        replication: Replication,
+        clock: Arc<dyn Clock>,
+        random: Arc<dyn Random>,
+    ) {
+        self.start_replica(replication.options, replication.transport, clock, random);
+        let replicas = self.gateway.replica.as_ref().expect("the replica actor has just started");
+        if let Some(limit) = replication.start_timeout {
+            // `GetLives` is answered only once replication has started. Its result is not needed.
+            let _ = timeout(limit, replicas.lives.send(GetLives)).await;
+        }
+        if let Some(review) = replication.review_settings {
+            replicas.mode.report_settings(review(&self.gateway));
+        }
+    }
+
     /// Starts replication. The node accepts writes from then on or, if it is new, once it has fetched the data of its
     /// peers.
     pub fn start_replica(

@@ -85,7 +85,36 @@ impl Node {
         env: Environment,
         start: StartOptions,
     ) -> Result<Node, NodeError> {
-        let StartOptions { compression, protection, root_password_hash: password_hash } = start;
+        let (clock, random) = (env.clock.clone(), env.random.clone());
+        let mut node = Node::start_actors(options, env, &start).await?;
+        node.set_quota(start.quota_bytes);
+        node.fix_history_limits(start.has_fixed_history_changes, start.has_fixed_history_bytes);
+        node.start_scrub(start.scrub_bytes_per_second);
+        if let Some(check) = start.start_check {
+            node.set_start_check(check);
+        }
+        if start.admits_nodes_without_secret {
+            node.admit_nodes_without_secret();
+        }
+        if let Some(name) = start.listed_name {
+            node.list_as(name);
+        }
+        if let Some(replication) = start.replication {
+            node.start_replication(replication, clock, random).await;
+        }
+        // The health of an eventually consistent store is that of its replication.
+        if start.checks_health {
+            node.start_health_checks();
+        }
+        Ok(node)
+    }
+
+    async fn start_actors(
+        options: NodeOptions,
+        env: Environment,
+        start: &StartOptions,
+    ) -> Result<Node, NodeError> {
+        let protection = start.protection.clone();
         if let Some(id) = protection.keys.current_id() {
             log::info!("data files and backups are encrypted with key {id}");
         }
@@ -95,7 +124,7 @@ impl Node {
         let founds = options.founds && !restores;
         let Opened { identity, log, log_writer, mut kv } =
             open::open_releasing_reserve(&NodeOptions { founds, ..options.clone() }, &env)?;
-        kv.set_compression(compression);
+        kv.set_compression(start.compression);
         let reserve_bytes = RESERVE_SEGMENTS * options.log.segment_bytes;
         let space = Space::open(env.disk.clone(), reserve_bytes, env.metrics.clone())
             .map_err(NodeError::Reserve)?;
@@ -113,7 +142,10 @@ impl Node {
         if let Some(id) = protection.keys.current_id() {
             sources.key_id.get_or_init(|| id.to_string());
         }
-        if let Some(hash) = password_hash {
+        if protection.backup.is_some() {
+            sources.backup_writer.get_or_init(|| context.random.next_u64() as u32);
+        }
+        if let Some(hash) = start.root_password_hash.clone() {
             sources
                 .root_password
                 .get_or_init(|| RootPassword { hash, access: subscriptions.access.clone() });

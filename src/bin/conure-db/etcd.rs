@@ -258,6 +258,7 @@ impl Member {
             log,
             protection,
             start_check,
+            listed_name: Some(self.policy.member_name.unwrap_or_default()),
             tls: None,
             eventual: None,
             companion_disk: None,
@@ -269,7 +270,7 @@ impl Member {
             log::info!("{} serves the web console on {address}, at /ui/", config.node_id);
         }
         self.topology.remember_peer_url(&config);
-        running.node.list_as(self.policy.member_name.unwrap_or_default());
+
         let Certificates { client, peer, .. } = self.certificates;
         let certificates = client.into_iter().chain(peer).collect();
         actix::spawn(Tls::follow_all(certificates, running.metrics.clone()));

@@ -7,10 +7,10 @@ use std::time::Duration;
 use actix::Arbiter;
 use conuredb::actors::messages::GetMembers;
 use conuredb::actors::messages::replica::{
-    FollowCluster, GetLives, GetReplicas, Leave, ReplicaAdmin, Replicas,
+    FollowCluster, GetReplicas, Leave, ReplicaAdmin, Replicas,
 };
 use conuredb::actors::messages::{Gateway, Members};
-use conuredb::actors::node::{Environment, Node, NodeOptions, Protection, Threads};
+use conuredb::actors::node::{Environment, Node, NodeOptions, Protection, Replication};
 use conuredb::actors::peer::handshake::Secret;
 use conuredb::actors::peer::net::NoNetwork;
 use conuredb::actors::replica::ReplicaOptions;
@@ -18,15 +18,15 @@ use conuredb::actors::replica::transport::ReplicaTransport;
 use conuredb::config::kvs::KvsConfig;
 use conuredb::config::{Config, HttpAddr};
 use conuredb::metrics::Metrics;
+use conuredb::os::process;
 use conuredb::os::replica_transport::HttpTransport;
 use conuredb::os::tls::Tls;
-use conuredb::os::{OsClock, OsRandom, process};
 use conuredb::storage::disk::Disk;
 use conuredb::storage::store::StoreOptions;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::kvs::users_file::UsersFile;
-use crate::options::{apply_size_limits, backup_options, node_options, start_options};
+use crate::options::{backup_options, node_options, peer_secret, start_options};
 use crate::running::runtime_of;
 
 /// The URL path at which a KVS node serves its peers.
@@ -79,10 +79,23 @@ impl EventualSettings {
         EventualSettings { replica, is_read_only: config.read_only, users: None, transport: None }
     }
 
-    /// Returns the replica's options, with the advertised address if one is set.
-    pub fn into_replica_options(self, config: &Config) -> ReplicaOptions {
+    /// Returns the replication of a store whose nodes serve each other at the URL path `sync_path`.
+    pub fn into_replication(
+        self,
+        config: &Config,
+        sync_path: &'static str,
+        tls: Option<&Arc<Tls>>,
+    ) -> Result<Replication, String> {
         let advertised = config.http_advertise_addr.as_ref().map(replica_address);
-        ReplicaOptions { address: advertised.unwrap_or(self.replica.address), ..self.replica }
+        let address = advertised.unwrap_or(self.replica.address);
+        let options = ReplicaOptions { address, secret: peer_secret(config), ..self.replica };
+        let transport = match self.transport {
+            Some(transport) => transport,
+            None => Arc::new(HttpTransport::new(sync_path, tls)?),
+        };
+        let mut replication = Replication::new(options, transport);
+        replication.start_timeout = Some(START_TIMEOUT);
+        Ok(replication)
     }
 }
 
@@ -97,21 +110,6 @@ pub fn single_node_options(mut options: NodeOptions) -> NodeOptions {
     options
 }
 
-/// Starts replication. Waits until the node accepts writes, or knows that it must fetch the data of its seeds first.
-pub async fn start_replication(
-    node: &mut Node,
-    options: &NodeOptions,
-    replica: ReplicaOptions,
-    transport: Arc<dyn ReplicaTransport>,
-) {
-    let replica = ReplicaOptions { secret: options.secret.clone(), ..replica };
-    node.start_replica(replica, transport, Arc::new(OsClock), Arc::new(OsRandom));
-    if let Some(replicas) = node.gateway().replica {
-        // `GetLives` is answered only once replication has started. Its result is not needed.
-        let _ = timeout(START_TIMEOUT, replicas.lives.send(GetLives)).await;
-    }
-}
-
 /// The eventually consistent store that runs alongside a Raft node.
 pub struct CompanionStore {
     pub node: Node,
@@ -120,13 +118,13 @@ pub struct CompanionStore {
 }
 
 impl CompanionStore {
-    /// Starts the store on its own disk.
+    /// Starts the store on its own disk, alongside the node `cluster`.
     pub async fn start(
         config: &Config,
         disk: Arc<dyn Disk>,
         env: &Environment,
         mut protection: Protection,
-        cluster: Gateway,
+        cluster: &Node,
         tls: Option<&Arc<Tls>>,
     ) -> Result<CompanionStore, String> {
         protection.backup = backup_options(config, &format!("eventual/{}", config.node_id))?;
@@ -145,25 +143,29 @@ impl CompanionStore {
             seeds: Vec::new(),
             cluster: Vec::new(),
             store: StoreOptions { cache_bytes: CACHE_BYTES },
-            threads: Threads::Dedicated { consensus: consensus.handle() },
+
             ..single_node_options(node_options(config, consensus.handle()))
         };
+        let mut settings = EventualSettings::from_config(KvsConfig::for_host(&config.node_id));
+        settings.replica.address = replica_address(&config.http_advertise());
+        let mut start = start_options(config, protection);
+        start.replication =
+            Some(settings.into_replication(config, "/eventual/members/sync", tls)?);
         let directory = env.disk.locate("");
-        let mut node = Node::start_with(options.clone(), env, start_options(config, protection))
+        let node = Node::start_with(options, env, start)
             .await
             .map_err(|error| format!(
                 "the eventual store cannot start: {error}. This concerns only {directory}; if you move that away, the \
                  store is copied from the other members"
             ))?;
-        apply_size_limits(&node, config);
-        let EventualSettings { replica, .. } =
-            EventualSettings::from_config(KvsConfig::for_host(&config.node_id));
-        let replica =
-            ReplicaOptions { address: replica_address(&config.http_advertise()), ..replica };
-        let transport = Arc::new(HttpTransport::new("/eventual/members/sync", tls)?);
-        start_replication(&mut node, &options, replica, transport).await;
+        cluster.report_on_eventual_store(&node);
         if let Some((replicas, admin)) = node.gateway().replica.zip(node.replica_admin()) {
-            actix::spawn(follow_membership(cluster, replicas, admin, config.node_id.clone()));
+            actix::spawn(follow_membership(
+                cluster.gateway(),
+                replicas,
+                admin,
+                config.node_id.clone(),
+            ));
         }
         Ok(CompanionStore { node, metrics, consensus })
     }

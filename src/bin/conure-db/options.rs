@@ -3,8 +3,8 @@
 use actix::ArbiterHandle;
 use conuredb::actors::backup::BackupOptions;
 use conuredb::actors::node::{
-    LogOptions, Node, NodeOptions, Protection, RaftTiming, Rules, Secret, StartOptions,
-    StoreOptions, Threads, USUAL_CHECKPOINT_ENTRIES,
+    LogOptions, NodeOptions, Protection, RaftTiming, Rules, Secret, StartOptions, StoreOptions,
+    Threads, USUAL_CHECKPOINT_ENTRIES,
 };
 use conuredb::codec::MAX_ENCODED_BYTES;
 use conuredb::config::{self, Config};
@@ -105,10 +105,17 @@ pub fn node_options(config: &Config, consensus: ArbiterHandle) -> NodeOptions {
     }
 }
 
-/// Returns the settings that a node needs before it replays its log.
+/// Returns the settings that apply to every store of a process.
 pub fn start_options(config: &Config, protection: Protection) -> StartOptions {
     let mut start = StartOptions::default();
-    (start.compression, start.protection) = (config.compression, protection);
+    start.protection = protection;
+    start.compression = config.compression;
+    start.quota_bytes = config.quota_bytes;
+    start.has_fixed_history_changes = config.origins.contains_key("storage.history_max_changes");
+    start.has_fixed_history_bytes = config.origins.contains_key("storage.history_max_bytes");
+    start.scrub_bytes_per_second = config.storage.scrub_bytes_per_second;
+    start.checks_health = true;
+    start.admits_nodes_without_secret = config.admin_token.is_none() && !config.client_cert_auth;
     start
 }
 
@@ -117,17 +124,6 @@ pub fn import_options(compression: Compression) -> EtcdImportOptions {
     let mut options = EtcdImportOptions::default();
     (options.compression, options.with_accounts) = (compression, true);
     options
-}
-
-/// Sets the quota, and turns the history limits that the operator set explicitly into hard limits, even if they equal the
-/// defaults.
-pub fn apply_size_limits(node: &Node, config: &Config) {
-    node.set_quota(config.quota_bytes);
-    let is_set = |key: &str| config.origins.contains_key(key);
-    node.fix_history_limits(
-        is_set("storage.history_max_changes"),
-        is_set("storage.history_max_bytes"),
-    );
 }
 
 pub fn root_password_hash(config: &Config) -> Result<Option<String>, String> {

@@ -18,7 +18,7 @@ use conuredb::config::Config;
 use conuredb::frontend::Frontend;
 use conuredb::logs::LogSwitch;
 use conuredb::metrics::Metrics;
-use conuredb::os::replica_transport::HttpTransport;
+
 use conuredb::os::seeds::HttpSeeds;
 use conuredb::os::tls::Tls;
 use conuredb::os::{OsClock, OsRandom, files, process};
@@ -30,14 +30,10 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use crate::etcd_port::EtcdPort;
-use crate::eventual::{
-    CompanionStore, EventualSettings, SYNC_PATH, single_node_options, start_replication,
-};
+use crate::eventual::{CompanionStore, EventualSettings, SYNC_PATH, single_node_options};
 use crate::kvs::protections;
 use crate::listen::Listeners;
-use crate::options::{
-    apply_size_limits, http_options, node_options, root_password_hash, start_options,
-};
+use crate::options::{http_options, node_options, root_password_hash, start_options};
 use crate::preparation::ReplayProbes;
 use crate::{preparation, replica_restore, workers};
 
@@ -55,6 +51,8 @@ pub struct NodeSetup {
     pub on_fatal: OnFatal,
     pub protection: Protection,
     pub start_check: Option<StartCheck>,
+    /// The node's name in etcd's member list, if it runs in etcd mode.
+    pub listed_name: Option<String>,
 }
 
 impl NodeSetup {
@@ -123,29 +121,22 @@ impl RunningNode {
             ReplayProbes::start(setup.replay_sockets().map_err(|error| to_message(&error))?);
         let mut start = start_options(config, setup.protection.clone());
         start.root_password_hash = root_password_hash(config)?;
-        let started = Node::start_with(options.clone(), env.clone(), start).await;
-        let mut node = started.map_err(|error| to_message(&error))?;
-        setup.start_check.into_iter().for_each(|check| node.set_start_check(check));
-        apply_size_limits(&node, config);
-        node.start_scrub(config.storage.scrub_bytes_per_second);
+        start.start_check = setup.start_check;
+        start.listed_name = setup.listed_name;
         let users_file = setup.eventual.as_mut().and_then(|settings| settings.users.take());
-        if let Some(mut settings) = setup.eventual {
-            let transport = match settings.transport.take() {
-                Some(transport) => transport,
-                None => Arc::new(HttpTransport::new(SYNC_PATH, setup.tls.as_ref())?),
-            };
-            start_replication(
-                &mut node,
-                &options,
-                settings.into_replica_options(config),
-                transport,
-            )
-            .await;
+        if let Some(settings) = setup.eventual {
+            let mut replication =
+                settings.into_replication(config, SYNC_PATH, setup.tls.as_ref())?;
+            let (config, disk) = (config.clone(), env.disk.clone());
+            let has_users_file = users_file.is_some();
+            replication.review_settings = Some(Arc::new(move |gateway| {
+                let has_users = has_users_file || !gateway.security.access().is_open();
+                protections::review(&config, has_users, &*disk)
+            }));
+            start.replication = Some(replication);
         }
-        if let Some(replicas) = node.gateway().replica {
-            let has_users = users_file.is_some() || !node.gateway().security.access().is_open();
-            replicas.mode.report_settings(protections::review(config, has_users, &*env.disk));
-        }
+        let started = Node::start_with(options, env.clone(), start).await;
+        let node = started.map_err(|error| to_message(&error))?;
         let companion = match setup.companion_disk {
             Some(disk) => Some(
                 CompanionStore::start(
@@ -153,7 +144,7 @@ impl RunningNode {
                     disk,
                     &env,
                     setup.protection,
-                    node.gateway(),
+                    &node,
                     setup.tls.as_ref(),
                 )
                 .await?,
@@ -168,14 +159,6 @@ impl RunningNode {
         let bare_addr = setup.listeners.bare_addr;
         let options =
             http::HttpOptions { bare_addr, is_read_only, ..http_options(config, setup.log) };
-        if options.admin_token.is_none() && !options.client_cert_auth {
-            node.admit_nodes_without_secret();
-        }
-        node.start_health_checks();
-        if let Some(companion) = &companion {
-            node.report_on_eventual_store(&companion.node);
-            companion.node.start_health_checks();
-        }
         let serves_both_apis = setup.listeners.etcd.is_some() && !setup.listeners.http.is_empty();
         let descriptors = workers::connections(config.workers, files::raise());
         let mut frontend = Frontend::new(node.gateway(), metrics.clone(), options.clone())

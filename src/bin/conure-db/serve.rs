@@ -198,6 +198,7 @@ async fn serve(
     let tls = open_tls(&config, is_eventual)?;
     let setup = NodeSetup {
         start_check,
+        listed_name: None,
         disk: directories.open()?,
         listeners: listen(&mut config, tls.as_ref(), is_eventual)?,
         log,

@@ -10,7 +10,9 @@ use conuredb::types::{Compression, Level, NEWEST_LEVEL, Retention};
 
 use super::Operator;
 use crate::client::REQUEST_TIMEOUT;
-use crate::environment::{CLOCK_RATES, etcd_url, keyring, options, raft_addr, scale_timing};
+use crate::environment::{
+    CLOCK_RATES, SCRUB_BYTES_PER_SECOND, etcd_url, keyring, options, raft_addr, scale_timing,
+};
 use crate::features::{Choose, Feature, Features};
 use crate::{checkpoints, slow_links};
 
@@ -143,14 +145,20 @@ impl Operator {
         }
     }
 
-    /// Does what `conure-db` does once its node has started.
-    pub(super) fn finish_start(&self, name: &str, lease_reads: bool) {
-        let settings = self.settings(name);
-        self.world.with_node(name, |node| {
-            node.set_quota(settings.quota_bytes);
-            node.start_scrub(if self.features.has(Feature::Scrub) { 1 << 20 } else { 0 });
-            node.start_health_checks();
+    /// Gives a machine the rest of what `conure-db` derives from its settings.
+    pub(super) fn set_start_options(&self, name: &str) {
+        self.protect(name);
+        self.world.change_start_options(name, |start| {
+            start.quota_bytes = self.settings(name).quota_bytes;
+            start.scrub_bytes_per_second =
+                if self.features.has(Feature::Scrub) { SCRUB_BYTES_PER_SECOND } else { 0 };
+            start.checks_health = true;
         });
+    }
+
+    /// Configures the client APIs of a node that has started.
+    pub(super) fn configure_servers(&self, name: &str, lease_reads: bool) {
+        let settings = self.settings(name);
         let mut options = Options { node_name: name.to_owned(), lease_reads, ..Options::default() };
         options.timeouts.write = REQUEST_TIMEOUT;
         if settings.has_small_limits {

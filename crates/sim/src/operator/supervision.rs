@@ -176,11 +176,11 @@ impl Operator {
         self.findings.meets_if(Condition::RestartedWithoutQuorum, running < voters.len() / 2);
         self.findings
             .meets_if(Condition::BackAfterGivenUp, is_given_up && self.incarnation(name).is_some());
-        self.protect(name);
+        self.set_start_options(name);
         let options = self.node_options(name);
         let has_lease_reads = options.timing.lease_clock_drift.is_some();
         let Err(error) = Box::pin(self.world.try_start(name, options)).await else {
-            self.finish_start(name, has_lease_reads);
+            self.configure_servers(name, has_lease_reads);
             self.check_access_rules(name);
             self.with_machine(name, |machine| {
                 *machine = MachineState { restart_at: None, failed_starts: 0, ..*machine }

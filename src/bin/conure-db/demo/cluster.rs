@@ -256,6 +256,7 @@ impl Cluster {
             tls,
             protection: Protection::default(),
             start_check: None,
+            listed_name: None,
             companion_disk: None,
             on_fatal: Arc::new(move |reason| {
                 journal::report_error(&format!("{name} stopped after a fatal error: {reason}"));
