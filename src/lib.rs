@@ -73,7 +73,7 @@
 //!          client · shell            the client side; depends on layer 0 only
 //! layer 2  actors                    messages · node · storage · log · peer · raft · membership · watch · http
 //! layer 1  storage                   disk · the B-tree file · kv · log · backup · identity; synchronous
-//! layer 0  types · text · api · causes · codec · config · env · eventual · knobs · logs · metrics · planted_bugs · platform · proof · threads
+//! layer 0  types · text · api · causes · codec · config · env · eventual · knobs · logs · metrics · planted_bugs · platform · proof · sync · threads
 //! ```
 //!
 //! Some modules are compiled as separate crates and re-exported here: `client` as `conure-client`, `storage` and the
@@ -83,6 +83,7 @@
 
 pub use conure_client as client;
 pub use conure_client::api;
+use conure_storage::sync;
 #[doc(hidden)]
 pub use conure_storage::{codec, eventual, knobs, planted_bugs, text};
 #[doc(inline)]

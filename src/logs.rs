@@ -13,8 +13,8 @@ mod repeats;
 
 use std::fmt;
 use std::io::{self, Write};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
 use log::{LevelFilter, Log, Metadata, Record};
@@ -22,6 +22,7 @@ use serde_json::{Map, Value};
 
 pub(crate) use self::rejections::RejectionLog;
 use self::repeats::Repeats;
+use crate::sync::Mutex;
 
 /// The limits on a filter's length and number of directives. The filter is evaluated for every record.
 pub const MAX_FILTER_BYTES: usize = 4 * 1024;
@@ -216,7 +217,7 @@ impl LogSwitch {
     pub fn set_filter(&self, filter: &str) -> Result<(), FilterError> {
         let active = ActiveFilter::new(filter, &self.0.setup)?;
         let max_level = active.logger.filter();
-        let _changing = self.0.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = self.0.changing.lock();
         self.0.current.store(Arc::new(active));
         if self.0.is_installed.load(Ordering::Acquire) {
             log::set_max_level(max_level);

@@ -5,7 +5,7 @@
 //! the node stops if its files are no longer at their paths.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use tokio::sync::watch;
 
@@ -17,6 +17,7 @@ use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::disk::Disk;
 use crate::storage::identity::{self, Identity, IdentityError, Standing};
 use crate::storage::kv;
+use crate::sync::Mutex;
 
 /// The node's stored identity, and the channels that publish changes to it.
 pub struct IdentityStore {
@@ -47,7 +48,7 @@ impl IdentityStore {
 
     /// Makes a change to the identity durable, then publishes it.
     pub fn change(&self, change: impl FnOnce(&mut Identity)) -> Result<(), RequestError> {
-        let _guard = self.change_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.change_lock.lock();
         let mut identity = self.identity.borrow().clone();
         change(&mut identity);
         identity
@@ -72,7 +73,7 @@ impl IdentityStore {
         if planted(PlantedBug::LostDirectoryUnnoticed) {
             return Ok(());
         }
-        let _guard = self.change_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.change_lock.lock();
         let own = self.identity();
         let problem = match self.disk.list() {
             Ok(names) => {

@@ -137,18 +137,18 @@ struct Shared {
     /// This node's name in etcd's member list, if it runs in etcd mode.
     listed_name: Option<String>,
     /// The time at which this node, as leader, started monitoring each member.
-    monitored_since: Arc<std::sync::Mutex<BTreeMap<NodeId, Instant>>>,
+    monitored_since: Arc<crate::sync::Mutex<BTreeMap<NodeId, Instant>>>,
     /// The time of the last request to each learner to connect back to this leader, and the number of such requests.
-    connect_back_requests: Arc<std::sync::Mutex<BTreeMap<NodeId, (Instant, u32)>>>,
-    commit_rate: Arc<std::sync::Mutex<commit_rate::CommitRate>>,
-    replacement: Arc<std::sync::Mutex<replacement::ReplacementRequests>>,
+    connect_back_requests: Arc<crate::sync::Mutex<BTreeMap<NodeId, (Instant, u32)>>>,
+    commit_rate: Arc<crate::sync::Mutex<commit_rate::CommitRate>>,
+    replacement: Arc<crate::sync::Mutex<replacement::ReplacementRequests>>,
     rejoin: Rejoin,
     /// The incarnation of this node whose admission a leader has denied (`removal_check.rs`).
     denied_incarnation: Arc<ArcSwapOption<NodeId>>,
     /// The earliest time at which to retry a failed address announcement.
-    next_announcement_at: Arc<std::sync::Mutex<Option<Instant>>>,
+    next_announcement_at: Arc<crate::sync::Mutex<Option<Instant>>>,
     /// The last logged result for each seed, used to suppress repeated log lines.
-    last_seed_results: Arc<std::sync::Mutex<BTreeMap<String, (log::Level, String)>>>,
+    last_seed_results: Arc<crate::sync::Mutex<BTreeMap<String, (log::Level, String)>>>,
 }
 
 impl MembershipActor {

@@ -35,8 +35,8 @@ mod store_usage;
 mod tests;
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
@@ -52,6 +52,7 @@ use crate::metrics::Metrics;
 use crate::storage::disk::Disk;
 use crate::storage::error::is_full;
 use crate::storage::reserve::Reserve;
+use crate::sync::Mutex;
 use crate::types::{HistoryBounds, Operation};
 
 /// When space is scarce, history is limited to the size of the reserve divided by this, because deletes add to history
@@ -73,7 +74,7 @@ pub enum SpaceState {
 pub struct Space {
     pub(crate) disk: Arc<dyn Disk>,
     /// Locked while files are created or removed, by actors that block on the disk anyway.
-    reserve: Mutex<Reserve>,
+    reserve: std::sync::Mutex<Reserve>,
     reserve_bytes: u64,
     /// A [`SpaceState`].
     state: AtomicU8,
@@ -118,7 +119,7 @@ impl Space {
         let allocated = reserve.take();
         let space = Space {
             disk,
-            reserve: Mutex::new(reserve),
+            reserve: std::sync::Mutex::new(reserve),
             reserve_bytes,
             state: AtomicU8::new(SpaceState::Enough as u8),
             free_bytes: AtomicU64::new(u64::MAX),

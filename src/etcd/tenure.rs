@@ -1,10 +1,9 @@
 //! The time since which this node has had the same leader. It decides whether a timeout may be blamed on a failed leader.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use tokio::time::Instant;
 
 use crate::actors::messages::NodeState;
+use crate::sync::Mutex;
 
 #[derive(Default)]
 pub(super) struct Tenure {
@@ -20,14 +19,10 @@ struct Leadership {
 impl Tenure {
     /// Records the current state. Returns the time since which its leader has been seen, or `None` if it has none.
     pub fn observe(&self, state: &NodeState) -> Option<Instant> {
-        let mut leadership = self.leadership();
+        let mut leadership = self.leadership.lock();
         let known = leadership.filter(|known| known.term == state.term);
         let new = Leadership { term: state.term, first_seen: Instant::now() };
         *leadership = state.has_leader.then_some(known.unwrap_or(new));
         leadership.map(|leadership| leadership.first_seen)
-    }
-
-    fn leadership(&self) -> MutexGuard<'_, Option<Leadership>> {
-        self.leadership.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -12,7 +12,7 @@
 //! refused unauthenticated clients, because they would let anyone fill the disk. The next line that is written reports
 //! how many were suppressed. The metrics count every request.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -24,6 +24,7 @@ use super::top::{OpenRequest, Registration};
 use super::trace::RequestContext;
 use crate::logs::{AUDIT, Audit};
 use crate::metrics::InFlight;
+use crate::sync::Mutex;
 use crate::types::MAX_ACCOUNT_NAME_BYTES;
 
 /// The maximum number of slow-request lines per second.
@@ -278,7 +279,7 @@ struct Window {
 impl LineLimiter {
     /// Returns the number of lines suppressed since the last one, or `None` if this line must be suppressed too.
     fn admit(&self, max_lines: u32, now: Instant) -> Option<u64> {
-        let mut window = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut window = self.0.lock();
         if window.started.is_none_or(|started| now >= started + Duration::from_secs(1)) {
             window.started = Some(now);
             window.logged = 0;

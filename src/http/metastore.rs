@@ -13,7 +13,7 @@
 //! words as in metaStore.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::Recipient;
@@ -34,6 +34,7 @@ use super::route::method_label;
 use super::{State, kv, node, trace};
 use crate::actors::messages::{Consistency, Join, Read, Remove, RequestError};
 use crate::frontend::eventual::{self, Claim, NO_LEADER, Need};
+use crate::sync::Mutex;
 use crate::text;
 use crate::types::{AskedBy, Condition, Key, Lifetime, Operation, Outcome};
 
@@ -209,7 +210,7 @@ impl PendingJoins {
     /// Keeps trying to add the node in the background until it responds.
     fn retry_in_background(&self, join: Join, recipient: Recipient<Join>) -> Result<(), Problem> {
         let deadline = Instant::now() + PENDING_JOIN_TIMEOUT;
-        let mut pending = self.lock();
+        let mut pending = self.0.lock();
         if pending.len() >= MAX_PENDING_JOINS {
             let detail = format!(
                 "too many pending joins: {MAX_PENDING_JOINS} added nodes are not running yet; start those first"
@@ -233,7 +234,7 @@ impl PendingJoins {
     async fn retry_join(self, join: Join, recipient: Recipient<Join>, deadline: Instant) {
         loop {
             sleep(JOIN_RETRY_INTERVAL).await;
-            if self.lock().get(&join.name) != Some(&deadline) {
+            if self.0.lock().get(&join.name) != Some(&deadline) {
                 return;
             }
             match recipient.send(join.clone()).await {
@@ -244,18 +245,14 @@ impl PendingJoins {
             }
             break;
         }
-        let mut pending = self.lock();
+        let mut pending = self.0.lock();
         if pending.get(&join.name) == Some(&deadline) {
             pending.remove(&join.name);
         }
     }
 
     fn remove(&self, name: &str) {
-        self.lock().remove(name);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Instant>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().remove(name);
     }
 }
 
@@ -284,7 +281,7 @@ mod tests {
         }
 
         fn joined(&self) -> Vec<String> {
-            self.0.lock().unwrap().clone()
+            self.0.lock().clone()
         }
     }
 
@@ -296,7 +293,7 @@ mod tests {
         type Result = ResponseFuture<Result<(), RequestError>>;
 
         fn handle(&mut self, join: Join, _: &mut Context<Self>) -> Self::Result {
-            self.0.lock().unwrap().push(join.raft_addr);
+            self.0.lock().push(join.raft_addr);
             Box::pin(async {
                 sleep(JOIN_RETRY_INTERVAL / 2).await;
                 Ok(())
@@ -325,12 +322,12 @@ mod tests {
         membership.add_pending_join(&pending, "new:1");
         sleep(JOIN_RETRY_INTERVAL / 2).await;
         assert!(
-            pending.lock().contains_key("4"),
+            pending.0.lock().contains_key("4"),
             "the first join has ended, and the second is pending"
         );
         sleep(3 * JOIN_RETRY_INTERVAL).await;
         assert_eq!(membership.joined(), ["old:1", "new:1"]);
-        assert!(pending.lock().is_empty());
+        assert!(pending.0.lock().is_empty());
     }
 
     #[test]

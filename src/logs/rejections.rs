@@ -1,8 +1,9 @@
 //! Rate-limited warnings about rejected connections, which unauthenticated clients can cause at will.
 
 use std::fmt;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use crate::sync::Mutex;
 
 const WINDOW: Duration = Duration::from_secs(10);
 const MAX_LINES_PER_WINDOW: usize = 20;
@@ -32,7 +33,7 @@ impl RejectionLog {
 
     /// Returns the number of lines suppressed before this one, or `None` if it is suppressed too.
     fn admit(&self, now: Instant, line: &str) -> Option<u64> {
-        let mut window = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut window = self.0.lock();
         if window.started.is_none_or(|started| now.duration_since(started) >= WINDOW) {
             window.started = Some(now);
             window.logged.clear();

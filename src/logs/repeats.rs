@@ -1,8 +1,9 @@
 //! Suppression of a warning or error that a retry loop keeps repeating word for word.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use crate::sync::Mutex;
 
 /// A line that recurs after a longer gap reports a new event, and is logged.
 const MAX_GAP: Duration = Duration::from_secs(6);
@@ -26,7 +27,7 @@ struct Line {
 impl Repeats {
     /// Returns how often `text` was suppressed since it was last logged, or `None` if it is suppressed now.
     pub(super) fn admit(&self, now: Instant, text: &str) -> Option<u64> {
-        let mut lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lines = self.0.lock();
         if let Some(line) = lines.get_mut(text)
             && now - line.seen_at <= MAX_GAP
             && now - line.logged_at < REMINDER_INTERVAL

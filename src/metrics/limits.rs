@@ -2,12 +2,12 @@
 //! adds it to the node's health report. docs/HEALTH.md lists the limits.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
 use super::Metrics;
+use crate::sync::Mutex;
 
 /// The minimum time between two log lines about one limit.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -113,7 +113,7 @@ struct Occurrence {
 impl LimitEvents {
     /// Records an occurrence, and returns whether to log it.
     fn record(&self, limit: Limit, now: Instant) -> bool {
-        let mut events = self.lock();
+        let mut events = self.0.lock();
         let last = events.entry(limit).or_insert(Occurrence { at: now, next_log_line: now });
         last.at = now;
         let is_due = now >= last.next_log_line;
@@ -121,10 +121,6 @@ impl LimitEvents {
             last.next_log_line = now + LOG_INTERVAL;
         }
         is_due
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Limit, Occurrence>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -139,7 +135,7 @@ impl Metrics {
 
     /// Returns the limits that were reached recently.
     pub(crate) fn reached_limits(&self, now: Instant) -> Vec<ReachedLimit> {
-        let events = self.limit_events.lock();
+        let events = self.limit_events.0.lock();
         let ages =
             events.iter().map(|(limit, last)| (limit, now.saturating_duration_since(last.at)));
         ages.filter(|(_, age)| *age < REPORT_PERIOD)

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 
 use super::kinds::{Counter, Histogram, buckets, encode_family};
+use crate::sync::Mutex;
 use crate::types::NodeId;
 
 /// The number of peers from which those without a connection are forgotten.
@@ -36,21 +37,17 @@ impl Default for PeerTraffic {
 impl Traffic {
     /// Returns the counters of a peer, for a connection to keep.
     pub fn with_peer(&self, peer: NodeId) -> Arc<PeerTraffic> {
-        let mut peers = self.lock();
+        let mut peers = self.0.lock();
         if peers.len() >= MAX_IDLE_PEERS {
             peers.retain(|_, traffic| Arc::strong_count(traffic) > 1);
         }
         peers.entry(peer).or_default().clone()
     }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Arc<PeerTraffic>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Collector for Traffic {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let peers = self.lock().clone();
+        let peers = self.0.lock().clone();
         let by = |label| peers.iter().map(move |(id, peer)| ([(label, format!("{id:x}"))], peer));
         let encoder = &mut encoder;
         let sent = by("To").map(|(labels, peer)| (labels, &peer.sent_bytes));

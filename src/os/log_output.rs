@@ -5,13 +5,14 @@
 //! A regular file has no reader to wait for, and is written directly.
 
 use std::io::{self, IsTerminal, Write};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, PoisonError};
 use std::time::Duration;
 
 use env_logger::{Target, WriteStyle};
 use rustix::fs::{FileType, fstat};
 
 use crate::logs::{self, FilterError, LogFormat, LogSwitch};
+use crate::sync::Mutex;
 use crate::threads;
 
 /// The capacity of the queue: about 20,000 lines.
@@ -48,7 +49,7 @@ pub fn logger(filter: &str, format: LogFormat, name: &str) -> Result<LogSwitch, 
 /// Waits until the queued lines are written, but not for a reader that has stalled. Call this before the process exits.
 pub fn flush() {
     let is_pending = |queue: &mut Queue| queue.is_writing || !queue.bytes.is_empty();
-    drop(CHANGED.wait_timeout_while(lock(), FLUSH_TIMEOUT, is_pending));
+    drop(CHANGED.wait_timeout_while(QUEUE.lock(), FLUSH_TIMEOUT, is_pending));
 }
 
 /// Collects one line, which `env_logger` ends with a flush, and queues it whole or not at all.
@@ -61,7 +62,7 @@ impl Write for QueueWriter {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        let mut queue = lock();
+        let mut queue = QUEUE.lock();
         if queue.bytes.len() < MAX_QUEUED_BYTES {
             queue.bytes.extend_from_slice(&self.0);
             CHANGED.notify_all();
@@ -77,7 +78,7 @@ impl Write for QueueWriter {
 fn write_queued_lines() {
     threads::name(c"log-output");
     loop {
-        let queue = CHANGED.wait_while(lock(), |queue| queue.bytes.is_empty());
+        let queue = CHANGED.wait_while(QUEUE.lock(), |queue| queue.bytes.is_empty());
         let mut queue = queue.unwrap_or_else(PoisonError::into_inner);
         let (bytes, dropped) =
             (std::mem::take(&mut queue.bytes), std::mem::take(&mut queue.dropped));
@@ -91,7 +92,7 @@ fn write_queued_lines() {
         for line in bytes.split_inclusive(|byte| *byte == b'\n') {
             let _ = StandardError.write_all(line);
         }
-        lock().is_writing = false;
+        QUEUE.lock().is_writing = false;
         CHANGED.notify_all();
     }
 }
@@ -106,8 +107,4 @@ impl Write for StandardError {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
-}
-
-fn lock() -> MutexGuard<'static, Queue> {
-    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -13,10 +13,11 @@
 use std::io;
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustix::io::{ioctl_fionread, read};
 use rustix::termios::{InputModes, LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
+
+use crate::sync::Mutex;
 
 /// The terminal modes before the first prompt. A process has only one terminal.
 static ORIGINAL_MODES: Mutex<Option<Termios>> = Mutex::new(None);
@@ -30,14 +31,14 @@ pub struct TypeAhead(());
 impl TypeAhead {
     /// Enters type-ahead mode. Does nothing if standard input is not a terminal.
     pub fn enable() -> TypeAhead {
-        *original_modes() = tcgetattr(io::stdin()).ok();
+        *ORIGINAL_MODES.lock() = tcgetattr(io::stdin()).ok();
         set_type_ahead_modes();
         TypeAhead(())
     }
 
     /// Restores the original terminal modes until the returned guard is dropped.
     pub fn suspend(&mut self) -> Suspended<'_> {
-        original_modes().iter().for_each(set_modes);
+        ORIGINAL_MODES.lock().iter().for_each(set_modes);
         Suspended(PhantomData)
     }
 }
@@ -59,7 +60,7 @@ impl Drop for Suspended<'_> {
 
 /// Disables line buffering, echo and CR translation.
 fn set_type_ahead_modes() {
-    if let Some(mut modes) = original_modes().clone() {
+    if let Some(mut modes) = ORIGINAL_MODES.lock().clone() {
         modes.input_modes -= InputModes::ICRNL;
         modes.local_modes -= LocalModes::ICANON | LocalModes::ECHO;
         set_modes(&modes);
@@ -120,11 +121,7 @@ fn strip_control_sequences(line: &[u8]) -> String {
 
 /// Restores the original terminal modes, if they were changed.
 pub fn restore_modes() {
-    original_modes().take().iter().for_each(set_modes);
-}
-
-fn original_modes() -> MutexGuard<'static, Option<Termios>> {
-    ORIGINAL_MODES.lock().unwrap_or_else(PoisonError::into_inner)
+    ORIGINAL_MODES.lock().take().iter().for_each(set_modes);
 }
 
 /// Sets the terminal modes. Errors are ignored: they mean that the terminal is gone.

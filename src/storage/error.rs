@@ -8,10 +8,10 @@
 //!
 //! There is no "not found" variant: a missing key is a normal result.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::{fmt, io};
 
 use crate::storage::btree::node::MAX_TREE_KEY_BYTES;
+use crate::sync::Mutex;
 
 /// The error of a store operation.
 #[derive(Debug, thiserror::Error)]
@@ -140,15 +140,11 @@ pub(in crate::storage) struct LastCorruption(Mutex<Option<String>>);
 
 impl LastCorruption {
     pub fn note(&self, error: &impl fmt::Display) {
-        *self.lock() = Some(error.to_string());
+        *self.0.lock() = Some(error.to_string());
     }
 
     pub fn get(&self) -> Option<String> {
-        self.lock().clone()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().clone()
     }
 }
 

@@ -22,6 +22,9 @@ pub mod knobs;
 pub mod planted_bugs;
 #[path = "mod.rs"]
 pub mod storage;
+#[doc(hidden)]
+#[path = "base/sync.rs"]
+pub mod sync;
 #[path = "base/text.rs"]
 pub mod text;
 #[path = "base/types/mod.rs"]

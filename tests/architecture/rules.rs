@@ -25,6 +25,7 @@ pub const BASE_LAYER: &[&str] = &[
     "planted_bugs",
     "platform",
     "proof",
+    "sync",
     "threads",
 ];
 

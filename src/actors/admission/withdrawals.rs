@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
 
 use super::ConnectionId;
+use crate::sync::Mutex;
 use crate::types::NodeId;
 
 /// The client of a request. The default stands for this process.
@@ -63,8 +63,8 @@ impl Withdrawals {
     pub async fn wait(&self, ticket: Option<Ticket>) {
         let Some(ticket) = ticket else { return pending().await };
         let (sender, withdrawn) = oneshot::channel();
-        self.waiting().insert(ticket, sender);
-        let _entry = scopeguard::guard((), |()| drop(self.waiting().remove(&ticket)));
+        self.waiting.lock().insert(ticket, sender);
+        let _entry = scopeguard::guard((), |()| drop(self.waiting.lock().remove(&ticket)));
         // A member that has restarted may use the number again, which replaces the sender.
         if withdrawn.await.is_err() {
             pending().await
@@ -73,12 +73,8 @@ impl Withdrawals {
 
     /// Withdraws a write, unless it has stopped waiting.
     pub fn withdraw(&self, ticket: Ticket) {
-        if let Some(sender) = self.waiting().remove(&ticket) {
+        if let Some(sender) = self.waiting.lock().remove(&ticket) {
             let _ = sender.send(());
         }
-    }
-
-    fn waiting(&self) -> MutexGuard<'_, BTreeMap<Ticket, oneshot::Sender<()>>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -13,7 +13,7 @@
 mod transit;
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot};
@@ -28,6 +28,7 @@ use super::window::Window;
 use super::withdrawals::Withdrawals;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::kv::KvReader;
+use crate::sync::Mutex;
 use crate::types::Operation;
 
 /// The cost that a leader keeps in flight if entries commit at once.
@@ -282,7 +283,7 @@ impl WriteQueue {
 
     fn lane(&self, is_renewal: bool) -> MutexGuard<'_, Lane> {
         let lane = if is_renewal { &self.renewals } else { &self.writes };
-        lane.lock().unwrap_or_else(PoisonError::into_inner)
+        lane.lock()
     }
 }
 

@@ -15,7 +15,6 @@
 //! operator.
 
 use std::collections::BTreeSet;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -145,8 +144,7 @@ impl Shared {
                 continue;
             }
             let attempts = {
-                let mut requests =
-                    self.connect_back_requests.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut requests = self.connect_back_requests.lock();
                 let (last, attempts) = requests.get(&peer.member.node_id).copied().unzip();
                 let attempts: u32 = attempts.unwrap_or(0);
                 if last.is_some_and(|at: Instant| {
@@ -176,10 +174,10 @@ impl Shared {
     /// entries of one round trip, which even a member that keeps up has not acknowledged yet.
     pub(super) fn monitored_peers(&self) -> Vec<Peer> {
         let mut peers = self.admin.peers();
-        let mut monitored = self.monitored_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut monitored = self.monitored_since.lock();
         monitored.retain(|id, _| peers.iter().any(|peer| peer.member.node_id == *id));
         let context = self.admin.context();
-        let mut commit_rate = self.commit_rate.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut commit_rate = self.commit_rate.lock();
         if let Some(index) = context.commit_index() {
             commit_rate.observe(index);
         }

@@ -1,6 +1,5 @@
 //! Requests from a node that no leader will contact: to join a cluster, or to announce a new address.
 
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use actix::Recipient;
@@ -98,8 +97,7 @@ impl Shared {
     /// Logs the result of a request to a seed, unless it is the same as the previous result and at the same level.
     pub(super) fn log_seed_result(&self, seed: &str, level: log::Level, message: String) {
         let result = (level, message);
-        let mut last_results =
-            self.last_seed_results.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_results = self.last_seed_results.lock();
         if last_results.get(seed) != Some(&result) {
             log::log!(level, "{}", result.1);
             if last_results.len() >= MAX_LOGGED_SEEDS {
@@ -175,7 +173,7 @@ impl Shared {
     pub(super) async fn announce_new_address(&self) {
         let info = (self.info)();
         let Some(own) = self.own_member() else { return };
-        let is_early = self.next_announcement_at().is_some_and(|at| Instant::now() < at);
+        let is_early = self.next_announcement_at.lock().is_some_and(|at| Instant::now() < at);
         if is_early || !self.has_moved(&own) || self.admin.leader().is_none() {
             return;
         }
@@ -194,12 +192,8 @@ impl Shared {
                 let text =
                     format!("failed to announce this node's new address, will retry: {error}");
                 self.log_seed_result("leader", self.level_of_join_failure(), text);
-                *self.next_announcement_at() = Some(Instant::now() + ANNOUNCE_RETRY_DELAY);
+                *self.next_announcement_at.lock() = Some(Instant::now() + ANNOUNCE_RETRY_DELAY);
             }
         }
-    }
-
-    fn next_announcement_at(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.next_announcement_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -6,9 +6,10 @@
 //! A node that is removed while running as a member does not rejoin until its next start. Otherwise it could never be
 //! removed.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use super::Shared;
+use crate::sync::Mutex;
 use crate::types::NodeId;
 
 /// The incarnation for which this process requests a rejoin if it turns out to have been removed. `None` disables
@@ -22,11 +23,11 @@ impl Rejoin {
     }
 
     fn set(&self, node_id: Option<NodeId>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = node_id;
+        *self.0.lock() = node_id;
     }
 
     fn applies_to(&self, node_id: NodeId) -> bool {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) == Some(node_id)
+        *self.0.lock() == Some(node_id)
     }
 }
 

@@ -14,7 +14,6 @@
 //! Nodes are replaced one at a time: a second replacement waits until the first new incarnation has caught up, so that
 //! a batch of faulty disks cannot destroy the last intact copy of a page.
 
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -68,7 +67,7 @@ impl Shared {
     pub(super) async fn request_replacement(&self) {
         let is_corrupt = self.rules.replace_damaged && self.admin.is_corrupt();
         if !is_corrupt && self.own_member().is_some() {
-            self.replacement_requests().finish();
+            self.replacement.lock().finish();
             return;
         }
         let Some(members) = self.members_to_contact(is_corrupt) else { return };
@@ -79,7 +78,7 @@ impl Shared {
                 Ok(()) => self.admin.transfer_to_best_voter(deadline).await,
                 Err(error) => Err(error),
             };
-            self.replacement_requests().attempts += 1;
+            self.replacement.lock().attempts += 1;
             if let Err(error) = transferred {
                 return log::warn!(
                     "this node's data is corrupt, but it remains the leader: {error}"
@@ -90,14 +89,14 @@ impl Shared {
             name: info.name,
             raft_addr: info.raft_addr,
             http_addr: info.http_addr,
-            voter: !self.replacement_requests().is_permanent_learner,
+            voter: !self.replacement.lock().is_permanent_learner,
             asked_by: self.join_initiator(),
             timeout: CHANGE_TIMEOUT,
             trace: None,
         };
         let result = self.admin.ask_to_join(&members, &join).await;
         {
-            let mut requests = self.replacement_requests();
+            let mut requests = self.replacement.lock();
             requests.refusals = if result.is_err() { requests.refusals + 1 } else { 0 };
         }
         match result {
@@ -108,13 +107,9 @@ impl Shared {
         }
     }
 
-    fn replacement_requests(&self) -> MutexGuard<'_, ReplacementRequests> {
-        self.replacement.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the members to contact, if a request is due.
     fn members_to_contact(&self, is_corrupt: bool) -> Option<Vec<Member>> {
-        let mut requests = self.replacement_requests();
+        let mut requests = self.replacement.lock();
         if is_corrupt && requests.members.is_empty() {
             requests.members = self.admin.replacement_contacts();
             requests.is_permanent_learner = self.admin.is_permanent_learner();

@@ -1,10 +1,11 @@
 //! The rate limit for log lines about refused peer connections. A refused member retries ten times a second.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
+
+use crate::sync::Mutex;
 
 /// The minimum interval between two lines with the same host and reason.
 pub const REPEAT_AFTER: Duration = Duration::from_secs(60);
@@ -27,7 +28,7 @@ impl Refusals {
     fn admit(&self, from: &str, reason: &str) -> bool {
         let host = from.rsplit_once(':').map_or(from, |(host, _)| host);
         let key = (host.to_owned(), reason.to_owned());
-        let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.0.lock();
         logged.retain(|_, at| at.elapsed() < REPEAT_AFTER);
         let is_new = logged.len() < MAX_LINES && !logged.contains_key(&key);
         if is_new {

@@ -6,10 +6,11 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use tokio::sync::watch;
 
+use crate::sync::Mutex;
 use crate::types::{FIRST_LEVEL, Level};
 
 /// The protocol versions that a node supports, shared by its dialer and listener. Cheap to clone.
@@ -47,23 +48,19 @@ impl Versions {
 
     /// Returns the version to try first for `address`.
     pub fn first_for(&self, address: &str) -> Level {
-        let cached = self.older_versions().get(address).copied();
+        let cached = self.older_versions.lock().get(address).copied();
         cached.map_or(self.newest, |version| version.max(*self.of_members().start()))
     }
 
     /// Records the version negotiated with `address`.
     pub fn note(&self, address: &str, version: Level) {
         if version < self.newest {
-            self.older_versions().insert(address.to_owned(), version);
+            self.older_versions.lock().insert(address.to_owned(), version);
         }
     }
 
     /// Discards the cached version after a connection to `address` has closed or failed.
     pub fn forget(&self, address: &str) {
-        self.older_versions().remove(address);
-    }
-
-    fn older_versions(&self) -> MutexGuard<'_, BTreeMap<String, Level>> {
-        self.older_versions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.older_versions.lock().remove(address);
     }
 }

@@ -10,10 +10,12 @@
 //! A leader knows the commit index, but its followers may apply an entry and serve it before the leader does (`ApplyLag`).
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::Instant;
+
+use crate::sync::Mutex;
 
 /// A follower's record of leader contact and of how recent its applied state is.
 #[derive(Default)]
@@ -51,7 +53,7 @@ impl ApplyLag {
     }
 
     fn waiting(&self, applied_end: u64) -> MutexGuard<'_, VecDeque<Commit>> {
-        let mut commits = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut commits = self.0.lock();
         while commits.pop_front_if(|commit| commit.end <= applied_end).is_some() {}
         commits
     }
@@ -78,13 +80,13 @@ impl State {
 impl Freshness {
     /// Records a message from the leader.
     pub(crate) fn note_message(&self) {
-        self.state().last_contact = Some(Instant::now());
+        self.state.lock().last_contact = Some(Instant::now());
     }
 
     /// Records that all entries committed before `at` are below `committed_end`. `applied_end` is the local applied
     /// index plus one.
     pub(crate) fn note_committed(&self, at: Instant, committed_end: u64, applied_end: u64) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.note_applied(applied_end);
         // Ignore newer indexes while one is pending. The age of a state that always lags slightly is then
         // overestimated, never underestimated.
@@ -102,29 +104,24 @@ impl Freshness {
 
     /// Returns the time since the last leader contact.
     pub fn time_since_contact(&self) -> Option<Duration> {
-        self.state().last_contact.map(|at| at.elapsed())
+        self.state.lock().last_contact.map(|at| at.elapsed())
     }
 
     /// Returns the maximum age of a state that has applied all entries below `applied_end`.
     pub fn age(&self, applied_end: u64) -> Option<Duration> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.note_applied(applied_end);
         state.fresh_at.map(|at| at.elapsed())
     }
 
     /// Resets the state for a new incarnation.
     pub fn forget(&self) {
-        *self.state() = State::default();
+        *self.state.lock() = State::default();
         self.apply_lag.waiting(0).clear();
     }
 
     pub(crate) fn apply_lag(&self) -> &Arc<ApplyLag> {
         &self.apply_lag
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Poisoning is harmless: no update can panic halfway through.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use actix::Addr;
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -27,6 +27,7 @@ use crate::actors::log::{LogActor, persist};
 use crate::actors::messages::internal::{Persist, SaveCommitted};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::log::{Log, LogEntry};
+use crate::sync::Mutex;
 use crate::types::LogId;
 
 /// The maximum bytes of entries read for one replication request or one apply step. A larger entry is read alone.
@@ -151,7 +152,7 @@ impl LogStore {
     /// Returns blank entries with the ids of `range`. A new membership entry stays, because openraft completes the change from it.
     fn placeholders(&self, range: Range<u64>) -> impl Iterator<Item = io::Result<Entry>> + Send {
         let memberships =
-            BTreeSet::from_iter(self.membership_indexes().extract_if(..range.end, |_| true));
+            BTreeSet::from_iter(self.membership_indexes.lock().extract_if(..range.end, |_| true));
         range.map(move |index| {
             let entry = if memberships.contains(&index) {
                 self.read(index, index + 1, MAX_READ_BYTES)?.pop()
@@ -163,10 +164,6 @@ impl LogStore {
                 io::Error::other(format!("the log lacks the committed entry {index}"))
             })
         })
-    }
-
-    fn membership_indexes(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.membership_indexes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn stage(&self, entries: Vec<LogEntry>) -> io::Result<()> {
@@ -302,7 +299,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let announce = |entry: &Entry| {
             self.read_ahead.iter().for_each(|it| it.announce(entry));
             if self.is_for_node && matches!(entry.payload, EntryPayload::Membership(_)) {
-                self.membership_indexes().insert(entry.log_id.index);
+                self.membership_indexes.lock().insert(entry.log_id.index);
             }
         };
         let encoded = encode_entries(entries.into_iter().inspect(announce))?;

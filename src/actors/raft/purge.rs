@@ -11,11 +11,12 @@
 //! In either case, extra entries are retained only while the log is no larger than the remaining free disk space.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
 use super::types::{Metrics, RaftLogId};
+use crate::sync::Mutex;
 use crate::types::NodeId;
 
 /// A log larger than this multiple of the checkpoint threshold is purged up to the last checkpoint.
@@ -82,7 +83,7 @@ impl SnapshotTransfer {
 impl CatchUps {
     /// Registers the transfer of a snapshot up to `index`.
     pub fn register(&self, peer: NodeId, name: &str, index: u64) -> SnapshotTransfer {
-        let mut transfers = self.transfers();
+        let mut transfers = self.0.lock();
         transfers.last_number += 1;
         let number = transfers.last_number;
         let (cancel, cancelled) = oneshot::channel();
@@ -95,7 +96,7 @@ impl CatchUps {
 
     /// Unregisters a failed transfer. A newer transfer to the same peer is not affected.
     pub fn unregister(&self, peer: NodeId, number: u64) {
-        self.transfers().peers.retain(|id, catch_up| *id != peer || catch_up.number != number);
+        self.0.lock().peers.retain(|id, catch_up| *id != peer || catch_up.number != number);
     }
 
     /// Returns the index up to which no catching-up follower needs the log. `None` if there is no such follower, which
@@ -119,7 +120,7 @@ impl CatchUps {
         last: u64,
         purged: u64,
     ) -> Option<u64> {
-        let mut transfers = self.transfers();
+        let mut transfers = self.0.lock();
         transfers.peers.retain(|peer, catch_up| {
             let Some(matched) = progress.get(peer).copied() else { return false };
             catch_up.progress = matched.max(catch_up.progress);
@@ -135,11 +136,6 @@ impl CatchUps {
             let _ = cancel.send(()); // the transfer may have finished
         }
         transfers.peers.values().map(|catch_up| catch_up.progress).min()
-    }
-
-    fn transfers(&self) -> MutexGuard<'_, Transfers> {
-        // Poisoning is harmless: no update can panic halfway through.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use actix::Recipient;
@@ -22,6 +22,7 @@ use crate::actors::messages::internal::ProbeDisk;
 use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::storage::ProbeStoreDisk;
 use crate::metrics::{BackupState, BackupStatus, ReachedLimit};
+use crate::sync::Mutex;
 use crate::types::{AlarmKind, NodeId};
 
 /// The time within which a disk must complete an fsync, and a leader must apply what is committed.
@@ -144,7 +145,7 @@ impl Sources {
     }
 
     pub(super) fn note_backup_writer(&self, writer: u32) {
-        let mut writers = self.backup_writers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut writers = self.backup_writers.lock();
         writers.retain(|known| *known != writer);
         writers.push_front(writer);
         writers.truncate(MAX_BACKUP_WRITERS);
@@ -152,12 +153,12 @@ impl Sources {
 
     /// Returns whether a timeline with this random number is known to be of this cluster, and not of a copy.
     pub fn knows_backup_writer(&self, writer: u32) -> bool {
-        let writers = self.backup_writers.lock().unwrap_or_else(PoisonError::into_inner);
+        let writers = self.backup_writers.lock();
         self.backup_writer.get() == Some(&writer) || writers.contains(&writer)
     }
 
     fn elections(&self) -> MutexGuard<'_, VecDeque<Instant>> {
-        self.elections.lock().unwrap_or_else(PoisonError::into_inner)
+        self.elections.lock()
     }
 
     /// Waits for an fsync of the log's disk. Any counts, since the one that this requests may queue behind several.

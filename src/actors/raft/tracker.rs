@@ -9,13 +9,14 @@
 //! one that covers the term of a pending proposal leaves its outcome unknown.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
 use crate::actors::messages::entry::ProposalId;
 use crate::actors::peer::versions::Versions;
 use crate::planted_bugs::{PlantedBug, planted};
+use crate::sync::Mutex;
 use crate::types::{Outcome, since};
 
 /// The pending proposals of one Raft instance. Each belongs to a request in flight or to an uncommitted entry, which
@@ -69,7 +70,7 @@ impl ProposalTracker {
     pub fn track(self: &Arc<Self>, term: u64) -> Option<TrackedProposal> {
         self.versions.as_ref().filter(|versions| versions.level() >= since::PROPOSAL_IDS)?;
         let (sender, resolution) = oneshot::channel();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let id = ProposalId { origin: self.origin, sequence: state.next_sequence };
         state.next_sequence += 1;
         state.pending.insert((term, id.sequence), sender);
@@ -81,7 +82,7 @@ impl ProposalTracker {
         if id.origin != self.origin || planted(PlantedBug::AppliedProposalMissed) {
             return;
         }
-        let pending = self.state().pending.remove(&(term, id.sequence));
+        let pending = self.state.lock().pending.remove(&(term, id.sequence));
         if let Some(pending) = pending {
             let _ = pending.send(Resolution::Applied(outcomes()));
         }
@@ -89,7 +90,7 @@ impl ProposalTracker {
 
     /// Reports that an entry of `term` was applied. The ids in all earlier entries must have been reported.
     pub fn note_term(&self, term: u64) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         while let Some(oldest) = state.pending.first_entry().filter(|oldest| oldest.key().0 < term)
         {
             let _ = oldest.remove().send(Resolution::Lost);
@@ -98,11 +99,7 @@ impl ProposalTracker {
 
     /// Resolves the proposals of all terms up to `term` as unknown, because this node skips entries of those terms.
     pub fn abandon_through(&self, term: u64) {
-        self.state().pending.retain(|(proposed_in, _), _| *proposed_in > term);
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().pending.retain(|(proposed_in, _), _| *proposed_in > term);
     }
 }
 
@@ -115,7 +112,7 @@ impl TrackedProposal {
 
 impl Drop for TrackedProposal {
     fn drop(&mut self) {
-        self.tracker.state().pending.remove(&(self.tag.term, self.tag.id.sequence));
+        self.tracker.state.lock().pending.remove(&(self.tag.term, self.tag.id.sequence));
     }
 }
 
@@ -148,7 +145,7 @@ mod tests {
         assert_eq!(hidden.resolution().now_or_never(), Some(Resolution::Unknown));
         assert_eq!(later.resolution().now_or_never(), None);
         drop(proposals);
-        assert!(tracker.state().pending.is_empty());
+        assert!(tracker.state.lock().pending.is_empty());
     }
 
     #[test]

@@ -1,7 +1,5 @@
 //! The disk space that a leader allows history to use.
 
-use std::sync::PoisonError;
-
 use super::{HISTORY_RESERVE_DIVISOR, Space};
 use crate::types::{HistoryBounds, Retention};
 
@@ -30,7 +28,7 @@ impl Space {
     /// Records which limits the operator set explicitly.
     pub(crate) fn set_explicit_history_limits(&self, fixed_changes: bool, fixed_bytes: bool) {
         let bounds = HistoryBounds { fixed_changes, fixed_bytes, space_bytes: None };
-        *self.history_bounds.lock().unwrap_or_else(PoisonError::into_inner) = bounds;
+        *self.history_bounds.lock() = bounds;
     }
 
     /// Returns the bounds that a leader enforces now, given its `configured` retention, the `current` bounds and the
@@ -62,7 +60,7 @@ impl Space {
             Some(bound) if (bound..bound.saturating_mul(4)).contains(&target) => Some(bound),
             Some(_) => Some(target),
         };
-        let fixed = *self.history_bounds.lock().unwrap_or_else(PoisonError::into_inner);
+        let fixed = *self.history_bounds.lock();
         let default = Retention::default();
         HistoryBounds {
             fixed_changes: fixed.fixed_changes && configured.changes == default.changes,

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use crate::actors::messages::RequestError;
+use crate::sync::Mutex;
 use crate::types::{NodeId, Operation};
 
 #[derive(Default)]
@@ -16,7 +16,7 @@ pub(crate) struct PeerDisks {
 impl PeerDisks {
     /// Returns the ids and names of the other members whose disk is full.
     pub fn full(&self) -> BTreeMap<NodeId, String> {
-        self.full.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.full.lock().clone()
     }
 
     /// Returns whether every quorum that responds includes a full disk.
@@ -25,7 +25,7 @@ impl PeerDisks {
     }
 
     pub fn set(&self, full: BTreeMap<NodeId, String>, quorum_lacks_space: bool) {
-        *self.full.lock().unwrap_or_else(PoisonError::into_inner) = full;
+        *self.full.lock() = full;
         self.quorum_lacks_space.store(quorum_lacks_space, Ordering::Relaxed);
     }
 

@@ -1,7 +1,8 @@
 //! The size of the store and the state of its file compaction, as the storage actor last published them.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use crate::sync::Mutex;
 
 #[derive(Clone, Copy, Default)]
 pub(crate) struct StoreUsage {
@@ -26,14 +27,10 @@ pub(crate) struct Shared<T>(Mutex<T>);
 
 impl<T: Clone> Shared<T> {
     pub fn get(&self) -> T {
-        self.lock().clone()
+        self.0.lock().clone()
     }
 
     pub fn update(&self, change: impl FnOnce(&mut T)) {
-        change(&mut self.lock());
-    }
-
-    fn lock(&self) -> MutexGuard<'_, T> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        change(&mut self.0.lock());
     }
 }

@@ -5,7 +5,7 @@
 //! queued as a [`Span`], from which the feed reads the events itself, at the pace of its client.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use super::budget::Share;
 use super::position::Position;
 use crate::actors::messages::{Batch, RequestError};
 use crate::storage::kv::{ChangeId, KvSnapshot};
+use crate::sync::Mutex;
 use crate::types::Revision;
 
 /// Maximum events in a mailbox: about as many as a busy store produces in a second.
@@ -99,7 +100,7 @@ impl Mailbox {
 
     /// Returns whether the mailbox is empty, or at most half full with `batch`. The other half is reserved for small writes.
     pub fn has_spare_capacity(&self, batch: &Batch) -> bool {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         inner.queue.is_empty()
             || inner.events + batch.events.len() <= MAX_EVENTS / 2
                 && inner.len_bytes + batch.len_bytes() <= MAX_BYTES / 2
@@ -107,7 +108,7 @@ impl Mailbox {
 
     /// Appends a batch.
     pub fn push(&self, batch: &Arc<Batch>, share: Share) -> Result<(), Overflow> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.end.is_some() {
             return Ok(());
         }
@@ -124,7 +125,7 @@ impl Mailbox {
 
     /// Appends a span.
     pub fn push_span(&self, span: Span) -> Result<(), Overflow> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.end.is_some() {
             return Ok(());
         }
@@ -141,7 +142,7 @@ impl Mailbox {
 
     /// Records that the feed has read the first span up to `next`, and removes the span if that is its end.
     pub fn advance_span(&self, next: ChangeId) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let Some(Queued::Span { span, .. }) = inner.queue.front_mut() else { return };
         span.from = next;
         if next.revision > span.state.revision() {
@@ -153,7 +154,7 @@ impl Mailbox {
 
     /// Returns whether the watcher has kept a span for too long, or `None` if it has no span.
     pub fn is_stalled(&self) -> Option<bool> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let is_expired = |queued: &Queued| matches!(queued, Queued::Span { queued_at, .. } if queued_at.elapsed() >= MAX_SPAN_AGE);
         Some(inner.read_at?.elapsed() >= STALL_TIMEOUT || inner.queue.iter().any(is_expired))
     }
@@ -161,7 +162,7 @@ impl Mailbox {
     /// Ends the feed and drops the queue.
     pub fn end(&self, reason: RequestError) {
         let position = self.position.get();
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let delivered = inner.delivered(position);
         inner.queue = VecDeque::new();
         (inner.events, inner.len_bytes, inner.spans, inner.read_at) = (0, 0, 0, None);
@@ -171,21 +172,21 @@ impl Mailbox {
 
     /// Announces that all events after `position` will be queued here.
     pub fn attach(&self, position: Revision) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.attached_at = Some(position);
         wake(inner);
     }
 
     /// Returns the bytes of the queued events.
     pub fn len_bytes(&self) -> usize {
-        self.lock().len_bytes
+        self.inner.lock().len_bytes
     }
 
     /// Returns the revision up to which all events have left the queue. The mailbox must be attached.
     pub fn delivered(&self) -> Revision {
         // Read the position before the queue: any event up to it is then either still queued or already delivered.
         let position = self.position.get();
-        self.lock().delivered(position)
+        self.inner.lock().delivered(position)
     }
 
     /// Wakes the task when [`Mailbox::delivered`] may have advanced without a batch.
@@ -195,12 +196,12 @@ impl Mailbox {
 
     /// Returns why the feed must end, if it must.
     pub fn end_reason(&self) -> Option<RequestError> {
-        self.lock().end.as_ref().map(|end| end.reason.clone())
+        self.inner.lock().end.as_ref().map(|end| end.reason.clone())
     }
 
     /// Waits for [`Mailbox::attach`] or [`Mailbox::end`].
     pub fn poll_attached(&self, cx: &mut Context<'_>) -> Poll<Result<Revision, RequestError>> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         match (&inner.end, inner.attached_at) {
             (Some(end), _) => Poll::Ready(Err(end.reason.clone())),
             (None, Some(position)) => Poll::Ready(Ok(position)),
@@ -210,7 +211,7 @@ impl Mailbox {
 
     /// Returns the next item, or why there are no more.
     pub fn poll_next(&self, cx: &mut Context<'_>) -> Poll<Result<Item, RequestError>> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if let Some(end) = &inner.end {
             return Poll::Ready(Err(end.reason.clone()));
         }
@@ -227,11 +228,6 @@ impl Mailbox {
         inner.pop();
         inner.note_read();
         Poll::Ready(Ok(Item::Batch(batch)))
-    }
-
-    /// Ignores poisoning: the mailbox is consistent after every statement.
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Waker};
 
 use super::WatcherId;
+use crate::sync::Mutex;
 use crate::types::Revision;
 
 /// The position of the fan-out, shared with all mailboxes.
@@ -28,21 +28,17 @@ impl Position {
 
     pub fn advance(&self, revision: Revision) {
         self.revision.store(revision, Ordering::Release);
-        let waiting = std::mem::take(&mut *self.waiting());
+        let waiting = std::mem::take(&mut *self.waiting.lock());
         waiting.into_values().for_each(Waker::wake);
     }
 
     /// Wakes the task at the next advance.
     pub fn register_waker(&self, id: WatcherId, cx: &mut Context<'_>) {
-        self.waiting().insert(id, cx.waker().clone());
+        self.waiting.lock().insert(id, cx.waker().clone());
     }
 
     /// Drops the waker of a watcher that is gone.
     pub fn remove_waker(&self, id: WatcherId) {
-        self.waiting().remove(&id);
-    }
-
-    fn waiting(&self) -> MutexGuard<'_, BTreeMap<WatcherId, Waker>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock().remove(&id);
     }
 }

@@ -22,8 +22,8 @@ mod replicas;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use conuredb::client::ClientOptions;
@@ -35,6 +35,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use cluster::Cluster;
 use commands::Commands;
+use conure_storage::sync::Mutex;
 
 /// Time for which the shell keeps trying to reach a node. All of them may have been killed.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -199,7 +200,7 @@ impl Cleanup {
     /// Stops the nodes and removes their data, unless it is to be kept. If cleanup is already in progress, waits for
     /// the process to exit.
     async fn run(&self) {
-        let temp_dir = self.temp_dir.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let temp_dir = self.temp_dir.lock().take();
         let Some(temp_dir) = temp_dir else { return std::future::pending().await };
         if self.keep {
             self.cluster.close_all().await;

@@ -3,10 +3,11 @@
 
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 use std::{env, fs, thread};
 
+use conure_storage::sync::Mutex;
 use conuredb::actors::node::{NextStart, StartCheck};
 use conuredb::config::{Config, HostPort};
 use conuredb::storage::encryption::{KeyId, Keyring};
@@ -139,7 +140,7 @@ impl Checker {
     /// Starts a check unless there is one. It has its own thread, because a disk or a command may hang.
     fn current_run(self: &Arc<Self>, is_thorough: bool) -> Run {
         let slot = if is_thorough { &self.thorough_run } else { &self.quick_run };
-        let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = slot.lock();
         slot.take_if(|run| {
             let has_ended = run.has_changed().is_err();
             run.borrow().as_ref().map_or(has_ended, |it| it.valid_until <= Instant::now())

@@ -10,7 +10,7 @@
 //! caller must have started an authorized read of the range before it uses a count.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 use tonic::Status;
@@ -19,6 +19,7 @@ use super::scan::{self, RangeQuery, RangeResult};
 use crate::actors::messages::View;
 use crate::etcd::concurrency::queue::stored_key;
 use crate::etcd::rpc::call::Call;
+use crate::sync::Mutex;
 use crate::types::{KeyRange, Revision};
 
 /// The capacity of the cache. A paginated listing needs only the entry of its latest page.
@@ -48,7 +49,7 @@ impl PageCounts {
     /// Returns the cached number of keys in `range`, if it is the remainder of an earlier page.
     pub fn count(&self, state: StateId, range: &KeyRange) -> Option<u64> {
         let digest = cache_key(state, range);
-        self.lock().iter().rev().find(|entry| entry.digest == digest).map(|entry| entry.keys)
+        self.0.lock().iter().rev().find(|entry| entry.digest == digest).map(|entry| entry.keys)
     }
 
     /// Caches the number of keys in the range that remains after a page.
@@ -57,7 +58,7 @@ impl PageCounts {
             return;
         }
         let digest = cache_key(state, range);
-        let mut entries = self.lock();
+        let mut entries = self.0.lock();
         if entries.iter().any(|entry| entry.digest == digest) {
             return;
         }
@@ -65,11 +66,6 @@ impl PageCounts {
             entries.pop_front();
         }
         entries.push_back(Entry { digest, keys });
-    }
-
-    /// Locks the cache. Poisoning is ignored, because the cache is consistent after every statement.
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Entry>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -132,6 +128,6 @@ mod tests {
             page_counts.insert(StateId { generation: 1, revision }, &first, 1);
         }
         assert_eq!(page_counts.count(state, &first), None);
-        assert_eq!(page_counts.lock().len(), MAX_ENTRIES);
+        assert_eq!(page_counts.0.lock().len(), MAX_ENTRIES);
     }
 }

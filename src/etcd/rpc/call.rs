@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use http::HeaderMap;
@@ -20,6 +20,7 @@ use crate::frontend::node::WriteTerms;
 use crate::frontend::responses::Reservation;
 use crate::frontend::{Frontend, node};
 use crate::metrics::{GrpcCall, Limit};
+use crate::sync::Mutex;
 use crate::types::{ClusterId, Operation, Outcome, Revision};
 
 /// The largest message that gRPC clients accept.
@@ -119,7 +120,7 @@ impl Call {
     /// Keeps the memory of the decoded request charged until the call ends or, if the call writes, until the write
     /// completes.
     pub fn keep_request_hold(&self, hold: MemoryHold) {
-        *lock(&self.request_hold) = Some(hold);
+        *self.request_hold.lock() = Some(hold);
     }
 
     /// Reserves memory for `len_bytes` of response in addition to the parts that are already built, without waiting.
@@ -141,7 +142,7 @@ impl Call {
         if len_bytes > LARGE_RESPONSE_BYTES {
             self.is_large.store(true, Ordering::Relaxed);
         }
-        if lock(&self.response_reservation).try_grow(peak_bytes(len_bytes)) {
+        if self.response_reservation.lock().try_grow(peak_bytes(len_bytes)) {
             return Ok(());
         }
         self.shortfall_bytes.store(peak_bytes(len_bytes), Ordering::Relaxed);
@@ -157,10 +158,10 @@ impl Call {
     /// whose reservation is released first.
     pub async fn wait_for_memory(&self, len_bytes: usize) {
         self.is_large.store(true, Ordering::Relaxed);
-        let mut reservation = lock(&self.response_reservation).take();
+        let mut reservation = self.response_reservation.lock().take();
         reservation.shrink(peak_bytes(self.finished_bytes()));
         reservation.grow(len_bytes).await;
-        *lock(&self.response_reservation) = reservation;
+        *self.response_reservation.lock() = reservation;
     }
 
     /// Counts `len_bytes` as a finished part of the response.
@@ -178,7 +179,7 @@ impl Call {
             return Err(error::response_too_large(MAX_MESSAGE_BYTES));
         }
         self.is_large.store(true, Ordering::Relaxed);
-        let mut reservation = lock(&self.response_reservation).take();
+        let mut reservation = self.response_reservation.lock().take();
         reservation.grow(peak_bytes(len_bytes)).await;
         Ok(reservation)
     }
@@ -305,7 +306,7 @@ impl Call {
             return Err(EtcdError::TooLarge.into());
         }
         let frontend = self.frontend();
-        let request = lock(&self.request_hold).take();
+        let request = self.request_hold.lock().take();
         let mut hold = request.unwrap_or_else(|| frontend.admission.hold());
         hold.grow(operation.payload_bytes()).map_err(error::from_refusal)?;
         let capacity = self.etcd.write_capacity;
@@ -325,10 +326,6 @@ impl Call {
 /// base64 at worst.
 fn peak_bytes(len_bytes: usize) -> usize {
     len_bytes + len_bytes.div_ceil(3) * 4
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn response_header(state: NodeState, revision: Revision) -> Option<ResponseHeader> {

@@ -13,7 +13,7 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -40,6 +40,7 @@ use crate::etcd::coalescing::CoalescingWriter;
 use crate::etcd::rpc::route::{self, Client};
 use crate::frontend::options::Options;
 use crate::metrics::{GrpcMetrics, Limit};
+use crate::sync::Mutex;
 
 /// The maximum number of concurrent streams of a connection. A Go client puts all its calls and watches on one
 /// connection, and other clients open a stream for each watch or lease.
@@ -255,7 +256,7 @@ impl Inbox {
 
     /// Polls for the next chunk, or `None` at the end of the body.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         if let Some(chunk) = queue.pop() {
             let _ = self.window.release_capacity(chunk.len());
             return Poll::Ready(Ok(Some(chunk)));
@@ -273,7 +274,7 @@ impl Inbox {
 
 impl Drop for Inbox {
     fn drop(&mut self) {
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         queue.is_abandoned = true;
         while let Some(chunk) = queue.pop() {
             let _ = self.window.release_capacity(chunk.len());
@@ -289,7 +290,7 @@ impl FrameForwarder {
             if let (Some(metrics), Some(Ok(chunk))) = (metrics, &frame) {
                 metrics.received_bytes.inc_by(chunk.len() as u64);
             }
-            let mut queue = lock(&self.queue);
+            let mut queue = self.queue.lock();
             match frame.transpose() {
                 Ok(Some(chunk)) if queue.is_abandoned => {
                     let _ = frames.flow_control().release_capacity(chunk.len());
@@ -322,8 +323,4 @@ impl Queue {
             .pop_front()
             .or_else(|| (!tail.is_empty()).then(|| std::mem::take(tail).freeze()))
     }
-}
-
-fn lock(queue: &Mutex<Queue>) -> MutexGuard<'_, Queue> {
-    queue.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,8 +2,10 @@
 //! watches the stream has.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
+
+use crate::sync::Mutex;
 
 /// The IDs of the watches that were woken.
 #[derive(Default)]
@@ -23,7 +25,7 @@ struct WatchWaker {
 
 impl Wake for WatchWaker {
     fn wake(self: Arc<Self>) {
-        let mut state = self.ready.lock();
+        let mut state = self.ready.0.lock();
         state.ids.insert(self.id);
         let task = state.task.take();
         drop(state);
@@ -41,20 +43,16 @@ impl ReadySet {
 
     /// Returns the watches that were woken since the last call.
     pub fn take(&self) -> BTreeSet<i64> {
-        std::mem::take(&mut self.lock().ids)
+        std::mem::take(&mut self.0.lock().ids)
     }
 
     /// Registers the current task to be woken as soon as any watch is ready. Does not block.
     pub fn wait(&self, cx: &mut Context<'_>) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         if state.ids.is_empty() {
             state.task = Some(cx.waker().clone());
         } else {
             cx.waker().wake_by_ref();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

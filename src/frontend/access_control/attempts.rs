@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::time::Instant;
 
+use crate::sync::Mutex;
 use crate::types::MAX_ACCOUNT_NAME_BYTES;
 
 /// The permitted burst of failed attempts.
@@ -53,13 +53,13 @@ pub fn address_keys(keys: &[String]) -> &[String] {
 impl FailedAttempts {
     /// Returns whether another attempt is allowed now.
     pub fn is_allowed(&self, keys: &[String]) -> bool {
-        let counts = self.lock();
+        let counts = self.0.lock();
         keys.iter().all(|key| counts.get(key).is_none_or(|count| count.current() < MAX_BURST))
     }
 
     /// Records a failed attempt.
     pub fn record_failure(&self, keys: &[String]) {
-        let mut counts = self.lock();
+        let mut counts = self.0.lock();
         if counts.len() >= MAX_TRACKED {
             counts.retain(|_, count| count.current() > 0.0);
         }
@@ -69,10 +69,6 @@ impl FailedAttempts {
                 counts.insert(key.clone(), Count { attempts, updated_at: Instant::now() });
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Count>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,7 +3,7 @@
 //! Once that happens, the connection accepts no new requests and is closed, so that the client reconnects with its
 //! renewed certificate. Responses that are already streaming continue after expiry, but end on revocation.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::super::{Frontend, trace};
 use super::RequiredPermission;
 use crate::actors::messages::RequestError;
+use crate::sync::Mutex;
 
 /// The time for which the result of a chain verification is reused. A verification takes some tenths of a millisecond.
 const VERIFICATION_TTL: Duration = Duration::from_secs(1);
@@ -78,7 +79,7 @@ impl ClientCertificate {
 
     /// Returns whether the chain is still trusted, regardless of expiry.
     pub fn is_still_trusted(&self) -> bool {
-        let mut last = self.last_verified.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last_verified.lock();
         if last.0.elapsed() >= VERIFICATION_TTL {
             *last = (Instant::now(), (self.is_trusted)());
         }

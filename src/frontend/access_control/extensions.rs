@@ -9,7 +9,7 @@
 //! stops first, the use does not count.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
@@ -21,6 +21,7 @@ use super::tokens::PresentedToken;
 use super::{AuthenticatedCaller, Permissions, Principal};
 use crate::actors::messages::{Gateway, Write};
 use crate::metrics::{Limit, Metrics};
+use crate::sync::Mutex;
 use crate::types::{
     AccessChange, AuthorizedOperation, Caller, MAX_EXTENDED_TOKENS, Operation, Outcome,
     TokenExtension, TokenHash,
@@ -53,7 +54,7 @@ pub(crate) fn record_stream_use(state: &Frontend) {
 pub(super) fn record_use(caller: &AuthenticatedCaller, state: &Frontend) {
     let Credential::Token(token) = &caller.by else { return };
     let Some((extension, time_left)) = token.due_extension(state) else { return };
-    let mut pending = state.token_extensions.lock();
+    let mut pending = state.token_extensions.0.lock();
     if pending.extensions.len() >= MAX_EXTENDED_TOKENS {
         return state.metrics.limit_reached(Limit::Accounts);
     }
@@ -97,12 +98,12 @@ struct Pending {
 
 impl ExtensionQueue {
     pub(super) fn expiry_of(&self, key: &TokenHash) -> Option<u64> {
-        self.lock().extensions.get(key).map(|it| it.expires_at_ms)
+        self.0.lock().extensions.get(key).map(|it| it.expires_at_ms)
     }
 
     /// Returns the extensions that are due. Returns `None` if the queue is empty, and the task must then end.
     fn due(&self, now_ms: u64) -> Option<Vec<TokenExtension>> {
-        let mut pending = self.lock();
+        let mut pending = self.0.lock();
         if pending.extensions.is_empty() {
             *pending = Pending::default();
             return None;
@@ -117,7 +118,7 @@ impl ExtensionQueue {
 
     /// Removes committed extensions, unless later ones have replaced them.
     fn remove(&self, batch: &[TokenExtension]) {
-        let mut pending = self.lock();
+        let mut pending = self.0.lock();
         for extension in batch {
             if pending.extensions.get(&extension.key) == Some(extension) {
                 pending.extensions.remove(&extension.key);
@@ -126,10 +127,6 @@ impl ExtensionQueue {
         if batch.len() < MAX_BATCH {
             pending.due = pending.later_due;
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Pending> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -7,12 +7,12 @@
 //! Passwords that were found wrong are remembered too, so that a repetition can be told from a new guess.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
+use crate::sync::Mutex;
 use crate::types::MAX_USERS;
 
 /// The TTL of an entry, and the capacity of the cache.
@@ -50,7 +50,7 @@ impl PasswordCache {
     /// Returns whether `password` is cached as matching `hash`. `client` identifies the client by its `attempt_keys`.
     pub fn contains(&self, hash: &str, password: &str, client: &[String]) -> bool {
         let digest = self.digest(hash, password);
-        let mut entries = self.lock();
+        let mut entries = self.entries.lock();
         let Some(entry) = entries.get_mut(hash) else { return false };
         if entry.verified_at.elapsed() >= ENTRY_TTL
             || entry.failed_clients.iter().any(|failed| failed == client)
@@ -70,7 +70,7 @@ impl PasswordCache {
     /// Records that `password` was verified against `hash`.
     pub fn insert(&self, hash: &str, password: &str) {
         let digest = self.digest(hash, password);
-        let mut entries = self.lock();
+        let mut entries = self.entries.lock();
         if entries.len() >= MAX_ENTRIES {
             entries.clear();
         }
@@ -83,13 +83,13 @@ impl PasswordCache {
     /// Returns whether `password` was found wrong for `account`.
     pub fn is_known_wrong(&self, account: &str, password: &str) -> bool {
         let digest = self.digest(account, password);
-        self.wrong.lock().unwrap_or_else(PoisonError::into_inner).contains(&digest)
+        self.wrong.lock().contains(&digest)
     }
 
     /// Records that `password` is wrong for `account`, a text that changes whenever the correct password does.
     pub fn insert_wrong(&self, account: &str, password: &str) {
         let digest = self.digest(account, password);
-        let mut wrong = self.wrong.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut wrong = self.wrong.lock();
         if wrong.len() >= MAX_WRONG_PASSWORDS {
             wrong.clear();
         }
@@ -103,10 +103,6 @@ impl PasswordCache {
         hasher.update(hash);
         hasher.update(password);
         hasher.finalize().into()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, CachedPassword>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

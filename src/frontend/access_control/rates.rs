@@ -1,11 +1,11 @@
 //! Per-user rate limits at this node, with a burst of one second's worth of requests (generic cell rate algorithm).
 
 use std::num::NonZeroU32;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::sync::Mutex;
 use crate::types::MAX_USERS;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -19,7 +19,7 @@ impl RateLimiter {
     /// Counts a request and returns `true`, unless it exceeds the rate.
     pub fn admit(&self, user: &str, per_second: NonZeroU32) -> bool {
         let (now, cost) = (Instant::now(), SECOND / per_second.get());
-        let mut users = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut users = self.0.lock();
         let Some(drained_at) = users.get_mut(user) else {
             // Evict idle entries, which include those of removed users.
             if users.len() >= MAX_USERS {
@@ -62,6 +62,6 @@ mod tests {
         }
         advance(SECOND).await;
         assert!(rates.admit("ada", NonZeroU32::MIN));
-        assert_eq!(rates.0.lock().unwrap().len(), 1);
+        assert_eq!(rates.0.lock().len(), 1);
     }
 }

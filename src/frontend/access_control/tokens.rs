@@ -14,8 +14,8 @@
 //! The nonce of a *sliding* token begins with [`SLIDING_TAG`] and its idle time in seconds (`extensions`).
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use base64::Engine;
@@ -28,6 +28,7 @@ use super::caller::Credential;
 use super::extensions::expiry_after_use;
 use super::{Permissions, file_users};
 use crate::actors::messages::RequestError;
+use crate::sync::Mutex;
 use crate::types::{
     Access, AccessChange, AccessRefusal, Operation, Outcome, Token, TokenExtension, TokenHash,
     TokenKind, User, hash_of, since, token_id,
@@ -203,7 +204,7 @@ type KeySlot = Arc<tokio::sync::Mutex<Option<KeyPair>>>;
 
 impl SigningKeys {
     fn slot(&self, user: &str, state: &Frontend) -> KeySlot {
-        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.0.lock();
         if !slots.contains_key(user) {
             let access = state.security.access();
             slots.retain(|name, _| access.users.contains_key(name));

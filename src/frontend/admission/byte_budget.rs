@@ -5,12 +5,13 @@
 //!
 //! The last part of the budget is a reserve, which the clients that hold the most cannot use ([`Shares`]).
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use crate::actors::messages::{ClientId, Shares};
 use crate::frontend::refusal::Refusal;
 use crate::frontend::trace;
 use crate::metrics::{Limit, Metrics};
+use crate::sync::Mutex;
 
 /// Bodies up to this size are not charged to the byte budget, so most requests never touch the shared counter.
 pub const UNCOUNTED_BYTES: usize = 16 * 1024;
@@ -38,7 +39,7 @@ impl ByteBudget {
     }
 
     fn try_take(&self, client: ClientId, len_bytes: usize) -> bool {
-        let (mut shares, amount) = (self.shares(), len_bytes as u64);
+        let (mut shares, amount) = (self.shares.lock(), len_bytes as u64);
         let open_bytes = self.common_bytes + shares.reserve_for(client, amount, self.reserve_bytes);
         let fits = shares.total().saturating_add(amount) <= open_bytes as u64;
         if fits {
@@ -46,10 +47,6 @@ impl ByteBudget {
             self.metrics.http_body_bytes.inc_by(amount as i64);
         }
         fits
-    }
-
-    fn shares(&self) -> MutexGuard<'_, Shares> {
-        self.shares.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -100,7 +97,7 @@ impl MemoryHold {
     pub fn release(&mut self) {
         let held_bytes = std::mem::take(&mut self.held_bytes);
         if held_bytes > 0 {
-            self.budget.shares().remove(self.client, held_bytes as u64);
+            self.budget.shares.lock().remove(self.client, held_bytes as u64);
             self.budget.metrics.http_body_bytes.dec_by(held_bytes as i64);
         }
     }

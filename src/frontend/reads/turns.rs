@@ -11,7 +11,7 @@
 //! A turn lasts for one batch, so a scan that waits for its client or for memory blocks no other.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::BATCH_KEYS;
 use crate::actors::messages::{ClientId, Shares};
+use crate::sync::Mutex;
 
 /// The keys that a request reads before it needs turns. They cover a page of usual size.
 const FREE_KEYS: usize = 4 * BATCH_KEYS;
@@ -108,11 +109,11 @@ pub(super) struct Turn {
 impl LongScans {
     /// Returns the part of a reserve that is open to a client, given who has the long scans.
     pub fn reserve_for(&self, client: ClientId, reserve: usize) -> usize {
-        lock(&self.0).shares.reserve_for(client, 1, reserve)
+        self.0.lock().shares.reserve_for(client, 1, reserve)
     }
 
     fn register(&self, client: ClientId) -> Place {
-        let (mut registry, key) = (lock(&self.0), (client.user(), thread::current().id()));
+        let (mut registry, key) = (self.0.lock(), (client.user(), thread::current().id()));
         let queue = registry.queues.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
             let open_turns = Arc::new(Semaphore::new(MAX_OPEN_TURNS));
             Arc::new(Queue { open_turns, state: Mutex::default() })
@@ -124,7 +125,7 @@ impl LongScans {
     }
 
     fn unregister(&self, client: ClientId, Place { queue, key, .. }: Place) {
-        let mut registry = lock(&self.0);
+        let mut registry = self.0.lock();
         registry.shares.remove(client, 1);
         drop(queue);
         if registry.queues.get(&key).is_some_and(|queue| queue.strong_count() == 0) {
@@ -139,17 +140,17 @@ impl Scan {
     }
 
     pub fn set_deadline(&self, deadline: Instant) {
-        lock(&self.progress).deadline = Some(deadline);
+        self.progress.lock().deadline = Some(deadline);
     }
 
     pub(super) fn add_keys(&self, keys: usize) {
-        lock(&self.progress).keys += keys;
+        self.progress.lock().keys += keys;
     }
 
     /// Lets other tasks run if the request has read a full batch since it last did. A long scan also waits for its turn then.
     pub(super) async fn pause_if_due(&self) -> Option<Turn> {
         let keys = {
-            let mut progress = lock(&self.progress);
+            let mut progress = self.progress.lock();
             if progress.keys < progress.keys_at_last_pause + BATCH_KEYS {
                 return None;
             }
@@ -162,18 +163,18 @@ impl Scan {
         }
         let (turn, until) = self.ask_for_turn();
         let turn = timeout_at(until, turn).await.ok()?.ok()?;
-        lock(&self.progress).is_favored |= turn.is_favored;
+        self.progress.lock().is_favored |= turn.is_favored;
         Some(turn)
     }
 
     /// Joins the queue. Returns the turn to come, and the time until which to wait for it.
     fn ask_for_turn(&self) -> (oneshot::Receiver<Turn>, Instant) {
-        let Progress { keys, deadline, place, is_favored, .. } = &mut *lock(&self.progress);
+        let Progress { keys, deadline, place, is_favored, .. } = &mut *self.progress.lock();
         let Place { queue, number, since, .. } =
             place.get_or_insert_with(|| self.all.register(self.client));
         let halfway = deadline.map(|at| *since + at.saturating_duration_since(*since) / 2);
         let (turn, granted) = oneshot::channel();
-        let mut state = lock(&queue.state);
+        let mut state = queue.state.lock();
         state.waiting.push(Waiter {
             number: *number,
             connection: self.client.connection(),
@@ -191,7 +192,7 @@ impl Scan {
 
 impl Drop for Scan {
     fn drop(&mut self) {
-        if let Some(place) = lock(&self.progress).place.take() {
+        if let Some(place) = self.progress.lock().place.take() {
             self.all.unregister(self.client, place);
         }
     }
@@ -204,7 +205,7 @@ async fn dispatch(queue: Weak<Queue>, open_turns: Arc<Semaphore>) {
         let _permit = permit.expect("the semaphore is never closed");
         yield_now().await;
         let Some(queue) = queue.upgrade() else { return };
-        let mut state = lock(&queue.state);
+        let mut state = queue.state.lock();
         let Some((waiter, is_favored)) = state.take_next() else {
             state.has_dispatcher = false;
             return;
@@ -255,10 +256,6 @@ impl Waiter {
             Standing::Late
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

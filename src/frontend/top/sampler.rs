@@ -1,7 +1,7 @@
 //! The requests in flight on this node, and the samples that it is taking of them.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use slab::Slab;
@@ -13,6 +13,7 @@ use crate::actors::messages::RequestError;
 use crate::api::top::{Grouping, TopEntry};
 use crate::frontend::request_key::RequestKey;
 use crate::frontend::trace::RequestContext;
+use crate::sync::Mutex;
 
 /// The number of samples at a time. With the limits on their names, they hold less than 8 MiB together.
 const MAX_SAMPLES: usize = 8;
@@ -94,11 +95,11 @@ impl Sampler {
 
     fn insert(&self, request: OpenRequest) -> Slot {
         let shard = request.context.client.map_or(0, |it| usize::from(it.port() / 2)) % SHARDS;
-        Slot { shard, index: lock(&self.open.0[shard]).insert(request) }
+        Slot { shard, index: self.open.0[shard].lock().insert(request) }
     }
 
     fn remove(&self, Slot { shard, index }: Slot) -> OpenRequest {
-        lock(&self.open.0[shard]).remove(index)
+        self.open.0[shard].lock().remove(index)
     }
 
     /// Adds to all samples in progress. `key` takes the place of the one that the request names.
@@ -109,13 +110,13 @@ impl Sampler {
         let (mut load, now) = (TopEntry::default(), Instant::now());
         (load.requests, load.bytes) = (requests, bytes);
         let key = key.cloned().map(RequestKey::Raw);
-        for counts in lock(&self.samples).iter_mut().flatten() {
+        for counts in self.samples.lock().iter_mut().flatten() {
             counts.add(request, key.as_ref(), load.clone(), now);
         }
     }
 
     pub(super) fn start(&self, by: Grouping) -> Result<Sample<'_>, RequestError> {
-        let mut samples = lock(&self.samples);
+        let mut samples = self.samples.lock();
         let Some(slot) = samples.iter().position(Option::is_none) else {
             let detail = format!(
                 "it is already taking {MAX_SAMPLES} samples; retry when one of them has ended"
@@ -128,7 +129,7 @@ impl Sampler {
     }
 
     fn stop(&self, slot: usize) -> Option<Counts> {
-        let mut samples = lock(&self.samples);
+        let mut samples = self.samples.lock();
         let counts = samples[slot].take();
         self.is_active.store(samples.iter().any(Option::is_some), Ordering::Relaxed);
         counts
@@ -175,7 +176,7 @@ impl Sample<'_> {
         let Some(mut counts) = sample.sampler.stop(sample.slot) else { return Totals::default() };
         let now = Instant::now();
         for shard in &sample.sampler.open.0 {
-            let requests = Vec::from_iter(lock(shard).iter().map(|(_, request)| request.clone()));
+            let requests = Vec::from_iter(shard.lock().iter().map(|(_, request)| request.clone()));
             for request in requests.iter().filter(|request| request.busy_since.is_some()) {
                 counts.add(request, None, TopEntry::default(), now);
             }
@@ -206,10 +207,6 @@ impl Counts {
             self.totals.add(&name, &load);
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

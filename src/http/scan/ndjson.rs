@@ -11,7 +11,7 @@
 
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -30,6 +30,7 @@ use crate::frontend::reads::Reads;
 use crate::http::admission::{MemoryHold, Permit};
 use crate::http::error::{Code, Problem};
 use crate::http::kv::item;
+use crate::sync::Mutex;
 
 /// The size at which a chunk accepts no more entries.
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -166,7 +167,7 @@ impl NdjsonStream {
     /// Starts or continues to read a chunk.
     fn poll_chunk(&mut self, context: &mut Context<'_>) -> Poll<Result<Vec<u8>, Problem>> {
         if let Some(mut scan) = self.scan.take() {
-            let mut source = lock(&self.source);
+            let mut source = self.source.lock();
             source.last_use = Instant::now();
             let Some(view) = source.view.clone() else { return Poll::Ready(Err(stall_problem())) };
             self.reading = Some(Box::pin(async move {
@@ -255,7 +256,7 @@ async fn release_when_stalled(source: Weak<Mutex<Source>>) {
     loop {
         let deadline = {
             let Some(source) = source.upgrade() else { return };
-            let mut source = lock(&source);
+            let mut source = source.lock();
             let deadline = source.last_use + STALL_TIMEOUT;
             if deadline <= Instant::now() {
                 source.view = None;
@@ -265,11 +266,6 @@ async fn release_when_stalled(source: Weak<Mutex<Source>>) {
         };
         sleep_until(deadline).await;
     }
-}
-
-/// Ignores poisoning: the source is consistent after every statement.
-fn lock(source: &Mutex<Source>) -> MutexGuard<'_, Source> {
-    source.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

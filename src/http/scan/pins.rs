@@ -16,7 +16,7 @@
 //! the pins of real scans, a full table first merges a pin into the next one, if the history of that still has its revision.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use actix_web::rt;
@@ -24,6 +24,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::actors::messages::ReadView;
 use crate::metrics::{Limit, Metrics};
+use crate::sync::Mutex;
 use crate::types::Revision;
 
 /// The time for which an unused state stays pinned.
@@ -69,7 +70,7 @@ impl Pins {
     /// Pins a state until it has been unused for [`IDLE_TIMEOUT`]. Other callers will share it, so `read` must not be
     /// restricted to one caller's permissions.
     pub fn pin(&self, read: ReadView, demand: Demand) {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         let (revision, last_use) = (read.view.revision(), Instant::now());
         match table.pins.get_mut(&revision).filter(|pin| pin.read.life == read.life) {
             // Its state stays, because `read` may have a shorter history.
@@ -94,7 +95,7 @@ impl Pins {
 
     /// Returns the state at `revision` in the store generation `generation`, if it is still pinned.
     pub fn find(&self, generation: u64, revision: Revision) -> Option<ReadView> {
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         let has_revision =
             |pin: &Pin| pin.read.life == generation && pin.first_revision <= revision;
         let (&pinned, pin) = table.pins.range_mut(revision..).find(|(_, pin)| has_revision(pin))?;
@@ -109,7 +110,7 @@ impl Pins {
 
     /// Records that a scan has lost its revision. Only this shows that an eviction has done harm.
     pub fn note_failed_scan(&self) {
-        let table = lock(&self.table);
+        let table = self.table.lock();
         if table.last_eviction.is_some_and(|time| time.elapsed() < IDLE_TIMEOUT) {
             table.metrics.limit_reached(Limit::PinnedScans);
         }
@@ -157,7 +158,7 @@ impl Pin {
 async fn sweep(table: Weak<Mutex<Table>>) {
     while let Some(strong_table) = table.upgrade() {
         let next = {
-            let mut table = lock(&strong_table);
+            let mut table = strong_table.lock();
             let now = Instant::now();
             table.pins.retain(|_, pin| now < pin.last_use + IDLE_TIMEOUT);
             table.update_metric();
@@ -171,11 +172,6 @@ async fn sweep(table: Weak<Mutex<Table>>) {
             None => return,
         }
     }
-}
-
-/// Ignores poisoning: the table is consistent after every statement.
-fn lock(table: &Mutex<Table>) -> MutexGuard<'_, Table> {
-    table.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -3,13 +3,14 @@
 //! Such a node still accepts watches, and ends them again. It cannot tell whether the whole cluster is down, and a refusal
 //! would make browsers give up at once, and the client libraries after their timeout.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::sync::watch::{Receiver, Sender};
 
 use crate::frontend::{Frontend, eventual, node};
 use crate::http::error::{Code, Problem};
+use crate::sync::Mutex;
 
 /// The number of election timeouts for which a node must be unready. An ordinary election is shorter.
 const MAX_MISSED_ELECTIONS: u32 = 3;
@@ -40,7 +41,7 @@ impl Outages {
     }
 
     fn subscribe(&self, frontend: &Arc<Frontend>, interval: Duration) -> Receiver<String> {
-        let mut running = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.0.lock();
         if let Some(sender) = running.upgrade() {
             return sender.subscribe();
         }

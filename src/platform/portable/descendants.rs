@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::IsTerminal;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::Duration;
 use std::{io, thread};
 
@@ -16,6 +16,7 @@ use rustix::process::{Pid, Signal, getpgid, getpgrp, getpid, getppid, kill_proce
 use sysinfo::{ProcessRefreshKind, ProcessStatus, ProcessesToUpdate, System};
 
 use crate::platform::process_table::{Process, live_descendants};
+use crate::sync::Mutex;
 
 /// The interval between two scans, and between two checks of the parent.
 const SCAN_INTERVAL: Duration = Duration::from_millis(100);
@@ -66,7 +67,7 @@ pub(crate) fn adopt_descendants(on_parent_death: Signal) -> io::Result<()> {
 
 pub(crate) fn descendants() -> Vec<Pid> {
     let tracker = TRACKER.get().expect("`adopt_descendants` is called first");
-    let mut tracker = tracker.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut tracker = tracker.lock();
     let processes = tracker.session();
     let pids = BTreeSet::from_iter(processes.iter().map(|it| it.pid));
     tracker.unrelated.retain(|pid| pids.contains(pid));

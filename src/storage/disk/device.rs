@@ -18,8 +18,10 @@ mod tests;
 
 use std::collections::VecDeque;
 use std::panic::RefUnwindSafe;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, MutexGuard, PoisonError};
 use std::time::Duration;
+
+use crate::sync::Mutex;
 
 /// The bytes that take as long as one request. On the volumes of the large clouds, that is between 16 and 64 KiB.
 pub(crate) const REQUEST_COST: u64 = 32 << 10;
@@ -260,7 +262,7 @@ impl Device {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

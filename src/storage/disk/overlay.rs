@@ -12,9 +12,10 @@ mod links;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use super::{Disk, DiskFile, check_name};
+use crate::sync::Mutex;
 
 const BLOCK_BYTES: usize = 4096;
 
@@ -55,10 +56,6 @@ impl OverlayDisk {
             files: Mutex::new(files),
         })
     }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<OverlayFile>>> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 fn not_found(name: &str) -> io::Error {
@@ -69,23 +66,23 @@ impl Disk for OverlayDisk {
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         check_name(name)?;
         let create = || Arc::new(OverlayFile::new(None, 0));
-        Ok(self.lock().entry(name.to_owned()).or_insert_with(create).clone())
+        Ok(self.files.lock().entry(name.to_owned()).or_insert_with(create).clone())
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        Ok(self.lock().keys().cloned().collect())
+        Ok(self.files.lock().keys().cloned().collect())
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         check_name(to)?;
-        let mut files = self.lock();
+        let mut files = self.files.lock();
         let file = files.remove(from).ok_or_else(|| not_found(from))?;
         files.insert(to.to_owned(), file);
         Ok(())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.lock().remove(name).map(drop).ok_or_else(|| not_found(name))
+        self.files.lock().remove(name).map(drop).ok_or_else(|| not_found(name))
     }
 
     fn sync_dir(&self) -> io::Result<()> {
@@ -116,10 +113,6 @@ impl OverlayFile {
         OverlayFile { base, changes: Mutex::new(changes) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Changes> {
-        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Reads a range from the underlying file, filling the part beyond its end with zeros.
     fn read_base(&self, changes: &Changes, offset: u64, buf: &mut [u8]) -> io::Result<()> {
         let available = changes.base_len.saturating_sub(offset).min(buf.len() as u64) as usize;
@@ -144,7 +137,7 @@ fn blocks(mut offset: u64, mut len: usize) -> impl Iterator<Item = (u64, usize, 
 
 impl DiskFile for OverlayFile {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-        let changes = self.lock();
+        let changes = self.changes.lock();
         if buf.is_empty() {
             return Ok(());
         }
@@ -167,7 +160,7 @@ impl DiskFile for OverlayFile {
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let mut changes = self.lock();
+        let mut changes = self.changes.lock();
         let mut rest = data;
         for (number, start, chunk_len) in blocks(offset, data.len()) {
             if !changes.blocks.contains_key(&number) {
@@ -189,11 +182,11 @@ impl DiskFile for OverlayFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.lock().len)
+        Ok(self.changes.lock().len)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        let mut changes = self.lock();
+        let mut changes = self.changes.lock();
         if len < changes.len {
             let (last, kept_bytes) = (len / BLOCK_BYTES as u64, len as usize % BLOCK_BYTES);
             changes.blocks.split_off(&(last + 1));
@@ -207,7 +200,7 @@ impl DiskFile for OverlayFile {
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
-        let mut changes = self.lock();
+        let mut changes = self.changes.lock();
         changes.len = changes.len.max(len);
         Ok(())
     }

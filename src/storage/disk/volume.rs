@@ -6,11 +6,12 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::device::{Device, Host, Requests};
 use super::{Disk, DiskFile};
+use crate::sync::Mutex;
 
 const BLOCK_BYTES: u64 = 4_096;
 
@@ -73,9 +74,9 @@ impl VolumeDisk {
     #[cfg(test)]
     pub(crate) fn measure(&self, work: impl FnOnce()) -> Usage {
         let started = self.volume.now();
-        *lock(&self.volume.usage) = Usage { busy: started, ..Usage::default() };
+        *self.volume.usage.lock() = Usage { busy: started, ..Usage::default() };
         work();
-        let usage = *lock(&self.volume.usage);
+        let usage = *self.volume.usage.lock();
         Usage { busy: usage.busy - started, ..usage }
     }
 }
@@ -83,7 +84,7 @@ impl VolumeDisk {
 impl Volume {
     /// Accounts for the transfer of blocks, which must ascend.
     fn transfer(&self, blocks: impl Iterator<Item = u64>) {
-        let (blocks, mut usage) = (Vec::from_iter(blocks), lock(&self.usage));
+        let (blocks, mut usage) = (Vec::from_iter(blocks), self.usage.lock());
         let started = usage.busy;
         for run in blocks.chunk_by(|block, next| block + 1 == *next) {
             let Requests { count, bytes } =
@@ -99,7 +100,7 @@ impl Volume {
 
 impl Host for Volume {
     fn now(&self) -> Duration {
-        lock(&self.usage).busy
+        self.usage.lock().busy
     }
 
     fn cache_bytes(&self) -> u64 {
@@ -150,19 +151,19 @@ impl DiskFile for VolumeFile {
     }
 
     fn try_read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-        if !blocks(offset, buf.len() as u64).all(|block| lock(&self.cached).contains(&block)) {
+        if !blocks(offset, buf.len() as u64).all(|block| self.cached.lock().contains(&block)) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         self.file.read_at(offset, buf)
     }
 
     fn read_ahead(&self, offset: u64, len: u64) {
-        let mut cached = lock(&self.cached);
+        let mut cached = self.cached.lock();
         self.disk.volume.transfer(blocks(offset, len).filter(|block| cached.insert(*block)));
     }
 
     fn write_back(&self) -> io::Result<()> {
-        self.disk.volume.transfer(std::mem::take(&mut *lock(&self.modified)).into_iter());
+        self.disk.volume.transfer(std::mem::take(&mut *self.modified.lock()).into_iter());
         Ok(())
     }
 
@@ -178,7 +179,7 @@ impl DiskFile for VolumeFile {
             }
         }
         for set in [&self.cached, &self.modified] {
-            lock(set).extend(blocks(offset, data.len() as u64));
+            set.lock().extend(blocks(offset, data.len() as u64));
         }
         self.file.write_at(offset, data)
     }
@@ -186,7 +187,7 @@ impl DiskFile for VolumeFile {
     fn sync_data(&self) -> io::Result<()> {
         self.write_back()?;
         if self.disk.volume.limits.cache_bytes == 0 {
-            lock(&self.cached).clear();
+            self.cached.lock().clear();
         }
         self.file.sync_data()
     }
@@ -210,8 +211,4 @@ impl DiskFile for VolumeFile {
 
 fn blocks(offset: u64, len: u64) -> Range<u64> {
     offset / BLOCK_BYTES..offset.saturating_add(len).div_ceil(BLOCK_BYTES)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -5,9 +5,8 @@
 //! a commit, the writer queues the previous snapshot here, and the watch actor reads the queued snapshots before the
 //! newest one. This is local state: it changes nothing that is replicated.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use super::view::KvSnapshot;
+use crate::sync::Mutex;
 use crate::types::Revision;
 
 /// Maximum queued snapshots. Each one pins the pages that the next commit replaced. If the watch actor falls further
@@ -28,19 +27,19 @@ struct Inner {
 impl WatchBacklog {
     /// Records that changes up to `revision` have been read, and keeps later ones readable.
     pub fn keep_after(&self, revision: Revision) {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         inner.read_through = Some(revision);
         inner.snapshots.retain(|state| state.revision() > revision);
     }
 
     /// Drops all snapshots, and keeps no more until the next [`WatchBacklog::keep_after`].
     pub fn clear(&self) {
-        *self.lock() = Inner::default();
+        *self.0.lock() = Inner::default();
     }
 
     /// Returns the queued snapshots, oldest first.
     pub fn snapshots(&self) -> Vec<KvSnapshot> {
-        self.lock().snapshots.clone()
+        self.0.lock().snapshots.clone()
     }
 
     /// Queues the `current` snapshot if a commit that removes the changes up to `removed` would lose unread ones.
@@ -49,15 +48,11 @@ impl WatchBacklog {
         removed: Revision,
         current: impl FnOnce() -> KvSnapshot,
     ) {
-        let mut inner = self.lock();
+        let mut inner = self.0.lock();
         let Some(read_through) = inner.read_through else { return };
         let covered = inner.snapshots.last().map_or(read_through, KvSnapshot::revision);
         if removed > covered && inner.snapshots.len() < MAX_SNAPSHOTS {
             inner.snapshots.push(current());
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

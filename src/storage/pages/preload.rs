@@ -19,7 +19,7 @@ mod sequences;
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use self::sequences::Sequences;
@@ -28,6 +28,7 @@ use crate::storage::disk::DiskFile;
 use crate::storage::disk::device::{Cause, Device, MAX_REQUEST_BYTES, REQUEST_COST, Requests};
 use crate::storage::pages::nonblocking;
 use crate::storage::pages::page::{PAGE_BYTES, PageRef};
+use crate::sync::Mutex;
 
 pub const REGION_BYTES: u64 = MAX_REQUEST_BYTES;
 
@@ -100,7 +101,7 @@ impl Preloader {
     /// Records that a page is about to be read. If it continues a sequence, starts to read the rest of its region and the next.
     pub fn note_miss(&self, at: PageRef) {
         // Concurrent misses do not wait for each other.
-        let Ok(mut pass) = self.pass.try_lock() else { return };
+        let Some(mut pass) = self.pass.try_lock() else { return };
         let region = at.offset() / REGION_BYTES;
         let is_sequential = pass.len_bytes > 0
             && pass.is_visited.get(region as usize) != Some(&true)
@@ -177,7 +178,7 @@ impl Preloader {
 
     fn current_pass(&self) -> MutexGuard<'_, Pass> {
         let (now, cache_bytes) = (self.device.host().now(), self.device.host().cache_bytes());
-        let mut pass = self.pass.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pass = self.pass.lock();
         if now >= pass.ends_at && cache_bytes > 0 {
             let len_bytes = self.file.len().ok().filter(|len| *len <= cache_bytes).unwrap_or(0);
             self.file.allow_kernel_read_ahead(len_bytes == 0);

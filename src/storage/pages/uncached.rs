@@ -5,12 +5,13 @@
 //! buffer instead of the cache. Branches do enter the cache: they are one page in a hundred, and every scan returns to
 //! them.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use crate::storage::error::StorageError;
 use crate::storage::pages::cache::{Guard, PageView};
 use crate::storage::pages::page::{self, Page, PageKind, PageRef};
 use crate::storage::pages::pager::Pager;
+use crate::sync::Mutex;
 
 /// Number of buffered pages. A history scan reads three trees at once, and revisits each leaf for every entry.
 const BUFFERED_PAGES: usize = 4;
@@ -33,23 +34,19 @@ impl UncachedReads {
         if let Some(page) = pager.cached(at, guard)? {
             return Ok(page);
         }
-        if let Some(page) = self.buffer().iter().find(|page| page.reference() == at) {
+        if let Some(page) = self.0.lock().iter().find(|page| page.reference() == at) {
             return Ok(PageView::Large(Arc::clone(page)));
         }
         let page = Arc::new(pager.read_in_bulk(at)?);
         if page::kind(page.bytes()) == PageKind::Branch {
             pager.insert_into_cache(&page, guard);
         } else if at.span <= MAX_BUFFERED_SPAN {
-            let mut buffer = self.buffer();
+            let mut buffer = self.0.lock();
             if buffer.len() == BUFFERED_PAGES {
                 buffer.remove(0);
             }
             buffer.push(Arc::clone(&page));
         }
         Ok(PageView::Large(page))
-    }
-
-    fn buffer(&self) -> MutexGuard<'_, Vec<Arc<Page>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

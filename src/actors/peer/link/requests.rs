@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::LinkError;
 use crate::metrics::{InFlight, PeerTraffic};
+use crate::sync::Mutex;
 
 /// The interval between checks for the outstanding responses on a connection that was replaced.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -62,11 +63,11 @@ impl PendingRequests {
     }
 
     pub fn pending(&self) -> MutexGuard<'_, BTreeMap<u64, Reply>> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock()
     }
 
     pub fn last_received(&self) -> MutexGuard<'_, Instant> {
-        self.last_received.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last_received.lock()
     }
 
     /// Fails all pending requests with `Lost`.

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -29,6 +29,7 @@ use crate::actors::space::Space;
 use crate::knobs;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::log::Lsn;
+use crate::sync::Mutex;
 use crate::types::{NodeId, since};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -62,7 +63,7 @@ impl Stalls {
     }
 
     fn notices(&self) -> MutexGuard<'_, BTreeMap<NodeId, Instant>> {
-        let mut notices = self.notices.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut notices = self.notices.lock();
         notices.retain(|_, received| received.elapsed() < NOTICE_LIFETIME);
         notices
     }

@@ -5,7 +5,6 @@
 //! expensive writes. A follower that serves no such reads, or whose store hangs, delays nobody.
 
 use std::future::pending;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -15,6 +14,7 @@ use crate::actors::raft::context::Context;
 use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::knobs;
+use crate::sync::Mutex;
 use crate::types::since;
 
 /// The wait that needs no report. A follower that keeps up needs less for the writes that the leader has in flight.
@@ -31,7 +31,7 @@ pub(super) struct DelayReports {
 
 impl DelayReports {
     fn take_turn(&self) -> bool {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         let is_due = last.is_none_or(|sent| sent.elapsed() >= REPORT_INTERVAL);
         if is_due {
             *last = Some(Instant::now());

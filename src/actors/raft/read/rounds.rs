@@ -10,7 +10,7 @@
 //! On a follower, a round is one request to the leader.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -31,6 +31,7 @@ use crate::actors::raft::leadership::unless_replaced;
 use crate::actors::raft::replication::peers::{Lane, PeerError};
 use crate::actors::raft::rpc::{Request, Response};
 use crate::planted_bugs::{PlantedBug, planted};
+use crate::sync::Mutex;
 
 /// The capacity of the read queue. It exceeds the default limit on requests in flight from clients and peers.
 const QUEUE_READS: usize = 16 * 1024;
@@ -98,7 +99,7 @@ impl Rounds {
 
     /// Returns the result of a round that began after `arrived`, reusing the last one if possible.
     pub async fn after(&self, arrived: Instant) -> Round {
-        if let Some((_, index)) = self.last().filter(|(started, _)| arrived < *started) {
+        if let Some((_, index)) = self.last.lock().filter(|(started, _)| arrived < *started) {
             return Ok(index);
         }
         let (reply, response) = oneshot::channel();
@@ -128,18 +129,10 @@ impl Rounds {
         raft: &RaftHandle,
         report: Option<TermReport>,
     ) -> Option<u64> {
-        let mut quorum = self.quorum().clone();
+        let mut quorum = self.quorum.lock().clone();
         let index = quorum.confirm_with(context, raft, report).await?;
-        *self.quorum() = quorum;
+        *self.quorum.lock() = quorum;
         Some(index)
-    }
-
-    fn quorum(&self) -> MutexGuard<'_, Quorum> {
-        self.quorum.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn last(&self) -> MutexGuard<'_, Option<(Instant, u64)>> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -227,7 +220,7 @@ impl Schedule {
             Ok(index) => {
                 let started = self.open[position].started;
                 self.round_trip = started.elapsed();
-                *context.rounds.last() = Some((started, index));
+                *context.rounds.last.lock() = Some((started, index));
                 context.metrics.read_index.observe(self.round_trip);
                 let serves_all = planted(PlantedBug::RoundServesLaterRounds);
                 0..if serves_all { self.open.len() } else { position + 1 }

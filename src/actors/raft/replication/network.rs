@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::Stream;
@@ -39,6 +39,7 @@ use crate::actors::raft::rpc::{self, AppendEntriesResponse, Request, Response};
 use crate::actors::raft::state_machine::SnapshotData;
 use crate::actors::raft::types::{PeerNode, RaftLogId, TypeConfig, Vote};
 use crate::planted_bugs::{PlantedBug, planted};
+use crate::sync::Mutex;
 use crate::types::{NodeId, since};
 
 /// The factory that creates a client for each peer.
@@ -61,12 +62,12 @@ struct Acknowledged(Arc<Mutex<BTreeMap<NodeId, (Vote, u64)>>>);
 impl Acknowledged {
     /// Returns the highest index that `peer` has acknowledged under `vote`.
     fn get(&self, peer: NodeId, vote: &Vote) -> Option<u64> {
-        let by_peer = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let by_peer = self.0.lock();
         by_peer.get(&peer).filter(|(leader_vote, _)| leader_vote == vote).map(|(_, index)| *index)
     }
 
     fn note(&self, peer: NodeId, vote: Vote, index: u64) {
-        let mut by_peer = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_peer = self.0.lock();
         let newest = by_peer
             .get(&peer)
             .filter(|(leader_vote, _)| *leader_vote == vote)

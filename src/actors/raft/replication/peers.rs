@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,6 +29,7 @@ use crate::actors::raft::report::Sources;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::types::PeerNode;
 use crate::codec;
+use crate::sync::Mutex;
 use crate::types::{Level, NodeId};
 
 /// The kind of traffic that a link carries.
@@ -134,7 +135,7 @@ impl Peers {
 
     /// Returns the address at which to dial a member.
     pub fn address(&self, node_id: NodeId, node: &PeerNode) -> String {
-        self.addresses().get(node_id).unwrap_or(&node.raft_addr).to_owned()
+        self.addresses.lock().get(node_id).unwrap_or(&node.raft_addr).to_owned()
     }
 
     /// Returns the link to a member. Opens a new one if the address has changed.
@@ -144,7 +145,7 @@ impl Peers {
 
     pub(crate) fn link_for(&self, node_id: NodeId, node: &PeerNode, channel: Channel) -> Link {
         let address = self.address(node_id, node);
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.links.lock();
         match links.get(&(node_id, channel)) {
             Some(link) if link.address() == address => link.clone(),
             _ => {
@@ -160,7 +161,7 @@ impl Peers {
     /// connection, and monitoring a slow member must not fail the writes or the snapshot on their way there.
     pub(crate) fn monitoring_link(&self, node_id: NodeId, node: &PeerNode) -> Link {
         let address = self.address(node_id, node);
-        let mut links = self.monitoring_links();
+        let mut links = self.monitoring_links.lock();
         links.retain(|id, link| *id != node_id || link.address() == address);
         let open =
             || Link::open(self.dialer.clone(), &address, Purpose::Member { expect: node_id });
@@ -168,17 +169,13 @@ impl Peers {
     }
 
     pub(crate) fn close_monitoring_link(&self, node_id: NodeId) {
-        self.monitoring_links().remove(&node_id);
-    }
-
-    fn monitoring_links(&self) -> MutexGuard<'_, BTreeMap<NodeId, Link>> {
-        self.monitoring_links.lock().unwrap_or_else(PoisonError::into_inner)
+        self.monitoring_links.lock().remove(&node_id);
     }
 
     /// Returns the members at whose address a link has found another node since the last call.
     pub(crate) fn take_misdirected(&self) -> BTreeSet<NodeId> {
-        let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
-        let monitoring_links = self.monitoring_links();
+        let links = self.links.lock();
+        let monitoring_links = self.monitoring_links.lock();
         let all = links.iter().map(|((id, _), link)| (id, link)).chain(&*monitoring_links);
         all.filter(|(_, link)| link.state.was_misdirected.swap(false, Ordering::Relaxed))
             .map(|(id, _)| *id)
@@ -187,13 +184,13 @@ impl Peers {
 
     /// Returns the protocol version of the heartbeat connection to a member, or `None` if there is none.
     pub fn version(&self, node_id: NodeId) -> Option<Level> {
-        let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let links = self.links.lock();
         links.get(&(node_id, Channel::Lane(Lane::Heartbeat)))?.version()
     }
 
     /// Returns whether any link to a member has an open connection.
     pub(crate) fn is_connected(&self, node_id: NodeId) -> bool {
-        let links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let links = self.links.lock();
         links.iter().any(|((id, _), link)| *id == node_id && link.version().is_some())
     }
 
@@ -206,7 +203,7 @@ impl Peers {
 
     /// Removes the links of a lane, so that the next request opens a new one. An old link closes after its last request.
     pub fn close(&self, node_id: NodeId, lane: Lane) -> Option<Link> {
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.links.lock();
         if lane == Channel::Bulk.lane() {
             links.remove(&(node_id, Channel::Bulk));
         }
@@ -215,49 +212,45 @@ impl Peers {
 
     /// Records the members' current addresses and drops the links to non-members.
     pub fn remember(&self, members: BTreeMap<NodeId, String>) {
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.links.lock();
         links.retain(|(node_id, _), _| members.contains_key(node_id));
-        self.monitoring_links().retain(|node_id, _| members.contains_key(node_id));
-        self.round_trips().retain(|node_id| members.contains_key(node_id));
+        self.monitoring_links.lock().retain(|node_id, _| members.contains_key(node_id));
+        self.round_trips.lock().retain(|node_id| members.contains_key(node_id));
         self.promises().retain(|node_id, _| members.contains_key(node_id));
-        self.addresses().remember(members);
+        self.addresses.lock().remember(members);
     }
 
     /// Records the addresses to which members are about to move.
     pub(crate) fn expect_moves(&self, addresses: BTreeMap<NodeId, String>) {
-        self.addresses().expected = addresses;
+        self.addresses.lock().expected = addresses;
     }
 
     /// Records the address that a member advertised in its handshake.
     pub fn note_advertised(&self, info: &PeerInfo) {
-        self.addresses().note_advertised(info.node_id, &info.raft_addr);
-    }
-
-    fn addresses(&self) -> MutexGuard<'_, Addresses> {
-        self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.addresses.lock().note_advertised(info.node_id, &info.raft_addr);
     }
 
     /// Returns the estimated round-trip time to a member, or zero if it has not been measured. It is capped at the
     /// longest that a heartbeat survives, so that no wait that follows from it outlasts an election by much.
     pub(crate) fn round_trip(&self, node_id: NodeId, timing: &RaftTiming) -> Duration {
-        self.round_trips().estimate(node_id).unwrap_or_default().min(timing.heartbeat_timeout())
+        self.round_trips
+            .lock()
+            .estimate(node_id)
+            .unwrap_or_default()
+            .min(timing.heartbeat_timeout())
     }
 
     /// Returns a round-trip time that the last several requests to a member all took, or zero if there were too few.
     pub(crate) fn lasting_round_trip(&self, node_id: NodeId) -> Duration {
-        self.round_trips().lasting(node_id).unwrap_or_default()
+        self.round_trips.lock().lasting(node_id).unwrap_or_default()
     }
 
     pub(crate) fn note_leader_change(&self) {
-        self.round_trips().note_leader_change();
-    }
-
-    fn round_trips(&self) -> MutexGuard<'_, RoundTrips> {
-        self.round_trips.lock().unwrap_or_else(PoisonError::into_inner)
+        self.round_trips.lock().note_leader_change();
     }
 
     pub(crate) fn promises(&self) -> MutexGuard<'_, Promises> {
-        self.promises.lock().unwrap_or_else(PoisonError::into_inner)
+        self.promises.lock()
     }
 
     /// Discards all links and addresses, for a new incarnation.
@@ -308,7 +301,7 @@ impl Peers {
         let response = ask_soon(&link, request, send_within, timeout).await;
         if let Err(PeerError::Link(LinkError::Unreachable { .. })) = &response {
             let address = link.address();
-            if let Some(advertised) = self.addresses().note_unreachable(node_id, address) {
+            if let Some(advertised) = self.addresses.lock().note_unreachable(node_id, address) {
                 log::info!(
                     "{} is unreachable at {address}; trying its advertised address {advertised}",
                     node.name
@@ -321,10 +314,10 @@ impl Peers {
             Err(PeerError::Link(_)) => {
                 peer_metrics.count_failure(lane.name());
                 link.traffic.failures.inc();
-                self.round_trips().note_failure(node_id);
+                self.round_trips.lock().note_failure(node_id);
             }
             Ok(_) if is_immediate && was_connected => {
-                self.round_trips().record(node_id, started);
+                self.round_trips.lock().record(node_id, started);
             }
             Ok(_) if lane == Lane::Heartbeat && !is_immediate => {
                 peer_metrics.observe_round_trip(&node.name, started.elapsed());

@@ -5,13 +5,13 @@
 //! forward requests nor obtain a read index. Such a node is not ready and is not promoted to voter.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 #[doc(hidden)]
 pub use crate::compat::names::actors_raft_replication_reachability::*;
+use crate::sync::Mutex;
 use crate::types::NodeId;
 
 /// The delay before retrying an unreachable leader. It is long because the leader's address may lead to another node,
@@ -39,7 +39,7 @@ struct State {
 impl Reachability {
     /// Records an incoming connection from a member.
     pub fn note_caller(&self, member: NodeId) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if state.callers.len() >= MAX_CALLERS {
             state.callers.clear();
         }
@@ -47,12 +47,12 @@ impl Reachability {
     }
 
     pub fn is_called_by(&self, member: NodeId) -> bool {
-        self.state().callers.contains(&member)
+        self.0.lock().callers.contains(&member)
     }
 
     /// Records the result of contacting `leader`. Returns whether this is a new failure.
     pub fn note_leader(&self, leader: NodeId, failure: Option<String>) -> bool {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let had_failed = state.failed.as_ref().is_some_and(|(failed, ..)| *failed == leader);
         if failure.is_none() {
             state.reached_leader = Some(leader);
@@ -63,12 +63,12 @@ impl Reachability {
 
     /// Records that a request to the leader failed, so that reachability must be confirmed again.
     pub fn require_recheck(&self) {
-        self.state().reached_leader = None;
+        self.0.lock().reached_leader = None;
     }
 
     /// Returns whether a reachability check of `leader` is due.
     pub fn is_check_due(&self, leader: NodeId) -> bool {
-        let state = self.state();
+        let state = self.0.lock();
         let is_early = |(failed, _, at): &(NodeId, String, Instant)| {
             *failed == leader && at.elapsed() < RETRY_DELAY
         };
@@ -78,7 +78,7 @@ impl Reachability {
     /// Returns the reason why this node is not ready with `leader` as its leader, or `None` if it is ready. After a
     /// leader change, it stays ready until a reachability check fails.
     pub fn not_ready_reason(&self, leader: NodeId) -> Option<String> {
-        let state = self.state();
+        let state = self.0.lock();
         match (&state.failed, state.reached_leader) {
             (Some((failed, reason, _)), _) if *failed == leader => Some(reason.clone()),
             (_, None) => Some("this node has not connected to its leader yet".into()),
@@ -88,21 +88,16 @@ impl Reachability {
 
     /// Records the last seed node's reason for refusing this node's join request.
     pub fn note_refusal(&self, reason: Option<String>) {
-        self.state().join_refusal = reason;
+        self.0.lock().join_refusal = reason;
     }
 
     pub fn refusal(&self) -> Option<String> {
-        self.state().join_refusal.clone()
+        self.0.lock().join_refusal.clone()
     }
 
     /// Resets the state for a new incarnation.
     pub fn forget(&self) {
-        *self.state() = State::default();
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        // Poisoning is harmless: no update can panic halfway through.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock() = State::default();
     }
 }
 

@@ -4,11 +4,12 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use actix::System;
+use conure_storage::sync::Mutex;
 use conuredb::actors::node::Protection;
 use conuredb::actors::peer::net::NoNetwork;
 use conuredb::client::{Client, ClientOptions, Credentials};
@@ -224,7 +225,7 @@ impl Cluster {
             return Err(format!("{} is already running", node.config.node_id));
         }
         let disk = open_when_unlocked(&node.config.data_dir).await?;
-        let sockets = node.sockets.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let sockets = node.sockets.lock().take();
         let (raft, http) = match sockets {
             Some(sockets) => (Some(sockets.raft), sockets.http),
             None => (

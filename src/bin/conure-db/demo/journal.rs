@@ -3,9 +3,10 @@
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use actix::System;
+use conure_storage::sync::Mutex;
 use conuredb::logs::LogSwitch;
 
 /// Maps actix systems to node names. Every thread knows its system, so each log line can be attributed to a node. Grows
@@ -14,7 +15,7 @@ static NAMES: Mutex<Vec<(usize, String)>> = Mutex::new(Vec::new());
 
 /// Labels the log lines of a system's threads with `name`.
 pub fn name_system(id: usize, name: &str) {
-    NAMES.lock().unwrap_or_else(PoisonError::into_inner).push((id, name.to_owned()));
+    NAMES.lock().push((id, name.to_owned()));
 }
 
 /// Sets up logging of all nodes to the file at `path`, each line labelled with its node. The nodes share one filter:
@@ -41,7 +42,7 @@ pub fn open(path: &Path, filter: &str) -> io::Result<LogSwitch> {
 
 /// Returns the name of the current thread's node, or `-` if there is none.
 fn current_node_name() -> String {
-    let names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+    let names = NAMES.lock();
     let current = System::try_current().map(|system| system.id());
     let found = names.iter().find(|(id, _)| Some(*id) == current);
     found.map_or_else(|| "-".to_owned(), |(_, name)| name.clone())

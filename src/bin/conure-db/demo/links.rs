@@ -8,9 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::TcpListener;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use conure_storage::sync::Mutex;
 use conuredb::actors::peer::net::{Listener, Network, Stream};
 use conuredb::actors::replica::transport::ReplicaTransport;
 use conuredb::os::net::{TcpNetwork, listen_on};
@@ -106,7 +107,7 @@ impl Network for NodeNetwork {
     }
 
     fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
-        let socket = self.socket.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let socket = self.socket.lock().take();
         match (socket, self.tls.clone()) {
             (Some(socket), Some(tls)) => Box::pin(async move { tls.listen_on(socket) }),
             (Some(socket), None) => Box::pin(async move { listen_on(socket) }),

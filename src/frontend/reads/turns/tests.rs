@@ -33,7 +33,7 @@ impl Fixture {
     }
 
     fn assert_idle(&self) {
-        let registry = lock(&self.all.0);
+        let registry = self.all.0.lock();
         assert!(registry.queues.is_empty() && registry.shares.total() == 0);
     }
 }

@@ -11,13 +11,13 @@ struct Clock(Mutex<Duration>);
 
 impl Clock {
     fn advance(&self, by: Duration) {
-        *self.0.lock().unwrap() += by;
+        *self.0.lock() += by;
     }
 }
 
 impl Host for Clock {
     fn now(&self) -> Duration {
-        *self.0.lock().unwrap()
+        *self.0.lock()
     }
 
     fn cache_bytes(&self) -> u64 {

@@ -7,12 +7,13 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ptr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
+use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 
 use foldhash::fast::FixedState;
 
 use super::frames::prefetch;
 use crate::storage::pages::page::{PAGE_BYTES, Page};
+use crate::sync::Mutex;
 
 /// Number of shards, selected by the low bits of the page number, to reduce lock contention between readers.
 const SHARDS: usize = 16;
@@ -87,13 +88,13 @@ impl LargePages {
 
     /// Inserts a dirty page.
     pub fn publish(&self, number: u64, page: Arc<Page>) {
-        self.insert(&mut self.clock(), number, page);
+        self.insert(&mut self.clock.lock(), number, page);
     }
 
     /// Inserts a page read from disk, unless it is too large to cache.
     pub fn install(&self, number: u64, page: Arc<Page>, limit_bytes: usize) {
         if page.bytes().len() <= limit_bytes / MAX_PAGE_DIVISOR {
-            let (mut clock, birth) = (self.clock(), page.reference().birth);
+            let (mut clock, birth) = (self.clock.lock(), page.reference().birth);
             self.insert(&mut clock, number, page);
             self.admit(&mut clock, number, birth, limit_bytes);
         }
@@ -101,12 +102,12 @@ impl LargePages {
 
     /// Makes a dirty page evictable once it is on disk.
     pub fn mark_clean(&self, number: u64, birth: u64, limit_bytes: usize) {
-        self.admit(&mut self.clock(), number, birth, limit_bytes);
+        self.admit(&mut self.clock.lock(), number, birth, limit_bytes);
     }
 
     /// Drops a page that no root contains any more.
     pub fn remove(&self, number: u64) {
-        let mut clock = self.clock();
+        let mut clock = self.clock.lock();
         if let Some(mut cached) = self.write_shard(number).remove(&number) {
             clock.unlink(&mut cached);
         }
@@ -115,9 +116,9 @@ impl LargePages {
     /// Advances the hand over `1 / divisor` of the clean pages, at most `max_pages`, and evicts those that were not
     /// read. Stops when no more than `retained_bytes` remain.
     pub fn evict_cold(&self, divisor: usize, max_pages: usize, retained_bytes: usize) {
-        let pages = self.clock().ring.len().div_ceil(divisor).min(max_pages);
+        let pages = self.clock.lock().ring.len().div_ceil(divisor).min(max_pages);
         for _ in 0..pages {
-            let mut clock = self.clock();
+            let mut clock = self.clock.lock();
             if clock.bytes <= retained_bytes {
                 return;
             }
@@ -127,7 +128,7 @@ impl LargePages {
 
     /// Returns the total size of the cached clean pages.
     pub fn clean_bytes(&self) -> usize {
-        self.clock().bytes
+        self.clock.lock().bytes
     }
 
     fn insert(&self, clock: &mut Clock, number: u64, page: Arc<Page>) {
@@ -186,11 +187,6 @@ impl LargePages {
 
     fn write_shard(&self, number: u64) -> RwLockWriteGuard<'_, Shard> {
         self.shard(number).write().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn clock(&self) -> MutexGuard<'_, Clock> {
-        // Poisoning is harmless: nothing panics in the middle of an update under this lock.
-        self.clock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

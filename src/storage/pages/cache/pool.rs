@@ -1,9 +1,10 @@
 //! The frame pool: free frames, and frames whose release is deferred.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 
 use super::frames::{BLOCK_FRAMES, FrameId, Frames, frames_of};
 use super::{Guard, ID_MASK};
+use crate::sync::Mutex;
 
 /// The frames and their pool. Deferred releases may keep this alive after the cache is dropped.
 pub struct FrameMemory {
@@ -80,7 +81,6 @@ impl FrameMemory {
     }
 
     pub fn pool(&self) -> MutexGuard<'_, Pool> {
-        // Poisoning is harmless: nothing panics in the middle of an update under this lock.
-        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pool.lock()
     }
 }
