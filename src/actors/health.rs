@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use self::prediction::Prediction;
 use super::messages::diagnostics::{Backlog, Depth, Diagnostics, StorageState};
-use super::messages::replica::{Mode, ReplicaReport, Replicas, SurveyReplicas};
+use super::messages::replica::{ReplicaParts, ReplicaReport, Replicas, SurveyReplicas};
 use super::raft::context::Context;
 use super::raft::members::admin::Admin;
 use super::raft::outlook;
@@ -60,7 +60,7 @@ impl NodeDiagnostics {
         }
     }
 
-    async fn judge_own_replica(&self, mode: &Mode, depth: Depth) -> ReplicaReport {
+    async fn judge_own_replica(&self, parts: &ReplicaParts, depth: Depth) -> ReplicaReport {
         let arrived = Instant::now();
         let reuse = if depth == Depth::Periodic { REPORT_REUSE } else { Duration::ZERO };
         let mut last = self.last_report.lock().await;
@@ -71,16 +71,16 @@ impl NodeDiagnostics {
                 last.insert((Instant::now(), report))
             }
         };
-        replicas::report(&mode.name, report, mode)
+        replicas::report(&parts.name, report, parts)
     }
 
     async fn judge(&self, replicas: Option<Replicas>, depth: Depth) -> ClusterHealth {
         let context = &self.context;
         let identity = context.identity.borrow().clone();
-        if let Some(Replicas { mode, .. }) = replicas {
-            let survey = async { mode.survey.get()?.send(SurveyReplicas(depth)).await.ok() };
-            let (own, peers) = tokio::join!(biased; self.judge_own_replica(&mode, depth), survey);
-            return replicas::judge(&mode.name, &own, &peers.unwrap_or_default());
+        if let Some(parts) = replicas.as_ref().map(Replicas::parts) {
+            let survey = async { parts.survey.as_ref()?.send(SurveyReplicas(depth)).await.ok() };
+            let (own, peers) = tokio::join!(biased; self.judge_own_replica(parts, depth), survey);
+            return replicas::judge(&parts.name, &own, &peers.unwrap_or_default());
         }
         let survey = Survey::take(context, |survey| {
             identity.standing == Standing::Removed
@@ -102,7 +102,7 @@ impl NodeDiagnostics {
 impl Diagnostics for NodeDiagnostics {
     fn backlog(&self) -> Backlog {
         // A node without a cluster has nothing to hide, unless its operator wants it closed from the start.
-        let is_closed = || self.context.peers.sources.root_password.get().is_some();
+        let is_closed = || self.context.node().root_password.is_some();
         match self.context.hindrance.backlog() {
             Backlog::Everything
                 if !self.context.identity.borrow().cluster_id.is_some() && !is_closed() =>
@@ -127,7 +127,7 @@ impl Diagnostics for NodeDiagnostics {
     }
 
     fn write_queue(&self) -> Arc<WriteQueue> {
-        self.context.peers.write_queue.clone()
+        self.context.node().write_queue.clone()
     }
 
     fn election_timeout(&self) -> Duration {
@@ -140,10 +140,10 @@ impl Diagnostics for NodeDiagnostics {
 
     fn replica_report(
         self: Arc<Self>,
-        mode: Arc<Mode>,
+        parts: Arc<ReplicaParts>,
         depth: Depth,
     ) -> BoxFuture<'static, ReplicaReport> {
-        Box::pin(async move { self.judge_own_replica(&mode, depth).await })
+        Box::pin(async move { self.judge_own_replica(&parts, depth).await })
     }
 
     fn health(

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::OnFatal;
@@ -64,6 +64,8 @@ pub struct LogActor {
     flushed_at: Instant,
     commit_saved_at: Instant,
     synced_at: Option<Instant>,
+    /// The average duration of the recent fsyncs, published after each.
+    fsyncs: watch::Sender<Duration>,
     identity_store: Arc<IdentityStore>,
     /// Bytes written since the last check of free space.
     bytes_since_check: u64,
@@ -98,6 +100,7 @@ impl LogActor {
             flushed_at: Instant::now(),
             commit_saved_at: Instant::now(),
             synced_at: None,
+            fsyncs: watch::Sender::default(),
             identity_store,
             bytes_since_check: 0,
             last_busy_at: Instant::now(),

@@ -337,7 +337,13 @@ impl Handler<ForeignPeer> for MembershipActor {
         if is_other_cluster {
             self.foreign_caller.send_replace(Some(caller));
         } else if !own.is_some() {
-            self.shared.admin.context().peers.sources.foreign_caller.store(Some(Arc::new(caller)));
+            self.shared
+                .admin
+                .context()
+                .node()
+                .recovery
+                .foreign_caller
+                .store(Some(Arc::new(caller)));
         }
     }
 }

@@ -10,8 +10,8 @@
 //!
 //! Everything that differs between a real node and a simulated one is injected through [`Environment`]: disk, network,
 //! clocks, randomness and threads. A real node gives the log, storage and checkpoint actors a thread each; a simulated
-//! one runs all actors on the calling thread. `open` opens the data directory, `startup` starts the actors, and
-//! `shutdown` closes or kills the node.
+//! one runs all actors on the calling thread. `start` has the entry points, `open` opens the data directory,
+//! `startup` starts the actors, and `shutdown` closes or kills the node.
 
 mod arbiters;
 mod backup;
@@ -21,6 +21,7 @@ mod maintenance;
 mod open;
 mod replica;
 mod shutdown;
+mod start;
 mod startup;
 
 use std::sync::Arc;
@@ -41,7 +42,7 @@ use super::peer::{Spawner, TaskOwner};
 use super::raft::actor::RaftActor;
 use super::raft::members::directory::DirectoryError;
 use super::raft::members::recover::describe_gap;
-use super::raft::report::Sources;
+use super::raft::parts::NodeParts;
 use super::replica::ReplicaActor;
 use super::scrub::{CurrentLog, ScrubActor};
 use super::space::Space;
@@ -209,7 +210,7 @@ pub struct Node {
     replica: Option<Addr<ReplicaActor>>,
     applied: watch::Receiver<u64>,
     current_log: CurrentLog,
-    sources: Arc<Sources>,
+    parts: Arc<NodeParts>,
     space: Arc<Space>,
     metrics: Arc<Metrics>,
     threads: Threads,

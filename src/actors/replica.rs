@@ -72,7 +72,7 @@ use self::sync::InitialSync;
 use self::transport::ReplicaTransport;
 use super::messages::diagnostics::Diagnostics;
 use super::messages::relay::HandlerSlot;
-use super::messages::replica::Mode;
+use super::messages::replica::{Mode, ReplicaParts};
 use super::messages::{RequestError, Service, Write};
 use super::next_tick_after;
 use super::peer::handshake::Secret;
@@ -156,6 +156,7 @@ pub struct ReplicaActor {
 struct Core {
     options: ReplicaOptions,
     env: ReplicaEnvironment,
+    parts: Arc<ReplicaParts>,
     local: LocalNode,
     peers: RefCell<Peers>,
     /// The cached replication state, with the last applied log ID of the pinned state that it was read from.
@@ -218,6 +219,7 @@ impl ReplicaActor {
             raft_cluster_id: Cell::new(None),
             warnings: RefCell::default(),
             started: Instant::now(),
+            parts: env.mode.parts().clone(),
             options,
             env,
             peers: RefCell::default(),

@@ -26,10 +26,8 @@
 //! disk counts as full until it does or is no longer needed.
 
 mod history;
-mod log_hold;
 mod peer_disks;
 mod quota;
-mod store_disk;
 mod store_usage;
 #[cfg(test)]
 mod tests;
@@ -37,15 +35,13 @@ mod tests;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::time::Duration;
 
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 pub(crate) use self::quota::Quota;
 #[doc(hidden)]
 pub use self::quota::is_near_quota;
 use super::messages::RequestError;
-use crate::api::cluster::CompressionStatus;
 #[doc(hidden)]
 pub use crate::compat::names::actors_space::*;
 use crate::metrics::Metrics;
@@ -92,12 +88,7 @@ pub struct Space {
     pub(crate) peer_disks: peer_disks::PeerDisks,
     /// Notified when the state changes, so that a follower reports it at once.
     pub(crate) changed: Notify,
-    pub(crate) log_hold: log_hold::LogHold,
-    /// The average duration of the log's recent fsyncs, published after each.
-    pub(crate) log_fsyncs: watch::Sender<Duration>,
-    pub(crate) store_disk: store_disk::StoreDisk,
-    pub(crate) store_usage: store_usage::Shared<store_usage::StoreUsage>,
-    pub(crate) compression: store_usage::Shared<CompressionStatus>,
+    pub(crate) store_usage: store_usage::SharedUsage,
     metrics: Arc<Metrics>,
 }
 
@@ -130,11 +121,7 @@ impl Space {
             peer_disks: Default::default(),
             is_full: Arc::default(),
             changed: Notify::new(),
-            log_hold: Default::default(),
-            store_disk: Default::default(),
             store_usage: Default::default(),
-            compression: Default::default(),
-            log_fsyncs: Default::default(),
             metrics,
         };
         match allocated {

@@ -35,6 +35,7 @@ pub(crate) mod quota;
 mod receive;
 mod recompression;
 pub(crate) mod reorder;
+mod status;
 #[cfg(test)]
 mod tests;
 mod totals;
@@ -60,6 +61,7 @@ use self::checkpoint_writer::WriteCheckpoint;
 pub use self::hiding::HidingView;
 pub use self::published::Published;
 use self::receive::{Receiving, Shortage};
+pub(crate) use self::status::StoreStatus;
 pub use self::view::PinnedView;
 pub use self::wall_clock::ClockOffset;
 use self::warm_up::Warmth;
@@ -131,6 +133,7 @@ pub struct StorageActor {
     is_adding_totals: bool,
     /// Whether the actor is closing, in which case checkpoints no longer wait for space.
     closing: bool,
+    status: Arc<StoreStatus>,
     space: Arc<Space>,
     metrics: Arc<Metrics>,
     on_fatal: OnFatal,
@@ -175,6 +178,7 @@ impl StorageActor {
             is_compaction_step_scheduled: false,
             is_adding_totals: false,
             closing: false,
+            status: Arc::default(),
             space,
             metrics,
             on_fatal,
@@ -182,17 +186,21 @@ impl StorageActor {
         }
     }
 
-    /// Makes changes of the access rules wait until `log` has stored them.
-    pub(crate) fn with_log(self, log: LocalLog) -> StorageActor {
-        StorageActor { log: Some(log), ..self }
-    }
-
-    pub(crate) fn with_background_reader(self, reader: Addr<BackgroundReader>) -> StorageActor {
-        StorageActor { background_reader: Some(reader), ..self }
-    }
-
-    pub(crate) fn with_fatal_cause(self, fatal_cause: FatalCause) -> StorageActor {
-        StorageActor { fatal_cause, ..self }
+    /// Connects the actor to the rest of its node. Changes of the access rules then wait until `log` has stored them.
+    pub(crate) fn in_node(
+        self,
+        log: LocalLog,
+        reader: Addr<BackgroundReader>,
+        status: Arc<StoreStatus>,
+        fatal_cause: FatalCause,
+    ) -> StorageActor {
+        StorageActor {
+            log: Some(log),
+            background_reader: Some(reader),
+            status,
+            fatal_cause,
+            ..self
+        }
     }
 
     /// Stops the node because of an error that leaves the state in doubt.
@@ -270,7 +278,7 @@ impl StorageActor {
                 self.apply_time = Duration::ZERO;
                 self.space.store_usage.update(|usage| usage.replay_time = Duration::ZERO);
                 let message =
-                    WriteCheckpoint { checkpoint, dirty_bytes, space: self.space.clone() };
+                    WriteCheckpoint { checkpoint, dirty_bytes, status: self.status.clone() };
                 let writing = self.writer.send(message).into_actor(self);
                 ctx.spawn(writing.map(move |written, actor, ctx| {
                     actor.metrics.checkpoint.observe(started.elapsed());

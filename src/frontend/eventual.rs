@@ -61,11 +61,11 @@ impl Need {
 /// Checks that this node can make a claim to the current client. A claim about keys must be checked before they are read,
 /// because the node may finish fetching them in between.
 pub(crate) fn check(claim: Claim, state: &Frontend) -> Result<(), Obstacle> {
-    let Some(Replicas { mode, .. }) = &state.gateway.replica else { return Ok(()) };
+    let Some(replicas) = &state.gateway.replica else { return Ok(()) };
     if claim == Claim::Write && state.options.is_read_only {
         return Err(Obstacle::ReadOnly);
     }
-    let Some(restriction) = Restriction::of(mode.state()) else { return Ok(()) };
+    let Some(restriction) = Restriction::of(replicas.parts().state()) else { return Ok(()) };
     // The store alongside a Raft cluster takes writes only on the members of that cluster.
     let requires_member =
         trace::requires_member() || claim == Claim::Write && state.cluster.is_some();
@@ -77,7 +77,7 @@ pub(crate) fn check(claim: Claim, state: &Frontend) -> Result<(), Obstacle> {
 
 /// Resolves when the node has left its store, and must end the streams of clients that require a member.
 pub(crate) async fn departure(replicas: &Replicas) -> Obstacle {
-    let mut states = replicas.mode.state.subscribe();
+    let mut states = replicas.parts().state.subscribe();
     loop {
         let restriction = Restriction::of(*states.borrow_and_update());
         if let Some(restriction) = restriction.filter(|it| it.refuses(Claim::Store, true)) {
@@ -94,9 +94,12 @@ pub(super) fn admit<'a>(
     operation: &Operation,
     state: &'a Frontend,
 ) -> Result<Option<RwLockReadGuard<'a, ()>>, RequestError> {
-    let Some(Replicas { mode, .. }) = &state.gateway.replica else { return Ok(None) };
-    let pass =
-        mode.write_gate.try_read().map_err(|_| Obstacle::NotReady("is leaving its store"))?;
+    let Some(replicas) = &state.gateway.replica else { return Ok(None) };
+    let pass = replicas
+        .parts()
+        .write_gate
+        .try_read()
+        .map_err(|_| Obstacle::NotReady("is leaving its store"))?;
     // Earlier releases stored users that were created through the etcd port. They must remain manageable.
     let has_stored_users = || !state.has_users_file && !state.security.access().users.is_empty();
     let is_access_change = matches!(operation, Operation::Access(_));

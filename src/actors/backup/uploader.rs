@@ -99,8 +99,7 @@ impl Uploader {
     ) -> Uploader {
         let (progress, predecessor, ownership, last_number, snapshots_seen_at, is_closing) =
             Default::default();
-        let writer =
-            *context.peers.sources.backup_writer.get_or_init(|| context.random.next_u64() as u32);
+        let writer = context.node().backup.writer.expect("a node with a location has a writer");
         let probed = ProbedLocation::new(context.clone(), &options);
         Uploader(Rc::new(Shared {
             context,
@@ -179,7 +178,8 @@ impl Shared {
     /// Lets a follower purge the entries that the location has. It needs the others if it becomes the leader. `seen`
     /// is the time of the last listing, and the newest revision in it.
     async fn follow(&self, seen: &mut Option<(Instant, Revision)>) -> Result<(), ArchiveError> {
-        let (hold, applied_end) = (&self.context.space.log_hold, *self.context.applied.borrow());
+        let (hold, applied_end) =
+            (&self.context.node().backup.log_hold, *self.context.applied.borrow());
         let (kept, now) = (hold.first_kept(), Instant::now());
         // Without writes, the location advances only when the leader uploads its ticks.
         let is_idle = seen.is_some_and(|(at, revision)| {
@@ -285,7 +285,7 @@ impl Shared {
         let lag = progress.pending_since.map_or(Duration::ZERO, |since| since.elapsed());
         let error = progress.errors.values().next();
         let stall =
-            self.context.peers.stalls.own().map(|why| format!("the leader has stalled: {why}"));
+            self.context.node().stalls.own().map(|why| format!("the leader has stalled: {why}"));
         let state = match error {
             Some(ArchiveError::Refused(_)) => BackupState::Refused,
             Some(_) => BackupState::Behind,

@@ -2,11 +2,12 @@
 //! writes to this node. Each member judges itself, and the problems of the others are at most warnings.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use super::problems::{LAG_REMEDY, Problems, Writes, absence_remedy, count};
 use crate::actors::messages::replica::service::{Claim, Restriction};
 use crate::actors::messages::replica::{
-    JoinFailure, Mode, NodeState, ReplicaReport, SurveyedReplica,
+    JoinFailure, NodeState, ReplicaParts, ReplicaReport, SurveyedReplica,
 };
 use crate::actors::raft::report::Report;
 use crate::api::health::Severity::{Critical, Notice, Warning};
@@ -18,7 +19,7 @@ const SEED_REMEDY: &str = "Start that node, and check the network, the cluster s
     If it was retired, replace it in `seed_nodes`.";
 
 /// Returns a node's judgement of itself.
-pub fn report(name: &str, storage: &Report, mode: &Mode) -> ReplicaReport {
+pub fn report(name: &str, storage: &Report, parts: &ReplicaParts) -> ReplicaReport {
     let mut problems = Problems::default();
     problems.add_of_member(name, storage, Critical);
     problems.add_of_quota(name, storage, Critical);
@@ -34,7 +35,7 @@ pub fn report(name: &str, storage: &Report, mode: &Mode) -> ReplicaReport {
         problems.add_alarm(Some(name), *kind);
     }
     let (state, obstacle) =
-        (mode.state(), storage.not_ready.first().or(storage.store_error.as_ref()));
+        (parts.state(), storage.not_ready.first().or(storage.store_error.as_ref()));
     let restriction = Restriction::of(state).filter(|it| it.refuses(Claim::Readiness, false));
     if let Some(reason) = obstacle {
         problems.add_not_ready(name, Critical, reason);
@@ -48,8 +49,8 @@ pub fn report(name: &str, storage: &Report, mode: &Mode) -> ReplicaReport {
         let detail = format!("{name} {}", restriction.cause);
         problems.of(name)(code, severity, detail, restriction.remedy);
     }
-    add_replication_problems(name, mode, &mut problems);
-    let users = mode.users_file.load();
+    add_replication_problems(name, parts, &mut problems);
+    let users = parts.users_file.load();
     if let Some(error) = &users.error {
         let detail = format!("{name} keeps its earlier users: {error}");
         problems.of(name)(
@@ -63,23 +64,23 @@ pub fn report(name: &str, storage: &Report, mode: &Mode) -> ReplicaReport {
         let detail = format!("The users file of {name} has a probable mistake: {warning}");
         problems.of(name)("users_file_mistake", Notice, detail, "Correct the file on all members.");
     }
-    for problem in mode.settings_problems.get().into_iter().flatten() {
+    for problem in parts.settings_problems.load().iter() {
         problems.of(name)(problem.code, Warning, problem.detail.clone(), &problem.remedy);
     }
     ReplicaReport {
         release: storage.release.clone(),
         users_digest: users.digest.clone(),
         problems: problems.into_list(),
-        lag_seconds: mode.observed.load().lag_seconds.clone(),
+        lag_seconds: parts.observed.load().lag_seconds.clone(),
         is_in_service: obstacle.is_none() && restriction.is_none(),
         is_corrupt: storage.is_corrupt,
         ..ReplicaReport::default()
     }
 }
 
-fn add_replication_problems(name: &str, mode: &Mode, problems: &mut Problems) {
-    let (observed, mut add) = (mode.observed.load(), problems.of(name));
-    if mode.is_behind() {
+fn add_replication_problems(name: &str, parts: &ReplicaParts, problems: &mut Problems) {
+    let (observed, mut add) = (parts.observed.load(), problems.of(name));
+    if parts.is_behind.load(Ordering::Acquire) {
         let detail = format!(
             "{name} is lagging: it skipped writes of other members while its disk was full"
         );
@@ -89,12 +90,12 @@ fn add_replication_problems(name: &str, mode: &Mode, problems: &mut Problems) {
         let remedy = "Synchronize the clocks: the one that is ahead wins conflicts.";
         add("clock_skew", Warning, format!("The clock of {name} is off by {ms} ms"), remedy);
     }
-    for JoinFailure { address, reason, was_removed } in mode.join_failures.load().iter() {
+    for JoinFailure { address, reason, was_removed } in parts.join_failures.load().iter() {
         let detail = format!("{name} cannot join the store of its seed {address}: {reason}");
         let (severity, remedy) = if *was_removed {
             (Notice, "That node was removed; replace it in `seed_nodes`.")
         } else if let Some(seeking) =
-            Restriction::of(mode.state()).filter(|_| mode.state() == NodeState::Seeking)
+            Restriction::of(parts.state()).filter(|_| parts.state() == NodeState::Seeking)
         {
             (Warning, seeking.remedy)
         } else {

@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use actix::prelude::*;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::LogActor;
@@ -25,11 +26,16 @@ const AVERAGED_SYNCS: u32 = 8;
 const MAX_SAMPLE: Duration = Duration::from_millis(1_500);
 
 impl LogActor {
+    /// Publishes the average duration of fsyncs through `fsyncs`.
+    pub(crate) fn with_fsyncs(self, fsyncs: watch::Sender<Duration>) -> LogActor {
+        LogActor { fsyncs, ..self }
+    }
+
     /// Records an fsync that has just completed.
     pub(super) fn note_sync(&mut self, started: Instant) {
         let now = Instant::now();
         self.synced_at = Some(now);
-        self.space.log_fsyncs.send_modify(|average| {
+        self.fsyncs.send_modify(|average| {
             *average = (*average * (AVERAGED_SYNCS - 1) + (now - started).min(MAX_SAMPLE))
                 / AVERAGED_SYNCS;
         });
@@ -78,6 +84,6 @@ impl Handler<ProbeDisk> for LogActor {
             }
             self.note_sync(started);
         }
-        Ok(*self.space.log_fsyncs.borrow())
+        Ok(*self.fsyncs.borrow())
     }
 }

@@ -130,7 +130,7 @@ impl Shared {
     }
 
     fn has_running_ancestors(&self) -> bool {
-        !self.admin.context().peers.sources.recovery.borrow().running_ancestors.is_empty()
+        !self.admin.context().node().recovery.findings.borrow().running_ancestors.is_empty()
     }
 
     async fn find_rival(
@@ -180,7 +180,7 @@ impl Shared {
                 Verdict::NoRival => {}
             }
         }
-        let findings = &self.admin.context().peers.sources.recovery;
+        let findings = &self.admin.context().node().recovery.findings;
         findings.send_modify(|findings| findings.running_ancestors = ancestors);
         Ok(found.or(kept.cloned()))
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-use super::replica::{Mode, ReplicaReport, Replicas};
+use super::replica::{ReplicaParts, ReplicaReport, Replicas};
 use super::{Gateway, RequestError, WriteQueue};
 use crate::api::cluster::CompressionStatus;
 use crate::api::health::ClusterHealth;
@@ -67,7 +67,7 @@ pub(crate) trait Diagnostics: Send + Sync {
     -> Option<Result<BTreeMap<NodeId, MemberAttributes>, RequestError>>;
     fn replica_report(
         self: Arc<Self>,
-        mode: Arc<Mode>,
+        parts: Arc<ReplicaParts>,
         depth: Depth,
     ) -> BoxFuture<'static, ReplicaReport>;
     fn health(

@@ -1,21 +1,20 @@
 //! Messages to the replica actor of an eventually consistent store: queries about the node and its peers, and
 //! membership changes.
 
+mod parts;
 pub(crate) mod service;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::panic::AssertUnwindSafe;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
-use arc_swap::ArcSwap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{RwLock, watch};
 
+pub(crate) use self::parts::{JoinFailure, ObservedReplicas, ReplicaParts, UsersFileStatus};
 use super::RequestError;
 use super::diagnostics::Depth;
 use crate::api::health::HealthProblem;
@@ -50,51 +49,11 @@ pub struct ReplicaAdmin {
     pub(crate) standalone: Recipient<DeclareStandalone>,
 }
 
-/// The state of the node, and the observations that the replica actor publishes for its health.
+/// The state of the node.
 #[derive(Debug, Default)]
 pub struct Mode {
-    /// The name of this member.
-    pub(crate) name: String,
-    pub(crate) state: AssertUnwindSafe<watch::Sender<NodeState>>,
-    is_behind: AtomicBool,
-    /// Each write of a client holds this lock shared. A leaving node takes it exclusively.
-    pub(crate) write_gate: AssertUnwindSafe<Arc<RwLock<()>>>,
-    pub(crate) join_failures: ArcSwap<Vec<JoinFailure>>,
-    pub(crate) users_file: ArcSwap<UsersFileStatus>,
-    /// The problems of the settings with which the node has started.
-    pub(crate) settings_problems: OnceLock<Vec<SettingsProblem>>,
-    /// It travels here, because the fields of [`Replicas`] are released and cannot change.
-    pub(crate) survey: AssertUnwindSafe<OnceLock<Recipient<SurveyReplicas>>>,
-    pub(crate) is_disk_full: Arc<AtomicBool>,
-    pub(crate) observed: ArcSwap<ObservedReplicas>,
-}
-
-/// This node's latest observation of the other members.
-#[derive(Debug, Default)]
-pub(crate) struct ObservedReplicas {
-    /// For each, the age of the oldest change that it lacks.
-    pub lag_seconds: BTreeMap<String, u64>,
-    /// The offset of this node's clock from the members' median, if it is large and lasting.
-    pub clock_skew_ms: Option<i64>,
-}
-
-/// A seed, or a member of the Raft cluster, with which this node does not share a store.
-#[derive(Debug)]
-pub(crate) struct JoinFailure {
-    pub address: String,
-    pub reason: String,
-    /// Whether that node is a former member.
-    pub was_removed: bool,
-}
-
-#[derive(Clone, Debug, Default)]
-pub(crate) struct UsersFileStatus {
-    /// A hash of the rules in force. `None` if the node has no users file.
-    pub digest: Option<String>,
-    /// The reason why the file's current contents are not in force.
-    pub error: Option<String>,
-    /// The probable mistakes in the rules in force.
-    pub warnings: Vec<String>,
+    /// See [`ReplicaParts`]. This is the one private field through which [`Replicas`] reaches them.
+    parts: AssertUnwindSafe<Arc<ReplicaParts>>,
 }
 
 /// A health problem of a node's settings.
@@ -139,47 +98,38 @@ pub(crate) struct SurveyedReplica {
     pub report: Result<Option<ReplicaReport>, String>,
 }
 
+impl Replicas {
+    pub(crate) fn parts(&self) -> &Arc<ReplicaParts> {
+        self.mode.parts()
+    }
+}
+
 impl Mode {
-    pub(crate) fn new(name: String, is_disk_full: Arc<AtomicBool>) -> Mode {
-        Mode { name, is_disk_full, ..Mode::default() }
+    pub(crate) fn new(parts: Arc<ReplicaParts>) -> Mode {
+        Mode { parts: AssertUnwindSafe(parts) }
     }
 
     /// Returns whether the node is in its initial sync: it is new, and accepts no writes until it has fetched the data
     /// of its peers.
     pub fn is_syncing(&self) -> bool {
-        self.state() == NodeState::Syncing
+        self.parts.state() == NodeState::Syncing
     }
 
     pub fn set_normal(&self) {
-        self.set_state(NodeState::Member);
+        self.parts.set_state(NodeState::Member);
     }
 
     /// Logs the problems of the node's settings, and includes them in its health until it stops.
     #[doc(hidden)]
     pub fn report_settings(&self, problems: Vec<SettingsProblem>) {
-        for SettingsProblem { detail, remedy, .. } in
-            self.settings_problems.get_or_init(|| problems)
-        {
+        for SettingsProblem { detail, remedy, .. } in &problems {
             log::warn!("{detail}. {remedy}");
         }
+        self.parts.settings_problems.store(problems.into());
     }
 
-    pub(crate) fn state(&self) -> NodeState {
-        *self.state.borrow()
-    }
-
-    pub(crate) fn set_state(&self, state: NodeState) {
-        self.state.send_if_modified(|current| std::mem::replace(current, state) != state);
-    }
-
-    /// Returns whether the node has skipped writes of its peers because its disk was full, and has not caught up yet.
-    pub(crate) fn is_behind(&self) -> bool {
-        self.is_behind.load(Ordering::Acquire)
-    }
-
-    /// Returns whether the flag has changed.
-    pub(crate) fn set_behind(&self, is_behind: bool) -> bool {
-        self.is_behind.swap(is_behind, Ordering::AcqRel) != is_behind
+    pub(crate) fn parts(&self) -> &Arc<ReplicaParts> {
+        &self.parts
     }
 }
 

@@ -19,20 +19,14 @@ impl Startup {
         raft: &Addr<RaftActor>,
     ) -> Option<(Addr<Uploader>, Addr<Restorer>)> {
         let (options, context) = (protection.backup.clone()?, context.clone());
-        context
-            .peers
-            .sources
-            .backup_location
-            .get_or_init(|| options.location.to_string().trim_end_matches('/').to_owned());
-        context.space.log_hold.enable(options.settings.max_log_bytes);
         let archive = Archive { location: options.location.clone(), keys: protection.keys.clone() };
         let restorer =
             Restorer::new(context.clone(), archive.clone(), self.env.disk.clone(), raft.clone());
         let (threads, arbiters) = (&self.options.threads, &mut self.arbiters);
         let own = restorer.clone();
-        let uploader = start_actor(threads, arbiters, c"backup", |_| {
+        let uploader = start_actor(threads, arbiters, c"backup", || {
             Uploader::new(context, archive, options, own)
         });
-        Some((uploader, start_actor(threads, arbiters, c"restore", |_| restorer)))
+        Some((uploader, start_actor(threads, arbiters, c"restore", || restorer)))
     }
 }

@@ -39,7 +39,7 @@ impl Node {
     /// Sets the check with which the health of the cluster predicts whether this node could start again.
     #[doc(hidden)]
     pub fn set_start_check(&self, check: StartCheck) {
-        self.sources.start_check.get_or_init(|| check);
+        *self.parts.restart.check.lock() = Some(check);
     }
 
     /// Declares that this node's settings demand no credentials of clients. While the cluster has no users either, anyone
@@ -74,7 +74,7 @@ impl Node {
             let (storage, log) = (self.storage.clone(), self.current_log.clone());
             let metrics = self.metrics.clone();
             self.scrub =
-                Some(start_actor(&self.threads, &mut self.arbiters, c"scrub", move |_| {
+                Some(start_actor(&self.threads, &mut self.arbiters, c"scrub", move || {
                     ScrubActor::new(bytes_per_second, storage, log, metrics)
                 }));
         }

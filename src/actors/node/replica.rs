@@ -3,12 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::RwLock;
 use tokio::time::timeout;
 
 use super::Node;
-use super::arbiters::start_actor;
+use super::arbiters::{new_mailbox, start_with_mailbox};
 use crate::actors::messages::relay::Relay;
-use crate::actors::messages::replica::{GetLives, Mode, ReplicaAdmin, Replicas, SettingsProblem};
+use crate::actors::messages::replica::{
+    GetLives, Mode, ReplicaAdmin, ReplicaParts, Replicas, SettingsProblem,
+};
 use crate::actors::messages::{Gateway, RequestError, Service, Write};
 use crate::actors::replica::transport::ReplicaTransport;
 use crate::actors::replica::{LocalNode, ReplicaActor, ReplicaEnvironment, ReplicaOptions};
@@ -61,7 +64,14 @@ impl Node {
         clock: Arc<dyn Clock>,
         random: Arc<dyn Random>,
     ) {
-        let mode = Arc::new(Mode::new(options.name.clone(), self.space.is_full.clone()));
+        let (replica, mailbox) = new_mailbox::<ReplicaActor>();
+        let parts = Arc::new(ReplicaParts {
+            name: options.name.clone(),
+            survey: Some(replica.clone().recipient()),
+            is_disk_full: self.space.is_full.clone(),
+            ..ReplicaParts::default()
+        });
+        let mode = Arc::new(Mode::new(parts.clone()));
         let env = ReplicaEnvironment {
             reader: self.reader.clone(),
             applied: self.applied.clone(),
@@ -74,12 +84,12 @@ impl Node {
         };
         let local = LocalNode { diagnostics: self.gateway.diagnostics(), ..LocalNode::default() };
         let relay_handler = local.relay_handler.clone();
-        let replica = start_actor(&self.threads, &mut self.arbiters, c"replica", move |_| {
+        start_with_mailbox(&self.threads, &mut self.arbiters, c"replica", mailbox, move || {
             ReplicaActor::in_node(options, env, local)
         });
-        mode.survey.get_or_init(|| replica.clone().recipient());
+
         self.relay = Relay::new(replica.clone().recipient().into(), relay_handler);
-        self.gateway.write = through_gate(self.gateway.write.clone(), mode.clone());
+        self.gateway.write = through_gate(self.gateway.write.clone(), parts.write_gate.clone());
         self.gateway.replica = Some(Replicas {
             exchange: replica.clone().recipient(),
             members: replica.clone().recipient(),
@@ -96,7 +106,7 @@ impl Node {
     /// Includes the backup of an eventually consistent store in the health of this node's cluster.
     #[doc(hidden)]
     pub fn report_on_eventual_store(&self, store: &Node) {
-        self.sources.eventual.get_or_init(|| store.sources.clone());
+        *self.parts.backup.eventual_status.lock() = store.parts.backup.status.clone();
     }
 
     /// Returns the recipients of the replica actor that are not in the gateway, or `None` before
@@ -113,10 +123,9 @@ impl Node {
 }
 
 /// Refuses the writes of clients while the node hands its data over.
-fn through_gate(writes: Service<Write>, mode: Arc<Mode>) -> Service<Write> {
+fn through_gate(writes: Service<Write>, gate: Arc<RwLock<()>>) -> Service<Write> {
     Service::new(move |write| {
-        let admitted =
-            mode.write_gate.clone().try_read_owned().map(|pass| (pass, writes.send(write)));
+        let admitted = gate.clone().try_read_owned().map(|pass| (pass, writes.send(write)));
         Box::pin(async {
             let Ok((_pass, response)) = admitted else {
                 let reason = "this node is leaving its store; write to another member".to_owned();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use actix::{Actor, Addr, Arbiter, Recipient};
 use arc_swap::ArcSwapOption;
@@ -11,7 +12,7 @@ use tokio::time::Instant;
 use super::arbiters::start_actor;
 use super::gateway::{Actors, Subscriptions, gateway};
 use super::open::{self, Opened};
-use super::{Environment, Node, NodeError, NodeOptions, Protection, StartOptions, Threads};
+use super::{Environment, Node, NodeError, NodeOptions, StartOptions, Threads};
 use crate::actors::OnFatal;
 use crate::actors::admission::WriteQueue;
 use crate::actors::fatal_cause::FatalCause;
@@ -32,6 +33,7 @@ use crate::actors::raft::freshness::Freshness;
 use crate::actors::raft::members::admin::Admin;
 use crate::actors::raft::members::bootstrap::{BootstrapCluster, RootPassword};
 use crate::actors::raft::members::not_ready::NotReadyReason;
+use crate::actors::raft::parts::{Backup, Disks, NodeParts};
 use crate::actors::raft::read::rounds::Rounds;
 use crate::actors::raft::replication::peers::Peers;
 use crate::actors::raft::replication::reachability::Reachability;
@@ -40,7 +42,7 @@ use crate::actors::raft::timing::clock::LogClock;
 use crate::actors::raft::{relay, replay};
 use crate::actors::space::Space;
 use crate::actors::storage::{
-    BackgroundReader, CheckpointActor, LocalLog, Published, Replayed, StorageActor,
+    BackgroundReader, CheckpointActor, LocalLog, Published, Replayed, StorageActor, StoreStatus,
 };
 use crate::actors::watch::WatchActor;
 use crate::storage::identity::Identity;
@@ -52,64 +54,8 @@ use crate::storage::log::{Log, LogWriter};
 const RESERVE_SEGMENTS: u64 = 2;
 
 impl Node {
-    /// Starts a node. On return it responds to peers and requests; its status shows whether it is ready to serve them.
-    pub async fn start(options: NodeOptions, env: Environment) -> Result<Node, NodeError> {
-        Node::start_protected(options, env, Protection::default()).await
-    }
-
-    #[doc(hidden)]
-    pub async fn start_protected(
-        options: NodeOptions,
-        env: Environment,
-        protection: Protection,
-    ) -> Result<Node, NodeError> {
-        Node::start_with_root(options, env, protection, None).await
-    }
-
-    /// Starts a node that, if it founds a cluster, creates the admin `root` with this password hash.
-    #[doc(hidden)]
-    pub async fn start_with_root(
-        options: NodeOptions,
-        env: Environment,
-        protection: Protection,
-        password_hash: Option<String>,
-    ) -> Result<Node, NodeError> {
-        let start =
-            StartOptions { protection, root_password_hash: password_hash, ..Default::default() };
-        Node::start_with(options, env, start).await
-    }
-
-    /// Works like [`Node::start`], with further settings.
-    pub async fn start_with(
-        options: NodeOptions,
-        env: Environment,
-        start: StartOptions,
-    ) -> Result<Node, NodeError> {
-        let (clock, random) = (env.clock.clone(), env.random.clone());
-        let mut node = Node::start_actors(options, env, &start).await?;
-        node.set_quota(start.quota_bytes);
-        node.fix_history_limits(start.has_fixed_history_changes, start.has_fixed_history_bytes);
-        node.start_scrub(start.scrub_bytes_per_second);
-        if let Some(check) = start.start_check {
-            node.set_start_check(check);
-        }
-        if start.admits_nodes_without_secret {
-            node.admit_nodes_without_secret();
-        }
-        if let Some(name) = start.listed_name {
-            node.list_as(name);
-        }
-        if let Some(replication) = start.replication {
-            node.start_replication(replication, clock, random).await;
-        }
-        // The health of an eventually consistent store is that of its replication.
-        if start.checks_health {
-            node.start_health_checks();
-        }
-        Ok(node)
-    }
-
-    async fn start_actors(
+    /// Opens the data directory, and starts the actors that every node has.
+    pub(super) async fn start_actors(
         options: NodeOptions,
         env: Environment,
         start: &StartOptions,
@@ -131,25 +77,30 @@ impl Node {
         let (listener, info) = listen(&options, &env, &identity).await?;
 
         let mut startup = Startup::new(options, env, identity, info, log, kv.reader(), space);
-        let log = startup.start_log(log_writer);
+        let (log_fsyncs, store_status) = (watch::Sender::default(), Arc::<StoreStatus>::default());
+        let log = startup.start_log(log_writer, log_fsyncs.clone());
         let checkpoints = startup.start_checkpoint_writer();
-        let (storage, subscriptions) = startup.start_storage(kv, log.clone(), checkpoints.clone());
+        let (storage, subscriptions) =
+            startup.start_storage(kv, log.clone(), checkpoints.clone(), store_status.clone());
         let watch = startup.start_watch(&subscriptions);
-        let context = startup.start_raft_context(&storage, &subscriptions);
-        let sources = &context.peers.sources;
-        sources.store_disk.get_or_init(|| checkpoints.recipient());
-        sources.log.get_or_init(|| log.clone().recipient());
-        if let Some(id) = protection.keys.current_id() {
-            sources.key_id.get_or_init(|| id.to_string());
-        }
-        if protection.backup.is_some() {
-            sources.backup_writer.get_or_init(|| context.random.next_u64() as u32);
-        }
-        if let Some(hash) = start.root_password_hash.clone() {
-            sources
-                .root_password
-                .get_or_init(|| RootPassword { hash, access: subscriptions.access.clone() });
-        }
+        let access = subscriptions.access.clone();
+        let parts = Arc::new(NodeParts {
+            disks: Disks::new(
+                log.clone().recipient(),
+                log_fsyncs,
+                checkpoints.recipient(),
+                store_status,
+            ),
+            backup: Backup::new(&protection.keys, protection.backup.as_ref(), &*startup.env.random),
+            write_queue: Arc::new(WriteQueue::new(startup.reader.clone())),
+            root_password: start
+                .root_password_hash
+                .clone()
+                .map(|hash| RootPassword { hash, access }),
+            fatal_cause: startup.fatal_cause.clone(),
+            ..NodeParts::default()
+        });
+        let context = startup.start_raft_context(parts.clone(), &storage, &subscriptions);
         replay::run(&context).await;
         storage.do_send(Replayed);
         let raft = startup.start_raft(&context, &log);
@@ -165,7 +116,7 @@ impl Node {
         let actors = Actors { log, storage, watch, raft, membership };
         startup.start_peer_server(listener, &context, &actors);
         let gateway = gateway(&context, &actors, subscriptions);
-        Ok(Node { uploader, ..startup.into_node(context, actors, gateway, backups) })
+        Ok(Node { uploader, ..startup.into_node(context, parts, actors, gateway, backups) })
     }
 }
 
@@ -263,17 +214,18 @@ impl Startup {
         }
     }
 
-    fn start_log(&mut self, writer: LogWriter) -> Addr<LogActor> {
+    fn start_log(&mut self, writer: LogWriter, fsyncs: watch::Sender<Duration>) -> Addr<LogActor> {
         let (disk, options) = (self.env.disk.clone(), self.options.log.clone());
         let (identity_store, space) = (self.identity_store.clone(), self.space.clone());
         let (metrics, on_fatal) = (self.env.metrics.clone(), self.on_fatal.clone());
-        start_actor(&self.options.threads, &mut self.arbiters, c"log", move |_| {
+        start_actor(&self.options.threads, &mut self.arbiters, c"log", move || {
             LogActor::new(writer, disk, options, identity_store, space, metrics, on_fatal)
+                .with_fsyncs(fsyncs)
         })
     }
 
     fn start_checkpoint_writer(&mut self) -> Addr<CheckpointActor> {
-        start_actor(&self.options.threads, &mut self.arbiters, c"checkpoint", |_| CheckpointActor)
+        start_actor(&self.options.threads, &mut self.arbiters, c"checkpoint", || CheckpointActor)
     }
 
     fn start_storage(
@@ -281,6 +233,7 @@ impl Startup {
         kv: Kv,
         log: Addr<LogActor>,
         checkpoints: Addr<CheckpointActor>,
+        status: Arc<StoreStatus>,
     ) -> (Addr<StorageActor>, Subscriptions) {
         let published = Published::of(&kv);
         let log = LocalLog { actor: log, delays_access_change: watch::Sender::new(false) };
@@ -294,12 +247,14 @@ impl Startup {
         let (space, metrics) = (self.space.clone(), self.env.metrics.clone());
         let (on_fatal, fatal_cause) = (self.on_fatal.clone(), self.fatal_cause.clone());
         let (threads, arbiters) = (&self.options.threads, &mut self.arbiters);
-        let reader = start_actor(threads, arbiters, c"warm-up", |_| BackgroundReader);
-        let storage = start_actor(threads, arbiters, c"storage", move |_| {
-            StorageActor::new(kv, checkpoints, published, space, metrics, on_fatal)
-                .with_log(log)
-                .with_background_reader(reader)
-                .with_fatal_cause(fatal_cause)
+        let reader = start_actor(threads, arbiters, c"warm-up", || BackgroundReader);
+        let storage = start_actor(threads, arbiters, c"storage", move || {
+            StorageActor::new(kv, checkpoints, published, space, metrics, on_fatal).in_node(
+                log,
+                reader,
+                status,
+                fatal_cause,
+            )
         });
         (storage, subscriptions)
     }
@@ -307,7 +262,7 @@ impl Startup {
     fn start_watch(&mut self, subscriptions: &Subscriptions) -> Addr<WatchActor> {
         let (reader, applied) = (self.reader.clone(), subscriptions.applied.clone());
         let metrics = self.env.metrics.clone();
-        start_actor(&self.options.threads, &mut self.arbiters, c"watch", move |_| {
+        start_actor(&self.options.threads, &mut self.arbiters, c"watch", move || {
             WatchActor::new(reader, applied, metrics)
         })
     }
@@ -315,6 +270,7 @@ impl Startup {
     /// Creates the state that the Raft and membership actors share, and starts the task that serves its read queue.
     fn start_raft_context(
         &self,
+        parts: Arc<NodeParts>,
         storage: &Addr<StorageActor>,
         subscriptions: &Subscriptions,
     ) -> Arc<Context> {
@@ -323,9 +279,7 @@ impl Startup {
             timing: self.options.timing,
             retention: self.options.retention,
             raft: ArcSwapOption::empty(),
-            peers: Peers::new(self.dialer(subscriptions))
-                .with_fatal_cause(self.fatal_cause.clone())
-                .with_write_queue(WriteQueue::new(self.reader.clone())),
+            peers: Peers::of_node(self.dialer(subscriptions), parts),
             rounds,
             identity: self.identity.clone(),
             storage: storage.clone(),
@@ -445,6 +399,7 @@ impl Startup {
     fn into_node(
         self,
         context: Arc<Context>,
+        parts: Arc<NodeParts>,
         actors: Actors,
         gateway: Gateway,
         backups: Backups,
@@ -469,7 +424,7 @@ impl Startup {
             scrub: None,
             replica: None,
             applied: context.applied.clone(),
-            sources: context.peers.sources.clone(),
+            parts,
             current_log: Arc::new(move || context.log.load_full()),
             space: self.space,
             metrics: self.env.metrics,

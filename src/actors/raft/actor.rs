@@ -165,7 +165,7 @@ impl Shared {
             snapshot_bytes_per_second,
             self.context.departures.clone(),
         );
-        let fatal_cause = self.context.peers.fatal_cause.clone();
+        let fatal_cause = self.context.node().fatal_cause.clone();
         let log_store = LogStore::new(
             (*log).clone(),
             self.log_actor.clone(),
@@ -195,7 +195,7 @@ impl Shared {
         let created = self.spawner.runtime().spawn(seeded).await;
         let raft =
             created.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-        let write_queue = self.context.peers.write_queue.clone();
+        let write_queue = self.context.node().write_queue.clone();
         let raft = Arc::new(RaftHandle::with_observers(
             raft,
             &log,
@@ -293,7 +293,7 @@ impl Shared {
         self.context.store_life.store(generation, Ordering::Release);
         self.context.freshness.forget();
         self.context.reach.forget();
-        self.context.peers.fatal_cause.forget();
+        self.context.node().fatal_cause.forget();
         self.context.log_clock.forget();
         self.context.metrics.scrub_damaged.set(0);
         self.identity_store.change(|identity| identity.standing = Standing::Invited)?;

@@ -11,7 +11,6 @@ use tokio::time::{Instant, timeout};
 use super::batching::propose::RaftHandle;
 use super::context::Context;
 use super::leadership::unless_replaced;
-use super::monitor::is_running;
 use super::read::quorum::{TermReport, term_to_report};
 use super::read::rounds::run_round;
 use super::replication::peers::Lane;
@@ -25,7 +24,7 @@ pub(super) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     if context.is_eventual() {
         return;
     }
-    while is_running(&context, &raft) {
+    while context.is_running(&raft) {
         let Some((leader, node)) = context.leader(&raft) else {
             // A node is ready only after its first check-in, so do not keep it waiting once a leader is known.
             context.next_tick(context.timing.retry_pause()).await;
@@ -34,7 +33,7 @@ pub(super) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
         let sent = Instant::now();
         if leader != context.own_id()
             && let Some(index) = request_read_index(&context, &raft, leader, &node).await
-            && is_running(&context, &raft)
+            && context.is_running(&raft)
         {
             let applied = *context.applied.borrow();
             context.freshness.note_committed(sent, index + 1, applied);

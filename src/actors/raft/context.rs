@@ -108,6 +108,11 @@ impl Context {
         })
     }
 
+    /// Returns whether `raft` is still the node's current instance. The tasks of an instance end once it is not.
+    pub(super) fn is_running(&self, raft: &Arc<RaftHandle>) -> bool {
+        self.raft.load_full().is_some_and(|running| Arc::ptr_eq(&running, raft))
+    }
+
     /// Returns whether this node may participate in Raft: it has not been removed and has lost no data.
     pub fn takes_part(&self) -> bool {
         self.identity.borrow().standing.takes_part()
@@ -122,7 +127,7 @@ impl Context {
 
     /// Stops the node because it has failed to do `action`.
     pub(super) fn stop_node(&self, action: &str, error: &(dyn Error + 'static)) {
-        self.peers.fatal_cause.note(error);
+        self.node().fatal_cause.note(error);
         (self.on_fatal)(format!("failed to {action}: {error}"));
     }
 

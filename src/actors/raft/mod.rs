@@ -7,7 +7,7 @@
 //! * [`state_machine`]: openraft's state machine, on top of the storage actor;
 //! * `replay`: the replay of the log at startup;
 //! * `purge`: the policy for purging old log entries;
-//! * [`context`]: the state that the handlers share; `instance`: the part of it that background tasks get;
+//! * [`context`]: the state that the handlers and tasks share; `parts`: its private part;
 //! * [`mod@write`], [`batching`] and `tracker`: the write path;
 //! * [`mod@read`] and [`freshness`]: the read path;
 //! * `check_in` and `full_disks`: what followers and the leader tell each other periodically;
@@ -44,13 +44,14 @@ mod follower;
 mod format;
 pub mod freshness;
 mod full_disks;
-mod instance;
+
 pub(crate) mod leadership;
 pub mod log_store;
 pub mod members;
 pub mod monitor;
 pub mod observer;
 pub(super) mod outlook;
+pub(super) mod parts;
 mod pinned;
 #[cfg(feature = "planted-bugs")]
 mod planted;

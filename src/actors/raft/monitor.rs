@@ -15,24 +15,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
 use super::batching::propose::RaftHandle;
 use super::context::{Context, peer_progress, scaled};
-use super::instance::Instance;
 use super::leadership::takeover;
 use super::purge::{self, LogSize};
 use super::types::{Metrics, members};
-use crate::actors::space::{Space, SpaceState};
+use crate::actors::space::SpaceState;
 #[doc(hidden)]
 pub use crate::compat::names::actors_raft_monitor::*;
 use crate::knobs;
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::storage::kv::KvReader;
-use crate::storage::log::Log;
 use crate::types::NodeId;
 
 /// The interval between checks of the log size and of leader contact.
@@ -66,7 +62,7 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
             let raft_metrics = changes.borrow_watched();
             let metrics = &context.metrics;
             metrics.term.set(raft_metrics.current_term);
-            context.peers.sources.last_term.store(raft_metrics.current_term, Ordering::Relaxed);
+            context.node().elections.last_term.store(raft_metrics.current_term, Ordering::Relaxed);
             if raft_metrics.state == ServerState::Leader
                 && elected_term != Some(raft_metrics.current_term)
             {
@@ -77,7 +73,7 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
                     raft.runtime_config().tick(false);
                 }
             }
-            update_leader_gauges(Instance::new(&context, &raft), metrics, &raft_metrics);
+            update_leader_gauges(&context, &raft_metrics);
             metrics.is_learner.set(u64::from(raft_metrics.state == ServerState::Learner));
             metrics.commit_index.set(raft_metrics.local_committed.map_or(0, |id| id.index));
             metrics.last_log_index.set(raft_metrics.last_log_index.unwrap_or(0));
@@ -96,7 +92,7 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
             let term = raft_metrics.current_term;
             if current_leader.is_some() && last_led_term.replace(term) != Some(term) {
                 metrics.leaders_seen.inc();
-                context.peers.sources.note_election();
+                context.node().elections.record();
             }
             if current_leader != leader {
                 leader = current_leader;
@@ -134,7 +130,7 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     context.metrics.has_leader.set(0);
     context.metrics.is_leader.set(0);
     // Raft has stopped. An intentional stop removes it from the context first.
-    if is_running(&context, &raft) {
+    if context.is_running(&raft) {
         let reason = match &changes.borrow_watched().running_state {
             Err(fatal) => fatal.to_string(),
             Ok(()) => "no reason was reported".into(),
@@ -144,19 +140,10 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
 }
 
 /// Updates the leadership gauges.
-fn update_leader_gauges(
-    raft: Instance<'_>,
-    metrics: &crate::metrics::Metrics,
-    raft_metrics: &Metrics,
-) {
-    let leader = raft.leader_by(raft_metrics);
-    metrics.has_leader.set(u64::from(leader.is_some()));
-    metrics.is_leader.set(u64::from(leader == Some(raft_metrics.id)));
-}
-
-/// Returns whether `raft` is still the node's current Raft instance.
-pub(super) fn is_running(context: &Context, raft: &Arc<RaftHandle>) -> bool {
-    context.raft.load_full().is_some_and(|running| Arc::ptr_eq(&running, raft))
+fn update_leader_gauges(context: &Context, raft_metrics: &Metrics) {
+    let leader = context.leader_by(raft_metrics);
+    context.metrics.has_leader.set(u64::from(leader.is_some()));
+    context.metrics.is_leader.set(u64::from(leader == Some(raft_metrics.id)));
 }
 
 /// The checkpoint trigger. openraft ignores a request while another checkpoint is in progress, and that
@@ -206,128 +193,94 @@ impl CheckpointTrigger {
 
 /// Triggers checkpoints by log size and purges the log, until this Raft instance stops.
 pub async fn checkpoints(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    let task = Checkpoints {
-        raft: Instance::new(&context, &raft),
-        log: &context.log,
-        reader: &context.reader,
-        space: &context.space,
-        metrics: &context.metrics,
-    };
-    task.run().await;
-}
-
-/// The task that triggers checkpoints and purges the log.
-struct Checkpoints<'a> {
-    raft: Instance<'a>,
-    log: &'a ArcSwapOption<Log>,
-    reader: &'a KvReader,
-    space: &'a Space,
-    metrics: &'a crate::metrics::Metrics,
-}
-
-impl Checkpoints<'_> {
-    async fn run(&self) {
-        let (mut trigger, mut counted_bytes) = (CheckpointTrigger::default(), 0);
-        loop {
-            self.raft.next_tick(CHECK_INTERVAL).await;
-            let Some(log) = self.log.load_full() else { return };
-            if !self.raft.is_running() {
-                return;
-            }
-            let (appended, on_disk) = (log.appended_bytes(), log.file_bytes());
-            self.metrics.log_bytes.set(on_disk);
-            self.metrics.log_staged_bytes.set(log.staged_bytes() as u64);
-            let grown_bytes = appended.saturating_sub(counted_bytes);
-            self.metrics.log_appended_bytes.inc_by(grown_bytes);
-            counted_bytes = appended;
-            {
-                // A partitioned leader gets no metrics change, so its loss of leadership is detected here.
-                let raft_metrics = self.raft.metrics();
-                let raft_metrics = raft_metrics.borrow_watched();
-                update_leader_gauges(self.raft, self.metrics, &raft_metrics);
-                self.update_lag_gauges(&raft_metrics);
-            }
-            let threshold = self.raft.timing.usual_checkpoint_bytes();
-            let (applied, checkpoint, membership) = {
-                let raft_metrics = self.raft.metrics();
-                let raft_metrics = raft_metrics.borrow_watched();
-                (
-                    raft_metrics.last_applied.map_or(0, |id| id.index),
-                    raft_metrics.snapshot.map(|id| id.index),
-                    raft_metrics.committed_membership_config.log_id().map(|id| id.index),
-                )
-            };
-            let has_new_members = checkpoint < membership && membership <= Some(applied);
-            let is_replay_long = self.is_replay_long(appended - trigger.covered_bytes);
-            let due_after = match self.space.state() {
-                _ if trigger.is_overdue(applied, checkpoint)
-                    || has_new_members
-                    || is_replay_long =>
-                {
-                    0
-                }
-                SpaceState::Enough if self.space.is_scarce() => threshold / LOW_SPACE_DIVISOR,
-                SpaceState::Enough
-                    if grown_bytes >= scaled(BUSY_BYTES)
-                        || planted(PlantedBug::StretchNeverEnds) =>
-                {
-                    self.raft.timing.busy_checkpoint_bytes(self.space.store_usage.get().dirty_bytes)
-                }
-                SpaceState::Enough => threshold,
-                SpaceState::Reserve | SpaceState::Exhausted => 0,
-            };
-            if (threshold..due_after).contains(&(appended - trigger.covered_bytes)) {
-                knobs::probe("checkpoint_postponed");
-            }
-            if trigger.is_due(appended, applied, checkpoint, due_after)
-                && self.raft.trigger().snapshot().await.is_err()
-            {
-                return;
-            }
-            let size = LogSize {
-                on_disk_bytes: on_disk,
-                checkpoint_bytes: threshold,
-                keep_entries: self.raft.timing.keep_entries,
-                state_bytes: self.space.store_usage.get().live_bytes,
-                free_bytes: self.space.free_bytes(),
-            };
-            let upto = purge::purge_index(
-                &self.raft.metrics().borrow_watched(),
-                &size,
-                self.raft.catch_ups(),
-            );
-            let upto = upto.and_then(|upto| self.space.log_hold.limit(upto, size.excess_bytes()));
-            if let Some(upto) = upto.filter(|_| upto > log.state().purged.map(|id| id.index))
-                && self.raft.trigger().purge_log(upto).await.is_err()
-            {
-                return;
-            }
+    let (mut trigger, mut counted_bytes) = (CheckpointTrigger::default(), 0);
+    loop {
+        context.next_tick(CHECK_INTERVAL).await;
+        let Some(log) = context.log.load_full() else { return };
+        if !context.is_running(&raft) {
+            return;
         }
-    }
-
-    /// Returns whether a restart would take too long to read `log_bytes` and to apply them.
-    fn is_replay_long(&self, log_bytes: u64) -> bool {
-        let Some(device) = self.reader.snapshot().device().cloned() else { return false };
-        let estimate =
-            device.time_to_transfer(log_bytes) + self.space.store_usage.get().replay_time;
-        let is_long = estimate.as_micros() as u64 >= scaled(MAX_REPLAY_TIME.as_micros() as u64);
-        if is_long {
-            knobs::probe("replay_bounded");
-        }
-        is_long
-    }
-
-    /// Updates the replication lag gauges, which only a leader has.
-    fn update_lag_gauges(&self, raft_metrics: &Metrics) {
-        let peers = &self.metrics.peers;
-        if raft_metrics.replication.is_none() {
-            return peers.forget_lag();
-        }
-        for (name, progress) in
-            peer_progress(raft_metrics, &members(&raft_metrics.membership_config))
+        let (appended, on_disk) = (log.appended_bytes(), log.file_bytes());
+        context.metrics.log_bytes.set(on_disk);
+        context.metrics.log_staged_bytes.set(log.staged_bytes() as u64);
+        let grown_bytes = appended.saturating_sub(counted_bytes);
+        context.metrics.log_appended_bytes.inc_by(grown_bytes);
+        counted_bytes = appended;
         {
-            peers.set_lag(&name, progress.lag);
+            // A partitioned leader gets no metrics change, so its loss of leadership is detected here.
+            let raft_metrics = raft.metrics();
+            let raft_metrics = raft_metrics.borrow_watched();
+            update_leader_gauges(&context, &raft_metrics);
+            update_lag_gauges(&context, &raft_metrics);
         }
+        let threshold = context.timing.usual_checkpoint_bytes();
+        let (applied, checkpoint, membership) = {
+            let raft_metrics = raft.metrics();
+            let raft_metrics = raft_metrics.borrow_watched();
+            (
+                raft_metrics.last_applied.map_or(0, |id| id.index),
+                raft_metrics.snapshot.map(|id| id.index),
+                raft_metrics.committed_membership_config.log_id().map(|id| id.index),
+            )
+        };
+        let has_new_members = checkpoint < membership && membership <= Some(applied);
+        let is_replay_long = is_replay_long(&context, appended - trigger.covered_bytes);
+        let due_after = match context.space.state() {
+            _ if trigger.is_overdue(applied, checkpoint) || has_new_members || is_replay_long => 0,
+            SpaceState::Enough if context.space.is_scarce() => threshold / LOW_SPACE_DIVISOR,
+            SpaceState::Enough
+                if grown_bytes >= scaled(BUSY_BYTES) || planted(PlantedBug::StretchNeverEnds) =>
+            {
+                context.timing.busy_checkpoint_bytes(context.space.store_usage.get().dirty_bytes)
+            }
+            SpaceState::Enough => threshold,
+            SpaceState::Reserve | SpaceState::Exhausted => 0,
+        };
+        if (threshold..due_after).contains(&(appended - trigger.covered_bytes)) {
+            knobs::probe("checkpoint_postponed");
+        }
+        if trigger.is_due(appended, applied, checkpoint, due_after)
+            && raft.trigger().snapshot().await.is_err()
+        {
+            return;
+        }
+        let size = LogSize {
+            on_disk_bytes: on_disk,
+            checkpoint_bytes: threshold,
+            keep_entries: context.timing.keep_entries,
+            state_bytes: context.space.store_usage.get().live_bytes,
+            free_bytes: context.space.free_bytes(),
+        };
+        let upto = purge::purge_index(&raft.metrics().borrow_watched(), &size, raft.catch_ups());
+        let upto =
+            upto.and_then(|upto| context.node().backup.log_hold.limit(upto, size.excess_bytes()));
+        if let Some(upto) = upto.filter(|_| upto > log.state().purged.map(|id| id.index))
+            && raft.trigger().purge_log(upto).await.is_err()
+        {
+            return;
+        }
+    }
+}
+
+/// Returns whether a restart would take too long to read `log_bytes` and to apply them.
+fn is_replay_long(context: &Context, log_bytes: u64) -> bool {
+    let Some(device) = context.reader.snapshot().device().cloned() else { return false };
+    let estimate = device.time_to_transfer(log_bytes) + context.space.store_usage.get().replay_time;
+    let is_long = estimate.as_micros() as u64 >= scaled(MAX_REPLAY_TIME.as_micros() as u64);
+    if is_long {
+        knobs::probe("replay_bounded");
+    }
+    is_long
+}
+
+/// Updates the replication lag gauges, which only a leader has.
+fn update_lag_gauges(context: &Context, raft_metrics: &Metrics) {
+    let peers = &context.metrics.peers;
+    if raft_metrics.replication.is_none() {
+        return peers.forget_lag();
+    }
+    for (name, progress) in peer_progress(raft_metrics, &members(&raft_metrics.membership_config)) {
+        peers.set_lag(&name, progress.lag);
     }
 }
 

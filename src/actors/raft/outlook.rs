@@ -95,7 +95,7 @@ pub(super) async fn own(context: &Context, depth: Depth) -> Outlook {
         return examine(context, depth).await;
     }
     let arrived = Instant::now();
-    let mut last = context.peers.sources.outlook.lock().await;
+    let mut last = context.node().restart.outlook.lock().await;
     if let Some((completed, outlook)) = &*last {
         let is_recent = depth == Depth::Periodic && completed.elapsed() < MAX_PERIODIC_AGE;
         if *completed > arrived || is_recent && *outlook == Outlook::default() {
@@ -144,7 +144,9 @@ impl Probes<'_> {
         has_other_members: bool,
     ) -> Result<BTreeMap<NodeId, String>, String> {
         let (peers, is_thorough) = (&self.context.peers, depth == Depth::Restart);
-        let Some(check) = peers.sources.start_check.get() else { return Ok(BTreeMap::new()) };
+        let Some(check) = self.context.node().restart.check.lock().clone() else {
+            return Ok(BTreeMap::new());
+        };
         let next = match timeout(PROBE_TIMEOUT, check(is_thorough)).await {
             Ok(next) => next?,
             Err(_) if is_thorough => return Err(UNFINISHED.into()),
@@ -166,7 +168,8 @@ impl Probes<'_> {
 
     async fn dial_voters(&self, dialer: &Dialer) -> Outlook {
         let results = join_all(self.voters.iter().map(|voter| self.dial(dialer, voter))).await;
-        let (mut outlook, fsync) = (Outlook::default(), *self.context.space.log_fsyncs.borrow());
+        let (mut outlook, fsync) =
+            (Outlook::default(), *self.context.node().disks.log_fsyncs.borrow());
         for (voter, result) in self.voters.iter().zip(results) {
             match result {
                 Ok(round_trip) if round_trip + fsync < self.context.timing.vote_timeout() => {}

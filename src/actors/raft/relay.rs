@@ -25,7 +25,7 @@ pub(crate) fn new(context: &Arc<Context>) -> Relay {
         let sender = sender.clone();
         Box::pin(async move { Ok(sender.send(request).await) })
     });
-    Relay::new(outgoing, context.peers.relay_handler.clone())
+    Relay::new(outgoing, context.node().relay_handler.clone())
 }
 
 /// Handles [`Request::Relayed`].
@@ -35,7 +35,7 @@ pub(super) async fn serve(
 ) -> Result<Response, RequestError> {
     // The caller's membership has been checked only if Raft is running.
     context.raft()?;
-    request.answer_with(&context.peers.relay_handler).await.map(Response::Relayed)
+    request.answer_with(&context.node().relay_handler).await.map(Response::Relayed)
 }
 
 struct Sender {

@@ -17,7 +17,6 @@ use tokio::time::{Instant, timeout};
 use super::batching::propose::RaftHandle;
 use super::context::Context;
 use super::format::decode_entry;
-use super::instance::Instance;
 use super::state_machine::{committed, stored_members};
 use super::types::{self, StoredMembership};
 use crate::actors::messages::Member;
@@ -53,28 +52,25 @@ pub(crate) async fn run(context: &Context) {
 
 /// Clears the backlog once this node has applied everything that was committed at some time after its start.
 pub(super) async fn clear_backlog(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    let Context { applied, hindrance, .. } = &*context;
-    let raft = Instance::new(&context, &raft);
-    let mut applied = applied.clone();
-    while raft.is_running() {
-        if raft.staleness().is_some() {
+    let mut applied = context.applied.clone();
+    while context.is_running(&raft) {
+        if context.staleness().is_some() {
             // The requests that have waited need the clock offset of the state that has just arrived.
             context.load_log_clock();
-            return hindrance.set_backlog(Backlog::Nothing);
+            return context.hindrance.set_backlog(Backlog::Nothing);
         }
         tokio::select! {
             biased;
             Ok(()) = applied.changed() => {}
-            () = raft.next_tick(raft.timing.retry_pause()) => {}
+            () = context.next_tick(context.timing.retry_pause()) => {}
         }
     }
 }
 
 /// Logs the progress until this node is ready for the first time.
 pub(super) async fn log_catch_up(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    let raft = Instance::new(&context, &raft);
     let (started, mut logged_at) = (Instant::now(), Instant::now());
-    while raft.is_running() {
+    while context.is_running(&raft) {
         if context.status().not_ready.is_empty() {
             return log::info!("caught up with the cluster after {:.1?}", started.elapsed());
         }
@@ -87,7 +83,7 @@ pub(super) async fn log_catch_up(context: Arc<Context>, raft: Arc<RaftHandle>) {
             logged_at = Instant::now();
             log::info!("catching up: {remaining} committed entries are not applied yet");
         }
-        raft.next_tick(raft.timing.heartbeat_interval).await;
+        context.next_tick(context.timing.heartbeat_interval).await;
     }
 }
 
@@ -144,8 +140,7 @@ async fn replay(context: &Context, log: &Log) -> io::Result<Backlog> {
     let is_complete = rest.is_empty() && log.committed().is_none_or(|id| id.index < known.end);
     let (state, own) = (context.reader.snapshot(), context.own_id());
     // A founder has no rules until it has applied the entry that creates root.
-    let awaits_root =
-        state.applied().is_none() && context.peers.sources.root_password.get().is_some();
+    let awaits_root = state.applied().is_none() && context.node().root_password.is_some();
     let mut has_joined = standing == Standing::Founder && !awaits_root
         || stored_members(&state)?.iter().any(|member| member.node_id == own)
         || state.was_removed(own).map_err(io::Error::other)?;

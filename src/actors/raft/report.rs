@@ -1,39 +1,21 @@
 //! A member's report on itself, for the quorum check ([`super::survey`]) and the health of the cluster.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, MutexGuard, OnceLock};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use actix::Recipient;
-use arc_swap::ArcSwapOption;
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::context::Context;
 use super::members::admin::{Admin, Peer};
-use super::members::bootstrap::RootPassword;
-use super::members::lineage::Findings;
-use super::outlook::{Outlook, StartCheck};
 use super::read::wait_applied;
 use crate::actors::messages::diagnostics::{Backlog, StorageState};
-use crate::actors::messages::internal::ProbeDisk;
-use crate::actors::peer::handshake::PeerInfo;
-use crate::actors::storage::ProbeStoreDisk;
 use crate::metrics::{BackupState, BackupStatus, ReachedLimit};
-use crate::sync::Mutex;
 use crate::types::{AlarmKind, NodeId};
 
 /// The time within which a disk must complete an fsync, and a leader must apply what is committed.
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
-
-/// The period over which elections are counted, and the most that are.
-const ELECTION_WINDOW: Duration = Duration::from_secs(600);
-const MAX_ELECTIONS: usize = 100;
-
-/// The number of processes whose timelines are recognized.
-const MAX_BACKUP_WRITERS: usize = 256;
 
 /// The state of one member. It travels as JSON, so that a later release can add fields.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -107,137 +89,37 @@ pub(crate) struct Leadership {
     pub recent_elections: usize,
 }
 
-/// The sources of a report that lie outside Raft.
-#[derive(Default)]
-pub(crate) struct Sources {
-    pub log: OnceLock<Recipient<ProbeDisk>>,
-    pub store_disk: OnceLock<Recipient<ProbeStoreDisk>>,
-    pub backup_location: OnceLock<String>,
-    pub backup_writer: OnceLock<u32>,
-    /// Those of the members, newest first.
-    backup_writers: Mutex<VecDeque<u32>>,
-    pub key_id: OnceLock<String>,
-    pub root_password: OnceLock<RootPassword>,
-    pub recovery: watch::Sender<Findings>,
-    /// The description of the cluster that has superseded this one.
-    pub successor: watch::Sender<Option<String>>,
-    /// Those of the eventually consistent store that runs alongside this node.
-    pub eventual: OnceLock<Arc<Sources>>,
-    pub start_check: OnceLock<StartCheck>,
-    /// The last member of a cluster that dialed this node while it belonged to none.
-    pub foreign_caller: ArcSwapOption<PeerInfo>,
-    /// The last outlook, and the time of its completion.
-    pub(super) outlook: tokio::sync::Mutex<Option<(Instant, Outlook)>>,
-    /// The last term of the running Raft instance, or of the one before it.
-    pub(super) last_term: AtomicU64,
-    backup: ArcSwapOption<BackupStatus>,
-    probe_turn: Arc<tokio::sync::Mutex<()>>,
-    store_probe_turn: Arc<tokio::sync::Mutex<()>>,
-    /// Newest first.
-    elections: Mutex<VecDeque<Instant>>,
-}
-
-impl Sources {
-    pub(super) fn note_election(&self) {
-        let mut elections = self.elections();
-        elections.push_front(Instant::now());
-        elections.truncate(MAX_ELECTIONS);
-    }
-
-    pub(super) fn note_backup_writer(&self, writer: u32) {
-        let mut writers = self.backup_writers.lock();
-        writers.retain(|known| *known != writer);
-        writers.push_front(writer);
-        writers.truncate(MAX_BACKUP_WRITERS);
-    }
-
-    /// Returns whether a timeline with this random number is known to be of this cluster, and not of a copy.
-    pub fn knows_backup_writer(&self, writer: u32) -> bool {
-        let writers = self.backup_writers.lock();
-        self.backup_writer.get() == Some(&writer) || writers.contains(&writer)
-    }
-
-    fn elections(&self) -> MutexGuard<'_, VecDeque<Instant>> {
-        self.elections.lock()
-    }
-
-    /// Waits for an fsync of the log's disk. Any counts, since the one that this requests may queue behind several.
-    async fn probe_disk(&self, mut fsyncs: watch::Receiver<Duration>) -> Result<Duration, String> {
-        let requested = async {
-            let _turn = self.probe_turn.clone().lock_owned().await;
-            self.log.get()?.send(ProbeDisk { _turn, sent_at: Instant::now() }).await.ok()
-        };
-        let probe = async {
-            tokio::select! {
-                biased;
-                result = requested => result,
-                Ok(()) = fsyncs.changed() => Some(Ok(*fsyncs.borrow())),
-            }
-        };
-        match timeout(PROBE_TIMEOUT, probe).await {
-            Ok(Some(result)) => result.map_err(|error| error.to_string()),
-            Ok(None) => Err("it is shutting down".into()),
-            Err(_) => Err(format!("its disk has not completed an fsync within {PROBE_TIMEOUT:?}")),
-        }
-    }
-}
-
 impl Context {
     pub(crate) fn set_backup(&self, status: BackupStatus) {
         self.metrics.set_backup(&status);
-        self.peers.sources.backup.store(Some(Arc::new(status)));
+        *self.node().backup.status.lock() = Some(status);
     }
 
     pub(crate) fn storage_state(&self) -> StorageState {
-        let sources = &self.peers.sources;
+        let node = self.node();
         StorageState {
             oldest_revision: self.reader.snapshot().oldest_revision(),
             quota_bytes: self.space.quota.limit_bytes(),
             is_over_quota: self.space.quota.is_reached(),
             is_full: self.is_full(),
             full_peers: self.space.peer_disks.full(),
-            backup: sources.backup.load().as_deref().cloned(),
-            key_id: sources.key_id.get().cloned(),
-            compression: Some(self.space.compression.get()),
+            backup: node.backup.status.lock().clone(),
+            key_id: node.backup.key_id.clone(),
+            compression: Some(node.disks.store.compression.lock().clone()),
         }
-    }
-
-    /// Returns why the disk of the store does not work. A checkpoint in progress stands in for the probe.
-    async fn probe_store_disk(&self) -> Option<String> {
-        let (sources, disk) = (&self.peers.sources, &self.space.store_disk);
-        let probe = async {
-            let _turn = sources.store_probe_turn.clone().lock_owned().await;
-            // The limit is shorter than the wait, so that a probe that hangs is overdue by the end of that.
-            let message =
-                ProbeStoreDisk { space: self.space.clone(), limit: PROBE_TIMEOUT * 9 / 10, _turn };
-            sources.store_disk.get().filter(|_| !disk.is_busy())?.send(message).await.ok()?.err()
-        };
-        let error =
-            timeout(PROBE_TIMEOUT, probe).await.ok().flatten().map(|error| error.to_string());
-        error.or_else(|| {
-            disk.is_overdue().then(|| "an fsync or a checkpoint does not complete".into())
-        })
-    }
-
-    /// Returns whether the disk of the log or of the store fails a probe.
-    pub(super) async fn has_failing_disk(&self) -> bool {
-        let log = self.peers.sources.probe_disk(self.space.log_fsyncs.subscribe());
-        let (log, store_error) = tokio::join!(biased; log, self.probe_store_disk());
-        log.is_err() || store_error.is_some()
     }
 
     /// Tests this node's disks, and describes the node. Takes at most [`PROBE_TIMEOUT`].
     pub(crate) async fn report(self: &Arc<Self>) -> Report {
-        let sources = &self.peers.sources;
-        let probe = sources.probe_disk(self.space.log_fsyncs.subscribe());
-        let (probe, store_disk_error, leadership) =
-            tokio::join!(biased; probe, self.probe_store_disk(), self.report_as_leader());
-        let (status, stall) = (self.status(), self.peers.stalls.own());
+        let node = self.node();
+        let (probe, store_disk_error, leadership) = tokio::join!(biased; node.disks.probe_log(), node.disks.probe_store(&self.space.disk), self.report_as_leader());
+        let (status, stall) = (self.status(), self.node().stalls.own());
         let (quota, cluster_id) = (&self.space.quota, self.identity.borrow().cluster_id);
         let seconds_until =
             |at: u64| (at > 0).then(|| at as i64 - (self.clock.unix_ms() / 1_000) as i64);
-        let old_members = sources.recovery.borrow().old_members();
-        let is_recovery_provisional = sources.recovery.borrow().is_provisional;
+        let backup = node.backup.status.lock().clone();
+        let old_members = node.recovery.findings.borrow().old_members();
+        let is_recovery_provisional = node.recovery.findings.borrow().is_provisional;
         Report {
             release: env!("CARGO_PKG_VERSION").into(),
             participates: self.raft().is_ok(),
@@ -261,22 +143,14 @@ impl Context {
             old_members,
             is_recovery_provisional,
             is_corrupt: self.is_damaged(),
-            backup_location: sources.backup_location.get().cloned(),
-            backup_writer: sources.backup_writer.get().copied(),
-            standby_backup: sources
-                .backup
-                .load()
-                .as_deref()
-                .filter(|it| matches!(it.state, BackupState::Standby))
-                .cloned(),
-            key_id: sources.key_id.get().cloned(),
-            eventual_backup: sources
-                .eventual
-                .get()
-                .and_then(|it| it.backup.load().as_deref().cloned()),
+            backup_location: node.backup.location.clone(),
+            backup_writer: node.backup.writer,
+            standby_backup: backup.filter(|it| matches!(it.state, BackupState::Standby)),
+            key_id: node.backup.key_id.clone(),
+            eventual_backup: node.backup.eventual_status.lock().lock().clone(),
             certificate_seconds: seconds_until(self.metrics.tls_expires_seconds.get()),
             is_open_despite_password: self.hindrance.backlog() == Backlog::Nothing
-                && sources.root_password.get().is_some_and(|it| it.access.borrow().is_open()),
+                && node.root_password.as_ref().is_some_and(|it| it.access.borrow().is_open()),
             reached_limits: self.metrics.reached_limits(Instant::now().into_std()),
             unix_ms: Some(self.clock.unix_ms()),
             renewal_seconds: seconds_until(self.metrics.tls_renew_by_seconds.get()),
@@ -290,7 +164,7 @@ impl Context {
         let acknowledges =
             |peer: &&Peer| peer.silent_for.min(self.led_for()) <= admin.response_timeout();
         let applied = wait_applied(self, status.commit_index, Instant::now() + PROBE_TIMEOUT).await;
-        let sources = &self.peers.sources;
+        let node = self.node();
         let leadership = Leadership {
             voters: peers.iter().filter(|it| it.member.voter).map(|it| it.member.node_id).collect(),
             is_joint: admin.is_joint(),
@@ -298,10 +172,8 @@ impl Context {
             completes_writes: applied.is_ok(),
             quorum_lacks_space: self.space.peer_disks.quorum_lacks_space(),
             alarms: self.etcd.borrow().alarms.iter().map(|it| (it.kind, it.node_id)).collect(),
-            backup: sources.backup.load().as_deref().cloned(),
-            recent_elections: sources
-                .elections()
-                .partition_point(|at| at.elapsed() < ELECTION_WINDOW),
+            backup: node.backup.status.lock().clone(),
+            recent_elections: node.elections.count_recent(),
         };
         Some((status.term, leadership))
     }

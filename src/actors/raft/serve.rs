@@ -182,7 +182,7 @@ impl PeerService {
                 self.write(info, Some((connection, number)), write, tracking).await
             }
             Request::Withdraw { number } => {
-                self.context.peers.write_queue.withdrawals.withdraw((info.node_id, number));
+                self.context.node().write_queue.withdrawals.withdraw((info.node_id, number));
                 Ok(Response::Done)
             }
             Request::ReadDelayed { index } => backpressure::serve(&self.context, index),

@@ -71,7 +71,7 @@ impl Survey {
             if let Answer::Report(report) = &answer
                 && let Some(writer) = report.backup_writer
             {
-                context.peers.sources.note_backup_writer(writer);
+                context.node().backup.note_writer(writer);
             }
             if let Answer::Report(report) = &answer
                 && let Some(unix_ms) = report.unix_ms

@@ -8,6 +8,7 @@ mod forward;
 mod forwarded;
 pub(super) mod probe;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -23,6 +24,7 @@ use crate::actors::messages::{
     Consistency, Destination, Origin, Read, RequestError, Write, request_id_for_log,
 };
 use crate::metrics::InFlight;
+use crate::types::Operation;
 use crate::types::{Command, FIRST_LEVEL, Level, Outcome, since};
 
 /// The time in which a leader normally raises the protocol level after the last member was upgraded.
@@ -198,6 +200,19 @@ async fn attempt(
     }
 }
 
+impl Context {
+    /// Proposes an operation of this node, if it is the leader, and waits for the outcome.
+    pub(super) async fn submit(
+        &self,
+        raft: &Arc<RaftHandle>,
+        operation: Operation,
+        timeout: Duration,
+    ) -> Attempt {
+        let write = Write { operation, request_id: None, timeout, forward: false, trace: None };
+        propose(self, raft, &write, Instant::now() + timeout).await
+    }
+}
+
 /// Proposes a write on this node, which believes that it is the leader.
 pub async fn propose(
     context: &Context,
@@ -215,7 +230,7 @@ async fn propose_tagged(
     tag: Option<ProposalTag>,
     deadline: Instant,
 ) -> Attempt {
-    context.peers.write_queue.set_destination(Destination::OwnLog);
+    context.node().write_queue.set_destination(Destination::OwnLog);
     let has_alarm = context.etcd.borrow().has_no_space();
     if let Some(refusal) = context.space.refuses(&write.operation, has_alarm) {
         return Attempt::Refused(refusal);
@@ -231,7 +246,7 @@ async fn propose_tagged(
     let command = super::planted::alter_command(context, command);
     let proposed = Instant::now();
     let _pending = InFlight::new(&context.metrics.proposals_pending);
-    let queue = &context.peers.write_queue;
+    let queue = &context.node().write_queue;
     let transit = queue.begin_transit(&write.operation, || queue.commit_latency());
     let attempt = raft.propose_tagged(command, tag, deadline).await;
     if let Attempt::Done(_) = attempt {

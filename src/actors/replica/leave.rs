@@ -72,7 +72,7 @@ impl Core {
         }
         if gate.is_none() {
             log::warn!("leaving by force: the other members may lack writes of this node");
-            gate = timeout(limit, self.env.mode.write_gate.clone().write_owned()).await.ok();
+            gate = timeout(limit, self.parts.write_gate.clone().write_owned()).await.ok();
         }
         let result = self.separate().await;
         drop(gate);
@@ -96,7 +96,7 @@ impl Core {
     }
 
     async fn attempt_handover(&self) -> Option<ClosedGate> {
-        let gate = self.env.mode.write_gate.clone().write_owned().await;
+        let gate = self.parts.write_gate.clone().write_owned().await;
         // A write that has timed out may still be in the log. This step is applied after it.
         self.commit_step(Step::Members(Members::default())).await.ok()?;
         // During a full resync, the version vector omits writes that this node has.

@@ -96,7 +96,7 @@ impl Core {
     }
 
     pub fn publish_state(&self, replica: &Replica) {
-        self.env.mode.set_state(match self.node_state.get() {
+        self.parts.set_state(match self.node_state.get() {
             state @ (Syncing | Standalone) => state,
             _ if replica.is_apart => Left,
             Alone if self.may_be_wiped() && self.started.elapsed() < FOUNDING_TIME => Founding,
@@ -111,7 +111,7 @@ impl Core {
 
     /// Returns whether this node is fetching its first copy of the store.
     pub fn is_fetching(&self) -> bool {
-        matches!(self.env.mode.state(), Syncing | Fetching)
+        matches!(self.parts.state(), Syncing | Fetching)
     }
 
     /// Returns whether streamed writes must be ignored, because the first scan fetches them at the configured pace.
@@ -126,7 +126,7 @@ impl Core {
         ours: &StoreIds,
         theirs: &StoreIds,
     ) -> Result<(), String> {
-        if self.env.mode.state() == Member && ours == theirs {
+        if self.parts.state() == Member && ours == theirs {
             return Ok(());
         }
         let _transition = self.transition.lock().await;
@@ -184,7 +184,7 @@ impl Core {
         let is_replacement = is_older_store
             && self.now_ms().saturating_sub(self.joined_ms.get()) < REPLACEMENT_AGE_MS
             && self.raft_cluster_id.get().is_none();
-        let is_unlinked = match self.env.mode.state() {
+        let is_unlinked = match self.parts.state() {
             Alone | Founding => is_replacement || self.may_be_wiped(),
             Member => is_replacement,
             _ => false,
@@ -234,7 +234,7 @@ impl Core {
             false if has_reached_any => SeedsReached::Some,
             false => SeedsReached::None,
         };
-        self.env.mode.join_failures.store(failures.into());
+        self.parts.join_failures.store(failures.into());
         self.advance_state().await;
     }
 

@@ -50,13 +50,13 @@ impl Core {
     /// handover relies on the two being simultaneous.
     pub async fn report(&self, depth: Depth) -> String {
         let mut report = match &self.local.diagnostics {
-            Some(node) => node.clone().replica_report(self.env.mode.clone(), depth).await,
+            Some(node) => node.clone().replica_report(self.parts.clone(), depth).await,
             None => ReplicaReport::default(),
         };
         let has_left = self.state().is_ok_and(|(_, replica)| replica.is_apart);
         report.is_leaving =
-            has_left || self.is_leaving.get() || self.env.mode.write_gate.try_read().is_err();
-        report.may_lack_keys = self.env.mode.state() != NodeState::Member;
+            has_left || self.is_leaving.get() || self.parts.write_gate.try_read().is_err();
+        report.may_lack_keys = self.parts.state() != NodeState::Member;
         serde_json::json!(report).to_string()
     }
 

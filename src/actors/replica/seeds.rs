@@ -47,8 +47,8 @@ impl Core {
             contacts.retain(|to, _| targets.contains(to));
             self.call_seeds(&targets, &mut contacts).await;
             self.publish_contacts(&targets, &contacts).await;
-            let awaits_seed = self.env.mode.state() != NodeState::Member
-                && !self.env.mode.join_failures.load().is_empty();
+            let awaits_seed = self.parts.state() != NodeState::Member
+                && !self.parts.join_failures.load().is_empty();
             tokio::select! {
                 biased;
                 () = sleep(backoff) => {}

@@ -21,16 +21,16 @@ pub(crate) struct StoreUsage {
     pub compactions: u64,
 }
 
-/// A value that the storage actor updates and others read.
+/// The usage, which the storage actor updates and others read.
 #[derive(Default)]
-pub(crate) struct Shared<T>(Mutex<T>);
+pub(crate) struct SharedUsage(Mutex<StoreUsage>);
 
-impl<T: Clone> Shared<T> {
-    pub fn get(&self) -> T {
-        self.0.lock().clone()
+impl SharedUsage {
+    pub fn get(&self) -> StoreUsage {
+        *self.0.lock()
     }
 
-    pub fn update(&self, change: impl FnOnce(&mut T)) {
+    pub fn update(&self, change: impl FnOnce(&mut StoreUsage)) {
         change(&mut self.0.lock());
     }
 }

@@ -7,8 +7,9 @@ use std::time::Duration;
 use actix::prelude::*;
 use tokio::sync::OwnedMutexGuard;
 
+use super::StoreStatus;
 use crate::actors::messages::internal::Close;
-use crate::actors::space::Space;
+use crate::storage::disk::Disk;
 use crate::storage::engine::{Checkpoint, CheckpointDone};
 use crate::storage::error::StorageError;
 
@@ -24,14 +25,15 @@ pub struct CheckpointActor;
 pub(super) struct WriteCheckpoint {
     pub checkpoint: Checkpoint,
     pub dirty_bytes: u64,
-    pub space: Arc<Space>,
+    pub status: Arc<StoreStatus>,
 }
 
 /// A request to test the store's disk, which is overdue after `limit`.
 #[derive(Message)]
 #[rtype(result = "io::Result<()>")]
 pub(crate) struct ProbeStoreDisk {
-    pub space: Arc<Space>,
+    pub disk: Arc<dyn Disk>,
+    pub status: Arc<StoreStatus>,
     pub limit: Duration,
     /// Held until the probe ends, so that probes do not accumulate in the mailbox.
     pub _turn: OwnedMutexGuard<()>,
@@ -46,7 +48,7 @@ impl Handler<WriteCheckpoint> for CheckpointActor {
 
     fn handle(&mut self, message: WriteCheckpoint, _: &mut Self::Context) -> Self::Result {
         let limit = BASE_TIMEOUT + Duration::from_secs(message.dirty_bytes / MIN_BYTES_PER_SECOND);
-        message.space.store_disk.watch(limit, || message.checkpoint.write())
+        message.status.watch_disk(limit, || message.checkpoint.write())
     }
 }
 
@@ -54,7 +56,7 @@ impl Handler<ProbeStoreDisk> for CheckpointActor {
     type Result = io::Result<()>;
 
     fn handle(&mut self, probe: ProbeStoreDisk, _: &mut Self::Context) -> Self::Result {
-        probe.space.store_disk.watch(probe.limit, || probe.space.disk.probe_store_disk())
+        probe.status.watch_disk(probe.limit, || probe.disk.probe_store_disk())
     }
 }
 

@@ -8,7 +8,6 @@ use tokio::sync::oneshot;
 
 use super::StorageActor;
 use crate::actors::space::{Quota, is_near_quota};
-use crate::api::cluster::CompressionStatus;
 use crate::knobs;
 use crate::storage::error::StorageError;
 use crate::storage::kv::Recompression;
@@ -65,7 +64,7 @@ impl Progress {
 impl StorageActor {
     /// Begins the recompression, unless there is nothing to do.
     pub(super) fn begin_recompression(&mut self, ctx: &mut Context<Self>) {
-        self.space.compression.update(|status| status.error = None);
+        self.status.compression.lock().error = None;
         match self.kv.begin_recompression() {
             Ok(None) => {}
             Ok(Some(_)) if self.space.is_scarce() => self.report_interruption(&Interruption::Space),
@@ -94,19 +93,17 @@ impl StorageActor {
         let ratio = size.map(|_| plain_bytes.max(1) as f64 / stored_bytes.max(1) as f64);
         self.metrics.compression_ratio.set(ratio.unwrap_or(f64::NAN));
         self.metrics.compression_saved_bytes.set(plain_bytes.saturating_sub(stored_bytes));
-        self.space.compression.update(|status| {
-            status.ratio = ratio.map(|ratio| (ratio * 100.0).round() / 100.0);
-            (status.plain_bytes, status.stored_bytes) = (plain_bytes, stored_bytes);
-        });
+        let mut status = self.status.compression.lock();
+        status.ratio = ratio.map(|ratio| (ratio * 100.0).round() / 100.0);
+        (status.plain_bytes, status.stored_bytes) = (plain_bytes, stored_bytes);
     }
 
     /// Publishes the parts of [`CompressionStatus`] that writes do not change.
     pub(super) fn publish_dictionaries(&self) {
         let count = self.kv.reader().snapshot().dictionary_count();
-        self.space.compression.update(|status: &mut CompressionStatus| {
-            self.kv.compression().name().clone_into(&mut status.setting);
-            status.dictionaries = count.map_or(status.dictionaries, |count| count as u64);
-        });
+        let mut status = self.status.compression.lock();
+        self.kv.compression().name().clone_into(&mut status.setting);
+        status.dictionaries = count.map_or(status.dictionaries, |count| count as u64);
     }
 
     fn prepare_step(&mut self, job: Recompression, ctx: &mut Context<Self>) {
@@ -132,7 +129,7 @@ impl StorageActor {
             return Err(Interruption::Space);
         }
         progress.growth_bytes += job.growth_bytes();
-        let dictionaries = self.space.compression.get().dictionaries;
+        let dictionaries = self.status.compression.lock().dictionaries;
         if !progress.fits_quota(&job, &self.space.quota, dictionaries) {
             return Err(Interruption::Quota);
         }
@@ -167,6 +164,6 @@ impl StorageActor {
     fn report_interruption(&self, cause: &Interruption) {
         knobs::probe("recompression_interrupted");
         log::warn!("the compaction leaves some values as they are: {cause}");
-        self.space.compression.update(|status| status.error = Some(cause.to_string()));
+        self.status.compression.lock().error = Some(cause.to_string());
     }
 }

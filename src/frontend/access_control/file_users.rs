@@ -12,7 +12,7 @@ use rcgen::KeyPair;
 use tokio::sync::watch;
 
 use super::tokens::{key_from_seed, table_key};
-use crate::actors::messages::replica::{Mode, UsersFileStatus};
+use crate::actors::messages::replica::{ReplicaParts, UsersFileStatus};
 use crate::frontend::Frontend;
 use crate::types::{Access, Token, TokenHash, TokenKind, User};
 
@@ -23,7 +23,7 @@ pub struct FileUsers {
     rules: watch::Sender<Arc<Access>>,
     /// The current cluster secret, and the previous one during a rotation.
     secrets: Vec<Bytes>,
-    mode: Arc<Mode>,
+    parts: Arc<ReplicaParts>,
 }
 
 impl Frontend {
@@ -31,8 +31,8 @@ impl Frontend {
     #[doc(hidden)]
     pub fn use_file_users(&mut self, rules: Access) -> FileUsers {
         let secrets = secrets_of(self);
-        let mode = self.gateway.replica.as_ref().map(|it| it.mode.clone()).unwrap_or_default();
-        let users = FileUsers { rules: watch::Sender::default(), secrets, mode };
+        let parts = self.gateway.replica.as_ref().map(|it| it.parts().clone()).unwrap_or_default();
+        let users = FileUsers { rules: watch::Sender::default(), secrets, parts };
         users.apply(rules);
         (self.security.access, self.has_users_file) = (users.rules.subscribe(), true);
         users
@@ -55,19 +55,21 @@ impl FileUsers {
         }
         rules.epoch = self.rules.borrow().epoch + 1;
         self.rules.send_replace(Arc::new(rules));
-        self.mode.users_file.store(UsersFileStatus { digest, ..UsersFileStatus::default() }.into());
+        self.parts
+            .users_file
+            .store(UsersFileStatus { digest, ..UsersFileStatus::default() }.into());
     }
 
     /// Keeps the rules, and reports in the node's health that the file is invalid.
     pub fn report_error(&self, error: String) {
-        let status = UsersFileStatus::clone(&self.mode.users_file.load());
-        self.mode.users_file.store(UsersFileStatus { error: Some(error), ..status }.into());
+        let status = UsersFileStatus::clone(&self.parts.users_file.load());
+        self.parts.users_file.store(UsersFileStatus { error: Some(error), ..status }.into());
     }
 
     /// Reports the probable mistakes of the rules in force in the node's health.
     pub fn report_warnings(&self, warnings: Vec<String>) {
-        let status = UsersFileStatus::clone(&self.mode.users_file.load());
-        self.mode.users_file.store(UsersFileStatus { warnings, ..status }.into());
+        let status = UsersFileStatus::clone(&self.parts.users_file.load());
+        self.parts.users_file.store(UsersFileStatus { warnings, ..status }.into());
     }
 }
 

@@ -1,6 +1,7 @@
 //! The membership endpoints of an eventually consistent store, `/members…`, and `/health`.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use actix_web::HttpRequest;
 use actix_web::http::{Method, StatusCode};
@@ -166,11 +167,11 @@ pub async fn health(replicas: &Replicas, state: &Frontend) -> Result<String, Req
     let mode = mode_name(replicas, state);
     let member_count = members(replicas).await.map_err(|_| RequestError::closing())?.len().max(1);
     let node_id = &state.options.node_name;
-    let (status, cause) = match Restriction::of(replicas.mode.state())
+    let (status, cause) = match Restriction::of(replicas.parts().state())
         .filter(|it| it.status != "ok")
     {
         Some(restriction) => (restriction.status, Some(restriction.cause)),
-        None if replicas.mode.is_behind() => (
+        None if replicas.parts().is_behind.load(Ordering::Acquire) => (
             "behind",
             Some(
                 "is missing writes of other members because its disk was full; it catches up once it has space",

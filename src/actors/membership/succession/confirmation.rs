@@ -283,7 +283,7 @@ impl Confirmation {
     }
 
     fn publish(&self, change: impl FnOnce(&mut Findings)) {
-        self.admin.context().peers.sources.recovery.send_modify(change);
+        self.admin.context().node().recovery.findings.send_modify(change);
     }
 }
 

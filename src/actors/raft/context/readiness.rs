@@ -19,7 +19,7 @@ pub(super) fn reasons(
     let mut reasons = Vec::new();
     reasons.extend(non_participation_reason(identity.standing).map(str::to_owned));
     reasons.extend(context.hindrance.get(identity.cluster_id));
-    reasons.extend(context.peers.stalls.own().map(|why| format!("this node has stalled: {why}")));
+    reasons.extend(context.node().stalls.own().map(|why| format!("this node has stalled: {why}")));
     if let Err(fatal) = &metrics.running_state {
         reasons.push(format!("Raft stopped: {fatal}"));
     }

@@ -15,17 +15,14 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::actors::messages::{Member, RequestError};
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
-use crate::actors::raft::instance::Instance;
 use crate::actors::raft::members::admin::peer_node;
-use crate::actors::raft::replication::peers::{Peers, ask};
+use crate::actors::raft::replication::peers::ask;
 use crate::actors::raft::rpc::{Request, Response};
-use crate::actors::space::Space;
 use crate::knobs;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::log::Lsn;
@@ -81,44 +78,36 @@ struct Position {
 }
 
 impl Position {
-    fn of(applied: &watch::Receiver<u64>, raft: &RaftHandle, space: &Space) -> Position {
+    fn of(context: &Context, raft: &RaftHandle) -> Position {
         let completed_end =
             raft.metrics().borrow_watched().last_applied.map_or(0, |id| id.index + 1);
-        let warm_up_steps = space.store_usage.get().awaited_warm_up_steps;
-        Position { visible_end: *applied.borrow(), completed_end, warm_up_steps }
+        let warm_up_steps = context.space.store_usage.get().awaited_warm_up_steps;
+        Position { visible_end: *context.applied.borrow(), completed_end, warm_up_steps }
     }
 }
 
 /// Monitors the progress of the store until this Raft instance stops.
 pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    let task = StoreMonitor {
-        raft: Instance::new(&context, &raft),
-        applied: &context.applied,
-        peers: &context.peers,
-        space: &context.space,
-    };
-    task.run().await;
+    StoreMonitor { context: &context, raft: &raft }.run().await;
 }
 
 /// The task that watches the progress of the store.
 struct StoreMonitor<'a> {
-    raft: Instance<'a>,
-    applied: &'a watch::Receiver<u64>,
-    peers: &'a Peers,
-    space: &'a Space,
+    context: &'a Context,
+    raft: &'a Arc<RaftHandle>,
 }
 
 impl StoreMonitor<'_> {
     async fn run(&self) {
-        while self.raft.is_running() {
-            let position = Position::of(self.applied, &self.raft, self.space);
+        while self.context.is_running(self.raft) {
+            let position = Position::of(self.context, self.raft);
             let committed_end =
                 self.raft.metrics().borrow_watched().local_committed.map_or(0, |id| id.index + 1);
             let wait = Wait { task: self, position, since: Instant::now() };
             if committed_end <= position.completed_end
                 || planted(PlantedBug::StalledStoreKeepsLeading)
             {
-                self.raft.next_tick(CHECK_INTERVAL).await;
+                self.context.next_tick(CHECK_INTERVAL).await;
             } else if wait.becomes_stall(committed_end).await {
                 wait.report_stall().await;
             }
@@ -126,11 +115,16 @@ impl StoreMonitor<'_> {
     }
 
     fn other_members(&self) -> impl Iterator<Item = Member> {
-        self.raft.members().into_iter().filter(|member| member.node_id != self.raft.own_id())
+        self.context
+            .members()
+            .members
+            .into_iter()
+            .filter(|member| member.node_id != self.context.own_id())
     }
 
     fn can_ask(&self, member: &Member) -> bool {
-        self.peers.version(member.node_id).unwrap_or(self.raft.level()) >= since::APPLIED_QUERY
+        self.context.peers.version(member.node_id).unwrap_or(self.context.level())
+            >= since::APPLIED_QUERY
     }
 }
 
@@ -140,8 +134,8 @@ pub fn serve(
     caller: NodeId,
     is_stalled: bool,
 ) -> Result<Response, RequestError> {
-    let end = Position::of(&context.applied, &*context.raft()?, &context.space).completed_end;
-    let mut notices = context.peers.stalls.notices();
+    let end = Position::of(context, &*context.raft()?).completed_end;
+    let mut notices = context.node().stalls.notices();
     notices.remove(&caller);
     notices.extend(is_stalled.then(|| (caller, Instant::now())));
     Ok(Response::Applied { end })
@@ -157,23 +151,27 @@ struct Wait<'a> {
 impl Wait<'_> {
     /// Sleeps until the next check, and returns whether the wait goes on.
     async fn continues(&self) -> bool {
-        self.task.raft.next_tick(CHECK_INTERVAL).await;
-        self.task.raft.is_running()
-            && Position::of(self.task.applied, &self.task.raft, self.task.space) == self.position
+        self.task.context.next_tick(CHECK_INTERVAL).await;
+        self.task.context.is_running(self.task.raft)
+            && Position::of(self.task.context, self.task.raft) == self.position
     }
 
     async fn becomes_stall(&self, committed_end: u64) -> bool {
-        let min_delay = MIN_DELAY.max(self.task.raft.timing.contact_timeout());
+        let context = self.task.context;
+        let disks = &context.node().disks;
+        let min_delay = MIN_DELAY.max(context.timing.contact_timeout());
         let mut time_of_peer = None::<Duration>;
         while self.continues().await {
             let waited = self.since.elapsed();
             if time_of_peer.is_some_and(|time| waited >= time + time.max(min_delay))
-                || waited >= min_delay && self.task.space.store_disk.is_overdue()
+                || waited >= min_delay && disks.store.is_disk_overdue()
             {
                 return true;
             }
             let has_older_members = || self.task.other_members().any(|it| !self.task.can_ask(&it));
-            if waited >= min_delay && has_older_members() && self.task.raft.has_failing_disk().await
+            if waited >= min_delay
+                && has_older_members()
+                && disks.is_failing(&context.space.disk).await
             {
                 return self.continues().await;
             }
@@ -186,7 +184,7 @@ impl Wait<'_> {
 
     /// Reports the stall until the wait ends.
     async fn report_stall(&self) {
-        let stalls = &self.task.peers.stalls;
+        let stalls = &self.task.context.node().stalls;
         knobs::probe("store_stalled");
         log::warn!("this node has stalled: {REASON}; check the disk of its data directory");
         stalls.is_own.store(true, Ordering::Relaxed);
@@ -203,12 +201,12 @@ impl Wait<'_> {
 
     /// Tells the other members whether this node is stalled, and returns the furthest position among them.
     async fn ask_members(&self) -> u64 {
-        let peers = self.task.peers;
-        let request = Request::AskApplied { is_stalled: peers.stalls.own().is_some() };
+        let context = self.task.context;
+        let request = Request::AskApplied { is_stalled: context.node().stalls.own().is_some() };
         let members = self.task.other_members().filter(|member| self.task.can_ask(member));
         let queries = members.map(async |member| {
-            let link = peers.monitoring_link(member.node_id, &peer_node(&member, false));
-            let limit = QUERY_TIMEOUT + peers.round_trip(member.node_id, self.task.raft.timing);
+            let link = context.peers.monitoring_link(member.node_id, &peer_node(&member, false));
+            let limit = QUERY_TIMEOUT + context.peers.round_trip(member.node_id, &context.timing);
             match ask(&link, &request, limit).await {
                 Ok(Response::Applied { end }) => end,
                 _ => 0,

@@ -14,12 +14,8 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use super::failure_tracker::FailureTracker;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
-use crate::actors::raft::freshness::Freshness;
-use crate::actors::raft::instance::Instance;
-use crate::actors::raft::replication::peers::Peers;
 use crate::actors::raft::types::{Metrics, Raft};
 use crate::types::NodeId;
 
@@ -66,20 +62,13 @@ impl FollowedLeader {
 
 /// A follower's detector of a failed leader.
 pub(super) struct Detector<'a> {
-    raft: Instance<'a>,
-    peers: &'a Peers,
-    departures: &'a FailureTracker,
-    freshness: &'a Freshness,
+    context: &'a Context,
+    raft: &'a Arc<RaftHandle>,
 }
 
 impl<'a> Detector<'a> {
     pub fn new(context: &'a Context, raft: &'a Arc<RaftHandle>) -> Self {
-        Detector {
-            raft: Instance::new(context, raft),
-            peers: &context.peers,
-            departures: &context.departures,
-            freshness: &context.freshness,
-        }
+        Detector { context, raft }
     }
 
     /// Waits for a sign that the leader has failed. Returns `None` when this Raft instance has stopped.
@@ -94,7 +83,7 @@ impl<'a> Detector<'a> {
             biased;
             failure = self.wait_for_silence() => failure.map(|(followed, signal)| (followed, signal, None)),
             (followed, result) = self.wait_for_exit(on_disconnect) => {
-                self.raft.is_running().then_some((followed, FailureSignal::ProcessExited, Some(result)))
+                self.context.is_running(self.raft).then_some((followed, FailureSignal::ProcessExited, Some(result)))
             }
         }
     }
@@ -104,8 +93,8 @@ impl<'a> Detector<'a> {
         on_disconnect: impl Fn(&FollowedLeader) -> T,
     ) -> (FollowedLeader, T) {
         loop {
-            let disconnected = self.departures.next_disconnects().await;
-            if let Some(followed) = FollowedLeader::current(&self.raft)
+            let disconnected = self.context.departures.next_disconnects().await;
+            if let Some(followed) = FollowedLeader::current(self.raft)
                 && let Some(address) = disconnected.get(&followed.leader)
             {
                 let result = on_disconnect(&followed);
@@ -119,10 +108,10 @@ impl<'a> Detector<'a> {
     /// Returns whether connections to `address` are refused, which means that the machine is up but nothing is listening.
     async fn refuses_connections(&self, address: &str) -> bool {
         // A refusal takes a name lookup and a round trip. If it takes longer than this, the leader counts as unreachable.
-        let limit = self.raft.timing.election_timeout_min;
+        let limit = self.context.timing.election_timeout_min;
         for delay_ms in PROBE_DELAYS_MS {
             sleep(Duration::from_millis(delay_ms)).await;
-            match timeout(limit, self.peers.dialer().network.probe(address)).await {
+            match timeout(limit, self.context.peers.dialer().network.probe(address)).await {
                 Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return true,
                 // The socket may be about to close: probe again.
                 Ok(Ok(())) => {}
@@ -135,11 +124,11 @@ impl<'a> Detector<'a> {
 
     /// Waits until the leader is unreachable or hangs.
     async fn wait_for_silence(&self) -> Option<(FollowedLeader, FailureSignal)> {
-        let limit = self.raft.timing.election_timeout_min;
+        let limit = self.context.timing.election_timeout_min;
         let probe_time = limit / 3;
         let probe_after = limit - probe_time;
-        let since_contact = || self.freshness.time_since_contact().unwrap_or_default();
-        while self.raft.is_running() {
+        let since_contact = || self.context.freshness.time_since_contact().unwrap_or_default();
+        while self.context.is_running(self.raft) {
             let elapsed = since_contact();
             if elapsed < probe_after {
                 sleep(probe_after - elapsed).await;
@@ -147,19 +136,20 @@ impl<'a> Detector<'a> {
             }
             // Give the probe its full time even if this node was itself delayed.
             let leader = self.raft.metrics().borrow_watched().current_leader;
-            let round_trip = leader
-                .map_or(Duration::ZERO, |leader| self.peers.round_trip(leader, self.raft.timing));
+            let round_trip = leader.map_or(Duration::ZERO, |leader| {
+                self.context.peers.round_trip(leader, &self.context.timing)
+            });
             let until = Instant::now() + (round_trip * 3 / 2).clamp(probe_time, limit);
             // After a longer time without contact, leave the failover to the normal election.
-            if elapsed < self.raft.timing.election_timeout_max
-                && let Some(followed) = FollowedLeader::current(&self.raft)
-                && !self.departures.is_known_failed(followed.leader)
+            if elapsed < self.context.timing.election_timeout_max
+                && let Some(followed) = FollowedLeader::current(self.raft)
+                && !self.context.departures.is_known_failed(followed.leader)
                 && let Some(node) =
                     followed.metrics_before.membership_config.get_node(&followed.leader)
             {
-                let address = self.peers.address(followed.leader, node);
+                let address = self.context.peers.address(followed.leader, node);
                 let (signal, silence) = match self.accepts_connection(&address, until).await {
-                    true => (FailureSignal::Hung, self.raft.timing.hang_timeout()),
+                    true => (FailureSignal::Hung, self.context.timing.hang_timeout()),
                     false => (FailureSignal::Unreachable, limit),
                 };
                 sleep_until(until).await;
@@ -175,7 +165,7 @@ impl<'a> Detector<'a> {
 
     /// Returns whether `address` accepts a connection before `until`.
     async fn accepts_connection(&self, address: &str, until: Instant) -> bool {
-        let probed = timeout_at(until, self.peers.dialer().network.probe(address)).await;
+        let probed = timeout_at(until, self.context.peers.dialer().network.probe(address)).await;
         matches!(probed, Ok(Ok(())))
     }
 }

@@ -16,7 +16,6 @@ use tokio::time::{Instant, sleep};
 use super::{best_successor, log_stall, step_aside, takeover};
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::{Context, peer_progress};
-use crate::actors::raft::monitor::is_running;
 use crate::types::{NodeId, since};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -36,13 +35,13 @@ pub(super) enum Fitness {
 
 impl Fitness {
     pub fn own(context: &Context) -> Fitness {
-        let (stalls, is_full) = (&context.peers.stalls, context.is_full());
+        let (stalls, is_full) = (&context.node().stalls, context.is_full());
         // The log of a full disk may be waiting for space.
         Fitness::new(stalls.own().is_some() || log_stall::is_stalled(context) && !is_full, is_full)
     }
 
     pub fn of_member(context: &Context, id: NodeId) -> Fitness {
-        Fitness::new(context.peers.stalls.includes(id), context.full_members().contains(&id))
+        Fitness::new(context.node().stalls.includes(id), context.full_members().contains(&id))
     }
 
     fn new(is_stalled: bool, is_full: bool) -> Fitness {
@@ -73,7 +72,7 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     context.peers.dialer().spawner.spawn(takeover::run(context.clone(), raft.clone()));
     sleep(context.remaining_restart_promise()).await;
     let (mut leader_seen_at, mut is_enabled) = (Instant::now(), false);
-    while is_running(&context, &raft) {
+    while context.is_running(&raft) {
         let fitness = Fitness::own(&context);
         if fitness != Fitness::Stalled || context.leader(&raft).is_some() {
             leader_seen_at = Instant::now();

@@ -18,63 +18,48 @@ use openraft::async_runtime::WatchReceiver;
 
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
-use crate::actors::raft::instance::Instance;
-use crate::actors::raft::replication::peers::{Lane, Peers};
+use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::Request;
 use crate::types::{NodeId, since};
 
 /// Triggers heartbeats while this node is the leader, until this Raft instance stops.
 pub(crate) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    let task = Heartbeats { raft: Instance::new(&context, &raft), peers: &context.peers };
-    task.run().await;
-}
-
-/// The task that triggers the heartbeats.
-struct Heartbeats<'a> {
-    raft: Instance<'a>,
-    peers: &'a Peers,
-}
-
-impl Heartbeats<'_> {
-    async fn run(&self) {
-        if self.raft.is_eventual() {
+    if context.is_eventual() {
+        return;
+    }
+    while context.is_running(&raft) {
+        let is_leader = raft.metrics().borrow_watched().state.is_leader();
+        let is_due = is_leader && (context.leads(&raft) || quorum_responds(&context, &raft).await);
+        if is_due && raft.trigger().heartbeat().await.is_err() {
             return;
         }
-        while self.raft.is_running() {
-            let is_leader = self.raft.metrics().borrow_watched().state.is_leader();
-            let is_due = is_leader && (self.raft.leads() || self.quorum_responds().await);
-            if is_due && self.raft.trigger().heartbeat().await.is_err() {
-                return;
-            }
-            self.raft.next_tick(self.raft.timing.heartbeat_interval).await;
-        }
+        context.next_tick(context.timing.heartbeat_interval).await;
     }
+}
 
-    /// Returns whether a quorum responds to a probe. Members of release 0.1 cannot be probed, and are assumed to respond.
-    async fn quorum_responds(&self) -> bool {
-        if self.raft.level() < since::TERM_QUERY {
+/// Returns whether a quorum responds to a probe. Members of release 0.1 cannot be probed, and are assumed to respond.
+async fn quorum_responds(context: &Context, raft: &RaftHandle) -> bool {
+    if context.level() < since::TERM_QUERY {
+        return true;
+    }
+    let membership = raft.metrics().borrow_watched().membership_config.clone();
+    let (own, limit) = (context.own_id(), context.timing.heartbeat_timeout());
+    let probe = async |id: NodeId| {
+        if id != own {
+            let node = membership.get_node(&id)?;
+            context.peers.ask(id, node, Lane::Heartbeat, &Request::AskTerm, limit).await.ok()?;
+        }
+        Some(id)
+    };
+    let mut probes: FuturesUnordered<_> = membership.voter_ids().map(probe).collect();
+    let mut responded = BTreeSet::new();
+    while let Some(id) = probes.next().await {
+        responded.extend(id);
+        let is_majority =
+            |voters: &BTreeSet<NodeId>| voters.intersection(&responded).count() > voters.len() / 2;
+        if membership.get_joint_config().iter().all(is_majority) {
             return true;
         }
-        let membership = self.raft.metrics().borrow_watched().membership_config.clone();
-        let (own, limit) = (self.raft.own_id(), self.raft.timing.heartbeat_timeout());
-        let probe = async |id: NodeId| {
-            if id != own {
-                let node = membership.get_node(&id)?;
-                self.peers.ask(id, node, Lane::Heartbeat, &Request::AskTerm, limit).await.ok()?;
-            }
-            Some(id)
-        };
-        let mut probes: FuturesUnordered<_> = membership.voter_ids().map(probe).collect();
-        let mut responded = BTreeSet::new();
-        while let Some(id) = probes.next().await {
-            responded.extend(id);
-            let is_majority = |voters: &BTreeSet<NodeId>| {
-                voters.intersection(&responded).count() > voters.len() / 2
-            };
-            if membership.get_joint_config().iter().all(is_majority) {
-                return true;
-            }
-        }
-        false
     }
+    false
 }

@@ -14,7 +14,6 @@ use tokio::time::Instant;
 
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
-use crate::actors::raft::instance::Instance;
 use crate::storage::log::Lsn;
 
 /// The number of checks per stall timeout.
@@ -47,26 +46,25 @@ impl StallDetector {
 /// does not hand over.
 pub(super) fn is_stalled(context: &Context) -> bool {
     let durable = || context.log.load().as_ref().map(|log| log.durable());
-    context.peers.stalls.log_stalled_at.load().as_deref().is_some_and(|at| durable() == Some(*at))
+    context.node().stalls.log_stalled_at.load().as_deref().is_some_and(|at| durable() == Some(*at))
 }
 
 /// Monitors log flushes until this Raft instance stops.
 pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    let Context { log, peers, space, .. } = &*context;
-    let raft = Instance::new(&context, &raft);
-    let (stall_timeout, mut detector) = (raft.timing.contact_timeout(), StallDetector::default());
-    while let Some(log) = log.load_full().filter(|_| raft.is_running()) {
+    let (stall_timeout, mut detector) =
+        (context.timing.contact_timeout(), StallDetector::default());
+    while let Some(log) = context.log.load_full().filter(|_| context.is_running(&raft)) {
         let durable = log.durable();
         let is_stalled =
             detector.stalled_for(log.staged_bytes() > 0, durable, Instant::now()) >= stall_timeout;
-        peers.stalls.log_stalled_at.store(is_stalled.then(|| Arc::new(durable)));
-        if is_stalled && !space.is_full() {
+        context.node().stalls.log_stalled_at.store(is_stalled.then(|| Arc::new(durable)));
+        if is_stalled && !context.space.is_full() {
             log::warn!(
                 "this node's disk has stalled, so it acknowledges no writes; check the disk of its log"
             );
         }
         drop(log);
-        raft.next_tick(stall_timeout / CHECKS_PER_TIMEOUT).await;
+        context.next_tick(stall_timeout / CHECKS_PER_TIMEOUT).await;
     }
 }
 

@@ -15,7 +15,6 @@ use tokio::time::Instant;
 use super::takeover::query_voter_leases;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
-use crate::actors::raft::monitor::is_running;
 use crate::actors::raft::replication::network::APPEND_TIMEOUT;
 use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::Request;
@@ -43,7 +42,7 @@ pub(super) async fn keep_connections_open(context: &Arc<Context>, raft: &Arc<Raf
     let mut warned_at = BTreeMap::new();
     loop {
         context.next_tick(CHECK_INTERVAL).await;
-        if !is_running(context, raft) {
+        if !context.is_running(raft) {
             return;
         }
         if context.level() < since::TAKEOVER {

@@ -18,8 +18,6 @@ use tokio::time::Instant;
 use super::admin::{Admin, Peer};
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
-use crate::actors::raft::instance::Instance;
-use crate::actors::raft::replication::peers::Peers;
 use crate::actors::raft::write::Attempt;
 #[doc(hidden)]
 pub use crate::compat::names::actors_raft_members_level::*;
@@ -49,62 +47,50 @@ impl Context {
 
 /// Raises the protocol level when possible, until it is the newest or this Raft instance stops.
 pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    let task = Upgrade { raft: Instance::new(&context, &raft), peers: &context.peers };
-    task.run(&Admin::new(context.clone())).await;
+    let admin = Admin::new(context.clone());
+    let newest = context.peers.dialer().versions.newest();
+    let mut last_negotiated = Instant::now();
+    let (mut members, mut earliest) = (BTreeSet::new(), Instant::now());
+    while context.is_running(&raft) && context.level() < newest {
+        // Followers notice removals too, since one of them may have to complete the replacement.
+        let current = context.members().members.iter().map(|member| member.node_id).collect();
+        if !std::mem::replace(&mut members, current).is_subset(&members) {
+            earliest = Instant::now() + DELAY_AFTER_REMOVAL;
+        }
+        if context.leads(&raft) && Instant::now() >= earliest {
+            let peers = admin.peers();
+            let supported =
+                highest_common_version(&context, &peers, admin.response_timeout()).min(newest);
+            if supported > context.level() {
+                raise_level(&context, &raft, supported).await;
+            } else if last_negotiated.elapsed() >= RENEGOTIATE_INTERVAL {
+                last_negotiated = Instant::now();
+                let older =
+                    |peer: &&Peer| context.peers.version(peer.member.node_id) < Some(newest);
+                let older = peers.iter().filter(|peer| !peer.leads).filter(older);
+                older.for_each(|peer| context.peers.ask_version_again(peer.member.node_id));
+            }
+        }
+        context.next_tick(CHECK_INTERVAL).await;
+    }
 }
 
-/// The task that raises the level.
-struct Upgrade<'a> {
-    raft: Instance<'a>,
-    peers: &'a Peers,
+/// Returns the highest version that all members support, or 0 while any of them is unresponsive.
+fn highest_common_version(context: &Context, peers: &[Peer], response_timeout: Duration) -> Level {
+    let supported = |peer: &Peer| match (peer.leads, peer.silent_for <= response_timeout) {
+        (true, _) => Level::MAX,
+        (false, true) => context.peers.version(peer.member.node_id).unwrap_or(0),
+        (false, false) => 0,
+    };
+    peers.iter().map(supported).min().unwrap_or(0)
 }
 
-impl Upgrade<'_> {
-    async fn run(&self, admin: &Admin) {
-        let newest = self.peers.dialer().versions.newest();
-        let mut last_negotiated = Instant::now();
-        let (mut members, mut earliest) = (BTreeSet::new(), Instant::now());
-        while self.raft.is_running() && self.raft.level() < newest {
-            // Followers notice removals too, since one of them may have to complete the replacement.
-            let current = self.raft.members().iter().map(|member| member.node_id).collect();
-            if !std::mem::replace(&mut members, current).is_subset(&members) {
-                earliest = Instant::now() + DELAY_AFTER_REMOVAL;
-            }
-            if self.raft.leads() && Instant::now() >= earliest {
-                let peers = admin.peers();
-                let supported =
-                    self.highest_common_version(&peers, admin.response_timeout()).min(newest);
-                if supported > self.raft.level() {
-                    self.raise_level(supported).await;
-                } else if last_negotiated.elapsed() >= RENEGOTIATE_INTERVAL {
-                    last_negotiated = Instant::now();
-                    let older =
-                        |peer: &&Peer| self.peers.version(peer.member.node_id) < Some(newest);
-                    let older = peers.iter().filter(|peer| !peer.leads).filter(older);
-                    older.for_each(|peer| self.peers.ask_version_again(peer.member.node_id));
-                }
-            }
-            self.raft.next_tick(CHECK_INTERVAL).await;
-        }
-    }
-
-    /// Returns the highest version that all members support, or 0 while any of them is unresponsive.
-    fn highest_common_version(&self, peers: &[Peer], response_timeout: Duration) -> Level {
-        let supported = |peer: &Peer| match (peer.leads, peer.silent_for <= response_timeout) {
-            (true, _) => Level::MAX,
-            (false, true) => self.peers.version(peer.member.node_id).unwrap_or(0),
-            (false, false) => 0,
-        };
-        peers.iter().map(supported).min().unwrap_or(0)
-    }
-
-    async fn raise_level(&self, level: Level) {
-        if let Attempt::Done(_) =
-            self.raft.submit(Operation::Raise { level }, PROPOSAL_TIMEOUT).await
-        {
-            log::info!(
-                "cluster upgraded to protocol level {level}, which all members support; older releases can no longer join"
-            );
-        }
+async fn raise_level(context: &Context, raft: &Arc<RaftHandle>, level: Level) {
+    if let Attempt::Done(_) =
+        context.submit(raft, Operation::Raise { level }, PROPOSAL_TIMEOUT).await
+    {
+        log::info!(
+            "cluster upgraded to protocol level {level}, which all members support; older releases can no longer join"
+        );
     }
 }

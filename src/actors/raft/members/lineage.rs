@@ -101,7 +101,7 @@ impl Context {
 
     pub(crate) fn lineage(&self) -> io::Result<Lineage> {
         let Identity { cluster_id, standing, .. } = *self.identity.borrow();
-        let Findings { confirmed_for, is_rehearsal, .. } = *self.peers.sources.recovery.borrow();
+        let Findings { confirmed_for, is_rehearsal, .. } = *self.node().recovery.findings.borrow();
         let Members { leader, mut members } = self.members();
         if members.is_empty() && standing.takes_part() {
             // Raft is about to start.
@@ -135,7 +135,7 @@ impl Context {
         let mut queries: FuturesUnordered<_> = members.into_iter().map(ask).collect();
         while let Some(evidence) = queries.next().await {
             if evidence.is_some() && self.takes_part() && self.own_id() == own_id {
-                self.peers.sources.successor.send_replace(evidence);
+                self.node().recovery.successor.send_replace(evidence);
                 return true;
             }
         }

@@ -410,7 +410,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 // Report a storage error: a leader that cannot read its own state would prevent the follower from ever
                 // catching up.
                 SendError::Own(error) => {
-                    self.peers.fatal_cause.note(&error);
+                    self.peers.node().fatal_cause.note(&error);
                     StorageError::read_snapshot(None, TypeConfig::err_from_error(&error)).into()
                 }
             }),

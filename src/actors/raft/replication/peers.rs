@@ -16,16 +16,13 @@ use tokio::time::Instant;
 
 use super::addresses::Addresses;
 use super::round_trips::RoundTrips;
-use crate::actors::fatal_cause::FatalCause;
-use crate::actors::messages::relay::HandlerSlot;
-use crate::actors::messages::{RequestError, WriteQueue};
+use crate::actors::messages::RequestError;
 use crate::actors::peer::dial::Dialer;
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
 use crate::actors::peer::link::{Link, LinkError};
 use crate::actors::raft::context::RaftTiming;
-use crate::actors::raft::leadership::apply_stall::Stalls;
+use crate::actors::raft::parts::NodeParts;
 use crate::actors::raft::read::lease::Promises;
-use crate::actors::raft::report::Sources;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::types::PeerNode;
 use crate::codec;
@@ -79,11 +76,8 @@ pub struct Peers {
     addresses: Arc<Mutex<Addresses>>,
     round_trips: Arc<Mutex<RoundTrips>>,
     promises: Arc<Mutex<Promises>>,
-    pub(crate) relay_handler: HandlerSlot,
-    pub(crate) stalls: Arc<Stalls>,
-    pub(crate) sources: Arc<Sources>,
-    pub(crate) fatal_cause: FatalCause,
-    pub(crate) write_queue: Arc<WriteQueue>,
+    /// See [`NodeParts`]. This is the one private field through which `Context` reaches them.
+    node: Arc<NodeParts>,
 }
 
 /// The error of a peer request.
@@ -110,27 +104,23 @@ impl PeerError {
 
 impl Peers {
     pub fn new(dialer: Dialer) -> Peers {
+        Peers::of_node(dialer, Arc::default())
+    }
+
+    pub(crate) fn of_node(dialer: Dialer, node: Arc<NodeParts>) -> Peers {
         Peers {
             dialer,
-            fatal_cause: FatalCause::default(),
-            write_queue: Arc::default(),
             links: Arc::default(),
+            monitoring_links: Arc::default(),
             addresses: Arc::default(),
             round_trips: Arc::default(),
             promises: Arc::default(),
-            relay_handler: Arc::default(),
-            stalls: Arc::default(),
-            sources: Arc::default(),
-            monitoring_links: Arc::default(),
+            node,
         }
     }
 
-    pub(crate) fn with_fatal_cause(self, fatal_cause: FatalCause) -> Peers {
-        Peers { fatal_cause, ..self }
-    }
-
-    pub(crate) fn with_write_queue(self, write_queue: WriteQueue) -> Peers {
-        Peers { write_queue: Arc::new(write_queue), ..self }
+    pub(in crate::actors::raft) fn node(&self) -> &NodeParts {
+        &self.node
     }
 
     /// Returns the address at which to dial a member.

@@ -19,21 +19,18 @@ use futures_util::future::{join, join_all};
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
-use super::clock::LogClock;
 use super::wall_clocks::{MajorityTime, OFFSET_TOLERANCE_MS, SteadyClock};
 use crate::actors::messages::diagnostics::Backlog;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
-use crate::actors::raft::instance::Instance;
-use crate::actors::raft::replication::peers::{Lane, Peers};
+use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::types::{Metrics, PeerNode};
 use crate::actors::storage::ClockOffset;
 #[doc(hidden)]
 pub use crate::compat::names::actors_raft_timing_clock_sync::*;
-use crate::env::Clock;
+use crate::storage::kv::KvSnapshot;
 use crate::storage::kv::clock_steps::MIN_STEP_MS;
-use crate::storage::kv::{KvReader, KvSnapshot};
 use crate::types::{NodeId, Operation, since};
 
 /// The interval between checks of the applied state and the local wall clock.
@@ -102,48 +99,41 @@ pub(crate) async fn record_steps(context: Arc<Context>, raft: Arc<RaftHandle>) {
 
 /// The task that synchronizes the log clock.
 struct ClockSync<'a> {
-    raft: Instance<'a>,
-    clock: &'a dyn Clock,
-    log_clock: &'a LogClock,
-    peers: &'a Peers,
-    reader: &'a KvReader,
+    context: &'a Context,
+    raft: &'a Arc<RaftHandle>,
 }
 
 impl<'a> ClockSync<'a> {
     fn new(context: &'a Context, raft: &'a Arc<RaftHandle>) -> Self {
-        ClockSync {
-            raft: Instance::new(context, raft),
-            clock: &*context.clock,
-            log_clock: &context.log_clock,
-            peers: &context.peers,
-            reader: &context.reader,
-        }
+        ClockSync { context, raft }
     }
 
     async fn run(&self) {
         let mut last_query: Option<(Instant, NodeId)> = None;
-        let mut step_detector = SteadyClock::new(self.clock);
+        let mut step_detector = SteadyClock::new(&*self.context.clock);
         let mut skewed = Vec::new();
         // Whether this node has confirmed the recorded offset since it started. Until then, an outage may precede a step.
         let mut is_offset_confirmed = false;
         // Whether the bound from the last outage is known to be in the log. Its leader may have failed before that.
         let (mut has_bound, mut synchronized_at_ms) = (false, None);
         loop {
-            self.raft.next_tick(CHECK_INTERVAL).await;
-            if !self.raft.is_running() {
+            self.context.next_tick(CHECK_INTERVAL).await;
+            if !self.context.is_running(self.raft) {
                 return;
             }
-            let state = self.reader.snapshot();
+            let state = self.context.reader.snapshot();
             // A read error needs no handling here: the store records an unreadable page as corruption.
             let Ok(ahead_ms) = state.clock_ahead_ms() else { continue };
-            self.log_clock.apply(state.clock_ms(), ahead_ms);
-            let was_stepped =
-                step_detector.detect_step(self.clock).inspect(|ms| warn_about_step(*ms)).is_some();
-            let is_synchronized = self.log_clock.is_synchronized();
-            let Some((leader, node)) = self.raft.leader() else { continue };
-            synchronized_at_ms = synchronized_at_ms.or(self.log_clock.synchronized_ms());
+            self.context.log_clock.apply(state.clock_ms(), ahead_ms);
+            let was_stepped = step_detector
+                .detect_step(&*self.context.clock)
+                .inspect(|ms| warn_about_step(*ms))
+                .is_some();
+            let is_synchronized = self.context.log_clock.is_synchronized();
+            let Some((leader, node)) = self.context.leader(self.raft) else { continue };
+            synchronized_at_ms = synchronized_at_ms.or(self.context.log_clock.synchronized_ms());
             // The bound precedes the other commands of that leader.
-            has_bound |= leader != self.raft.own_id()
+            has_bound |= leader != self.context.own_id()
                 && synchronized_at_ms.is_some_and(|ms| ms < state.clock_ms());
             let was_queried_recently = last_query
                 .is_some_and(|(at, queried)| queried == leader && at.elapsed() < QUERY_INTERVAL);
@@ -152,7 +142,7 @@ impl<'a> ClockSync<'a> {
             }
             let can_query = state.level() >= since::CLOCK_OFFSET;
             let metrics = self.raft.metrics().borrow_watched().clone();
-            match (leader == self.raft.own_id(), is_synchronized) {
+            match (leader == self.context.own_id(), is_synchronized) {
                 (true, false) => self.initialize(&metrics, &state, can_query).await,
                 (true, true) if can_query => {
                     match self.compare_clocks(&metrics, &mut skewed).await {
@@ -180,26 +170,26 @@ impl<'a> ClockSync<'a> {
     }
 
     async fn record_steps(&self) {
-        let mut clock = SteadyClock::new(self.clock);
-        while self.raft.is_running() {
-            if let Some(step_ms) = clock.detect_step(self.clock)
+        let mut clock = SteadyClock::new(&*self.context.clock);
+        while self.context.is_running(self.raft) {
+            if let Some(step_ms) = clock.detect_step(&*self.context.clock)
                 && step_ms.unsigned_abs() > MIN_STEP_MS
-                && self.reader.snapshot().level() >= since::CLOCK_STEPS
+                && self.context.reader.snapshot().level() >= since::CLOCK_STEPS
             {
                 self.propose_once(Operation::ClockStep { ahead_ms: 0, step_ms, is_measured: true })
                     .await;
             }
-            self.raft.next_tick(2 * CHECK_INTERVAL).await;
+            self.context.next_tick(2 * CHECK_INTERVAL).await;
         }
     }
 
     /// Synchronizes with the leader's log clock. Returns whether the leader provided it.
     async fn follow_leader(&self, leader: NodeId, node: &PeerNode) -> bool {
         let leader_ms = self
-            .query_clock(leader, node, &SteadyClock::new(self.clock))
+            .query_clock(leader, node, &SteadyClock::new(&*self.context.clock))
             .await
             .and_then(|sample| sample.log_ms);
-        leader_ms.inspect(|log_ms| self.log_clock.follow(*log_ms)).is_some()
+        leader_ms.inspect(|log_ms| self.context.log_clock.follow(*log_ms)).is_some()
     }
 
     /// Initializes the log clock on a leader that has not been synchronized since it started.
@@ -211,22 +201,23 @@ impl<'a> ClockSync<'a> {
         // If the deadline index is unreadable, assume that deadlines are pending.
         let margin_ms = if matches!(state.next_deadline_ms(), Ok(None)) { 0 } else { MARGIN_MS };
         if !can_query {
-            let wall_ms = self.clock.unix_ms().saturating_add_signed(-margin_ms);
-            return self.log_clock.begin(wall_ms);
+            let wall_ms = self.context.clock.unix_ms().saturating_add_signed(-margin_ms);
+            return self.context.log_clock.begin(wall_ms);
         }
-        let local = SteadyClock::new(self.clock);
+        let local = SteadyClock::new(&*self.context.clock);
         let (samples, voters) = self.query_voters(metrics, &local).await;
         if let Some(log_ms) = samples.iter().filter_map(|sample| sample.log_ms).max() {
-            return self.log_clock.follow(log_ms);
+            return self.context.log_clock.follow(log_ms);
         }
         let behind = samples.iter().map(|sample| sample.behind_ms).collect();
         let Some(majority) = MajorityTime::from_offsets(behind, voters) else { return };
         let Ok(bound_ms) = state.clock_bound_ms() else { return };
-        let (recorded_ms, now_ms) = (self.log_clock.ahead_ms(), local.now_ms());
+        let (recorded_ms, now_ms) = (self.context.log_clock.ahead_ms(), local.now_ms());
         let doubt_ms = bound_ms.map_or(0, |ms| (recorded_ms - ms).max(0));
-        self.log_clock
+        self.context
+            .log_clock
             .begin(now_ms.saturating_add_signed(-majority.behind_ms - margin_ms - doubt_ms));
-        let ahead_of_local_ms = self.log_clock.now_ms() as i64 - now_ms as i64;
+        let ahead_of_local_ms = self.context.log_clock.now_ms() as i64 - now_ms as i64;
         // Both proposals go ahead of the clients' writes.
         let bound = async {
             if !majority.is_certain() {
@@ -256,7 +247,7 @@ impl<'a> ClockSync<'a> {
 
     /// Measures the log clock's offset from the wall clocks, and warns about voters whose wall clock is wrong.
     async fn compare_clocks(&self, metrics: &Metrics, skewed: &mut Vec<NodeId>) -> Option<Offset> {
-        let local = SteadyClock::new(self.clock);
+        let local = SteadyClock::new(&*self.context.clock);
         let (mut samples, voters) = self.query_voters(metrics, &local).await;
         // Assume that each clock was read halfway through the round trip, as NTP does.
         samples.retain_mut(|sample| {
@@ -266,7 +257,8 @@ impl<'a> ClockSync<'a> {
         });
         let behind = samples.iter().map(|sample| sample.behind_ms).collect();
         let majority = MajorityTime::from_offsets(behind, voters)?;
-        let ahead_of_local_ms = self.log_clock.synchronized_ms()? as i64 - local.now_ms() as i64;
+        let ahead_of_local_ms =
+            self.context.log_clock.synchronized_ms()? as i64 - local.now_ms() as i64;
         if !majority.is_certain() {
             return Some(Offset::AtLeast(ahead_of_local_ms + majority.least_behind_ms));
         }
@@ -293,7 +285,7 @@ impl<'a> ClockSync<'a> {
         ahead_ms: i64,
         is_offset_confirmed: bool,
     ) -> bool {
-        let recorded_ms = self.log_clock.ahead_ms();
+        let recorded_ms = self.context.log_clock.ahead_ms();
         let step_ms = recorded_ms - ahead_ms;
         if step_ms.abs() <= OFFSET_TOLERANCE_MS {
             return true;
@@ -316,7 +308,7 @@ impl<'a> ClockSync<'a> {
     }
 
     async fn propose_once(&self, operation: Operation) {
-        self.raft.submit(operation, self.raft.timing.election_timeout_max).await;
+        self.context.submit(self.raft, operation, self.context.timing.election_timeout_max).await;
     }
 
     /// Queries all voters, including this node. Returns the responses and the number of voters.
@@ -341,12 +333,13 @@ impl<'a> ClockSync<'a> {
         local: &SteadyClock,
     ) -> Option<ClockSample> {
         let started = Instant::now();
-        let (wall_ms, log_ms) = if node_id == self.raft.own_id() {
-            (self.clock.unix_ms(), self.log_clock.synchronized_ms())
+        let (wall_ms, log_ms) = if node_id == self.context.own_id() {
+            (self.context.clock.unix_ms(), self.context.log_clock.synchronized_ms())
         } else {
             // A quorum that is slower than this could not elect a leader either.
-            let limit = self.raft.timing.election_timeout_max;
-            let request = self.peers.ask(node_id, node, Lane::Forward, &Request::AskClock, limit);
+            let limit = self.context.timing.election_timeout_max;
+            let request =
+                self.context.peers.ask(node_id, node, Lane::Forward, &Request::AskClock, limit);
             let Ok(Response::Clock { wall_ms, log_ms }) = request.await else { return None };
             (wall_ms, log_ms)
         };

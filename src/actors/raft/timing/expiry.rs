@@ -24,15 +24,13 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::outages::OutageDetector;
-use crate::actors::messages::WriteQueue;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
-use crate::actors::raft::instance::Instance;
 use crate::actors::raft::write::Attempt;
 #[doc(hidden)]
 pub use crate::compat::names::actors_raft_timing_expiry::*;
 use crate::storage::error::StorageError;
-use crate::storage::kv::{KvReader, KvSnapshot};
+use crate::storage::kv::KvSnapshot;
 use crate::types::{LEASE_TICK_MS, Operation, Outcome, since};
 
 /// The deadline polling interval. On an idle cluster a record expires at most this late, plus the time of a write.
@@ -50,32 +48,28 @@ const EXPIRE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Expires what is due, until this Raft instance stops.
 pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    let task = Expiry {
-        raft: Instance::new(&context, &raft),
-        reader: &context.reader,
-        applied: &context.applied,
-        write_queue: &context.peers.write_queue,
-        metrics: &context.metrics,
-    };
-    task.run().await;
+    Expiry { context: &context, raft: &raft }.run().await;
 }
 
 /// The task that expires keys and leases.
 struct Expiry<'a> {
-    raft: Instance<'a>,
-    reader: &'a KvReader,
-    applied: &'a watch::Receiver<u64>,
-    write_queue: &'a WriteQueue,
-    metrics: &'a crate::metrics::Metrics,
+    context: &'a Context,
+    raft: &'a Arc<RaftHandle>,
 }
 
 impl Expiry<'_> {
     async fn run(&self) {
         let short_terms = watch::Sender::new(Duration::ZERO);
         let expiry = async {
-            while self.raft.is_running() {
-                self.raft.next_tick(POLL_INTERVAL).await;
-                let term = Term { task: self, number: self.raft.term(), short_terms: &short_terms };
+            while self.context.is_running(self.raft) {
+                self.context.next_tick(POLL_INTERVAL).await;
+                let term = Term {
+                    task: self,
+                    context: self.context,
+                    raft: self.raft,
+                    number: self.raft.term(),
+                    short_terms: &short_terms,
+                };
                 term.lead().await;
             }
         };
@@ -85,14 +79,18 @@ impl Expiry<'_> {
     /// Adds up the time with a leader since a term last outlasted its grace period.
     async fn measure_short_terms(&self, total: &watch::Sender<Duration>) {
         let (mut term, mut length) = (self.raft.term(), Duration::ZERO);
-        while self.raft.is_running() && !self.raft.is_eventual() {
-            self.raft.next_tick(POLL_INTERVAL).await;
+        while self.context.is_running(self.raft) && !self.context.is_eventual() {
+            self.context.next_tick(POLL_INTERVAL).await;
             if std::mem::replace(&mut term, self.raft.term()) != term {
                 length = Duration::ZERO;
             }
-            if self.raft.silence().is_some_and(|age| age <= self.raft.timing.election_timeout_min) {
+            if self
+                .context
+                .silence()
+                .is_some_and(|age| age <= self.context.timing.election_timeout_min)
+            {
                 length += POLL_INTERVAL;
-                let is_short = length <= GRACE + self.raft.timing.election_timeout_min;
+                let is_short = length <= GRACE + self.context.timing.election_timeout_min;
                 total.send_modify(|total| {
                     *total = if is_short { *total + POLL_INTERVAL } else { Duration::ZERO }
                 });
@@ -105,17 +103,17 @@ impl Expiry<'_> {
             tokio::select! {
                 biased;
                 _ = applied.changed() => {}
-                () = self.raft.next_tick(IDLE_POLL_INTERVAL) => return,
+                () = self.context.next_tick(IDLE_POLL_INTERVAL) => return,
             }
         }
-        self.raft.next_tick(POLL_INTERVAL).await;
+        self.context.next_tick(POLL_INTERVAL).await;
     }
 
     /// Returns whether the lease clock needs an entry to advance. A new leader proposes a tick at every poll, so that the
     /// clock advances even during short terms.
     fn needs_tick(&self, is_new_leader: bool) -> bool {
-        let state = self.reader.snapshot();
-        let is_idle = || self.raft.log_ms().saturating_sub(state.clock_ms()) >= LEASE_TICK_MS;
+        let state = self.context.reader.snapshot();
+        let is_idle = || self.context.log_ms().saturating_sub(state.clock_ms()) >= LEASE_TICK_MS;
         state.level() >= since::LEASE_CLOCK
             && state.lease_count() > 0
             && (is_new_leader || is_idle())
@@ -130,7 +128,7 @@ impl Expiry<'_> {
     /// leader.
     fn has_overdue_lease(&self) -> bool {
         let overdue_ms = |deadline_ms: u64| deadline_ms.saturating_add(GRACE.as_millis() as u64);
-        self.raft.level() >= since::LEASE_CLOCK
+        self.context.level() >= since::LEASE_CLOCK
             && self.has_passed(|state| Ok(state.next_lease_deadline_ms()?.map(overdue_ms)))
     }
 
@@ -139,12 +137,12 @@ impl Expiry<'_> {
         &self,
         read_ms: impl FnOnce(&KvSnapshot) -> Result<Option<u64>, StorageError>,
     ) -> bool {
-        let state = self.reader.snapshot();
-        let now_ms = self.raft.log_ms().max(state.clock_ms());
+        let state = self.context.reader.snapshot();
+        let now_ms = self.context.log_ms().max(state.clock_ms());
         match read_ms(&state.observed_at(now_ms)) {
             Ok(time_ms) => time_ms.is_some_and(|time_ms| time_ms <= now_ms),
             Err(error) => {
-                self.raft.stop_node("read the deadline index", &error);
+                self.context.stop_node("read the deadline index", &error);
                 false
             }
         }
@@ -154,6 +152,8 @@ impl Expiry<'_> {
 /// A term in which this node may be the leader.
 struct Term<'a> {
     task: &'a Expiry<'a>,
+    context: &'a Context,
+    raft: &'a Arc<RaftHandle>,
     number: u64,
     short_terms: &'a watch::Sender<Duration>,
 }
@@ -161,10 +161,10 @@ struct Term<'a> {
 impl Term<'_> {
     /// Expires what is due between outages, for as long as this node is the leader of the term.
     async fn lead(&self) {
-        let mut outages = OutageDetector::new(self.task.raft.timing.election_timeout_min);
+        let mut outages = OutageDetector::new(self.context.timing.election_timeout_min);
         let mut rewind_to = None;
         while let Some(age) = self.ack_age() {
-            let has_quorum = !outages.observe(age) && self.task.raft.leads();
+            let has_quorum = !outages.observe(age) && self.context.leads(self.raft);
             if has_quorum && self.rewind(rewind_to, &mut outages).await {
                 rewind_to = tokio::select! {
                     biased;
@@ -172,16 +172,18 @@ impl Term<'_> {
                     () = self.expire() => None,
                 };
             }
-            self.task.raft.next_tick(POLL_INTERVAL).await;
+            self.context.next_tick(POLL_INTERVAL).await;
         }
     }
 
     /// Returns the time since a quorum acknowledged this node as the leader, or `None` if it is not that of this term.
     fn ack_age(&self) -> Option<Duration> {
-        let metrics = self.task.raft.metrics();
+        let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let is_leader = metrics.state.is_leader() && metrics.current_term == self.number;
-        self.task.raft.last_contact(&metrics).filter(|_| is_leader && self.task.raft.is_running())
+        self.context
+            .last_contact(&metrics)
+            .filter(|_| is_leader && self.context.is_running(self.raft))
     }
 
     /// Rewinds the lease clock if there is a time to rewind it to. Returns `false` if that could not be proposed.
@@ -192,12 +194,12 @@ impl Term<'_> {
         let observe = async {
             while let Some(age) = self.ack_age() {
                 outages.observe(age);
-                self.task.raft.next_tick(POLL_INTERVAL).await;
+                self.context.next_tick(POLL_INTERVAL).await;
             }
         };
         let attempt = tokio::select! {
             biased;
-            attempt = self.task.raft.submit(rewind, EXPIRE_TIMEOUT) => attempt,
+            attempt = self.context.submit(self.raft, rewind, EXPIRE_TIMEOUT) => attempt,
             () = observe => return false,
         };
         // An entry that is merely slow still precedes every later one of this term.
@@ -207,12 +209,12 @@ impl Term<'_> {
     /// Waits for an outage or the end of the term. Returns the time to which the lease clock must be rewound if the quorum
     /// returns, or `None` if there is nothing to rewind.
     async fn wait_for_outage(&self, outages: &mut OutageDetector) -> Option<u64> {
-        if self.task.raft.is_eventual() {
+        if self.context.is_eventual() {
             return std::future::pending().await;
         }
         let mut acknowledged_ms = None;
         while let Some(age) = self.ack_age().filter(|age| !outages.observe(*age)) {
-            let state = self.task.reader.snapshot().observed_at(self.task.raft.log_ms());
+            let state = self.context.reader.snapshot().observed_at(self.context.log_ms());
             // Without leases there are no ticks, so the lease clock says nothing about the present.
             let is_ticking = state.level() >= since::OUTAGE_GRACE && state.lease_count() > 0;
             acknowledged_ms = match state.lease_clock_ms() {
@@ -222,7 +224,7 @@ impl Term<'_> {
                 _ => None,
             };
             drop(state);
-            self.task.raft.next_tick(POLL_INTERVAL).await;
+            self.context.next_tick(POLL_INTERVAL).await;
         }
         acknowledged_ms
     }
@@ -230,24 +232,26 @@ impl Term<'_> {
     /// Expires what is due and advances the lease clock, beginning with the grace period, until the term ends.
     async fn expire(&self) {
         let started = Instant::now();
-        let mut applied = self.task.applied.clone();
+        let mut applied = self.context.applied.clone();
         while self.ack_age().is_some() {
             let is_new_leader = started.elapsed() < GRACE;
             applied.borrow_and_update();
             while let Some(expire) = self.due_expiry(is_new_leader) {
-                let attempt = self.task.raft.submit(expire, EXPIRE_TIMEOUT).await;
+                let attempt = self.context.submit(self.raft, expire, EXPIRE_TIMEOUT).await;
                 let Attempt::Done(Outcome::Expired { keys, leases, .. }) = attempt else { break };
-                self.task.metrics.expired_keys.inc_by(keys);
-                self.task.metrics.expired_leases.inc_by(leases);
+                self.context.metrics.expired_keys.inc_by(keys);
+                self.context.metrics.expired_leases.inc_by(leases);
                 // The proposer may have extended the grace period.
                 if keys + leases == 0 {
                     break;
                 }
             }
-            if self.task.raft.leads() && self.task.needs_tick(is_new_leader) {
-                self.task.raft.submit(Operation::Tick, self.task.raft.timing.leader_lease()).await;
+            if self.context.leads(self.raft) && self.task.needs_tick(is_new_leader) {
+                self.context
+                    .submit(self.raft, Operation::Tick, self.context.timing.leader_lease())
+                    .await;
             }
-            let is_idle = self.task.raft.is_eventual()
+            let is_idle = self.context.is_eventual()
                 && !self.task.is_due(IDLE_POLL_INTERVAL.as_millis() as u64);
             self.task.next_poll(&mut applied, is_idle).await;
         }
@@ -255,16 +259,17 @@ impl Term<'_> {
 
     /// Returns the operation that removes what may expire now, if anything may.
     fn due_expiry(&self, is_new_leader: bool) -> Option<Operation> {
-        let ack_age = self.ack_age().filter(|_| self.task.raft.leads())?;
-        let has_waited = self.task.raft.level() >= since::OUTAGE_GRACE
-            && *self.short_terms.borrow() >= 2 * GRACE;
+        let ack_age = self.ack_age().filter(|_| self.context.leads(self.raft))?;
+        let has_waited =
+            self.context.level() >= since::OUTAGE_GRACE && *self.short_terms.borrow() >= 2 * GRACE;
         if is_new_leader && !has_waited && !self.task.has_overdue_lease() {
             return None;
         }
         let grace = if is_new_leader { GRACE.max(ack_age) } else { ack_age };
         // A renewal that is still waiting for its permit may have arrived in time.
-        let grace_ms = grace.max(self.task.write_queue.renewal_delay()).as_millis() as u64;
-        let (expire, grace_ms) = if self.task.raft.level() >= since::OUTAGE_GRACE {
+        let grace_ms =
+            grace.max(self.context.node().write_queue.renewal_delay()).as_millis() as u64;
+        let (expire, grace_ms) = if self.context.level() >= since::OUTAGE_GRACE {
             (Operation::ExpireWithGrace { grace_ms }, grace_ms)
         } else {
             (Operation::Expire, 0)

@@ -15,13 +15,11 @@ use std::time::Duration;
 
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
-use crate::actors::raft::instance::Instance;
 use crate::actors::raft::write::Attempt;
-use crate::actors::space::Space;
 #[doc(hidden)]
 pub use crate::compat::names::actors_raft_timing_retention::*;
 use crate::storage::error::StorageError;
-use crate::storage::kv::{KvReader, KvSnapshot};
+use crate::storage::kv::KvSnapshot;
 use crate::types::{Operation, Retention, Revision, since};
 
 /// The interval between checks, and so the longest delay before history is trimmed.
@@ -41,103 +39,89 @@ struct CheckState {
 
 /// Enforces the retention until this Raft instance stops.
 pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    let task = Enforcer {
-        raft: Instance::new(&context, &raft),
-        reader: &context.reader,
-        space: &context.space,
-        retention: context.retention,
-    };
-    task.run().await;
-}
-
-/// The task that enforces the retention.
-struct Enforcer<'a> {
-    raft: Instance<'a>,
-    reader: &'a KvReader,
-    space: &'a Space,
-    /// This node's configured retention.
-    retention: Retention,
-}
-
-impl Enforcer<'_> {
-    async fn run(&self) {
-        let mut checks = CheckState::default();
-        loop {
-            self.raft.next_tick(CHECK_INTERVAL).await;
-            if !self.raft.is_running() {
-                return;
-            }
-            if let Err(error) = self.enforce(&mut checks).await {
-                self.raft.stop_node("read the history retention", &error);
-                return;
-            }
+    let mut checks = CheckState::default();
+    loop {
+        context.next_tick(CHECK_INTERVAL).await;
+        if !context.is_running(&raft) {
+            return;
+        }
+        if let Err(error) = enforce(&context, &raft, &mut checks).await {
+            context.stop_node("read the history retention", &error);
+            return;
         }
     }
+}
 
-    async fn enforce(&self, checks: &mut CheckState) -> Result<(), StorageError> {
-        loop {
-            let next = self.next_operation(self.raft.leads(), checks)?;
-            let Some(operation) = next else { return Ok(()) };
-            let proposed = self.raft.submit(operation, PROPOSAL_TIMEOUT).await;
-            if !matches!(proposed, Attempt::Done(_)) {
-                return Ok(()); // retried at the next check
-            }
+async fn enforce(
+    context: &Context,
+    raft: &Arc<RaftHandle>,
+    checks: &mut CheckState,
+) -> Result<(), StorageError> {
+    loop {
+        let next = next_operation(context, context.leads(raft), checks)?;
+        let Some(operation) = next else { return Ok(()) };
+        let proposed = context.submit(raft, operation, PROPOSAL_TIMEOUT).await;
+        if !matches!(proposed, Attempt::Done(_)) {
+            return Ok(()); // retried at the next check
         }
     }
+}
 
-    /// Returns the entry that this node should propose now, if any.
-    fn next_operation(
-        &self,
-        leads: bool,
-        checks: &mut CheckState,
-    ) -> Result<Option<Operation>, StorageError> {
-        let own = self.space.retention(self.retention);
-        let state = self.reader.snapshot();
-        let effective = state.retention()?;
-        if effective != own && checks.logged != Some(effective) {
-            log::info!(
-                "history retention differs between the cluster and this node: the cluster uses {}; this node would use {}. \
+/// Returns the entry that this node should propose now, if any.
+fn next_operation(
+    context: &Context,
+    leads: bool,
+    checks: &mut CheckState,
+) -> Result<Option<Operation>, StorageError> {
+    let own = context.space.retention(context.retention);
+    let state = context.reader.snapshot();
+    let effective = state.retention()?;
+    if effective != own && checks.logged != Some(effective) {
+        log::info!(
+            "history retention differs between the cluster and this node: the cluster uses {}; this node would use {}. \
              The leader's settings apply, and a leader that is short of disk space or has a quota lowers them",
-                describe(effective),
-                describe(own)
-            );
-            checks.logged = Some(effective);
-        }
-        // The changes that a history compaction has discarded since the last check are removed only at the next one.
-        let is_newly_compacted = state.has_leftover() && state.oldest_revision() != checks.oldest;
-        checks.oldest = state.oldest_revision();
-        if !leads {
-            return Ok(None);
-        }
-        if let Some(bounds) = self.changed_bounds(&state)? {
-            return Ok(Some(bounds));
-        }
-        if effective != own {
-            log::info!("applying this leader's history retention: {}", describe(own));
-            return Ok(Some(Operation::Retain(own)));
-        }
-        let now_ms = self.raft.log_ms().max(state.clock_ms());
-        Ok((!is_newly_compacted && state.needs_trimming(now_ms)?).then_some(Operation::Retain(own)))
+            describe(effective),
+            describe(own)
+        );
+        checks.logged = Some(effective);
     }
+    // The changes that a history compaction has discarded since the last check are removed only at the next one.
+    let is_newly_compacted = state.has_leftover() && state.oldest_revision() != checks.oldest;
+    checks.oldest = state.oldest_revision();
+    if !leads {
+        return Ok(None);
+    }
+    if let Some(bounds) = changed_bounds(context, &state)? {
+        return Ok(Some(bounds));
+    }
+    if effective != own {
+        log::info!("applying this leader's history retention: {}", describe(own));
+        return Ok(Some(Operation::Retain(own)));
+    }
+    let now_ms = context.log_ms().max(state.clock_ms());
+    Ok((!is_newly_compacted && state.needs_trimming(now_ms)?).then_some(Operation::Retain(own)))
+}
 
-    /// Returns the entry that sets this node's history bounds, if they differ from the effective ones.
-    fn changed_bounds(&self, state: &KvSnapshot) -> Result<Option<Operation>, StorageError> {
-        if state.level() < since::RECENT_HISTORY {
-            return Ok(None);
-        }
-        let effective = state.history_bounds()?;
-        let own =
-            self.space.history_bounds(self.retention, effective, state.stored_history_bytes()?);
-        if own.space_bytes != effective.space_bytes {
-            match own.space_bytes {
-                Some(bytes) => log::info!(
-                    "history retention is limited to {bytes} bytes by the available disk space"
-                ),
-                None => log::info!("history retention is no longer limited by disk space"),
-            }
-        }
-        Ok((own != effective).then_some(Operation::BoundHistory(own)))
+/// Returns the entry that sets this node's history bounds, if they differ from the effective ones.
+fn changed_bounds(
+    context: &Context,
+    state: &KvSnapshot,
+) -> Result<Option<Operation>, StorageError> {
+    if state.level() < since::RECENT_HISTORY {
+        return Ok(None);
     }
+    let effective = state.history_bounds()?;
+    let own =
+        context.space.history_bounds(context.retention, effective, state.stored_history_bytes()?);
+    if own.space_bytes != effective.space_bytes {
+        match own.space_bytes {
+            Some(bytes) => log::info!(
+                "history retention is limited to {bytes} bytes by the available disk space"
+            ),
+            None => log::info!("history retention is no longer limited by disk space"),
+        }
+    }
+    Ok((own != effective).then_some(Operation::BoundHistory(own)))
 }
 
 /// Formats the limits for a log line.

@@ -45,14 +45,14 @@ pub(super) async fn forward(
     } else {
         Destination::OlderLeader
     };
-    context.peers.write_queue.set_destination(destination);
+    context.node().write_queue.set_destination(destination);
     let tracked = if is_repeatable(write) { None } else { raft.track() };
     let tag = tracked.as_ref().map(|tracked| tracked.tag);
-    let number = context.peers.write_queue.withdrawals.next_number();
+    let number = context.node().write_queue.withdrawals.next_number();
     let request = request_for(context, origin, number, write, tag, deadline);
     let may_abandon = tag.is_some() || is_repeatable(write);
     let round_trip = || context.peers.round_trip(leader, &context.timing);
-    let mut transit = context.peers.write_queue.begin_transit(&write.operation, round_trip);
+    let mut transit = context.node().write_queue.begin_transit(&write.operation, round_trip);
     let is_bulk = transit.as_ref().is_some_and(|transit| transit.len_bytes() >= MIN_BULK_BYTES);
     let channel = if is_bulk { Channel::Bulk } else { Channel::Lane(Lane::Forward) };
     let route = Route { leader, node, channel };

@@ -8,8 +8,7 @@ use futures_util::future::join_all;
 use super::Attempt;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
-use crate::actors::raft::instance::Instance;
-use crate::actors::raft::replication::peers::{self, Channel, Lane, Peers};
+use crate::actors::raft::replication::peers::{self, Channel, Lane};
 use crate::actors::raft::rpc::Request;
 use crate::knobs;
 use crate::types::{Operation, since};
@@ -22,28 +21,31 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs until this Raft instance stops.
 pub(in crate::actors::raft) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    let (raft, peers) = (Instance::new(&context, &raft), &context.peers);
-    while raft.is_running() {
+    let queue = &context.node().write_queue;
+    while context.is_running(&raft) {
         tokio::select! {
             biased;
-            () = peers.write_queue.until_probe_is_due() => {
+            () = queue.until_probe_is_due() => {
                 knobs::probe("window_probed");
-                peers.write_queue.probe(|| round_trip(raft, peers)).await;
+                queue.probe(|| round_trip(&context, &raft)).await;
             }
-            () = raft.next_tick(CHECK_INTERVAL) => {}
+            () = context.next_tick(CHECK_INTERVAL) => {}
         }
     }
 }
 
 /// Commits an entry that changes nothing, or on a follower sends a trivial request over the connections that carry writes.
-async fn round_trip(raft: Instance<'_>, peers: &Peers) -> bool {
-    if raft.leads() {
-        return raft.level() >= since::LEASE_CLOCK
-            && matches!(raft.submit(Operation::Tick, REQUEST_TIMEOUT).await, Attempt::Done(_));
+async fn round_trip(context: &Context, raft: &Arc<RaftHandle>) -> bool {
+    if context.leads(raft) {
+        return context.level() >= since::LEASE_CLOCK
+            && matches!(
+                context.submit(raft, Operation::Tick, REQUEST_TIMEOUT).await,
+                Attempt::Done(_)
+            );
     }
-    let Some((leader, node)) = raft.leader() else { return false };
+    let Some((leader, node)) = context.leader(raft) else { return false };
     let links = [Channel::Lane(Lane::Forward), Channel::Bulk]
-        .map(|channel| peers.link_for(leader, &node, channel));
+        .map(|channel| context.peers.link_for(leader, &node, channel));
     let requests = links.iter().map(|link| peers::ask(link, &Request::AskLease, REQUEST_TIMEOUT));
     join_all(requests).await.iter().all(Result::is_ok)
 }

@@ -11,6 +11,7 @@ use crate::types::{Compression, NEWEST_LEVEL};
 struct Fixture {
     actor: Addr<StorageActor>,
     space: Arc<Space>,
+    status: Arc<StoreStatus>,
     next_index: u64,
 }
 
@@ -29,14 +30,15 @@ impl Fixture {
             space.clone(),
             metrics,
             on_fatal,
-        )
-        .start();
+        );
+        let status = actor.status.clone();
+        let actor = actor.start();
         apply(
             &actor,
             vec![command(1, Operation::Raise { level: NEWEST_LEVEL }), disable_history(2)],
         )
         .await;
-        Fixture { actor, space, next_index: 3 }
+        Fixture { actor, space, status, next_index: 3 }
     }
 
     async fn write(&mut self, operation: Operation) {
@@ -88,7 +90,7 @@ fn request_during_a_compaction_removes_deleted_text_from_the_dictionary() {
         fixture.fill("public", 300, &incompressible(1, 400)).await;
         fixture.fill("secret", 300, &secret).await;
         fixture.request().await;
-        fixture.until(|space| space.compression.get().dictionaries == 1).await;
+        fixture.until(|_| fixture.status.compression.lock().dictionaries == 1).await;
         fixture.write(Operation::DeleteRange { range: KeyRange::prefix("secret/") }).await;
         fixture.fill("public", 1, &incompressible(1, 400)).await;
         assert!(
@@ -115,7 +117,7 @@ fn nearly_full_store_replaces_its_dictionary() {
                 .write(Operation::DeleteRange { range: KeyRange::prefix(format!("{kind:02}/000")) })
                 .await;
             fixture.compact().await;
-            let status = fixture.space.compression.get();
+            let status = fixture.status.compression.lock().clone();
             assert_eq!((status.error, status.dictionaries), (None, 1));
             assert!(!fixture.space.quota.is_reached());
         }

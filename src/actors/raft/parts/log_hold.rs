@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 #[derive(Default)]
 pub(crate) struct LogHold {
     /// The size by which the hold may grow the log; 0 without a backup.
-    max_bytes: AtomicU64,
+    max_bytes: u64,
     first_kept: AtomicU64,
     has_blocked: AtomicBool,
 }
 
 impl LogHold {
-    pub fn enable(&self, max_bytes: u64) {
-        self.max_bytes.store(max_bytes, Relaxed);
+    pub fn new(max_bytes: u64) -> LogHold {
+        LogHold { max_bytes, ..LogHold::default() }
     }
 
     pub fn keep_from(&self, index: u64) {
@@ -36,10 +36,6 @@ impl LogHold {
             return Some(upto);
         }
         self.has_blocked.store(true, Relaxed);
-        if excess_bytes < self.max_bytes.load(Relaxed) {
-            first_kept.checked_sub(1)
-        } else {
-            Some(upto)
-        }
+        if excess_bytes < self.max_bytes { first_kept.checked_sub(1) } else { Some(upto) }
     }
 }

@@ -1,0 +1,35 @@
+//! The condition of the store, which other threads read without asking its actors.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::api::cluster::CompressionStatus;
+use crate::sync::Mutex;
+
+/// The status of the compression, and the watchdog of the store's disk. A call that hangs returns no error, so other threads
+/// must see that it is overdue.
+#[derive(Default)]
+pub(crate) struct StoreStatus {
+    pub compression: Mutex<CompressionStatus>,
+    /// The deadline of the work that the checkpoint actor is doing, if any.
+    deadline: Mutex<Option<Instant>>,
+}
+
+impl StoreStatus {
+    /// Runs blocking work that a working disk completes within `limit`.
+    pub fn watch_disk<T>(&self, limit: Duration, work: impl FnOnce() -> T) -> T {
+        *self.deadline.lock() = Some(Instant::now() + limit);
+        let result = work();
+        *self.deadline.lock() = None;
+        result
+    }
+
+    pub fn is_disk_busy(&self) -> bool {
+        self.deadline.lock().is_some()
+    }
+
+    pub fn is_disk_overdue(&self) -> bool {
+        self.deadline.lock().is_some_and(|deadline| deadline <= Instant::now())
+    }
+}
