@@ -28,10 +28,10 @@ mod admission;
 mod attributes;
 pub mod autopilot;
 mod changes;
-mod commit_rate;
 mod contact;
 pub mod discovery;
 mod join_requests;
+mod monitor;
 mod quorum;
 mod rejoin;
 mod removal;
@@ -43,12 +43,10 @@ pub mod seeds;
 mod split_cluster;
 mod succession;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
-use arc_swap::ArcSwapOption;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
@@ -57,8 +55,10 @@ pub(crate) use self::attributes::ListAs;
 pub use self::attributes::node_name;
 use self::autopilot::Rules;
 use self::discovery::DiscoveryTargets;
-use self::join_requests::contact_seeds;
+use self::join_requests::{Announcer, SeedLog, contact_seeds};
+use self::monitor::PeerMonitor;
 use self::rejoin::Rejoin;
+use self::replacement::ReplacementRequests;
 #[doc(hidden)] // Its path in release 0.1.
 pub use self::seeds::Seeds;
 use self::succession::Succession;
@@ -75,7 +75,6 @@ use super::raft::members::removal::NoteRemoval;
 pub use crate::compat::names::actors_membership::*;
 use crate::env::Random;
 use crate::storage::disk::Disk;
-use crate::types::NodeId;
 
 /// The interval of the actor's periodic checks.
 const TICK: Duration = Duration::from_millis(250);
@@ -110,7 +109,13 @@ pub struct MembershipActor {
     shared: Shared,
     random: Arc<dyn Random>,
     bootstrap: Recipient<BootstrapCluster>,
-    is_ticking: bool,
+    removal: Recipient<NoteRemoval>,
+    /// `None` while the checks of a tick are running.
+    checks: Option<PeriodicChecks>,
+    /// The access rules, if they alone decide whether clients need credentials.
+    access: Option<admission::AccessRules>,
+    /// This node's name in etcd's member list, if it runs in etcd mode.
+    listed_name: Option<String>,
     is_contacting_seeds: bool,
     is_probing_reservations: bool,
     /// The last member of another cluster that dialed this node.
@@ -126,29 +131,21 @@ struct Shared {
     admin: Admin,
     targets: Arc<DiscoveryTargets>,
     seeds: Arc<dyn Seeds>,
-    /// The access rules, if they alone decide whether clients need credentials.
-    access: Option<admission::AccessRules>,
-    removal: Recipient<NoteRemoval>,
-    /// The lock that serializes membership changes.
-    change_lock: Arc<Mutex<()>>,
     info: Arc<dyn Fn() -> PeerInfo + Send + Sync>,
     rules: Rules,
+    /// The lock that serializes membership changes.
+    change_lock: Arc<Mutex<()>>,
+    monitor: Arc<PeerMonitor>,
+    rejoin: Arc<Rejoin>,
+    seed_log: Arc<SeedLog>,
+}
+
+/// The checks of each tick, with the state that only they use.
+#[derive(Default)]
+struct PeriodicChecks {
+    announcer: Announcer,
+    replacement: ReplacementRequests,
     etcd_url: Option<String>,
-    /// This node's name in etcd's member list, if it runs in etcd mode.
-    listed_name: Option<String>,
-    /// The time at which this node, as leader, started monitoring each member.
-    monitored_since: Arc<crate::sync::Mutex<BTreeMap<NodeId, Instant>>>,
-    /// The time of the last request to each learner to connect back to this leader, and the number of such requests.
-    connect_back_requests: Arc<crate::sync::Mutex<BTreeMap<NodeId, (Instant, u32)>>>,
-    commit_rate: Arc<crate::sync::Mutex<commit_rate::CommitRate>>,
-    replacement: Arc<crate::sync::Mutex<replacement::ReplacementRequests>>,
-    rejoin: Rejoin,
-    /// The incarnation of this node whose admission a leader has denied (`removal_check.rs`).
-    denied_incarnation: Arc<ArcSwapOption<NodeId>>,
-    /// The earliest time at which to retry a failed address announcement.
-    next_announcement_at: Arc<crate::sync::Mutex<Option<Instant>>>,
-    /// The last logged result for each seed, used to suppress repeated log lines.
-    last_seed_results: Arc<crate::sync::Mutex<BTreeMap<String, (log::Level, String)>>>,
 }
 
 impl MembershipActor {
@@ -160,37 +157,29 @@ impl MembershipActor {
         seeds: Arc<dyn Seeds>,
         random: Arc<dyn Random>,
     ) -> MembershipActor {
-        let (info, rules) = (options.info.clone(), options.rules);
-        let rejoin = match rules.rejoins {
-            true => Rejoin::for_incarnation(admin.own_id()),
-            false => Rejoin::default(),
-        };
         let shared = Shared {
+            rejoin: Arc::new(Rejoin::new(options.rules.rejoins.then(|| admin.own_id()))),
             admin,
             targets: Arc::new(options.others),
             seeds,
-            access: None,
-            listed_name: None,
-            removal,
+            info: options.info,
+            rules: options.rules,
             change_lock: Arc::default(),
-            info,
-            rules,
-            monitored_since: Arc::default(),
-            connect_back_requests: Arc::default(),
-            commit_rate: Arc::default(),
-            replacement: Arc::default(),
-            rejoin,
-            denied_incarnation: Arc::default(),
-            etcd_url: options.etcd_url.clone(),
-            next_announcement_at: Arc::default(),
-            last_seed_results: Arc::default(),
+            monitor: Arc::default(),
+            seed_log: Arc::default(),
         };
         shared.hold_until_checked_for_split();
         MembershipActor {
             shared,
             random,
             bootstrap,
-            is_ticking: false,
+            removal,
+            checks: Some(PeriodicChecks {
+                etcd_url: options.etcd_url,
+                ..PeriodicChecks::default()
+            }),
+            access: None,
+            listed_name: None,
             is_contacting_seeds: false,
             is_probing_reservations: false,
             foreign_caller: watch::Sender::new(None),
@@ -220,9 +209,7 @@ impl MembershipActor {
     }
 
     fn tick(&mut self, ctx: &mut Context<Self>) {
-        if std::mem::replace(&mut self.is_ticking, true) {
-            return;
-        }
+        let Some(checks) = self.checks.take() else { return };
         let is_seed_round_due = Instant::now() >= self.next_seed_round;
         if is_seed_round_due && !std::mem::replace(&mut self.is_contacting_seeds, true) {
             self.schedule_seed_round();
@@ -239,8 +226,8 @@ impl MembershipActor {
             let probes = self.shared.clone().probe_reservations().into_actor(self);
             ctx.spawn(probes.map(|(), actor, _| actor.is_probing_reservations = false));
         }
-        let checks = self.shared.clone().run_periodic_checks().into_actor(self);
-        ctx.spawn(checks.map(|(), actor, _| actor.is_ticking = false));
+        let checks = checks.run(self.shared.clone(), self.listed_name.clone()).into_actor(self);
+        ctx.spawn(checks.map(|checks, actor, _| actor.checks = Some(checks)));
     }
 
     fn schedule_seed_round(&mut self) {
@@ -260,20 +247,24 @@ impl Shared {
         let own = self.admin.own_id();
         self.members().into_iter().find(|member| member.node_id == own)
     }
+}
 
-    async fn run_periodic_checks(self) {
-        self.disable_rejoin_if_member();
-        if self.admin.leads() {
-            self.finish_joint_consensus().await;
+impl PeriodicChecks {
+    /// Runs the checks once, and returns their state for the next tick.
+    async fn run(mut self, shared: Shared, listed_name: Option<String>) -> PeriodicChecks {
+        shared.disable_rejoin_if_member();
+        if shared.admin.leads() {
+            shared.finish_joint_consensus().await;
         }
-        self.run_autopilot().await;
-        self.announce_new_address().await;
-        if let Err(error) = self.reconcile_attributes().await {
+        shared.run_autopilot().await;
+        self.announcer.run(&shared).await;
+        if let Err(error) = shared.reconcile_attributes(listed_name).await {
             log::debug!("failed to update the member attributes, will retry: {error}");
         }
-        self.admin.publish_etcd_url(self.etcd_url.as_ref()).await;
-        self.admin.check_leader_reachable().await;
-        self.request_replacement().await;
+        shared.admin.publish_etcd_url(self.etcd_url.as_ref()).await;
+        shared.admin.check_leader_reachable().await;
+        self.replacement.run(&shared).await;
+        self
     }
 }
 
@@ -283,7 +274,7 @@ impl Actor for MembershipActor {
     fn started(&mut self, ctx: &mut Self::Context) {
         self.schedule_tick(ctx);
         if !self.shared.admin.is_eventually_consistent() {
-            ctx.spawn(self.shared.clone().watch_for_removal().into_actor(self));
+            ctx.spawn(self.shared.clone().watch_for_removal(self.removal.clone()).into_actor(self));
         }
         let check = self.shared.clone().watch_for_split(self.foreign_caller.subscribe());
         match self.succession.take() {

@@ -28,6 +28,7 @@
 //! | `full_disk` | Taking only deletes while the disk is full |
 //! | `gc` | Tombstone garbage collection |
 //! | `verify` | Comparing range checksums, and reissuing orphaned versions |
+//! | `warnings` | Warnings that are not repeated at every message |
 //! | `observe` | Metrics for replication lag and clock skew |
 //!
 //! All parts run on one thread, as loops that sleep until there is work.
@@ -54,6 +55,7 @@ mod stream;
 mod sync;
 pub mod transport;
 mod verify;
+mod warnings;
 pub mod wire;
 
 use std::cell::{Cell, RefCell};
@@ -64,12 +66,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
-use tokio::sync::{Mutex, Notify, watch};
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
+use self::leave::Departure;
+use self::lifecycle::Lifecycle;
 use self::peers::Peers;
-use self::sync::InitialSync;
 use self::transport::ReplicaTransport;
+use self::warnings::Warnings;
 use super::messages::diagnostics::Diagnostics;
 use super::messages::relay::HandlerSlot;
 use super::messages::replica::{Mode, ReplicaParts};
@@ -80,7 +84,7 @@ use super::peer::handshake::Secret;
 pub use crate::compat::names::actors_replica::*;
 use crate::env::{Clock, Random};
 use crate::eventual::step::{Conflict, Coverage, ReplicatedRecord, Step, StepResult};
-use crate::eventual::{Members, NodeState, Origin, StoreIds, SyncState, Vector};
+use crate::eventual::{Members, Origin, StoreIds, SyncState};
 use crate::metrics::Metrics;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::kv::replica::Replica;
@@ -152,7 +156,7 @@ pub struct ReplicaActor {
     core: Rc<Core>,
 }
 
-/// The state shared by the actor's loops.
+/// The state shared by the actor's loops and handlers. State that concerns one module is in a type of that module.
 struct Core {
     options: ReplicaOptions,
     env: ReplicaEnvironment,
@@ -161,42 +165,31 @@ struct Core {
     peers: RefCell<Peers>,
     /// The cached replication state, with the last applied log ID of the pinned state that it was read from.
     cached_state: RefCell<Option<(Option<LogId>, Rc<Replica>)>>,
-    cached_batch: RefCell<Option<stream::Batch>>,
-    /// Wakes the streaming loop when a member's message arrives or a batch request finishes.
-    stream_wakeup: Notify,
-    /// Wakes the seed loop when a member has been replaced by a node that does not know its store.
-    seed_wakeup: Notify,
-    /// Signals that a member is new, has become unreachable, or differs from this node.
-    peers_changed: watch::Sender<()>,
-    is_leaving: Cell<bool>,
-    /// The writes that a member confirmed when this node left. They let a repeated leave succeed.
-    handed_over: RefCell<Vector>,
-    /// The state of this node, apart from whether it has left. It is ahead of the stored one while the log refuses steps.
-    node_state: Cell<NodeState>,
-    /// Held from the decision on a change of state until it is published.
-    transition: Mutex<()>,
-    initial_sync: RefCell<InitialSync>,
-    /// Whether this node had no data when it started.
-    started_empty: Cell<bool>,
-    /// Whether the operator has said, since the start, that no other store is meant for this node.
-    is_declared_standalone: Cell<bool>,
-    /// Whether the node has started: its new origin is in the log, and it has either enabled writes or begun the
-    /// initial sync.
-    has_started: watch::Sender<bool>,
+    wakeups: Wakeups,
+    lifecycle: Lifecycle,
+    departure: Departure,
+    warnings: Warnings,
     /// The creation time of this node's data directory.
     joined_ms: Cell<u64>,
-    /// The number of signs that another node has this node's name, seen directly or in member lists.
-    duplicate_name_signs: Cell<u64>,
-    /// This node's address, with the source IP address that another node last saw on a request from it.
-    observed_address: watch::Sender<Option<SocketAddr>>,
     /// The addresses of nodes of release 0.2, which need message version 3, each with the origin of the node there.
     legacy_peers: RefCell<BTreeMap<String, Origin>>,
     /// The ID of the Raft cluster whose members are added to this store automatically, if any.
     raft_cluster_id: Cell<Option<u128>>,
-    /// Recent warnings, and when they were logged.
-    warnings: RefCell<BTreeMap<String, Instant>>,
     started: Instant,
     started_ms: u64,
+}
+
+/// The signals with which the handlers and the loops wake each other.
+#[derive(Default)]
+struct Wakeups {
+    /// A member's message has arrived, or a batch request has finished.
+    stream: Notify,
+    /// A member has been replaced by a node that does not know its store.
+    seeds: Notify,
+    /// A member is new, has become unreachable, or differs from this node.
+    peers_changed: watch::Sender<()>,
+    /// This node's address, with the source IP address that another node last saw on a request from it.
+    observed_address: watch::Sender<Option<SocketAddr>>,
 }
 
 impl ReplicaActor {
@@ -211,32 +204,21 @@ impl ReplicaActor {
     ) -> ReplicaActor {
         let started_ms = env.clock.unix_ms();
         let core = Core {
-            started_ms,
-            joined_ms: Cell::new(started_ms),
-            duplicate_name_signs: Cell::new(0),
-            observed_address: watch::Sender::new(None),
-            legacy_peers: RefCell::default(),
-            raft_cluster_id: Cell::new(None),
-            warnings: RefCell::default(),
-            started: Instant::now(),
             parts: env.mode.parts().clone(),
             options,
             env,
+            local,
             peers: RefCell::default(),
             cached_state: RefCell::default(),
-            cached_batch: RefCell::default(),
-            stream_wakeup: Notify::new(),
-            seed_wakeup: Notify::new(),
-            peers_changed: watch::Sender::new(()),
-            local,
-            is_leaving: Cell::new(false),
-            handed_over: RefCell::default(),
-            node_state: Cell::default(),
-            transition: Mutex::default(),
-            initial_sync: RefCell::default(),
-            started_empty: Cell::new(false),
-            is_declared_standalone: Cell::new(false),
-            has_started: watch::Sender::new(false),
+            wakeups: Wakeups::default(),
+            lifecycle: Lifecycle::default(),
+            departure: Departure::default(),
+            warnings: Warnings::default(),
+            joined_ms: Cell::new(started_ms),
+            legacy_peers: RefCell::default(),
+            raft_cluster_id: Cell::new(None),
+            started: Instant::now(),
+            started_ms,
         };
         ReplicaActor { core: Rc::new(core) }
     }
@@ -288,7 +270,8 @@ impl Core {
             self.joined_ms.set(own.joined_ms);
         }
         let keeps_origin = stored.is_some() && planted(PlantedBug::OriginKept);
-        self.started_empty.set(stored.as_ref().is_none_or(|it| it.standing == Default::default()));
+        self.lifecycle
+            .set_started_empty(stored.as_ref().is_none_or(|it| it.standing == Default::default()));
         if !keeps_origin {
             self.commit_with_retry(|| Step::Begin { origin: self.new_origin() }).await;
         }
@@ -306,7 +289,6 @@ impl Core {
             self.try_commit_step(Step::Members(members)).await;
         }
         self.resume_state(node_state).await;
-        self.has_started.send_replace(true);
     }
 
     /// Commits a step, retrying indefinitely.

@@ -30,7 +30,7 @@ impl Handler<AdmitWithoutSecret> for MembershipActor {
     type Result = ();
 
     fn handle(&mut self, AdmitWithoutSecret(access): AdmitWithoutSecret, _: &mut Self::Context) {
-        self.shared.access = Some(access);
+        self.access = Some(access);
     }
 }
 
@@ -38,9 +38,9 @@ impl Handler<SelfJoin> for MembershipActor {
     type Result = ResponseFuture<Result<(), RequestError>>;
 
     fn handle(&mut self, request: SelfJoin, _: &mut Self::Context) -> Self::Result {
-        let shared = self.shared.clone();
+        let (shared, access) = (self.shared.clone(), self.access.clone());
         Box::pin(async move {
-            shared.check_admission(&request).await?;
+            shared.check_admission(&request, access).await?;
             let SelfJoin { caller, voter, asked_by, .. } = request;
             let PeerInfo { name, raft_addr, http_addr, cluster_id, .. } = caller;
             // `membership.rejoin` readmits an empty node, but does not choose its role.
@@ -53,7 +53,11 @@ impl Handler<SelfJoin> for MembershipActor {
 }
 
 impl Shared {
-    async fn check_admission(&self, request: &SelfJoin) -> Result<(), RequestError> {
+    async fn check_admission(
+        &self,
+        request: &SelfJoin,
+        access: Option<AccessRules>,
+    ) -> Result<(), RequestError> {
         let PeerInfo { name, raft_addr, node_id, cluster_id, .. } = &request.caller;
         let (own, context) = ((self.info)(), self.admin.context());
         let has_member = |matches: &dyn Fn(&Member) -> bool| self.members().iter().any(matches);
@@ -79,7 +83,7 @@ impl Shared {
                 "{name} at {raft_addr} is not a member of this cluster; add it with `etcdctl member add`"
             )
         } else {
-            let is_open = self.access.as_ref().is_some_and(|access| access.borrow().is_open());
+            let is_open = access.is_some_and(|access| access.borrow().is_open());
             if is_open || !context.peers.dialer().secret.present().is_empty() {
                 return Ok(());
             }

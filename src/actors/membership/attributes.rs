@@ -33,13 +33,16 @@ impl Handler<ListAs> for MembershipActor {
     type Result = ();
 
     fn handle(&mut self, ListAs(name): ListAs, _: &mut Self::Context) {
-        self.shared.listed_name = Some(name);
+        self.listed_name = Some(name);
     }
 }
 
 impl Shared {
     /// Publishes this node's name, and acts on updated URLs. Every step is idempotent.
-    pub(super) async fn reconcile_attributes(&self) -> Result<(), RequestError> {
+    pub(super) async fn reconcile_attributes(
+        &self,
+        listed_name: Option<String>,
+    ) -> Result<(), RequestError> {
         let context = self.admin.context();
         if !(self.info)().http_addr.is_empty() || context.level() < since::MEMBER_ATTRIBUTES {
             return Ok(());
@@ -56,8 +59,8 @@ impl Shared {
             return Ok(());
         };
         let published = table.get(&own.node_id).cloned().unwrap_or_default();
-        let name = self.listed_name.clone().filter(|name| *name != own.name);
-        if self.listed_name.is_some() && published.name != name {
+        let name = listed_name.clone().filter(|name| *name != own.name);
+        if listed_name.is_some() && published.name != name {
             self.set_attribute(own.node_id, MemberAttribute::Name(name)).await?;
         }
         // An outdated URL would apply again if this member moved back.

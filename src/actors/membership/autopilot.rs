@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{ANNOUNCE_RETRY_DELAY, CHANGE_TIMEOUT, Shared};
+use super::{CHANGE_TIMEOUT, Shared};
 use crate::actors::raft::members::admin::{MemberChange, Peer};
 use crate::actors::raft::survey::{self, Survey};
 use crate::planted_bugs::{PlantedBug, planted};
@@ -62,7 +62,7 @@ impl Shared {
     pub(super) async fn run_autopilot(&self) {
         self.prompt_learners_to_connect().await;
         let serving = self.serving_learners().await;
-        let mut peers = self.monitored_peers();
+        let mut peers = self.monitor.peers(&self.admin);
         let learners = peers.iter_mut().filter(|peer| !peer.member.voter);
         for peer in learners.filter(|peer| !serving.contains(&peer.member.node_id)) {
             peer.lag = None;
@@ -117,7 +117,7 @@ impl Shared {
     /// Returns the learners whose log has caught up, and which report that their store has too. They are asked only if a promotion
     /// is due.
     async fn serving_learners(&self) -> BTreeSet<NodeId> {
-        let (peers, timeout) = (self.monitored_peers(), self.admin.response_timeout());
+        let (peers, timeout) = (self.monitor.peers(&self.admin), self.admin.response_timeout());
         if !matches!(next_step(&peers, self.rules, timeout), Some(Step::Promote(_))) {
             return BTreeSet::new();
         }
@@ -139,22 +139,12 @@ impl Shared {
     /// leader cannot serve clients, yet would be relied on when another voter fails.
     async fn prompt_learners_to_connect(&self) {
         let response_timeout = self.admin.response_timeout();
-        for peer in self.monitored_peers() {
+        for peer in self.monitor.peers(&self.admin) {
             if peer.calls || !is_ready(&Peer { calls: true, ..peer.clone() }, response_timeout) {
                 continue;
             }
-            let attempts = {
-                let mut requests = self.connect_back_requests.lock();
-                let (last, attempts) = requests.get(&peer.member.node_id).copied().unzip();
-                let attempts: u32 = attempts.unwrap_or(0);
-                if last.is_some_and(|at: Instant| {
-                    at.elapsed() < ANNOUNCE_RETRY_DELAY * attempts.min(5)
-                }) {
-                    continue;
-                }
-                let attempts = attempts + 1;
-                requests.insert(peer.member.node_id, (Instant::now(), attempts));
-                attempts
+            let Some(attempts) = self.monitor.begin_connect_back(peer.member.node_id) else {
+                continue;
             };
             // Do not warn after the first attempt: the learner may not know the leader yet.
             if !self.admin.prompt_to_connect(&peer.member).await && attempts == WARN_AFTER_ATTEMPTS
@@ -169,32 +159,10 @@ impl Shared {
         }
     }
 
-    /// Returns the members as this leader sees them. `silent_for` is capped at how long this leader has monitored
-    /// the member, because a new member, or any member under a new leader, has had no time to respond. `lag` excludes the
-    /// entries of one round trip, which even a member that keeps up has not acknowledged yet.
-    pub(super) fn monitored_peers(&self) -> Vec<Peer> {
-        let mut peers = self.admin.peers();
-        let mut monitored = self.monitored_since.lock();
-        monitored.retain(|id, _| peers.iter().any(|peer| peer.member.node_id == *id));
-        let context = self.admin.context();
-        let mut commit_rate = self.commit_rate.lock();
-        if let Some(index) = context.commit_index() {
-            commit_rate.observe(index);
-        }
-        for peer in &mut peers {
-            let in_flight = commit_rate
-                .entries_within(context.peers.round_trip(peer.member.node_id, &context.timing));
-            peer.lag = peer.lag.map(|lag| lag.saturating_sub(in_flight));
-            let since = monitored.entry(peer.member.node_id).or_insert_with(Instant::now);
-            peer.silent_for = peer.silent_for.min(since.elapsed());
-        }
-        peers
-    }
-
     /// Returns whether a learner is ready but must wait for a second learner, because [`Rules::odd_voters`] promotes
     /// them in pairs.
     pub(super) fn awaits_second_learner(&self, node_id: NodeId) -> bool {
-        let peers = self.monitored_peers();
+        let peers = self.monitor.peers(&self.admin);
         let response_timeout = self.admin.response_timeout();
         let is_ready =
             |peer: &Peer| peer.member.node_id == node_id && is_ready(peer, response_timeout);

@@ -97,7 +97,7 @@ impl Shared {
             Step::Wait(reason) if !has_cluster => {
                 self.admin.set_join_failure(None);
                 self.admin.refuse_requests(Cause::Discovery, ClusterId::NONE, reason.clone());
-                self.log_seed_result("discovery", self.level_of_join_failure(), reason);
+                self.seed_log.record("discovery", self.level_of_join_failure(), reason);
                 Vec::new()
             }
             Step::Bootstrap | Step::Wait(_) => Vec::new(),

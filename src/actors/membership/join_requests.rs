@@ -1,5 +1,6 @@
 //! Requests from a node that no leader will contact: to join a cluster, or to announce a new address.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use actix::Recipient;
@@ -10,6 +11,7 @@ use super::{ANNOUNCE_RETRY_DELAY, CHANGE_TIMEOUT, Shared, TICK};
 use crate::actors::messages::{Join, Member};
 use crate::actors::raft::members::bootstrap::BootstrapCluster;
 use crate::actors::raft::types::has_quorum_without;
+use crate::sync::Mutex;
 use crate::types::AskedBy;
 
 /// The maximum number of addresses whose last result is remembered. A host name may keep resolving to new addresses.
@@ -17,6 +19,17 @@ const MAX_LOGGED_SEEDS: usize = 1_024;
 
 /// The time after startup in which it is normal that other nodes are not running yet or have no leader.
 const STARTUP_PERIOD: Duration = Duration::from_secs(5);
+
+/// The announcement of a new address to a known leader.
+#[derive(Default)]
+pub(super) struct Announcer {
+    /// The earliest time at which to retry a failed announcement.
+    retry_at: Option<Instant>,
+}
+
+/// The last logged result for each seed, used to suppress repeated log lines.
+#[derive(Default)]
+pub(super) struct SeedLog(Mutex<BTreeMap<String, (log::Level, String)>>);
 
 /// Sends a join request to each seed in turn until one succeeds. Returns whether another round is needed.
 ///
@@ -61,7 +74,7 @@ pub(super) async fn contact_seeds(shared: Shared, bootstrap: Recipient<Bootstrap
         match result {
             Ok(()) => {
                 shared.admin.set_join_failure(None);
-                shared.log_seed_result(
+                shared.seed_log.record(
                     &seed.to_string(),
                     log::Level::Info,
                     format!("{success_text} through {seed}"),
@@ -75,7 +88,7 @@ pub(super) async fn contact_seeds(shared: Shared, bootstrap: Recipient<Bootstrap
                 let refusal =
                     format!("failed to {action_text} through {seed}, will retry: {reason}");
                 shared.admin.set_join_failure(Some(refusal.clone()));
-                shared.log_seed_result(&seed.to_string(), shared.level_of_join_failure(), refusal);
+                shared.seed_log.record(&seed.to_string(), shared.level_of_join_failure(), refusal);
             }
         }
     }
@@ -83,7 +96,7 @@ pub(super) async fn contact_seeds(shared: Shared, bootstrap: Recipient<Bootstrap
         let remedy = "no other member is reachable at its recorded address. If all addresses have changed, start each \
             node with --cluster set to the current Raft addresses of all nodes, or with --seeds set to their \
             HTTP addresses";
-        shared.log_seed_result("", log::Level::Warn, remedy.into());
+        shared.seed_log.record("", log::Level::Warn, remedy.into());
     }
     true
 }
@@ -92,19 +105,6 @@ impl Shared {
     /// Returns the level at which to log that this node cannot join yet: a warning, except just after startup.
     pub(super) fn level_of_join_failure(&self) -> log::Level {
         if self.admin.uptime() < STARTUP_PERIOD { log::Level::Info } else { log::Level::Warn }
-    }
-
-    /// Logs the result of a request to a seed, unless it is the same as the previous result and at the same level.
-    pub(super) fn log_seed_result(&self, seed: &str, level: log::Level, message: String) {
-        let result = (level, message);
-        let mut last_results = self.last_seed_results.lock();
-        if last_results.get(seed) != Some(&result) {
-            log::log!(level, "{}", result.1);
-            if last_results.len() >= MAX_LOGGED_SEEDS {
-                last_results.clear();
-            }
-            last_results.insert(seed.to_owned(), result);
-        }
     }
 
     /// Returns whether this node needs to join: it is not a member but may participate in Raft, corruption has
@@ -168,13 +168,15 @@ impl Shared {
         }
         self.should_rejoin() || self.own_member().is_none_or(|own| own.voter)
     }
+}
 
+impl Announcer {
     /// Announces this node's addresses to the leader if they differ from those in the membership.
-    pub(super) async fn announce_new_address(&self) {
-        let info = (self.info)();
-        let Some(own) = self.own_member() else { return };
-        let is_early = self.next_announcement_at.lock().is_some_and(|at| Instant::now() < at);
-        if is_early || !self.has_moved(&own) || self.admin.leader().is_none() {
+    pub(super) async fn run(&mut self, shared: &Shared) {
+        let info = (shared.info)();
+        let Some(own) = shared.own_member() else { return };
+        let is_early = self.retry_at.is_some_and(|at| Instant::now() < at);
+        if is_early || !shared.has_moved(&own) || shared.admin.leader().is_none() {
             return;
         }
         let join = Join {
@@ -186,14 +188,29 @@ impl Shared {
             timeout: CHANGE_TIMEOUT,
             trace: None,
         };
-        match self.clone().join(join).await {
+        match shared.clone().join(join).await {
             Ok(()) => log::info!("announced this node's new address"),
             Err(error) => {
                 let text =
                     format!("failed to announce this node's new address, will retry: {error}");
-                self.log_seed_result("leader", self.level_of_join_failure(), text);
-                *self.next_announcement_at.lock() = Some(Instant::now() + ANNOUNCE_RETRY_DELAY);
+                shared.seed_log.record("leader", shared.level_of_join_failure(), text);
+                self.retry_at = Some(Instant::now() + ANNOUNCE_RETRY_DELAY);
             }
+        }
+    }
+}
+
+impl SeedLog {
+    /// Logs the result of a request to a seed, unless it is the same as the previous result and at the same level.
+    pub(super) fn record(&self, seed: &str, level: log::Level, message: String) {
+        let result = (level, message);
+        let mut last_results = self.0.lock();
+        if last_results.get(seed) != Some(&result) {
+            log::log!(level, "{}", result.1);
+            if last_results.len() >= MAX_LOGGED_SEEDS {
+                last_results.clear();
+            }
+            last_results.insert(seed.to_owned(), result);
         }
     }
 }

@@ -9,9 +9,10 @@
 //! through its seeds and through the members in its log.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+
 use std::time::Duration;
 
+use actix::Recipient;
 use futures_util::future::{join, join_all};
 
 use super::contact::Contact;
@@ -26,15 +27,23 @@ const REMOVAL_CHECK_AFTER: Duration = Duration::from_secs(3);
 const SEARCH_INTERVAL: Duration = Duration::from_secs(3);
 
 impl Shared {
-    pub(super) async fn watch_for_removal(self) {
+    pub(super) async fn watch_for_removal(self, removal: Recipient<NoteRemoval>) {
         let ask_known =
             async || self.admin.query_own_membership().await == MemberStanding::NotMember;
         let ask_unknown = async || self.ask_unknown_members().await;
-        join(self.repeat_check(TICK, ask_known), self.repeat_check(SEARCH_INTERVAL, ask_unknown))
-            .await;
+        join(
+            self.repeat_check(TICK, ask_known, &removal),
+            self.repeat_check(SEARCH_INTERVAL, ask_unknown, &removal),
+        )
+        .await;
     }
 
-    async fn repeat_check(&self, interval: Duration, is_non_member: impl AsyncFn() -> bool) {
+    async fn repeat_check(
+        &self,
+        interval: Duration,
+        is_non_member: impl AsyncFn() -> bool,
+        removal: &Recipient<NoteRemoval>,
+    ) {
         loop {
             self.admin.context().next_tick(interval).await;
             // Read the id first. A join during the query starts a new incarnation, to which the result does not apply.
@@ -47,9 +56,9 @@ impl Shared {
                 continue;
             }
             if self.has_unconfirmed_admission() {
-                self.denied_incarnation.store(Some(Arc::new(node_id)));
+                *self.rejoin.after_denial.lock() = Some(node_id);
             } else {
-                let _ = self.removal.send(NoteRemoval { node_id }).await;
+                let _ = removal.send(NoteRemoval { node_id }).await;
             }
         }
     }
@@ -60,7 +69,7 @@ impl Shared {
 
     /// Returns whether only an unapplied entry lists this node as a member, and a leader has denied that it is one.
     pub(super) fn has_lost_admission(&self) -> bool {
-        self.denied_incarnation.load().as_deref() == Some(&self.admin.own_id())
+        *self.rejoin.after_denial.lock() == Some(self.admin.own_id())
             && self.has_unconfirmed_admission()
     }
 

@@ -50,6 +50,61 @@ pub(super) struct ReplacementRequests {
 }
 
 impl ReplacementRequests {
+    /// Requests a replacement if this node's data is corrupt, and keeps retrying until the node is a member again.
+    pub(super) async fn run(&mut self, shared: &Shared) {
+        let is_corrupt = shared.rules.replace_damaged && shared.admin.is_corrupt();
+        if !is_corrupt && shared.own_member().is_some() {
+            self.finish();
+            return;
+        }
+        let Some(members) = self.members_to_contact(shared, is_corrupt) else { return };
+        let (own_id, info) = (shared.admin.own_id(), (shared.info)());
+        if shared.admin.leads() {
+            let deadline = Instant::now() + CHANGE_TIMEOUT;
+            let transferred = match shared.refuse_if_indispensable(own_id).await {
+                Ok(()) => shared.admin.transfer_to_best_voter(deadline).await,
+                Err(error) => Err(error),
+            };
+            self.attempts += 1;
+            if let Err(error) = transferred {
+                return log::warn!(
+                    "this node's data is corrupt, but it remains the leader: {error}"
+                );
+            }
+        }
+        let join = Join {
+            name: info.name,
+            raft_addr: info.raft_addr,
+            http_addr: info.http_addr,
+            voter: !self.is_permanent_learner,
+            asked_by: shared.join_initiator(),
+            timeout: CHANGE_TIMEOUT,
+            trace: None,
+        };
+        let result = shared.admin.ask_to_join(&members, &join).await;
+        self.refusals = if result.is_err() { self.refusals + 1 } else { 0 };
+        match result {
+            Ok(()) => log::info!("replacing this node's corrupt data with a copy from its peers"),
+            Err(error) => {
+                log::warn!("this node's data is corrupt and cannot be replaced yet: {error}")
+            }
+        }
+    }
+
+    /// Returns the members to contact, if a request is due.
+    fn members_to_contact(&mut self, shared: &Shared, is_corrupt: bool) -> Option<Vec<Member>> {
+        if is_corrupt && self.members.is_empty() {
+            self.members = shared.admin.replacement_contacts();
+            self.is_permanent_learner = shared.admin.is_permanent_learner();
+        }
+        let is_due = self.last.is_none_or(|last| last.elapsed() >= self.backoff());
+        if self.members.is_empty() || !is_due {
+            return None;
+        }
+        self.last = Some(Instant::now());
+        Some(self.members.clone())
+    }
+
     /// Records that the node is an intact member again.
     fn finish(&mut self) {
         self.attempts += u32::from(!self.members.is_empty());
@@ -63,65 +118,6 @@ impl ReplacementRequests {
 }
 
 impl Shared {
-    /// Requests a replacement if this node's data is corrupt, and keeps retrying until the node is a member again.
-    pub(super) async fn request_replacement(&self) {
-        let is_corrupt = self.rules.replace_damaged && self.admin.is_corrupt();
-        if !is_corrupt && self.own_member().is_some() {
-            self.replacement.lock().finish();
-            return;
-        }
-        let Some(members) = self.members_to_contact(is_corrupt) else { return };
-        let (own_id, info) = (self.admin.own_id(), (self.info)());
-        if self.admin.leads() {
-            let deadline = Instant::now() + CHANGE_TIMEOUT;
-            let transferred = match self.refuse_if_indispensable(own_id).await {
-                Ok(()) => self.admin.transfer_to_best_voter(deadline).await,
-                Err(error) => Err(error),
-            };
-            self.replacement.lock().attempts += 1;
-            if let Err(error) = transferred {
-                return log::warn!(
-                    "this node's data is corrupt, but it remains the leader: {error}"
-                );
-            }
-        }
-        let join = Join {
-            name: info.name,
-            raft_addr: info.raft_addr,
-            http_addr: info.http_addr,
-            voter: !self.replacement.lock().is_permanent_learner,
-            asked_by: self.join_initiator(),
-            timeout: CHANGE_TIMEOUT,
-            trace: None,
-        };
-        let result = self.admin.ask_to_join(&members, &join).await;
-        {
-            let mut requests = self.replacement.lock();
-            requests.refusals = if result.is_err() { requests.refusals + 1 } else { 0 };
-        }
-        match result {
-            Ok(()) => log::info!("replacing this node's corrupt data with a copy from its peers"),
-            Err(error) => {
-                log::warn!("this node's data is corrupt and cannot be replaced yet: {error}")
-            }
-        }
-    }
-
-    /// Returns the members to contact, if a request is due.
-    fn members_to_contact(&self, is_corrupt: bool) -> Option<Vec<Member>> {
-        let mut requests = self.replacement.lock();
-        if is_corrupt && requests.members.is_empty() {
-            requests.members = self.admin.replacement_contacts();
-            requests.is_permanent_learner = self.admin.is_permanent_learner();
-        }
-        let is_due = requests.last.is_none_or(|last| last.elapsed() >= requests.backoff());
-        if requests.members.is_empty() || !is_due {
-            return None;
-        }
-        requests.last = Some(Instant::now());
-        Some(requests.members.clone())
-    }
-
     /// Replaces a corrupt member with a new incarnation. Runs on the leader.
     pub(super) async fn replace(
         &self,
@@ -144,7 +140,11 @@ impl Shared {
 
     /// Refuses the replacement if the cluster cannot do without the member now.
     async fn refuse_if_indispensable(&self, corrupt: NodeId) -> Result<(), RequestError> {
-        if is_other_joining(&self.monitored_peers(), corrupt, self.admin.response_timeout()) {
+        if is_other_joining(
+            &self.monitor.peers(&self.admin),
+            corrupt,
+            self.admin.response_timeout(),
+        ) {
             return Err(not_replaceable_error());
         }
         let checked =

@@ -95,7 +95,7 @@ impl Shared {
             if let Err(error) = result.await {
                 let text =
                     format!("waiting for member {:016x} to start: {error}", reserved.node_id);
-                self.log_seed_result(&reserved.raft_addr, log::Level::Info, text);
+                self.seed_log.record(&reserved.raft_addr, log::Level::Info, text);
             }
         };
         join_all(self.reservations().map(probe)).await;

@@ -293,7 +293,7 @@ impl Shared {
                 (log::Level::Warn, format!("failed to join through {contact}, will retry: {error}"))
             }
         };
-        self.log_seed_result(&contact.to_string(), level, result);
+        self.seed_log.record(&contact.to_string(), level, result);
     }
 }
 

@@ -66,14 +66,14 @@ impl Core {
             return;
         };
         let is_family_served = observed.is_ipv4() || !own.starts_with("0.0.0.0:");
-        if is_family_served && (ip.is_some() || self.observed_address.borrow().is_none()) {
-            self.observed_address.send_replace(Some(observed));
+        if is_family_served && (ip.is_some() || self.wakeups.observed_address.borrow().is_none()) {
+            self.wakeups.observed_address.send_replace(Some(observed));
         }
     }
 
     /// Keeps the listed address of this node up to date.
     pub async fn run_address_updates(self: Rc<Self>) {
-        let mut observations = self.observed_address.subscribe();
+        let mut observations = self.wakeups.observed_address.subscribe();
         while observations.changed().await.is_ok() {
             let Some(observed) = *observations.borrow_and_update() else { continue };
             match self.check_address(observed).await {
@@ -105,7 +105,7 @@ impl Core {
         let mut members = self.state()?.1.members.clone();
         members.upsert(name, &observed.to_string(), self.joined_ms.get());
         self.commit_step(Step::Members(members)).await?;
-        self.peers_changed.send_replace(());
+        self.wakeups.peers_changed.send_replace(());
         if !observed.ip().is_unspecified() {
             log::info!("detected this node's address: {observed}");
         }

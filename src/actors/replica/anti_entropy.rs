@@ -62,7 +62,8 @@ impl Core {
         let mut peer_found_at = Instant::now();
         let mut next_scan_at = Instant::now();
         let (mut was_resyncing, mut was_full) = (false, false);
-        let (mut next, mut peers_changed) = (Instant::now(), self.peers_changed.subscribe());
+        let (mut next, mut peers_changed) =
+            (Instant::now(), self.wakeups.peers_changed.subscribe());
         loop {
             self.next_tick(next, &mut peers_changed).await;
             next = Instant::now();

@@ -1,7 +1,6 @@
 //! Heartbeats (hellos) and the gossip of member lists.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -35,10 +34,6 @@ const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(6);
 /// The maximum number of members that receive the periodic copy of the member list.
 const MAX_GOSSIP_TARGETS: u64 = 3;
 
-/// The number of times that this node must correct its own entry in the member list before it warns of a duplicate
-/// name. It exceeds 1 because a node that has lost its directory also corrects its entry, but only once.
-const DUPLICATE_NAME_THRESHOLD: u64 = 4;
-
 impl Core {
     fn other_members<'a>(
         &'a self,
@@ -68,7 +63,8 @@ impl Core {
     pub async fn run_heartbeats(self: Rc<Self>) {
         let mut last_sent: BTreeMap<String, Instant> = BTreeMap::new();
         let mut next_gossip_at = Instant::now() + self.random_duration(self.options.list_pause);
-        let (mut next, mut peers_changed) = (Instant::now(), self.peers_changed.subscribe());
+        let (mut next, mut peers_changed) =
+            (Instant::now(), self.wakeups.peers_changed.subscribe());
         let mut observer = Observer::default();
         loop {
             self.next_tick(next, &mut peers_changed).await;
@@ -148,22 +144,12 @@ impl Core {
         let listed_at = listed.map(|entry| entry.address.clone());
         if self.register_self(&mut members) {
             is_changed = true;
-            listed_at.inspect(|address| self.note_duplicate_name(address));
+            listed_at
+                .inspect(|address| self.warnings.note_duplicate_name(&self.options.name, address));
         }
         if is_changed {
             self.try_commit_step(Step::Members(members.clone())).await;
         }
         members
-    }
-
-    /// Counts evidence that the node at `address` has this node's name.
-    pub fn note_duplicate_name(&self, address: impl Display) {
-        let signs = self.duplicate_name_signs.replace(self.duplicate_name_signs.get() + 1) + 1;
-        if signs >= DUPLICATE_NAME_THRESHOLD && signs.is_power_of_two() {
-            log::warn!(
-                "duplicate node name: the node at {address} is named {} as well; give each node a unique node_id",
-                self.options.name
-            );
-        }
     }
 }

@@ -4,23 +4,13 @@
 //! [`Merge`]. The IDs are persisted before the member list or any data are accepted, so after a crash a node recognizes
 //! every member that it lists.
 
-use std::net::IpAddr;
-use std::time::Duration;
-
-use tokio::time::Instant;
-
 use super::Core;
 use super::wire::{Envelope, Merge, MessageHeader};
 use crate::eventual::step::Step;
 use crate::eventual::{StoreId, StoreIds};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::since;
-
-/// The interval at which a warning about the same node is repeated.
-const WARNING_INTERVAL: Duration = Duration::from_secs(10 * 60);
-
-/// The maximum number of distinct warnings in one interval.
-const MAX_WARNINGS: usize = 256;
+use std::net::IpAddr;
 
 impl Core {
     /// Returns the IDs of this node's store.
@@ -70,7 +60,7 @@ impl Core {
             matches!(envelope.merge, Merge::Cluster(_)) && self.raft_cluster_id.get().is_none();
         if let Some(own) = ours.current().filter(|_| !awaits_cluster) {
             let from = from.map(|ip| format!(" at {}", ip.to_canonical())).unwrap_or_default();
-            self.warn_throttled(format!(
+            self.warnings.log(format!(
                 "refused node {}{from}: it does not belong to this node's store ({own}). To merge the two \
                  stores, use POST /members/join",
                 header.from
@@ -102,7 +92,7 @@ impl Core {
     ) -> Result<(), String> {
         let (state, replica) = self.state()?;
         // A node that has left its store (`is_apart`) joins one again only by invitation.
-        if self.is_leaving.get() || replica.is_apart && !merge.is_invitation() {
+        if self.departure.is_leaving.get() || replica.is_apart && !merge.is_invitation() {
             return Ok(());
         }
         let (name, ours) = (&header.from, self.store_ids()?);
@@ -113,7 +103,7 @@ impl Core {
             merged = self.new_store_id().into();
         }
         if replica.is_apart {
-            self.handed_over.take();
+            self.departure.handed_over.take();
             self.commit_step(Step::SetApart { is_apart: false, members: replica.members.clone() })
                 .await?;
         } else if merged == ours || is_same_store && state.level() < since::STORE_IDS {
@@ -130,15 +120,5 @@ impl Core {
             }
         }
         Ok(())
-    }
-
-    /// Logs a warning, unless the same one was logged recently.
-    pub fn warn_throttled(&self, message: String) {
-        let mut warnings = self.warnings.borrow_mut();
-        warnings.retain(|_, logged_at| logged_at.elapsed() < WARNING_INTERVAL);
-        if warnings.len() < MAX_WARNINGS && !warnings.contains_key(&message) {
-            log::warn!("{message}");
-            warnings.insert(message, Instant::now());
-        }
     }
 }

@@ -75,23 +75,23 @@ impl Core {
         let (_, replica) = self.state()?;
         if header.from == self.options.name {
             if let Some(from) = from.filter(|_| header.origin != replica.origin) {
-                self.note_duplicate_name(from);
+                self.warnings.note_duplicate_name(&self.options.name, from);
             }
             return Ok(false);
         }
-        if self.is_leaving.get() || replica.is_apart {
+        if self.departure.is_leaving.get() || replica.is_apart {
             return Ok(false);
         }
         let members = self.merge_member_list(&replica, header, from).await;
-        self.initial_sync.borrow_mut().note_processed(header);
+        self.lifecycle.initial_sync.borrow_mut().note_processed(header);
         if members != replica.members || header.standing != replica.standing {
-            self.peers_changed.send_replace(());
+            self.wakeups.peers_changed.send_replace(());
         }
         if !members.has(&header.from) {
             return Ok(false);
         }
         self.peers.borrow_mut().note(header, self.now_ms());
-        self.stream_wakeup.notify_one();
+        self.wakeups.stream.notify_one();
         if header.is_returning || replica.before.is_some() {
             return Ok(true);
         }
@@ -147,7 +147,7 @@ impl Core {
         SyncRequest { head: header, ask: body }: SyncRequest,
         from: Option<IpAddr>,
     ) -> Result<Response, RequestError> {
-        if !*self.has_started.borrow() {
+        if !self.lifecycle.has_started() {
             return Err(not_ready("this node is starting".into()));
         }
         if self.state().map_err(not_ready)?.1.is_apart && !envelope.merge.is_invitation() {

@@ -9,6 +9,7 @@
 //!
 //! If step 3 fails, the node opens its gate and tries again after a random delay.
 
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -42,6 +43,14 @@ const FORCE_REMEDY: &str =
     "To give up the writes that only it has, use `?force=true` or `conuresh remove --force`";
 
 type ClosedGate = OwnedRwLockWriteGuard<()>;
+
+/// The progress of this node's departure from its store.
+#[derive(Default)]
+pub(super) struct Departure {
+    pub is_leaving: Cell<bool>,
+    /// The writes that a member confirmed when this node left. They let a repeated leave succeed.
+    pub handed_over: RefCell<Vector>,
+}
 
 impl Core {
     /// Makes the named member leave, or this node if there is no name.
@@ -103,13 +112,13 @@ impl Core {
         let (_, replica) = self.state().ok().filter(|(_, replica)| replica.before.is_none())?;
         let (vector, others) = (&replica.standing.vector, self.other_destinations(&replica));
         if others.is_empty() {
-            return self.handed_over.borrow().covers_all(vector).then_some(gate);
+            return self.departure.handed_over.borrow().covers_all(vector).then_some(gate);
         }
         self.until_replicated(vector).await;
         let mut confirmations: FuturesUnordered<_> =
             others.iter().map(|member| self.confirms_handover(member, vector)).collect();
         while !confirmations.next().await? {}
-        self.handed_over.replace(vector.clone());
+        self.departure.handed_over.replace(vector.clone());
         Some(gate)
     }
 
@@ -137,7 +146,7 @@ impl Core {
         if replica.is_apart {
             return Ok(());
         }
-        self.is_leaving.set(true);
+        self.departure.is_leaving.set(true);
         self.note_leave().await;
         let mut remaining = replica.members.clone();
         remaining.mark_removed(&self.options.name);
@@ -149,7 +158,7 @@ impl Core {
         let left = self.commit_step(Step::Leave { members, store: self.new_store_id() }).await;
         self.peers.borrow_mut().retain(|_| false);
         self.legacy_peers.borrow_mut().clear();
-        self.is_leaving.set(false);
+        self.departure.is_leaving.set(false);
         left?;
         // Reading the state publishes it, while the write gate is still closed.
         self.state()?;

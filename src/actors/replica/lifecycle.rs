@@ -3,14 +3,16 @@
 //! A state that restricts the node is stored before the IDs, members or data that caused it, so a restart never makes an
 //! incomplete copy pass for the store.
 
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
 use super::outgoing::Destination;
-use super::sync::{Progress, SeedsReached};
+use super::sync::{InitialSync, Progress, SeedsReached};
 use super::wire::MessageHeader;
 use super::{Core, IDLE_TICK, not_ready};
 use crate::actors::messages::RequestError;
@@ -33,8 +35,35 @@ const FOUNDING_TIME: Duration = Duration::from_secs(5);
 /// The age up to which a directory is taken for the replacement of a lost one if an older store lists its node.
 const REPLACEMENT_AGE_MS: u64 = 3_600_000;
 
+/// The state of this node, and the facts that decide its changes.
+#[derive(Default)]
+pub(super) struct Lifecycle {
+    /// Whether the node has started: its new origin is in the log, and it has either enabled writes or begun the
+    /// initial sync.
+    pub has_started: watch::Sender<bool>,
+    pub initial_sync: RefCell<InitialSync>,
+    /// The state of this node, apart from whether it has left. It is ahead of the stored one while the log refuses steps.
+    node_state: Cell<NodeState>,
+    /// Held from the decision on a change of state until it is published.
+    transition: Mutex<()>,
+    /// Whether this node had no data when it started.
+    started_empty: Cell<bool>,
+    /// Whether the operator has said, since the start, that no other store is meant for this node.
+    is_declared_standalone: Cell<bool>,
+}
+
+impl Lifecycle {
+    pub fn has_started(&self) -> bool {
+        *self.has_started.borrow()
+    }
+
+    pub fn set_started_empty(&self, is_empty: bool) {
+        self.started_empty.set(is_empty);
+    }
+}
+
 impl Core {
-    /// Enters the first state of this run.
+    /// Enters the first state of this run, which completes the start.
     pub async fn resume_state(&self, stored: Option<NodeState>) {
         let (has_members, has_left) = self.state().map_or((false, false), |(_, replica)| {
             (self.other_names(&replica).next().is_some(), replica.is_apart)
@@ -42,14 +71,16 @@ impl Core {
         let has_seeds = self.options.seeds.iter().any(|seed| *seed != self.options.address);
         let state = match stored {
             None if has_left => Member,
-            None if !self.started_empty.get() => {
+            None if !self.lifecycle.started_empty.get() => {
                 if has_members {
                     Member
                 } else {
                     Alone
                 }
             }
-            None | Some(Alone) if has_seeds && self.started_empty.get() && !has_left => Syncing,
+            None | Some(Alone) if has_seeds && self.lifecycle.started_empty.get() && !has_left => {
+                Syncing
+            }
             None | Some(Syncing) if !has_seeds => {
                 if has_members {
                     Fetching
@@ -60,7 +91,7 @@ impl Core {
             stored => stored.unwrap_or(Syncing),
         };
         if has_seeds {
-            self.initial_sync.borrow_mut().seeds = SeedsReached::None;
+            self.lifecycle.initial_sync.borrow_mut().seeds = SeedsReached::None;
         }
         if state == Syncing {
             log::info!(
@@ -68,6 +99,7 @@ impl Core {
             );
         }
         self.enter(state).await;
+        self.lifecycle.has_started.send_replace(true);
     }
 
     /// Stores and publishes a state.
@@ -76,7 +108,7 @@ impl Core {
             self.ensure_store_id().await;
         }
         self.store_state(state).await;
-        if self.node_state.replace(state) != state && *self.has_started.borrow() {
+        if self.lifecycle.node_state.replace(state) != state && self.lifecycle.has_started() {
             log::info!("the state of this node is now {}", format!("{state:?}").to_lowercase());
         }
         if let Ok((_, replica)) = self.state() {
@@ -96,7 +128,7 @@ impl Core {
     }
 
     pub fn publish_state(&self, replica: &Replica) {
-        self.parts.set_state(match self.node_state.get() {
+        self.parts.set_state(match self.lifecycle.node_state.get() {
             state @ (Syncing | Standalone) => state,
             _ if replica.is_apart => Left,
             Alone if self.may_be_wiped() && self.started.elapsed() < FOUNDING_TIME => Founding,
@@ -106,7 +138,7 @@ impl Core {
 
     /// Returns whether this node has started empty, and no Raft cluster says where it belongs.
     fn may_be_wiped(&self) -> bool {
-        self.started_empty.get() && self.raft_cluster_id.get().is_none()
+        self.lifecycle.started_empty.get() && self.raft_cluster_id.get().is_none()
     }
 
     /// Returns whether this node is fetching its first copy of the store.
@@ -129,7 +161,7 @@ impl Core {
         if self.parts.state() == Member && ours == theirs {
             return Ok(());
         }
-        let _transition = self.transition.lock().await;
+        let _transition = self.lifecycle.transition.lock().await;
         let (_, replica) = self.state()?;
         let is_newcomer = theirs.current().is_none();
         let merged = ours.union(theirs);
@@ -139,7 +171,7 @@ impl Core {
             || is_merge && replica.standing == Default::default();
         let has_more = self.may_have_more(header, &replica);
         let unconfirmed = if has_more { Fetching } else { Alone };
-        let state = if replica.is_apart { Left } else { self.node_state.get() };
+        let state = if replica.is_apart { Left } else { self.lifecycle.node_state.get() };
         let next = match state {
             Left | Standalone if !is_newcomer => unconfirmed,
             Left | Standalone | Alone
@@ -148,7 +180,7 @@ impl Core {
                 Member
             }
             Member if is_absorbed => {
-                self.initial_sync.borrow_mut().restart(self.other_names(&replica));
+                self.lifecycle.initial_sync.borrow_mut().restart(self.other_names(&replica));
                 unconfirmed
             }
             Unlinked if is_merge => Fetching,
@@ -159,9 +191,9 @@ impl Core {
             state => state,
         };
         if has_more && next != Member {
-            self.initial_sync.borrow_mut().expect(header);
+            self.lifecycle.initial_sync.borrow_mut().expect(header);
         }
-        if next != self.node_state.get() {
+        if next != self.lifecycle.node_state.get() {
             self.enter(next).await;
         }
         Ok(())
@@ -180,7 +212,7 @@ impl Core {
 
     /// Notes that a member of another store has addressed this node by its name.
     pub async fn note_foreign_listing(&self, is_older_store: bool) {
-        let _transition = self.transition.lock().await;
+        let _transition = self.lifecycle.transition.lock().await;
         let is_replacement = is_older_store
             && self.now_ms().saturating_sub(self.joined_ms.get()) < REPLACEMENT_AGE_MS
             && self.raft_cluster_id.get().is_none();
@@ -189,17 +221,17 @@ impl Core {
             Member => is_replacement,
             _ => false,
         };
-        if is_unlinked && !self.is_declared_standalone.get() {
-            self.initial_sync.borrow_mut().restart([].iter());
+        if is_unlinked && !self.lifecycle.is_declared_standalone.get() {
+            self.lifecycle.initial_sync.borrow_mut().restart([].iter());
             self.enter(Unlinked).await;
         }
     }
 
     /// Prepares the state for [`Step::Leave`], which then changes it to `Left`.
     pub async fn note_leave(&self) {
-        let _transition = self.transition.lock().await;
-        self.initial_sync.borrow_mut().restart([].iter());
-        match self.node_state.get() {
+        let _transition = self.lifecycle.transition.lock().await;
+        self.lifecycle.initial_sync.borrow_mut().restart([].iter());
+        match self.lifecycle.node_state.get() {
             Syncing => self.enter(Fetching).await,
             Standalone => self.enter(Member).await,
             _ => {}
@@ -208,13 +240,13 @@ impl Core {
 
     /// Makes this node answer for its own data, although it has left a store or has never reached one.
     pub async fn declare_standalone(&self) -> Result<(), RequestError> {
-        let _transition = self.transition.lock().await;
-        if !*self.has_started.borrow() {
+        let _transition = self.lifecycle.transition.lock().await;
+        if !self.lifecycle.has_started() {
             return Err(not_ready("this node is starting".into()));
         }
         let (name, (_, replica)) = (&self.options.name, self.state().map_err(not_ready)?);
         let has_members = self.other_names(&replica).next().is_some();
-        if has_members && !matches!(self.node_state.get(), Unlinked | Seeking) {
+        if has_members && !matches!(self.lifecycle.node_state.get(), Unlinked | Seeking) {
             let detail = format!(
                 "{name} shares its store with other members; run `conuresh remove {name}` first"
             );
@@ -222,24 +254,26 @@ impl Core {
         }
         let state = if has_members { Member } else { Standalone };
         self.commit_step(Step::SetState(state)).await.map_err(not_ready)?;
-        self.is_declared_standalone.set(true);
+        self.lifecycle.is_declared_standalone.set(true);
         self.enter(state).await;
         Ok(())
     }
 
     /// Publishes the nodes that this one should share a store with, but does not.
     pub async fn publish_join_failures(&self, failures: Vec<JoinFailure>, has_reached_any: bool) {
-        self.initial_sync.borrow_mut().seeds = match failures.iter().all(|it| it.was_removed) {
-            true => SeedsReached::All,
-            false if has_reached_any => SeedsReached::Some,
-            false => SeedsReached::None,
-        };
+        self.lifecycle.initial_sync.borrow_mut().seeds =
+            match failures.iter().all(|it| it.was_removed) {
+                true => SeedsReached::All,
+                false if has_reached_any => SeedsReached::Some,
+                false => SeedsReached::None,
+            };
         self.parts.join_failures.store(failures.into());
         self.advance_state().await;
     }
 
     pub async fn run_lifecycle(self: Rc<Self>) {
-        let (mut peers_changed, mut ask_at) = (self.peers_changed.subscribe(), Instant::now());
+        let (mut peers_changed, mut ask_at) =
+            (self.wakeups.peers_changed.subscribe(), Instant::now());
         loop {
             if self.advance_state().await && Instant::now() >= ask_at {
                 self.ask_who_has_store().await;
@@ -253,12 +287,12 @@ impl Core {
 
     /// Ends the initial sync as far as possible. Returns whether only the confirmation of a member is missing.
     pub async fn advance_state(&self) -> bool {
-        if !*self.has_started.borrow() {
+        if !self.lifecycle.has_started() {
             return false;
         }
-        let _transition = self.transition.lock().await;
+        let _transition = self.lifecycle.transition.lock().await;
         let Ok((_, replica)) = self.state() else { return false };
-        let state = self.node_state.get();
+        let state = self.lifecycle.node_state.get();
         // Alongside a Raft cluster, that cluster decides where the node belongs.
         let awaits_operator = state == Unlinked && self.raft_cluster_id.get().is_none();
         if replica.is_apart || matches!(state, Member | Standalone) || awaits_operator {
@@ -266,12 +300,15 @@ impl Core {
             return false;
         }
         let members = Vec::from_iter(self.other_names(&replica));
-        let progress =
-            self.initial_sync.borrow_mut().progress(&replica, &members, &self.peers.borrow());
-        let seeds = self.initial_sync.borrow().seeds;
+        let progress = self.lifecycle.initial_sync.borrow_mut().progress(
+            &replica,
+            &members,
+            &self.peers.borrow(),
+        );
+        let seeds = self.lifecycle.initial_sync.borrow().seeds;
         let waits_for_seeds = state == Syncing && self.started.elapsed() < SEED_TIMEOUT;
         let has_peer = self.peers.borrow().ready().next().is_some();
-        let is_new = state != Alone || self.started_empty.get();
+        let is_new = state != Alone || self.lifecycle.started_empty.get();
         let next = match (progress, seeds) {
             (Progress::Confirmed, _) => Member,
             (Progress::Behind, _) if has_peer => state,
@@ -310,7 +347,7 @@ impl Core {
                 && report.is_none_or(|report| !report.may_lack_keys)
                 && !header.is_returning
             {
-                self.initial_sync.borrow_mut().confirm(&header);
+                self.lifecycle.initial_sync.borrow_mut().confirm(&header);
             }
         });
         join_all(queries).await;

@@ -170,8 +170,8 @@ impl Core {
         let result = self.call(to, encoded, options, limit).await;
         let Some(member) = &to.name else { return result };
         if let Err(CallError::Refused { name, store: Some(store) }) = &result {
-            self.seed_wakeup.notify_one();
-            self.warn_throttled(format!(
+            self.wakeups.seeds.notify_one();
+            self.warnings.log(format!(
                 "member {member} is unreachable: its address {to} is used by node {name} of \
                  another store ({store}). No data are exchanged with that node. To merge the two \
                  stores, use POST /members/join"
@@ -182,7 +182,7 @@ impl Core {
         {
             peer.reached_address = result.is_ok().then(|| to.address.clone());
             if result.is_err() && std::mem::replace(&mut peer.is_responsive, false) {
-                self.peers_changed.send_replace(());
+                self.wakeups.peers_changed.send_replace(());
             }
         }
         result

@@ -54,8 +54,9 @@ impl Core {
             None => ReplicaReport::default(),
         };
         let has_left = self.state().is_ok_and(|(_, replica)| replica.is_apart);
-        report.is_leaving =
-            has_left || self.is_leaving.get() || self.parts.write_gate.try_read().is_err();
+        report.is_leaving = has_left
+            || self.departure.is_leaving.get()
+            || self.parts.write_gate.try_read().is_err();
         report.may_lack_keys = self.parts.state() != NodeState::Member;
         serde_json::json!(report).to_string()
     }

@@ -40,7 +40,7 @@ struct Contact {
 impl Core {
     pub async fn run_seed_discovery(self: Rc<Self>) {
         let (mut contacts, mut backoff) = (BTreeMap::new(), RETRY_DELAY);
-        let mut peers_changed = self.peers_changed.subscribe();
+        let mut peers_changed = self.wakeups.peers_changed.subscribe();
         while !self.options.seeds.is_empty() {
             let targets = join_all(self.options.seeds.iter().map(|seed| self.resolve(seed))).await;
             let targets = targets.concat();
@@ -52,7 +52,7 @@ impl Core {
             tokio::select! {
                 biased;
                 () = sleep(backoff) => {}
-                () = self.seed_wakeup.notified() => {}
+                () = self.wakeups.seeds.notified() => {}
                 // The missing seed may have called this node.
                 _ = peers_changed.changed(), if awaits_seed => sleep(RETRY_DELAY).await,
             }
@@ -159,7 +159,7 @@ impl Core {
                 let reason = format!(
                     "duplicate node name: the seed {to} is named {name} as well; give each node a unique node_id"
                 );
-                self.warn_throttled(reason.clone());
+                self.warnings.log(reason.clone());
                 Err(reason)
             }
             Err(error) => Err(error.to_string()),

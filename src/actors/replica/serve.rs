@@ -184,8 +184,13 @@ impl Core {
     }
 
     async fn origins(&self) -> Result<OriginHistory, RequestError> {
-        let is_started =
-            self.has_started.subscribe().wait_for(|has_started| *has_started).await.is_ok();
+        let is_started = self
+            .lifecycle
+            .has_started
+            .subscribe()
+            .wait_for(|has_started| *has_started)
+            .await
+            .is_ok();
         let origins = self.env.reader.snapshot().origin_history().map_err(storage_error)?;
         origins.filter(|_| is_started).ok_or_else(|| not_ready("this node is starting".into()))
     }

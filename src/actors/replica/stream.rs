@@ -4,6 +4,7 @@
 //! the batch and reports its version vector, and the next batch starts from there. Lost batches and short partitions
 //! therefore need no other recovery.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -44,13 +45,16 @@ struct Wakeup {
 }
 
 /// The most recently encoded batch, which is reused for members that are missing the same writes.
-pub struct Batch {
+struct Batch {
     key: BatchKey,
     created_at: Instant,
     encoded: Bytes,
     /// The number of members for which it has been scheduled.
     recipients: u32,
 }
+
+/// The streaming loop's cache, which it lends to the tasks that send.
+type BatchCache = Rc<Cell<Option<Batch>>>;
 
 impl Batch {
     fn is_reusable_for(&self, key: &BatchKey) -> bool {
@@ -70,20 +74,20 @@ impl Batch {
 
 impl Core {
     pub async fn stream(self: Rc<Self>) {
-        let mut applied = self.env.applied.clone();
+        let (mut applied, cache) = (self.env.applied.clone(), BatchCache::default());
         loop {
             applied.borrow_and_update();
-            let Wakeup { at, on_write } = self.send_batches();
+            let Wakeup { at, on_write } = self.send_batches(&cache);
             tokio::select! {
                 changed = applied.changed(), if on_write => if changed.is_err() { return },
-                () = self.stream_wakeup.notified() => {}
+                () = self.wakeups.stream.notified() => {}
                 () = sleep_until(at) => {}
             }
         }
     }
 
     /// Sends a batch to each member that is missing writes and is ready for the next batch.
-    fn send_batches(self: &Rc<Self>) -> Wakeup {
+    fn send_batches(self: &Rc<Self>, cache: &BatchCache) -> Wakeup {
         let now = Instant::now();
         let mut next = Wakeup { at: now + MAX_IDLE_SLEEP, on_write: false };
         let Ok((_, replica)) = self.state() else { return next };
@@ -110,7 +114,7 @@ impl Core {
             let Some(entry) = replica.members.get(name) else { continue };
             peer.is_streaming = true;
             let to = Destination::member(name, &entry.address);
-            actix::spawn(self.clone().send_batch(to, after));
+            actix::spawn(self.clone().send_batch(to, after, cache.clone()));
         }
         next
     }
@@ -127,9 +131,9 @@ impl Core {
         self.other_names(replica).map(missing).max().unwrap_or_default()
     }
 
-    async fn send_batch(self: Rc<Self>, to: Destination, after: Revision) {
+    async fn send_batch(self: Rc<Self>, to: Destination, after: Revision, cache: BatchCache) {
         let started = Instant::now();
-        let sent = self.try_batch(&to, after).await;
+        let sent = self.try_batch(&to, after, &cache).await;
         let name = to.name.unwrap_or_default();
         if let Some(peer) = self.peers.borrow_mut().get_mut(&name) {
             peer.is_streaming = false;
@@ -141,11 +145,16 @@ impl Core {
         if let Err(reason) = sent {
             log::debug!("failed to send a batch to {name}: {reason}");
         }
-        self.stream_wakeup.notify_one();
+        self.wakeups.stream.notify_one();
     }
 
     /// Sends the local writes after revision `after`, and returns the origin of the batch.
-    async fn try_batch(&self, to: &Destination, after: Revision) -> Result<Origin, String> {
+    async fn try_batch(
+        &self,
+        to: &Destination,
+        after: Revision,
+        cache: &BatchCache,
+    ) -> Result<Origin, String> {
         let (state, replica) = self.state()?;
         let origin = replica.origin;
         if !replica.has_local_writes_after(after) {
@@ -153,7 +162,7 @@ impl Core {
         }
         let (list, list_differs) = self.compare_member_lists(&replica, to.name.as_deref());
         let key = (origin, after, list, list_differs, self.is_legacy(to));
-        let mut batch = match self.cached_batch.take().filter(|batch| batch.is_reusable_for(&key)) {
+        let mut batch = match cache.take().filter(|batch| batch.is_reusable_for(&key)) {
             Some(batch) => batch,
             None => {
                 let writes = state.own_writes(&replica, after, self.options.piece_bytes);
@@ -164,7 +173,7 @@ impl Core {
             }
         };
         let (encoded, at) = batch.next_send(self.other_names(&replica).count());
-        self.cached_batch.replace(Some(batch));
+        cache.set(Some(batch));
         drop(state);
         if at > Instant::now() {
             sleep_until(at).await;

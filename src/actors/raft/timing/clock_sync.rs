@@ -11,6 +11,10 @@
 //!   leader then records a lower bound on the offset, so that the next restart does not count that amount as elapsed time.
 //!
 //! While any member runs a release without the clock query, an unsynchronized leader trusts its own wall clock.
+//!
+//! `decision` decides what to query and what to propose, and this file does the I/O.
+
+mod decision;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +23,7 @@ use futures_util::future::{join, join_all};
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
+use self::decision::{Check, Offset, PAUSED_OFFSET_MS, Query, Recorded, SyncState, is_paused};
 use super::wall_clocks::{MajorityTime, OFFSET_TOLERANCE_MS, SteadyClock};
 use crate::actors::messages::diagnostics::Backlog;
 use crate::actors::raft::batching::propose::RaftHandle;
@@ -36,16 +41,10 @@ use crate::types::{NodeId, Operation, since};
 /// The interval between checks of the applied state and the local wall clock.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The interval between clock queries to other nodes.
-const QUERY_INTERVAL: Duration = Duration::from_secs(1);
-
 /// After a full outage, if any key or lease has a deadline, the log clock resumes this much earlier than the wall
 /// clocks suggest, so that nothing expires early. The margin covers both an unrecorded change in offset and the
 /// measurement error.
 const MARGIN_MS: i64 = 2 * OFFSET_TOLERANCE_MS;
-
-/// An import pauses the log clock with an offset of about minus the time since 1970, which is far below this.
-const PAUSED_OFFSET_MS: i64 = -25 * 365 * 86_400_000;
 
 /// The wall clock error above which a warning is logged.
 const WARN_SKEW_MS: i64 = 5_000;
@@ -89,12 +88,12 @@ impl Context {
 
 /// Keeps the log clock synchronized until this Raft instance stops.
 pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    ClockSync::new(&context, &raft).run().await;
+    ClockSync { context: &context, raft: &raft }.run().await;
 }
 
 /// Records the steps of a KVS node's wall clock until this Raft instance stops. Such a node has no other log clock.
 pub(crate) async fn record_steps(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    ClockSync::new(&context, &raft).record_steps().await;
+    ClockSync { context: &context, raft: &raft }.record_steps().await;
 }
 
 /// The task that synchronizes the log clock.
@@ -103,69 +102,46 @@ struct ClockSync<'a> {
     raft: &'a Arc<RaftHandle>,
 }
 
-impl<'a> ClockSync<'a> {
-    fn new(context: &'a Context, raft: &'a Arc<RaftHandle>) -> Self {
-        ClockSync { context, raft }
-    }
-
+impl ClockSync<'_> {
     async fn run(&self) {
-        let mut last_query: Option<(Instant, NodeId)> = None;
-        let mut step_detector = SteadyClock::new(&*self.context.clock);
+        let (context, mut state) = (self.context, SyncState::default());
+        let mut step_detector = SteadyClock::new(&*context.clock);
         let mut skewed = Vec::new();
-        // Whether this node has confirmed the recorded offset since it started. Until then, an outage may precede a step.
-        let mut is_offset_confirmed = false;
-        // Whether the bound from the last outage is known to be in the log. Its leader may have failed before that.
-        let (mut has_bound, mut synchronized_at_ms) = (false, None);
         loop {
-            self.context.next_tick(CHECK_INTERVAL).await;
-            if !self.context.is_running(self.raft) {
+            context.next_tick(CHECK_INTERVAL).await;
+            if !context.is_running(self.raft) {
                 return;
             }
-            let state = self.context.reader.snapshot();
+            let applied = context.reader.snapshot();
             // A read error needs no handling here: the store records an unreadable page as corruption.
-            let Ok(ahead_ms) = state.clock_ahead_ms() else { continue };
-            self.context.log_clock.apply(state.clock_ms(), ahead_ms);
-            let was_stepped = step_detector
-                .detect_step(&*self.context.clock)
-                .inspect(|ms| warn_about_step(*ms))
-                .is_some();
-            let is_synchronized = self.context.log_clock.is_synchronized();
-            let Some((leader, node)) = self.context.leader(self.raft) else { continue };
-            synchronized_at_ms = synchronized_at_ms.or(self.context.log_clock.synchronized_ms());
-            // The bound precedes the other commands of that leader.
-            has_bound |= leader != self.context.own_id()
-                && synchronized_at_ms.is_some_and(|ms| ms < state.clock_ms());
-            let was_queried_recently = last_query
-                .is_some_and(|(at, queried)| queried == leader && at.elapsed() < QUERY_INTERVAL);
-            if is_synchronized && !was_stepped && was_queried_recently {
-                continue;
-            }
-            let can_query = state.level() >= since::CLOCK_OFFSET;
+            let Ok(ahead_ms) = applied.clock_ahead_ms() else { continue };
+            context.log_clock.apply(applied.clock_ms(), ahead_ms);
+            let step_ms =
+                step_detector.detect_step(&*context.clock).inspect(|ms| warn_about_step(*ms));
+            let Some((leader, node)) = context.leader(self.raft) else { continue };
+            let check = Check {
+                now: Instant::now(),
+                leader,
+                is_leader: leader == context.own_id(),
+                was_stepped: step_ms.is_some(),
+                synchronized_ms: context.log_clock.synchronized_ms(),
+                applied_clock_ms: applied.clock_ms(),
+                level: applied.level(),
+            };
+            let Some(query) = state.next_query(&check) else { continue };
             let metrics = self.raft.metrics().borrow_watched().clone();
-            match (leader == self.context.own_id(), is_synchronized) {
-                (true, false) => self.initialize(&metrics, &state, can_query).await,
-                (true, true) if can_query => {
-                    match self.compare_clocks(&metrics, &mut skewed).await {
-                        Some(Offset::Measured(ms)) => {
-                            let is_recorded =
-                                self.record_offset(&state, ms, is_offset_confirmed).await;
-                            is_offset_confirmed |= is_recorded;
-                            has_bound |= is_recorded;
-                            if is_recorded && matches!(state.clock_bound_ms(), Ok(Some(_))) {
-                                self.propose_once(Operation::ClockBound { ahead_ms: None }).await;
-                            }
-                        }
-                        Some(Offset::AtLeast(ms)) if !has_bound => {
-                            has_bound = self.record_bound(&state, ms).await
-                        }
-                        Some(Offset::AtLeast(_)) | None => {}
+            match query {
+                Query::Initialize => self.initialize(&metrics, &applied).await,
+                Query::Compare => {
+                    if let Some(offset) = self.compare_clocks(&metrics, &mut skewed).await {
+                        self.propose_once(state.record(offset, &self.recorded(&applied))).await;
                     }
                 }
                 // If the leader returned no time, retry at the next check.
-                (false, _) if can_query && !self.follow_leader(leader, &node).await => continue,
-                _ => {}
+                Query::Follow if !self.follow_leader(leader, &node).await => continue,
+                Query::Follow | Query::Unsupported => {}
             }
-            last_query = Some((Instant::now(), leader));
+            state.note_query(leader, Instant::now());
         }
     }
 
@@ -176,8 +152,8 @@ impl<'a> ClockSync<'a> {
                 && step_ms.unsigned_abs() > MIN_STEP_MS
                 && self.context.reader.snapshot().level() >= since::CLOCK_STEPS
             {
-                self.propose_once(Operation::ClockStep { ahead_ms: 0, step_ms, is_measured: true })
-                    .await;
+                let step = Operation::ClockStep { ahead_ms: 0, step_ms, is_measured: true };
+                self.propose_once(Some(step)).await;
             }
             self.context.next_tick(2 * CHECK_INTERVAL).await;
         }
@@ -193,14 +169,14 @@ impl<'a> ClockSync<'a> {
     }
 
     /// Initializes the log clock on a leader that has not been synchronized since it started.
-    async fn initialize(&self, metrics: &Metrics, state: &KvSnapshot, can_query: bool) {
+    async fn initialize(&self, metrics: &Metrics, state: &KvSnapshot) {
         // The replicated clock is known only once all entries of earlier leaders are applied.
         if state.applied().is_none_or(|applied| applied.term < metrics.current_term) {
             return;
         }
         // If the deadline index is unreadable, assume that deadlines are pending.
         let margin_ms = if matches!(state.next_deadline_ms(), Ok(None)) { 0 } else { MARGIN_MS };
-        if !can_query {
+        if state.level() < since::CLOCK_OFFSET {
             let wall_ms = self.context.clock.unix_ms().saturating_add_signed(-margin_ms);
             return self.context.log_clock.begin(wall_ms);
         }
@@ -211,38 +187,24 @@ impl<'a> ClockSync<'a> {
         }
         let behind = samples.iter().map(|sample| sample.behind_ms).collect();
         let Some(majority) = MajorityTime::from_offsets(behind, voters) else { return };
-        let Ok(bound_ms) = state.clock_bound_ms() else { return };
-        let (recorded_ms, now_ms) = (self.context.log_clock.ahead_ms(), local.now_ms());
-        let doubt_ms = bound_ms.map_or(0, |ms| (recorded_ms - ms).max(0));
-        self.context
-            .log_clock
-            .begin(now_ms.saturating_add_signed(-majority.behind_ms - margin_ms - doubt_ms));
+        if state.clock_bound_ms().is_err() {
+            return;
+        }
+        let (recorded, now_ms) = (self.recorded(state), local.now_ms());
+        let lag_ms = majority.behind_ms + margin_ms + recorded.doubt_ms();
+        self.context.log_clock.begin(now_ms.saturating_add_signed(-lag_ms));
         let ahead_of_local_ms = self.context.log_clock.now_ms() as i64 - now_ms as i64;
         // Both proposals go ahead of the clients' writes.
-        let bound = async {
-            if !majority.is_certain() {
-                self.record_bound(state, ahead_of_local_ms + majority.least_behind_ms).await;
-            }
-        };
-        let offset = async {
-            // The lag that the margin has added would otherwise use up the margin of the next restart, if that comes before
-            // the offset can be measured.
-            let ahead_ms = ahead_of_local_ms + majority.behind_ms;
-            if ahead_ms < recorded_ms - OFFSET_TOLERANCE_MS || is_paused(recorded_ms, ahead_ms) {
-                self.propose_once(Operation::ClockAhead { ms: ahead_ms }).await;
-            }
-        };
-        join(bound, offset).await;
+        let [bound, offset] = recorded.after_outage(&majority, ahead_of_local_ms);
+        join(self.propose_once(bound), self.propose_once(offset)).await;
     }
 
-    /// Proposes a lower bound on the offset, unless the state has one that suffices. Returns whether it has.
-    async fn record_bound(&self, state: &KvSnapshot, least_ms: i64) -> bool {
-        let suffices =
-            matches!(state.clock_bound_ms(), Ok(Some(ms)) if ms <= least_ms + OFFSET_TOLERANCE_MS);
-        if !suffices && state.level() >= since::CLOCK_BOUND {
-            self.propose_once(Operation::ClockBound { ahead_ms: Some(least_ms) }).await;
+    fn recorded(&self, state: &KvSnapshot) -> Recorded {
+        Recorded {
+            ahead_ms: self.context.log_clock.ahead_ms(),
+            bound_ms: state.clock_bound_ms().ok().flatten(),
+            level: state.level(),
         }
-        suffices
     }
 
     /// Measures the log clock's offset from the wall clocks, and warns about voters whose wall clock is wrong.
@@ -278,37 +240,13 @@ impl<'a> ClockSync<'a> {
         Some(Offset::Measured(ahead_of_local_ms + majority.behind_ms))
     }
 
-    /// Proposes an offset, unless it is already recorded. Returns whether it was. The next comparison retries a failure.
-    async fn record_offset(
-        &self,
-        state: &KvSnapshot,
-        ahead_ms: i64,
-        is_offset_confirmed: bool,
-    ) -> bool {
-        let recorded_ms = self.context.log_clock.ahead_ms();
-        let step_ms = recorded_ms - ahead_ms;
-        if step_ms.abs() <= OFFSET_TOLERANCE_MS {
-            return true;
+    /// Proposes an operation, if there is one. The next comparison retries a failure.
+    async fn propose_once(&self, operation: Option<Operation>) {
+        if let Some(operation) = operation {
+            self.context
+                .submit(self.raft, operation, self.context.timing.election_timeout_max)
+                .await;
         }
-        let was_paused = !is_offset_confirmed && is_paused(recorded_ms, ahead_ms);
-        let operation = if step_ms.unsigned_abs() > MIN_STEP_MS
-            && state.level() >= since::CLOCK_STEPS
-            && !was_paused
-        {
-            Operation::ClockStep {
-                ahead_ms,
-                step_ms,
-                is_measured: is_offset_confirmed || step_ms > 0,
-            }
-        } else {
-            Operation::ClockAhead { ms: ahead_ms }
-        };
-        self.propose_once(operation).await;
-        false
-    }
-
-    async fn propose_once(&self, operation: Operation) {
-        self.context.submit(self.raft, operation, self.context.timing.election_timeout_max).await;
     }
 
     /// Queries all voters, including this node. Returns the responses and the number of voters.
@@ -349,13 +287,6 @@ impl<'a> ClockSync<'a> {
     }
 }
 
-/// The number of milliseconds by which the log clock is ahead of the majority's wall clocks.
-enum Offset {
-    Measured(i64),
-    /// The clocks that responded disagree, and the others would decide.
-    AtLeast(i64),
-}
-
 /// A voter's response to a clock query.
 struct ClockSample {
     node_id: NodeId,
@@ -365,11 +296,6 @@ struct ClockSample {
     /// Its log clock, if synchronized.
     log_ms: Option<u64>,
     round_trip: Duration,
-}
-
-/// Returns whether the recorded offset is that of an import, and not the result of a wall clock that was wrong by decades.
-fn is_paused(recorded_ms: i64, measured_ms: i64) -> bool {
-    recorded_ms < PAUSED_OFFSET_MS && measured_ms > recorded_ms / 2
 }
 
 fn warn_about_step(step_ms: i64) {
