@@ -73,7 +73,8 @@
 //!          client · shell            the client side; depends on layer 0 only
 //! layer 2  actors                    messages · node · storage · log · peer · raft · membership · watch · http
 //! layer 1  storage                   disk · the B-tree file · kv · log · backup · identity; synchronous
-//! layer 0  types · text · api · causes · codec · config · env · eventual · knobs · logs · metrics · planted_bugs · platform · proof · sync · threads
+//! layer 0  types · text · api · causes · codec · config · env · eventual · health_code · knobs · logs ·
+//!          metrics · planted_bugs · platform · proof · sync · threads
 //! ```
 //!
 //! Some modules are compiled as separate crates and re-exported here: `client` as `conure-client`, `storage` and the
@@ -99,6 +100,8 @@ pub mod config;
 pub mod env;
 pub mod etcd;
 pub mod frontend;
+#[doc(hidden)]
+pub mod health_code;
 pub mod http;
 pub mod logs;
 pub mod metrics;

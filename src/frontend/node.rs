@@ -25,6 +25,7 @@ use crate::actors::messages::{
     Read, ReadView, RequestError, Status, TakeBackup, TakeEtcdFile, Watch, Watching, Write,
 };
 use crate::api::health::{ClusterHealth, HealthProblem, Severity};
+use crate::health_code::HealthCode;
 use crate::metrics::Limit;
 use crate::types::{AccessRefusal, LeaseLimit, Operation, Outcome, RequestId};
 
@@ -271,10 +272,10 @@ pub(crate) async fn cluster_health_at(state: &Frontend, depth: Depth) -> Cluster
     let is_reported = health
         .problems
         .iter()
-        .any(|it| it.code == "open_access" && it.member.as_ref() == Some(name));
+        .any(|it| HealthCode::OpenAccess.matches(it) && it.member.as_ref() == Some(name));
     let is_kvs_node = state.gateway.replica.is_some() && state.cluster.is_none();
-    let mut add_notice = |code, detail, remedy| {
-        let mut notice = HealthProblem::new(code, Severity::Notice, detail, remedy);
+    let mut add_notice = |code: HealthCode, detail, remedy| {
+        let mut notice = HealthProblem::new(code.as_str(), Severity::Notice, detail, remedy);
         notice.member = Some(name.clone());
         health.problems.push(notice);
     };
@@ -288,11 +289,15 @@ pub(crate) async fn cluster_health_at(state: &Frontend, depth: Depth) -> Cluster
         } else {
             "Add a user, or listen on loopback."
         };
-        add_notice("open_access", "Anyone on the network has full access".to_owned(), remedy);
+        add_notice(
+            HealthCode::OpenAccess,
+            "Anyone on the network has full access".to_owned(),
+            remedy,
+        );
     }
     if state.options.is_read_only {
         add_notice(
-            "read_only",
+            HealthCode::ReadOnly,
             format!("{name} is configured to refuse writes"),
             "Write to another member.",
         );

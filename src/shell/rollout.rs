@@ -12,6 +12,7 @@ use super::top::short_reason;
 use super::{health, print};
 use crate::api::health::{HealthProblem, MemberHealth, UnsafeRestart};
 use crate::client::{ClientError, ClusterHealth, Member, Severity, Verdict};
+use crate::health_code::HealthCode;
 
 /// The limits of the backoff between checks, each of which runs the key commands of the members.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -75,8 +76,12 @@ impl Session {
                 Some(obstacle.is_none()),
             ));
             if let Some(reason) = obstacle {
-                let mut problem =
-                    HealthProblem::new("member_not_ready", Severity::Warning, reason, "");
+                let mut problem = HealthProblem::new(
+                    HealthCode::MemberNotReady.as_str(),
+                    Severity::Warning,
+                    reason,
+                    "",
+                );
                 problem.member = Some(voter.id.clone());
                 health.problems.insert(0, problem);
             }
@@ -97,7 +102,10 @@ impl Session {
 fn check_order(health: &ClusterHealth, order: &[String]) -> Result<(), Failure> {
     // Voters that the server cannot see may be the quorum.
     let is_blind = health.verdict == Verdict::Unknown
-        && health.problems.iter().any(|it| it.code == "cut_off" || it.code == "not_a_member");
+        && health
+            .problems
+            .iter()
+            .any(|it| HealthCode::CutOff.matches(it) || HealthCode::NotAMember.matches(it));
     match health.check_restarts(order) {
         Err(UnsafeRestart { member, problem: Some(problem), .. }) => Err(Failure::Extra(format!(
             "restarting {member} is not safe: {}. {}",
@@ -120,7 +128,7 @@ fn check_order(health: &ClusterHealth, order: &[String]) -> Result<(), Failure> 
 /// Returns why a voter may not count while another restarts.
 fn describe_weakness(health: &ClusterHealth, voter: &MemberHealth) -> Option<String> {
     let (name, problems) = (&voter.id, || health.problems_of(&voter.id));
-    let reason = if problems().any(|problem| problem.code == "disk_full") {
+    let reason = if problems().any(|problem| HealthCode::DiskFull.matches(problem)) {
         print::DISK_FULL
     } else if voter.in_service == Some(false) || voter.dependable == Some(false) {
         problems().next().map_or("out of service", |problem| &problem.detail)

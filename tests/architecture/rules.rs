@@ -20,6 +20,7 @@ pub const BASE_LAYER: &[&str] = &[
     "metrics",
     "env",
     "eventual",
+    "health_code",
     "knobs",
     "logs",
     "planted_bugs",

@@ -9,6 +9,7 @@ use crate::actors::raft::report::Report;
 use crate::actors::raft::survey::{Answer, MAX_LAG, Survey, is_majority};
 use crate::api::health::Severity::{Critical, Notice, Warning};
 use crate::api::health::{ClusterHealth, MemberHealth};
+use crate::health_code::HealthCode as Code;
 use crate::types::NodeId;
 
 /// The most elections in ten minutes that are normal. A rolling restart of five voters causes that many.
@@ -41,7 +42,7 @@ pub fn judge(name: &str, survey: &Survey, prediction: &Prediction<'_>) -> Cluste
         );
         let remedy =
             "Unless this is a rehearsal, stop those nodes, because their clients see other data.";
-        problems.add("old_cluster_running", Warning, detail, remedy);
+        problems.add(Code::OldClusterRunning, Warning, detail, remedy);
     }
     if survey.reports().any(|(_, it)| it.is_recovery_provisional) {
         let detail =
@@ -49,7 +50,7 @@ pub fn judge(name: &str, survey: &Survey, prediction: &Prediction<'_>) -> Cluste
                 .to_owned();
         let remedy =
             "If this is a rehearsal at the address of an old member, stop it before clients write.";
-        problems.add("recovery_provisional", Notice, detail, remedy);
+        problems.add(Code::RecoveryProvisional, Notice, detail, remedy);
     }
     if let Some((member, _)) = survey.reports().find(|(_, it)| it.is_open_despite_password) {
         let detail = format!(
@@ -58,12 +59,12 @@ pub fn judge(name: &str, survey: &Survey, prediction: &Prediction<'_>) -> Cluste
         );
         let remedy = "Run `etcdctl user add root` and `etcdctl auth enable`, or `conuresh user add root --admin`. To stay open, \
             remove `root_password_file` or `ETCD_ROOT_PASSWORD`.";
-        problems.add("root_password_unused", Warning, detail, remedy);
+        problems.add(Code::RootPasswordUnused, Warning, detail, remedy);
     }
     let voters = survey.voters().len();
     if voters > 0 && voters.is_multiple_of(2) {
         let detail = format!("{voters} voters survive no more failures than {}", voters - 1);
-        problems.add("even_voters", Notice, detail, "Add a voter.");
+        problems.add(Code::EvenVoters, Notice, detail, "Add a voter.");
     }
     problems.conclude(name, writes, members)
 }
@@ -72,7 +73,7 @@ fn judge_split(name: &str, survey: &Survey, problems: &mut Problems) -> Option<W
     let reason = survey.report(survey.own_id)?.split.as_ref()?;
     let remedy = "Two clusters cannot be merged. Keep one, and let the nodes of the other join it with empty directories.";
     problems.of(name)(
-        "split_cluster",
+        Code::SplitCluster,
         Critical,
         format!("{name} refuses requests: {reason}"),
         remedy,
@@ -135,7 +136,7 @@ fn judge_writes(
     if followed.is_some() || may_commit_unseen(survey, prediction) {
         let unseen = if followed.is_some() { "the leader" } else { "a quorum" };
         let remedy = "Ask another member. Either the unreachable members hang, or the network of this one has failed.";
-        problems.of(name)("cut_off", Warning, format!("{name} cannot reach {unseen}"), remedy);
+        problems.of(name)(Code::CutOff, Warning, format!("{name} cannot reach {unseen}"), remedy);
         let summary = format!(
             "State unknown: {name} reaches {reached} of {total} voters, and cannot tell whether writes commit."
         );
@@ -143,12 +144,12 @@ fn judge_writes(
     }
     if reached >= needed && leader.is_none() {
         let remedy = "If an election does not end within seconds, check the members' logs, disks and network.";
-        problems.add("no_leader", Critical, "No leader is elected".into(), remedy);
+        problems.add(Code::NoLeader, Critical, "No leader is elected".into(), remedy);
         return Writes::Fail { summary: "No leader: writes wait until one is elected.".into() };
     }
     let remedy = "Bring back the missing voters. Only if their disks are lost for certain, stop the rest and run \
         `conure-db recover`.";
-    problems.add("no_quorum", Critical, "Too few voters can store a write".into(), remedy);
+    problems.add(Code::NoQuorum, Critical, "Too few voters can store a write".into(), remedy);
     let state = if reached < needed {
         format!("{name} reaches {reached} of {total} voters")
     } else {
@@ -200,9 +201,9 @@ fn judge_member(
         );
     };
     match survey.answers.get(node_id) {
-        None => add_absence("member_unstarted", "it was added, but has not started yet"),
-        Some(Answer::Down) => add_absence("member_down", "its port refuses connections"),
-        Some(Answer::Unreachable(reason)) => add_absence("member_unreachable", reason),
+        None => add_absence(Code::MemberUnstarted, "it was added, but has not started yet"),
+        Some(Answer::Down) => add_absence(Code::MemberDown, "its port refuses connections"),
+        Some(Answer::Unreachable(reason)) => add_absence(Code::MemberUnreachable, reason),
         Some(Answer::Empty) => problems.add_empty(name),
         // Without a report, only the leader's doubts are certain.
         Some(Answer::OlderRelease) => {
@@ -253,7 +254,7 @@ fn add_readiness_problems(
             bytes >> 20,
             source.used_bytes >> 20
         );
-        return problems.of(name)("member_lagging", Warning, detail, LAG_REMEDY);
+        return problems.of(name)(Code::MemberLagging, Warning, detail, LAG_REMEDY);
     }
     let lag =
         leader.and_then(|(_, _, it)| *it.lags.get(&member.node_id)?).filter(|lag| *lag > MAX_LAG);
@@ -261,7 +262,7 @@ fn add_readiness_problems(
         let amount = lag
             .map_or_else(|| report.not_ready.join("; "), |lag| format!("it lacks {lag} entries"));
         return problems.of(name)(
-            "member_lagging",
+            Code::MemberLagging,
             Warning,
             format!("{name} is lagging: {amount}"),
             LAG_REMEDY,
@@ -295,7 +296,7 @@ fn add_leader_problems(survey: &Survey, problems: &mut Problems) {
     {
         let detail = format!("No backup runs, because the leader, {name}, has no backup location");
         problems.of(name)(
-            "backup_not_running",
+            Code::BackupNotRunning,
             Warning,
             detail,
             "Set `backup_to` on it, and restart it.",
@@ -312,7 +313,7 @@ fn add_leader_problems(survey: &Survey, problems: &mut Problems) {
     if leadership.recent_elections > MAX_RECENT_ELECTIONS {
         let detail = format!("There were {} elections in ten minutes", leadership.recent_elections);
         let remedy = "Check the network and the disks, or raise `raft.election_timeout_min`.";
-        problems.add("frequent_elections", Notice, detail, remedy);
+        problems.add(Code::FrequentElections, Notice, detail, remedy);
     }
 }
 
@@ -330,7 +331,7 @@ fn add_clock_skew(survey: &Survey, problems: &mut Problems) {
         let detail =
             format!("The clock of {name} is {seconds:.0} s {direction} that of {reference}");
         let remedy = "Synchronize the clocks (NTP). After a restart of all members, a wrong clock can delay the expiry of keys.";
-        problems.of(name)("clock_skew", Warning, detail, remedy);
+        problems.of(name)(Code::ClockSkew, Warning, detail, remedy);
     }
 }
 
@@ -363,11 +364,11 @@ fn add_differences(survey: &Survey, problems: &mut Problems) {
             }
         };
     let remedy = "Finish the upgrade, one node at a time.";
-    compare("release_mismatch", "release", remedy, Some("0.4 or older"), |it| Some(&it.release));
+    compare(Code::ReleaseMismatch, "release", remedy, Some("0.4 or older"), |it| Some(&it.release));
     let remedy = "Set the same `backup_to` on all members, since any may become the leader.";
-    compare("backup_location_mismatch", "backup location", remedy, None, |it| {
+    compare(Code::BackupLocationMismatch, "backup location", remedy, None, |it| {
         it.backup_location.as_ref()
     });
     let remedy = "Give all members the same keys in the same order, or finish the rotation.";
-    compare("encryption_key_mismatch", "encryption key", remedy, None, |it| it.key_id.as_ref());
+    compare(Code::EncryptionKeyMismatch, "encryption key", remedy, None, |it| it.key_id.as_ref());
 }

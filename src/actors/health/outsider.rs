@@ -14,6 +14,7 @@ use crate::actors::raft::report::Report;
 use crate::actors::raft::survey::{self, has_lost_its_data};
 use crate::api::health::ClusterHealth;
 use crate::api::health::Severity::Warning;
+use crate::health_code::HealthCode as Code;
 
 pub async fn judge(name: &str, report: &Report, admin: &Admin) -> ClusterHealth {
     let mut problems = Problems::default();
@@ -21,7 +22,7 @@ pub async fn judge(name: &str, report: &Report, admin: &Admin) -> ClusterHealth 
         let reason = report.not_ready.first().map_or("it is joining", String::as_str);
         let remedy = "Ask a member of the cluster. To add this node, run `conuresh join` there.";
         problems.of(name)(
-            "not_a_member",
+            Code::NotAMember,
             Warning,
             format!("{name} is not a member: {reason}"),
             remedy,

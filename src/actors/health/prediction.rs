@@ -12,6 +12,7 @@ use crate::actors::raft::outlook::Outlook;
 use crate::actors::raft::survey::Survey;
 use crate::api::health::Severity::Warning;
 use crate::api::health::{ClusterHealth, MemberHealth};
+use crate::health_code::HealthCode as Code;
 use crate::types::NodeId;
 
 const LINK_REMEDY: &str = "Check the firewall, the name resolution and the certificates of both. Do not restart another voter meanwhile.";
@@ -49,7 +50,7 @@ impl<'a> Prediction<'a> {
                     "{name} cannot connect to {} at {}: {error}",
                     other.name, other.raft_addr
                 );
-                add("link_down", Warning, detail, LINK_REMEDY);
+                add(Code::LinkDown, Warning, detail, LINK_REMEDY);
             }
         }
         let late_votes =
@@ -63,11 +64,11 @@ impl<'a> Prediction<'a> {
             let detail = format!(
                 "A vote of {name} takes {ms} ms for a round trip and an fsync, which is too long for an election"
             );
-            add("election_too_slow", Warning, detail, ELECTION_REMEDY);
+            add(Code::ElectionTooSlow, Warning, detail, ELECTION_REMEDY);
         }
         if let Some(error) = self.start_error(member.node_id) {
             add(
-                "cannot_restart",
+                Code::CannotRestart,
                 Warning,
                 format!("{name} could not start again: {error}"),
                 START_REMEDY,

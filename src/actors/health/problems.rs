@@ -1,8 +1,9 @@
-//! The problems that a member's report shows, with their remedies. docs/HEALTH.md lists the codes.
+//! The problems that a member's report shows, with their remedies.
 
 use crate::actors::raft::report::{Leadership, Report};
 use crate::api::health::Severity::{Critical, Notice, Warning};
 use crate::api::health::{ClusterHealth, HealthProblem, MemberHealth, Severity, Verdict};
+use crate::health_code::HealthCode as Code;
 use crate::metrics::{BackupState, BackupStatus, ReachedLimit};
 use crate::types::AlarmKind;
 
@@ -39,14 +40,14 @@ pub enum Writes {
 
 impl Problems {
     /// Adds a problem of the whole cluster.
-    pub fn add(&mut self, code: &str, severity: Severity, detail: String, remedy: &str) {
-        self.0.push(HealthProblem::new(code, severity, detail, remedy));
+    pub fn add(&mut self, code: Code, severity: Severity, detail: String, remedy: &str) {
+        self.0.push(HealthProblem::new(code.as_str(), severity, detail, remedy));
     }
 
     /// Returns a function that adds a problem of one member.
-    pub fn of(&mut self, member: &str) -> impl FnMut(&str, Severity, String, &str) {
+    pub fn of(&mut self, member: &str) -> impl FnMut(Code, Severity, String, &str) {
         move |code, severity, detail, remedy| {
-            let mut problem = HealthProblem::new(code, severity, detail, remedy);
+            let mut problem = HealthProblem::new(code.as_str(), severity, detail, remedy);
             problem.member = Some(member.to_owned());
             self.0.push(problem);
         }
@@ -76,15 +77,15 @@ impl Problems {
         let detail = format!("The alarm {alarm} is active");
         let remedy = "Remove its cause, then run `etcdctl alarm disarm`.";
         match member {
-            Some(member) => self.of(member)("alarm", severity, detail, remedy),
-            None => self.add("alarm", severity, detail, remedy),
+            Some(member) => self.of(member)(Code::Alarm, severity, detail, remedy),
+            None => self.add(Code::Alarm, severity, detail, remedy),
         }
     }
 
     pub fn add_empty(&mut self, name: &str) {
         let detail = format!("{name} runs with an empty or another data directory");
         let remedy = "If its volume is not mounted, mount it and restart it. Otherwise it must rejoin, which needs a quorum.";
-        self.of(name)("member_empty", Warning, detail, remedy);
+        self.of(name)(Code::MemberEmpty, Warning, detail, remedy);
     }
 
     /// Adds the loss of the quorum, if the voters that are not empty are no majority.
@@ -96,14 +97,14 @@ impl Problems {
         let remedy = "If that data is lost for certain, stop the other members, run `conure-db recover` on the most recent \
             one, and start it on the new directory. In etcd mode, start it once with `--force-new-cluster` instead.";
         let summary = format!("No quorum: {detail}, and cannot rejoin.");
-        self.add("no_quorum", Critical, detail, remedy);
+        self.add(Code::NoQuorum, Critical, detail, remedy);
         Some(Writes::Fail { summary })
     }
 
     pub fn add_not_ready(&mut self, name: &str, severity: Severity, reason: &str) {
         let detail = format!("{name} is not ready: {reason}");
         self.of(name)(
-            "member_not_ready",
+            Code::MemberNotReady,
             severity,
             detail,
             "If this lasts, check its log and its network.",
@@ -123,43 +124,48 @@ impl Problems {
         for ReachedLimit { description, remedy, seconds_ago, is_blocking } in &report.reached_limits
         {
             let detail = format!("{name} reached its limit on {description} {seconds_ago} s ago");
-            add("limit_reached", if *is_blocking { Warning } else { Notice }, detail, remedy);
+            add(Code::LimitReached, if *is_blocking { Warning } else { Notice }, detail, remedy);
         }
         if let Some(error) = &report.store_error {
             let remedy = if report.is_stalled { STORE_DISK_REMEDY } else { LOG_DISK_REMEDY };
             add(
-                "member_not_storing",
+                Code::MemberNotStoring,
                 Warning,
                 format!("{name} is not storing entries: {error}"),
                 remedy,
             );
         } else if let Some(error) = &report.store_disk_error {
             add(
-                "store_disk_failing",
+                Code::StoreDiskFailing,
                 Warning,
                 format!("The disk of the store on {name} is failing: {error}"),
                 STORE_DISK_REMEDY,
             );
         } else if report.fsync_ms > SLOW_FSYNC_MS {
             let detail = format!("An fsync on {name} takes {} ms", report.fsync_ms);
-            add("disk_slow", Notice, detail, "Give its log a faster disk with `storage.log_dir`.");
+            add(
+                Code::DiskSlow,
+                Notice,
+                detail,
+                "Give its log a faster disk with `storage.log_dir`.",
+            );
         }
         if report.is_full {
-            add("disk_full", if_full, format!("The disk of {name} is full"), DISK_REMEDY);
+            add(Code::DiskFull, if_full, format!("The disk of {name} is full"), DISK_REMEDY);
         } else if let Some(bytes) = report.free_bytes.filter(|bytes| *bytes < LOW_DISK_BYTES) {
             let detail = format!("{name} has {} MiB of disk left", bytes >> 20);
-            add("disk_low", Notice, detail, "Enlarge the volume, or delete keys.");
+            add(Code::DiskLow, Notice, detail, "Enlarge the volume, or delete keys.");
         }
         if report.is_corrupt {
             let remedy = "Check its disk. If other members are healthy and do not replace its data, stop it, move its \
                 data directory away and let it rejoin. If its files were only misplaced, put them back and start it \
                 once with `membership.replace_damaged: false`. Otherwise recover from an intact member, or restore a backup.";
-            add("corruption", Warning, format!("{name} has corrupt data"), remedy);
+            add(Code::Corruption, Warning, format!("{name} has corrupt data"), remedy);
         }
         let remedy = "Renew it, for example with `conure-db cert node NAME HOST --force`, and replace the files. The node reloads them.";
         match report.certificate_seconds {
             Some(..=0) => add(
-                "certificate_expired",
+                Code::CertificateExpired,
                 Warning,
                 format!("A certificate of {name} has expired"),
                 remedy,
@@ -174,7 +180,7 @@ impl Problems {
                 };
                 let time = count(((seconds - 1) / unit + 1) as usize, noun);
                 add(
-                    "certificate_expiring",
+                    Code::CertificateExpiring,
                     Warning,
                     format!("A certificate of {name} expires within {time}"),
                     remedy,
@@ -191,14 +197,14 @@ impl Problems {
         let remedy = "Delete keys, or raise `quota_bytes` (`--quota-backend-bytes` in etcd mode) on all members. `conuresh du` and the console's Keys page show the largest prefixes.";
         if report.is_quota_reached {
             add(
-                "quota_reached",
+                Code::QuotaReached,
                 if_reached,
                 format!("The store has reached its quota on {name} ({usage})"),
                 remedy,
             );
         } else if report.is_quota_near {
             add(
-                "quota_near",
+                Code::QuotaNear,
                 Warning,
                 format!("The store is near its quota on {name} ({usage})"),
                 remedy,
@@ -207,7 +213,7 @@ impl Problems {
     }
 
     pub fn add_full_quorum(&mut self) {
-        self.add("disk_full", Critical, "No quorum has free disk space".into(), DISK_REMEDY);
+        self.add(Code::DiskFull, Critical, "No quorum has free disk space".into(), DISK_REMEDY);
     }
 
     /// Adds the problems of the node that accepts the writes and runs the backup. `are_all_busy` is whether the other
@@ -216,12 +222,12 @@ impl Problems {
         if !leadership.completes_writes && are_all_busy {
             let detail = "All members are still applying an earlier write".to_owned();
             let remedy = "Wait for it. Delete large ranges in batches.";
-            self.add("members_busy", Critical, detail, remedy);
+            self.add(Code::MembersBusy, Critical, detail, remedy);
         }
         if !leadership.completes_writes && !are_all_busy {
             let remedy = "Check the disk of its store. If it does not hand over within seconds, run `conuresh transfer`.";
             self.of(name)(
-                "leader_stalled",
+                Code::LeaderStalled,
                 Critical,
                 format!("{name} is not applying committed writes"),
                 remedy,
@@ -237,7 +243,7 @@ impl Problems {
         let mut add = self.of(name);
         if let Some(error) = &backup.retention_error {
             add(
-                "backup_retention_failing",
+                Code::BackupRetentionFailing,
                 Warning,
                 format!("{subject} keeps growing: {error}"),
                 RETENTION_REMEDY,
@@ -251,7 +257,7 @@ impl Problems {
             }
         };
         let remedy = "Check `backup_to`, its credentials and keys, and that only this cluster uses it; see BACKUP.md.";
-        add("backup_failing", Warning, format!("{subject} is failing: {cause}"), remedy);
+        add(Code::BackupFailing, Warning, format!("{subject} is failing: {cause}"), remedy);
     }
 
     /// Adds what would keep a follower from running the backup, unless the leader has the same trouble.
@@ -263,14 +269,14 @@ impl Problems {
         if let Some(error) = &backup.error {
             let remedy = "Give it the leader's credentials, keys and mounts, since any voter may become the leader.";
             add(
-                "backup_standby_failing",
+                Code::BackupStandbyFailing,
                 Warning,
                 format!("{name} could not run the backup: {error}"),
                 remedy,
             );
         } else if let (Some(error), None) = (&backup.retention_error, &of_leader.retention_error) {
             let detail = format!("{name} could not apply the retention of the backup: {error}");
-            add("backup_retention_failing", Warning, detail, RETENTION_REMEDY);
+            add(Code::BackupRetentionFailing, Warning, detail, RETENTION_REMEDY);
         }
     }
 

@@ -12,6 +12,7 @@ use crate::actors::messages::replica::{
 use crate::actors::raft::report::Report;
 use crate::api::health::Severity::{Critical, Notice, Warning};
 use crate::api::health::{ClusterHealth, MemberHealth};
+use crate::health_code::HealthCode as Code;
 
 const MAX_LAG_SECONDS: u64 = 60;
 
@@ -29,7 +30,7 @@ pub fn report(name: &str, storage: &Report, parts: &ReplicaParts) -> ReplicaRepo
     }
     if leadership.is_some_and(|it| !it.completes_writes) {
         let detail = format!("{name} is not applying its writes");
-        problems.of(name)("leader_stalled", Critical, detail, "Check the disk of its store.");
+        problems.of(name)(Code::LeaderStalled, Critical, detail, "Check the disk of its store.");
     }
     for (kind, _) in leadership.iter().flat_map(|it| &it.alarms) {
         problems.add_alarm(Some(name), *kind);
@@ -41,9 +42,9 @@ pub fn report(name: &str, storage: &Report, parts: &ReplicaParts) -> ReplicaRepo
         problems.add_not_ready(name, Critical, reason);
     } else if let Some(restriction) = restriction {
         let code = if matches!(state, NodeState::Left | NodeState::Unlinked) {
-            "not_a_member"
+            Code::NotAMember
         } else {
-            "member_not_ready"
+            Code::MemberNotReady
         };
         let severity = if restriction.refuses(Claim::Write, false) { Critical } else { Warning };
         let detail = format!("{name} {}", restriction.cause);
@@ -54,7 +55,7 @@ pub fn report(name: &str, storage: &Report, parts: &ReplicaParts) -> ReplicaRepo
     if let Some(error) = &users.error {
         let detail = format!("{name} keeps its earlier users: {error}");
         problems.of(name)(
-            "users_file_invalid",
+            Code::UsersFileInvalid,
             Warning,
             detail,
             "Correct the file. The node could not restart with it.",
@@ -62,11 +63,14 @@ pub fn report(name: &str, storage: &Report, parts: &ReplicaParts) -> ReplicaRepo
     }
     for warning in &users.warnings {
         let detail = format!("The users file of {name} has a probable mistake: {warning}");
-        problems.of(name)("users_file_mistake", Notice, detail, "Correct the file on all members.");
+        problems.of(name)(
+            Code::UsersFileMistake,
+            Notice,
+            detail,
+            "Correct the file on all members.",
+        );
     }
-    for problem in parts.settings_problems.load().iter() {
-        problems.of(name)(problem.code, Warning, problem.detail.clone(), &problem.remedy);
-    }
+    problems.add_reported(&parts.settings_problems.load(), Warning);
     ReplicaReport {
         release: storage.release.clone(),
         users_digest: users.digest.clone(),
@@ -84,11 +88,11 @@ fn add_replication_problems(name: &str, parts: &ReplicaParts, problems: &mut Pro
         let detail = format!(
             "{name} is lagging: it skipped writes of other members while its disk was full"
         );
-        add("member_lagging", Warning, detail, LAG_REMEDY);
+        add(Code::MemberLagging, Warning, detail, LAG_REMEDY);
     }
     if let Some(ms) = observed.clock_skew_ms {
         let remedy = "Synchronize the clocks: the one that is ahead wins conflicts.";
-        add("clock_skew", Warning, format!("The clock of {name} is off by {ms} ms"), remedy);
+        add(Code::ClockSkew, Warning, format!("The clock of {name} is off by {ms} ms"), remedy);
     }
     for JoinFailure { address, reason, was_removed } in parts.join_failures.load().iter() {
         let detail = format!("{name} cannot join the store of its seed {address}: {reason}");
@@ -101,7 +105,7 @@ fn add_replication_problems(name: &str, parts: &ReplicaParts, problems: &mut Pro
         } else {
             (Warning, SEED_REMEDY)
         };
-        add("seed_unreachable", severity, detail, remedy);
+        add(Code::SeedUnreachable, severity, detail, remedy);
     }
 }
 
@@ -122,7 +126,12 @@ pub fn judge(
             }
             Err(reason) => {
                 let detail = format!("{peer} is unreachable: {reason}");
-                problems.of(peer)("member_unreachable", Warning, detail, &absence_remedy(address));
+                problems.of(peer)(
+                    Code::MemberUnreachable,
+                    Warning,
+                    detail,
+                    &absence_remedy(address),
+                );
                 false
             }
         };
@@ -137,7 +146,7 @@ pub fn judge(
         let lag = reports().filter_map(|report| report.lag_seconds.get(id)).max();
         if let Some(seconds) = lag.filter(|seconds| **seconds > MAX_LAG_SECONDS) {
             let detail = format!("{id} is lagging: it is {seconds} s behind");
-            problems.of(id)("member_lagging", Warning, detail, LAG_REMEDY);
+            problems.of(id)(Code::MemberLagging, Warning, detail, LAG_REMEDY);
         }
     }
     let reason = format!(
@@ -161,7 +170,7 @@ fn add_differences(
     let release = report.map_or("0.5 or older", |report| &report.release);
     if release != own.release {
         let detail = format!("{peer} runs release {release}, but {name} runs {}", own.release);
-        add("release_mismatch", Warning, detail, "Finish the upgrade, one node at a time.");
+        add(Code::ReleaseMismatch, Warning, detail, "Finish the upgrade, one node at a time.");
     }
     let detail = match (&own.users_digest, report.and_then(|report| report.users_digest.as_ref())) {
         (Some(own), Some(theirs)) if own != theirs => {
@@ -171,5 +180,5 @@ fn add_differences(
         (None, Some(_)) => format!("{name} has no users file, unlike {peer}"),
         _ => return,
     };
-    add("users_mismatch", Warning, detail, "Copy the same `users_file` to all members.");
+    add(Code::UsersMismatch, Warning, detail, "Copy the same `users_file` to all members.");
 }

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::parts::{JoinFailure, ObservedReplicas, ReplicaParts, UsersFileStatus};
 use super::RequestError;
 use super::diagnostics::Depth;
-use crate::api::health::HealthProblem;
+use crate::api::health::{HealthProblem, Severity};
 #[doc(hidden)]
 pub use crate::compat::names::actors_messages_replica::*;
 pub(crate) use crate::eventual::NodeState;
@@ -60,14 +60,12 @@ pub struct Mode {
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct SettingsProblem {
-    pub(crate) code: &'static str,
-    pub(crate) detail: String,
-    pub(crate) remedy: String,
+    problem: HealthProblem,
 }
 
 impl SettingsProblem {
     pub fn new(code: &'static str, detail: String, remedy: String) -> SettingsProblem {
-        SettingsProblem { code, detail, remedy }
+        SettingsProblem { problem: HealthProblem::new(code, Severity::Warning, detail, &remedy) }
     }
 }
 
@@ -122,8 +120,10 @@ impl Mode {
     /// Logs the problems of the node's settings, and includes them in its health until it stops.
     #[doc(hidden)]
     pub fn report_settings(&self, problems: Vec<SettingsProblem>) {
-        for SettingsProblem { detail, remedy, .. } in &problems {
-            log::warn!("{detail}. {remedy}");
+        let mut problems = Vec::from_iter(problems.into_iter().map(|it| it.problem));
+        for problem in &mut problems {
+            log::warn!("{}. {}", problem.detail, problem.remedy);
+            problem.member = Some(self.parts.name.clone());
         }
         self.parts.settings_problems.store(problems.into());
     }

@@ -12,11 +12,13 @@ use crate::actors::messages::diagnostics::Depth;
 use crate::actors::messages::internal::Suspend;
 use crate::actors::scrub::ScrubActor;
 use crate::actors::storage::quota::SetQuota;
+use crate::health_code::HealthCode;
 
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The problems that no other part of a node notices and logs.
-const LOGGED_PROBLEMS: [&str; 2] = ["backup_not_running", "root_password_unused"];
+const LOGGED_PROBLEMS: [HealthCode; 2] =
+    [HealthCode::BackupNotRunning, HealthCode::RootPasswordUnused];
 
 impl Node {
     /// Keeps the metric `conuredb_cluster_health` current. Call it after [`Node::start_replica`].
@@ -26,7 +28,7 @@ impl Node {
             let mut logged = Vec::new();
             while gateway.status.connected() {
                 let mut problems = gateway.health_at(Depth::Periodic).await.problems;
-                problems.retain(|it| LOGGED_PROBLEMS.contains(&&*it.code));
+                problems.retain(|it| LOGGED_PROBLEMS.iter().any(|code| code.matches(it)));
                 for problem in problems.iter().filter(|it| !logged.contains(&it.code)) {
                     log::warn!("{}. {}", problem.detail, problem.remedy);
                 }

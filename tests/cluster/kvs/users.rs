@@ -143,6 +143,8 @@ async fn invalid_file_keeps_the_rules_and_stops_a_start() {
         let (succeeded, output) = conure_db(&nodes, arguments).await;
         assert!(!succeeded && output.contains("users.yaml: it has no users"), "{output}");
     }
+    fs::write(&file, valid.clone() + "  nobody:\n    roles: []\n").unwrap();
+    expect("doctor", "notice [users_file_mistake]").await;
     fs::write(&file, valid + "    rate: 1\n").unwrap();
     expect("doctor", "Healthy").await;
     until("the rate limit", async || {

@@ -47,7 +47,7 @@ impl World {
     }
 
     /// Gives a new machine a second disk, for its log.
-    pub(crate) fn add_log_disk(&self, name: &str) {
+    pub fn add_log_disk(&self, name: &str) {
         if let Some(machine) = self.machines.borrow_mut().get_mut(name) {
             machine.log_disk = Some(MemDisk::new());
         }

@@ -1,5 +1,6 @@
 //! The verdict on a cluster in each condition, compared with what a write, a failure and a restart do.
 
+mod codes;
 mod conditions;
 
 use std::time::Duration;

@@ -9,7 +9,8 @@ use actix::Recipient;
 use arc_swap::ArcSwap;
 use tokio::sync::{RwLock, watch};
 
-use super::{NodeState, SettingsProblem, SurveyReplicas};
+use super::{NodeState, SurveyReplicas};
+use crate::api::health::HealthProblem;
 
 /// The state that the replica actor, the client APIs and the health checks share. The default belongs to no node.
 #[derive(Debug, Default)]
@@ -26,7 +27,7 @@ pub(crate) struct ReplicaParts {
     pub join_failures: ArcSwap<Vec<JoinFailure>>,
     pub users_file: ArcSwap<UsersFileStatus>,
     /// The problems of the settings with which the node has started.
-    pub settings_problems: ArcSwap<Vec<SettingsProblem>>,
+    pub settings_problems: ArcSwap<Vec<HealthProblem>>,
     pub observed: ArcSwap<ObservedReplicas>,
 }
 

@@ -5,6 +5,7 @@
 
 use conuredb::actors::messages::replica::SettingsProblem;
 use conuredb::config::Config;
+use conuredb::health_code::HealthCode;
 use conuredb::storage::disk::Disk;
 use conuredb::storage::marker::Marker;
 
@@ -32,7 +33,7 @@ fn lost_protections(config: &Config, has_users: bool, disk: &dyn Disk) -> Option
             "Restart it with its earlier settings. If the change is intended, delete {} and restart it.",
             disk.locate(marker.name())
         );
-        SettingsProblem::new("protection_lost", detail, remedy)
+        SettingsProblem::new(HealthCode::ProtectionLost.as_str(), detail, remedy)
     };
     let earlier = match marker.read(disk) {
         Ok(text) => text.unwrap_or_default(),
@@ -68,7 +69,7 @@ fn exposed_port(config: &Config, has_login: bool) -> Option<SettingsProblem> {
     (config.http_addr.is_loopback() && !has_login && !config.client_cert_auth).then(|| {
         let (name, port) = (&config.node_id, address.port);
         SettingsProblem::new(
-            "open_access",
+            HealthCode::OpenAccess.as_str(),
             format!("{name} has a loopback bind_address, but anyone on the network has full access through HTTPS port {port}"),
             format!("Set `users_file`, `CONURE_CLIENT_CERT_AUTH=true` or `CONURE_HTTPS_ADDR=127.0.0.1:{port}`."),
         )
