@@ -22,6 +22,7 @@ pub(crate) mod device;
 mod file;
 mod memory;
 mod overlay;
+mod replace;
 mod split;
 mod volume;
 
@@ -35,9 +36,14 @@ pub use file::FileDisk;
 pub use file::set_memory_bytes;
 pub use memory::{Calls, Fault, MemDisk, PowerCut};
 pub use overlay::OverlayDisk;
+pub(super) use replace::replace_file;
+#[doc(hidden)]
+pub use replace::replace_path;
 pub use split::{SplitDisk, open_node, open_node_read_only};
 #[doc(hidden)]
 pub use volume::{VolumeDisk, VolumeLimits};
+
+use super::node_file::LOCK;
 
 /// A directory of files with plain names (no separators).
 pub trait Disk: Send + Sync + 'static {
@@ -133,13 +139,10 @@ pub trait DiskFile: Send + Sync {
     }
 }
 
-/// The lock file, which marks a directory as in use. No other file may have this name.
-const LOCK_NAME: &str = "LOCK";
-
 /// Checks that `name` is a plain file name and not that of the lock file.
 fn check_name(name: &str) -> io::Result<()> {
     let plain = !matches!(name, "" | "." | "..") && !name.contains(['/', '\\', '\0']);
-    if plain && name != LOCK_NAME {
+    if plain && name != LOCK {
         return Ok(());
     }
     Err(io::Error::new(

@@ -12,7 +12,7 @@
 use std::io;
 use std::sync::Arc;
 
-use super::disk::Disk;
+use super::disk::{Disk, replace_file};
 use crate::types::{ClusterId, IDENTITY_FILE, MAX_NODE_NAME_BYTES, NodeId};
 
 /// Name of the file.
@@ -133,16 +133,9 @@ impl Identity {
 
     /// Replaces the identity, durably.
     pub fn store(&self, disk: &Arc<dyn Disk>) -> Result<(), IdentityError> {
-        let write = || -> io::Result<()> {
-            let bytes = encode(self, disk.is_encrypted());
-            let file = disk.open(NEW_FILE)?;
-            file.set_len(0)?;
-            file.write_at(0, &bytes)?;
-            file.sync_data()?;
-            disk.rename(NEW_FILE, FILE)?;
-            disk.sync_dir()
-        };
-        write().map_err(|source| IdentityError::Io { file: disk.locate(FILE), source })
+        let bytes = encode(self, disk.is_encrypted());
+        replace_file(&**disk, FILE, |file| file.write_at(0, &bytes))
+            .map_err(|source| IdentityError::Io { file: disk.locate(FILE), source })
     }
 }
 

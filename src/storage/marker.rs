@@ -3,7 +3,7 @@
 
 use std::io;
 
-use super::disk::Disk;
+use super::disk::{Disk, replace_file};
 
 /// The most that is read of a marker.
 const MAX_BYTES: u64 = 4_096;
@@ -19,6 +19,9 @@ impl Marker {
     pub const RECOVERED: Marker = Marker("recovered");
     /// The protections with which this KVS node has run.
     pub const PROTECTIONS: Marker = Marker("protections");
+
+    pub(super) const ALL: [Marker; 3] =
+        [Marker::SUPERSEDED, Marker::RECOVERED, Marker::PROTECTIONS];
 
     pub fn name(self) -> &'static str {
         self.0
@@ -37,12 +40,6 @@ impl Marker {
 
     /// Replaces the file durably. A crash leaves the old text or the new one.
     pub fn write(self, disk: &dyn Disk, text: &str) -> io::Result<()> {
-        let new_name = format!("{}.new", self.0);
-        let file = disk.open(&new_name)?;
-        file.set_len(0)?;
-        file.write_at(0, format!("{text}\n").as_bytes())?;
-        file.sync_data()?;
-        disk.rename(&new_name, self.0)?;
-        disk.sync_dir()
+        replace_file(disk, self.0, |file| file.write_at(0, format!("{text}\n").as_bytes()))
     }
 }

@@ -61,6 +61,7 @@
 //! backup          snapshot streams and backup files
 //! encryption      encryption of data files and backups
 //! bolt            etcd's database file format
+//! node_file       the table of the kinds of files
 //! identity        the file that names the node and its cluster
 //! marker          the files that record the outcome of a recovery
 //! reserve         disk space set aside for when the disk is full
@@ -91,6 +92,8 @@ pub mod kv;
 pub mod log;
 #[doc(hidden)]
 pub mod marker;
+#[doc(hidden)]
+pub mod node_file;
 mod pages;
 mod platform;
 mod record_head;

@@ -64,6 +64,7 @@ mod edge_cases;
 mod encryption;
 mod examples;
 mod expiry;
+mod files;
 mod formats;
 mod full_disk;
 mod health;

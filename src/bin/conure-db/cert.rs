@@ -12,13 +12,13 @@
 
 mod authority;
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use conuredb::storage::disk::replace_path;
 use conuredb::types::{ACCOUNT_NAME_RULE, is_account_name, is_node_name};
 use rustls::pki_types::ServerName;
 
@@ -301,16 +301,5 @@ fn write(path: &Path, text: &str, readable_by: ReadableBy) -> Result<(), CertErr
         ReadableBy::Owner => 0o600,
         ReadableBy::All => 0o644,
     };
-    let temporary = path.with_added_extension("new");
-    let written = (|| {
-        if temporary.exists() {
-            fs::remove_file(&temporary)?;
-        }
-        let mut file =
-            OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)
-    })();
-    written.map_err(io_error("write", path))
+    replace_path(path, text.as_bytes(), mode).map_err(io_error("write", path))
 }

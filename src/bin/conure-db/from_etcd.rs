@@ -8,7 +8,7 @@ use conuredb::config;
 use conuredb::storage::backup::etcd::{Accounts, EtcdError, FromEtcd, import_etcd_with};
 use conuredb::storage::backup::restore::{NewNode, RestoreError};
 use conuredb::storage::bolt::read::BoltError;
-use conuredb::storage::{identity, kv};
+use conuredb::storage::node_file::NodeFile;
 use conuredb::types::Access;
 
 use crate::backup::{
@@ -74,7 +74,7 @@ pub fn reject_etcd_directory(directory: &Path) -> io::Result<()> {
 
 /// Returns whether `directory` holds the identity or the store of a node.
 pub fn holds_node(directory: &Path) -> bool {
-    [identity::FILE, kv::FILE].iter().any(|name| directory.join(name).exists())
+    NodeFile::MAIN_FILES.iter().any(|name| directory.join(name).exists())
 }
 
 /// Returns `source`, or the database in it if it is a directory.

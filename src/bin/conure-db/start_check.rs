@@ -11,8 +11,9 @@ use conure_storage::sync::Mutex;
 use conuredb::actors::node::{NextStart, StartCheck};
 use conuredb::config::{Config, HostPort};
 use conuredb::storage::encryption::{KeyId, Keyring};
+use conuredb::storage::kv;
 use conuredb::storage::marker::Marker;
-use conuredb::storage::{identity, kv};
+use conuredb::storage::node_file::NodeFile;
 use rustix::fs::{Access, access, statvfs};
 use tokio::sync::watch;
 
@@ -251,11 +252,9 @@ fn check_files(directory: &Path) -> Result<(), String> {
         if path.ends_with(Marker::SUPERSEDED.name()) {
             return Err(format!("{} exists", path.display()));
         }
-        let is_needed =
-            [identity::FILE, kv::FILE, "commit", "LOCK"].iter().any(|name| path.ends_with(name))
-                || path.extension().is_some_and(|it| it == "seg");
+        let kind = path.file_name().and_then(|name| NodeFile::from_name(name.to_str()?));
         // A segment may have been purged since the listing.
-        if is_needed
+        if kind.is_some_and(NodeFile::is_opened_at_start)
             && let Err(error) = check_access(&path, Access::READ_OK | Access::WRITE_OK)
             && path.exists()
         {

@@ -9,6 +9,7 @@ use crate::storage::disk::Disk;
 use crate::storage::engine::Store;
 use crate::storage::error::StorageError;
 use crate::storage::kv::{self, KvSnapshot};
+use crate::storage::node_file::INCOMING_PREFIX;
 use crate::storage::store::StoreOptions;
 
 /// Dirty bytes after which a checkpoint is written, so that memory stays bounded.
@@ -16,8 +17,6 @@ pub const CHECKPOINT_BYTES: u64 = 32 * 1024 * 1024;
 
 /// The number of tombstones that are deleted in one commit.
 const BATCH_KEYS: usize = 1_024;
-
-const TEMP_FILE_PREFIX: &str = "incoming-";
 
 /// A store under construction. Dropping it removes its file.
 pub struct StagingStore {
@@ -120,19 +119,19 @@ impl Drop for TempFile {
 
 /// Returns a name for a temporary file that is cleaned up if its writer does not finish.
 pub fn temp_file_name(label: impl std::fmt::Display) -> String {
-    format!("{TEMP_FILE_PREFIX}{label}.db")
+    format!("{INCOMING_PREFIX}{label}.db")
 }
 
 /// Removes the temporary files of unfinished imports.
 pub fn remove_temp_files(disk: &dyn Disk) -> Result<(), StorageError> {
     let io = |source: io::Error| StorageError::Io {
-        file: disk.locate(TEMP_FILE_PREFIX),
+        file: disk.locate(INCOMING_PREFIX),
         action: "remove the temporary files of an unfinished transfer",
         offset: 0,
         source,
     };
     for name in disk.list().map_err(io)? {
-        if name.starts_with(TEMP_FILE_PREFIX) {
+        if name.starts_with(INCOMING_PREFIX) {
             disk.remove(&name).map_err(io)?;
         }
     }

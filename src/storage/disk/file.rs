@@ -28,7 +28,8 @@ use rustix::fs::fstatvfs;
 use rustix::io::Errno;
 
 use super::device::{Device, Host};
-use super::{Disk, DiskFile, LOCK_NAME, check_name};
+use super::{Disk, DiskFile, LOCK, check_name};
+use crate::storage::node_file::NodeFile;
 use crate::storage::platform;
 
 /// Chunk size for writing zeros where the file system cannot reserve blocks. 1 MiB keeps the number of calls low and
@@ -108,7 +109,7 @@ impl FileDisk {
     pub fn open(path: impl Into<PathBuf>) -> io::Result<FileDisk> {
         let path = path.into();
         create_directory(&path).map_err(|error| with_context("create directory", &path, error))?;
-        let lock_path = path.join(LOCK_NAME);
+        let lock_path = path.join(LOCK);
         let lock = File::options()
             .create(true)
             .truncate(false)
@@ -128,7 +129,7 @@ impl FileDisk {
     /// and keeps writers out as long as the disk exists.
     pub fn open_read_only(path: impl Into<PathBuf>) -> io::Result<FileDisk> {
         let path = path.into();
-        let lock_path = path.join(LOCK_NAME);
+        let lock_path = path.join(LOCK);
         let lock = match File::open(&lock_path) {
             // Every writer creates the lock file, so there is no writer.
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -173,8 +174,7 @@ impl FileDisk {
 
 /// Fails for a link or a directory in the place of a file with data, which must not be taken for a missing file.
 fn refuse_if_data_file(name: &str) -> io::Result<()> {
-    let is_segment = name.starts_with("log-") && name.ends_with(".seg");
-    if is_segment || [crate::types::IDENTITY_FILE, "conure.db"].contains(&name) {
+    if NodeFile::from_name(name).is_some_and(NodeFile::is_irreplaceable) {
         return Err(io::Error::other(format!(
             "{name} is not a regular file; put the file itself there"
         )));
@@ -217,7 +217,7 @@ impl Disk for FileDisk {
                 }
                 // A name that is not UTF-8 was not created through this type, and cannot be opened through it.
                 if let Ok(name) = entry.file_name().into_string()
-                    && name != LOCK_NAME
+                    && name != LOCK
                 {
                     names.push(name);
                 }
@@ -372,7 +372,7 @@ fn create_directory(path: &Path) -> io::Result<()> {
 }
 
 /// Makes the entries of a directory durable.
-fn sync_directory(directory: &File) -> io::Result<()> {
+pub(super) fn sync_directory(directory: &File) -> io::Result<()> {
     directory.sync_all().map_err(|error| match Errno::from_io_error(&error) {
         // macOS passes `F_FULLFSYNC` to the file system as an ioctl.
         Some(Errno::INVAL | Errno::NOTSUP | Errno::NOTTY) => {

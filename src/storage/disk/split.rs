@@ -16,11 +16,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
-use super::{Disk, DiskFile, FileDisk};
+use super::{Disk, DiskFile, FileDisk, replace_file};
+use crate::storage::node_file::{Directory, LOG_OWNER, NEW_SUFFIX, NodeFile};
 use crate::types::IDENTITY_FILE;
-
-/// Name prefixes of the state's files: the tree, and a snapshot that is being received.
-const STATE_PREFIXES: [&str; 2] = ["conure.db", "incoming-"];
 
 /// Two disks presented as one.
 pub struct SplitDisk {
@@ -42,7 +40,7 @@ impl SplitDisk {
 }
 
 fn is_state(name: &str) -> bool {
-    STATE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+    NodeFile::from_any_name(name).is_some_and(|kind| kind.directory() == Directory::Data)
 }
 
 impl Disk for SplitDisk {
@@ -52,7 +50,9 @@ impl Disk for SplitDisk {
 
     fn list(&self) -> io::Result<Vec<String>> {
         let state = self.state.list()?.into_iter().filter(|name| is_state(name));
-        let is_log = |name: &String| !is_state(name) && !name.starts_with(pairing::OWNER_FILE_NAME);
+        let is_log = |name: &String| {
+            !is_state(name) && NodeFile::from_any_name(name) != Some(NodeFile::LogOwner)
+        };
         let log = self.log.list()?.into_iter().filter(is_log);
         let mut names: Vec<String> = state.chain(log).collect();
         names.sort();
@@ -132,9 +132,12 @@ pub fn open_node_read_only(data_dir: &Path) -> io::Result<Arc<dyn Disk>> {
     Ok(Arc::new(SplitDisk::new(state, Arc::new(FileDisk::open_read_only(log_dir)?))))
 }
 
-/// Returns whether a data directory is as a restore leaves it: with a state and an identity, and no log.
+/// Returns whether a data directory is as a restore leaves it: with an identity, perhaps with markers, and without a log.
 fn is_restored(state: &dyn Disk) -> io::Result<bool> {
-    Ok(state.list()?.iter().filter(|name| !is_state(name)).eq([IDENTITY_FILE]))
+    let kinds = state.list()?.into_iter().filter_map(|name| NodeFile::from_name(&name));
+    let mut of_log = Vec::from_iter(kinds.filter(|kind| kind.directory() == Directory::Log));
+    of_log.retain(|kind| *kind != NodeFile::Marker);
+    Ok(of_log == [NodeFile::Identity])
 }
 
 /// Fails if the two directories have different identities. The log would be replayed on the state of another cluster.
@@ -155,19 +158,24 @@ fn check_same_node(state: &dyn Disk, data_dir: &Path, log_dir: &Path) -> io::Res
     Err(io::Error::new(io::ErrorKind::InvalidInput, problem))
 }
 
-/// Moves the identity of a restored node into an empty log directory. The next start completes an interrupted move.
+/// Moves the identity and the markers of a restored node into an empty log directory. The next start completes an interrupted
+/// move, because the identity is the last to arrive and the last to leave.
 fn move_restored_identity(
     state: &dyn Disk,
     log: &dyn Disk,
     data_dir: &Path,
     log_dir: &Path,
 ) -> io::Result<()> {
-    let is_part_of_move = |name: &String| {
-        name.starts_with(IDENTITY_FILE) || name.starts_with(pairing::OWNER_FILE_NAME)
-    };
     if !is_restored(state)? {
         return Ok(());
     }
+    let mut moved = state.list()?;
+    moved.retain(|name| NodeFile::from_name(name) == Some(NodeFile::Marker));
+    moved.push(IDENTITY_FILE.to_owned());
+    let is_part_of_move = |name: &String| {
+        let original = name.strip_suffix(NEW_SUFFIX).unwrap_or(name);
+        original == LOG_OWNER || moved.iter().any(|it| it == original)
+    };
     if let Some(name) = log.list()?.iter().find(|name| !is_part_of_move(name)) {
         let (data, log) = (data_dir.display(), log_dir.display());
         let problem = format!(
@@ -180,12 +188,11 @@ fn move_restored_identity(
             Err(io::Error::other(problem))
         };
     }
-    pairing::replace_atomically(log_dir, IDENTITY_FILE, |new| {
-        fs::copy(data_dir.join(IDENTITY_FILE), new)?;
-        fs::File::open(new)?.sync_all()
-    })?;
-    state.remove(IDENTITY_FILE)?;
-    state.sync_dir()
+    for name in &moved {
+        let contents = fs::read(data_dir.join(name)).map_err(pairing::at_path(data_dir))?;
+        replace_file(log, name, |file| file.write_at(0, &contents))?;
+    }
+    moved.iter().try_for_each(|name| state.remove(name).and_then(|()| state.sync_dir()))
 }
 
 /// Fails if the node has data but the log directory has no identity file, because the node would then start as a new
@@ -201,8 +208,11 @@ fn check_log_present(
         return Ok(());
     }
     let (data, logs) = (data_dir.display(), log_dir.display());
-    let log_files: Vec<&str> =
-        state_dir_files.iter().map(String::as_str).filter(|name| !is_state(name)).collect();
+    let log_files: Vec<&str> = state_dir_files
+        .iter()
+        .map(String::as_str)
+        .filter(|name| NodeFile::from_any_name(name).is_some() && !is_state(name))
+        .collect();
     let problem = if log_files.contains(&IDENTITY_FILE) {
         format!(
             "the log of this node is in the data directory {data}, not in {logs}; to move it, stop the node \
@@ -268,6 +278,30 @@ mod tests {
         );
         assert_eq!(fs::read(log.join("identity")).unwrap(), b"restored");
         assert!(!data.join("identity").exists());
+    }
+
+    #[test]
+    fn markers_of_a_restored_node_follow_its_identity() {
+        // The files that an interrupted move has copied, and those that it has removed.
+        let (marker, both) = (&["recovered"][..], &["recovered", "identity"][..]);
+        for (copied, removed) in [(&[][..], &[][..]), (marker, &[]), (both, &[]), (both, marker)] {
+            let temp_dir = tempfile::tempdir().unwrap();
+            let (data, log) = (temp_dir.path().join("data"), temp_dir.path().join("log"));
+            [&data, &log].into_iter().for_each(|it| fs::create_dir(it).unwrap());
+            for name in
+                ["conure.db", "identity", "recovered", "recovered.new", "peer-url", "notes.txt"]
+            {
+                fs::write(data.join(name), name).unwrap();
+            }
+            copied.iter().for_each(|name| fs::write(log.join(name), name).unwrap());
+            removed.iter().for_each(|name| fs::remove_file(data.join(name)).unwrap());
+            let names = open_node(&data, Some(&log)).unwrap().list().unwrap();
+            assert_eq!(names, ["conure.db", "identity", "recovered"], "{copied:?} {removed:?}");
+            for name in both {
+                assert_eq!(fs::read_to_string(log.join(name)).unwrap(), *name);
+                assert!(!data.join(name).exists());
+            }
+        }
     }
 
     #[test]

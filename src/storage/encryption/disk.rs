@@ -15,6 +15,7 @@ use bytes::{Buf, BufMut};
 use super::keys::{Key, KeyId, Keyring, Salt};
 use super::xts::{BLOCK_BYTES, Xts};
 use crate::storage::disk::{Device, Disk, DiskFile};
+use crate::storage::node_file::NodeFile;
 
 const MAGIC: [u8; 8] = *b"CONUREEF";
 const VERSION: u32 = 1;
@@ -26,11 +27,6 @@ const CHECKSUMMED_BYTES: usize = 8 + 4 + 8 + 32;
 const BLOCK: u64 = BLOCK_BYTES as u64;
 /// The most that a write encrypts at once.
 const WRITE_BYTES: usize = 256 * 1024;
-
-/// Returns whether a file can contain keys, values or users.
-pub(super) fn holds_data(name: &str) -> bool {
-    ["conure.db", "incoming-", "log-", "log.part"].iter().any(|prefix| name.starts_with(prefix))
-}
 
 pub(super) struct Header {
     pub key_id: KeyId,
@@ -109,7 +105,8 @@ impl EncryptedDisk {
 impl Disk for EncryptedDisk {
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let file = self.disk.open(name)?;
-        if !holds_data(name) {
+        // A file that the table does not know may hold anything.
+        if NodeFile::from_any_name(name).is_some_and(|kind| !kind.is_encrypted()) {
             return Ok(file);
         }
         let (keys, cipher) = (self.keys.clone(), OnceLock::new());

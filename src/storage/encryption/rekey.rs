@@ -7,14 +7,13 @@
 use std::io;
 use std::sync::Arc;
 
-use super::disk::{EncryptedDisk, Header, holds_data};
+use super::disk::{EncryptedDisk, Header};
 use super::keys::Keyring;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::disk::Disk;
 use crate::storage::identity::{self, Identity};
-use crate::storage::kv;
+use crate::storage::node_file::{NodeFile, REKEY_SUFFIX};
 
-const COPY_SUFFIX: &str = ".rekey";
 const COPY_BYTES: u64 = 1 << 20;
 
 /// The changes that bring a data directory under the current key.
@@ -33,11 +32,13 @@ impl Rekey {
         let (mut outdated, mut leftovers) = (Vec::new(), Vec::new());
         let is_affected = keys.is_configured() || identity::says_encrypted(&*disk);
         let names = if is_affected { disk.list()? } else { Vec::new() };
-        for name in names.into_iter().filter(|name| holds_data(name)) {
+        let is_encrypted =
+            |name: &String| NodeFile::from_any_name(name).is_some_and(NodeFile::is_encrypted);
+        for name in names.into_iter().filter(is_encrypted) {
             let file = disk.open(&name)?;
             let key_id = Header::read(&*file).map(|header| Some(header?.key_id));
-            if name != kv::FILE && !name.ends_with(".seg") {
-                if name.ends_with(COPY_SUFFIX) || key_id.ok() != Some(keys.current_id()) {
+            if !NodeFile::from_name(&name).is_some_and(NodeFile::is_irreplaceable) {
+                if name.ends_with(REKEY_SUFFIX) || key_id.ok() != Some(keys.current_id()) {
                     leftovers.push(name);
                 }
                 continue;
@@ -95,7 +96,7 @@ impl Rekey {
             update_identity()?;
         }
         for (name, _) in &self.outdated {
-            let copy_name = format!("{name}{COPY_SUFFIX}");
+            let copy_name = format!("{name}{REKEY_SUFFIX}");
             copy(&*source, name, &*target, &copy_name)
                 .inspect_err(|_| drop(self.disk.remove(&copy_name)))?;
             self.disk.rename(&copy_name, name)?;

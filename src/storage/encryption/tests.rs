@@ -259,3 +259,20 @@ fn encrypted_file_needs_all_of_its_own_frames_in_order() {
         assert!(read(order).is_err(), "{order:?}");
     }
 }
+
+#[test]
+fn rekey_leaves_the_files_of_an_operator_alone() {
+    let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
+    for name in ["conure.db.bak", "conure.db.rekey", "log-2026.txt"] {
+        disk.open(name).unwrap().write_at(0, b"plain").unwrap();
+    }
+    let keys = Keyring::parse("1".repeat(64).as_bytes(), || [7; 32]).unwrap();
+    let encrypted = Rekey::plan(disk.clone(), &keys).unwrap().run().unwrap();
+    assert_eq!(disk.list().unwrap(), ["conure.db.bak", "log-2026.txt"]);
+
+    encrypted.open("new kind of file").unwrap().write_at(0, b"plain").unwrap();
+    assert!(
+        disk.open("new kind of file").unwrap().len().unwrap() > 5,
+        "it has no encryption header"
+    );
+}

@@ -17,7 +17,7 @@ use super::{Log, LogError, LogWriter, Lsn};
 use crate::storage::disk::{Disk, DiskFile};
 use crate::types::{LogId, NodeId};
 
-pub(super) const FILE: &str = "commit";
+pub(super) const FILE: &str = crate::storage::node_file::COMMIT;
 const COMMITTED_MAGIC: [u8; 8] = *b"CONUREC1";
 const EXTENT_MAGIC: [u8; 8] = *b"CONUREX1";
 const COMMITTED_BYTES: usize = 8 + 3 * 8 + 4;

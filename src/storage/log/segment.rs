@@ -35,13 +35,11 @@ use bytes::Bytes;
 use super::record::{ChecksumSeed, MAX_LSN_OR_INDEX};
 use super::{LogError, LogState, Lsn, MAX_VOTE_BYTES};
 use crate::storage::disk::{Disk, DiskFile};
+use crate::storage::node_file::PARTIAL_SPARE;
 use crate::types::LogId;
 
 /// Bytes before the first record.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 4_096;
-
-/// Name of the file that is being prepared as a spare.
-pub(super) const PARTIAL_SPARE_NAME: &str = "log.part";
 
 const MAGIC: &[u8; 8] = b"CONURLOG";
 pub(in crate::storage) const VERSION: u32 = 1;
@@ -194,8 +192,7 @@ pub(super) fn find_files(names: Vec<String>) -> (Vec<u32>, Vec<String>) {
     let mut sequences: Vec<u32> =
         names.iter().filter_map(|name| sequence_of(name, ".seg")).collect();
     sequences.sort_unstable();
-    let is_spare =
-        |name: &String| name == PARTIAL_SPARE_NAME || sequence_of(name, ".spare").is_some();
+    let is_spare = |name: &String| name == PARTIAL_SPARE || sequence_of(name, ".spare").is_some();
     let spares = names.into_iter().filter(is_spare).collect();
     (sequences, spares)
 }

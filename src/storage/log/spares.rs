@@ -33,11 +33,10 @@ use std::io;
 use std::sync::Arc;
 
 use super::LogError;
-use super::segment::{
-    PARTIAL_SPARE_NAME, SEGMENT_HEADER_BYTES, Segment, SegmentHeader, segment_name, spare_name,
-};
+use super::segment::{SEGMENT_HEADER_BYTES, Segment, SegmentHeader, segment_name, spare_name};
 use crate::storage::disk::{Disk, DiskFile};
 use crate::storage::error::is_full;
+use crate::storage::node_file::PARTIAL_SPARE;
 
 /// Maximum number of spares; further purged segments are removed. Under load a purge frees a dozen or more segments at
 /// once, and as many are needed before the next purge. Each removed file has to be created again, and the disk may have
@@ -87,7 +86,7 @@ impl Spares {
                 LogError::io("reuse the spare segment", spares.disk.locate(&name), 0, error)
             };
             let len_bytes = spares.disk.open(&name).and_then(|file| file.len()).map_err(io)?;
-            let is_complete = name != PARTIAL_SPARE_NAME && len_bytes == segment_bytes;
+            let is_complete = name != PARTIAL_SPARE && len_bytes == segment_bytes;
             if is_complete && spares.names.len() < MAX_SPARES {
                 spares.names.push(name);
             } else {
@@ -150,12 +149,12 @@ impl Spares {
     fn allocate(&mut self, len_bytes: u64) -> Result<Spare, LogError> {
         self.partial = None;
         let create = || {
-            let file = self.disk.open(PARTIAL_SPARE_NAME)?;
+            let file = self.disk.open(PARTIAL_SPARE)?;
             file.allocate(len_bytes)?;
             file.sync_data()
         };
         match create() {
-            Ok(()) => Ok(Spare { name: PARTIAL_SPARE_NAME.to_owned(), len_bytes }),
+            Ok(()) => Ok(Spare { name: PARTIAL_SPARE.to_owned(), len_bytes }),
             Err(error) => Err(self.discard_partial(error)),
         }
     }
@@ -163,10 +162,10 @@ impl Spares {
     fn discard_partial(&mut self, error: io::Error) -> LogError {
         self.partial = None;
         // Best effort: freeing the space matters more than a second error about the same disk.
-        let _ = self.disk.remove(PARTIAL_SPARE_NAME);
+        let _ = self.disk.remove(PARTIAL_SPARE);
         LogError::io(
             "allocate space for a log segment in",
-            self.disk.locate(PARTIAL_SPARE_NAME),
+            self.disk.locate(PARTIAL_SPARE),
             0,
             error,
         )
@@ -177,7 +176,7 @@ impl Spares {
         let partial = match &mut self.partial {
             Some(partial) => partial,
             None => {
-                let file = self.disk.open(PARTIAL_SPARE_NAME)?;
+                let file = self.disk.open(PARTIAL_SPARE)?;
                 // Allocate the whole file at once, so that it is contiguous and a full disk is detected before the
                 // first chunk.
                 file.allocate(self.segment_bytes)?;
@@ -195,7 +194,7 @@ impl Spares {
             return Ok(None);
         }
         let name = self.unused_name();
-        self.disk.rename(PARTIAL_SPARE_NAME, &name)?;
+        self.disk.rename(PARTIAL_SPARE, &name)?;
         Ok(Some(name))
     }
 
@@ -239,7 +238,7 @@ impl Spares {
     /// disk is too full even for a removal.
     pub fn trim(&mut self, max_spares: usize) -> Result<(), LogError> {
         if !self.names.is_empty() && self.partial.take().is_some() {
-            self.remove(PARTIAL_SPARE_NAME)?;
+            self.remove(PARTIAL_SPARE)?;
         }
         while self.names.len() > max_spares && self.remove(&self.names[self.names.len() - 1])? {
             self.names.pop();

@@ -19,13 +19,12 @@ use std::sync::Arc;
 use rocksdb::{DB, Options};
 
 use super::store::storage_error;
-use crate::storage::disk::Disk;
+use crate::storage::disk::{Disk, replace_file};
 use crate::storage::error::StorageError;
 use crate::storage::kv::FILE;
+use crate::storage::node_file::{NodeFile, ROCKS_DIRECTORY};
 use crate::storage::pages::meta::{MAGIC, META_BYTES, META_PAGES, ROCKS_MAGIC};
 use crate::storage::pages::page::PAGE_BYTES;
-
-const DIRECTORY: &str = "rocks";
 
 /// The directory of an open store, and the pointer file through which it was opened.
 pub struct Home {
@@ -83,17 +82,9 @@ impl Home {
 
     /// Durably writes the pointer file for this directory.
     fn write(&self) -> io::Result<()> {
-        let temp_name = format!("{}.new", self.file);
-        let write = || {
-            let opened = self.disk.open(&temp_name)?;
-            opened.set_len(META_PAGES * PAGE_BYTES as u64)?;
-            opened.write_at(0, &[&ROCKS_MAGIC, self.name.as_bytes(), b"\n"].concat())?;
-            opened.sync_data()?;
-            self.disk.rename(&temp_name, &self.file)?;
-            self.disk.sync_dir()
-        };
-        write().inspect_err(|_| {
-            let _ = self.disk.remove(&temp_name);
+        replace_file(&*self.disk, &self.file, |file| {
+            file.set_len(META_PAGES * PAGE_BYTES as u64)?;
+            file.write_at(0, &[&ROCKS_MAGIC, self.name.as_bytes(), b"\n"].concat())
         })
     }
 
@@ -132,16 +123,12 @@ impl Drop for Home {
 }
 
 fn is_store_directory(name: &str) -> bool {
-    let is_number = |number: &str| number.parse::<u64>().is_ok();
-    match name.strip_prefix(DIRECTORY) {
-        Some(rest) => rest.is_empty() || rest.strip_prefix('-').is_some_and(is_number),
-        None => false,
-    }
+    NodeFile::from_name(name) == Some(NodeFile::RocksDirectory)
 }
 
 fn make_directory(parent: &Path) -> io::Result<String> {
-    let mut names = std::iter::once(DIRECTORY.to_owned())
-        .chain((1..).map(|number| format!("{DIRECTORY}-{number}")));
+    let mut names = std::iter::once(ROCKS_DIRECTORY.to_owned())
+        .chain((1..).map(|number| format!("{ROCKS_DIRECTORY}-{number}")));
     loop {
         let name = names.next().unwrap_or_default();
         match fs::DirBuilder::new().mode(0o700).create(parent.join(&name)) {

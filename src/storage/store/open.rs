@@ -16,7 +16,7 @@
 
 use std::io;
 
-use crate::storage::disk::{Disk, DiskFile};
+use crate::storage::disk::{Disk, DiskFile, replace_file};
 use crate::storage::error::StorageError;
 use crate::storage::pages::cache::{Cache, CacheWriter};
 use crate::storage::pages::freemap::{Freemap, MapPages};
@@ -41,13 +41,7 @@ pub fn open(disk: &dyn Disk, name: &str, cache_bytes: usize) -> Result<OpenedFil
         move |source: io::Error| StorageError::Io { file, action, offset: 0, source }
     };
     if !disk.list().map_err(io("list its directory"))?.iter().any(|file| file == name) {
-        let temp_name = format!("{name}.new");
-        let created = create(disk, name, &temp_name);
-        if created.is_err() {
-            // Release the partial file's space: a full disk may have caused the failure.
-            let _ = disk.remove(&temp_name);
-        }
-        created.map_err(io("create the file"))?;
+        replace_file(disk, name, write_empty_store).map_err(io("create the file"))?;
     }
     let file = disk.open(name).map_err(io("open the file"))?;
     let meta = current_meta(&read_meta_pages(&*file, &location)?, &location)?;
@@ -61,16 +55,10 @@ pub fn open(disk: &dyn Disk, name: &str, cache_bytes: usize) -> Result<OpenedFil
     Ok(OpenedFile { pager, cache, meta, freemap })
 }
 
-fn create(disk: &dyn Disk, name: &str, temp_name: &str) -> io::Result<()> {
-    let file = disk.open(temp_name)?;
-    file.set_len(0)?;
-    for sequence in 0..META_PAGES {
-        let meta = Meta::empty(sequence);
-        file.write_at(meta.offset(), &meta.encode())?;
-    }
-    file.sync_data()?;
-    disk.rename(temp_name, name)?;
-    disk.sync_dir()
+fn write_empty_store(file: &dyn DiskFile) -> io::Result<()> {
+    (0..META_PAGES)
+        .map(Meta::empty)
+        .try_for_each(|meta| file.write_at(meta.offset(), &meta.encode()))
 }
 
 /// The two decoded meta pages.

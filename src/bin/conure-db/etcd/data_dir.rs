@@ -18,15 +18,12 @@ use conuredb::os::OsRandom;
 use conuredb::storage::disk::{Disk, FileDisk};
 use conuredb::storage::encryption::{EncryptedDisk, Keyring};
 use conuredb::storage::identity::{self, Identity};
+use conuredb::storage::node_file::NodeFile;
 use conuredb::types::NodeId;
 
 use super::files;
 use crate::directory_checks::read_identity;
 use crate::from_etcd::holds_node;
-
-/// Patterns for the names of a node's own files.
-const NODE_FILES: &str = "identity identity.new conure.db conure.db.new incoming-*.db log-*.seg log-*.spare log.part commit \
-    reserve recovered superseded rocks rocks-[0-9]*";
 
 /// The directories of a member.
 #[derive(Clone)]
@@ -124,11 +121,8 @@ impl DataDir {
 fn move_node(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
         let name = entry.file_name();
-        if NODE_FILES
-            .split(' ')
-            .flat_map(glob::Pattern::new)
-            .any(|it| it.matches(&name.to_string_lossy()))
-        {
+        let kind = NodeFile::from_any_name(&name.to_string_lossy());
+        if kind.is_some_and(NodeFile::belongs_to_incarnation) {
             files::rename(&entry.path(), &to.join(name))?;
         }
     }

@@ -1,19 +1,16 @@
 //! Durable changes to the small files that etcd mode keeps beside those of its node.
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
+
+use conuredb::storage::disk::replace_path;
 
 /// Replaces a file atomically, and creates its directories. Only the owner may read it.
 pub fn replace(path: &Path, contents: &[u8]) -> io::Result<()> {
-    let new = path.with_extension("new");
     create_parent(path)?;
-    let mut file =
-        File::options().create(true).truncate(true).write(true).mode(0o600).open(&new)?;
-    file.write_all(contents)?;
-    file.sync_all()?;
-    rename(&new, path)
+    replace_path(path, contents, 0o600)
 }
 
 /// Moves a file or directory, and creates the directories of its destination.

@@ -55,9 +55,11 @@ fn files_are_accessible_to_owner_only() {
     let path = temp_dir.path().join("data");
     let disk = FileDisk::open(&path).unwrap();
     disk.open("a").unwrap();
-    for (path, mode) in
-        [(path.clone(), 0o700), (path.join("a"), 0o600), (path.join(LOCK_NAME), 0o600)]
-    {
+    for (path, mode) in [
+        (path.clone(), 0o700),
+        (path.join("a"), 0o600),
+        (path.join(crate::storage::node_file::LOCK), 0o600),
+    ] {
         let found = fs::metadata(&path).unwrap().permissions().mode() & 0o777;
         assert_eq!(found, mode, "{}", path.display());
     }

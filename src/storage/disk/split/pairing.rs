@@ -1,7 +1,7 @@
 //! Pairing of a data directory with its log directory.
 //!
 //! Each directory records the path of the other: the data directory in the symbolic link [`LOG_LINK_NAME`], the log
-//! directory in the file [`OWNER_FILE_NAME`]. The link alone is not enough, because a copy of the data directory still
+//! directory in the file [`LOG_OWNER`]. The link alone is not enough, because a copy of the data directory still
 //! links to the log of the original. Both paths are relative if the directories are siblings or nested, so the pair can
 //! be moved or copied together.
 //!
@@ -9,21 +9,18 @@
 //! `conure-db metastore`, the name of the data directory is that of the log directory plus [`SNAP_SUFFIX`].
 
 use std::ffi::OsStr;
-use std::fs::{self, File};
-use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use super::STATE_PREFIXES;
+use crate::storage::disk::replace::{replace_path, replace_path_with};
+use crate::storage::kv;
+use crate::storage::node_file::LOG_OWNER;
 use crate::types::IDENTITY_FILE;
 
 /// In the data directory: a symbolic link to the log directory.
 const LOG_LINK_NAME: &str = "log";
-
-/// In the log directory: a file with the path of the data directory. It is not a symbolic link, because two directories
-/// that link to each other would send `cp -L` and `scp` into a cycle.
-pub(super) const OWNER_FILE_NAME: &str = "data-dir";
 
 const SNAP_SUFFIX: &str = "-snap";
 
@@ -38,7 +35,7 @@ pub(super) fn find_log(data_dir: &Path) -> io::Result<Option<PathBuf>> {
     let Ok(target) = fs::read_link(data.join(LOG_LINK_NAME)) else {
         // There is no link. Some copy tools replace a symbolic link with the directory that it points to, and others
         // omit it, so look for the log both under the link's name and by the metaStore naming convention.
-        let is_split = data.join(STATE_PREFIXES[0]).exists() && !data.join(IDENTITY_FILE).exists();
+        let is_split = data.join(kv::FILE).exists() && !data.join(IDENTITY_FILE).exists();
         let mut candidates =
             [Some(data.join(LOG_LINK_NAME)), metastore_log(&data)].into_iter().flatten();
         return Ok(candidates.find(|log| is_split && is_available(log)));
@@ -90,23 +87,23 @@ pub(super) fn record_pairing(data_dir: &Path, log_dir: &Path) -> io::Result<()> 
     let (to_log, to_data) = paths_between(&data, &log);
     let link = data.join(LOG_LINK_NAME);
     if link != log && fs::read_link(&link).ok().as_ref() != Some(&to_log) {
-        replace_atomically(&data, LOG_LINK_NAME, |new| symlink(&to_log, new))?;
+        replace_path_with(&link, |new| symlink(&to_log, new)).map_err(at_path(&link))?;
     }
     let owner = to_data.as_os_str().as_bytes();
-    if fs::read(log.join(OWNER_FILE_NAME)).is_ok_and(|recorded| recorded == owner) {
+    if fs::read(log.join(LOG_OWNER)).is_ok_and(|recorded| recorded == owner) {
         return Ok(());
     }
-    let write = |new: &Path| {
-        let mut file = File::create(new)?;
-        file.write_all(owner)?;
-        file.sync_all()
-    };
-    match replace_atomically(&log, OWNER_FILE_NAME, write) {
+    match replace_path(&log.join(LOG_OWNER), owner, 0o666).map_err(at_path(&log)) {
         // A node must be able to start on a full disk, so that keys can be deleted. The next start tries again to
         // write the owner file.
         Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),
         written => written,
     }
+}
+
+/// Returns a function that adds `path` to an error.
+pub(super) fn at_path(path: &Path) -> impl Fn(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
 /// Returns the path from `data` to `log`, and the path back. Both arguments are canonical.
@@ -119,24 +116,6 @@ fn paths_between(data: &Path, log: &Path) -> (PathBuf, PathBuf) {
         (_, Some(log_name)) if log.parent() == Some(data) => (log_name.into(), parent.into()),
         _ => (log.to_owned(), data.to_owned()),
     }
-}
-
-/// Replaces `name` in `directory`, atomically and durably, with what `create` writes to a temporary path.
-pub(super) fn replace_atomically(
-    directory: &Path,
-    name: &str,
-    create: impl FnOnce(&Path) -> io::Result<()>,
-) -> io::Result<()> {
-    let (path, new) = (directory.join(name), directory.join(format!("{name}.new")));
-    let removed = fs::remove_file(&new).or_else(|error| match error.kind() {
-        io::ErrorKind::NotFound => Ok(()),
-        _ => Err(error),
-    });
-    removed
-        .and_then(|()| create(&new))
-        .and_then(|()| fs::rename(&new, &path))
-        .and_then(|()| File::open(directory)?.sync_all())
-        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
 }
 
 /// Returns the data directory other than `data` that still uses `log`, if there is one.
@@ -154,7 +133,7 @@ fn links_to(data: &Path, log: &Path) -> bool {
 }
 
 fn recorded_owner(log: &Path) -> Option<PathBuf> {
-    Some(log.join(OsStr::from_bytes(&fs::read(log.join(OWNER_FILE_NAME)).ok()?)))
+    Some(log.join(OsStr::from_bytes(&fs::read(log.join(LOG_OWNER)).ok()?)))
 }
 
 /// Returns the log directory that matches a metaStore data directory by name: `metaStore-1` for `metaStore-1-snap`.
@@ -177,7 +156,7 @@ fn copied_log(data: &Path, linked: &Path) -> Option<PathBuf> {
 
 /// Returns whether `directory` holds a node's log without its state.
 fn is_log_dir(directory: &Path) -> bool {
-    directory.join(IDENTITY_FILE).is_file() && !directory.join(STATE_PREFIXES[0]).exists()
+    directory.join(IDENTITY_FILE).is_file() && !directory.join(kv::FILE).exists()
 }
 
 /// Returns whether both paths lead to the same existing directory.
