@@ -6,7 +6,8 @@ use super::prediction::Prediction;
 use super::problems::{LAG_REMEDY, Problems, Writes, absence_remedy, count};
 use crate::actors::messages::Member;
 use crate::actors::raft::report::Report;
-use crate::actors::raft::survey::{Answer, MAX_LAG, Survey, is_majority};
+use crate::actors::raft::survey::{Answer, MAX_LAG, Survey};
+use crate::actors::raft::voters::majority_of;
 use crate::api::health::Severity::{Critical, Notice, Warning};
 use crate::api::health::{ClusterHealth, MemberHealth};
 use crate::health_code::HealthCode as Code;
@@ -91,7 +92,7 @@ fn judge_writes(
     let voters = survey.voters();
     let count_of =
         |counts: &dyn Fn(NodeId) -> bool| voters.iter().filter(|id| counts(**id)).count();
-    let (total, needed) = (voters.len(), voters.len() / 2 + 1);
+    let (total, needed) = (voters.len(), majority_of(voters.len()));
     let (reached, storing) =
         (count_of(&|id| survey.has_responded(id)), count_of(&|id| survey.can_store(id)));
     let leader = survey.leader();
@@ -101,8 +102,8 @@ fn judge_writes(
         );
         return Writes::Unknown { summary };
     }
-    let acknowledging = count_of(&|id| survey.can_store(id) || survey.logs_despite_stall(id));
-    if leader.is_some() && acknowledging >= needed {
+    let acknowledges = |id| survey.can_store(id) || survey.logs_despite_stall(id);
+    if leader.is_some_and(|(_, _, leadership)| leadership.quorum().has_quorum(acknowledges)) {
         let failures_tolerated = prediction.failures_tolerated(members);
         let spacious = count_of(&|id| survey.has_space(id));
         let is_reduced = failures_tolerated < spacious.saturating_sub(needed);
@@ -142,7 +143,7 @@ fn judge_writes(
         );
         return Writes::Unknown { summary };
     }
-    if reached >= needed && leader.is_none() {
+    if leader.is_none() && survey.quorum.has_quorum(|id| survey.has_responded(id)) {
         let remedy = "If an election does not end within seconds, check the members' logs, disks and network.";
         problems.add(Code::NoLeader, Critical, "No leader is elected".into(), remedy);
         return Writes::Fail { summary: "No leader: writes wait until one is elected.".into() };
@@ -150,6 +151,10 @@ fn judge_writes(
     let remedy = "Bring back the missing voters. Only if their disks are lost for certain, stop the rest and run \
         `conure-db recover`.";
     problems.add(Code::NoQuorum, Critical, "Too few voters can store a write".into(), remedy);
+    if survey.quorum.sets().len() > 1 || leader.is_some_and(|(_, _, it)| it.is_joint) {
+        let summary = "No quorum: the voters are being changed, so writes need a majority of the old voters and of the new ones.";
+        return Writes::Fail { summary: summary.into() };
+    }
     let state = if reached < needed {
         format!("{name} reaches {reached} of {total} voters")
     } else {
@@ -174,9 +179,9 @@ fn followed_leader(survey: &Survey, prediction: &Prediction<'_>) -> Option<NodeI
 fn may_commit_unseen(survey: &Survey, prediction: &Prediction<'_>) -> bool {
     let is_unseen =
         |id| matches!(survey.answers.get(&id), Some(Answer::Unreachable(_) | Answer::OlderRelease));
-    is_majority(&survey.voters(), is_unseen)
+    survey.quorum.has_quorum(is_unseen)
         || survey.leader().is_some_and(|(_, _, it)| {
-            is_majority(&it.voters, |id| {
+            it.quorum().has_quorum(|id| {
                 survey.can_store(id)
                     || prediction.serves_unseen(id)
                     || is_unseen(id) && it.lags.contains_key(&id)
@@ -230,7 +235,7 @@ fn stops_puts(member: &Member, survey: &Survey, prediction: &Prediction<'_>) -> 
                 // If its disk is full, the leader knows.
                 || prediction.serves_unseen(id)
         };
-        let lacks_space = !is_majority(&leadership.voters, logs_puts);
+        let lacks_space = !leadership.quorum().has_quorum(logs_puts);
         leader == member || member.voter && (lacks_space || leadership.quorum_lacks_space)
     })
 }

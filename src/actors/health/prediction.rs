@@ -10,6 +10,7 @@ use super::problems::Problems;
 use crate::actors::messages::Member;
 use crate::actors::raft::outlook::Outlook;
 use crate::actors::raft::survey::Survey;
+use crate::actors::raft::voters::majority_of;
 use crate::api::health::Severity::Warning;
 use crate::api::health::{ClusterHealth, MemberHealth};
 use crate::health_code::HealthCode as Code;
@@ -88,7 +89,7 @@ impl<'a> Prediction<'a> {
         let pairs = self.survey.members.iter().zip(members);
         let dependable = pairs.filter(|(it, _)| it.voter && self.is_dependable(it.node_id));
         ClusterHealth::count_connected(dependable.map(|(_, health)| health).collect())
-            .saturating_sub(self.survey.voters().len() / 2 + 1)
+            .saturating_sub(majority_of(self.survey.voters().len()))
     }
 
     fn is_dependable(&self, node_id: NodeId) -> bool {

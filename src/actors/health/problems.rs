@@ -1,6 +1,7 @@
 //! The problems that a member's report shows, with their remedies.
 
 use crate::actors::raft::report::{Leadership, Report};
+use crate::actors::raft::voters::majority_of;
 use crate::api::health::Severity::{Critical, Notice, Warning};
 use crate::api::health::{ClusterHealth, HealthProblem, MemberHealth, Severity, Verdict};
 use crate::health_code::HealthCode as Code;
@@ -90,7 +91,7 @@ impl Problems {
 
     /// Adds the loss of the quorum, if the voters that are not empty are no majority.
     pub fn add_if_quorum_is_lost(&mut self, empty: usize, voters: usize) -> Option<Writes> {
-        if empty == 0 || voters - empty > voters / 2 {
+        if empty == 0 || voters - empty >= majority_of(voters) {
             return None;
         }
         let detail = format!("{empty} of {voters} voters run without their data");

@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use super::{CHANGE_TIMEOUT, Shared};
 use crate::actors::raft::members::admin::{MemberChange, Peer};
 use crate::actors::raft::survey::{self, Survey};
+use crate::actors::raft::voters::majority_of;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::NodeId;
 
@@ -194,7 +195,7 @@ fn next_step(peers: &[Peer], rules: Rules, response_timeout: Duration) -> Option
         let responsive =
             remaining_voters().filter(|voter| voter.silent_for <= response_timeout).count();
         let count = remaining_voters().count();
-        count >= MIN_VOTERS && responsive > count / 2
+        count >= MIN_VOTERS && responsive >= majority_of(count)
     };
 
     let dead_learner = peers.iter().find(|peer| !peer.member.voter && is_dead(peer));

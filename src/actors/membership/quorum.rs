@@ -12,13 +12,12 @@
 //! | remove C | 2 of 3 | 2 of 2 | allowed |
 //! | remove B | 2 of 3 | 1 of 2 | refused, because C is missing |
 
-use std::collections::BTreeSet;
-
 use tokio::time::Instant;
 
 use super::Shared;
 use crate::actors::raft::members::admin::MemberChange;
-use crate::actors::raft::survey::{self, Survey, is_majority};
+use crate::actors::raft::survey::{self, Survey};
+use crate::actors::raft::voters::Voters;
 use crate::types::NodeId;
 
 /// The voters for lack of which a change cannot commit.
@@ -67,42 +66,27 @@ enum Ability {
     StoresPuts,
 }
 
-/// The voters before and after a change.
-struct JointVoters {
-    old: BTreeSet<NodeId>,
-    new: BTreeSet<NodeId>,
-}
-
-impl JointVoters {
-    fn new(old: BTreeSet<NodeId>, change: &MemberChange) -> JointVoters {
-        let mut new = old.clone();
-        match change {
-            MemberChange::Promote(ids) => new.extend(ids),
-            MemberChange::Demote(id) | MemberChange::Remove(id) => new.retain(|voter| voter != id),
-            MemberChange::AddLearner { .. } | MemberChange::Readdress { .. } => {}
-        }
-        JointVoters { old, new }
+/// Returns the voters of which `change` needs a quorum: the current ones, and those after it.
+fn voters_during(current: &Voters<'_>, change: &MemberChange) -> Voters<'static> {
+    let mut new = current.sets().last().cloned().unwrap_or_default();
+    match change {
+        MemberChange::Promote(ids) => new.extend(ids),
+        MemberChange::Demote(id) | MemberChange::Remove(id) => new.retain(|voter| voter != id),
+        MemberChange::AddLearner { .. } | MemberChange::Readdress { .. } => {}
     }
-
-    fn has_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {
-        is_majority(&self.old, &counts) && is_majority(&self.new, &counts)
-    }
-
-    fn contains(&self, id: NodeId) -> bool {
-        self.old.contains(&id) || self.new.contains(&id)
-    }
+    Voters::new([current.sets(), &[new]].concat())
 }
 
 /// The answers of one survey, counted for one change.
 struct Tally<'a> {
     survey: &'a Survey,
-    voters: JointVoters,
+    voters: Voters<'static>,
     excluded: Option<NodeId>,
 }
 
 impl<'a> Tally<'a> {
     fn new(survey: &'a Survey, change: &MemberChange, excluded: Option<NodeId>) -> Tally<'a> {
-        Tally { survey, voters: JointVoters::new(survey.voters(), change), excluded }
+        Tally { survey, voters: voters_during(&survey.quorum, change), excluded }
     }
 
     fn counts(&self, id: NodeId, ability: Ability) -> bool {
@@ -122,7 +106,7 @@ impl<'a> Tally<'a> {
     /// Returns the ability that the quorum needs. A change must not stop puts. If they have stopped already, the change may be
     /// part of the remedy, and only has to commit.
     fn required_ability(&self) -> Ability {
-        let accepts_puts = is_majority(&self.voters.old, |id| self.counts(id, Ability::StoresPuts));
+        let accepts_puts = self.survey.quorum.has_quorum(|id| self.counts(id, Ability::StoresPuts));
         if accepts_puts { Ability::StoresPuts } else { Ability::StoresEntries }
     }
 
@@ -141,7 +125,8 @@ mod tests {
     fn change_needs_a_majority_of_the_old_and_of_the_new_voters() {
         let [a, b, c, d, e] = [1, 2, 3, 4, 5];
         let commits = |change, running: &[NodeId]| {
-            JointVoters::new([a, b, c].into(), &change).has_quorum(|id| running.contains(&id))
+            voters_during(&Voters::new(vec![[a, b, c].into()]), &change)
+                .has_quorum(|id| running.contains(&id))
         };
         assert!(commits(MemberChange::Remove(c), &[a, b]));
         assert!(!commits(MemberChange::Remove(b), &[a, b]));

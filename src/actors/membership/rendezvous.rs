@@ -32,6 +32,7 @@ use crate::actors::peer::versions::Versions;
 use crate::actors::raft::members::probe::probe;
 use crate::actors::raft::rpc::Response;
 use crate::actors::raft::serve::encode_response;
+use crate::actors::raft::voters::majority_of;
 use crate::env::{Clock, Random};
 use crate::metrics::Metrics;
 use crate::types::{ClusterId, NEWEST_LEVEL, NodeId};
@@ -134,7 +135,7 @@ impl Rendezvous {
         dialer: &Dialer,
         info: &watch::Sender<PeerInfo>,
     ) -> Result<Outcome, Mismatch> {
-        let (started, quorum) = (Instant::now(), self.members.len() / 2 + 1);
+        let (started, quorum) = (Instant::now(), majority_of(self.members.len()));
         let (mut claim, mut first_since) = (None, None);
         loop {
             let answers =
@@ -292,7 +293,7 @@ impl Rendezvous {
 /// Returns whether the member at position `own` is the first of a waiting majority, and no other has claimed the import.
 fn may_claim(answers: &[Answer], own: usize) -> bool {
     let is_waiting = |answer: &Answer| matches!(answer, Answer::Waiting(_));
-    answers.iter().filter(|it| is_waiting(it)).count() > answers.len() / 2
+    answers.iter().filter(|it| is_waiting(it)).count() >= majority_of(answers.len())
         && answers.iter().position(is_waiting) == Some(own)
         && !answers.contains(&Answer::Importing)
 }

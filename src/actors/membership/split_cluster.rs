@@ -35,6 +35,7 @@ use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::raft::members::client_writes::ClientWrites;
 use crate::actors::raft::members::not_ready::Cause;
 use crate::actors::raft::members::probe::{Doubt, FoundNode, Probe, probe};
+use crate::actors::raft::voters::majority_of;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{AskedBy, ClusterId};
 
@@ -123,8 +124,8 @@ impl Shared {
         let ever =
             || self.admin.context().reader.snapshot().incarnation_count().map_err(io::Error::other);
         let is_minority = self.admin.participates()
-            && (1..=listed / 2).contains(&members)
-            && ever()? <= listed / 2;
+            && (1..majority_of(listed)).contains(&members)
+            && ever()? < majority_of(listed);
         others.retain(|other| is_minority && !own.contains(other));
         Ok(others)
     }
@@ -329,8 +330,8 @@ impl Sighting {
             running.iter().any(|it| Some(it.cluster_id) == cluster_id && it.name == name)
         };
         let voters = || cluster.members.iter().filter(|member| member.voter);
-        let has_quorum =
-            voters().filter(|voter| is_running(&voter.name)).count() > voters().count() / 2;
+        let has_quorum = voters().filter(|voter| is_running(&voter.name)).count()
+            >= majority_of(voters().count());
         Some(has_leader || has_quorum || self.node.is_none() && cluster.members.len() == 1)
     }
 }

@@ -11,6 +11,7 @@ use openraft::async_runtime::WatchReceiver;
 use super::context::Context;
 use super::leadership::time_since_response;
 use super::types::Raft;
+use super::voters::Voters;
 use crate::types::NodeId;
 
 impl Context {
@@ -45,19 +46,15 @@ impl Context {
         let peers = members.into_iter().filter(|id| *id != metrics.id);
         let with_name = |id| Some((id, metrics.membership_config.get_node(&id)?.name.clone()));
         let full: BTreeMap<NodeId, String> = peers.filter_map(with_name).collect();
-        let has_space = |id: &NodeId| {
-            *id == metrics.id
-                || !full.contains_key(id)
+        let has_space = |id: NodeId| {
+            id == metrics.id
+                || !full.contains_key(&id)
                     && (!metrics.state.is_leader()
-                        || time_since_response(self, &metrics, *id)
-                            <= self.timing.contact_timeout())
+                        || time_since_response(self, &metrics, id) <= self.timing.contact_timeout())
         };
-        let lacks_space = |voters: &BTreeSet<NodeId>| {
-            full.keys().any(|id| voters.contains(id))
-                && voters.iter().filter(|id| has_space(id)).count() <= voters.len() / 2
-        };
+        let voters = Voters::of(&metrics.membership_config);
         let quorum_lacks_space =
-            metrics.membership_config.get_joint_config().iter().any(lacks_space);
+            full.keys().any(|id| voters.contains(*id)) && !voters.has_quorum(has_space);
         if full != self.space.peer_disks.full() {
             self.metrics.peers.set_full_peers(full.clone());
         }

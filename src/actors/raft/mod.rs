@@ -2,7 +2,7 @@
 //!
 //! Suggested reading order:
 //!
-//! * [`types`]: openraft's type configuration; `format`: the bytes of those types;
+//! * [`types`]: openraft's type configuration; `format`: the bytes of those types; `voters`: the quorum rule;
 //! * [`log_store`]: openraft's log storage, on top of the log actor;
 //! * [`state_machine`]: openraft's state machine, on top of the storage actor;
 //! * `replay`: the replay of the log at startup;
@@ -71,4 +71,5 @@ pub(super) mod survey;
 pub mod timing;
 mod tracker;
 pub mod types;
+pub(super) mod voters;
 pub mod write;

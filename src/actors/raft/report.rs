@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::context::Context;
 use super::members::admin::{Admin, Peer};
 use super::read::wait_applied;
+use super::voters::Voters;
 use crate::actors::messages::diagnostics::{Backlog, StorageState};
 use crate::metrics::{BackupState, BackupStatus, ReachedLimit};
 use crate::types::{AlarmKind, NodeId};
@@ -79,6 +80,9 @@ pub(crate) struct Leadership {
     pub voters: BTreeSet<NodeId>,
     /// Whether the voters are being changed, so that two majorities are needed.
     pub is_joint: bool,
+    /// The old and the new voters while that is so. Releases before 0.8 do not report them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    joint_voters: Vec<BTreeSet<NodeId>>,
     /// The members that have acknowledged it recently, each with the number of committed entries that it lacks.
     pub lags: BTreeMap<NodeId, Option<u64>>,
     /// Whether it applies what is committed.
@@ -87,6 +91,16 @@ pub(crate) struct Leadership {
     pub alarms: Vec<(AlarmKind, NodeId)>,
     pub backup: Option<BackupStatus>,
     pub recent_elections: usize,
+}
+
+impl Leadership {
+    pub fn quorum(&self) -> Voters<'_> {
+        if self.joint_voters.is_empty() {
+            Voters::new(std::slice::from_ref(&self.voters))
+        } else {
+            Voters::new(&self.joint_voters)
+        }
+    }
 }
 
 impl Context {
@@ -165,9 +179,11 @@ impl Context {
             |peer: &&Peer| peer.silent_for.min(self.led_for()) <= admin.response_timeout();
         let applied = wait_applied(self, status.commit_index, Instant::now() + PROBE_TIMEOUT).await;
         let node = self.node();
+        let joint_voters = self.voters().filter(|voters| voters.sets().len() > 1);
         let leadership = Leadership {
             voters: peers.iter().filter(|it| it.member.voter).map(|it| it.member.node_id).collect(),
-            is_joint: admin.is_joint(),
+            is_joint: joint_voters.is_some(),
+            joint_voters: joint_voters.map_or_else(Vec::new, |it| it.sets().to_vec()),
             lags: peers.iter().filter(acknowledges).map(|it| (it.member.node_id, it.lag)).collect(),
             completes_writes: applied.is_ok(),
             quorum_lacks_space: self.space.peer_disks.quorum_lacks_space(),

@@ -6,6 +6,7 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 
 use super::context::Context;
+use super::voters::Voters;
 use crate::actors::messages::NodeState;
 
 impl Context {
@@ -13,6 +14,12 @@ impl Context {
     pub(crate) fn commit_index(&self) -> Option<u64> {
         let committed = self.raft.load_full()?.metrics().borrow_watched().local_committed;
         Some(committed.map_or(0, |id| id.index))
+    }
+
+    /// Returns the voters, unless Raft is stopped.
+    pub(super) fn voters(&self) -> Option<Voters<'static>> {
+        let metrics = self.raft.load_full()?.metrics();
+        Some(Voters::new(metrics.borrow_watched().membership_config.get_joint_config().clone()))
     }
 
     pub fn node_state(&self) -> NodeState {

@@ -17,6 +17,7 @@ use super::members::admin::{Admin, peer_node};
 use super::replication::peers::{PeerError, ask};
 use super::report::{Leadership, PROBE_TIMEOUT, Report};
 use super::rpc::{Request, Response};
+use super::voters::Voters;
 use crate::actors::messages::Member;
 use crate::actors::peer::dial::DialError;
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
@@ -47,6 +48,8 @@ pub(crate) enum Answer {
 pub(crate) struct Survey {
     pub own_id: NodeId,
     pub members: Vec<Member>,
+    /// The voters according to this node's Raft, if that runs.
+    pub quorum: Voters<'static>,
     pub answers: BTreeMap<NodeId, Answer>,
     /// The amount by which each member's wall clock is ahead of this node's.
     pub clocks_ahead_ms: BTreeMap<NodeId, i64>,
@@ -61,6 +64,7 @@ impl Survey {
             started.cloned().map(|member| ask_member(context, member)).collect();
         let mut survey = Survey {
             own_id: context.own_id(),
+            quorum: context.voters().unwrap_or_else(|| Voters::among(&members)),
             members,
             answers: BTreeMap::new(),
             clocks_ahead_ms: BTreeMap::new(),
@@ -138,11 +142,6 @@ impl Survey {
             && keeps_up
             && (leader.is_none() || lag.is_some())
     }
-}
-
-/// Returns whether `counts` holds for a majority of `voters`.
-pub(crate) fn is_majority(voters: &BTreeSet<NodeId>, counts: impl Fn(NodeId) -> bool) -> bool {
-    voters.iter().filter(|voter| counts(**voter)).count() > voters.len() / 2
 }
 
 /// Returns whether the node at the address of `member` is a new incarnation of it. With another name, it may merely have

@@ -9,6 +9,7 @@ use openraft::membership::RaftMembershipEdit;
 use openraft_rt::deterministic_rng::DeterministicRng;
 use serde::{Deserialize, Serialize};
 
+use super::voters::Voters;
 use crate::actors::messages::Member;
 pub use crate::actors::messages::entry::EncodedBatch;
 #[doc(hidden)]
@@ -119,9 +120,7 @@ pub fn has_one_voter(membership: &StoredMembership) -> bool {
 
 /// Returns whether the voters other than `excluded` form a quorum.
 pub fn has_quorum_without(members: &[Member], excluded: NodeId) -> bool {
-    let voters = members.iter().filter(|member| member.voter).count();
-    let others = members.iter().filter(|member| member.voter && member.node_id != excluded).count();
-    others > voters / 2
+    Voters::among(members).has_quorum(|id| id != excluded)
 }
 
 /// Returns the approximate encoded size of `entries`.

@@ -5,10 +5,14 @@ use std::time::Duration;
 use conure_simulation::client::{members, put, remove, transfer};
 use conure_simulation::world::World;
 use conuredb::actors::messages::RequestError;
+use conuredb::api::health::Verdict;
 use tokio::time::{Instant, sleep};
 
 use super::full_leader::fill_disks;
-use super::{FIVE_NAMES, NAMES, isolate, set_hung, start_three_nodes, start_with_default_timeouts};
+use super::{
+    FIVE_NAMES, NAMES, isolate, set_hung, set_round_trip, start_three_nodes,
+    start_with_default_timeouts,
+};
 
 const FAILURES: [fn(&World); 4] = [
     |world| world.kill("n3"),
@@ -72,5 +76,32 @@ fn removal_is_refused_if_it_would_stop_puts() {
         assert!(refused.to_string().contains("(n3)"), "{refused}");
         fill_disks(&world, &["n2"]).await;
         remove(&world, "n1", "n2").await.expect("puts had stopped already");
+    });
+}
+
+/// Two of the three old voters run, but only two of the four new ones.
+#[test]
+fn verdict_needs_both_majorities_during_joint_consensus() {
+    World::run(1, async |world| {
+        let all = ["n1", "n2", "n3", "n4"];
+        start_with_default_timeouts(&world, &all[..3]).await;
+        set_round_trip(&world, &all, Duration::from_millis(100));
+        world.start("n4", &["n1"]).await;
+        let is_joint = async || {
+            let has_four_voters = world.metrics("n1").unwrap().voters.get() == 4;
+            has_four_voters
+                && !members(&world, "n1").await.unwrap().iter().all(|member| member.voter)
+        };
+        while !is_joint().await {
+            assert!(world.elapsed() < Duration::from_secs(60), "n4 was not promoted");
+            sleep(Duration::from_millis(1)).await;
+        }
+        world.kill("n3");
+        world.kill("n4");
+        for name in ["n1", "n2"] {
+            let health = world.gateway(name).unwrap().health().await;
+            assert_eq!(health.verdict, Verdict::Unavailable, "{name}: {health:?}");
+        }
+        put(&world, "n1", "k", b"v", None).await.unwrap_err();
     });
 }

@@ -1,6 +1,7 @@
 //! The role of a recovered node, as pure functions. docs/design/recovery.md, "Succession", has the reasons.
 
 use crate::actors::raft::members::probe::{Doubt, Probe};
+use crate::actors::raft::voters::majority_of;
 use crate::types::ClusterId;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,9 +50,9 @@ impl OldCluster {
     pub fn of_voters(voters: &[Probe<bool>]) -> OldCluster {
         let running = voters.iter().filter(|it| **it == Probe::Answered(true)).count();
         let unknown = voters.iter().filter(|it| matches!(it, Probe::Unknown(_))).count();
-        if running > voters.len() / 2 {
+        if running >= majority_of(voters.len()) {
             OldCluster::HasQuorum
-        } else if running + unknown <= voters.len() / 2 {
+        } else if running + unknown < majority_of(voters.len()) {
             OldCluster::Lost
         } else if voters.iter().any(|it| matches!(it, Probe::Unknown(Doubt::Rejected(_)))) {
             OldCluster::Rejecting

@@ -20,6 +20,7 @@ use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::Request;
+use crate::actors::raft::voters::Voters;
 use crate::types::{NodeId, since};
 
 /// Triggers heartbeats while this node is the leader, until this Raft instance stops.
@@ -55,9 +56,7 @@ async fn quorum_responds(context: &Context, raft: &RaftHandle) -> bool {
     let mut responded = BTreeSet::new();
     while let Some(id) = probes.next().await {
         responded.extend(id);
-        let is_majority =
-            |voters: &BTreeSet<NodeId>| voters.intersection(&responded).count() > voters.len() / 2;
-        if membership.get_joint_config().iter().all(is_majority) {
+        if Voters::of(&membership).has_quorum(|id| responded.contains(&id)) {
             return true;
         }
     }

@@ -35,6 +35,7 @@ use crate::actors::raft::observer::{self, DelayPoint};
 use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::types::{Metrics, TypeConfig, Vote};
+use crate::actors::raft::voters::Voters;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{LogId, NodeId, since};
 
@@ -197,10 +198,8 @@ async fn choose_successor(
     });
     let mut agreeing: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
     agreeing.push((last_log_id(context), !prefers_another(context), Reverse(metrics_before.id)));
-    let is_majority = |voters: &std::collections::BTreeSet<NodeId>| {
-        agreeing.iter().filter(|(.., Reverse(id))| voters.contains(id)).count() > voters.len() / 2
-    };
-    let is_agreed = membership.get_joint_config().iter().all(is_majority);
+    let is_agreed = Voters::of(membership)
+        .has_quorum(|voter| agreeing.iter().any(|(.., Reverse(id))| *id == voter));
     agreeing.iter().max().filter(|_| is_agreed).map(|(.., Reverse(id))| *id)
 }
 

@@ -7,7 +7,7 @@
 //!
 //! Voters of earlier releases promise nothing, so below `since::VOTE_PROMISES` a lease read takes a confirmation round.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::read_log_id_if_acknowledged;
 use crate::actors::raft::context::{Context, MAX_VOTE_PROMISE};
 use crate::actors::raft::observer::{self, Event};
+use crate::actors::raft::voters::Voters;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::NodeId;
 
@@ -57,12 +58,10 @@ pub(super) async fn read_index(context: &Context) -> Option<u64> {
         let lease = context.timing.lease_from(promise.duration).unwrap_or_default();
         promise.term == read.term && promise.since.elapsed() < lease
     };
-    let has_promised = |id: &&NodeId| **id == metrics.id || promises.get(id).is_some_and(holds);
-    let is_majority =
-        |voters: &BTreeSet<NodeId>| voters.iter().filter(has_promised).count() > voters.len() / 2;
+    let has_promised = |id| id == metrics.id || promises.get(&id).is_some_and(holds);
     // openraft's metrics lag behind its core. Trust their membership only if they have reached the read index.
     let has_lease = metrics.last_log_index >= Some(read.index)
-        && metrics.membership_config.get_joint_config().iter().all(is_majority);
+        && Voters::of(&metrics.membership_config).has_quorum(has_promised);
     if has_lease {
         observer::notify(metrics.id, Event::LeaseRead { term: read.term });
     }

@@ -30,6 +30,7 @@ use crate::actors::raft::observer::{self, DelayPoint, Event};
 use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::types::{Raft, Vote};
+use crate::actors::raft::voters::majority_of;
 #[doc(hidden)]
 pub use crate::compat::names::actors_raft_read_quorum::*;
 use crate::planted_bugs::{PlantedBug, planted};
@@ -152,7 +153,7 @@ impl Quorum {
 
 /// Returns how many of the `others` voters form a majority together with the leader.
 fn confirmations_needed(others: usize) -> usize {
-    others.div_ceil(2)
+    majority_of(others + 1) - 1
 }
 
 /// Returns the last log entry if it is applied and from the current term. It is then the commit index, and openraft's

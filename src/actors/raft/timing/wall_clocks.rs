@@ -2,6 +2,7 @@
 
 use tokio::time::Instant;
 
+use crate::actors::raft::voters::majority_of;
 use crate::env::Clock;
 
 /// The change in offset above which it is recorded. Also the maximum error of a response that is used to measure it,
@@ -21,7 +22,7 @@ impl MajorityTime {
     /// Computes the result from the offsets of the clocks that responded, out of `voters` in total.
     pub fn from_offsets(mut behind_ms: Vec<i64>, voters: usize) -> Option<MajorityTime> {
         behind_ms.sort_unstable();
-        let last = voters / 2;
+        let last = majority_of(voters) - 1;
         let majority_ms = *behind_ms.get(last)?;
         let least_behind_ms = behind_ms[last - (voters - behind_ms.len())];
         Some(MajorityTime { behind_ms: majority_ms, least_behind_ms })
