@@ -329,6 +329,9 @@ impl Core {
         }
         match state.replica() {
             Ok(Some(replica)) => {
+                if let Some((_, before)) = &*self.cached_state.borrow() {
+                    replica.assert_follows(before);
+                }
                 self.publish_state(&replica);
                 let replica = Rc::new(replica);
                 *self.cached_state.borrow_mut() = Some((applied, replica.clone()));

@@ -167,6 +167,10 @@ impl Core {
             None => {
                 let writes = state.own_writes(&replica, after, self.options.piece_bytes);
                 let (records, through) = writes.map_err(|error| error.to_string())?;
+                assert!(
+                    records.is_empty() || through <= replica.standing.vector.of(origin),
+                    "a batch claims writes that this node lacks"
+                );
                 let body = SyncRequestBody::Stream { origin, after, through, records };
                 let encoded = self.encode_request(&replica, to, body, &SendOptions::default())?;
                 Batch { key, created_at: Instant::now(), encoded, recipients: 0 }

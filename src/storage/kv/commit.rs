@@ -134,9 +134,11 @@ impl Kv {
                 }
             }
         }
+        batch.metadata.assert_follows(&metadata);
         batch.metadata.put(&mut batch.txn);
         batch.saved.add_to_store(&mut batch.txn)?;
         if let Some(replica) = batch.replica.as_ref().filter(|_| batch.is_replica_changed) {
+            self.replica.iter().for_each(|before| replica.assert_follows(before));
             replica::store(&mut batch.txn, replica)?;
         }
         if batch.trimmed_through > 0 {

@@ -155,6 +155,16 @@ impl KvMetadata {
         }
     }
 
+    /// Asserts that a commit which began with the metadata `before` takes nothing back.
+    pub fn assert_follows(&self, before: &KvMetadata) {
+        let index = |metadata: &KvMetadata| metadata.applied.map(|id| id.index);
+        assert!(index(self) >= index(before), "the applied index has decreased");
+        assert!(self.revision >= before.revision, "the revision has decreased");
+        assert!(self.raised >= before.raised, "the protocol level has decreased");
+        assert!(self.trimmed >= before.trimmed, "trimmed history has returned");
+        assert!(self.oldest() <= self.revision, "the current revision is not readable");
+    }
+
     /// Checks that the metadata describes a reachable state, so that arithmetic on it cannot overflow.
     pub fn check(&self) -> Result<(), BadBytes> {
         let applied_index = self.applied.map_or(0, |applied| applied.index);

@@ -95,6 +95,18 @@ pub struct Replica {
 }
 
 impl Replica {
+    /// Asserts that the version vector covers that of the earlier state `before`. Only a full resync empties it, and that
+    /// begins a new origin.
+    #[doc(hidden)]
+    pub fn assert_follows(&self, before: &Replica) {
+        if self.origin == before.origin {
+            assert!(
+                self.standing.vector.covers_all(&before.standing.vector),
+                "the version vector has decreased"
+            );
+        }
+    }
+
     /// Returns whether the index of local writes has every write of the current origin after revision `after`.
     pub fn has_local_writes_after(&self, after: Revision) -> bool {
         after >= self.since || self.since == self.began
