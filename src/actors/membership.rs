@@ -75,6 +75,7 @@ use super::raft::members::removal::NoteRemoval;
 pub use crate::compat::names::actors_membership::*;
 use crate::env::Random;
 use crate::storage::disk::Disk;
+use crate::types::AskedBy;
 
 /// The interval of the actor's periodic checks.
 const TICK: Duration = Duration::from_millis(250);
@@ -266,6 +267,12 @@ impl PeriodicChecks {
         self.replacement.run(&shared).await;
         self
     }
+}
+
+/// Returns the request with which `node` asks to be a member at its current addresses.
+fn join_request(node: PeerInfo, voter: bool, asked_by: AskedBy) -> Join {
+    let PeerInfo { name, raft_addr, http_addr, .. } = node;
+    Join { name, raft_addr, http_addr, voter, asked_by, timeout: CHANGE_TIMEOUT, trace: None }
 }
 
 impl Actor for MembershipActor {

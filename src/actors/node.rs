@@ -27,7 +27,6 @@ mod startup;
 use std::sync::Arc;
 
 use actix::prelude::*;
-use tokio::sync::watch;
 
 pub use self::arbiters::Threads;
 pub use self::environment::Environment;
@@ -38,20 +37,17 @@ use super::log::LogActor;
 use super::membership::MembershipActor;
 use super::messages::relay::Relay;
 use super::messages::{Backups, Gateway};
-use super::peer::{Spawner, TaskOwner};
+use super::peer::TaskOwner;
 use super::raft::actor::RaftActor;
 use super::raft::members::directory::DirectoryError;
 use super::raft::members::recover::describe_gap;
-use super::raft::parts::NodeParts;
 use super::replica::ReplicaActor;
 use super::scrub::{CurrentLog, ScrubActor};
-use super::space::Space;
 use super::storage::StorageActor;
 use super::watch::WatchActor;
-use crate::metrics::Metrics;
 use crate::storage::encryption::Keyring;
 use crate::storage::error::StorageError;
-use crate::storage::identity::{Identity, IdentityError, Standing};
+use crate::storage::identity::{IdentityError, Standing};
 use crate::storage::kv::KvReader;
 use crate::storage::log::LogError;
 use crate::types::{Compression, Level, LogId, Retention};
@@ -195,8 +191,7 @@ pub struct Node {
     relay: Relay,
     backups: Backups,
     uploader: Option<Addr<Uploader>>,
-    reader: KvReader,
-    identity: watch::Receiver<Identity>,
+    context: Arc<super::raft::context::Context>,
     raft_addr: String,
     log: Addr<LogActor>,
     storage: Addr<StorageActor>,
@@ -205,14 +200,9 @@ pub struct Node {
     watch: Addr<WatchActor>,
     arbiters: Vec<Arbiter>,
     tasks: TaskOwner,
-    spawner: Spawner,
+
     scrub: Option<Addr<ScrubActor>>,
     replica: Option<Addr<ReplicaActor>>,
-    applied: watch::Receiver<u64>,
-    current_log: CurrentLog,
-    parts: Arc<NodeParts>,
-    space: Arc<Space>,
-    metrics: Arc<Metrics>,
     threads: Threads,
 }
 
@@ -235,17 +225,18 @@ impl Node {
 
     /// Returns a reader of all trees of this node's store, for comparing the data of different nodes.
     pub fn reader(&self) -> KvReader {
-        self.reader.clone()
+        self.context.reader.clone()
     }
 
     /// Returns a handle to the current log, for observing its backlog.
     pub fn log_in_use(&self) -> CurrentLog {
-        self.current_log.clone()
+        let log = self.context.log.clone();
+        Arc::new(move || log.load_full())
     }
 
     /// Resolves when this node has learnt that it was removed from its cluster.
     pub async fn until_removed(&self) {
-        let mut identity = self.identity.clone();
+        let mut identity = self.identity();
         let removed = identity.wait_for(|identity| identity.standing == Standing::Removed).await;
         if removed.is_err() {
             std::future::pending().await

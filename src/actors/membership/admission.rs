@@ -13,8 +13,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::changes::removed_node_error;
-use super::{CHANGE_TIMEOUT, MembershipActor, Shared};
-use crate::actors::messages::{Join, Member, RequestError};
+use super::{CHANGE_TIMEOUT, MembershipActor, Shared, join_request};
+use crate::actors::messages::{Member, RequestError};
 use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::raft::serve::SelfJoin;
 use crate::types::{Access, AskedBy};
@@ -42,12 +42,11 @@ impl Handler<SelfJoin> for MembershipActor {
         Box::pin(async move {
             shared.check_admission(&request, access).await?;
             let SelfJoin { caller, voter, asked_by, .. } = request;
-            let PeerInfo { name, raft_addr, http_addr, cluster_id, .. } = caller;
+
             // `membership.rejoin` readmits an empty node, but does not choose its role.
-            let is_empty = asked_by == AskedBy::Operator && !cluster_id.is_some();
+            let is_empty = asked_by == AskedBy::Operator && !caller.cluster_id.is_some();
             let asked_by = if is_empty { AskedBy::Node } else { asked_by };
-            let (timeout, trace) = (CHANGE_TIMEOUT, None);
-            shared.join(Join { name, raft_addr, http_addr, voter, asked_by, timeout, trace }).await
+            shared.join(join_request(caller, voter, asked_by)).await
         })
     }
 }

@@ -7,8 +7,8 @@ use actix::Recipient;
 use tokio::time::{Instant, sleep};
 
 use super::contact::Contact;
-use super::{ANNOUNCE_RETRY_DELAY, CHANGE_TIMEOUT, Shared, TICK};
-use crate::actors::messages::{Join, Member};
+use super::{ANNOUNCE_RETRY_DELAY, Shared, TICK, join_request};
+use crate::actors::messages::Member;
 use crate::actors::raft::members::bootstrap::BootstrapCluster;
 use crate::actors::raft::types::has_quorum_without;
 use crate::sync::Mutex;
@@ -179,15 +179,7 @@ impl Announcer {
         if is_early || !shared.has_moved(&own) || shared.admin.leader().is_none() {
             return;
         }
-        let join = Join {
-            name: info.name,
-            raft_addr: info.raft_addr,
-            http_addr: info.http_addr,
-            voter: own.voter,
-            asked_by: AskedBy::Node,
-            timeout: CHANGE_TIMEOUT,
-            trace: None,
-        };
+        let join = join_request(info, own.voter, AskedBy::Node);
         match shared.clone().join(join).await {
             Ok(()) => log::info!("announced this node's new address"),
             Err(error) => {

@@ -19,8 +19,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::autopilot::MAX_PROMOTION_LAG;
-use super::{CHANGE_TIMEOUT, Shared};
-use crate::actors::messages::{Join, Member, RequestError};
+use super::{CHANGE_TIMEOUT, Shared, join_request};
+use crate::actors::messages::{Member, RequestError};
 use crate::actors::raft::members::admin::{MemberChange, Peer};
 use crate::types::NodeId;
 
@@ -72,15 +72,7 @@ impl ReplacementRequests {
                 );
             }
         }
-        let join = Join {
-            name: info.name,
-            raft_addr: info.raft_addr,
-            http_addr: info.http_addr,
-            voter: !self.is_permanent_learner,
-            asked_by: shared.join_initiator(),
-            timeout: CHANGE_TIMEOUT,
-            trace: None,
-        };
+        let join = join_request(info, !self.is_permanent_learner, shared.join_initiator());
         let result = shared.admin.ask_to_join(&members, &join).await;
         self.refusals = if result.is_err() { self.refusals + 1 } else { 0 };
         match result {

@@ -24,7 +24,7 @@ impl Node {
     /// Keeps the metric `conuredb_cluster_health` current. Call it after [`Node::start_replica`].
     pub fn start_health_checks(&self) {
         let gateway = self.gateway();
-        self.spawner.spawn(async move {
+        self.context.peers.dialer().spawner.spawn(async move {
             let mut logged = Vec::new();
             while gateway.status.connected() {
                 let mut problems = gateway.health_at(Depth::Periodic).await.problems;
@@ -41,7 +41,7 @@ impl Node {
     /// Sets the check with which the health of the cluster predicts whether this node could start again.
     #[doc(hidden)]
     pub fn set_start_check(&self, check: StartCheck) {
-        *self.parts.restart.check.lock() = Some(check);
+        *self.context.node().restart.check.lock() = Some(check);
     }
 
     /// Declares that this node's settings demand no credentials of clients. While the cluster has no users either, anyone
@@ -73,8 +73,8 @@ impl Node {
     /// that is 0.
     pub fn start_scrub(&mut self, bytes_per_second: u64) {
         if bytes_per_second > 0 && self.scrub.is_none() {
-            let (storage, log) = (self.storage.clone(), self.current_log.clone());
-            let metrics = self.metrics.clone();
+            let (storage, log) = (self.storage.clone(), self.log_in_use());
+            let metrics = self.context.metrics.clone();
             self.scrub =
                 Some(start_actor(&self.threads, &mut self.arbiters, c"scrub", move || {
                     ScrubActor::new(bytes_per_second, storage, log, metrics)
@@ -85,13 +85,13 @@ impl Node {
     /// Sets the size of the store from which this node, as leader, refuses writes that grow it. 0 means no limit.
     pub fn set_quota(&self, quota_bytes: u64) {
         self.storage.do_send(SetQuota { bytes: quota_bytes });
-        self.metrics.quota_bytes.set(quota_bytes);
+        self.context.metrics.quota_bytes.set(quota_bytes);
     }
 
     /// Marks the `changes` and `bytes` limits of [`NodeOptions::retention`](super::NodeOptions) as explicitly set. A
     /// limit that has its default value is otherwise soft, so recent history may exceed it; marking it makes it hard. A
     /// limit with any other value is always hard.
     pub fn fix_history_limits(&self, changes: bool, bytes: bool) {
-        self.space.set_explicit_history_limits(changes, bytes);
+        self.context.space.set_explicit_history_limits(changes, bytes);
     }
 }

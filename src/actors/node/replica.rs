@@ -68,18 +68,18 @@ impl Node {
         let parts = Arc::new(ReplicaParts {
             name: options.name.clone(),
             survey: Some(replica.clone().recipient()),
-            is_disk_full: self.space.is_full.clone(),
+            is_disk_full: self.context.space.is_full.clone(),
             ..ReplicaParts::default()
         });
         let mode = Arc::new(Mode::new(parts.clone()));
         let env = ReplicaEnvironment {
-            reader: self.reader.clone(),
-            applied: self.applied.clone(),
+            reader: self.context.reader.clone(),
+            applied: self.context.applied.clone(),
             write: self.gateway.write.clone(),
             courier: transport,
             clock,
             random,
-            metrics: self.metrics.clone(),
+            metrics: self.context.metrics.clone(),
             mode: mode.clone(),
         };
         let local = LocalNode { diagnostics: self.gateway.diagnostics(), ..LocalNode::default() };
@@ -106,7 +106,8 @@ impl Node {
     /// Includes the backup of an eventually consistent store in the health of this node's cluster.
     #[doc(hidden)]
     pub fn report_on_eventual_store(&self, store: &Node) {
-        *self.parts.backup.eventual_status.lock() = store.parts.backup.status.clone();
+        *self.context.node().backup.eventual_status.lock() =
+            store.context.node().backup.status.clone();
     }
 
     /// Returns the recipients of the replica actor that are not in the gateway, or `None` before

@@ -15,7 +15,7 @@ use crate::storage::identity::Identity;
 impl Node {
     /// Subscribes to this node's identity, which changes when the node is removed from its cluster or joins one.
     pub fn identity(&self) -> watch::Receiver<Identity> {
-        self.identity.clone()
+        self.context.identity.clone()
     }
 
     /// Ends every watch. This must precede draining HTTP, because a watch keeps its request open.

@@ -20,7 +20,7 @@ use crate::actors::identity_store::IdentityStore;
 use crate::actors::log::LogActor;
 use crate::actors::membership::discovery::DiscoveryTargets;
 use crate::actors::membership::{ForeignPeer, MembershipActor, MembershipOptions};
-use crate::actors::messages::{Backups, Gateway};
+use crate::actors::messages::Backups;
 use crate::actors::peer::dial::Dialer;
 use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::peer::listener::PeerServer;
@@ -100,7 +100,7 @@ impl Node {
             fatal_cause: startup.fatal_cause.clone(),
             ..NodeParts::default()
         });
-        let context = startup.start_raft_context(parts.clone(), &storage, &subscriptions);
+        let context = startup.start_raft_context(parts, &storage, &subscriptions);
         replay::run(&context).await;
         storage.do_send(Replayed);
         let raft = startup.start_raft(&context, &log);
@@ -116,7 +116,26 @@ impl Node {
         let actors = Actors { log, storage, watch, raft, membership };
         startup.start_peer_server(listener, &context, &actors);
         let gateway = gateway(&context, &actors, subscriptions);
-        Ok(Node { uploader, ..startup.into_node(context, parts, actors, gateway, backups) })
+        let Actors { log, storage, watch, raft, membership } = actors;
+        let raft_addr = startup.info.borrow().raft_addr.clone();
+        Ok(Node {
+            gateway,
+            relay: relay::new(&context),
+            backups,
+            uploader,
+            context,
+            raft_addr,
+            log,
+            storage,
+            raft,
+            membership,
+            watch,
+            arbiters: startup.arbiters,
+            tasks: startup.tasks,
+            scrub: None,
+            replica: None,
+            threads: startup.options.threads,
+        })
     }
 }
 
@@ -394,42 +413,5 @@ impl Startup {
             metrics: self.env.metrics.clone(),
         };
         self.spawner.spawn(server.run(listener));
-    }
-
-    fn into_node(
-        self,
-        context: Arc<Context>,
-        parts: Arc<NodeParts>,
-        actors: Actors,
-        gateway: Gateway,
-        backups: Backups,
-    ) -> Node {
-        let Actors { log, storage, watch, raft, membership } = actors;
-        let raft_addr = self.info.borrow().raft_addr.clone();
-        Node {
-            gateway,
-            relay: relay::new(&context),
-            backups,
-            reader: self.reader,
-            identity: self.identity,
-            raft_addr,
-            log,
-            storage,
-            raft,
-            membership,
-            watch,
-            arbiters: self.arbiters,
-            tasks: self.tasks,
-            uploader: None,
-            scrub: None,
-            replica: None,
-            applied: context.applied.clone(),
-            parts,
-            current_log: Arc::new(move || context.log.load_full()),
-            space: self.space,
-            metrics: self.env.metrics,
-            spawner: self.spawner,
-            threads: self.options.threads,
-        }
     }
 }

@@ -5,7 +5,8 @@
 //! enables at most one bug at a time. Only `conure-sim` does so; a node built with the feature still behaves correctly.
 
 /// A deliberate bug that the simulator must detect.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr, strum::VariantArray)]
+#[strum(serialize_all = "kebab-case")]
 pub enum PlantedBug {
     /// A vote is granted but not persisted, so a restart forgets it.
     VoteNotPersisted,
@@ -155,53 +156,9 @@ pub enum PlantedBug {
 }
 
 impl PlantedBug {
-    pub const ALL: [PlantedBug; 45] = [
-        PlantedBug::VoteNotPersisted,
-        PlantedBug::FsyncSkipped,
-        PlantedBug::AckBeforeFlush,
-        PlantedBug::AppliedIndexNotAtomic,
-        PlantedBug::ReadRoundReused,
-        PlantedBug::ReadWithoutQuorum,
-        PlantedBug::AppliedNotAwaited,
-        PlantedBug::LeaseTooLong,
-        PlantedBug::LeaseNotAwaited,
-        PlantedBug::ChecksumIgnored,
-        PlantedBug::TornTailAccepted,
-        PlantedBug::SnapshotWithoutMembership,
-        PlantedBug::SessionsNotInSnapshot,
-        PlantedBug::LearnerStageSkipped,
-        PlantedBug::ConditionCheckedAtPropose,
-        PlantedBug::RetryAppliedAgain,
-        PlantedBug::TxnAppliesHalf,
-        PlantedBug::WatchMissesBatchBoundary,
-        PlantedBug::ExpiryByLocalClock,
-        PlantedBug::LeaseKeptAliveInVain,
-        PlantedBug::LeaseKeysStay,
-        PlantedBug::FormerRulesCount,
-        PlantedBug::RestoreGoesOn,
-        PlantedBug::LostDirectoryUnnoticed,
-        PlantedBug::WallClockBelieved,
-        PlantedBug::FounderAsksNobody,
-        PlantedBug::SilentTakenForNew,
-        PlantedBug::EachNodeFounds,
-        PlantedBug::OriginKept,
-        PlantedBug::WalkEndsEarly,
-        PlantedBug::SettledWithoutAll,
-        PlantedBug::NothingBuried,
-        PlantedBug::StoreIdIgnored,
-        PlantedBug::InnerCompareIgnored,
-        PlantedBug::RangeRevisionIgnored,
-        PlantedBug::ArrivalBackdated,
-        PlantedBug::StretchNeverEnds,
-        PlantedBug::ChunkSkipsPage,
-        PlantedBug::FragmentsInterleaved,
-        PlantedBug::ProgressAheadOfEvents,
-        PlantedBug::RevokedCredentialAccepted,
-        PlantedBug::LostResponseMeansLostWrite,
-        PlantedBug::AppliedProposalMissed,
-        PlantedBug::RoundServesLaterRounds,
-        PlantedBug::FollowerTermIsQuorum,
-    ];
+    /// The first variants, up to [`PlantedBug::FollowerTermIsQuorum`]. The length is released, so later ones have lists of their own.
+    pub const ALL: [PlantedBug; 45] =
+        *<PlantedBug as strum::VariantArray>::VARIANTS.first_chunk().unwrap();
 
     /// The bugs of the continuous backup and of encryption, in addition to [`PlantedBug::ALL`].
     pub const OF_BACKUPS: &[PlantedBug] = &[
@@ -262,80 +219,7 @@ impl PlantedBug {
 
     /// Returns the name used on the command line and in reports.
     pub fn name(self) -> &'static str {
-        match self {
-            PlantedBug::VoteNotPersisted => "vote-not-persisted",
-            PlantedBug::FsyncSkipped => "fsync-skipped",
-            PlantedBug::AckBeforeFlush => "ack-before-flush",
-            PlantedBug::AppliedIndexNotAtomic => "applied-index-not-atomic",
-            PlantedBug::ReadRoundReused => "read-round-reused",
-            PlantedBug::ReadWithoutQuorum => "read-without-quorum",
-            PlantedBug::AppliedNotAwaited => "applied-not-awaited",
-            PlantedBug::LeaseTooLong => "lease-too-long",
-            PlantedBug::LeaseNotAwaited => "lease-not-awaited",
-            PlantedBug::ChecksumIgnored => "checksum-ignored",
-            PlantedBug::TornTailAccepted => "torn-tail-accepted",
-            PlantedBug::SnapshotWithoutMembership => "snapshot-without-membership",
-            PlantedBug::SessionsNotInSnapshot => "sessions-not-in-snapshot",
-            PlantedBug::LearnerStageSkipped => "learner-stage-skipped",
-            PlantedBug::ConditionCheckedAtPropose => "condition-checked-at-propose",
-            PlantedBug::RetryAppliedAgain => "retry-applied-again",
-            PlantedBug::TxnAppliesHalf => "txn-applies-half",
-            PlantedBug::WatchMissesBatchBoundary => "watch-misses-batch-boundary",
-            PlantedBug::ExpiryByLocalClock => "expiry-by-local-clock",
-            PlantedBug::LeaseKeptAliveInVain => "lease-kept-alive-in-vain",
-            PlantedBug::LeaseKeysStay => "lease-keys-stay",
-            PlantedBug::FormerRulesCount => "former-rules-count",
-            PlantedBug::RestoreGoesOn => "restore-goes-on",
-            PlantedBug::LostDirectoryUnnoticed => "lost-directory-unnoticed",
-            PlantedBug::WallClockBelieved => "wall-clock-believed",
-            PlantedBug::FounderAsksNobody => "founder-asks-nobody",
-            PlantedBug::SilentTakenForNew => "silent-taken-for-new",
-            PlantedBug::EachNodeFounds => "each-node-founds",
-            PlantedBug::OriginKept => "origin-kept",
-            PlantedBug::WalkEndsEarly => "walk-ends-early",
-            PlantedBug::SettledWithoutAll => "settled-without-all",
-            PlantedBug::NothingBuried => "nothing-buried",
-            PlantedBug::StoreIdIgnored => "store-id-ignored",
-            PlantedBug::InnerCompareIgnored => "inner-compare-ignored",
-            PlantedBug::RangeRevisionIgnored => "range-revision-ignored",
-            PlantedBug::ArrivalBackdated => "arrival-backdated",
-            PlantedBug::StretchNeverEnds => "stretch-never-ends",
-            PlantedBug::ChunkSkipsPage => "chunk-skips-page",
-            PlantedBug::FragmentsInterleaved => "fragments-interleaved",
-            PlantedBug::ProgressAheadOfEvents => "progress-ahead-of-events",
-            PlantedBug::RevokedCredentialAccepted => "revoked-credential-accepted",
-            PlantedBug::LostResponseMeansLostWrite => "lost-response-means-lost-write",
-            PlantedBug::AppliedProposalMissed => "applied-proposal-missed",
-            PlantedBug::RoundServesLaterRounds => "round-serves-later-rounds",
-            PlantedBug::FollowerTermIsQuorum => "follower-term-is-quorum",
-            PlantedBug::BackupLeaderUnconfirmed => "backup-leader-unconfirmed",
-            PlantedBug::ParentChosenByTerm => "parent-chosen-by-term",
-            PlantedBug::TimelineWithoutTerm => "timeline-without-term",
-            PlantedBug::UncommittedUploaded => "uncommitted-uploaded",
-            PlantedBug::DeleteBeforeReadBack => "delete-before-read-back",
-            PlantedBug::HistoryDroppedBeforeReplay => "history-dropped-before-replay",
-            PlantedBug::ObjectEndsWithBlank => "object-ends-with-blank",
-            PlantedBug::SingleMark => "single-mark",
-            PlantedBug::WrongKeyIsCorruption => "wrong-key-is-corruption",
-            PlantedBug::TombstonesCounted => "tombstones-counted",
-            PlantedBug::GuardSeesOverdueKey => "guard-sees-overdue-key",
-            PlantedBug::StalledStoreKeepsLeading => "stalled-store-keeps-leading",
-            PlantedBug::RecoveredNodeYields => "recovered-node-yields",
-            PlantedBug::DenialTakenForDamage => "denial-taken-for-damage",
-            PlantedBug::EmptyMemberUnreachable => "empty-member-unreachable",
-            PlantedBug::WritesWaitInConnection => "writes-wait-in-connection",
-            PlantedBug::TrimmedByStoredLength => "trimmed-by-stored-length",
-            PlantedBug::WritesWaitInOrder => "writes-wait-in-order",
-            PlantedBug::ExpensiveWriteStarves => "expensive-write-starves",
-            PlantedBug::MissingLogTakenForEmpty => "missing-log-taken-for-empty",
-            PlantedBug::FetchingNodeDeniesKeys => "fetching-node-denies-keys",
-            PlantedBug::LeftNodeKeepsClients => "left-node-keeps-clients",
-            PlantedBug::GapNotPreserved => "gap-not-preserved",
-            PlantedBug::IncarnationNotChecked => "incarnation-not-checked",
-            PlantedBug::FailedLeaderRenewsLease => "failed-leader-renews-lease",
-            PlantedBug::OutdatedMetricsTrusted => "outdated-metrics-trusted",
-            PlantedBug::ConflictHintCounted => "conflict-hint-counted",
-        }
+        self.into()
     }
 }
 
