@@ -53,7 +53,8 @@ mod tests {
 
     #[test]
     fn quorum_has_a_majority_of_each_set() {
-        let cases: [(&[&[NodeId]], &[NodeId], bool); 8] = [
+        type Ids = &'static [NodeId];
+        let cases: [(&[Ids], Ids, bool); 8] = [
             (&[], &[1], false),
             (&[&[1]], &[1], true),
             (&[&[1, 2]], &[1, 3], false),
