@@ -6,9 +6,11 @@
 
 # ---- Builds
 
-# Runs the README's test command with the settings for a whole run. Tests of real nodes also wait, so two run on each core.
+# Runs the README's test command with the slow tests and the settings for a whole run. Tests of real nodes also wait, so two
+# run on each core.
 cargo_test() {
-    RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((2 * $(nproc)))} cargo test --workspace --locked --config .ci/optimized.toml "$@"
+    RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((2 * $(nproc)))} cargo test --workspace --locked --features slow-tests \
+        --config .ci/optimized.toml "$@"
 }
 
 # Builds the debug programs as the tests do. `cargo build` would select other features of the dependencies and compile them again.
@@ -152,8 +154,8 @@ step_dependencies() {
 # ---- Tests
 
 step_fast_tests() {
-    cargo test --workspace --locked --no-fail-fast --lib --bins --test architecture
-    cargo test --workspace --locked --test integration -- docs:: http::contract::
+    cargo test --workspace --locked --features slow-tests --no-fail-fast --lib --bins --test architecture
+    cargo test --workspace --locked --features slow-tests --test integration -- docs:: http::contract::
 }
 
 # Runs the README's test command with optimized libraries. It must need nothing but Rust and a C compiler.
@@ -169,7 +171,7 @@ step_tests() {
 }
 
 # The same without optimization, as a new user runs it. Stacks are deeper and nodes slower.
-step_unoptimized_tests() { cargo test --workspace --locked --no-fail-fast; }
+step_unoptimized_tests() { cargo test --workspace --locked --no-fail-fast --features slow-tests; }
 
 step_tool_tests() {
     local name verb programs program names=()

@@ -44,6 +44,7 @@ async fn write_waits_for_a_server_that_answers_probes() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn watch_resumes_elsewhere_when_its_server_goes_silent() {
     let silent = Server::start(|request: &Request| match request.target.starts_with("/watch") {
         true => Response::Stall("id: 7\n\n"),

@@ -26,6 +26,7 @@ pub fn combined_output(output: &Output) -> String {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn export_imports_into_another_cluster_repeatedly() {
     let source = Node::start("node1", RELAXED_TIMEOUTS).await;
     let small =
@@ -190,6 +191,7 @@ async fn etcd_and_consul_exports_are_imported() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn largest_prefix_is_found_deleted_in_batches_and_restored() {
     let node =
         Node::start("node1", &[RELAXED_TIMEOUTS, &["--set=limits.max_scan_results=2"]].concat())

@@ -37,6 +37,7 @@ const CONCURRENT_KEYS: usize = 64;
     feature = "rocksdb",
     ignore = "the limit on the retained log depends on the size of the state, which RocksDB compresses"
 )]
+#[cfg_attr(not(any(feature = "slow-tests", feature = "rocksdb")), ignore = "slow")]
 async fn node_joining_under_load_needs_one_snapshot() {
     let mut cluster = Cluster::start(1, FLAGS).await;
     let client = cluster.client(0);

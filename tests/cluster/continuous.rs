@@ -187,6 +187,7 @@ async fn damage_each_object(bucket: &Bucket, key: &str, last: u64) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn disasters_with_a_directory() {
     survive_disasters(Bucket::directory()).await;
 }
@@ -232,6 +233,7 @@ async fn expire_old_revisions(bucket: Bucket) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn retention_deletes_old_revisions() {
     expire_old_revisions(Bucket::directory()).await;
 }

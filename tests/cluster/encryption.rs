@@ -10,6 +10,7 @@ async fn key_id(node: &Node) -> Option<String> {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn encryption_is_turned_on_rotated_and_turned_off_by_restarts() {
     let scratch = Scratch::new();
     let mut node = Node::start("node1", &["--eventual"]).await;

@@ -63,6 +63,7 @@ async fn key_expires_at_same_revision_across_leader_change() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn keys_expire_after_restart_of_single_node() {
     let mut cluster = Cluster::start(1, &[]).await;
     let node = &mut cluster.nodes[0];

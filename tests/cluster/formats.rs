@@ -99,6 +99,7 @@ async fn oversized_value_is_found_first_and_doubtful_names_are_reported() {
 
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+#[cfg_attr(not(any(feature = "slow-tests", not(target_os = "linux"))), ignore = "slow")]
 async fn line_based_input_may_exceed_the_memory() {
     let script = r#"seq 1000 | sed "s/$/=$(printf %070000d 0)/" | (ulimit -d 60000; "$0" import - --format env --dry-run --from-line 1000)"#;
     let mut command = tokio::process::Command::new("sh");

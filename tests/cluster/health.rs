@@ -20,6 +20,7 @@ async fn wait_for_output(node: &Node, line: &str, code: i32, text: &str) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn all_tools_show_a_hung_member_and_a_lost_quorum() {
     let mut cluster = Cluster::start(3, &[]).await;
     let [first, second, third] = &mut cluster.nodes[..] else { unreachable!() };
@@ -45,6 +46,7 @@ async fn all_tools_show_a_hung_member_and_a_lost_quorum() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn spare_approves_nothing_through_a_node_that_sees_no_other() {
     let cluster = Cluster::start(3, &[]).await;
     cluster.nodes[..2].iter().for_each(|node| node.signal(Signal::STOP));
@@ -69,6 +71,7 @@ async fn doctor_asks_the_next_server_if_the_first_cannot_tell() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn spare_refuses_a_member_whose_files_would_not_let_it_start() {
     let (cluster, scratch) = (Cluster::start(2, &[]).await, Scratch::new());
     let [settings, key, secret] = ["settings.yml", "key", "secret"].map(|name| scratch.path(name));
@@ -104,6 +107,7 @@ async fn spare_refuses_a_member_whose_files_would_not_let_it_start() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn every_node_names_recover_when_two_members_return_empty_and_that_ends_it() {
     let (mut cluster, scratch) = (Cluster::start(3, RELAXED_TIMEOUTS).await, Scratch::new());
     cluster.nodes[1..].iter_mut().for_each(Node::kill);
@@ -128,6 +132,7 @@ async fn every_node_names_recover_when_two_members_return_empty_and_that_ends_it
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn certificate_is_reported_in_the_last_fifth_of_its_lifetime_until_it_is_renewed() {
     let scenario = async |days_used: u32, days_left: u32, is_overdue: bool| {
         let (scratch, day) = (Scratch::new(), Duration::from_secs(86_400));

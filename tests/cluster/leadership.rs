@@ -30,6 +30,7 @@ async fn transfer_under_load_loses_and_duplicates_no_write() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn partitioned_follower_times_out_requests_and_recovers() {
     let request_timeouts = ["--set=timeouts.write=1s", "--barrier-timeout=1s"];
     let cluster = Cluster::start(3, &[RELAXED_TIMEOUTS, &request_timeouts].concat()).await;

@@ -66,6 +66,7 @@ async fn lease_survives_failover_and_restart_until_revoked() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn expired_lease_removes_all_keys_at_one_revision() {
     let mut cluster = Cluster::start(3, RELAXED_TIMEOUTS).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);

@@ -90,6 +90,7 @@ async fn rolling_restart_under_load_loses_nothing() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn graceful_stop_of_all_nodes_loses_nothing() {
     let mut cluster = Cluster::start(3, RELAXED_TIMEOUTS).await;
     let load = Load::start(&cluster, 4);

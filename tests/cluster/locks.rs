@@ -233,6 +233,7 @@ async fn shell_runs_program_under_lock_and_returns_its_exit_code() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn signal_is_forwarded_and_lost_lock_stops_program() {
     let cluster = Cluster::start(1, &[]).await;
     let (node, client) = (&cluster.nodes[0], cluster.client(0));
@@ -265,6 +266,7 @@ const SIGNAL_IGNORING_SCRIPT: &str = "trap '' TERM HUP INT QUIT; \
     (while :; do echo $CONURE_LOCK_KEY $CONURE_FENCING_TOKEN; sleep 0.02; done) & wait";
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn no_child_process_outlives_the_lock() {
     let cluster = Cluster::start(1, &[]).await;
     let (node, client) = (&cluster.nodes[0], cluster.client(0));

@@ -78,6 +78,7 @@ async fn the_last_voter_cannot_be_removed() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn wiped_node_rejoins_under_same_name() {
     let mut cluster = Cluster::start(3, &[]).await;
     let load = Load::start(&cluster, 4);
@@ -209,6 +210,7 @@ async fn members_that_swap_addresses_rejoin() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn leader_with_longer_log_finds_majority_at_new_addresses() {
     // The write timeout outlasts the leader lease.
     let flags = [RELAXED_TIMEOUTS, &["--set=timeouts.write=2s"]].concat();

@@ -186,6 +186,7 @@ async fn single_store_accepts_its_first_request() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn cluster_survives_node_loss_and_changes_members() {
     let mut stores = MetaStores::new(4);
     let http_addr = format!("127.0.0.1:{}", free_port().unwrap());

@@ -97,6 +97,7 @@ async fn large_touches_are_replayed_after_a_crash_and_count_against_the_quota() 
 
 #[cfg(not(feature = "rocksdb"))]
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn idempotency_keys_do_not_fill_the_quota() {
     let mut node =
         Node::start("node1", &[RELAXED_TIMEOUTS, &["--quota-bytes=1MiB"]].concat()).await;

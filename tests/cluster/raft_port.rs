@@ -67,6 +67,7 @@ async fn garbage_on_raft_port_is_logged_once_and_harmless() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn idle_connections_time_out_and_do_not_block_peers() {
     let cluster = Cluster::start(3, &[]).await;
     let mut idle_connections = Vec::new();
@@ -92,6 +93,7 @@ async fn idle_connections_time_out_and_do_not_block_peers() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn wrong_secret_is_refused_via_seeds_and_join() {
     let flags = ["--cluster-secret=open sesame"];
     let first = Node::start("node1", &flags).await;

@@ -123,6 +123,7 @@ async fn assert_all_stored(node: &Node, input: &BTreeMap<Vec<u8>, Vec<u8>>) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn text_and_repository_round_trip_byte_for_byte() {
     let input = Arc::new(input());
     let mut cluster = Cluster::start(3, &[RELAXED_TIMEOUTS, EARLY_PURGE_FLAGS].concat()).await;
@@ -212,6 +213,7 @@ async fn the_shell_puts_and_gets_the_files_of_this_repository() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn node_behind_purged_log_catches_up_by_snapshot() {
     let mut cluster = Cluster::start(3, EARLY_PURGE_FLAGS).await;
     let lagging = cluster.follower().await;

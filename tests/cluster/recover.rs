@@ -81,6 +81,7 @@ async fn survivor_becomes_new_cluster_with_all_received_writes() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn removed_member_is_recovered_with_a_warning_and_its_eventual_store() {
     let flags = [RELAXED_TIMEOUTS, &["--eventual"]].concat();
     let (mut cluster, scratch) = (Cluster::start(2, &flags).await, Scratch::new());
@@ -157,6 +158,7 @@ async fn restore_for_a_lost_quorum_replaces_a_running_cluster_only_when_confirme
 
 /// Follows each remedy that a superseded node names.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn superseded_members_export_their_writes_rejoin_or_are_reinstated() {
     let (mut cluster, scratch) = (Cluster::start(3, RELAXED_TIMEOUTS).await, Scratch::new());
     let [survivor, second, third] = &mut cluster.nodes[..] else { unreachable!() };

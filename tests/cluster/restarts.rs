@@ -22,6 +22,7 @@ async fn cluster_with_a_user(flags: &[&str]) -> Cluster {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn no_route_is_open_after_a_crash_that_loses_the_commit_index() {
     let mut cluster = cluster_with_a_user(&["--eventual", "--barrier-timeout=500ms"]).await;
     cluster.nodes.iter_mut().for_each(Node::kill);

@@ -10,6 +10,7 @@ async fn oldest_revision(node: &Node) -> u64 {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn all_nodes_trim_history_to_the_same_revision() {
     let flags = [RELAXED_TIMEOUTS, &["--set=storage.history_max_changes=10"]].concat();
     let mut cluster = Cluster::start(3, &flags).await;
@@ -54,6 +55,7 @@ async fn all_nodes_trim_history_to_the_same_revision() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn idle_store_trims_history_by_age() {
     let flags = ["--set=storage.history_max_age=2s"];
     let node = Node::start("node1", &flags).await;

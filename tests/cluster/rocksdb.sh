@@ -22,5 +22,5 @@ cargo clippy --locked --features rocksdb --all-targets -- -D warnings
 if [[ ${1:-} == --lints ]]; then
     exit
 fi
-cargo test --locked --features rocksdb --lib -- storage::kv storage::backup storage::rocks
-cargo test --locked --features rocksdb --test integration -- cluster::{metastore,backup,recover}:: kill_of_all_nodes
+cargo test --locked --features rocksdb,slow-tests --lib -- storage::kv storage::backup storage::rocks
+cargo test --locked --features rocksdb,slow-tests --test integration -- cluster::{metastore,backup,recover}:: kill_of_all_nodes

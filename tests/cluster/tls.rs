@@ -135,6 +135,7 @@ async fn failed_tls_handshake_is_no_evidence_of_a_lost_cluster() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn cluster_migrates_to_tls_under_load() {
     let names = ["node1", "node2", "node3"];
     let certificates = Certificates::for_nodes(&names).await;
@@ -160,6 +161,7 @@ async fn cluster_migrates_to_tls_under_load() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn cluster_secret_is_rotated_under_load() {
     let first = [RELAXED_TIMEOUTS, &["--cluster-secret=open sesame"]].concat();
     let mut cluster = Cluster::start(3, &first).await;
@@ -179,6 +181,7 @@ async fn cluster_secret_is_rotated_under_load() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn renewed_certificates_are_reloaded_and_revoked_ones_refused() {
     let certificates = Certificates::for_nodes(&["node1"]).await;
     let port = free_port();
@@ -244,6 +247,7 @@ async fn renewed_certificates_are_reloaded_and_revoked_ones_refused() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn tls_errors_in_shell_name_the_fix() {
     let certificates = Certificates::for_nodes(&["node1"]).await;
     certificates.generate(&["user", "ada"]).await;

@@ -74,6 +74,7 @@ async fn txn_through_follower_has_one_revision_on_every_node() {
 
 /// Compare-and-swap loses no increment, whichever node each client uses.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn concurrent_cas_loses_no_increment() {
     let cluster = Cluster::start(3, &[]).await;
     cluster.client(0).put(b"count", "0", Condition::None).await.unwrap();

@@ -57,6 +57,7 @@ fn watch_all() -> Watch {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn watch_survives_node_kills_without_missing_events() {
     let mut cluster = Cluster::start(3, RELAXED_TIMEOUTS).await;
     let load = Load::start(&cluster, 4);
@@ -120,6 +121,7 @@ async fn open_stalled_watch(node: &Node) -> TcpStream {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn stalled_watcher_is_disconnected_and_others_continue() {
     let node = Node::start("node1", &[]).await;
     node.wait_until_ready().await;
@@ -165,6 +167,7 @@ async fn stalled_watcher_is_disconnected_and_others_continue() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn thousand_watchers_receive_all_events() {
     const WATCHERS: usize = 1_000;
     let writes: u64 = conure_harness::test_size(100, 500);

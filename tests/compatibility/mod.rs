@@ -2,6 +2,7 @@
 //! during a rolling upgrade.
 //!
 //! ```text
+//! archives.rs  finds and unpacks the files of released versions
 //! stored.rs    files of released versions (tests/compatibility/released), opened by the current programs
 //! rolling.rs   three Raft nodes of a released version, replaced one by one under writes
 //! kvs.rs       the same for the nodes of an eventually consistent (KVS) store
@@ -13,6 +14,7 @@
 //! Rolling upgrades need the released programs, named by the variables `CONURE_DB_0_1` to `CONURE_DB_0_7`, and are ignored
 //! by default. `.ci/run upgrade` builds the programs from git history and runs these tests.
 
+mod archives;
 mod kvs;
 mod rolling;
 #[cfg(not(feature = "rocksdb"))]

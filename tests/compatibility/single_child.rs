@@ -6,9 +6,8 @@ use conuredb::storage::disk::{Disk, FileDisk};
 use conuredb::storage::kv::FILE;
 use conuredb::storage::store::{Store, StoreOptions};
 
-use crate::compatibility::stored::{
-    NAME, RELEASE_0_4, assert_opens, check_offline, expected_records, extract,
-};
+use crate::compatibility::archives::{RELEASE_0_4, extract};
+use crate::compatibility::stored::{NAME, assert_opens, check_offline, expected_records};
 use crate::harness::process::{Node, until};
 
 #[tokio::test]

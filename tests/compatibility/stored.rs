@@ -2,7 +2,7 @@
 //! killed node and from a backup. `tests/compatibility/released/README.md` describes the files.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command};
 use std::time::SystemTime;
 
@@ -10,17 +10,12 @@ use conure_harness::free_port;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::compatibility::archives::{
+    RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7,
+    extract, gunzip, output_of, release_file,
+};
 use crate::harness::cluster::RELAXED_TIMEOUTS;
-use crate::harness::process::{Node, conure_db, run, until};
-
-/// The subdirectories of `tests/compatibility/released` that hold the files of each release.
-const RELEASE_0_1: &str = "60ba61c";
-const RELEASE_0_2: &str = "ce484c4";
-const RELEASE_0_3: &str = "e58f310";
-pub const RELEASE_0_4: &str = "2728928";
-const RELEASE_0_5: &str = "0ce0d29";
-const RELEASE_0_6: &str = "decf52d";
-const RELEASE_0_7: &str = "d5fce0b";
+use crate::harness::process::{Node, conure_db, until};
 
 /// The name of the Raft node that wrote the files.
 pub const NAME: &str = "n1";
@@ -30,36 +25,6 @@ type Login = (&'static str, &'static str);
 
 const ROOT: Login = ("root", "root-example");
 const APP: Login = ("app", "app-example");
-
-fn release_file(release: &str, file: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/compatibility/released")
-        .join(release)
-        .join(file)
-}
-
-/// Runs a command that must succeed, and returns its standard output.
-async fn output_of(command: Command) -> Vec<u8> {
-    let line = format!("{command:?}");
-    let output = run(command).await;
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{line}: {}\n{errors}", output.status);
-    output.stdout
-}
-
-async fn gunzip(release: &str, file: &str) -> Vec<u8> {
-    let mut gzip = Command::new("gzip");
-    gzip.arg("-dc").arg(release_file(release, file));
-    output_of(gzip).await
-}
-
-pub async fn extract(release: &str, archive: &str) -> TempDir {
-    let dir = TempDir::new().unwrap();
-    let mut tar = Command::new("tar");
-    tar.arg("-xzf").arg(release_file(release, archive)).arg("-C").arg(dir.path());
-    output_of(tar).await;
-    dir
-}
 
 /// Verifies a backup and restores it into the subdirectory `restored` of a new temporary directory.
 async fn restore_backup(release: &str, file: &str) -> TempDir {
@@ -231,6 +196,7 @@ async fn backup_of_0_2_is_restored() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn killed_clusters_open_at_new_addresses() {
     for release in [RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7] {
         assert_cluster_opens(release).await;
@@ -280,6 +246,7 @@ async fn backups_of_clusters_are_restored() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn killed_kvs_nodes_open() {
     for release in [RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7] {
         assert_kvs_node_opens(release).await;
@@ -306,6 +273,7 @@ async fn assert_kvs_node_opens(release: &str) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn killed_and_moved_metastore_nodes_open() {
     for release in [RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7] {
         assert_metastore_node_opens(release).await;
@@ -357,6 +325,7 @@ async fn encrypted_node_and_backups_of_0_4_have_the_same_records() {
 
 #[cfg(not(feature = "rocksdb"))]
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn killed_encrypted_nodes_and_locations_open_and_continue() {
     for release in [RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7] {
         assert_encrypted_node_continues(release).await;
@@ -395,6 +364,7 @@ async fn assert_encrypted_node_continues(release: &str) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn killed_members_open_in_etcd_mode() {
     for release in [RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7] {
         assert_etcd_member_opens(release).await;

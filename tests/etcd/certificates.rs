@@ -260,6 +260,7 @@ async fn rejected_certificate_gets_tls_alert_and_is_logged_on_every_port() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn expired_chain_closes_the_connection_but_keeps_its_watches() {
     let ca = Ca::new("authority", in_days(900), None);
     let tls = ca.start("node1", &[]).await;
@@ -329,6 +330,7 @@ async fn root_without_password_enables_auth_only_with_a_certificate() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn expiry_metric_and_warning_follow_the_first_certificate_to_expire() {
     let soon = in_days(3);
     let metric = format!(

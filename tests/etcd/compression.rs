@@ -82,6 +82,7 @@ async fn assert_agreement(nodes: &[NodeProcess]) {
 
 #[tokio::test]
 #[cfg_attr(feature = "rocksdb", ignore = "this engine compresses by itself")]
+#[cfg_attr(not(any(feature = "slow-tests", feature = "rocksdb")), ignore = "slow")]
 async fn three_settings_agree_through_kills_snapshots_and_restores() {
     let flags = [
         "--set=storage.history_max_bytes=500KiB",

@@ -264,6 +264,7 @@ fn in_time<T>(result: Result<T, Status>) -> Result<T, TooSlow> {
 
 /// The request timeout does not apply to the time spent waiting for another client to release the lock.
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn lock_wait_outlasts_request_timeout() {
     with_growing_timeout(Duration::from_secs(1), async |timeout| {
         let flags = ["request", "write"].map(|name| format!("--set=timeouts.{name}={timeout:?}"));

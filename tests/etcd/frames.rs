@@ -280,6 +280,7 @@ async fn a_compressed_request_is_served_within_the_limit() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn connection_outlasts_refused_calls_cancelled_calls_and_empty_frames() {
     let node = start_node("node1", &[]).await;
     let mut connection = Connection::connect(&node.etcd_addr().unwrap()).await;

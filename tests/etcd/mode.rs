@@ -270,6 +270,7 @@ async fn bad_input_is_explained_and_changes_no_file() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn doctor_works_on_the_etcd_port_and_a_restart_never_lowers_the_revision() {
     let mut all = ["a", "b"].map(Process::new);
     let list = initial_cluster(&all);

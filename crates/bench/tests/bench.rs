@@ -169,6 +169,7 @@ fn open_loop_sends_no_more_than_its_rate() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn commit_takes_at_least_the_round_trip_between_nodes() {
     let row = measure(&["--rtt-ms=20", "--clients=1", "--keys=10", "--ops=10"]);
     assert!(row["p50_us"].as_f64().unwrap() >= 20_000.0, "{row}");
@@ -346,6 +347,7 @@ fn objects_are_updated_watched_and_listed_as_kubernetes_does() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn quiet_user_is_measured_beside_a_noisy_one_via_both_apis() {
     for via in ["grpc", "http"] {
         with_growing_timeout_blocking(Duration::from_secs(1), |duration| {

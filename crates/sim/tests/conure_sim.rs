@@ -77,6 +77,7 @@ fn a_seed_gives_the_same_trace_in_another_process() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn single_seed_prints_a_readable_trace() {
     let output = sim(&["--seed", "5", "--trace"]);
     let stdout = text(&output.stdout);

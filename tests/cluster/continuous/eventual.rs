@@ -54,6 +54,7 @@ async fn kvs_node_restores_itself_and_undoes_a_delete() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn writes_that_only_one_backup_holds_are_never_superseded() {
     let (bucket, mut nodes) = (Bucket::directory(), KvsNodes::new(2));
     for id in [1, 2] {

@@ -118,6 +118,7 @@ fn start(tls: Option<rustls::ServerConfig>) -> (Data<Mutex<Server>>, u16) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn locked_bucket_backs_up_and_restores_around_archived_objects() {
     let ((server, port), mut bucket) = (start(None), Bucket::directory());
     bucket.url = format!("s3://bucket/a/b?endpoint=http://127.0.0.1:{port}");
@@ -150,6 +151,7 @@ async fn locked_bucket_backs_up_and_restores_around_archived_objects() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn provider_without_the_optional_features_backs_up_expires_and_restores() {
     let scenario = async |status| {
         let ((server, port), mut bucket) = (start(None), Bucket::directory());

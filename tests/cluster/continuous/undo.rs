@@ -30,6 +30,7 @@ async fn undo_works_from_the_history_and_skips_leases() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn time_needs_no_backup_if_the_marks_are_exact() {
     let node = Node::start("node1", &[]).await;
     node.put_with_retries("/kv/app/k", "v").await;

@@ -55,6 +55,7 @@ async fn unrelated_node_with_member_name_and_address_is_refused() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn unrelated_node_at_seed_address_is_refused() {
     assert_stores_do_not_merge(1, "test1").await;
 }

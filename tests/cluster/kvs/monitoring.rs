@@ -77,6 +77,7 @@ async fn only_node_with_skewed_clock_warns() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn duplicate_node_name_is_logged() {
     let mut nodes = KvsNodes::new(3);
     (1..=3).for_each(|id| nodes.configure(id, 1, "data_dir: own\n"));

@@ -12,6 +12,7 @@ use crate::harness::process::{conuresh_at, run};
 const MAX_VALUE_BYTES: usize = 8 << 20;
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn invalid_requests_are_refused_with_error_codes() {
     let mut nodes = KvsNodes::new(2);
     nodes.configure(1, 0, "");

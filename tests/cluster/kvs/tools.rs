@@ -40,6 +40,7 @@ async fn until_doctor_says(nodes: &KvsNodes, id: usize, text: &str) {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn shell_joins_lists_and_removes_members() {
     let mut nodes = KvsNodes::new(3);
     for id in 1..=3 {
@@ -75,6 +76,7 @@ async fn shell_joins_lists_and_removes_members() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn shell_deletes_a_prefix_key_by_key() {
     let nodes = KvsNodes::start_all(1);
     nodes.put(1, "kept", &json!(1)).await;

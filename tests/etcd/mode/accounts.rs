@@ -66,6 +66,7 @@ impl Process {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn cluster_with_a_root_password_never_serves_without_a_login() {
     let mut all = ["a", "b"].map(Process::with_root_password);
     let list = initial_cluster(&all);
@@ -160,6 +161,7 @@ async fn names_of_certificates_work_in_both_apis_and_stay_text() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn token_in_use_stays_valid_at_every_member_until_it_is_revoked() {
     with_growing_timeout(Duration::from_secs(4), async |idle_time| {
         let (mut all, http) = (["a", "b"].map(Process::with_root_password), free_address());
@@ -195,6 +197,7 @@ async fn token_in_use_stays_valid_at_every_member_until_it_is_revoked() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn token_in_use_survives_the_loss_of_the_quorum_and_a_restart() {
     with_growing_timeout(Duration::from_secs(4), async |idle_time| {
         let mut all = ["a", "b"].map(Process::with_root_password);

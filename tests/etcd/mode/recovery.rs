@@ -247,6 +247,7 @@ async fn forced_cluster_keeps_the_data_and_is_formed_once() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn leftover_flag_forces_no_cluster_until_a_start_was_without_it() {
     const FLAG: &str = "--force-new-cluster";
     let mut all = ["a", "b"].map(Process::new);

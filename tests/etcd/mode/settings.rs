@@ -83,6 +83,7 @@ async fn unstarted_member_joins_at_its_updated_url() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn cluster_moves_to_peer_tls_one_member_at_a_time() {
     let mut all = ["a", "b"].map(Process::new);
     start_cluster(&mut all, "").await;

@@ -112,6 +112,7 @@ async fn require_leader_watch_can_start_during_failover() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn require_leader_stream_closes_without_leader() {
     let [mut first, mut second, third] = start_three_voters(RELAXED_TIMEOUTS).await;
     let mut client = grpc_client(&third).await;
@@ -149,6 +150,7 @@ async fn shutdown_notifies_watchers() {
 
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+#[cfg_attr(not(any(feature = "slow-tests", not(target_os = "linux"))), ignore = "slow")]
 async fn ten_thousand_watches_share_a_connection() {
     const STREAMS: usize = 500;
     const WATCHES: usize = 20;
@@ -250,6 +252,7 @@ async fn watch_of_trimmed_revision_reports_compact_revision() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn idle_watch_sends_progress_notifications() {
     let node = start_node("node1", &[]).await;
     let mut client = grpc_client(&node).await;

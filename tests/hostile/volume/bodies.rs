@@ -100,6 +100,7 @@ async fn endless_headers_are_rejected_with_bounded_memory() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn slow_headers_and_bodies_time_out_without_harm() {
     let node = start_node(&["--set=timeouts.request=2s"]).await;
     let bystander = Bystander::start(&node);

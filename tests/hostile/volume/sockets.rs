@@ -27,6 +27,7 @@ fn raise_file_limit() -> u64 {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn idle_connections_use_bounded_memory_and_do_not_block_service() {
     let count = raise_file_limit();
     if count < IDLE_CONNECTIONS {

@@ -48,6 +48,7 @@ async fn a_client_that_waits_for_100_continue_gets_it() {
 }
 
 #[actix_web::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn oversized_chunked_body_gets_413() {
     let options = HttpOptions {
         limits: Limits { max_value_bytes: 64 * 1024, ..Limits::default() },

@@ -197,6 +197,7 @@ async fn every_documented_success_is_reachable() {
 }
 
 #[actix_web::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn every_documented_error_can_be_provoked() {
     for (id, valid, operation) in operations() {
         for (status, response) in operation["responses"].as_object().unwrap() {

@@ -173,6 +173,7 @@ async fn run_cases(fixture: &Fixture, cases: impl Iterator<Item = &'static Case>
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn single_node_matches_documentation() {
     let fixture = Fixture::single_node().await;
     check_document(&fixture).await;
@@ -180,6 +181,7 @@ async fn single_node_matches_documentation() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn follower_matches_documentation() {
     let mut fixture = Fixture::follower().await;
     check_document(&fixture).await;

@@ -143,6 +143,7 @@ fn acknowledged_writes_survive_successive_node_kills() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn partitioned_node_serves_no_stale_value_and_recovers() {
     let dir = DemoDir::empty();
     let commands =
@@ -206,6 +207,7 @@ async fn port_avoids_a_node_that_is_cut_off() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn demo_works_with_tls_and_users() {
     let dir = DemoDir::empty();
     let commands = "user add ada --admin\nput a 1\nkill 1\nput a 2\nstart 1\npartition 2\nput a 3\n\

@@ -66,6 +66,7 @@ fn lag_is_a_second_and_three_across_a_failover() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn idle_cluster_with_a_lease_sends_five_requests_per_audit_and_two_per_follower() {
     script(
         |_| {},
@@ -82,6 +83,7 @@ fn idle_cluster_with_a_lease_sends_five_requests_per_audit_and_two_per_follower(
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn deposed_leader_does_not_date_its_old_state() {
     script(
         |run| {
@@ -163,6 +165,7 @@ fn any_lost_object_is_repaired_within_a_minute() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn idle_cluster_repairs_corrupt_and_unreadable_objects() {
     for (part, is_corrupt) in
         [("/log/", true), ("/log/", false), ("/snapshot/", true), ("/snapshot/", false)]
@@ -266,6 +269,7 @@ fn empty_store_gives_way_to_a_backup_that_appears_later() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn time_is_exact_around_a_clock_that_was_wrong_for_a_while() {
     for error_ms in [2 * HOUR_MS, -2 * HOUR_MS] {
         script(
@@ -332,6 +336,7 @@ fn restart_with_a_clock_far_ahead_expires_nothing() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn start_and_restore_cost_the_same_in_an_old_bucket() {
     let configure = |run: &mut Run| {
         one_node(run);

@@ -59,6 +59,7 @@ fn node_that_cannot_reach_the_leader_is_neither_voter_nor_ready() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn duplicate_name_and_address_leave_membership_unchanged() {
     for (seed, duplicates_leader) in [(1, true), (2, false)] {
         World::run(seed, |world| async move {
@@ -93,6 +94,7 @@ fn duplicate_name_and_address_leave_membership_unchanged() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn a_copy_of_a_member_at_another_address_is_refused_and_changes_nothing() {
     World::run(3, |world| async move {
         start_three_nodes(&world).await;

@@ -56,6 +56,7 @@ fn others<'a>(all: &[&'a str], without: &[&str]) -> Vec<&'a str> {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn dead_members_are_removed_down_to_three_voters() {
     World::run(21, |world| async move {
         start_cluster(&world, REMOVE_DEAD).await;
@@ -125,6 +126,7 @@ fn partitioned_leader_removes_no_member_and_is_removed() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn voter_count_stays_odd_and_learner_replaces_dead_voter() {
     World::run(23, |world| async move {
         start_cluster(&world, Rules { odd_voters: true, ..REMOVE_DEAD }).await;

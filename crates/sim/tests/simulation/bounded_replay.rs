@@ -79,6 +79,7 @@ fn log_that_a_slow_volume_cannot_read_in_time_causes_a_checkpoint() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn replay_waits_for_a_warm_up_that_is_short_or_saves_many_reads() {
     // With the shift, this store counts as a large one.
     for (checkpoint_shift, changed_keys, expects_wait) in
@@ -97,6 +98,7 @@ fn replay_waits_for_a_warm_up_that_is_short_or_saves_many_reads() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn backlog_from_the_leader_waits_for_the_warm_up() {
     World::run(1, async |world| {
         start_filled(&world, &NAMES).await;
@@ -118,6 +120,7 @@ fn backlog_from_the_leader_waits_for_the_warm_up() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn full_disk_ends_the_warm_up() {
     for free_bytes in [None, Some(0)] {
         World::run(1, async |world| {

@@ -52,6 +52,7 @@ fn set_clocks(world: &World, days: [i64; 3]) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn lease_expires_on_time_despite_clock_jumps_and_leader_change() {
     let offsets = [[9, 9, 9], [-9, -9, -9], [9, 0, -9], [-1, 20, 20]];
     for (seed, days) in offsets.into_iter().enumerate().skip(conure_harness::test_size(2, 0)) {
@@ -78,6 +79,7 @@ fn lease_expires_on_time_despite_clock_jumps_and_leader_change() {
 /// Slow responses leave a follower with an imprecise estimate of its leader's clock. If that follower becomes the
 /// leader and grants a lease, the lease must still last its full TTL under the next leader.
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn lease_from_leader_with_lagging_clock_does_not_expire_early() {
     for seed in 0..conure_harness::test_size(3, 24) {
         World::run(seed, |world| async move {
@@ -247,6 +249,7 @@ fn first_read_at_a_joining_node_reports_a_wall_clock_deadline() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn restarts_beside_a_wrong_clock_shorten_no_ttl() {
     for error_ms in [-60_000, -10_000, DAY_MS] {
         World::run(1, async |world| {

@@ -220,6 +220,7 @@ fn unopenable_store_is_restored_from_peers() {
 
 /// The corrupted copy may be the only one, so it is not discarded until a quorum of the others responds.
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn corrupt_node_needed_for_quorum_keeps_its_data() {
     World::run(7, |world| async move {
         let (leader, [offline, corrupted]) = start_with_roles(&world).await;

@@ -74,11 +74,13 @@ const TABLE: &[(Condition, Verdict, Option<u64>, &str)] = &[
 ];
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn verdict_and_predictions_hold() {
     check_table(false, true);
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn verdict_and_predictions_hold_in_etcd_mode() {
     check_table(true, conure_harness::test_size(false, true));
 }

@@ -99,6 +99,7 @@ fn a_lease_keeps_its_remaining_time_while_the_quorum_is_lost() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn frequent_elections_and_restarts_do_not_keep_an_abandoned_lease_alive() {
     for restarts in [false, true] {
         World::run(u64::from(restarts), |world| async move {

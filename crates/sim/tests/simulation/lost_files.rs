@@ -231,22 +231,26 @@ fn run_matrix(age: Age) {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn any_file_is_damaged_before_the_first_checkpoint() {
     run_matrix(Age::BeforeCheckpoint);
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn any_file_is_damaged_after_a_checkpoint() {
     run_matrix(Age::AfterCheckpoint);
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn any_file_is_damaged_after_a_purge() {
     run_matrix(Age::AfterPurge);
 }
 
 /// Fails each read of a start in turn, which covers every file.
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn unreadable_file_stops_the_start_and_loses_nothing() {
     for age in [Age::BeforeCheckpoint, Age::AfterPurge] {
         let own = cluster(1, age);

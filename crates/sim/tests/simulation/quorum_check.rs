@@ -23,6 +23,7 @@ const FAILURES: [fn(&World); 4] = [
 ];
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn right_after_a_failure_only_the_failed_voter_can_be_removed() {
     for (fail, leader) in FAILURES.into_iter().flat_map(|fail| [(fail, "n1"), (fail, "n2")]) {
         World::run(1, |world| async move {

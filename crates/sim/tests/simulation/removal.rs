@@ -232,6 +232,7 @@ fn node_removed_while_down_learns_of_removal_from_followers() {
 
 /// The next leader finishes the removal, and may be the removed node itself.
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn node_learns_of_removal_interrupted_by_leader_crash() {
     let removals = (0..40).step_by(conure_harness::test_size(9, 1)).filter(|&seed| {
         World::run(seed, |world| async move {
@@ -326,6 +327,7 @@ fn reply_about_the_previous_incarnation_does_not_remove_the_new_one() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn leader_that_inherits_its_own_removal_makes_no_other_change() {
     for seed in 0..8 {
         World::run(seed, |world| async move {

@@ -67,6 +67,7 @@ fn absent_voters_do_not_cost_the_quorum_and_are_limited() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn id_survives_a_crash_at_any_step() {
     for seed in 0..40 {
         World::run(seed, |world| async move {

@@ -98,6 +98,7 @@ async fn start_each(world: &World, members: &[usize], snapshot: &[u8], max_delay
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn one_cluster_forms_in_any_start_order_and_deadlines_hold() {
     for seed in 0..12 {
         World::run(seed, |world| async move {
@@ -115,6 +116,7 @@ fn one_cluster_forms_in_any_start_order_and_deadlines_hold() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn second_restore_of_a_snapshot_never_mixes_with_the_first() {
     World::run(1, |world| async move {
         let snapshot = save(&world).await;

@@ -18,6 +18,7 @@ fn delayed_reads_pause_expensive_writes() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn stale_reads_and_a_hung_store_cause_no_pause() {
     check_pause(SLOW, Consistency::Stale { max_stale: None }, false);
     check_pause(2 * LOAD_TIME, Consistency::Linearizable, false);

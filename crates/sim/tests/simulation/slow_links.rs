@@ -103,6 +103,7 @@ fn heartbeat_response_may_take_longer_than_the_heartbeat_interval() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn distant_member_of_a_busy_cluster_is_promoted_and_not_removed_as_dead() {
     World::run(1, |world| async move {
         let rules = Rules { remove_dead_after: Some(ms(10_000)), ..Rules::default() };
@@ -181,6 +182,7 @@ fn killed_leader_is_replaced_within_a_few_round_trips() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn failover_time_does_not_grow_with_the_log() {
     World::run(1, |world| async move {
         start(&world, Duration::ZERO).await;
@@ -194,6 +196,7 @@ fn failover_time_does_not_grow_with_the_log() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn restarted_follower_takes_part_in_a_fast_failover() {
     for (round_trip, uptime) in [(0, 600), (150, 3_000)] {
         World::run(1, |world| async move {

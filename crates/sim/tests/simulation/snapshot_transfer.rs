@@ -209,6 +209,7 @@ fn transfer(conditions: Conditions) -> Transfer {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn transfer_runs_at_the_configured_rate_on_distant_links() {
     for round_trip_ms in [30, 100, 300] {
         let conditions = Conditions::with_round_trip(round_trip_ms);
@@ -233,6 +234,7 @@ fn transfer_resumes_from_the_oldest_unacknowledged_chunk() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn chunks_do_not_time_out_in_the_queue_of_a_narrow_link() {
     let link_bytes_per_second = 100 << 10;
     let conditions = Conditions { link_bytes_per_second, ..Conditions::with_round_trip(100) };

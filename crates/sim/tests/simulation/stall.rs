@@ -77,6 +77,7 @@ async fn stall_the_leader(world: &World, names: &[&str]) -> String {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn leader_with_stalled_store_hands_over_and_does_not_lead_again() {
     for seed in 0..conure_harness::test_size(4, 16) {
         World::run(seed, |world| async move {

@@ -98,6 +98,7 @@ impl Site {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn returning_members_stop_for_good_and_rejoin_empty() {
     in_both_modes(async |site, world| {
         site.crash(&LOST);
@@ -123,6 +124,7 @@ fn returning_members_stop_for_good_and_rejoin_empty() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn node_that_crashed_while_joining_does_not_take_itself_for_the_recovered_one() {
     in_both_modes(async |site, world| {
         site.crash(&NAMES);

@@ -10,6 +10,7 @@ use crate::client;
 use crate::world::World;
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn followers_keep_the_log_through_an_outage_and_a_failover() {
     script(
         |_| {},
@@ -32,6 +33,7 @@ fn followers_keep_the_log_through_an_outage_and_a_failover() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn leader_that_joined_during_an_outage_reads_the_log_of_another_member() {
     for (is_idle, is_leader_lost) in [(false, false), (false, true), (true, false)] {
         script(
@@ -65,6 +67,7 @@ fn leader_that_joined_during_an_outage_reads_the_log_of_another_member() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn entries_of_other_members_end_at_the_revision_that_their_object_names() {
     World::run(1, async |world| Run::new(world).purge_during_uploads().await.unwrap());
 }

@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn rehearsal_keeps_out_of_the_backup_of_the_running_cluster() {
     in_both_modes(async |site, world| {
         let bucket = Bucket::new(world.random.clone());
@@ -26,6 +27,7 @@ fn rehearsal_keeps_out_of_the_backup_of_the_running_cluster() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn successor_without_the_secret_is_no_evidence() {
     in_both_modes(async |site, world| {
         site.crash(&["n1"]);
@@ -43,6 +45,7 @@ fn successor_without_the_secret_is_no_evidence() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn rehearsal_on_another_machine_stops_nothing() {
     for (advertised, is_isolated) in [("copy", false), ("n1", false), ("n1", true)] {
         in_both_modes(async |site, world| {
@@ -61,6 +64,7 @@ fn rehearsal_on_another_machine_stops_nothing() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn rehearsal_in_place_of_a_stopped_member_refuses_until_the_operator_confirms() {
     in_both_modes(async |site, world| {
         recover(world, "n1", "copy").unwrap();
@@ -102,6 +106,7 @@ fn rehearsal_in_place_of_a_stopped_member_refuses_until_the_operator_confirms() 
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn copy_that_was_cut_off_and_has_no_writes_stops_nothing() {
     in_both_modes(async |site, world| {
         isolate(world, "n1", &LOST);
@@ -121,6 +126,7 @@ fn copy_that_was_cut_off_and_has_no_writes_stops_nothing() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn node_that_joins_a_rehearsal_stops_nothing() {
     in_both_modes(async |site, world| {
         recover(world, "n1", "copy").unwrap();
@@ -136,6 +142,7 @@ fn node_that_joins_a_rehearsal_stops_nothing() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 fn restored_node_stops_nothing_and_yields_only_until_its_first_write() {
     for has_write in [false, true] {
         in_both_modes(async |site, world| {
