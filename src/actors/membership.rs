@@ -193,7 +193,7 @@ impl MembershipActor {
     /// Enables the checks after a recovery, which record their results on `disk`.
     pub(crate) fn with_succession(mut self, disk: Arc<dyn Disk>) -> MembershipActor {
         let Shared { admin, targets, .. } = &self.shared;
-        if !admin.is_eventually_consistent() {
+        if !admin.context().is_eventual() {
             self.succession = Some(Succession::new(admin.clone(), disk, targets.cluster.clone()));
         }
         self
@@ -201,7 +201,7 @@ impl MembershipActor {
 
     fn schedule_tick(&self, ctx: &mut Context<Self>) {
         let is_kvs_member =
-            self.shared.admin.is_eventually_consistent() && self.shared.own_member().is_some();
+            self.shared.admin.context().is_eventual() && self.shared.own_member().is_some();
         let delay = if is_kvs_member { KVS_TICK } else { TICK };
         ctx.run_later(delay, |actor, ctx| {
             actor.schedule_tick(ctx);
@@ -280,7 +280,7 @@ impl Actor for MembershipActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.schedule_tick(ctx);
-        if !self.shared.admin.is_eventually_consistent() {
+        if !self.shared.admin.context().is_eventual() {
             ctx.spawn(self.shared.clone().watch_for_removal(self.removal.clone()).into_actor(self));
         }
         let check = self.shared.clone().watch_for_split(self.foreign_caller.subscribe());

@@ -169,6 +169,13 @@ pub struct Write {
     pub trace: Trace,
 }
 
+impl Write {
+    /// Returns a write of the node itself, which has no request id and is not traced.
+    pub(crate) fn internal(operation: Operation, timeout: Duration, forward: bool) -> Write {
+        Write { operation, request_id: None, timeout, forward, trace: None }
+    }
+}
+
 /// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Consistency {

@@ -33,18 +33,13 @@ pub use self::environment::Environment;
 #[doc(hidden)]
 pub use self::replica::Replication;
 use super::backup::{BackupOptions, Uploader};
-use super::log::LogActor;
-use super::membership::MembershipActor;
 use super::messages::relay::Relay;
 use super::messages::{Backups, Gateway};
 use super::peer::TaskOwner;
-use super::raft::actor::RaftActor;
 use super::raft::members::directory::DirectoryError;
 use super::raft::members::recover::describe_gap;
 use super::replica::ReplicaActor;
 use super::scrub::{CurrentLog, ScrubActor};
-use super::storage::StorageActor;
-use super::watch::WatchActor;
 use crate::storage::encryption::Keyring;
 use crate::storage::error::StorageError;
 use crate::storage::identity::{IdentityError, Standing};
@@ -193,14 +188,9 @@ pub struct Node {
     uploader: Option<Addr<Uploader>>,
     context: Arc<super::raft::context::Context>,
     raft_addr: String,
-    log: Addr<LogActor>,
-    storage: Addr<StorageActor>,
-    raft: Addr<RaftActor>,
-    membership: Addr<MembershipActor>,
-    watch: Addr<WatchActor>,
+    actors: gateway::Actors,
     arbiters: Vec<Arbiter>,
     tasks: TaskOwner,
-
     scrub: Option<Addr<ScrubActor>>,
     replica: Option<Addr<ReplicaActor>>,
     threads: Threads,

@@ -345,13 +345,7 @@ impl Core {
     /// Commits a step to the local log and returns its result.
     async fn commit_step(&self, step: Step) -> Result<StepResult, String> {
         let operation = Operation::Replica(Arc::new(step));
-        let write = Write {
-            operation,
-            request_id: None,
-            timeout: STEP_TIMEOUT,
-            forward: false,
-            trace: None,
-        };
+        let write = Write::internal(operation, STEP_TIMEOUT, false);
         match self.env.write.send(write).await {
             Ok(Ok(Outcome::Stepped(step_result))) => {
                 self.record_step(&step_result);

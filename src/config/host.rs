@@ -1,10 +1,9 @@
 //! Host names that a node accepts in the `Host` header.
 
-use std::fmt;
 use std::str::FromStr;
 
 /// A host name such as `db.example`, or `*` for any.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub struct HostName(String);
 
 /// The error for an invalid host name.
@@ -16,12 +15,6 @@ impl HostName {
     /// Returns whether this name matches `host`, ignoring case.
     pub fn is(&self, host: &str) -> bool {
         self.0 == "*" || self.0.eq_ignore_ascii_case(host)
-    }
-}
-
-impl fmt::Display for HostName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 

@@ -1,10 +1,9 @@
 //! Web origins: scheme, host and port, as a browser sends them.
 
-use std::fmt;
 use std::str::FromStr;
 
 /// An origin such as `https://panel.example` or `http://localhost:3000`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub struct WebOrigin(String);
 
 /// The error for an invalid origin.
@@ -16,12 +15,6 @@ impl WebOrigin {
     /// Returns whether the value of an `Origin` header matches this origin.
     pub fn is(&self, header: &str) -> bool {
         self.0 == header
-    }
-}
-
-impl fmt::Display for WebOrigin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 

@@ -138,7 +138,8 @@ pub struct Resource {
 }
 
 /// The HTTP methods of the contract. HEAD is supported wherever GET is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Verb {
     Get,
     Put,
@@ -156,15 +157,6 @@ impl Verb {
             Method::DELETE => Verb::Delete,
             _ => return None,
         })
-    }
-
-    fn name(self) -> &'static str {
-        match self {
-            Verb::Get => "get",
-            Verb::Put => "put",
-            Verb::Post => "post",
-            Verb::Delete => "delete",
-        }
     }
 }
 

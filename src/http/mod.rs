@@ -57,7 +57,6 @@ mod txn;
 mod watch;
 mod wrong_port;
 
-use std::ops::Deref;
 use std::sync::Arc;
 
 use actix_web::http::header::HeaderValue;
@@ -79,7 +78,9 @@ pub use listener::{Socket, server};
 pub use options::{FollowerMode, Options as HttpOptions};
 
 /// The state shared by all requests and workers of a server.
+#[derive(derive_more::Deref)]
 pub struct State {
+    #[deref(forward)]
     frontend: Arc<Frontend>,
     pinned_views: Pins,
     pending_joins: PendingJoins,
@@ -89,14 +90,6 @@ pub struct State {
     eventual: Option<Box<State>>,
     replica_admin: Option<ReplicaAdmin>,
     backups: Backups,
-}
-
-impl Deref for State {
-    type Target = Frontend;
-
-    fn deref(&self) -> &Frontend {
-        &self.frontend
-    }
 }
 
 impl State {

@@ -8,7 +8,6 @@ mod input;
 #[allow(clippy::disallowed_methods, reason = "the shell's user names a file to write")]
 mod out;
 
-use std::fmt;
 use std::fs::{DirBuilder, OpenOptions, Permissions};
 use std::io::{self, BufRead, Read};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
@@ -80,19 +79,12 @@ pub const MAX_IMPORT_LINE_BYTES: u64 = 6 * MAX_VALUE_BYTES + 64 * 1024;
 const BUFFER_BYTES: usize = 256 * 1024;
 
 /// A file argument: a path, or standard input or output.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum FileArg {
+    #[display("-")]
     Stdio,
+    #[display("{}", _0.display())]
     File(PathBuf),
-}
-
-impl fmt::Display for FileArg {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            FileArg::Stdio => f.write_str("-"),
-            FileArg::File(path) => path.display().fmt(f),
-        }
-    }
 }
 
 /// A line reader for a file or standard input.

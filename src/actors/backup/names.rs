@@ -21,19 +21,13 @@ use crate::types::{ClusterId, Revision};
 const MAX_NUMBER: u64 = 1 << 60;
 
 /// The folder of one leader's uploads. The greatest is the newest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{number:08}-{term:08}-{}-{random:08x}", ClusterId(*cluster))]
 pub(super) struct TimelineId {
     pub number: u64,
     pub term: u64,
     pub cluster: u128,
     pub random: u32,
-}
-
-impl fmt::Display for TimelineId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let TimelineId { number, term, cluster, random } = self;
-        write!(f, "{number:08}-{term:08}-{}-{random:08x}", ClusterId(*cluster))
-    }
 }
 
 impl TimelineId {
@@ -93,7 +87,8 @@ pub(super) struct LogRange {
 }
 
 /// One attempt to upload the state at a log index.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("snapshot/{index:015}-{random}")]
 pub(super) struct SnapshotId {
     pub index: u64,
     pub random: u64,
@@ -121,12 +116,6 @@ pub(super) enum Name {
 impl SnapshotId {
     pub fn parse(folder: &str) -> Option<SnapshotId> {
         numbers(folder).map(|[index, random]| SnapshotId { index, random })
-    }
-}
-
-impl fmt::Display for SnapshotId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "snapshot/{:015}-{}", self.index, self.random)
     }
 }
 

@@ -3,7 +3,6 @@
 //! A location that denies all downloads looks like one whose objects were all archived. The first is an outage, and the
 //! second is damage that a new snapshot repairs. Only a new object tells them apart.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,7 +24,8 @@ const DAY_MS: u64 = 86_400_000;
 const RESULT_LIFETIME: Duration = Duration::from_secs(1);
 
 /// A location that blames an object for a failed download only if the probe can be read.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Display)]
+#[display("{location}")]
 pub(super) struct ProbedLocation {
     location: Arc<dyn Location>,
     context: Arc<Context>,
@@ -84,12 +84,6 @@ impl ProbedLocation {
             *failed_at = (!was_read).then(Instant::now);
         }
         failed_at.is_none()
-    }
-}
-
-impl fmt::Display for ProbedLocation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.location.fmt(f)
     }
 }
 

@@ -4,7 +4,6 @@
 //! deposed leader are harmless: they hold committed entries, in its own folder.
 
 use std::cell::{Cell, RefCell};
-use std::ops::Deref;
 use std::sync::Arc;
 
 use futures_util::future::join;
@@ -26,7 +25,9 @@ const MAX_CANDIDATES: usize = 8;
 /// A location counts as shared until this many checks have found no other writer.
 const SHARED_CHECKS: u32 = 80;
 
+#[derive(derive_more::Deref)]
 pub(super) struct Session<'a> {
+    #[deref(forward)]
     shared: &'a Shared,
     leadership: Leadership,
     pub id: TimelineId,
@@ -50,14 +51,6 @@ pub(super) struct Session<'a> {
     pub damaged: Notify,
     /// An object that could not be deleted.
     pub undeleted: Cell<Option<String>>,
-}
-
-impl Deref for Session<'_> {
-    type Target = Shared;
-
-    fn deref(&self) -> &Shared {
-        self.shared
-    }
 }
 
 fn deposed() -> ArchiveError {

@@ -127,13 +127,7 @@ impl Shared {
         attribute: MemberAttribute,
     ) -> Result<(), RequestError> {
         let operation = Operation::SetMemberAttribute { node_id, attribute: attribute.into() };
-        let request = Write {
-            operation,
-            request_id: None,
-            timeout: CHANGE_TIMEOUT,
-            forward: true,
-            trace: None,
-        };
+        let request = Write::internal(operation, CHANGE_TIMEOUT, true);
         write(self.admin.context(), &request).await.map(drop)
     }
 }

@@ -314,7 +314,7 @@ impl Shared {
                 return;
             }
             self.run_autopilot().await;
-            if !self.admin.pause(deadline).await {
+            if !self.admin.context().pause(deadline).await {
                 return;
             }
         }

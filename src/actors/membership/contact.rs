@@ -3,8 +3,6 @@
 //! They use the peer port in every mode. HTTP ([`super::seeds`]) remains for seeds that are given as HTTP addresses, for
 //! older releases, and for credentials that only the HTTP API knows.
 
-use std::fmt;
-
 use super::Shared;
 use super::seeds::{Cluster, ClusterMember};
 use crate::actors::messages::{Member, Members, RequestError};
@@ -13,17 +11,10 @@ use crate::actors::raft::rpc::Request;
 use crate::types::{AskedBy, since};
 
 /// The address of another node.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
 pub(super) enum Contact {
     Peer(String),
     Http(String),
-}
-
-impl fmt::Display for Contact {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Contact::Peer(address) | Contact::Http(address)) = self;
-        f.write_str(address)
-    }
 }
 
 impl Shared {

@@ -80,12 +80,12 @@ impl Shared {
         let has_cluster = self.admin.has_cluster();
         let step = next_step(&self.targets, &results);
         if !matches!(step, Step::Wait(_)) {
-            self.admin.end_refusal(Cause::Discovery);
+            self.admin.context().hindrance.withdraw(Cause::Discovery);
         }
         match step {
             Step::Join(addresses) => {
                 // The node no longer needs the restore that an earlier bootstrap attempted.
-                self.admin.end_refusal(Cause::Restore);
+                self.admin.context().hindrance.withdraw(Cause::Restore);
                 addresses
             }
             Step::Bootstrap if !has_cluster => {
@@ -95,8 +95,12 @@ impl Shared {
                 Vec::new()
             }
             Step::Wait(reason) if !has_cluster => {
-                self.admin.set_join_failure(None);
-                self.admin.refuse_requests(Cause::Discovery, ClusterId::NONE, reason.clone());
+                self.admin.context().reach.note_refusal(None);
+                self.admin.context().hindrance.refuse(
+                    Cause::Discovery,
+                    ClusterId::NONE,
+                    reason.clone(),
+                );
                 self.seed_log.record("discovery", self.level_of_join_failure(), reason);
                 Vec::new()
             }

@@ -73,7 +73,7 @@ pub(super) async fn contact_seeds(shared: Shared, bootstrap: Recipient<Bootstrap
         };
         match result {
             Ok(()) => {
-                shared.admin.set_join_failure(None);
+                shared.admin.context().reach.note_refusal(None);
                 shared.seed_log.record(
                     &seed.to_string(),
                     log::Level::Info,
@@ -87,7 +87,7 @@ pub(super) async fn contact_seeds(shared: Shared, bootstrap: Recipient<Bootstrap
             Err(reason) => {
                 let refusal =
                     format!("failed to {action_text} through {seed}, will retry: {reason}");
-                shared.admin.set_join_failure(Some(refusal.clone()));
+                shared.admin.context().reach.note_refusal(Some(refusal.clone()));
                 shared.seed_log.record(&seed.to_string(), shared.level_of_join_failure(), refusal);
             }
         }
@@ -112,16 +112,17 @@ impl Shared {
     fn needs_to_join(&self) -> bool {
         // A list that is too short to replace this node may be that of an early checkpoint.
         let has_lost_members = self.rules.replace_damaged
-            && self.admin.is_corrupt()
+            && self.admin.context().is_damaged()
             && !has_quorum_without(&self.admin.known_members(), self.admin.own_id());
         self.should_rejoin()
             || self.has_lost_admission()
-            || self.own_member().is_none() && (self.admin.participates() || has_lost_members)
+            || self.own_member().is_none()
+                && (self.admin.context().takes_part() || has_lost_members)
     }
 
     /// Returns the initiator to specify in this node's join requests.
     pub(super) fn join_initiator(&self) -> AskedBy {
-        match self.admin.is_corrupt() {
+        match self.admin.context().is_damaged() {
             true => AskedBy::Damaged,
             false if self.should_rejoin() => AskedBy::Operator,
             false => AskedBy::Node,
@@ -151,7 +152,7 @@ impl Shared {
     /// Returns whether this node must initiate contact: it is not a member, or it has moved and knows of no leader.
     fn needs_to_contact_seeds(&self) -> bool {
         let has_new_address = || self.own_member().is_some_and(|own| self.has_moved(&own));
-        let participates = self.admin.participates();
+        let participates = self.admin.context().takes_part();
         self.needs_to_join() || participates && self.admin.leader().is_none() && has_new_address()
     }
 

@@ -50,7 +50,7 @@ impl Shared {
             }
             let may_retry =
                 tally.has_quorum(Ability::Responds) && Instant::now() + survey::TIMEOUT < deadline;
-            if !may_retry || !self.admin.pause(retry_until).await {
+            if !may_retry || !self.admin.context().pause(retry_until).await {
                 return Err(tally.missing_voters(required));
             }
         }

@@ -49,7 +49,7 @@ impl Shared {
         loop {
             let is_removed = self.admin.removed_incarnation() == Some(member.node_id)
                 || context.reader.snapshot().was_removed(member.node_id).unwrap_or(false);
-            if is_removed || !self.admin.pause(deadline).await {
+            if is_removed || !self.admin.context().pause(deadline).await {
                 return is_removed;
             }
         }
@@ -87,7 +87,7 @@ impl Shared {
             loop {
                 match self.forward_removal(remove, deadline).await {
                     Err(RequestError::NoLeader { .. })
-                        if !self.admin.leads() && self.admin.pause(deadline).await => {}
+                        if !self.admin.leads() && self.admin.context().pause(deadline).await => {}
                     result => return result,
                 }
             }
@@ -121,7 +121,7 @@ impl Shared {
         }
         let operation = Operation::RetireName { name: member.name.clone() };
         let timeout = deadline.saturating_duration_since(Instant::now());
-        let request = Write { operation, request_id: None, timeout, forward: true, trace: None };
+        let request = Write::internal(operation, timeout, true);
         let written = write(self.admin.context(), &request).await;
         written.map(drop).map_err(|error| RequestError::NotReady {
             reason: format!("{} was not removed, because a write failed: {error}", member.name),

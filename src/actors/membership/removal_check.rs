@@ -64,7 +64,7 @@ impl Shared {
     }
 
     fn has_unconfirmed_admission(&self) -> bool {
-        self.admin.participates() && !self.admin.was_member()
+        self.admin.context().takes_part() && !self.admin.was_member()
     }
 
     /// Returns whether only an unapplied entry lists this node as a member, and a leader has denied that it is one.

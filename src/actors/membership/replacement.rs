@@ -52,7 +52,7 @@ pub(super) struct ReplacementRequests {
 impl ReplacementRequests {
     /// Requests a replacement if this node's data is corrupt, and keeps retrying until the node is a member again.
     pub(super) async fn run(&mut self, shared: &Shared) {
-        let is_corrupt = shared.rules.replace_damaged && shared.admin.is_corrupt();
+        let is_corrupt = shared.rules.replace_damaged && shared.admin.context().is_damaged();
         if !is_corrupt && shared.own_member().is_some() {
             self.finish();
             return;
@@ -119,7 +119,7 @@ impl Shared {
         deadline: Instant,
     ) -> Result<Member, RequestError> {
         // During joint consensus, neither set of voters can commit on its own.
-        if self.admin.is_corrupt() || self.admin.is_joint() {
+        if self.admin.context().is_damaged() || self.admin.is_joint() {
             return Err(not_replaceable_error());
         }
         self.refuse_if_indispensable(corrupt.node_id).await?;

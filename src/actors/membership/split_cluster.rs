@@ -73,7 +73,11 @@ impl Shared {
             && !self.expected_nodes().is_ok_and(|nodes| nodes.is_empty())
         {
             let reason = "this node is checking that no other node in `cluster` or `seeds` serves another cluster";
-            self.admin.refuse_requests(Cause::Split, (self.info)().cluster_id, reason.to_owned());
+            self.admin.context().hindrance.refuse(
+                Cause::Split,
+                (self.info)().cluster_id,
+                reason.to_owned(),
+            );
         }
     }
 
@@ -96,7 +100,7 @@ impl Shared {
             match self.find_rival(&own, caller, rival.as_ref(), &mut writes).await {
                 Ok(Some(found)) => self.yield_to(rival.insert(found), &own).await,
                 Ok(None) => {
-                    self.admin.end_refusal(Cause::Split);
+                    self.admin.context().hindrance.withdraw(Cause::Split);
                     if rival.take().is_some() {
                         log::info!("serving requests again: there is no other cluster to yield to");
                     }
@@ -123,7 +127,7 @@ impl Shared {
         let members = self.admin.known_members().len();
         let ever =
             || self.admin.context().reader.snapshot().incarnation_count().map_err(io::Error::other);
-        let is_minority = self.admin.participates()
+        let is_minority = self.admin.context().takes_part()
             && (1..majority_of(listed)).contains(&members)
             && ever()? < majority_of(listed);
         others.retain(|other| is_minority && !own.contains(other));
@@ -284,7 +288,7 @@ impl Shared {
                  obsolete, stop its nodes and restart this one"
             ),
         };
-        if self.admin.refuse_requests(Cause::Split, *cluster_id, reason.clone()) {
+        if self.admin.context().hindrance.refuse(Cause::Split, *cluster_id, reason.clone()) {
             log::error!("refusing all requests: {reason}");
         }
         let Some(entry) = joins_as else { return };

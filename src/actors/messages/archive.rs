@@ -1,6 +1,5 @@
 //! Requests about the continuous backup.
 
-use std::fmt;
 use std::sync::Arc;
 
 use actix::Message;
@@ -13,12 +12,15 @@ use crate::text;
 use crate::types::Revision;
 
 /// The state to restore.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 #[non_exhaustive]
 pub enum Target {
+    #[display("the newest state")]
     Newest,
+    #[display("revision {_0}")]
     Revision(Revision),
     /// A wall-clock time, in milliseconds since the Unix epoch.
+    #[display("{}", format_time(*_0))]
     Time(u64),
 }
 
@@ -38,16 +40,6 @@ impl Target {
             None => Err("expected a time with a zone, such as 2026-12-24T09:30:00Z, or an age, such as '5m ago'".into()),
             Some(ms) if ms > now_ms => Err(format!("{} is in the future; it is now {}", format_time(ms), format_time(now_ms))),
             Some(ms) => Ok(Target::Time(ms)),
-        }
-    }
-}
-
-impl fmt::Display for Target {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Target::Newest => f.write_str("the newest state"),
-            Target::Revision(revision) => write!(f, "revision {revision}"),
-            Target::Time(ms) => f.write_str(&format_time(*ms)),
         }
     }
 }

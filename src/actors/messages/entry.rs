@@ -14,7 +14,8 @@ use crate::types::{AccessChange, Command, LogId, Operation, Outcome, shared};
 ///
 /// From protocol level 8 on, an entry may also contain proposal ids. An id before a command identifies that command.
 /// An id at the end identifies the whole entry.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display("commands of {} bytes", _0.len())]
 pub struct EncodedBatch(#[serde(deserialize_with = "shared::deserialize")] Bytes);
 
 impl EncodedBatch {
@@ -44,12 +45,6 @@ impl EncodedBatch {
 impl fmt::Debug for EncodedBatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
-    }
-}
-
-impl fmt::Display for EncodedBatch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "commands of {} bytes", self.0.len())
     }
 }
 

@@ -48,32 +48,32 @@ impl Node {
     /// may add a node, so one may then join over the peer port without a cluster secret.
     #[doc(hidden)]
     pub fn admit_nodes_without_secret(&self) {
-        self.membership.do_send(AdmitWithoutSecret(self.gateway.security.access.clone()));
+        self.actors.membership.do_send(AdmitWithoutSecret(self.gateway.security.access.clone()));
     }
 
     /// Sets this node's name in etcd's member list. Only a node without an HTTP address publishes it.
     #[doc(hidden)]
     pub fn list_as(&self, name: String) {
-        self.membership.do_send(ListAs(name));
+        self.actors.membership.do_send(ListAs(name));
     }
 
     /// Stops the store for a while, as a simulated fault.
     #[doc(hidden)]
     pub fn suspend_store(&self, until: Instant) {
-        self.storage.do_send(Suspend(until));
+        self.actors.storage.do_send(Suspend(until));
     }
 
     /// Stops the log for a while, as a simulated fault.
     #[doc(hidden)]
     pub fn suspend_log(&self, until: Instant) {
-        self.log.do_send(Suspend(until));
+        self.actors.log.do_send(Suspend(until));
     }
 
     /// Starts the scrub, which verifies data on disk in the background at up to `bytes_per_second`. Does nothing if
     /// that is 0.
     pub fn start_scrub(&mut self, bytes_per_second: u64) {
         if bytes_per_second > 0 && self.scrub.is_none() {
-            let (storage, log) = (self.storage.clone(), self.log_in_use());
+            let (storage, log) = (self.actors.storage.clone(), self.log_in_use());
             let metrics = self.context.metrics.clone();
             self.scrub =
                 Some(start_actor(&self.threads, &mut self.arbiters, c"scrub", move || {
@@ -84,7 +84,7 @@ impl Node {
 
     /// Sets the size of the store from which this node, as leader, refuses writes that grow it. 0 means no limit.
     pub fn set_quota(&self, quota_bytes: u64) {
-        self.storage.do_send(SetQuota { bytes: quota_bytes });
+        self.actors.storage.do_send(SetQuota { bytes: quota_bytes });
         self.context.metrics.quota_bytes.set(quota_bytes);
     }
 

@@ -20,7 +20,7 @@ impl Node {
 
     /// Ends every watch. This must precede draining HTTP, because a watch keeps its request open.
     pub async fn end_watches(&self) {
-        let _ = self.watch.send(Close).await;
+        let _ = self.actors.watch.send(Close).await;
     }
 
     /// Shuts down gracefully: transfers leadership, writes a checkpoint and flushes the log.
@@ -35,10 +35,10 @@ impl Node {
         if let Some(uploader) = self.uploader {
             let _ = uploader.send(Close).await;
         }
-        let _ = self.membership.send(Close).await;
-        let _ = self.raft.send(Close).await;
-        let _ = self.storage.send(Close).await;
-        let _ = self.log.send(Close).await;
+        let _ = self.actors.membership.send(Close).await;
+        let _ = self.actors.raft.send(Close).await;
+        let _ = self.actors.storage.send(Close).await;
+        let _ = self.actors.log.send(Close).await;
         drop(self.tasks);
         for arbiter in self.arbiters {
             arbiter.stop();

@@ -116,7 +116,7 @@ impl Node {
         let actors = Actors { log, storage, watch, raft, membership };
         startup.start_peer_server(listener, &context, &actors);
         let gateway = gateway(&context, &actors, subscriptions);
-        let Actors { log, storage, watch, raft, membership } = actors;
+
         let raft_addr = startup.info.borrow().raft_addr.clone();
         Ok(Node {
             gateway,
@@ -125,11 +125,7 @@ impl Node {
             uploader,
             context,
             raft_addr,
-            log,
-            storage,
-            raft,
-            membership,
-            watch,
+            actors,
             arbiters: startup.arbiters,
             tasks: startup.tasks,
             scrub: None,

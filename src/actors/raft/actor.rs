@@ -31,7 +31,6 @@ use super::monitor;
 use super::observer::{self, Event};
 use super::purge::CatchUps;
 use super::read::quorum::stored_term;
-use super::read_ahead::ReadAheadSender;
 use super::replay;
 use super::replication::network::NetworkFactory;
 use super::replication::pipeline::Signals;
@@ -172,13 +171,8 @@ impl Shared {
             batch_sequence.clone(),
             log_end.clone(),
         )
-        .with_fatal_cause(fatal_cause.clone())
         .for_node()
-        .with_apply_lag(self.context.freshness.apply_lag().clone(), self.context.applied.clone())
-        .with_read_ahead(ReadAheadSender {
-            storage: self.context.storage.clone(),
-            space: self.context.space.clone(),
-        });
+        .observed_by(&self.context);
         if identity.standing == Standing::Founder {
             self.write_initial_entries(&log_store).await?;
         }

@@ -18,6 +18,7 @@ use tokio::sync::watch;
 
 use super::batching::propose::BatchSequence;
 use super::blocking::read_from_disk;
+use super::context::Context;
 use super::format;
 use super::freshness::ApplyLag;
 use super::read_ahead::ReadAheadSender;
@@ -95,22 +96,15 @@ impl LogStore {
         LogStore { is_for_node: true, ..self }
     }
 
-    /// Records each commit in `lag`.
-    pub(super) fn with_apply_lag(
-        self,
-        lag: Arc<ApplyLag>,
-        applied: watch::Receiver<u64>,
-    ) -> LogStore {
-        LogStore { apply_lag: Some((lag, applied)), ..self }
-    }
-
-    /// Announces each appended entry to `sender`.
-    pub(super) fn with_read_ahead(self, sender: ReadAheadSender) -> LogStore {
-        LogStore { read_ahead: Some(sender), ..self }
-    }
-
-    pub(crate) fn with_fatal_cause(self, fatal_cause: FatalCause) -> LogStore {
-        LogStore { fatal_cause, ..self }
+    /// Connects the log to the rest of a node, which observes its commits, its appends and its errors.
+    pub(super) fn observed_by(self, context: &Context) -> LogStore {
+        let (storage, space) = (context.storage.clone(), context.space.clone());
+        LogStore {
+            apply_lag: Some((context.freshness.apply_lag().clone(), context.applied.clone())),
+            read_ahead: Some(ReadAheadSender { storage, space }),
+            fatal_cause: context.node().fatal_cause.clone(),
+            ..self
+        }
     }
 
     /// Returns the index of the next entry.

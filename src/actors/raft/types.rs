@@ -1,7 +1,6 @@
 //! openraft's type configuration, and conversions between its types and ours.
 
 use std::convert::Infallible;
-use std::fmt;
 
 use openraft::errors::MembershipError;
 use openraft::impls::leader_id_std;
@@ -34,15 +33,9 @@ pub const ENVELOPE_BYTES: usize = 96;
 pub struct Outcomes(pub Vec<Outcome>);
 
 /// The membership of the next entry, exactly as `members::admin` has planned it.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, derive_more::Display)]
 #[non_exhaustive]
 pub struct NextMembership(pub(super) Membership);
-
-impl fmt::Display for NextMembership {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
 
 impl RaftMembershipEdit<Membership> for NextMembership {
     type Error = Infallible;

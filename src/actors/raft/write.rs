@@ -208,7 +208,7 @@ impl Context {
         operation: Operation,
         timeout: Duration,
     ) -> Attempt {
-        let write = Write { operation, request_id: None, timeout, forward: false, trace: None };
+        let write = Write::internal(operation, timeout, false);
         propose(self, raft, &write, Instant::now() + timeout).await
     }
 }

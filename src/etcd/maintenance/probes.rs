@@ -17,7 +17,8 @@ use crate::types::AlarmKind;
 /// The status with which `Health/Watch` reports a service that `Health/Check` does not find.
 const SERVICE_UNKNOWN: i32 = 3;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Check {
     DataCorruption,
     SerializableRead,
@@ -45,7 +46,7 @@ pub fn checks_for_path(path: &str) -> &'static [Check] {
     match PROBES.iter().find_map(match_probe) {
         Some(("", all)) => all,
         Some((name, all)) => {
-            let is_named = |check: &Check| name.strip_prefix('/') == Some(check.name());
+            let is_named = |check: &Check| name.strip_prefix('/') == Some(check.into());
             all.iter().position(is_named).map_or(&[], |index| &all[index..=index])
         }
         None => &[],
@@ -56,7 +57,7 @@ pub fn checks_for_path(path: &str) -> &'static [Check] {
 pub async fn run_all(checks: &[Check], query: &str, call: &Call) -> Result<String, String> {
     let (mut lines, mut has_failed) = (String::new(), false);
     for check in checks {
-        let name = check.name();
+        let name: &str = check.into();
         if has_parameter(query, "exclude", name) {
             continue;
         }
@@ -87,15 +88,6 @@ pub async fn watch_health(
 }
 
 impl Check {
-    fn name(self) -> &'static str {
-        match self {
-            Check::DataCorruption => "data_corruption",
-            Check::SerializableRead => "serializable_read",
-            Check::LinearizableRead => "linearizable_read",
-            Check::NonLearner => "non_learner",
-        }
-    }
-
     async fn run(self, call: &Call) -> Result<(), String> {
         let read = async |is_serializable| match probe_read(is_serializable, call).await {
             Ok(()) => Ok(()),

@@ -156,5 +156,5 @@ fn proposal(extensions: Vec<TokenExtension>, epoch: u64) -> Write {
     let caller = Caller { user: Principal::Node.name().into(), is_admin: false };
     let operation = Operation::Access(Box::new(AccessChange::ExtendTokens(extensions)));
     let operation = Operation::Judged(Arc::new(AuthorizedOperation { epoch, caller, operation }));
-    Write { operation, request_id: None, timeout: PROPOSAL_TIMEOUT, forward: true, trace: None }
+    Write::internal(operation, PROPOSAL_TIMEOUT, true)
 }

@@ -60,7 +60,7 @@ pub fn document() -> Value {
             if op.verb == Verb::Get {
                 item.insert("head".to_owned(), head_operation(&object));
             }
-            item.insert(op.verb.name().to_owned(), object);
+            item.insert(<&str>::from(op.verb).to_owned(), object);
         }
         paths.insert(resource.path.template(), item.into());
     }

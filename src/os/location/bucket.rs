@@ -1,7 +1,6 @@
 //! A location in S3, Google Cloud Storage or Azure Blob Storage.
 
 use std::error::Error as _;
-use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -29,6 +28,8 @@ use crate::storage::encryption::object;
 const TIMEOUT: &str = "1h";
 const MAX_ERROR_CHARS: usize = 600;
 
+#[derive(derive_more::Display)]
+#[display("{name}")]
 pub struct Bucket {
     store: Arc<dyn ObjectStore>,
     /// The same store without its prefix.
@@ -170,12 +171,6 @@ impl Bucket {
             bulk_deletes: Feature::new("bulk deletes"),
             list_offsets: Feature::new("listings that start in the middle of a folder"),
         })
-    }
-}
-
-impl fmt::Display for Bucket {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.name)
     }
 }
 

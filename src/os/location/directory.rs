@@ -1,6 +1,5 @@
 //! A location in a directory. The directory itself is never created: a missing one may be a volume that is not mounted.
 
-use std::fmt;
 use std::fs::{self, DirEntry, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
@@ -18,7 +17,8 @@ const CHUNK_BYTES: usize = 32 * 1024;
 /// Bounds the threads and buffers that a hanging network file system can hold.
 static CALLS: Semaphore = Semaphore::const_new(8);
 
-#[derive(Clone)]
+#[derive(Clone, derive_more::Display)]
+#[display("{}", base.display())]
 pub struct Directory {
     root: PathBuf,
     /// The root, or a folder in it.
@@ -100,12 +100,6 @@ impl Directory {
             }
         }
         Ok(objects)
-    }
-}
-
-impl fmt::Display for Directory {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.base.display().fmt(f)
     }
 }
 

@@ -4,7 +4,6 @@
 //! a server certificate for the host that it advertises. A user's certificate therefore never passes as a node's, even
 //! if the same CA signed both. This also lets nodes use public CAs, which issue no client certificates.
 
-use std::fmt;
 use std::time::Duration;
 
 use rustls::CertificateError;
@@ -44,7 +43,8 @@ impl CertRole {
 }
 
 /// The reason why a certificate is rejected. The text continues "the certificate …".
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, derive_more::Display)]
+#[display("{reason}")]
 pub struct Refusal {
     reason: String,
     /// Selects the TLS alert.
@@ -77,12 +77,6 @@ impl Refusal {
 
     fn malformed(reason: impl Into<String>) -> Refusal {
         Refusal { reason: reason.into(), cause: CertificateError::BadEncoding }
-    }
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.reason)
     }
 }
 

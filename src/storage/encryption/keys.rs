@@ -1,6 +1,5 @@
 //! The operator's keys. They encrypt nothing themselves: each file and object has a key derived from a random salt.
 
-use std::fmt;
 use std::sync::Arc;
 
 use base64::Engine;
@@ -14,14 +13,9 @@ const REMEDY: &str = "generate a key with `openssl rand -hex 32`";
 pub type Salt = [u8; 32];
 
 /// A hash of a key, which identifies it without revealing it. Never 0.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{:016x}", *_0)]
 pub struct KeyId(pub(super) u64);
-
-impl fmt::Display for KeyId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
 
 /// The key that some data needs is not among the given ones.
 #[derive(Clone, Debug, thiserror::Error)]

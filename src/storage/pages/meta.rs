@@ -60,13 +60,16 @@ pub struct Meta {
 }
 
 /// The reason why a meta page cannot be decoded.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, derive_more::Display)]
 pub enum MetaError {
     /// The magic number is wrong.
+    #[display("begins with {found}")]
     Foreign { found: String },
     /// The page is intact, but has a format version that this release does not read.
+    #[display("has format version {found}")]
     OtherVersion { found: u32 },
     /// The page is corrupt.
+    #[display("has {found}")]
     Damaged { found: String },
 }
 
@@ -141,16 +144,6 @@ impl Meta {
                     .expect("the slice has the size of the metadata"),
             },
         })
-    }
-}
-
-impl std::fmt::Display for MetaError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            MetaError::Foreign { found } => write!(f, "begins with {found}"),
-            MetaError::OtherVersion { found } => write!(f, "has format version {found}"),
-            MetaError::Damaged { found } => write!(f, "has {found}"),
-        }
     }
 }
 

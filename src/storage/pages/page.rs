@@ -79,7 +79,8 @@ impl PageKind {
 }
 
 /// A reference to a page: its number, the transaction that created it, and its span.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("page {number} of transaction {birth} and span {span}")]
 pub struct PageRef {
     /// The number of the extent's first page. Below `MAX_PAGES`.
     pub number: u64,
@@ -124,12 +125,6 @@ impl PageRef {
     /// Returns the first page number after the extent.
     pub fn end(&self) -> u64 {
         self.number.saturating_add(u64::from(self.span))
-    }
-}
-
-impl std::fmt::Display for PageRef {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "page {} of transaction {} and span {}", self.number, self.birth, self.span)
     }
 }
 

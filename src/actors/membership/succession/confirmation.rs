@@ -153,7 +153,7 @@ impl Confirmation {
         }
         self.publish(|findings| *findings = Findings::default());
         if self.predecessors.is_empty() {
-            self.admin.end_refusal(Cause::Recovery);
+            self.admin.context().hindrance.withdraw(Cause::Recovery);
             return;
         }
         self.hold(CHECKING.into());
@@ -231,7 +231,7 @@ impl Confirmation {
             findings.is_provisional = role == Role::Provisional;
         });
         if role.takes_over() {
-            self.admin.end_refusal(Cause::Recovery);
+            self.admin.context().hindrance.withdraw(Cause::Recovery);
         }
     }
 
@@ -258,10 +258,14 @@ impl Confirmation {
                 "{cause}, and has the address of one of its members. For a rehearsal, restart this node with other \
                  addresses. {TAKEOVER_REMEDY}"
             );
-            if self.admin.refuse_requests(Cause::Recovery, self.cluster_id, reason.clone()) {
+            if self.admin.context().hindrance.refuse(
+                Cause::Recovery,
+                self.cluster_id,
+                reason.clone(),
+            ) {
                 log::error!("refusing all requests: {reason}");
             }
-        } else if self.admin.end_refusal(Cause::Recovery) {
+        } else if self.admin.context().hindrance.withdraw(Cause::Recovery) {
             log::warn!("{cause}, so it serves as a rehearsal. {TAKEOVER_REMEDY}");
         }
     }
@@ -269,7 +273,7 @@ impl Confirmation {
     /// Refuses requests, unless other members depend on this one.
     fn hold(&self, reason: String) {
         if self.is_alone() {
-            self.admin.refuse_requests(Cause::Recovery, self.admin.cluster_id(), reason);
+            self.admin.context().hindrance.refuse(Cause::Recovery, self.admin.cluster_id(), reason);
         }
     }
 

@@ -33,7 +33,11 @@ impl SuccessorWatch {
             }
         };
         let message = describe(&*self.disk, &evidence);
-        self.admin.refuse_requests(Cause::Superseded, self.admin.cluster_id(), message.clone());
+        self.admin.context().hindrance.refuse(
+            Cause::Superseded,
+            self.admin.cluster_id(),
+            message.clone(),
+        );
         // The empty file suffices, if a full disk has no space for the text.
         let created = self.disk.open(Marker::SUPERSEDED.name()).and_then(|_| self.disk.sync_dir());
         if let Err(error) = created.and_then(|()| Marker::SUPERSEDED.write(&*self.disk, &evidence))

@@ -21,7 +21,6 @@
 //! Each command of an entry gets its own outcome, in proposal order. An entry is applied completely or not at all, so
 //! the failure of an entry applies to each of its commands.
 
-use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -52,7 +51,9 @@ const QUEUE_COMMANDS: usize = 8 * 1024;
 const NO_DELAY_PERIOD: Duration = Duration::from_millis(10);
 
 /// A running Raft instance and its proposal queue.
+#[derive(derive_more::Deref)]
 pub struct RaftHandle {
+    #[deref]
     raft: Raft,
     proposals: queue::Sender<Queued>,
     tracker: Arc<ProposalTracker>,
@@ -68,14 +69,6 @@ pub(crate) struct ProposalObservers {
     pub tracker: Arc<ProposalTracker>,
     /// Its limit follows the commit latency.
     pub write_queue: Arc<WriteQueue>,
-}
-
-impl Deref for RaftHandle {
-    type Target = Raft;
-
-    fn deref(&self) -> &Raft {
-        &self.raft
-    }
 }
 
 impl RaftHandle {

@@ -6,7 +6,6 @@
 //!   connection during the last third of that time. On a slow link, that probe is extended to outlast a round trip.
 //! * **The process hangs**: its port accepts connections, but no heartbeat arrives for 4/3 of that timeout.
 
-use std::fmt;
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,25 +21,14 @@ use crate::types::NodeId;
 /// The delays between probes of a port. Several are needed because an exiting process closes its sockets one by one.
 const PROBE_DELAYS_MS: [u64; 8] = [0, 1, 1, 2, 4, 8, 16, 32];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum FailureSignal {
+    #[display("its process has exited (its connections closed, and its port refuses new ones)")]
     ProcessExited,
+    #[display("it is unreachable (no heartbeats, and its port does not respond)")]
     Unreachable,
+    #[display("it hangs (no heartbeats, although its port responds)")]
     Hung,
-}
-
-impl fmt::Display for FailureSignal {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(match self {
-            FailureSignal::ProcessExited => {
-                "its process has exited (its connections closed, and its port refuses new ones)"
-            }
-            FailureSignal::Unreachable => {
-                "it is unreachable (no heartbeats, and its port does not respond)"
-            }
-            FailureSignal::Hung => "it hangs (no heartbeats, although its port responds)",
-        })
-    }
 }
 
 /// A leader that this node follows as a voter.

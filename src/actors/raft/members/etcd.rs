@@ -45,13 +45,7 @@ impl Admin {
             return;
         }
         let operation = Operation::EtcdUrl { node_id, url: url.cloned() };
-        let request = Write {
-            operation,
-            request_id: None,
-            timeout: PUBLISH_TIMEOUT,
-            forward: true,
-            trace: None,
-        };
+        let request = Write::internal(operation, PUBLISH_TIMEOUT, true);
         if let Err(error) = write(context, &request).await {
             log::debug!("failed to publish this node's etcd client URL, will retry: {error}");
         }

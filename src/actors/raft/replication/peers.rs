@@ -29,8 +29,9 @@ use crate::codec;
 use crate::sync::Mutex;
 use crate::types::{Level, NodeId};
 
-/// The kind of traffic that a link carries.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// The kind of traffic that a link carries. Its name is a label in the metrics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Lane {
     Heartbeat,
     Raft,
@@ -51,18 +52,6 @@ impl Channel {
         match self {
             Channel::Lane(lane) => lane,
             Channel::Bulk => Lane::Forward,
-        }
-    }
-}
-
-impl Lane {
-    /// Returns the lane's label in the metrics.
-    fn name(self) -> &'static str {
-        match self {
-            Lane::Heartbeat => "heartbeat",
-            Lane::Raft => "raft",
-            Lane::Forward => "forward",
-            Lane::Snapshot => "snapshot",
         }
     }
 }
@@ -302,7 +291,7 @@ impl Peers {
         match &response {
             Err(PeerError::Link(LinkError::TakenBack { .. })) => {}
             Err(PeerError::Link(_)) => {
-                peer_metrics.count_failure(lane.name());
+                peer_metrics.count_failure(lane.into());
                 link.traffic.failures.inc();
                 self.round_trips.lock().note_failure(node_id);
             }

@@ -6,7 +6,6 @@
 //! the oldest ID of the set.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +21,10 @@ const MAX_IDS: usize = 1_024;
 const RANDOM_BITS: u32 = 80;
 
 /// The ID of a store. An older store has a smaller ID.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, derive_more::Display,
+)]
+#[display("{:032x}", *_0)]
 pub struct StoreId(u128);
 
 impl StoreId {
@@ -33,12 +35,6 @@ impl StoreId {
     /// Derives an ID from a member of a store that was created by release 0.2, which had no store IDs.
     pub fn from_member(name: &str, joined_ms: u64) -> StoreId {
         StoreId::new(joined_ms, codec::checksum(&name).unwrap_or_default().into())
-    }
-}
-
-impl fmt::Display for StoreId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", self.0)
     }
 }
 

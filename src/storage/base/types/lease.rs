@@ -3,8 +3,6 @@
 //! The holder of a lease keeps it alive. When it expires, its keys are deleted atomically, in one revision. The
 //! `leases` module of `storage::kv` describes the life cycle.
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
 use super::{LeaseId, Outcome};
@@ -62,26 +60,14 @@ impl Renewal {
 }
 
 /// A limit that a command would have exceeded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 pub enum LeaseLimit {
     /// [`MAX_LEASES`].
+    #[display("the maximum number of leases is reached; revoke some, or wait for them to expire")]
     Leases,
     /// [`MAX_LEASE_KEYS`], of this lease.
+    #[display(
+        "lease {_0} would exceed the limit of {MAX_LEASE_KEYS} keys (4096 until all members run release 0.6); grant another lease"
+    )]
     Keys(LeaseId),
-}
-
-impl fmt::Display for LeaseLimit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            LeaseLimit::Leases => f.write_str(
-                "the maximum number of leases is reached; revoke some, or wait for them to expire",
-            ),
-            LeaseLimit::Keys(id) => {
-                write!(
-                    f,
-                    "lease {id} would exceed the limit of {MAX_LEASE_KEYS} keys (4096 until all members run release 0.6); grant another lease"
-                )
-            }
-        }
-    }
 }

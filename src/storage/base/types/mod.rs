@@ -71,7 +71,10 @@ pub const DEFAULT_MAX_VALUE_BYTES: usize = 8 * 1024 * 1024;
 pub type NodeId = u64;
 
 /// The id of a cluster, chosen at random when the cluster is bootstrapped. Zero means "none yet".
-#[derive(Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, derive_more::Display,
+)]
+#[display("{:032x}", *_0)]
 pub struct ClusterId(pub u128);
 
 impl ClusterId {
@@ -85,12 +88,6 @@ impl ClusterId {
     }
 }
 
-impl fmt::Display for ClusterId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", self.0)
-    }
-}
-
 impl fmt::Debug for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
@@ -99,14 +96,21 @@ impl fmt::Debug for ClusterId {
 
 /// Position in the Raft log: the term of the leader that proposed an entry, and its index
 /// (Raft, figure 2). Ordered by term, then index.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    derive_more::Display,
+)]
+#[display("T{term}-{index}")]
 pub struct LogId {
     pub term: u64,
     pub index: u64,
-}
-
-impl fmt::Display for LogId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "T{}-{}", self.term, self.index)
-    }
 }

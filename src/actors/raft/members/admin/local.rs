@@ -2,11 +2,8 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use super::Admin;
 use crate::actors::messages::Member;
-use crate::actors::raft::members::not_ready::Cause;
 use crate::storage::identity::Standing;
 use crate::types::{ClusterId, NodeId};
 
@@ -23,21 +20,6 @@ impl Admin {
     /// Returns the members according to Raft, or none if it is not running.
     pub(crate) fn members(&self) -> Vec<Member> {
         self.context.members().members
-    }
-
-    /// Returns whether this node may participate in Raft: it has not been removed and has lost no data.
-    pub(crate) fn participates(&self) -> bool {
-        self.context.takes_part()
-    }
-
-    /// Returns whether corruption has been detected in this node's store or log.
-    pub(crate) fn is_corrupt(&self) -> bool {
-        self.context.is_damaged()
-    }
-
-    /// Returns whether this is a node of an eventually consistent store.
-    pub(crate) fn is_eventually_consistent(&self) -> bool {
-        self.context.is_eventual()
     }
 
     /// Returns whether this node has bootstrapped a cluster or was invited to one.
@@ -74,34 +56,8 @@ impl Admin {
         self.context.silence().unwrap_or_else(|| self.context.started.elapsed())
     }
 
-    /// Refuses requests with `reason` while this node belongs to `cluster_id`. Returns whether the reason changed.
-    pub(crate) fn refuse_requests(
-        &self,
-        cause: Cause,
-        cluster_id: ClusterId,
-        reason: String,
-    ) -> bool {
-        self.context.hindrance.refuse(cause, cluster_id, reason)
-    }
-
-    /// Undoes [`Admin::refuse_requests`]. Returns whether a reason was set.
-    pub(crate) fn end_refusal(&self, cause: Cause) -> bool {
-        self.context.hindrance.withdraw(cause)
-    }
-
     /// Returns whether this node is about to start Raft, or Raft has not reported its members yet.
     pub(crate) fn is_starting(&self) -> bool {
-        self.has_cluster() && self.participates() && self.members().is_empty()
-    }
-
-    /// Sets or clears the reason why the last join request failed, which a node without a cluster reports to clients.
-    pub(crate) fn set_join_failure(&self, reason: Option<String>) {
-        self.context.reach.note_refusal(reason);
-    }
-
-    /// Sleeps briefly before a retry. Returns `false` immediately if that would pass `deadline` or the node has shut
-    /// down.
-    pub(crate) async fn pause(&self, deadline: Instant) -> bool {
-        self.context.pause(deadline).await
+        self.has_cluster() && self.context.takes_part() && self.members().is_empty()
     }
 }
