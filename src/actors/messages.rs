@@ -216,7 +216,8 @@ pub struct ReadView {
 }
 
 /// The Raft role of a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     Leader,
@@ -228,12 +229,7 @@ pub enum Role {
 impl Role {
     /// Returns the name that clients see.
     pub fn name(self) -> &'static str {
-        match self {
-            Role::Leader => "leader",
-            Role::Follower => "follower",
-            Role::Candidate => "candidate",
-            Role::Learner => "learner",
-        }
+        self.into()
     }
 }
 

@@ -1,6 +1,5 @@
 //! The settings of the continuous backup.
 
-use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
@@ -42,11 +41,12 @@ impl Default for BackupSettings {
 }
 
 /// A directory, or a path in a bucket: `s3://`, `gs://` or `az://`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub struct BackupLocation(pub(crate) Place);
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub(crate) enum Place {
+    #[display("{}", _0.display())]
     Directory(PathBuf),
     Bucket(Url),
 }
@@ -101,14 +101,5 @@ fn parse_url(input: &str) -> Result<Url, String> {
         Ok(url) if url.username().is_empty() && url.password().is_none() => Ok(url),
         Err(error) if !input.contains('@') => Err(format!("is not a valid URL: {error}")),
         _ => Err("contains credentials; give them in the provider's variables, such as AWS_SECRET_ACCESS_KEY".into()),
-    }
-}
-
-impl fmt::Display for BackupLocation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0 {
-            Place::Directory(path) => path.display().fmt(f),
-            Place::Bucket(url) => url.fmt(f),
-        }
     }
 }

@@ -23,14 +23,14 @@ pub enum StorageError {
     /// The bytes read from disk differ from those that were written.
     #[error(
         "{file}: corruption detected, the file is damaged at byte {offset}: expected {expected}, found \
-         {found}; check the disk, then remove the node's data directory and let it rejoin, or restore a backup"
+         {found}; check the disk, then move this file's directory away and let the node rejoin, or restore a backup"
     )]
     Corrupt { file: String, offset: u64, expected: String, found: String },
 
     /// Neither meta page is valid, so no root is known. `first` and `second` describe what is wrong with each.
     #[error(
         "{file}: corruption detected, both meta pages are damaged ({first}; {second}); check the disk, then \
-         remove the node's data directory and let it rejoin, or restore a backup"
+         move this file's directory away and let the node rejoin, or restore a backup"
     )]
     NoMeta { file: String, first: String, second: String },
 

@@ -63,7 +63,7 @@ impl NodeFile {
             LOG_OWNER => NodeFile::LogOwner,
             _ if log_suffix == Some("seg") => NodeFile::Segment,
             _ if log_suffix == Some("spare") => NodeFile::Spare,
-            _ if name.starts_with(INCOMING_PREFIX) => NodeFile::Incoming,
+            _ if name.starts_with(INCOMING_PREFIX) && name.ends_with(".db") => NodeFile::Incoming,
             _ if name.strip_prefix("rocks-").is_some_and(is_number) => NodeFile::RocksDirectory,
             _ if Marker::ALL.iter().any(|marker| marker.name() == name) => NodeFile::Marker,
             _ => return None,

@@ -99,4 +99,6 @@ async fn scrub_covers_the_eventual_store() {
             .then_some(())
     })
     .await;
+    let health = node.get("/cluster/health").await.text();
+    assert!(health.contains("The eventual store on node1 has corrupt data"), "{health}");
 }

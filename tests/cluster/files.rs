@@ -41,9 +41,12 @@ async fn confirmed_nodes_start_with_a_log_directory_and_leave_only_known_files()
         collect_names(&data_dir, &mut names);
         let log_dir = format!("{data_dir}-log");
         let flag = format!("--set=storage.log_dir={log_dir}");
+        let notes = format!("{data_dir}/incoming-notes.txt");
+        fs::write(&notes, "of the operator").unwrap();
         let mut node = Node::start_at("node1", &[&flag], data_dir.as_ref()).await;
         assert_eq!(node.get_until(200, "/kv/owner").await.text(), "ada");
         node.kill();
+        fs::remove_file(notes).expect("the node has left the file alone");
         let marker = fs::read_to_string(format!("{log_dir}/recovered")).unwrap();
         assert!(!marker.contains("undecided") && !marker.contains("provisional"), "{marker}");
         collect_names(&data_dir, &mut names);

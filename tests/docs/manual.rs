@@ -152,9 +152,7 @@ fn error_codes_are_documented_with_their_status() {
     let source = include_str!("../../src/http/error/code.rs");
     let codes: Vec<(&str, &str)> = source
         .lines()
-        .filter_map(|line| {
-            line.trim().strip_prefix("Code::")?.split_once("=> (")?.1.split_once(", \"")
-        })
+        .filter_map(|line| line.split_once('(')?.1.split_once(", \""))
         .map(|(status, rest)| (status, rest.split_once('"').expect(rest).0))
         .collect();
     assert!(codes.len() > 20, "the table of codes was not found: {codes:?}");

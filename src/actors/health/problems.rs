@@ -159,9 +159,14 @@ impl Problems {
         }
         if report.is_corrupt {
             let remedy = "Check its disk. If other members are healthy and do not replace its data, stop it, move its \
-                data directory away and let it rejoin. If its files were only misplaced, put them back and start it \
-                once with `membership.replace_damaged: false`. Otherwise recover from an intact member, or restore a backup.";
+                data directory (for an eventual store, only the folder `eventual`) away and let it rejoin. If its files \
+                were only misplaced, put them back and start it once with `membership.replace_damaged: false`. \
+                Otherwise recover from an intact member, or restore a backup.";
             add(Code::Corruption, Warning, format!("{name} has corrupt data"), remedy);
+        }
+        if report.is_eventual_store_corrupt {
+            let detail = format!("The eventual store on {name} has corrupt data");
+            add(Code::Corruption, Warning, detail, "`conuresh --eventual doctor` has the remedy.");
         }
         let remedy = "Renew it, for example with `conure-db cert node NAME HOST --force`, and replace the files. The node reloads them.";
         match report.certificate_seconds {

@@ -42,7 +42,6 @@ impl Handler<SelfJoin> for MembershipActor {
         Box::pin(async move {
             shared.check_admission(&request, access).await?;
             let SelfJoin { caller, voter, asked_by, .. } = request;
-
             // `membership.rejoin` readmits an empty node, but does not choose its role.
             let is_empty = asked_by == AskedBy::Operator && !caller.cluster_id.is_some();
             let asked_by = if is_empty { AskedBy::Node } else { asked_by };
@@ -65,7 +64,8 @@ impl Shared {
             return Ok(());
         }
         // The first user, or the removal, may be a moment old.
-        self.admin.catch_up(Instant::now() + CHANGE_TIMEOUT).await?;
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        self.admin.catch_up(deadline).await?;
         let is_known =
             was_invited || has_member(&|it| it.name == *name || it.raft_addr == *raft_addr);
         if !is_known && request.is_initial && request.asked_by != AskedBy::Operator {
@@ -85,6 +85,12 @@ impl Shared {
             let is_open = access.is_some_and(|access| access.borrow().is_open());
             if is_open || !context.peers.dialer().secret.present().is_empty() {
                 return Ok(());
+            }
+            // Such a node asks in order to learn whether it was removed (`removal_check.rs`), and `join` would have told it.
+            if was_invited && self.admin.was_removed(*node_id, deadline).await? {
+                let PeerInfo { name, raft_addr, http_addr, node_id, .. } = request.caller.clone();
+                let member = Member { node_id, name, raft_addr, http_addr, voter: false };
+                self.admin.notify_removed(&member).await;
             }
             format!(
                 "the cluster requires authentication; set a cluster secret on all nodes, or add {name} with `conuresh join`"

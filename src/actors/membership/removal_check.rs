@@ -9,7 +9,6 @@
 //! through its seeds and through the members in its log.
 
 use std::collections::BTreeSet;
-
 use std::time::Duration;
 
 use actix::Recipient;

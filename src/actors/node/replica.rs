@@ -103,11 +103,10 @@ impl Node {
         self.replica = Some(replica);
     }
 
-    /// Includes the backup of an eventually consistent store in the health of this node's cluster.
+    /// Includes the backup and any corruption of an eventually consistent store in the health of this node's cluster.
     #[doc(hidden)]
     pub fn report_on_eventual_store(&self, store: &Node) {
-        *self.context.node().backup.eventual_status.lock() =
-            store.context.node().backup.status.clone();
+        *self.context.node().eventual_store.lock() = Arc::downgrade(&store.context);
     }
 
     /// Returns the recipients of the replica actor that are not in the gateway, or `None` before

@@ -41,9 +41,7 @@ impl Node {
         node.set_quota(start.quota_bytes);
         node.fix_history_limits(start.has_fixed_history_changes, start.has_fixed_history_bytes);
         node.start_scrub(start.scrub_bytes_per_second);
-        if let Some(check) = start.start_check {
-            node.set_start_check(check);
-        }
+
         if start.admits_nodes_without_secret {
             node.admit_nodes_without_secret();
         }

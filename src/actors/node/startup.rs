@@ -33,7 +33,7 @@ use crate::actors::raft::freshness::Freshness;
 use crate::actors::raft::members::admin::Admin;
 use crate::actors::raft::members::bootstrap::{BootstrapCluster, RootPassword};
 use crate::actors::raft::members::not_ready::NotReadyReason;
-use crate::actors::raft::parts::{Backup, Disks, NodeParts};
+use crate::actors::raft::parts::{Backup, Disks, NodeParts, Restart};
 use crate::actors::raft::read::rounds::Rounds;
 use crate::actors::raft::replication::peers::Peers;
 use crate::actors::raft::replication::reachability::Reachability;
@@ -48,6 +48,7 @@ use crate::actors::watch::WatchActor;
 use crate::storage::identity::Identity;
 use crate::storage::kv::{Kv, KvReader};
 use crate::storage::log::{Log, LogWriter};
+use crate::sync::Mutex;
 
 /// The size of the full-disk reserve, in log segments: one for deletes to fill, and one for either the next segment or
 /// the checkpoint that allows segments to be purged.
@@ -97,6 +98,7 @@ impl Node {
                 .root_password_hash
                 .clone()
                 .map(|hash| RootPassword { hash, access }),
+            restart: Restart { check: Mutex::new(start.start_check.clone()), ..Restart::default() },
             fatal_cause: startup.fatal_cause.clone(),
             ..NodeParts::default()
         });

@@ -6,8 +6,8 @@ mod disks;
 mod log_hold;
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -44,6 +44,8 @@ pub(crate) struct NodeParts {
     pub root_password: Option<RootPassword>,
     pub fatal_cause: FatalCause,
     pub relay_handler: HandlerSlot,
+    /// The node of the eventually consistent store that runs alongside this one, and starts after it.
+    pub eventual_store: Mutex<Weak<Context>>,
 }
 
 /// The other clusters that this node has found after a recovery or the loss of its disk.

@@ -61,6 +61,7 @@ pub(crate) struct Report {
     pub standby_backup: Option<BackupStatus>,
     /// The state of the backup of the eventually consistent store that runs alongside it.
     pub eventual_backup: Option<BackupStatus>,
+    pub is_eventual_store_corrupt: bool,
     pub key_id: Option<String>,
     /// The time left by its own clock. Negative once a certificate has expired.
     pub certificate_seconds: Option<i64>,
@@ -126,12 +127,15 @@ impl Context {
     /// Tests this node's disks, and describes the node. Takes at most [`PROBE_TIMEOUT`].
     pub(crate) async fn report(self: &Arc<Self>) -> Report {
         let node = self.node();
-        let (probe, store_disk_error, leadership) = tokio::join!(biased; node.disks.probe_log(), node.disks.probe_store(&self.space.disk), self.report_as_leader());
-        let (status, stall) = (self.status(), self.node().stalls.own());
+        let store_probe = node.disks.probe_store(&self.space.disk);
+        let (probe, store_disk_error, leadership) =
+            tokio::join!(biased; node.disks.probe_log(), store_probe, self.report_as_leader());
+        let (status, stall) = (self.status(), node.stalls.own());
         let (quota, cluster_id) = (&self.space.quota, self.identity.borrow().cluster_id);
         let seconds_until =
             |at: u64| (at > 0).then(|| at as i64 - (self.clock.unix_ms() / 1_000) as i64);
         let backup = node.backup.status.lock().clone();
+        let eventual = node.eventual_store.lock().upgrade();
         let old_members = node.recovery.findings.borrow().old_members();
         let is_recovery_provisional = node.recovery.findings.borrow().is_provisional;
         Report {
@@ -161,7 +165,10 @@ impl Context {
             backup_writer: node.backup.writer,
             standby_backup: backup.filter(|it| matches!(it.state, BackupState::Standby)),
             key_id: node.backup.key_id.clone(),
-            eventual_backup: node.backup.eventual_status.lock().lock().clone(),
+            eventual_backup: eventual
+                .as_ref()
+                .and_then(|it| it.node().backup.status.lock().clone()),
+            is_eventual_store_corrupt: eventual.is_some_and(|it| it.is_damaged()),
             certificate_seconds: seconds_until(self.metrics.tls_expires_seconds.get()),
             is_open_despite_password: self.hindrance.backlog() == Backlog::Nothing
                 && node.root_password.as_ref().is_some_and(|it| it.access.borrow().is_open()),

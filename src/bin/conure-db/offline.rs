@@ -99,23 +99,18 @@ pub enum Verdict {
 }
 
 /// An error that prevented a verdict.
-#[derive(Debug)]
+#[derive(Debug, derive_more::From)]
 pub enum Failure {
     /// The directory cannot be opened, or does not contain the requested item.
     CannotOpen(String),
     /// Writing to standard output failed.
+    #[from]
     Output(io::Error),
 }
 
 impl Failure {
     pub fn cannot_open(error: impl fmt::Display) -> Failure {
         Failure::CannotOpen(error.to_string())
-    }
-}
-
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Failure {
-        Failure::Output(error)
     }
 }
 

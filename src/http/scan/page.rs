@@ -42,7 +42,9 @@ pub struct Page {
 }
 
 /// The reason why a page could not be built.
+#[derive(derive_more::From)]
 pub enum PageError {
+    #[from]
     Node(RequestError),
     Refused(Problem),
 }
@@ -59,12 +61,6 @@ impl PageError {
 impl From<Refusal> for PageError {
     fn from(refusal: Refusal) -> PageError {
         PageError::Refused(refusal.into())
-    }
-}
-
-impl From<RequestError> for PageError {
-    fn from(error: RequestError) -> PageError {
-        PageError::Node(error)
     }
 }
 

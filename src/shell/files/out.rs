@@ -151,10 +151,15 @@ impl OpenFile {
             (synced, Some(final_path)) => {
                 synced?;
                 fs::rename(&self.path, final_path)?;
-                // A directory that cannot be read or synced still has the complete file.
                 let directory = std::path::absolute(final_path)?.with_file_name("");
                 self.final_path = None;
-                let _ = File::open(directory).and_then(|directory| directory.sync_all());
+                // The directory may be unreadable, or on a network share that cannot sync it.
+                let harmless =
+                    [ErrorKind::PermissionDenied, ErrorKind::Unsupported, ErrorKind::InvalidInput];
+                match File::open(directory).and_then(|directory| directory.sync_all()) {
+                    Err(error) if harmless.contains(&error.kind()) => {}
+                    synced => synced?,
+                }
             }
         }
         Ok(())

@@ -9,7 +9,7 @@ use crate::storage::disk::Disk;
 use crate::storage::engine::Store;
 use crate::storage::error::StorageError;
 use crate::storage::kv::{self, KvSnapshot};
-use crate::storage::node_file::INCOMING_PREFIX;
+use crate::storage::node_file::{INCOMING_PREFIX, NodeFile};
 use crate::storage::store::StoreOptions;
 
 /// Dirty bytes after which a checkpoint is written, so that memory stays bounded.
@@ -131,7 +131,7 @@ pub fn remove_temp_files(disk: &dyn Disk) -> Result<(), StorageError> {
         source,
     };
     for name in disk.list().map_err(io)? {
-        if name.starts_with(INCOMING_PREFIX) {
+        if NodeFile::from_any_name(&name) == Some(NodeFile::Incoming) {
             disk.remove(&name).map_err(io)?;
         }
     }

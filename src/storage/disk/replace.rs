@@ -50,9 +50,9 @@ pub(super) fn replace_path_with(
     fs::remove_file(&new_path).or_else(ignore(ErrorKind::NotFound))?;
     create(&new_path)?;
     fs::rename(&new_path, &path)?;
-    // Certificates may be written to a network share, which cannot sync a directory.
-    let directory = File::open(path.parent().unwrap_or(&path))?;
-    sync_directory(&directory).or_else(ignore(ErrorKind::Unsupported))
+    // Certificates may be written to a network share, which cannot sync a directory, or to a directory that cannot be read.
+    let synced = File::open(path.parent().unwrap_or(&path)).and_then(|it| sync_directory(&it));
+    synced.or_else(ignore(ErrorKind::Unsupported)).or_else(ignore(ErrorKind::PermissionDenied))
 }
 
 fn ignore(kind: ErrorKind) -> impl Fn(io::Error) -> io::Result<()> {

@@ -26,7 +26,8 @@ pub const FIXED_BYTES: usize = 1 + 2;
 const MAX_HEAD_BYTES: usize = 255;
 
 /// The kind of a change to a key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum ChangeKind {
     Put,
     Delete,
@@ -36,11 +37,7 @@ pub enum ChangeKind {
 impl ChangeKind {
     /// Returns the name that clients see.
     pub fn name(self) -> &'static str {
-        match self {
-            ChangeKind::Put => "put",
-            ChangeKind::Delete => "delete",
-            ChangeKind::Expire => "expire",
-        }
+        self.into()
     }
 }
 

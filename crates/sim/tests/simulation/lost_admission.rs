@@ -6,11 +6,11 @@ use conure_simulation::client::{join_request, members, remove, status, wait_for,
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
 use conuredb::actors::messages::Join;
-use conuredb::actors::node::NodeOptions;
+use conuredb::actors::node::{NodeOptions, Secret};
 use conuredb::types::AskedBy;
 use tokio::time::{sleep, timeout};
 
-use super::{NAMES, isolate, set_round_trip, start_with_default_timeouts};
+use super::{NAMES, isolate, set_round_trip, start_customized};
 
 async fn lists_n4(world: &World, node: &str) -> bool {
     members(world, node).await.unwrap_or_default().iter().any(|member| member.name == "n4")
@@ -23,15 +23,33 @@ enum Applicant {
     Node,
     /// An operator, who adds it as a learner. It has no seeds.
     Operator,
+    /// The same, in a cluster that has no secret, and whose HTTP API is closed to the node.
+    OperatorWithLogin,
+}
+
+impl Applicant {
+    fn options(self, name: &str, seeds: &[&str]) -> NodeOptions {
+        let mut options = options(name, seeds);
+        if matches!(self, Applicant::OperatorWithLogin) {
+            options.secret = Secret::default();
+            if name != "n4" {
+                options.http_advertise_addr = format!("closed-{name}:8081");
+            }
+        }
+        options
+    }
 }
 
 async fn start_n4(world: &World, applicant: Applicant) {
     let seeds: &[&str] = match applicant {
         Applicant::Node => &NAMES,
-        Applicant::Operator => &[],
+        Applicant::Operator | Applicant::OperatorWithLogin => &[],
     };
-    world.try_start("n4", NodeOptions { founds: false, ..options("n4", seeds) }).await.unwrap();
-    if matches!(applicant, Applicant::Operator) {
+    world
+        .try_start("n4", NodeOptions { founds: false, ..applicant.options("n4", seeds) })
+        .await
+        .unwrap();
+    if seeds.is_empty() {
         let join = Join { voter: false, ..join_request("n4", AskedBy::Operator) };
         world.gateway("n1").unwrap().join.do_send(join);
     }
@@ -39,7 +57,7 @@ async fn start_n4(world: &World, applicant: Applicant) {
 
 /// Lets n4 join, and returns while only n4 and the leader, n1, have stored its admission.
 async fn begin_admission(world: &World, applicant: Applicant) {
-    start_with_default_timeouts(world, &NAMES).await;
+    start_customized(world, &NAMES, |name, seeds| applicant.options(name, seeds)).await;
     set_round_trip(world, &NAMES, Duration::from_millis(200));
     world.network.reset("n1", "n2");
     world.network.reset("n1", "n3");
@@ -95,6 +113,11 @@ fn learner_without_seeds_does_not_take_a_lost_admission_for_a_removal() {
 #[test]
 fn node_stays_out_if_it_was_removed_before_it_saw_its_admission_committed() {
     [Applicant::Node, Applicant::Operator].into_iter().for_each(assert_removal_is_final);
+}
+
+#[test]
+fn node_that_may_not_join_by_itself_learns_of_such_a_removal_too() {
+    assert_removal_is_final(Applicant::OperatorWithLogin);
 }
 
 fn assert_removal_is_final(applicant: Applicant) {

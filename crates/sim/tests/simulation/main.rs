@@ -72,6 +72,15 @@ async fn start_three_nodes(world: &World) {
 
 /// Starts a cluster with the default timeouts of a real node. `n1` leads it.
 async fn start_with_default_timeouts(world: &World, names: &[&str]) {
+    start_customized(world, names, options).await;
+}
+
+/// Works like [`start_with_default_timeouts`]. `options` gets the name and the seeds of each node.
+async fn start_customized(
+    world: &World,
+    names: &[&str],
+    options: impl Fn(&str, &[&str]) -> NodeOptions,
+) {
     for (number, name) in names.iter().enumerate() {
         let defaults = options(name, &names[..number.min(1)]);
         let options = NodeOptions { timing: with_default_timeouts(defaults.timing), ..defaults };

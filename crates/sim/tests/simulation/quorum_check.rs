@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use conure_simulation::client::{members, put, remove, transfer};
 use conure_simulation::world::World;
-use conuredb::actors::messages::RequestError;
+use conuredb::actors::messages::{Remove, RequestError};
 use conuredb::api::health::Verdict;
 use tokio::time::{Instant, sleep};
 
@@ -85,16 +85,17 @@ fn removal_is_refused_if_it_would_stop_puts() {
 fn verdict_needs_both_majorities_during_joint_consensus() {
     World::run(1, async |world| {
         let all = ["n1", "n2", "n3", "n4"];
-        start_with_default_timeouts(&world, &all[..3]).await;
+        start_with_default_timeouts(&world, &all).await;
         set_round_trip(&world, &all, Duration::from_millis(100));
-        world.start("n4", &["n1"]).await;
-        let is_joint = async || {
-            let has_four_voters = world.metrics("n1").unwrap().voters.get() == 4;
-            has_four_voters
-                && !members(&world, "n1").await.unwrap().iter().all(|member| member.voter)
-        };
-        while !is_joint().await {
-            assert!(world.elapsed() < Duration::from_secs(60), "n4 was not promoted");
+        for name in &all[1..] {
+            world.network.reset("n1", name);
+        }
+        sleep(Duration::from_secs(5)).await;
+        let removal = Remove { name: "n4".into(), timeout: Duration::from_secs(10), trace: None };
+        world.gateway("n1").unwrap().remove.do_send(removal);
+        // The old voters include n4, and the new ones do not.
+        while members(&world, "n1").await.unwrap().iter().all(|member| member.voter) {
+            assert!(world.elapsed() < Duration::from_secs(60), "the removal did not begin");
             sleep(Duration::from_millis(1)).await;
         }
         world.kill("n3");

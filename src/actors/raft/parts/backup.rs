@@ -1,7 +1,6 @@
 //! The state of a node's continuous backup that others than its uploader read.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use super::log_hold::LogHold;
 use crate::actors::backup::BackupOptions;
@@ -22,15 +21,11 @@ pub(crate) struct Backup {
     /// The random number in the names of all timelines of this process. `None` without a location.
     pub writer: Option<u32>,
     pub log_hold: LogHold,
-    pub status: SharedStatus,
-    /// The status of the eventually consistent store that runs alongside this node, which starts later.
-    pub eventual_status: Mutex<SharedStatus>,
+    /// The status that the uploader has last published.
+    pub status: Mutex<Option<BackupStatus>>,
     /// The writers of the members, newest first.
     known_writers: Mutex<VecDeque<u32>>,
 }
-
-/// The status that an uploader has last published.
-type SharedStatus = Arc<Mutex<Option<BackupStatus>>>;
 
 impl Backup {
     pub fn new(keys: &Keyring, options: Option<&BackupOptions>, random: &dyn Random) -> Backup {

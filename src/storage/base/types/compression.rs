@@ -1,7 +1,8 @@
 //! The setting for the compression of stored values.
 
 /// The compression of the values that a node writes. Every node can read all forms, so the members of a cluster may differ.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 #[non_exhaustive]
 pub enum Compression {
     /// Values are not compressed.
@@ -20,10 +21,6 @@ impl Compression {
 
     /// Returns the name in the configuration.
     pub fn name(self) -> &'static str {
-        match self {
-            Compression::Off => "off",
-            Compression::Value => "value",
-            Compression::Dictionary => "dictionary",
-        }
+        self.into()
     }
 }

@@ -24,7 +24,7 @@ impl Admin {
 
     /// Returns whether this node has bootstrapped a cluster or was invited to one.
     pub(crate) fn has_cluster(&self) -> bool {
-        self.context.identity.borrow().cluster_id.is_some()
+        self.cluster_id().is_some()
     }
 
     /// Returns whether this node bootstrapped its cluster.
