@@ -127,6 +127,10 @@ fn assert_removal_is_final(applicant: Applicant) {
         sleep(Duration::from_secs(10)).await;
         remove(&world, "n1", "n4").await.unwrap();
         sleep(Duration::from_secs(30)).await;
+        // Otherwise the leader's notification would still arrive.
+        for name in NAMES {
+            world.network.reset(name, "n4");
+        }
         world.network.heal();
         wait_for(&world, "n4 to learn of its removal", async |world| {
             let reasons = status(world, "n4").await?.not_ready;
