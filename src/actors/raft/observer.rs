@@ -14,8 +14,6 @@ use crate::types::NodeId;
 pub enum Event {
     /// Raft starts with this stored term. `last_index` is the last entry in the log or the store.
     Started { term: u64, last_index: Option<u64>, has_lease_reads: bool },
-    /// The node starts, but may not run Raft. It still answers the queries of other members.
-    StartedWithoutRaft,
     /// The node tells the leader of `term` that its log is durable up to `index`.
     Acknowledged { term: u64, index: u64 },
     /// The node promises the leader of `term` to help elect no other.
@@ -34,6 +32,8 @@ pub enum Event {
     ConfirmedRead { term: u64 },
     /// The node takes a read index from its lease.
     LeaseRead { term: u64 },
+    /// The node starts, but may not run Raft. It still answers the queries of other members.
+    StartedWithoutRaft,
 }
 
 /// A place at which a real node can be held up by its threads or its disk, while its other tasks continue.

@@ -6,7 +6,8 @@ use std::os::unix::fs::symlink;
 
 use tempfile::TempDir;
 
-use crate::storage::disk::{Disk, LOCK_NAME};
+use crate::storage::disk::Disk;
+use crate::storage::node_file::LOCK;
 
 /// Creates a temporary directory that mirrors the subdirectories of `base`, if that is a real directory. It is removed
 /// on drop.
@@ -24,7 +25,7 @@ pub fn to_folders(base: &dyn Disk) -> io::Result<TempDir> {
         for file in fs::read_dir(folder.path())? {
             let file = file?;
             // Skip RocksDB's own lock file, which has the same name as ours.
-            if file.file_name() != LOCK_NAME {
+            if file.file_name() != LOCK {
                 symlink(file.path(), copy.join(file.file_name()))?;
             }
         }
