@@ -21,7 +21,8 @@ async fn write(node: &NodeProcess, numbers: std::ops::Range<u64>) {
         let put = async |number: u64| {
             let value =
                 random_text(number, 40) + &random_text(u64::MAX, 1_000 + number as usize % 3_000);
-            let key = format!("k/{}", number % 400);
+            // The last writes spare half of the keys, which so keep the form of a snapshot even if its checkpoint is old.
+            let key = format!("k/{}", if number < 850 { number % 400 } else { number % 200 });
             client.put(key.as_bytes(), value, conuredb::types::Condition::None).await.unwrap();
         };
         join_all((first..first + 50).map(put)).await;

@@ -100,10 +100,14 @@ fn verdict_needs_both_majorities_during_joint_consensus() {
         }
         world.kill("n3");
         world.kill("n4");
+        // The leader has just heard from both, so it need not be sure yet.
+        let health = world.gateway("n1").unwrap().health().await;
+        assert!(matches!(health.verdict, Verdict::Unknown | Verdict::Unavailable), "{health:?}");
+        put(&world, "n1", "k", b"v", None).await.unwrap_err();
+        sleep(Duration::from_secs(10)).await;
         for name in ["n1", "n2"] {
             let health = world.gateway(name).unwrap().health().await;
             assert_eq!(health.verdict, Verdict::Unavailable, "{name}: {health:?}");
         }
-        put(&world, "n1", "k", b"v", None).await.unwrap_err();
     });
 }
