@@ -16,7 +16,7 @@ async fn lists_n4(world: &World, node: &str) -> bool {
     members(world, node).await.unwrap_or_default().iter().any(|member| member.name == "n4")
 }
 
-/// Who asks for the admission of n4.
+/// The party that requests the admission of n4.
 #[derive(Clone, Copy)]
 enum Applicant {
     /// The node itself, through its seeds.
