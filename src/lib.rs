@@ -84,6 +84,7 @@
 
 pub use conure_client as client;
 pub use conure_client::api;
+use conure_client::progress;
 use conure_storage::sync;
 #[doc(hidden)]
 pub use conure_storage::{codec, eventual, knobs, planted_bugs, text};

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use scopeguard::{ScopeGuard, guard};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::access_control::{self, AuthorizedWrite};
 use super::admission::{MemoryHold, Permit};
@@ -117,6 +117,12 @@ pub async fn write(
     hold: MemoryHold,
 ) -> Result<Outcome, Refusal> {
     trace::record_write(operation.action(), operation.plan().as_ref());
+    // A renewal that has arrived in time must count, although its caller has timed out. Its order does not matter.
+    let (abandoned, is_ordered) = (&state.write_queue.abandoned, !operation.is_renewal());
+    let earlier = abandoned.until_settled(trace::connection()).filter(|_| is_ordered);
+    if let Some(settled) = earlier.map(|settled| Box::pin(timeout_at(deadline, settled))) {
+        trace::time_node_call(settled).await.map_err(|_| explain_unsettled_write(state))?;
+    }
     let entering = state.write_queue.enter(&operation, trace::client, Some(capacity), deadline);
     let permit = trace::time_node_call(entering).await;
     let permit = permit.map_err(|NoPermit| explain_missing_permit(state))?;
@@ -137,7 +143,8 @@ pub async fn write(
             forward,
             trace: trace::id(),
         };
-        let (origin, _caller) = Origin::new(trace::connection());
+        let (origin, _caller) = is_ordered.then(|| abandoned.begin(trace::connection())).unzip();
+        let origin = origin.unwrap_or_else(|| Origin::permanent(trace::connection()));
         let response = state.gateway.write.send_from(origin, message);
         drop(pass);
         let (outcome, returned) = wait(response, timeout, held, outcome_unknown).await?;
@@ -164,6 +171,17 @@ pub async fn write(
                 return Err(RequestError::NotReady { reason }.into());
             }
         }
+    }
+}
+
+/// Returns the error of a write that has waited in vain for one that its connection had abandoned.
+fn explain_unsettled_write(state: &Frontend) -> RequestError {
+    let waiting_for = "an earlier write of this connection, whose outcome is unknown".into();
+    if (state.gateway.state)().has_leader {
+        return RequestError::TimedOut { waiting_for };
+    }
+    RequestError::NoLeader {
+        reason: "an earlier write of this connection is still waiting for one".into(),
     }
 }
 

@@ -13,7 +13,8 @@ use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::time::timeout;
 
 use crate::actors::peer::net::{Incoming, Listener, Network, Stream};
-use crate::config::HttpAddr;
+use crate::client::resolver::Resolver;
+use crate::config::{HostPort, HttpAddr};
 use crate::platform;
 
 /// The listen backlog, which the kernel caps at `net.core.somaxconn`. All clients of a failed node reconnect at once,
@@ -55,9 +56,27 @@ fn listen(socket: Socket, address: SocketAddr) -> io::Result<std::net::TcpListen
 /// address whose packets a firewall drops would block the others for minutes.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// Connects to `host:port`. The name is resolved on every call, and its addresses are tried until one accepts.
+/// Waits for the first lookup of the host in `host:port` or in an HTTP base URL. A connect timeout must start after this.
+pub(super) fn prepare(address: &str) -> BoxFuture<'static, ()> {
+    match address.parse::<HttpAddr>() {
+        Ok(address) => Box::pin(Resolver::system().prepare(&address.at.host)),
+        Err(_) => Box::pin(std::future::ready(())),
+    }
+}
+
+async fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(address) = address.parse() {
+        return Ok(vec![address]);
+    }
+    let HostPort { host, port } = address
+        .parse()
+        .map_err(|why| io::Error::new(io::ErrorKind::InvalidInput, format!("{address}: {why}")))?;
+    Resolver::system().resolve(&host, port).await
+}
+
+/// Connects to `host:port`. The addresses of the name are tried until one accepts.
 pub async fn connect(address: &str) -> io::Result<TcpStream> {
-    let stream = connect_first(lookup_host(address).await?, TcpStream::connect).await?;
+    let stream = connect_first(look_up(address).await?, TcpStream::connect).await?;
     // Requests are small and latency-sensitive, so disable Nagle's algorithm.
     stream.set_nodelay(true)?;
     Ok(stream)
@@ -69,7 +88,7 @@ const MAX_ADDRESSES: usize = 256;
 /// Returns the distinct addresses of `host:port` or of an HTTP base URL, or none if the lookup fails.
 pub(super) async fn resolve(address: String) -> Vec<SocketAddr> {
     let Ok(address) = address.parse::<HttpAddr>() else { return Vec::new() };
-    let found = lookup_host(address.at.to_string()).await;
+    let found = look_up(&address.at.to_string()).await;
     let distinct: BTreeSet<SocketAddr> = found.into_iter().flatten().collect();
     distinct.into_iter().take(MAX_ADDRESSES).collect()
 }
@@ -119,6 +138,10 @@ where
 }
 
 impl Network for TcpNetwork {
+    fn resolve(&self, address: &str) -> BoxFuture<'static, ()> {
+        prepare(address)
+    }
+
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let address = address.to_string();
         Box::pin(async move { Ok(Box::new(connect(&address).await?) as Box<dyn Stream>) })

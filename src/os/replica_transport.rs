@@ -12,10 +12,12 @@ use reqwest::Client;
 use super::net;
 use super::tls::{Tls, no_tls};
 use crate::actors::replica::transport::ReplicaTransport;
+use crate::client::resolver::HttpResolver;
 use crate::codec::MAX_ENCODED_BYTES;
 #[doc(hidden)]
 pub use crate::compat::names::os_replica_transport::*;
 use crate::config::HttpAddr;
+use crate::progress::Progress;
 
 /// The connect timeout. A running node accepts at once.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,11 +48,13 @@ impl HttpTransport {
         http: &Client,
         address: &str,
         request: Bytes,
+        progress: Progress,
     ) -> BoxFuture<'static, Result<Bytes, String>> {
         // An HTTPS address includes its scheme; any other is just `host:port`.
         let scheme = if HttpAddr::is_https(address) { "" } else { self.scheme };
-        let sending = http.post(format!("{scheme}{address}{}", self.path)).body(request).send();
-        Box::pin(async {
+        let url = format!("{scheme}{address}{}", self.path);
+        let sending = http.post(url).body(progress.upload(request)).send();
+        Box::pin(async move {
             // Omit the URL, since callers report the address together with the error.
             let describe = |error: reqwest::Error| root_cause(&error.without_url());
             let mut reply = sending.await.map_err(describe)?;
@@ -61,6 +65,7 @@ impl HttpTransport {
                     return Err("the response exceeds the size limit".into());
                 }
                 body.extend_from_slice(&chunk);
+                progress.note();
             }
             match status.is_success() {
                 true => Ok(body.into()),
@@ -72,7 +77,11 @@ impl HttpTransport {
 
 impl ReplicaTransport for HttpTransport {
     fn ask(&self, address: &str, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
-        self.post(&self.http, address, request)
+        self.exchange(address, None, request, Progress::default())
+    }
+
+    fn prepare(&self, address: &str) -> BoxFuture<'static, ()> {
+        net::prepare(address)
     }
 
     fn resolve(&self, address: &str) -> BoxFuture<'static, Vec<SocketAddr>> {
@@ -93,9 +102,20 @@ impl ReplicaTransport for HttpTransport {
         via: SocketAddr,
         request: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, String>> {
+        self.exchange(address, Some(via), request, Progress::default())
+    }
+
+    fn exchange(
+        &self,
+        address: &str,
+        via: Option<SocketAddr>,
+        request: Bytes,
+        progress: Progress,
+    ) -> BoxFuture<'static, Result<Bytes, String>> {
+        let Some(via) = via else { return self.post(&self.http, address, request, progress) };
         let parsed = address.parse::<HttpAddr>().map_err(|error| error.to_string());
         match parsed.and_then(|it| client(self.tls.as_ref(), Some((&it.at.host, via)))) {
-            Ok(http) => self.post(&http, address, request),
+            Ok(http) => self.post(&http, address, request, progress),
             Err(reason) => Box::pin(std::future::ready(Err(reason))),
         }
     }
@@ -110,6 +130,7 @@ fn client(
     let mut http = Client::builder()
         .http1_only()
         .connect_timeout(CONNECT_TIMEOUT)
+        .dns_resolver(Arc::new(HttpResolver::default()))
         .tcp_nodelay(true)
         .no_proxy();
     if let Some((host, via)) = resolved_host {

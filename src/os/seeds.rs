@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
-use tokio::time::timeout;
 
 use super::tls::Tls;
 use super::{OsClock, net};
@@ -69,6 +68,11 @@ impl HttpSeeds {
     }
 }
 
+/// Returns the seed in a target.
+fn node_of(target: &str) -> &str {
+    target.split_once(VIA).map_or(target, |(node, _)| node)
+}
+
 impl Seeds for HttpSeeds {
     fn join(
         &self,
@@ -91,8 +95,10 @@ impl Seeds for HttpSeeds {
             nonvoter: !voter,
             asked_by,
         };
+        let lookup = net::prepare(node_of(seed));
         Box::pin(async move {
             let client = client?;
+            lookup.await;
             // A failed status request is ignored: a listener that serves only the bare-key API has no status.
             if (is_new || may_be_this_node)
                 && let Ok(status) = client.status().await
@@ -125,16 +131,17 @@ impl Seeds for HttpSeeds {
     fn resolve(&self, seed: &str) -> BoxFuture<'static, Vec<(IpAddr, String)>> {
         let seed = seed.to_owned();
         Box::pin(async move {
-            let found = timeout(SEED_TIMEOUT, net::resolve(seed.clone())).await.unwrap_or_default();
+            let found = net::resolve(seed.clone()).await;
             let target = |via: &SocketAddr| (via.ip(), format!("{seed}{VIA}{via}"));
             if found.len() > 1 { found.iter().map(target).collect() } else { Vec::new() }
         })
     }
 
     fn cluster(&self, address: &str) -> BoxFuture<'static, Result<Option<Cluster>, String>> {
-        let client = self.client_for(address);
+        let (client, lookup) = (self.client_for(address), net::prepare(node_of(address)));
         Box::pin(async move {
             let client = client?;
+            lookup.await;
             let status = client.status().await.map_err(|error| error.to_string())?;
             if status.cluster_id.is_none_or(|id| id.is_empty()) {
                 return Ok(None);

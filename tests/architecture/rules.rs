@@ -25,6 +25,7 @@ pub const BASE_LAYER: &[&str] = &[
     "logs",
     "planted_bugs",
     "platform",
+    "progress",
     "proof",
     "sync",
     "threads",
@@ -120,12 +121,14 @@ const CONFINED_CRATES: &[ConfinedCrate] = &[
     },
     ConfinedCrate {
         prefix: "tokio",
-        modules: &["actors", "frontend", "http", "etcd", "client", "shell", "os", "bin"],
-        reason: "storage and the base layer are synchronous",
+        modules: &[
+            "actors", "frontend", "http", "etcd", "client", "shell", "os", "bin", "progress",
+        ],
+        reason: "storage and the base layer are synchronous, apart from the timeouts of `progress`",
     },
     ConfinedCrate {
         prefix: "reqwest",
-        modules: &["client", "os::replica_transport"],
+        modules: &["client", "progress", "os::replica_transport"],
         reason: "there is one HTTP client with one retry policy; requests between nodes are retried by their actor",
     },
     ConfinedCrate {

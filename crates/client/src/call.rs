@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 
 use super::error::{Applied, ClientError, Problem, TRANSIENT_STATUSES};
 use super::kv::Value;
+use super::progress::Progress;
 use super::servers::base_url;
 use crate::addr::HttpAddr;
 use crate::compat::fallbacks;
@@ -198,6 +199,7 @@ impl Failure {
 pub async fn read_body(
     mut response: reqwest::Response,
     limit_bytes: usize,
+    progress: &Progress,
 ) -> Result<Option<Bytes>, reqwest::Error> {
     if response.content_length().is_some_and(|len_bytes| len_bytes > limit_bytes as u64) {
         return Ok(None);
@@ -208,6 +210,7 @@ pub async fn read_body(
             return Ok(None);
         }
         body.extend_from_slice(&chunk);
+        progress.note();
     }
     Ok(Some(body.freeze()))
 }

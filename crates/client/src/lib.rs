@@ -119,8 +119,13 @@ mod modify;
 mod observe;
 mod page;
 mod past;
+#[doc(hidden)]
+pub mod progress;
 mod queue;
 mod replicas;
+#[doc(hidden)]
+pub mod resolver;
+mod round;
 mod servers;
 mod sessions;
 mod stream;
@@ -203,10 +208,10 @@ pub struct ClientOptions {
     pub seed: u128,
     /// The timeout of one operation, including all retries. Defaults to 15 s.
     pub timeout: Duration,
-    /// The timeout of one attempt. The default of 7 s exceeds the server's `timeouts.write` (5 s), so that a slow write
-    /// gets the server's 504 instead of a closed connection.
+    /// The time for which an attempt may neither send nor receive anything. The default of 7 s exceeds the server's
+    /// `timeouts.write` (5 s), so that a slow write gets the server's 504 instead of a closed connection.
     pub attempt_timeout: Duration,
-    /// The timeout for establishing a connection. Defaults to 1 s.
+    /// The timeout for establishing a connection, after the host name has been looked up. Defaults to 1 s.
     pub connect_timeout: Duration,
     /// The connection retry timeout: how long to keep retrying while no server accepts a connection and no attempt can
     /// have been applied. Use the value of `timeout` (the default) to survive a node restart, or less to fail fast in
@@ -259,6 +264,8 @@ pub struct Client {
 struct Shared {
     http: reqwest::Client,
     servers: servers::Servers,
+    /// The host names that need no lookup, in lower case.
+    resolved_hosts: Vec<String>,
     probes: liveness::Probes,
     admission: admission::Admission,
     sessions: sessions::SessionPool,
@@ -300,6 +307,7 @@ impl Client {
             // Redirects are followed by `transport`, which keeps method, body and headers.
             .redirect(Policy::none())
             .no_proxy()
+            .dns_resolver(Arc::new(resolver::HttpResolver))
             .tcp_nodelay(true)
             .connect_timeout(options.connect_timeout)
             .build()
@@ -311,6 +319,7 @@ impl Client {
             shared: Arc::new(Shared {
                 http,
                 servers,
+                resolved_hosts: hosts.iter().map(|(host, _)| host.to_ascii_lowercase()).collect(),
                 probes: liveness::Probes::default(),
                 admission: admission::Admission::new(),
                 sessions: sessions::SessionPool::new(options.seed),

@@ -18,10 +18,11 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH};
-use reqwest::{Method, RequestBuilder, Response};
+use reqwest::{Method, RequestBuilder, Response, Url};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::call::{
@@ -29,6 +30,9 @@ use super::call::{
 };
 use super::error::{Applied, ClientError};
 use super::liveness::{REQUEST_PROBE_INTERVAL, STREAM_PROBE_INTERVAL};
+use super::progress::Progress;
+use super::resolver::Resolver;
+use super::round::Round;
 use super::{Client, Members};
 use crate::api::cluster::{REQUIRE_HEADER, REQUIRE_MEMBER};
 
@@ -48,96 +52,6 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The connection of a stream must be replaced.
 pub struct StreamLost;
 
-/// The state of one pass over the server list.
-#[derive(Default)]
-struct Round {
-    number: u32,
-    tried: Vec<String>,
-    redirects: u32,
-    /// The error to report if this is the last round. A failure to connect does not replace an earlier error.
-    error: Option<ClientError>,
-    /// An informative error that preceded `error`, in this or an earlier round: an error response, or else a broken
-    /// connection.
-    earlier_error: Option<ClientError>,
-    /// The error of an attempt that was certainly applied. It outranks all others.
-    applied_error: Option<ClientError>,
-}
-
-fn is_attempt_timeout(error: &ClientError) -> bool {
-    matches!(error, ClientError::Lost { source, .. } if source.is_timeout())
-        || matches!(error, ClientError::Silent { .. })
-}
-
-impl Round {
-    fn add(&mut self, server: String, error: ClientError) {
-        self.tried.push(server);
-        if error.was_applied() {
-            self.applied_error = Some(error);
-            return;
-        }
-        let is_connect_error = matches!(error, ClientError::Unreachable { .. });
-        if !is_connect_error || self.error.is_none() {
-            self.save_informative_error();
-            self.error = Some(error);
-        }
-    }
-
-    fn save_informative_error(&mut self) {
-        let is_refusal = |error: &ClientError| matches!(error, ClientError::Refused { .. });
-        let was_refused = self.earlier_error.as_ref().is_some_and(is_refusal);
-        let is_informative = |error: &ClientError| match error {
-            ClientError::Lost { .. } => !was_refused && !is_attempt_timeout(error),
-            error => is_refusal(error),
-        };
-        if let Some(error) = self.error.take_if(|error| is_informative(error)) {
-            self.earlier_error = Some(error);
-        }
-    }
-
-    fn next(mut self) -> Round {
-        self.save_informative_error();
-        let Round { number, earlier_error, applied_error, .. } = self;
-        Round { number: number + 1, earlier_error, applied_error, ..Round::default() }
-    }
-
-    /// Returns whether no server accepted a connection in this round.
-    fn is_unreachable(&self) -> bool {
-        matches!(self.error, Some(ClientError::Unreachable { .. }))
-    }
-
-    /// Returns the error of a call that ends in the middle of a round, and was certainly not applied.
-    fn into_refusal(mut self) -> ClientError {
-        if self.is_unreachable() && self.earlier_error.is_some() {
-            self.error = self.earlier_error.take();
-        }
-        self.into_error(Applied::No)
-    }
-
-    /// Returns the error of the whole call. `overall_applied` is `Unknown` if any attempt may have been applied.
-    fn into_error(self, overall_applied: Applied) -> ClientError {
-        // If the last attempt timed out, an earlier error is more informative.
-        let timed_out = self.error.as_ref().is_some_and(is_attempt_timeout);
-        let earlier_error = self.earlier_error.filter(|_| timed_out);
-        let mut error =
-            self.applied_error.or(earlier_error).or(self.error).unwrap_or(ClientError::NoServers);
-        match &mut error {
-            ClientError::Unreachable { tried, applied, .. } => {
-                *tried = self.tried;
-                *applied = overall_applied;
-            }
-            // A failed condition (412) is certainly not applied, even after an attempt with an unknown outcome. Had
-            // that attempt been applied, the server would have returned the result recorded under the idempotency key
-            // instead.
-            ClientError::Refused { problem, .. } if problem.status == 412 => {}
-            ClientError::Refused { applied, .. } | ClientError::Lost { applied, .. } => {
-                *applied = overall_applied
-            }
-            _ => {}
-        }
-        error
-    }
-}
-
 impl Client {
     pub(super) async fn call(&self, call: &Call) -> Result<Reply, ClientError> {
         let client = self.until(self.deadline());
@@ -156,7 +70,7 @@ impl Client {
         attempt: impl Fn(String, Instant) -> F,
     ) -> Result<T, ClientError> {
         let (servers, options) = (&self.shared.servers, &self.shared.options);
-        let started = Instant::now();
+        let mut started = Instant::now();
         let deadline = self.deadline();
         let mut server = servers.current();
         let mut round = Round::default();
@@ -165,6 +79,7 @@ impl Client {
             && self.authorization.as_ref().is_some_and(|it| it.starts_with("Basic "));
         let mut slowest_refusal: Option<Duration> = None;
         loop {
+            started += self.wait_for_name(&server, call, deadline).await;
             let sent = Instant::now();
             let result =
                 self.leave_if_silent(&server, call, attempt(server.clone(), deadline)).await;
@@ -229,6 +144,31 @@ impl Client {
         }
     }
 
+    /// Waits for the first lookup of a server's name, which is no part of the attempt. Returns the time that this took.
+    async fn wait_for_name(&self, server: &str, call: &Call, deadline: Instant) -> Duration {
+        let prepare = |server: &str| {
+            let url = Url::parse(server).ok()?;
+            let host = url
+                .domain()
+                .filter(|host| !self.shared.resolved_hosts.iter().any(|it| it == host))?;
+            Some(Resolver::system().prepare(host))
+        };
+        let Some(mut lookup) = prepare(server).map(Box::pin) else { return Duration::ZERO };
+        if (&mut lookup).now_or_never().is_some() {
+            return Duration::ZERO;
+        }
+        // The other names are looked up meanwhile, in case this server is down.
+        let (servers, started) = (self.shared.servers.all(), Instant::now());
+        servers.iter().for_each(|other| drop(prepare(other)));
+        let limit = if servers.len() > 1 { self.attempt_timeout(call) } else { self.timeout() };
+        drop(timeout_at(deadline, timeout(limit, lookup)).await);
+        started.elapsed()
+    }
+
+    fn attempt_timeout(&self, call: &Call) -> Duration {
+        call.attempt_timeout.unwrap_or(self.shared.options.attempt_timeout)
+    }
+
     /// Waits for an attempt. Abandons it if its server is silent, provided that `call` may be sent again.
     async fn leave_if_silent<T>(
         &self,
@@ -239,10 +179,8 @@ impl Client {
         if call.retry != Retry::Always {
             return attempt.await;
         }
-        self.unless_silent(server, REQUEST_PROBE_INTERVAL, attempt).await.unwrap_or_else(|source| {
-            let (server, applied) = (server.to_owned(), call.applied_without_response());
-            Err(Failure::transient(ClientError::Lost { server, source, applied }))
-        })
+        let result = self.unless_silent(server, REQUEST_PROBE_INTERVAL, attempt).await;
+        result.unwrap_or_else(|source| Err(lost(server, call, source)))
     }
 
     /// Waits for the next chunk of a stream, `Ok(None)` at its end. Fails if the connection breaks, its server is
@@ -267,22 +205,31 @@ impl Client {
         call: &Call,
         deadline: Instant,
     ) -> Result<Reply, Failure> {
-        let options = &self.shared.options;
+        let (progress, limit) = (Progress::default(), self.attempt_timeout(call));
         let time_left = deadline.saturating_duration_since(Instant::now());
-        let attempt_timeout = call.attempt_timeout.unwrap_or(options.attempt_timeout);
-        let request = self.request(&server, call).timeout(time_left.min(attempt_timeout));
-        let lost = |source: reqwest::Error| {
-            let server = server.clone();
-            Failure::transient(ClientError::Lost {
-                server,
-                source,
-                applied: call.applied_without_response(),
-            })
-        };
-        let response = check_response(&server, call, request.send().await).await?;
+        let request = self.request(&server, call, &progress).timeout(time_left);
+        let exchange = self.exchange(&server, call, request, &progress);
+        match progress.unless_stalled(limit, exchange).await {
+            Ok(result) => result,
+            Err(stalled) => Err(lost(&server, call, Box::pin(stalled.into_timeout()).await)),
+        }
+    }
+
+    async fn exchange(
+        &self,
+        server: &str,
+        call: &Call,
+        request: RequestBuilder,
+        progress: &Progress,
+    ) -> Result<Reply, Failure> {
+        let response = check_response(server, call, request.send().await).await?;
+        progress.note();
         let headers = response.headers().clone();
-        let limit_bytes = options.max_reply_bytes;
-        match read_body(response, limit_bytes).await.map_err(lost)? {
+        let limit_bytes = self.shared.options.max_reply_bytes;
+        let body = read_body(response, limit_bytes, progress).await;
+        let body = body.map_err(|source| lost(server, call, source))?;
+        let server = server.to_owned();
+        match body {
             Some(body) => Ok(Reply {
                 server,
                 headers,
@@ -298,7 +245,7 @@ impl Client {
     }
 
     /// Builds the request to `server`, without a timeout.
-    pub(super) fn request(&self, server: &str, call: &Call) -> RequestBuilder {
+    fn request(&self, server: &str, call: &Call, progress: &Progress) -> RequestBuilder {
         // The eventually consistent store has the members and the users of its Raft cluster.
         let is_for_cluster = |path: &&str| call.target.starts_with(path);
         let base = server.strip_suffix("/eventual").unwrap_or(server);
@@ -311,7 +258,8 @@ impl Client {
             // reqwest omits `Content-Length` for an empty body, which the server could not distinguish from a missing
             // body.
             let len_bytes = call.body.len();
-            request = request.header(CONTENT_LENGTH, len_bytes).body(call.body.clone());
+            request =
+                request.header(CONTENT_LENGTH, len_bytes).body(progress.upload(call.body.clone()));
         }
         for (name, value) in &call.headers {
             request = request.header(name, value);
@@ -361,8 +309,8 @@ impl Client {
         deadline: Instant,
     ) -> Result<Response, Failure> {
         let after = self.shared.options.attempt_timeout.min(self.timeout());
-        let opening =
-            async { check_response(server, call, self.request(server, call).send().await).await };
+        let request = self.request(server, call, &Progress::default());
+        let opening = async { check_response(server, call, request.send().await).await };
         match timeout_at(deadline.min(Instant::now() + after), opening).await {
             Ok(opened) => opened,
             Err(_) => {
@@ -370,6 +318,12 @@ impl Client {
             }
         }
     }
+}
+
+/// Returns the failure of a request that may have reached its server.
+fn lost(server: &str, call: &Call, source: reqwest::Error) -> Failure {
+    let (server, applied) = (server.to_owned(), call.applied_without_response());
+    Failure::transient(ClientError::Lost { server, source, applied })
 }
 
 /// Returns a 2xx response with its body unread, and converts any other result into a `Failure`.
@@ -384,17 +338,15 @@ async fn check_response(
             source,
             applied: Applied::No,
         }),
-        false => {
-            let (server, applied) = (server.to_owned(), call.applied_without_response());
-            Failure::transient(ClientError::Lost { server, source, applied })
-        }
+        false => lost(server, call, source),
     })?;
     let status = response.status();
     if status.is_success() {
         return Ok(response);
     }
     let headers = response.headers().clone();
-    let body = read_body(response, MAX_PROBLEM_BYTES).await.ok().flatten().unwrap_or_default();
+    let body = read_body(response, MAX_PROBLEM_BYTES, &Progress::default()).await;
+    let body = body.ok().flatten().unwrap_or_default();
     Err(classify_error_response(server, call, status, &headers, &body))
 }
 

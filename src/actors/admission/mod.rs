@@ -6,16 +6,19 @@
 //! * `window`: the limit on the bytes that wait in a connection or in the log;
 //! * `service_time`: the time that a write needs once it has started;
 //! * `shares`: the rule for which clients may use the reserve of an exhausted resource;
-//! * `withdrawals`: forwarded writes whose caller has gone.
+//! * `order`: the wait of a write for those that its connection has abandoned;
+//! * `withdrawals`: the leader's record of such writes.
 
 mod cost;
 mod fair_queue;
+mod order;
 mod service_time;
 mod shares;
 mod window;
 mod withdrawals;
 mod write_queue;
 
+pub(crate) use self::order::Origin;
 pub(crate) use self::shares::{ClientId, ConnectionId, Shares};
-pub(crate) use self::withdrawals::{Origin, Ticket};
+pub(crate) use self::withdrawals::Ticket;
 pub(crate) use self::write_queue::{Capacity, Destination, NoPermit, Transit, WriteQueue};

@@ -1,29 +1,16 @@
-//! The withdrawal of a forwarded write whose caller has gone while the write waits at the leader.
+//! The withdrawal of a forwarded write that its caller has abandoned. The write may wait at the leader, or still be on its way.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::pending;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::oneshot;
 
-use super::ConnectionId;
 use crate::sync::Mutex;
 use crate::types::NodeId;
 
-/// The client of a request. The default stands for this process.
-#[derive(Default)]
-pub(crate) struct Origin {
-    pub connection: ConnectionId,
-    presence: Presence,
-}
-
-#[derive(Default)]
-enum Presence {
-    #[default]
-    Permanent,
-    UntilClosed(oneshot::Receiver<()>),
-    Gone,
-}
+/// The number of withdrawals that a leader remembers. It is several times what the followers can have in flight.
+const MAX_REMEMBERED: usize = 65_536;
 
 /// A forwarded write: its sender, and the number that the sender gave it.
 pub(crate) type Ticket = (NodeId, u64);
@@ -32,49 +19,62 @@ pub(crate) type Ticket = (NodeId, u64);
 pub(crate) struct Withdrawals {
     last_number: AtomicU64,
     waiting: Mutex<BTreeMap<Ticket, oneshot::Sender<()>>>,
+    remembered: Mutex<Remembered>,
 }
 
-impl Origin {
-    /// Returns an origin whose caller counts as gone once the second result is dropped.
-    pub fn new(connection: ConnectionId) -> (Origin, oneshot::Sender<()>) {
-        let (caller, closed) = oneshot::channel();
-        (Origin { connection, presence: Presence::UntilClosed(closed) }, caller)
-    }
-
-    pub async fn until_gone(&mut self) {
-        match &mut self.presence {
-            Presence::Permanent => pending().await,
-            Presence::UntilClosed(closed) => {
-                let _ = closed.await;
-                self.presence = Presence::Gone;
-            }
-            Presence::Gone => {}
-        }
-    }
+#[derive(Default)]
+struct Remembered {
+    tickets: BTreeSet<Ticket>,
+    oldest_first: VecDeque<Ticket>,
 }
 
 impl Withdrawals {
+    /// Numbers this node's writes from a random start, since the leader may remember those of an earlier process.
+    pub fn starting_at(random: u64) -> Withdrawals {
+        Withdrawals { last_number: AtomicU64::new(random), ..Withdrawals::default() }
+    }
+
     /// Returns the number for a write that this node forwards.
     pub fn next_number(&self) -> u64 {
-        self.last_number.fetch_add(1, Ordering::Relaxed) + 1
+        self.last_number.fetch_add(1, Ordering::Relaxed).wrapping_add(1)
     }
 
     /// Resolves when the write is withdrawn. A write without a ticket cannot be.
     pub async fn wait(&self, ticket: Option<Ticket>) {
         let Some(ticket) = ticket else { return pending().await };
+        if self.is_remembered(ticket) {
+            return;
+        }
         let (sender, withdrawn) = oneshot::channel();
         self.waiting.lock().insert(ticket, sender);
         let _entry = scopeguard::guard((), |()| drop(self.waiting.lock().remove(&ticket)));
-        // A member that has restarted may use the number again, which replaces the sender.
+        // A member of an earlier release may use the number again after a restart, which replaces the sender.
         if withdrawn.await.is_err() {
             pending().await
         }
     }
 
-    /// Withdraws a write, unless it has stopped waiting.
+    /// Ends the wait of a write for its permit.
     pub fn withdraw(&self, ticket: Ticket) {
         if let Some(sender) = self.waiting.lock().remove(&ticket) {
             let _ = sender.send(());
         }
+    }
+
+    /// Remembers a withdrawal, in case its write has not arrived yet.
+    pub fn remember(&self, ticket: Ticket) {
+        let Remembered { tickets, oldest_first } = &mut *self.remembered.lock();
+        if tickets.insert(ticket) {
+            oldest_first.push_back(ticket);
+        }
+        if tickets.len() > MAX_REMEMBERED
+            && let Some(oldest) = oldest_first.pop_front()
+        {
+            tickets.remove(&oldest);
+        }
+    }
+
+    pub fn is_remembered(&self, ticket: Ticket) -> bool {
+        self.remembered.lock().tickets.contains(&ticket)
     }
 }

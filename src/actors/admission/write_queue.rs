@@ -3,7 +3,7 @@
 //! The log cannot be reordered, so a write waits for all that were proposed before it. A node therefore keeps only as much work
 //! in flight as the log and the store need to stay busy. The rest waits here, and is served fairly by cost: among users, and
 //! within a user's share among its connections. The writes of one connection start in their order, but a large one
-//! may then be overtaken on its way to the leader.
+//! may then be overtaken on its way to the leader, unless it was abandoned (`super::order`).
 //!
 //! A forwarded write passes the queues of both nodes. That of the follower keeps the connection to the leader free. On either
 //! node, a [`Window`] also limits the bytes to what the network and the disks have been carrying.
@@ -22,10 +22,12 @@ use tokio::time::{Instant, sleep, timeout_at};
 pub(crate) use self::transit::Transit;
 use super::cost;
 use super::fair_queue::{FairQueue, Fifo, Queue};
+use super::order::AbandonedWrites;
 use super::service_time::{ServiceTime, Start};
 use super::shares::{ClientId, Shares};
 use super::window::Window;
 use super::withdrawals::Withdrawals;
+use crate::env::Random;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::kv::KvReader;
 use crate::sync::Mutex;
@@ -61,6 +63,7 @@ pub(crate) struct WriteQueue {
     /// The [`Destination`] of the last write.
     destination: AtomicU8,
     pub withdrawals: Withdrawals,
+    pub abandoned: Arc<AbandonedWrites>,
     writes: Mutex<Lane>,
     renewals: Mutex<Lane>,
     probe_is_due: Notify,
@@ -152,8 +155,9 @@ struct Waiter {
 }
 
 impl WriteQueue {
-    pub fn new(reader: KvReader) -> WriteQueue {
-        WriteQueue { reader: Some(reader), ..WriteQueue::default() }
+    pub fn new(reader: KvReader, random: &dyn Random) -> WriteQueue {
+        let withdrawals = Withdrawals::starting_at(random.next_u64());
+        WriteQueue { reader: Some(reader), withdrawals, ..WriteQueue::default() }
     }
 
     /// Waits for the permit of a write that must be done by `deadline`. `capacity` is `None` for a forwarded write. Dropping the

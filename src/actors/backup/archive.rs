@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use futures_util::TryFutureExt;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::location::{Listed, Listing, Location, LocationError, Page, Request};
 use super::names::TimelineId;
+use crate::progress::Progress;
 use crate::storage::encryption::object::{self, Object, ObjectError};
 use crate::storage::encryption::{KeyId, Keyring};
 use crate::storage::error::StorageError;
@@ -86,8 +87,22 @@ async fn within<T>(
     limit: Duration,
     request: impl Future<Output = Result<T, LocationError>>,
 ) -> Result<T, LocationError> {
+    unless_stalled(limit, &Progress::default(), request).await
+}
+
+async fn unless_stalled<T>(
+    limit: Duration,
+    progress: &Progress,
+    request: impl Future<Output = Result<T, LocationError>>,
+) -> Result<T, LocationError> {
     let timed_out = |_| Err(LocationError::Unreachable(format!("no response within {limit:?}")));
-    timeout(limit, request).await.unwrap_or_else(timed_out)
+    progress.unless_stalled(limit, request).await.unwrap_or_else(timed_out)
+}
+
+/// A download that has begun. It may share a slow link with many others.
+struct StartedDownload {
+    request: Request<Option<Bytes>>,
+    progress: Progress,
 }
 
 /// Repeats an attempt with exponential backoff, for up to [`RETRY_TIME`].
@@ -149,13 +164,21 @@ impl Archive {
         self.finish_get(object, None).await
     }
 
+    fn start_download(&self, name: &str) -> StartedDownload {
+        let progress = Progress::default();
+        StartedDownload { request: self.location.download(name, progress.clone()), progress }
+    }
+
     async fn finish_get(
         &self,
         object: &Listed,
-        mut started: Option<Request<Option<Bytes>>>,
+        mut started: Option<StartedDownload>,
     ) -> Result<Download, ArchiveError> {
         let (name, limit) = (object.name.clone(), transfer_timeout(object.bytes));
-        let attempt = || within(limit, started.take().unwrap_or_else(|| self.location.read(&name)));
+        let attempt = || {
+            let started = started.take().unwrap_or_else(|| self.start_download(&name));
+            async move { unless_stalled(limit, &started.progress, started.request).await }
+        };
         let error = match with_retries(is_retryable, attempt).await {
             Ok(bytes) => return Ok(Download { name, bytes }),
             Err(error) => error,
@@ -257,7 +280,7 @@ impl Archive {
 pub(super) struct Downloads<'a> {
     archive: &'a Archive,
     waiting: VecDeque<Listed>,
-    started: VecDeque<(Listed, Request<Option<Bytes>>)>,
+    started: VecDeque<(Listed, StartedDownload)>,
     bytes_per_second: Option<u64>,
 }
 
@@ -281,7 +304,7 @@ impl Downloads<'_> {
             && self.started.iter().map(|(object, _)| object.bytes).sum::<u64>() < READ_AHEAD_BYTES
             && let Some(object) = self.waiting.pop_front()
         {
-            let request = self.archive.location.read(&object.name);
+            let request = self.archive.start_download(&object.name);
             self.started.push_back((object, request));
         }
         let Some((object, request)) = self.started.pop_front() else { return Ok(None) };

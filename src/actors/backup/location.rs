@@ -7,6 +7,8 @@ use bytes::Bytes;
 use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
 
+use crate::progress::Progress;
+
 /// A request that proceeds without being polled. One that fails or is dropped may still take effect, at any later time.
 pub type Pending<T> = BoxFuture<'static, Result<T, String>>;
 
@@ -35,6 +37,12 @@ pub trait Location: fmt::Display + Send + Sync + 'static {
     /// Like [`Location::get`], but tells whether a retry may help.
     fn read(&self, name: &str) -> Request<Option<Bytes>> {
         Box::pin(self.get(name).map_err(LocationError::Unreachable))
+    }
+
+    /// Like [`Location::read`], and notes when bytes arrive.
+    #[doc(hidden)]
+    fn download(&self, name: &str, _progress: Progress) -> Request<Option<Bytes>> {
+        self.read(name)
     }
 
     /// Returns one page of a listing. The default returns everything at once.

@@ -280,6 +280,7 @@ impl Shared {
         let round_trip =
             self.admin.context().peers.round_trip(existing.node_id, &self.admin.context().timing);
         let limit = OLD_ADDRESS_PROBE_TIMEOUT + round_trip * OLD_ADDRESS_PROBE_ROUND_TRIPS;
+        self.admin.context().peers.dialer().network.resolve(&existing.raft_addr).await;
         let probe = timeout(limit, self.admin.fetch_peer_info(&existing.raft_addr)).await;
         match probe {
             Ok(Ok(info))

@@ -93,7 +93,7 @@ impl Node {
                 store_status,
             ),
             backup: Backup::new(&protection.keys, protection.backup.as_ref(), &*startup.env.random),
-            write_queue: Arc::new(WriteQueue::new(startup.reader.clone())),
+            write_queue: Arc::new(WriteQueue::new(startup.reader.clone(), &*startup.env.random)),
             root_password: start
                 .root_password_hash
                 .clone()
@@ -397,6 +397,7 @@ impl Startup {
         };
         let (context, membership) = (context.clone(), membership.clone());
         let failure_tracker = context.departures.clone();
+        let slow_requests = context.node().disks.store.slow_requests.clone();
         let server = PeerServer {
             spawner: self.spawner.clone(),
             secret: self.options.secret.clone(),
@@ -410,6 +411,6 @@ impl Startup {
             astray: Arc::new(move |caller| membership.do_send(ForeignPeer { caller })),
             metrics: self.env.metrics.clone(),
         };
-        self.spawner.spawn(server.run(listener));
+        self.spawner.spawn(server.run_reporting(listener, slow_requests));
     }
 }

@@ -13,7 +13,7 @@ use crate::env::Random;
 use crate::metrics::Metrics;
 use crate::types::Level;
 
-/// The timeout of a TCP connect.
+/// The timeout of a TCP connect, after the name has been looked up.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state shared by all outgoing connections of a node.
@@ -60,6 +60,7 @@ impl Dialer {
     /// Connects to `address` and performs the handshake. If the peer rejects the version, retries with the one that it
     /// offers.
     pub async fn dial(&self, address: &str, purpose: Purpose) -> Result<Dialed, DialError> {
+        self.network.resolve(address).await;
         let first = self.versions.first_for(address);
         let theirs = match self.dial_version(first, address, purpose).await {
             Err(DialError::Handshake(HandshakeError::Rejected(Reject::Version {

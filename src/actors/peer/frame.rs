@@ -42,6 +42,9 @@ pub const READ_BUFFER_BYTES: usize = 32 * 1024;
 /// together with the request that carries them, so they need no reallocation.
 const READ_STEP_BYTES: usize = 1024 * 1024;
 
+/// The number of a *receipt*: an empty response which says that more bytes of a large request have arrived. No request has it.
+pub(super) const RECEIPT_NUMBER: u64 = 0;
+
 /// Request numbers wrap at 56 bits: at a million requests a second, after 2,000 years.
 const NUMBER_BITS: u32 = 56;
 
@@ -228,7 +231,7 @@ pub async fn read(
 
 /// Returns the request number after `number`.
 pub fn next_number(number: u64) -> u64 {
-    (number + 1) & ((1 << NUMBER_BITS) - 1)
+    number % ((1 << NUMBER_BITS) - 1) + 1
 }
 
 #[cfg(test)]

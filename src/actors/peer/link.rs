@@ -7,7 +7,8 @@
 //! ([`LinkError::TakenBack`]).
 //!
 //! With a hung peer or a network that drops packets, TCP can keep retransmitting for minutes. The connection is
-//! therefore dropped if a request times out and nothing has been received for `STALL_TIMEOUT`.
+//! therefore dropped if a request times out and nothing has moved for `STALL_TIMEOUT`. A large request on a slow link keeps
+//! moving: the buffer takes more of it, and the peer sends receipts while it arrives.
 //!
 //! After a certificate renewal, the next request uses a new connection. The old one stays open for its outstanding
 //! responses.
@@ -30,13 +31,15 @@ pub use super::dial::Dialer;
 use super::frame::{self, Frame, FrameError, Kind, Outgoing};
 use super::handshake::Purpose;
 use super::net::{Stream, renewed};
+use super::tracked::TrackedStream;
 use crate::metrics::{InFlight, Metrics, PeerTraffic};
+use crate::progress::Progress;
 use crate::types::Level;
 
 /// The maximum number of requests waiting for a connection or for the writer.
 pub const QUEUE_REQUESTS: usize = 1024;
 
-/// The time without incoming data after which a request timeout marks the connection as dead.
+/// The time without progress after which a request timeout marks the connection as dead.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The number of pending requests at which abandoned ones are first purged.
@@ -76,6 +79,10 @@ pub(crate) struct ConnectionState {
     version: AtomicU16,
     /// Whether an attempt has reached another incarnation or cluster. The reader resets it.
     pub was_misdirected: AtomicBool,
+    /// Any bytes that move.
+    progress: Progress,
+    /// Only the receipts for a large request.
+    pub receipts: Progress,
 }
 
 /// A persistent connection to one peer. Cheap to clone.
@@ -167,6 +174,30 @@ impl Link {
                 Err(LinkError::Lost { address, reason: "timed out".into() })
             }
         }
+    }
+
+    /// Sends `payload`, and waits for the response until nothing has moved on the connection for `limit`.
+    pub(crate) async fn call_unless_stalled(
+        &self,
+        payload: Bytes,
+        limit: Duration,
+    ) -> Result<Bytes, LinkError> {
+        let (sender, response) = oneshot::channel();
+        let _in_flight = InFlight::new(&self.metrics.peer_requests);
+        let call = Call { payload, reply: Reply { sender, claimed: None, _in_flight } };
+        let exchange = async {
+            self.calls.send(call).await.ok()?;
+            response.await.ok()
+        };
+        let reason = match self.state.progress.unless_stalled(limit, exchange).await {
+            Ok(Some(result)) => return result,
+            Ok(None) => "the connection is closing".to_owned(),
+            Err(_) => {
+                self.stalled.notify_one();
+                format!("nothing has moved for {limit:?}")
+            }
+        };
+        Err(LinkError::Lost { address: self.address.to_string(), reason })
     }
 
     /// Waits for `work` until `at_least`, and then for as long as there is a connection, up to `at_most`.
@@ -277,15 +308,17 @@ impl LinkTask {
         first: Call,
         mut renewals: watch::Receiver<u64>,
     ) {
-        let requests = Arc::new(PendingRequests::new(self.traffic.clone()));
-        let (reader, mut writer) = tokio::io::split(stream);
+        let requests = Arc::new(PendingRequests::new(self.traffic.clone(), self.state.clone()));
+        let progress = &self.state.progress;
+        progress.note();
+        let (reader, mut writer) = tokio::io::split(TrackedStream::new(stream, progress.clone()));
         let reader = BufReader::with_capacity(frame::READ_BUFFER_BYTES, reader);
         let mut reading = Box::pin(read_responses(reader, requests.clone()));
         let result: Result<CloseReason, FrameError> = tokio::select! {
             biased;
             result = &mut reading => result.map(|()| CloseReason::Unused),
             result = write_requests(&mut writer, &mut self.queue, &requests, first, &mut renewals) => result,
-            () = wait_for_stall(&self.stalled, &requests) => {
+            () = wait_for_stall(&self.stalled, progress) => {
                 Err(std::io::Error::new(std::io::ErrorKind::TimedOut, "the peer stopped responding").into())
             }
         };
@@ -327,7 +360,9 @@ async fn read_responses(
 ) -> Result<(), FrameError> {
     loop {
         let frame = frame::read(&mut reader, frame::MAX_PAYLOAD_BYTES).await?;
-        *requests.last_received() = Instant::now();
+        if frame.number == frame::RECEIPT_NUMBER {
+            requests.state.receipts.note();
+        }
         requests.traffic.received_bytes.inc_by(frame.payload.len() as u64);
         let waiter = requests.pending().remove(&frame.number);
         if let Some(reply) = waiter {
@@ -371,7 +406,7 @@ async fn write_requests(
                 let mut pending = requests.pending();
                 // A client's write may have a very short timeout, which must not make an idle connection look dead.
                 if pending.is_empty() && call.reply.claimed.is_some() {
-                    *requests.last_received() = Instant::now();
+                    requests.state.progress.note();
                 }
                 // Abandoned requests stay in the table. Purge them whenever it has doubled, so that it holds at most
                 // about twice the number of live requests.
@@ -389,12 +424,11 @@ async fn write_requests(
     }
 }
 
-/// Returns when a request times out on a connection that has received nothing for `STALL_TIMEOUT`.
-async fn wait_for_stall(stalled: &Notify, requests: &PendingRequests) {
+/// Returns when a request times out on a connection where nothing has moved for `STALL_TIMEOUT`.
+async fn wait_for_stall(stalled: &Notify, progress: &Progress) {
     loop {
         stalled.notified().await;
-        let received_at = *requests.last_received();
-        if received_at.elapsed() >= STALL_TIMEOUT {
+        if !progress.has_moved_within(STALL_TIMEOUT) {
             return;
         }
     }

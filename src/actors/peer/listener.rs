@@ -32,13 +32,15 @@ use super::handshake::{
 use super::net::{Incoming, Listener, Stream, renewed};
 pub use super::refusals::REPEAT_AFTER;
 use super::refusals::Refusals;
+use super::tracked::TrackedStream;
 use super::versions::Versions;
 #[doc(hidden)]
 pub use crate::compat::names::actors_peer_listener::*;
 use crate::env::Random;
 use crate::metrics::{InFlight, Limit, Metrics};
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::NodeId;
+use crate::progress::Progress;
+use crate::types::{NodeId, since};
 
 /// The maximum number of authenticated connections: four for each of 64 peers, since a peer opens one per lane (kind of
 /// traffic).
@@ -61,6 +63,10 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(180);
 /// The time that a caller has to replace its connection after a certificate renewal. The connection is then closed,
 /// because the certificate that authenticated it may have been revoked.
 pub const REPLACED_WITHIN: Duration = Duration::from_secs(60);
+
+/// The interval between receipts. Several fit into the time after which a caller takes its connection for dead. The caller cannot
+/// tell by itself, because the buffers of its kernel and of proxies may hold megabytes.
+const RECEIPT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A request handler. It receives the caller's identity, the connection's purpose, which restricts the allowed
 /// requests, and the payload.
@@ -87,14 +93,31 @@ pub struct PeerServer {
     pub metrics: Arc<Metrics>,
 }
 
+/// The state that the connections of a server share.
+struct Shared {
+    permits: Semaphore,
+    refusals: Refusals,
+    slow_requests: Progress,
+}
+
 impl PeerServer {
     /// Accepts connections until the node closes.
-    pub async fn run(self, mut listener: Box<dyn Listener>) {
-        let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    pub async fn run(self, listener: Box<dyn Listener>) {
+        self.run_reporting(listener, Progress::default()).await;
+    }
+
+    /// Like `run`, and notes in `slow_requests` when more of a request has arrived that takes a while.
+    pub(crate) async fn run_reporting(
+        self,
+        mut listener: Box<dyn Listener>,
+        slow_requests: Progress,
+    ) {
+        let permits = Semaphore::new(MAX_CONNECTIONS);
+        let shared = Arc::new(Shared { permits, refusals: Refusals::default(), slow_requests });
         // Handshakes in progress, oldest first. Dropping a sender aborts its handshake.
         let mut handshakes: VecDeque<oneshot::Sender<()>> = VecDeque::new();
         let mut is_full = false;
-        let refusals = Arc::new(Refusals::default());
+
         loop {
             let incoming = match listener.accept().await {
                 Ok(accepted) => accepted,
@@ -122,9 +145,7 @@ impl PeerServer {
             }
             let (evict, evicted) = oneshot::channel();
             handshakes.push_back(evict);
-            let (server, permits) = (self.clone(), permits.clone());
-            let refusals = refusals.clone();
-            self.spawner.spawn(server.serve_connection(incoming, evicted, permits, refusals));
+            self.spawner.spawn(self.clone().serve_connection(incoming, evicted, shared.clone()));
         }
     }
 
@@ -132,8 +153,7 @@ impl PeerServer {
         mut self,
         Incoming { from, opening }: Incoming,
         evicted: oneshot::Receiver<()>,
-        permits: Arc<Semaphore>,
-        refusals: Arc<Refusals>,
+        shared: Arc<Shared>,
     ) {
         let own = self.info.borrow_and_update().clone();
         // Read the incarnation before the handshake, so that a reset during it closes the connection.
@@ -156,7 +176,7 @@ impl PeerServer {
                 return;
             }
         };
-        let (stream, Caller { info, purpose, .. }) = match authenticated {
+        let (stream, Caller { info, purpose, version }) = match authenticated {
             Ok(authenticated) => authenticated,
             Err(error) => {
                 let level = match error {
@@ -170,14 +190,14 @@ impl PeerServer {
                     }
                     _ => log::Level::Warn,
                 };
-                refusals.log(level, &from, &error.to_string());
+                shared.refusals.log(level, &from, &error.to_string());
                 if let HandshakeError::Astray { caller, .. } = error {
                     (self.astray)(*caller);
                 }
                 return;
             }
         };
-        let Ok(_permit) = permits.try_acquire_owned() else {
+        let Ok(_permit) = shared.permits.try_acquire() else {
             self.metrics.limit_reached(Limit::PeerConnections);
             return;
         };
@@ -203,7 +223,7 @@ impl PeerServer {
             biased;
             () = renewal_grace_expired => Err(FrameError::Closed),
             () = reset, if purpose != Purpose::Introduction => Err(FrameError::Closed),
-            result = self.serve_requests(stream, info, purpose) => result,
+            result = self.serve_requests(stream, Caller { info, purpose, version }, &shared.slow_requests) => result,
         };
         if purpose != Purpose::Introduction {
             (self.parted)(node_id);
@@ -223,10 +243,11 @@ impl PeerServer {
     async fn serve_requests(
         &self,
         stream: Box<dyn Stream>,
-        info: PeerInfo,
-        purpose: Purpose,
+        Caller { info, purpose, version }: Caller,
+        slow_requests: &Progress,
     ) -> Result<(), FrameError> {
-        let (reader, mut writer) = tokio::io::split(stream);
+        let progress = Progress::default();
+        let (reader, mut writer) = tokio::io::split(TrackedStream::new(stream, progress.clone()));
         let mut reader = BufReader::with_capacity(frame::READ_BUFFER_BYTES, reader);
         let (responses, mut queue) = mpsc::channel::<Frame>(MAX_IN_FLIGHT);
         let traffic = match purpose {
@@ -246,13 +267,27 @@ impl PeerServer {
             }
             Ok(())
         };
+        let send_receipt = || {
+            slow_requests.note();
+            if version >= since::RECEIPTS {
+                let receipt = Frame {
+                    kind: Kind::Response,
+                    number: frame::RECEIPT_NUMBER,
+                    payload: Bytes::new(),
+                };
+                // The responses in a full queue show the same.
+                let _ = responses.try_send(receipt);
+            }
+        };
         let read = async {
             let permits = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
             let bytes = Arc::new(Semaphore::new(MAX_IN_FLIGHT_BYTES));
             loop {
                 let header = frame::read_header(&mut reader, frame::MAX_PAYLOAD_BYTES);
-                let frame_header =
-                    timeout(IDLE_TIMEOUT, header).await.map_err(|_| FrameError::Closed)??;
+                let frame_header = progress
+                    .unless_stalled(IDLE_TIMEOUT, header)
+                    .await
+                    .map_err(|_| FrameError::Closed)??;
                 let permit_bytes = frame_header.len_bytes.min(MAX_IN_FLIGHT_BYTES) as u32;
                 // Neither semaphore is ever closed.
                 let permit =
@@ -262,7 +297,8 @@ impl PeerServer {
                     .acquire_many_owned(permit_bytes)
                     .await
                     .map_err(|_| FrameError::Closed)?;
-                let frame = frame::read_payload(&mut reader, frame_header).await?;
+                let payload = frame::read_payload(&mut reader, frame_header);
+                let frame = while_arriving(payload, &progress, send_receipt).await?;
                 if frame.kind != Kind::Request {
                     let kind = if frame.kind == Kind::Handshake { "handshake" } else { "response" };
                     log::warn!(
@@ -290,5 +326,28 @@ impl PeerServer {
             result = write => result,
             result = read => result,
         }
+    }
+}
+
+/// Waits for a payload, and calls `send_receipt` after each [`RECEIPT_INTERVAL`] in which more of it has arrived.
+async fn while_arriving(
+    payload: impl Future<Output = Result<Frame, FrameError>>,
+    progress: &Progress,
+    send_receipt: impl Fn(),
+) -> Result<Frame, FrameError> {
+    let receipts = async {
+        while progress.has_moved_within(IDLE_TIMEOUT) {
+            sleep(RECEIPT_INTERVAL).await;
+            if progress.has_moved_within(RECEIPT_INTERVAL) {
+                send_receipt();
+            }
+        }
+    };
+    // The wait for a permit was no silence of the caller.
+    progress.note();
+    tokio::select! {
+        biased;
+        frame = payload => frame,
+        () = receipts => Err(FrameError::Closed),
     }
 }

@@ -27,6 +27,7 @@ pub mod listener;
 pub mod net;
 mod refusals;
 mod secret;
+mod tracked;
 #[doc(hidden)]
 pub mod versions;
 

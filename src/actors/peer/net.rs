@@ -16,7 +16,13 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 /// Connects to and listens for other nodes.
 pub trait Network: Send + Sync + 'static {
-    /// Connects to `host:port`. The name is resolved on every call, so that a node that has moved is found again.
+    /// Waits for the first lookup of the name in `host:port`, however long that takes. Connect timeouts start after this.
+    fn resolve(&self, _address: &str) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
+    /// Connects to `host:port`. The name is looked up again, so that a node that has moved is found. If that is slow, the last
+    /// answer should be used.
     /// The error is `InvalidData` if the connection was accepted but could not be secured.
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Stream>>>;
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::context::Context;
 use super::members::admin::peer_node;
-use super::replication::peers::{Lane, PeerError};
+use super::replication::peers::{Channel, Lane, PeerError, Timeout};
 use super::rpc::{Request, Response};
 use crate::actors::messages::{Member, RequestError};
 use crate::storage::log::{LogEntry, LogError};
@@ -18,7 +18,7 @@ use crate::types::{LogId, since};
 
 /// The size of the entries in one response, unless the first is larger.
 const MAX_RESPONSE_BYTES: u64 = 1 << 20;
-const TIMEOUT: Duration = Duration::from_secs(5);
+const TIMEOUT: Timeout = Timeout::Stall(Duration::from_secs(5));
 
 impl Context {
     /// Reads the first entries of `range` from a member. Returns none unless it has applied all of them and kept them.
@@ -32,7 +32,13 @@ impl Context {
         }
         let request = Request::ReadApplied { first: range.start, end: range.end };
         let node = peer_node(member, false);
-        let response = self.peers.ask(member.node_id, &node, Lane::Snapshot, &request, TIMEOUT);
+        let response = self.peers.ask_over(
+            member.node_id,
+            &node,
+            Channel::Lane(Lane::Snapshot),
+            &request,
+            TIMEOUT,
+        );
         let Response::Entries(entries) = response.await? else { return Ok(Vec::new()) };
         let to_entry = |(index, (term, payload))| LogEntry { id: LogId { term, index }, payload };
         Ok(range.zip(entries).map(to_entry).collect())

@@ -160,7 +160,8 @@ pub enum Request {
         timeout_ms: u64,
         trace: Trace,
     },
-    /// Withdraws a `ClientWrite` whose caller has gone, if it still waits for its permit. From protocol level 11 on.
+    /// Withdraws an abandoned `ClientWrite`, if it still waits for its permit. From protocol level 11 on. From level 13 on, it
+    /// may also overtake the write.
     Withdraw {
         number: u64,
     },

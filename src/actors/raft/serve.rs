@@ -31,7 +31,7 @@ use crate::codec;
 #[doc(hidden)]
 pub use crate::compat::names::actors_raft_serve::*;
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::{AskedBy, ClusterId, NodeId};
+use crate::types::{AskedBy, ClusterId, NodeId, since};
 
 /// The upper limit on the timeout that a peer may specify for a request.
 const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -182,7 +182,12 @@ impl PeerService {
                 self.write(info, Some((connection, number)), write, tracking).await
             }
             Request::Withdraw { number } => {
-                self.context.node().write_queue.withdrawals.withdraw((info.node_id, number));
+                let withdrawals = &self.context.node().write_queue.withdrawals;
+                // The numbers of earlier releases begin again after a restart.
+                if self.context.level() >= since::EARLY_WITHDRAWALS {
+                    withdrawals.remember((info.node_id, number));
+                }
+                withdrawals.withdraw((info.node_id, number));
                 Ok(Response::Done)
             }
             Request::ReadDelayed { index } => backpressure::serve(&self.context, index),

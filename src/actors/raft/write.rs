@@ -7,6 +7,7 @@
 mod forward;
 mod forwarded;
 pub(super) mod probe;
+mod withdrawal;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,7 +119,7 @@ pub(super) async fn write_from(
         let is_immediate = first_failure.is_none() && unknown_reason.is_none() && now < deadline;
         let failing_since = *first_failure.get_or_insert(now);
         let until = if unknown_reason.is_some() { deadline } else { retry_deadline(failing_since) };
-        if !(should_retry && (is_immediate || context.pause(until).await)) {
+        if !(should_retry && !origin.is_gone() && (is_immediate || context.pause(until).await)) {
             return Err(match (unknown_reason, failure) {
                 (Some(reason), _) => RequestError::OutcomeUnknown { reason },
                 (None, Some((error, _))) => error,

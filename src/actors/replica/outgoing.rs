@@ -5,16 +5,16 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::timeout;
 
 use super::Core;
 use super::wire::{
     self, Envelope, Merge, Response, SyncReply, SyncRequest, SyncRequestBody, WireError,
 };
 use crate::eventual::{Members, StoreId};
+use crate::progress::Progress;
 use crate::storage::kv::replica::Replica;
 
-/// The timeout of a request that carries or fetches data.
+/// The time for which a request that carries or fetches data may make no progress.
 pub const DATA_TIMEOUT: Duration = Duration::from_secs(30);
 pub const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -235,7 +235,7 @@ impl Core {
         Ok(reply)
     }
 
-    /// Sends bytes and returns those of the response.
+    /// Sends bytes and returns those of the response. `limit` counts from the last byte that has moved.
     pub async fn transmit(
         &self,
         to: &Destination,
@@ -244,11 +244,11 @@ impl Core {
     ) -> Result<Bytes, String> {
         let (transport, metrics) = (&self.env.courier, &self.env.metrics);
         metrics.replica_sent_bytes.inc_by(encoded.len() as u64);
-        let response = match to.via {
-            Some(via) => transport.ask_via(&to.address, via, encoded),
-            None => transport.ask(&to.address, encoded),
-        };
-        let bytes = timeout(limit, response).await.map_err(|_| "the request timed out")??;
+        transport.prepare(&to.address).await;
+        let progress = Progress::default();
+        let response = transport.exchange(&to.address, to.via, encoded, progress.clone());
+        let result = progress.unless_stalled(limit, response).await;
+        let bytes = result.map_err(|_| "the request timed out")??;
         metrics.replica_received_bytes.inc_by(bytes.len() as u64);
         Ok(bytes)
     }

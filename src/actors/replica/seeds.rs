@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::outgoing::{CallError, Destination, SendOptions};
 use super::wire::{Merge, SyncRequestBody};
@@ -21,8 +21,6 @@ use crate::storage::kv::replica::Replica;
 
 /// The maximum backoff between two rounds.
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
-
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The interval between calls to a seed address that leads to a reachable member but is not that member's listed
 /// address. The calls are repeated because it may be a load balancer, which leads to a different node each time.
@@ -65,8 +63,7 @@ impl Core {
     async fn resolve(&self, seed: &str) -> Vec<Destination> {
         let mut addresses = Vec::new();
         if seed.parse::<SocketAddr>().is_err() {
-            let resolved = timeout(RESOLVE_TIMEOUT, self.env.courier.resolve(seed)).await;
-            addresses = resolved.unwrap_or_default();
+            addresses = self.env.courier.resolve(seed).await;
         }
         if addresses.is_empty() {
             return vec![Destination::at(seed)];

@@ -8,12 +8,33 @@ use futures_util::future::BoxFuture;
 
 #[doc(hidden)]
 pub use crate::compat::names::actors_replica_transport::*;
+use crate::progress::Progress;
 
 /// Delivers a request to the node at an address and returns its response. An error is a string that describes the
 /// failure, for log messages.
 pub trait ReplicaTransport: Send + Sync + 'static {
     /// Sends `POST /members/sync` to `address`, which is `host:port`.
     fn ask(&self, address: &str, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
+
+    /// Waits for the first lookup of the name in `address`, however long that takes. Timeouts start after this.
+    fn prepare(&self, _address: &str) -> BoxFuture<'static, ()> {
+        Box::pin(ready(()))
+    }
+
+    /// Works like [`ReplicaTransport::ask`] or, given `via`, like [`ReplicaTransport::ask_via`]. It notes when bytes move.
+    #[doc(hidden)]
+    fn exchange(
+        &self,
+        address: &str,
+        via: Option<SocketAddr>,
+        request: Bytes,
+        _progress: Progress,
+    ) -> BoxFuture<'static, Result<Bytes, String>> {
+        match via {
+            Some(via) => self.ask_via(address, via, request),
+            None => self.ask(address, request),
+        }
+    }
 
     /// Returns the current socket addresses of `address`, or none if it cannot be resolved.
     fn resolve(&self, _address: &str) -> BoxFuture<'static, Vec<SocketAddr>> {

@@ -22,7 +22,7 @@ use crate::metrics::Metrics;
 use crate::storage::backup::{Import, ImportError};
 use crate::storage::kv::AppliedState;
 
-/// The time without a chunk after which a transfer is abandoned. It exceeds the time for which a sender reconnects.
+/// The time without progress after which a transfer is abandoned. It exceeds the time for which a sender reconnects.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The limits of the backoff between transfers to a disk whose free space has not grown.
@@ -106,7 +106,9 @@ impl StorageActor {
 
     /// Deletes a transfer that its sender has abandoned, and forgets a shortage once no snapshot is offered any more.
     pub(super) fn expire_transfers(&mut self) {
-        if self.receiving.as_ref().is_some_and(|it| it.last_chunk_at.elapsed() >= IDLE_TIMEOUT) {
+        if self.receiving.as_ref().is_some_and(|it| it.last_chunk_at.elapsed() >= IDLE_TIMEOUT)
+            && !self.status.slow_requests.has_moved_within(IDLE_TIMEOUT)
+        {
             log::info!("deleting an incomplete snapshot: no data has arrived for {IDLE_TIMEOUT:?}");
             self.abort_receiving();
         }

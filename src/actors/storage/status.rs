@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::api::cluster::CompressionStatus;
+use crate::progress::Progress;
 use crate::sync::Mutex;
 
 /// The status of the compression, and the watchdog of the store's disk. A call that hangs returns no error, so other threads
@@ -12,6 +13,8 @@ use crate::sync::Mutex;
 #[derive(Default)]
 pub(crate) struct StoreStatus {
     pub compression: Mutex<CompressionStatus>,
+    /// Noted while a large request of a peer arrives. It may be the next chunk of a snapshot.
+    pub slow_requests: Progress,
     /// The deadline of the work that the checkpoint actor is doing, if any.
     deadline: Mutex<Option<Instant>>,
 }

@@ -33,6 +33,10 @@ impl BoundNetwork {
 }
 
 impl Network for BoundNetwork {
+    fn resolve(&self, address: &str) -> BoxFuture<'static, ()> {
+        self.network.resolve(address)
+    }
+
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         self.network.connect(address)
     }

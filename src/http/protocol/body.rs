@@ -17,10 +17,14 @@ use futures_util::StreamExt;
 use crate::http::admission::MemoryHold;
 use crate::http::error::{Code, Problem};
 use crate::http::{HttpOptions, trace};
+use crate::progress::Progress;
 
 /// The maximum amount of an unwanted body that is drained to keep the connection. Beyond it, closing is cheaper than
 /// reading.
 const MAX_DISCARD_BYTES: usize = 64 * 1024;
+
+/// The bytes of a body that count as progress. A client that sends a byte now and then must not hold its memory for long.
+const STEP_BYTES: usize = 256 * 1024;
 
 /// The timeout for draining an unwanted body. It delays the response, but only for slow clients.
 const DISCARD_TIMEOUT: Duration = Duration::from_millis(500);
@@ -54,7 +58,7 @@ impl RequestBody {
         self.is_announced
     }
 
-    /// Reads the whole body within `limit` and `timeout`, reserving its size in `hold`.
+    /// Reads the whole body within `limit`, reserving its size in `hold`. `timeout` is the time for each [`STEP_BYTES`].
     pub async fn read(
         &mut self,
         limit: SizeLimit,
@@ -67,6 +71,7 @@ impl RequestBody {
             Some(_) => return Err(limit.exceeded()),
         };
         hold.grow(announced)?;
+        let progress = Progress::default();
         let receive = async {
             let mut body = BytesMut::with_capacity(announced);
             while let Some(chunk) = self.next().await {
@@ -78,12 +83,16 @@ impl RequestBody {
                     return Err(limit.exceeded());
                 }
                 hold.grow(len_bytes)?;
+                if len_bytes / STEP_BYTES > body.len() / STEP_BYTES {
+                    progress.note();
+                }
                 body.extend_from_slice(&chunk);
             }
             trace::record_bytes(body.len());
             Ok(body.freeze())
         };
-        let Ok(body) = trace::time_body_read(tokio::time::timeout(timeout, receive)).await else {
+        let Ok(body) = trace::time_body_read(progress.unless_stalled(timeout, receive)).await
+        else {
             self.is_finished = true;
             let timeout = humantime::format_duration(timeout);
             let detail = format!("timed out after {timeout} while reading the request body");

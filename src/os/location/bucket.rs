@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
-use object_store::client::{HttpClient, HttpConnector, ReqwestConnector};
+use object_store::client::{DnsFuture, DnsResolver, HttpClient, HttpConnector, ReqwestConnector};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
@@ -16,12 +16,15 @@ use object_store::{
     Certificate, ClientConfigKey, ClientOptions, Error, ObjectStore, ObjectStoreExt, Result,
     RetryConfig,
 };
+use rand::seq::SliceRandom;
 use url::Url;
 
 use super::fallback::Feature;
 use super::with_text_error;
 use crate::actors::backup::{Listed, Listing, Location, LocationError, Page, Pending, Request};
+use crate::client::resolver::Resolver;
 use crate::os::tls::read_certificates;
+use crate::progress::Progress;
 use crate::storage::encryption::object;
 
 /// Callers set shorter timeouts, by the size of the object.
@@ -44,12 +47,15 @@ pub struct Bucket {
     list_offsets: Feature,
 }
 
-/// Certificates that are trusted in addition to the system's.
-#[derive(Debug)]
-struct CaBundle(Vec<Certificate>);
+/// The factory of HTTP clients, which use this process's resolver.
+#[derive(Debug, Default)]
+struct Connector {
+    /// Certificates that are trusted in addition to the system's.
+    ca_bundle: Vec<Certificate>,
+}
 
-impl CaBundle {
-    fn from_env() -> Result<CaBundle> {
+impl Connector {
+    fn for_s3() -> Result<Connector> {
         let path = std::env::var_os("AWS_CA_BUNDLE").filter(|path| !path.is_empty());
         let certificates = path.map_or(Ok(Vec::new()), |path| read_certificates(path.as_ref()));
         let certificates = certificates.map_err(|why| Error::Generic {
@@ -60,15 +66,31 @@ impl CaBundle {
             .iter()
             .map(|der| Certificate::from_der(der))
             .collect::<Result<_>>()
-            .map(CaBundle)
+            .map(|ca_bundle| Connector { ca_bundle })
     }
 }
 
-impl HttpConnector for CaBundle {
+impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> Result<HttpClient> {
-        ReqwestConnector::default().connect(
-            &self.0.iter().cloned().fold(options.clone(), ClientOptions::with_root_certificate),
-        )
+        let options = options.clone().with_dns_resolver(Arc::new(ShufflingResolver));
+        let trusted = self.ca_bundle.iter().cloned();
+        ReqwestConnector::default()
+            .connect(&trusted.fold(options, ClientOptions::with_root_certificate))
+    }
+}
+
+/// A resolver that spreads the connections over the addresses of a provider, as the library's own does.
+#[derive(Debug)]
+struct ShufflingResolver;
+
+impl DnsResolver for ShufflingResolver {
+    fn resolve(&self, host: &str) -> DnsFuture {
+        let host = host.to_owned();
+        Box::pin(async move {
+            let mut addresses = Resolver::system().resolve(&host, 0).await?;
+            addresses.shuffle(&mut rand::rng());
+            Ok(addresses.iter().map(|address| address.ip()).collect())
+        })
     }
 }
 
@@ -123,7 +145,7 @@ impl Bucket {
                     .with_bucket_name(bucket)
                     .with_retry(retry)
                     .with_config(AmazonS3ConfigKey::Client(timeout), TIMEOUT)
-                    .with_http_connector(CaBundle::from_env()?);
+                    .with_http_connector(Connector::for_s3()?);
                 if let Some(endpoint) = option("endpoint") {
                     builder = builder
                         .with_allow_http(true)
@@ -144,13 +166,16 @@ impl Bucket {
             }
             "gs" => {
                 let builder = GoogleCloudStorageBuilder::from_env()
+                    .with_http_connector(Connector::default())
                     .with_bucket_name(bucket)
                     .with_retry(retry);
                 Arc::new(builder.with_config(GoogleConfigKey::Client(timeout), TIMEOUT).build()?)
             }
             _ => {
-                let mut builder =
-                    MicrosoftAzureBuilder::from_env().with_container_name(bucket).with_retry(retry);
+                let mut builder = MicrosoftAzureBuilder::from_env()
+                    .with_http_connector(Connector::default())
+                    .with_container_name(bucket)
+                    .with_retry(retry);
                 if let Some(endpoint) = option("endpoint") {
                     builder = builder.with_allow_http(true).with_endpoint(endpoint);
                 }
@@ -227,13 +252,20 @@ impl Location for Bucket {
     }
 
     fn read(&self, name: &str) -> Request<Option<Bytes>> {
+        self.download(name, Progress::default())
+    }
+
+    fn download(&self, name: &str, progress: Progress) -> Request<Option<Bytes>> {
         let (store, path) = (self.store.clone(), Path::from(name));
         let request = async move {
             match store.get(&path).await {
                 Err(Error::NotFound { .. }) => Ok(None),
                 // No writer makes such an object, and an empty one is reported as corrupt too.
                 Ok(found) if found.meta.size > object::MAX_BYTES as u64 => Ok(Some(Vec::new())),
-                found => found?.into_stream().try_collect().await.map(Some),
+                found => {
+                    let chunks = found?.into_stream().inspect(|_| progress.note());
+                    chunks.try_collect().await.map(Some)
+                }
             }
         };
         super::join(super::spawn(request.map_err(classify)))

@@ -80,6 +80,10 @@ fn describe_handshake_error(error: io::Error) -> io::Error {
 }
 
 impl Network for TlsNetwork {
+    fn resolve(&self, address: &str) -> BoxFuture<'static, ()> {
+        net::prepare(address)
+    }
+
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let (connector, is_mixed) = (self.connector.clone(), self.is_mixed);
         let address = address.to_owned();

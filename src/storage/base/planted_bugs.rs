@@ -153,6 +153,18 @@ pub enum PlantedBug {
     WritesWaitInConnection,
     /// History is trimmed by the stored length of its changes, which depends on the compression of each node.
     TrimmedByStoredLength,
+    /// An append times out although its bytes are still arriving.
+    AppendTimesOutWhileMoving,
+    /// A connect timeout includes a lookup of the name.
+    LookupCountsAsConnecting,
+    /// A leader whose entries reach no quorum keeps leading, and counts its followers as in service.
+    StuckLogUnnoticed,
+    /// A write does not wait for one that its connection has abandoned.
+    AbandonedWriteOvertaken,
+    /// A recovered cluster admits a member, and stays provisional.
+    AdmissionConfirmsNothing,
+    /// A connection that closes without a byte counts as a rejection.
+    ClosedTakenForRejected,
 }
 
 impl PlantedBug {
@@ -201,6 +213,12 @@ impl PlantedBug {
         PlantedBug::LeftNodeKeepsClients,
         PlantedBug::WritesWaitInConnection,
         PlantedBug::TrimmedByStoredLength,
+        PlantedBug::AppendTimesOutWhileMoving,
+        PlantedBug::LookupCountsAsConnecting,
+        PlantedBug::StuckLogUnnoticed,
+        PlantedBug::AbandonedWriteOvertaken,
+        PlantedBug::AdmissionConfirmsNothing,
+        PlantedBug::ClosedTakenForRejected,
     ];
 
     /// Returns whether the bug is in the eventually consistent store.

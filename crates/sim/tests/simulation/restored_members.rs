@@ -108,7 +108,8 @@ fn one_cluster_forms_in_any_start_order_and_deadlines_hold() {
                 assert_eq!(get(&world, name, "expiring").await.unwrap().unwrap(), "v");
             }
             if seed == 0 {
-                sleep(TTL + Duration::from_secs(8) - world.elapsed()).await;
+                // The log clock pauses during the import, which takes up to 10 s, and the first election.
+                sleep(TTL + Duration::from_secs(14) - world.elapsed()).await;
                 assert_eq!(get(&world, "n1", "expiring").await.unwrap(), None);
             }
         });

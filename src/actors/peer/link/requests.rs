@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-use super::LinkError;
+use super::{ConnectionState, LinkError};
 use crate::metrics::{InFlight, PeerTraffic};
 use crate::sync::Mutex;
 
@@ -52,22 +52,17 @@ impl Reply {
 pub(super) struct PendingRequests {
     /// By request number. A `BTreeMap`, so that a simulation wakes the waiters in a fixed order.
     pending: Mutex<BTreeMap<u64, Reply>>,
-    last_received: Mutex<Instant>,
+    pub state: Arc<ConnectionState>,
     pub traffic: Arc<PeerTraffic>,
 }
 
 impl PendingRequests {
-    pub fn new(traffic: Arc<PeerTraffic>) -> PendingRequests {
-        let last_received = Mutex::new(Instant::now());
-        PendingRequests { pending: Mutex::default(), last_received, traffic }
+    pub fn new(traffic: Arc<PeerTraffic>, state: Arc<ConnectionState>) -> PendingRequests {
+        PendingRequests { pending: Mutex::default(), state, traffic }
     }
 
     pub fn pending(&self) -> MutexGuard<'_, BTreeMap<u64, Reply>> {
         self.pending.lock()
-    }
-
-    pub fn last_received(&self) -> MutexGuard<'_, Instant> {
-        self.last_received.lock()
     }
 
     /// Fails all pending requests with `Lost`.

@@ -15,8 +15,8 @@ use tokio::time::Instant;
 use super::takeover::query_voter_leases;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
-use crate::actors::raft::replication::network::APPEND_TIMEOUT;
-use crate::actors::raft::replication::peers::Lane;
+use crate::actors::raft::replication::network::APPEND_STALL_TIMEOUT;
+use crate::actors::raft::replication::peers::{Channel, Lane, Timeout};
 use crate::actors::raft::rpc::Request;
 use crate::actors::raft::types::{Metrics, PeerNode};
 use crate::types::{NodeId, since};
@@ -27,10 +27,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The limit up to which the keep-alive interval doubles: half of the idle timeout of a connection.
 const MAX_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The timeout of a keep-alive. It does not follow the election timeout, so that a link that is too slow for that
-/// timeout is still measured. It exceeds the timeout of an append, because a keep-alive that expires behind a large
-/// append would close their connection.
-const KEEPALIVE_TIMEOUT: Duration = APPEND_TIMEOUT.saturating_add(Duration::from_secs(1));
+/// The time for which a keep-alive may make no progress. It does not follow the election timeout, so that a link that is too slow for that
+/// timeout is still measured. It exceeds that of an append, because a keep-alive that expires closes their connection.
+const KEEPALIVE_TIMEOUT: Duration = APPEND_STALL_TIMEOUT.saturating_add(Duration::from_secs(1));
 
 /// The minimum interval between warnings about the same peer.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10 * 60);
@@ -80,8 +79,10 @@ fn standby_peers(metrics: &Metrics) -> Vec<(NodeId, &PeerNode)> {
 
 async fn send_keepalives(context: &Context, metrics: &Metrics) {
     let requests = standby_peers(metrics).into_iter().flat_map(|(id, node)| {
-        [Lane::Forward, Lane::Raft, Lane::Heartbeat]
-            .map(|lane| context.peers.ask(id, node, lane, &Request::AskLease, KEEPALIVE_TIMEOUT))
+        [Lane::Forward, Lane::Raft, Lane::Heartbeat].map(|lane| {
+            let timeout = Timeout::Stall(KEEPALIVE_TIMEOUT);
+            context.peers.ask_over(id, node, Channel::Lane(lane), &Request::AskLease, timeout)
+        })
     });
     // The links log their own failures.
     join_all(requests).await;

@@ -58,6 +58,7 @@ pub(crate) async fn probe(
     // The level of this cluster does not bind the nodes of another.
     let versions = Versions::new(dialer.versions.newest(), watch::channel(FIRST_LEVEL).1);
     let dialer = Dialer { versions, ..dialer.clone() };
+    dialer.network.resolve(address).await;
     let (info, version) = match timeout(TIMEOUT, dialer.dial(address, Purpose::Introduction)).await
     {
         Ok(Ok(Dialed { info, version, .. })) => (info, version),

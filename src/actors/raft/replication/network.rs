@@ -15,9 +15,7 @@ use std::time::Duration;
 use futures_util::Stream;
 use openraft::alias::SnapshotOf;
 use openraft::base::{BoxFuture, BoxStream};
-use openraft::errors::{
-    NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
-};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory};
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, ConflictHint, SnapshotResponse,
@@ -27,7 +25,7 @@ use openraft::type_config::TypeConfigExt;
 use openraft::{OptionalSend, RaftNetworkV2, StorageError};
 use tokio::time::Instant;
 
-use super::peers::{Lane, PeerError, Peers};
+use super::peers::{Channel, Lane, PeerError, Peers, Timeout};
 use super::pipeline::{self, EMPTY_REQUEST_DELAY, Signals};
 use super::transfer::{self, Pace, SendError};
 use crate::actors::peer::link::LinkError;
@@ -135,9 +133,9 @@ pub struct PeerClient {
     failure_tracker: Arc<FailureTracker>,
 }
 
-/// The timeout of an append with entries: well above the slowest fsync, and enough for the largest entry on a slow
-/// network. openraft's own timeout is meant for heartbeats, and a later response is still useful.
-pub(crate) const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time for which an append with entries may make no progress: well above the slowest fsync. openraft's own timeout is
+/// meant for heartbeats, and a later response is still useful.
+pub(crate) const APPEND_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl PeerClient {
     async fn send_rpc(
@@ -146,10 +144,17 @@ impl PeerClient {
         timeout: Duration,
         action: RPCTypes,
     ) -> Result<Response, RPCError<TypeConfig>> {
-        self.peers
-            .ask(self.target, &self.node, self.lane, &request, timeout)
-            .await
-            .map_err(|error| self.rpc_error(error, action, timeout))
+        let is_replication = action == RPCTypes::AppendEntries
+            && self.lane == Lane::Raft
+            && !planted(PlantedBug::AppendTimesOutWhileMoving);
+        let limit = if is_replication { Timeout::Stall(timeout) } else { Timeout::total(timeout) };
+        // A leader may be handing over because its entries block their connection.
+        let lane = if action == RPCTypes::TransferLeader { Lane::Heartbeat } else { self.lane };
+        let result = self
+            .peers
+            .ask_over(self.target, &self.node, Channel::Lane(lane), &request, limit)
+            .await;
+        result.map_err(|error| self.rpc_error(error, action, timeout))
     }
 
     async fn append(
@@ -159,7 +164,7 @@ impl PeerClient {
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let limit = match rpc.entries.is_empty() {
             true => option.soft_ttl(),
-            false => APPEND_TIMEOUT.max(option.soft_ttl()),
+            false => APPEND_STALL_TIMEOUT.max(option.soft_ttl()),
         };
         let (vote, prev, last) = (rpc.vote, rpc.prev_log_id, rpc.last_log_id());
         // Read this before sending. An acknowledgement recorded later may be newer than this request's response.
@@ -258,7 +263,8 @@ impl PeerClient {
                 error @ (LinkError::Unreachable { .. } | LinkError::TakenBack { .. }),
             ) => RPCError::Unreachable(Unreachable::new(&error)),
             PeerError::Link(LinkError::Lost { .. }) => {
-                RPCError::Timeout(Timeout { action, id: self.own_id, target: self.target, timeout })
+                let (id, target) = (self.own_id, self.target);
+                RPCError::Timeout(openraft::errors::Timeout { action, id, target, timeout })
             }
             // The peer is reachable but cannot serve, for example while it starts or is being reset.
             PeerError::Failed(error) => RPCError::Unreachable(Unreachable::new(&error)),

@@ -56,6 +56,21 @@ impl Channel {
     }
 }
 
+/// The limit on the wait for a response.
+#[derive(Clone, Copy)]
+pub(crate) enum Timeout {
+    /// The caller's own deadline. The request is withdrawn if it is unsent after `send_within` for lack of a connection.
+    Total { limit: Duration, send_within: Option<Duration> },
+    /// The time for which nothing may move on the connection. This suits whatever may be large, or wait behind something large.
+    Stall(Duration),
+}
+
+impl Timeout {
+    pub fn total(limit: Duration) -> Timeout {
+        Timeout::Total { limit, send_within: None }
+    }
+}
+
 /// All links of a node. Cheap to clone.
 #[derive(Clone)]
 pub struct Peers {
@@ -246,7 +261,7 @@ impl Peers {
         request: &Request,
         timeout: Duration,
     ) -> Result<Response, PeerError> {
-        self.ask_over(node_id, node, Channel::Lane(lane), request, None, timeout).await
+        self.ask_over(node_id, node, Channel::Lane(lane), request, Timeout::total(timeout)).await
     }
 
     /// Like `ask`, but withdraws the request if it is unsent after `send_within` for lack of a connection.
@@ -259,25 +274,25 @@ impl Peers {
         send_within: Option<Duration>,
         timeout: Duration,
     ) -> Result<Response, PeerError> {
-        self.ask_over(node_id, node, Channel::Lane(lane), request, send_within, timeout).await
+        let timeout = Timeout::Total { limit: timeout, send_within };
+        self.ask_over(node_id, node, Channel::Lane(lane), request, timeout).await
     }
 
-    /// Like `ask_soon`, over any channel.
+    /// Like `ask`, over any channel and with any kind of timeout.
     pub(crate) async fn ask_over(
         &self,
         node_id: NodeId,
         node: &PeerNode,
         channel: Channel,
         request: &Request,
-        send_within: Option<Duration>,
-        timeout: Duration,
+        timeout: Timeout,
     ) -> Result<Response, PeerError> {
         let (started, lane) = (Instant::now(), channel.lane());
         let link = self.link_for(node_id, node, channel);
         // These requests wait for neither a disk nor another node, so on an open connection they take one round trip.
         let is_immediate = matches!(request, Request::AskLease | Request::AskClock);
         let was_connected = link.version().is_some();
-        let response = ask_soon(&link, request, send_within, timeout).await;
+        let response = ask_with(&link, request, timeout).await;
         if let Err(PeerError::Link(LinkError::Unreachable { .. })) = &response {
             let address = link.address();
             if let Some(advertised) = self.addresses.lock().note_unreachable(node_id, address) {
@@ -314,19 +329,24 @@ impl Peers {
 
 /// Sends a request over `link`. Converts a `Response::Failed` into an error.
 pub async fn ask(link: &Link, request: &Request, timeout: Duration) -> Result<Response, PeerError> {
-    ask_soon(link, request, None, timeout).await
+    ask_with(link, request, Timeout::total(timeout)).await
 }
 
-async fn ask_soon(
+/// Like [`ask`], with any kind of timeout.
+pub(crate) async fn ask_with(
     link: &Link,
     request: &Request,
-    send_within: Option<Duration>,
-    timeout: Duration,
+    timeout: Timeout,
 ) -> Result<Response, PeerError> {
     let payload = Bytes::from(codec::encode_expecting(request, request.expected_bytes())?);
-    let started = Instant::now();
-    let send_by = send_within.map(|within| started + within);
-    let response = link.call_soon(payload, send_by, started + timeout).await?;
+    let response = match timeout {
+        Timeout::Total { limit, send_within } => {
+            let started = Instant::now();
+            let send_by = send_within.map(|within| started + within);
+            link.call_soon(payload, send_by, started + limit).await?
+        }
+        Timeout::Stall(limit) => link.call_unless_stalled(payload, limit).await?,
+    };
     match codec::decode(&response)? {
         Response::Failed(error) => Err(PeerError::Failed(error)),
         response if response.is_in_range() => Ok(response),

@@ -60,7 +60,7 @@ const MAX_CHUNK_INTERVAL: Duration = Duration::from_secs(8);
 /// The timeout and rate limit of a snapshot transfer.
 #[derive(Debug, Clone, Copy)]
 pub struct Pace {
-    /// The time that the receiver has to acknowledge a chunk.
+    /// The time for which a chunk may make no progress.
     pub timeout: Duration,
     /// The average rate, enforced by sleeping between chunks; 0 means unlimited.
     pub bytes_per_second: u64,

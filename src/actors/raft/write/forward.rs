@@ -5,12 +5,13 @@ use std::future::pending;
 
 use tokio::time::{Instant, timeout_at};
 
+use super::withdrawal::SentWrite;
 use super::{Attempt, inner_timeout, is_repeatable};
 use crate::actors::messages::{Destination, Origin, RequestError, Transit, Write};
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::leadership::unless_replaced;
-use crate::actors::raft::replication::peers::{self, Channel, Lane, PeerError};
+use crate::actors::raft::replication::peers::{self, Channel, Lane, PeerError, Timeout};
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::tracker::{ProposalTag, Resolution, TrackedProposal};
 use crate::actors::raft::types::PeerNode;
@@ -46,7 +47,9 @@ pub(super) async fn forward(
         Destination::OlderLeader
     };
     context.node().write_queue.set_destination(destination);
-    let tracked = if is_repeatable(write) { None } else { raft.track() };
+    // A write with a request id needs no tracking, but a withdrawal relies on its term.
+    let is_withdrawable = origin.is_unsettled() && context.level() >= since::CLIENT_CONNECTIONS;
+    let tracked = if is_repeatable(write) && !is_withdrawable { None } else { raft.track() };
     let tag = tracked.as_ref().map(|tracked| tracked.tag);
     let number = context.node().write_queue.withdrawals.next_number();
     let request = request_for(context, origin, number, write, tag, deadline);
@@ -56,28 +59,42 @@ pub(super) async fn forward(
     let is_bulk = transit.as_ref().is_some_and(|transit| transit.len_bytes() >= MIN_BULK_BYTES);
     let channel = if is_bulk { Channel::Bulk } else { Channel::Lane(Lane::Forward) };
     let route = Route { leader, node, channel };
+    let sent = tag.filter(|_| is_withdrawable).map(|ProposalTag { term, .. }| SentWrite {
+        leader,
+        node,
+        channel,
+        number,
+        term,
+    });
     let withdraw = async {
-        origin.until_gone().await;
-        let timeout = deadline.saturating_duration_since(Instant::now());
-        let withdrawal = Request::Withdraw { number };
-        // The response to the write tells whether this was in time.
-        let _ = context.peers.ask_over(leader, node, channel, &withdrawal, None, timeout).await;
+        if let Some(sent) = sent {
+            origin.until_gone().await;
+            Box::pin(sent.withdraw(context, raft)).await;
+            origin.settle();
+        }
         pending().await
     };
-    // A renewal that has arrived in time must count, although its caller has timed out.
-    let may_withdraw =
-        matches!(request, Request::ClientWrite { .. }) && !write.operation.is_renewal();
     let attempt = tokio::select! {
         biased;
         attempt = send(context, raft, route, &request, may_abandon, deadline) => attempt,
         never = confirm_receipt(context, route, transit.as_mut(), deadline) => match never {},
-        never = withdraw, if may_withdraw => never,
+        never = withdraw => never,
     };
     if let (Some(transit), Attempt::Done(_)) = (transit, &attempt) {
         transit.note_answered();
     }
+    // The write may still be on its way, and arrive after the next one of its connection.
+    if let (Attempt::Unknown { .. }, Some(sent)) = (&attempt, sent)
+        && origin.is_unsettled()
+    {
+        let (withdrawal, origin) = (sent.withdraw(context, raft), origin.clone());
+        context.peers.dialer().spawner.spawn(async move {
+            withdrawal.await;
+            drop(origin);
+        });
+    }
     match (attempt, tracked) {
-        (Attempt::Unknown { reason }, Some(tracked)) => {
+        (Attempt::Unknown { reason }, Some(tracked)) if !is_repeatable(write) => {
             match resolve(context, raft, tracked, deadline).await {
                 Resolution::Applied(mut outcomes) => {
                     outcomes.pop().map_or(Attempt::Unknown { reason }, Attempt::Done)
@@ -182,7 +199,8 @@ async fn send(
     let timeout = deadline.saturating_duration_since(Instant::now());
     // Connecting to a dead machine hangs instead of failing, and a new leader may be elected in the meantime.
     let send_within = Some(context.timing.heartbeat_interval);
-    let response = context.peers.ask_over(leader, node, channel, request, send_within, timeout);
+    let timeout = Timeout::Total { limit: timeout, send_within };
+    let response = context.peers.ask_over(leader, node, channel, request, timeout);
     let is_late_on_open_connection = || {
         Instant::now() >= deadline
             && context.peers.link_for(leader, node, channel).version().is_some()

@@ -77,7 +77,9 @@ async fn propose_forwarded(
             Err(NoPermit)
         }
     };
-    let _permit = permit.map_err(|_| RequestError::TimedOut {
+    // Nothing may wait between this check and the proposal, because the sender's next write may follow at once.
+    let is_withdrawn = ticket.is_some_and(|ticket| queue.withdrawals.is_remembered(ticket));
+    let _permit = permit.ok().filter(|_| !is_withdrawn).ok_or_else(|| RequestError::TimedOut {
         waiting_for: "its turn among the writes at the leader".into(),
     })?;
     let raft = leading_raft()?;

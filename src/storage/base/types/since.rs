@@ -119,3 +119,9 @@ pub const CONFLICT_HINTS: Level = 12;
 
 /// Stored values may be compressed.
 pub const COMPRESSION: Level = 12;
+
+/// A node sends receipts while a large request arrives. This depends only on the version of the connection.
+pub const RECEIPTS: Level = 13;
+
+/// A leader remembers a `Request::Withdraw` that overtakes its write.
+pub const EARLY_WITHDRAWALS: Level = 13;

@@ -48,6 +48,7 @@ impl Admin {
                 error => unreachable(error.to_string()),
             })
         };
+        dialer.network.resolve(address).await;
         let result = timeout(RPC_TIMEOUT, connecting).await;
         result.unwrap_or_else(|_| Err(unreachable(format!("timed out after {RPC_TIMEOUT:?}"))))
     }

@@ -15,7 +15,7 @@ use futures_util::stream::FuturesOrdered;
 use tokio::time::{Instant, sleep};
 
 use crate::actors::peer::link::{Link, LinkError};
-use crate::actors::raft::replication::peers::{PeerError, ask};
+use crate::actors::raft::replication::peers::{PeerError, Timeout, ask_with};
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::storage::reorder::MAX_WINDOW_BYTES;
 use crate::metrics::Metrics;
@@ -38,7 +38,7 @@ const RESUME_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(super) struct Window {
     link: Link,
     transfer: u64,
-    /// The time that the receiver has to acknowledge a chunk.
+    /// The time for which a chunk may make no progress.
     timeout: Duration,
     /// The unacknowledged chunks, oldest first.
     chunks: VecDeque<Bytes>,
@@ -145,7 +145,7 @@ impl Window {
                 sleep(RESUME_RETRY_DELAY).await;
             }
             let sent_at = Instant::now();
-            match ask(&link, &request, timeout).await? {
+            match ask_with(&link, &request, Timeout::Stall(timeout)).await? {
                 Response::SnapshotPieceTaken => Ok(sent_at.elapsed()),
                 _ => Err(PeerError::Mismatch),
             }

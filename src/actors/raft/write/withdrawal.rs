@@ -1,0 +1,61 @@
+//! The follower's withdrawal of a forwarded write, which settles it ([`crate::actors::admission`]).
+//!
+//! The write names the only term in which it may be appended. It is therefore settled once the leader has answered the withdrawal,
+//! or this node is in a later term. Either way, it precedes all later writes in the log, or never enters it.
+
+use openraft::async_runtime::WatchReceiver;
+use tokio::time::sleep;
+
+use crate::actors::raft::batching::propose::RaftHandle;
+use crate::actors::raft::context::Context;
+use crate::actors::raft::replication::peers::{Channel, Lane, Timeout};
+use crate::actors::raft::rpc::Request;
+use crate::actors::raft::types::PeerNode;
+use crate::types::{NodeId, since};
+
+/// A write that was sent to `leader` over `channel`.
+#[derive(Clone, Copy)]
+pub(super) struct SentWrite<'a> {
+    pub leader: NodeId,
+    pub node: &'a PeerNode,
+    pub channel: Channel,
+    pub number: u64,
+    pub term: u64,
+}
+
+impl SentWrite<'_> {
+    /// Returns a future that withdraws the write, and completes when that is settled or this Raft instance has stopped.
+    pub fn withdraw(
+        self,
+        context: &Context,
+        raft: &RaftHandle,
+    ) -> impl Future<Output = ()> + use<> {
+        let SentWrite { leader, channel, number, term, .. } = self;
+        // An earlier release knows only the writes that have arrived, so there the request follows the write.
+        let may_overtake = context.level() >= since::EARLY_WITHDRAWALS;
+        let channel = if may_overtake { Channel::Lane(Lane::Forward) } else { channel };
+        let (peers, node, timing) = (context.peers.clone(), self.node.clone(), context.timing);
+        let answered = async move {
+            let (request, timeout) =
+                (Request::Withdraw { number }, Timeout::Stall(timing.contact_timeout()));
+            while peers.ask_over(leader, &node, channel, &request, timeout).await.is_err() {
+                sleep(timing.heartbeat_interval).await;
+            }
+        };
+        let mut metrics = raft.metrics();
+        async move {
+            let term_ended = async {
+                while metrics.borrow_watched().current_term <= term {
+                    if metrics.changed().await.is_err() {
+                        return;
+                    }
+                }
+            };
+            tokio::select! {
+                biased;
+                () = term_ended => {}
+                () = answered => {}
+            }
+        }
+    }
+}
