@@ -2,10 +2,13 @@
 
 import asyncio
 import gc
+import socket
 import subprocess
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
+import httpx
 import pytest
 import uvloop
 from conuredb import AsyncClient, Client, Error
@@ -201,3 +204,33 @@ def test_mirror_ends_when_it_is_closed_or_dropped(db, cluster, key):
     assert waiting.result() == [] and not config.is_current
     db.mirror(key)
     until(lambda: all("\nconuredb_watchers 0\n" in node.call("GET", "/metrics").text for node in cluster))
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_connections_use_the_last_answer_while_lookups_hang(cluster, key, monkeypatch, is_async):
+    host, lookups, is_over, real = f"node-{is_async}.invalid".lower(), [], threading.Event(), socket.getaddrinfo
+
+    def look_up(name, *args, **kwargs):
+        if name in (host, host.encode()):
+            lookups.append(name)
+            # The first lookup outlasts the connect timeout, and the others the test.
+            is_over.wait(2.5 if len(lookups) == 1 else None)
+            name = httpx.URL(cluster.urls[0]).host
+        return real(name, *args, **kwargs)
+
+    async def put(url):
+        async with AsyncClient(url, timeout=60) as db:
+            await db.put(key, "1")
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    url = str(httpx.URL(cluster.urls[0]).copy_with(host=host))
+    try:
+        for _ in range(3):
+            if is_async:
+                asyncio.run(put(url))
+            else:
+                with Client(url, timeout=60) as db:
+                    db.put(key, "1")
+    finally:
+        is_over.set()
+    assert len(lookups) == 2

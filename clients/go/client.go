@@ -40,6 +40,7 @@ type Config struct {
 type Client struct {
 	config  Config
 	http    *http.Transport
+	names   names
 	servers int
 	current atomic.Pointer[server]
 	token   atomic.Pointer[string]
@@ -67,15 +68,17 @@ func New(config Config) (*Client, error) {
 		if err != nil || u.Host == "" || u.User != nil || u.RawQuery != "" || (u.Scheme != "http" && u.Scheme != "https") {
 			return nil, fmt.Errorf("conuredb: Servers[%d] is invalid; give a URL such as http://node1:8081", i)
 		}
+		servers[i].host = u.Hostname()
 		servers[i].url, servers[i].next = strings.TrimRight(address, "/"), &servers[(i+1)%len(servers)]
 	}
 	config.Timeout = cmp.Or(config.Timeout, defaultTimeout)
 	c := &Client{config: config, servers: len(servers)}
+	c.names.lookup, c.names.byHost = net.DefaultResolver.LookupHost, map[string]*name{}
 	for lane, width := range laneWidths {
 		c.lanes[lane] = make(chan struct{}, width)
 	}
 	c.http = &http.Transport{
-		DialContext:         (&net.Dialer{Timeout: connectTimeout}).DialContext,
+		DialContext:         c.names.dial,
 		TLSClientConfig:     config.TLS,
 		TLSHandshakeTimeout: attemptTimeout,
 		MaxIdleConnsPerHost: 256,

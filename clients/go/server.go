@@ -19,8 +19,8 @@ var errSilent = errors.New("no response")
 
 // server is an element of the ring of servers.
 type server struct {
-	url  string
-	next *server
+	url, host string
+	next      *server
 
 	mu                   sync.Mutex // held during a probe, which all waiting calls share
 	probedAt             time.Time
@@ -64,6 +64,9 @@ func (c *Client) probe(s *server) (isSilent, isNotReady bool) {
 	defer s.mu.Unlock()
 	if time.Since(s.probedAt) < requestProbeInterval {
 		return s.isSilent, s.isNotReady
+	}
+	if c.names.isLookingUp(s.host) {
+		return false, false
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
 	defer cancel()

@@ -20,8 +20,8 @@ import (
 const (
 	// attemptTimeout is longer than a node takes to refuse a write for lack of a quorum.
 	attemptTimeout = 7 * time.Second
-	// timePerByte extends it for a large body on a slow link.
-	timePerByte    = 10 * time.Microsecond
+	// A body above largeBodyBytes may take long on a slow link, so only the deadline of its call limits it.
+	largeBodyBytes = 64 << 10
 	initialBackoff = 50 * time.Millisecond
 	// idempotencyKey is in lower case so that net/http does not see it. It would repeat the write by itself, and hide an
 	// attempt that may have been applied.
@@ -66,7 +66,9 @@ func newCall(method, path string, query url.Values, result any, options ...Optio
 }
 
 func (c *Client) write(ctx context.Context, r *call) error {
-	r.isWrite, r.timeout = true, attemptTimeout+time.Duration(len(r.body))*timePerByte
+	if r.isWrite = true; len(r.body) <= largeBodyBytes {
+		r.timeout = attemptTimeout
+	}
 	return c.send(ctx, r)
 }
 
@@ -187,6 +189,7 @@ func (c *Client) retry(ctx context.Context, r *call, deadline time.Time) *Error 
 }
 
 func (c *Client) attempt(ctx context.Context, r *call, timeLeft time.Duration) (failure *Error) {
+	deadline := time.Now().Add(timeLeft)
 	ctx, r.cancel = context.WithCancelCause(ctx)
 	stop := c.supervise(r.server, false, min(timeLeft, cmp.Or(r.timeout, timeLeft)), r.cancel)
 	defer func() {
@@ -219,6 +222,10 @@ func (c *Client) attempt(ctx context.Context, r *call, timeLeft time.Duration) (
 		return nil
 	}
 	defer r.response.Body.Close()
+	if r.timeout > 0 && r.response.ContentLength > largeBodyBytes {
+		stop()
+		stop = c.supervise(r.server, false, time.Until(deadline), r.cancel)
+	}
 	body, err := io.ReadAll(r.response.Body)
 	switch {
 	case err != nil && isSuccess:

@@ -55,6 +55,10 @@ use crate::types::{HistoryBounds, Operation};
 /// before they free anything.
 const HISTORY_RESERVE_DIVISOR: u64 = 4;
 
+/// The files for which a full disk must have inodes before it accepts puts again. Otherwise the reserve would take the last one, and
+/// the disk would be full again with the next log segment.
+const FILES_TO_RESUME: u64 = 8;
+
 /// The state of the disk's free space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
@@ -291,6 +295,7 @@ impl Space {
         }
         if spare_bytes < self.bytes_to_resume(&reserve)
             || self.is_snapshot_too_large.load(Ordering::Acquire)
+            || self.lacks_inodes()
         {
             return;
         }
@@ -312,10 +317,15 @@ impl Space {
         i128::from(self.growth_bytes.load(Ordering::Acquire)) + i128::from(reserve.len_bytes() / 4)
     }
 
+    fn lacks_inodes(&self) -> bool {
+        self.disk.free_files().is_some_and(|files| files < FILES_TO_RESUME)
+    }
+
     fn refuse_puts(&self, reserve: &Reserve, reason: &dyn std::fmt::Display) {
+        let inodes = if self.lacks_inodes() { "; it has no inodes left (see `df -i`)" } else { "" };
         self.set_state(SpaceState::Reserve);
         log::error!(
-            "the disk is full: {reason}. While this node is the leader, puts are refused with storage_full, \
+            "the disk is full: {reason}{inodes}. While this node is the leader, puts are refused with storage_full, \
              and deletes use {} bytes of reserved space. Delete keys or free disk space; \
              puts then resume automatically",
             reserve.len_bytes()

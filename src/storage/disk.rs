@@ -70,6 +70,11 @@ pub trait Disk: Send + Sync + 'static {
     /// Returns the free space. This is only a hint: other processes may use the space first, or a quota may apply.
     fn free_bytes(&self) -> io::Result<u64>;
 
+    /// Returns the number of files that can still be created, if the file system limits it.
+    fn free_files(&self) -> Option<u64> {
+        None
+    }
+
     /// Returns the path of a real directory, for an engine that manages its own files.
     #[cfg(feature = "rocksdb")]
     fn directory(&self) -> io::Result<std::path::PathBuf> {

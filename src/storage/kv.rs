@@ -88,7 +88,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub(in crate::storage) use self::access::store_access;
-pub(in crate::storage) use self::ancestors::{PREDECESSORS, REVISION_CEILING, add_ancestor};
+pub(in crate::storage) use self::ancestors::{
+    PREDECESSORS, RECOVERY_DECISION, REVISION_CEILING, add_ancestor,
+};
 pub use self::change::{ChangeId, ChangeKind};
 pub use self::changes::{Change, ChangeStep, Changes};
 pub(in crate::storage) use self::clock_offset::pause_log_clock;

@@ -40,6 +40,7 @@ diff /dev/null <(gofmt -l "$CLIENTS"/{go,conformance})
 go vet -C "$CLIENTS/conformance/drivers/go" . conuredb/...
 race=true
 [[ ${1:-} != speed ]] || race=false
+go test -C "$CLIENTS/go" .
 CGO_ENABLED=1 go build -C "$CLIENTS/conformance/drivers/go" -race="$race" -o "$PWD/go-driver"
 go mod init example 2>/dev/null
 go mod edit -require conuredb@v0.8.0 -replace conuredb="$CLIENTS/go"

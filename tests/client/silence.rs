@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use conuredb::client::{Client, Keys, Watch};
 use conuredb::types::Condition;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::client::client_with;
 use crate::harness::scripted::{Request, Response, Server, store};
@@ -57,4 +59,28 @@ async fn watch_resumes_elsewhere_when_its_server_goes_silent() {
     let event = tokio::time::timeout(TEST_TIMEOUT, watcher.next()).await;
     assert_eq!(event.expect("the watch should move on").unwrap().unwrap().item.mod_revision, 8);
     assert_eq!(live.requests()[0].header("last-event-id"), Some("7"));
+}
+
+#[tokio::test]
+async fn attempt_lasts_as_long_as_its_response_keeps_arriving() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let trickle = async |mut stream: TcpStream| {
+        let _ = stream.read(&mut [0; 4_096]).await?;
+        stream.write_all(b"HTTP/1.1 200 OK\r\netag: \"1\"\r\ncontent-length: 30\r\n\r\n").await?;
+        for _ in 0..30 {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            stream.write_all(b"v").await?;
+        }
+        std::io::Result::Ok(())
+    };
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(trickle(stream));
+        }
+    });
+    let client = client_with(&[&url], |options| {
+        (options.timeout, options.attempt_timeout) = (TEST_TIMEOUT, Duration::from_millis(750));
+    });
+    assert_eq!(client.get(b"k", Default::default()).await.unwrap().unwrap().bytes.len(), 30);
 }

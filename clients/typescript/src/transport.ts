@@ -14,6 +14,7 @@ import {
   isNetworkFailure,
 } from "./errors.js";
 import { type Data, base64 } from "./model.js";
+import { timeLookup } from "./names.js";
 import type { ClientOptions } from "./options.js";
 import { type Signals, backoffMs, onAbort, sleep } from "./waiting.js";
 
@@ -41,6 +42,8 @@ export interface Reply {
 
 /** Longer than a node takes to refuse a write for lack of a quorum. */
 const ATTEMPT_MS = 7000;
+/** A body above this length may take long on a slow link. */
+const LARGE_BODY_LENGTH = 65536;
 const PROBE_INTERVAL_MS = 1000;
 const STREAM_PROBE_INTERVAL_MS = 3000;
 const PROBE_TIMEOUT_MS = 1500;
@@ -49,12 +52,18 @@ const MAX_OPENING_WAIT_MS = 5000;
 
 type Health = "ready" | "not ready" | "silent";
 
+interface Probe {
+  at: number;
+  isLookingUp: boolean;
+  health: Promise<Health>;
+}
+
 export class Transport {
   readonly #servers: string[];
   readonly #options: ClientOptions;
   readonly #fetch: NonNullable<ClientOptions["fetch"]>;
   readonly #sessions: { id: string; sequence: number }[] = [];
-  readonly #probes = new Map<string, { at: number; health: Promise<Health> }>();
+  readonly #probes = new Map<string, Probe>();
   readonly #lanes: Lanes;
   readonly #openings = new Set<Promise<void>>();
   readonly #closing = new AbortController();
@@ -201,13 +210,19 @@ export class Transport {
 
   #probe(server: string): Promise<Health> {
     const last = this.#probes.get(server);
-    if (last && now() - last.at < PROBE_INTERVAL_MS) return last.health;
-    const signal = AbortSignal.timeout(PROBE_TIMEOUT_MS);
-    // A server that refuses connections may be completing its last requests.
-    const health = this.#fetch(`${server}/readyz`, { signal })
-      .then((response) => response.text().then((): Health => (response.status === 503 ? "not ready" : "ready")))
-      .catch((): Health => (signal.aborted ? "silent" : "ready"));
-    this.#probes.set(server, { at: now(), health });
+    if (last && (last.isLookingUp || now() - last.at < PROBE_INTERVAL_MS)) return last.health;
+    // If the first of two name servers is down, a new connection needs 5 s before it reaches the server.
+    const lookup = this.#options.fetch ? Promise.resolve(0) : timeLookup(server);
+    const health = lookup.then((lookupMs) => {
+      probe.isLookingUp = false;
+      const signal = AbortSignal.timeout(PROBE_TIMEOUT_MS + lookupMs);
+      // A server that refuses connections may be completing its last requests.
+      return this.#fetch(`${server}/readyz`, { signal })
+        .then((response) => response.text().then((): Health => (response.status === 503 ? "not ready" : "ready")))
+        .catch((): Health => (signal.aborted ? "silent" : "ready"));
+    });
+    const probe: Probe = { at: now(), isLookingUp: true, health };
+    this.#probes.set(server, probe);
     return health;
   }
 
@@ -274,9 +289,9 @@ export class Transport {
     if (call.isStream) countStream(server, controller.signal);
     const giveUp = () =>
       controller.abort(new Error(IS_BROWSER ? `no response; note that ${BROWSER_LIMIT}` : "no response"));
-    // The limit leaves time for a second server. A read, whose size is unknown, has none; a large write gets 100 kB/s.
-    const attemptMs =
-      call.attemptMs ?? (call.method || call.isStream ? ATTEMPT_MS + (call.body?.length ?? 0) / 100 : leftMs);
+    // The limit leaves time for a second server. Only the deadline limits a large write, or a read, whose size is unknown.
+    const isSmall = (call.method || call.isStream) && (call.body?.length ?? 0) <= LARGE_BODY_LENGTH;
+    const attemptMs = call.attemptMs ?? (isSmall ? ATTEMPT_MS : leftMs);
     const [stop, unsubscribe] = [
       this.supervise(server, "request", Math.min(leftMs, attemptMs), giveUp),
       onAbort(this.#signals(call), giveUp),

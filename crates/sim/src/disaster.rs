@@ -20,15 +20,21 @@ use crate::features::{Choose, Feature};
 use crate::final_state::check_no_plaintext;
 use crate::http::{Method, Request};
 use crate::operator::Operator;
+use crate::operator::changes::add_member;
 use crate::operator::convergence::{CONVERGENCE_TIMEOUT, converge};
+use crate::operator::settings::Settings;
 use crate::probe::{PREFIX, Probe};
 use crate::recovery;
 use crate::restores::{self, BackupFile};
+use crate::slow_links::adjust_deadline;
 use crate::timeline::Timeline;
 use crate::trial::FOREVER;
 
 /// The prefix of the keys whose TTL or lease outlasts the run.
 const LONG_LIVED: &str = "long-lived/";
+
+/// The machine that joins a recovered cluster, and was no member of the old one.
+const NEW_MEMBER: &str = "r1";
 
 /// Writes a key with a TTL and one with a lease, which a new cluster must keep.
 pub async fn write_long_lived_keys(operator: &Operator) -> Result<(), String> {
@@ -93,6 +99,47 @@ impl<'a> Disaster<'a> {
         }
         // Old members that cannot reach their successor go on with their own backup.
         self.rebuild(|id| id == cluster_id, expected, is_calm || are_disks_lost).await
+    }
+
+    /// Recovers while proxies hide whether the other machines run. A new member joins before any client has written, and the
+    /// others return. Exactly one of the two clusters must then take writes.
+    pub async fn recover_behind_proxies(&self) -> Result<(), String> {
+        let Disaster { operator, probe, .. } = self;
+        let (world, mut lost) = (&operator.world, operator.names());
+        let survivor = lost.remove(world.random.below(lost.len() as u64) as usize);
+        self.stop_cluster(true);
+        let files = world.copy_files(&survivor).map_err(|error| error.to_string())?;
+        operator.wipe(&survivor);
+        recovery::recover_onto(world, &files, &survivor)?;
+        operator.findings.record_fault("recovered_behind_proxies");
+        world.network.add_proxies();
+        operator.start(&survivor).await;
+        probe
+            .until("the recovered node", async || {
+                probe.send(&survivor, Request::get("/readyz")).await
+            })
+            .await?;
+
+        operator.prepare(NEW_MEMBER, Settings { is_learner: true, ..operator.settings(&survivor) });
+        operator.start(NEW_MEMBER).await;
+        let join = async || {
+            add_member(operator, &survivor, NEW_MEMBER).await.map_err(|error| error.to_string())
+        };
+        probe.until("a new member", join).await?;
+        for name in &lost {
+            operator.give_up(name);
+            operator.start(name).await;
+        }
+        sleep(adjust_deadline(world, Duration::from_secs(5))).await;
+        if !lost.is_empty() && Probe::new(operator, 0).put_anywhere(&lost, "old").await.is_ok() {
+            return Err(format!(
+                "{lost:?} take writes, although the recovered {survivor} has admitted a member"
+            ));
+        }
+        probe
+            .until("a put in the new cluster", async || probe.put(&survivor, "new").await)
+            .await
+            .map(drop)
     }
 
     /// Loses all disks, and restores a file on one machine. `timeline` is the history of the original cluster.

@@ -49,10 +49,11 @@ pub(crate) enum Feature {
     FileCompaction,
     LongFaults,
     DelayedTasks,
+    BadNetwork,
 }
 
 /// Each feature, its name, and the percentage of the seeds that have it.
-const FEATURES: [(Feature, &str, u64); 34] = [
+const FEATURES: [(Feature, &str, u64); 35] = [
     (Feature::Http, "http", 60),
     (Feature::Etcd, "etcd", 50),
     (Feature::Users, "users", 35),
@@ -87,6 +88,7 @@ const FEATURES: [(Feature, &str, u64); 34] = [
     (Feature::FileCompaction, "file_compaction", 35),
     (Feature::LongFaults, "long_faults", 5),
     (Feature::DelayedTasks, "delayed_tasks", 25),
+    (Feature::BadNetwork, "bad_network", 20),
 ];
 
 impl Feature {

@@ -57,6 +57,7 @@
 //! disks are tested with real processes in `tests/cluster`.
 
 pub mod backups;
+mod bad_network;
 mod bounds;
 mod checkpoints;
 pub mod client;

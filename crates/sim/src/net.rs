@@ -6,6 +6,7 @@
 //! as an extra delay of one TCP retransmission timeout. Between distant hosts, a delay line follows each pump.
 //! If the bandwidth is limited, the pumps from one host to another take turns to send their packets.
 
+mod host;
 mod latency;
 mod link_faults;
 
@@ -14,14 +15,14 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
+pub use self::host::HostNetwork;
 use self::latency::delay_line;
 pub(crate) use self::link_faults::LinkFaults;
-use conuredb::actors::peer::net::{Incoming, Listener, Network, Stream};
+use conuredb::actors::peer::net::Stream;
 use conuredb::env::Random;
 
 /// Bytes a direction of a connection holds before its writer waits.
@@ -29,6 +30,9 @@ const PIPE_BYTES: usize = 64 * 1024;
 
 /// The most that a pump forwards at a time on a link with a limited bandwidth.
 const PACKET_BYTES: usize = 8 * 1024;
+
+/// The largest packet that a link with a wrong MTU carries, and the size of the packets on a narrow link.
+const MTU_BYTES: usize = 1_400;
 
 /// The maximum number of connections waiting to be accepted.
 const BACKLOG: usize = 64;
@@ -70,6 +74,14 @@ struct State {
     latencies: BTreeMap<Link, Duration>,
     /// The bytes per second of each link, if they are limited.
     bandwidth: Option<u32>,
+    /// The same for single links, which heal.
+    narrow: BTreeMap<Link, u32>,
+    /// Links that hold back any chunk above [`MTU_BYTES`], and with it the rest of its connection.
+    small_mtu: BTreeSet<Link>,
+    /// The time that each lookup of a name takes.
+    lookup_time: Duration,
+    /// Whether a proxy accepts the connections for an address at which no node listens, and closes them.
+    has_proxies: bool,
     /// The time at which each link will have sent the packets that wait for it.
     busy_until: BTreeMap<Link, Instant>,
     /// The number of times each host has died. A connection ends when either host's count changes.
@@ -85,12 +97,6 @@ pub struct SimNetwork {
     /// Incremented on every change, to wake the blocked pumps.
     changes: Arc<watch::Sender<u64>>,
     random: Arc<dyn Random>,
-}
-
-/// The network as one host sees it. Addresses are `host:port`.
-pub struct HostNetwork {
-    network: SimNetwork,
-    host: String,
 }
 
 /// One direction of a connection.
@@ -123,6 +129,14 @@ impl State {
             && !self.paused.contains(&link.1)
     }
 
+    fn packet_bytes(&self, link: &Link) -> usize {
+        match self.bandwidth {
+            _ if self.narrow.contains_key(link) => MTU_BYTES,
+            Some(_) => PACKET_BYTES,
+            None => PIPE_BYTES,
+        }
+    }
+
     /// Returns whether `link` is closed only because the process at its far end hangs.
     fn leads_to_hung_host(&self, link: &Link) -> bool {
         let is_cut =
@@ -138,7 +152,7 @@ impl SimNetwork {
     }
 
     pub fn host(&self, host: &str) -> Arc<HostNetwork> {
-        Arc::new(HostNetwork { network: self.clone(), host: host.into() })
+        Arc::new(HostNetwork::new(self.clone(), host))
     }
 
     /// Removes the random delay of good links, for tests that count round trips.
@@ -166,7 +180,7 @@ impl SimNetwork {
     /// Degrades the link between two hosts in both directions.
     pub fn degrade(&self, one: &str, other: &str, quality: LinkQuality) {
         self.change(|state| {
-            for link in [(one.to_string(), other.to_string()), (other.into(), one.into())] {
+            for link in both_ways(one, other) {
                 state.quality.insert(link, quality);
             }
         });
@@ -174,13 +188,34 @@ impl SimNetwork {
 
     /// Adds `round_trip` to the round-trip time between two hosts, for connections that are opened from now on.
     pub fn set_round_trip(&self, one: &str, other: &str, round_trip: Duration) {
-        let links = [(one.to_string(), other.to_string()), (other.into(), one.into())];
+        let links = both_ways(one, other);
         self.lock().latencies.extend(links.map(|link| (link, round_trip / 2)));
     }
 
     /// Limits the bytes per second that each link carries in each direction, or removes that limit.
     pub fn set_bandwidth(&self, bytes_per_second: Option<u32>) {
         self.change(|state| state.bandwidth = bytes_per_second);
+    }
+
+    /// Limits the bytes per second between two hosts, until the links heal.
+    pub fn narrow(&self, one: &str, other: &str, bytes_per_second: u32) {
+        self.change(|state| {
+            state.narrow.extend(both_ways(one, other).map(|it| (it, bytes_per_second)))
+        });
+    }
+
+    /// Drops the large packets between two hosts, until the links heal.
+    pub fn drop_large_packets(&self, one: &str, other: &str) {
+        self.change(|state| state.small_mtu.extend(both_ways(one, other)));
+    }
+
+    pub fn set_lookup_time(&self, time: Duration) {
+        self.lock().lookup_time = time;
+    }
+
+    /// Puts a TCP proxy in front of every node.
+    pub fn add_proxies(&self) {
+        self.lock().has_proxies = true;
     }
 
     /// Returns the longest round-trip time that was set between any two hosts.
@@ -203,7 +238,7 @@ impl SimNetwork {
     /// Like [`Self::refuse`], but keeps the open connections, as a stateful firewall does.
     pub fn refuse_new(&self, one: &str, other: &str) {
         self.change(|state| {
-            state.refused.extend([(one.into(), other.into()), (other.into(), one.into())]);
+            state.refused.extend(both_ways(one, other));
         });
     }
 
@@ -249,6 +284,8 @@ impl SimNetwork {
             state.cuts.clear();
             state.refused.clear();
             state.quality.clear();
+            state.narrow.clear();
+            state.small_mtu.clear();
         });
     }
 
@@ -293,7 +330,9 @@ impl SimNetwork {
     /// Queues a packet for its link. Returns the time until it has been sent.
     fn transmission_time(&self, link: &Link, len_bytes: usize) -> Duration {
         let (mut state, now) = (self.lock(), Instant::now());
-        let Some(bandwidth) = state.bandwidth else { return Duration::ZERO };
+        let Some(bandwidth) = state.narrow.get(link).copied().or(state.bandwidth) else {
+            return Duration::ZERO;
+        };
         let busy_until = state.busy_until.entry(link.clone()).or_insert(now);
         *busy_until = now.max(*busy_until) + Duration::from_secs(len_bytes as u64) / bandwidth;
         *busy_until - now
@@ -301,6 +340,10 @@ impl SimNetwork {
 
     /// Waits until the direction is open. Returns `false` if the connection was closed meanwhile.
     async fn wait_until_open(&self, direction: &Direction) -> bool {
+        self.wait_until_open_for(direction, 0).await
+    }
+
+    async fn wait_until_open_for(&self, direction: &Direction, len_bytes: usize) -> bool {
         let mut changes = self.changes.subscribe();
         loop {
             {
@@ -308,7 +351,8 @@ impl SimNetwork {
                 if !state.is_connected(direction) {
                     return false;
                 }
-                if state.is_open(&direction.link) {
+                let fits = len_bytes <= MTU_BYTES || !state.small_mtu.contains(&direction.link);
+                if fits && state.is_open(&direction.link) {
                     return true;
                 }
             }
@@ -328,7 +372,7 @@ impl SimNetwork {
         let mut buffer = vec![0; PIPE_BYTES];
         let mut changes = self.changes.subscribe();
         loop {
-            let max_bytes = if self.lock().bandwidth.is_some() { PACKET_BYTES } else { PIPE_BYTES };
+            let max_bytes = self.lock().packet_bytes(&direction.link);
             let read = tokio::select! {
                 biased;
                 _ = changes.changed() => {
@@ -340,7 +384,7 @@ impl SimNetwork {
             let Ok(read @ 1..) = read else { break };
             let transmission_time = self.transmission_time(&direction.link, read);
             sleep(self.delay(&direction.link).max(transmission_time)).await;
-            if !self.wait_until_open(&direction).await
+            if !self.wait_until_open_for(&direction, read).await
                 || writer.write_all(&buffer[..read]).await.is_err()
             {
                 break;
@@ -348,6 +392,10 @@ impl SimNetwork {
         }
         let _ = writer.shutdown().await;
     }
+}
+
+fn both_ways(one: &str, other: &str) -> [Link; 2] {
+    [(one.into(), other.into()), (other.into(), one.into())]
 }
 
 fn host_of(address: &str) -> &str {
@@ -371,6 +419,9 @@ impl SimNetwork {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
         let listener = self.lock().listeners.get(address).cloned();
+        if listener.is_none() && self.lock().has_proxies {
+            return Ok(Box::new(tokio::io::duplex(PIPE_BYTES).0));
+        }
         let listener = listener.ok_or(io::Error::from(io::ErrorKind::ConnectionRefused))?;
         let (client, client_pump) = tokio::io::duplex(PIPE_BYTES);
         let (server, server_pump) = tokio::io::duplex(PIPE_BYTES);
@@ -382,49 +433,5 @@ impl SimNetwork {
         let accepted = listener.send((server, from)).await;
         accepted.map_err(|_| io::Error::from(io::ErrorKind::ConnectionRefused))?;
         Ok(Box::new(client))
-    }
-}
-
-impl Network for HostNetwork {
-    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
-        let network = self.network.clone();
-        let (from, address) = (self.host.clone(), address.to_string());
-        Box::pin(async move {
-            let latency = network.latency(&(host_of(&address).to_string(), from.clone()));
-            let response = network.request_connection(from, &address).await;
-            if !latency.is_zero() {
-                sleep(latency).await;
-            }
-            response
-        })
-    }
-
-    fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
-        let (sender, receiver) = mpsc::channel(BACKLOG);
-        self.network.lock().listeners.insert(address.into(), sender);
-        let listener: Box<dyn Listener> =
-            Box::new(SimListener { address: address.into(), receiver });
-        Box::pin(async move { Ok(listener) })
-    }
-}
-
-struct SimListener {
-    address: String,
-    receiver: mpsc::Receiver<Accepted>,
-}
-
-impl Listener for SimListener {
-    fn accept(&mut self) -> BoxFuture<'_, io::Result<Incoming>> {
-        Box::pin(async {
-            match self.receiver.recv().await {
-                Some((stream, from)) => Ok(Incoming::plain(stream, from)),
-                // The host has died, so the accepting task is about to be dropped.
-                None => std::future::pending().await,
-            }
-        })
-    }
-
-    fn local_address(&self) -> String {
-        self.address.clone()
     }
 }

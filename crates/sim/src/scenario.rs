@@ -3,7 +3,8 @@
 //! 1. The seed chooses the features and the kinds of faults, and the nodes bootstrap a cluster.
 //! 2. Clients load it while faults are injected and the operator changes it. The reference model follows its log.
 //! 3. All faults end. The cluster must become healthy, and its nodes equal. All observations are checked.
-//! 4. In some runs, a noisy client overloads it, and faults that last put its progress and its verdict on trial.
+//! 4. In some runs, a noisy client overloads it, and faults that last put its progress and its verdict on trial. In some, it
+//!    gets large values over a network that stays bad.
 //! 5. The continuous backup is restored at several revisions and times.
 //! 6. In some runs the cluster is lost, and is restored or recovered.
 
@@ -31,7 +32,7 @@ use super::timeline::Timeline;
 use super::watchers::Watchers;
 use super::workload::{Workload, WorkloadOptions};
 use super::world::{TraceListener, World, join_tasks};
-use super::{bounds, checkpoints, final_state, noisy_client, slow_links, trial};
+use super::{bad_network, bounds, checkpoints, final_state, noisy_client, slow_links, trial};
 use conuredb::env::Random;
 use conuredb::knobs::{self, Knobs};
 
@@ -137,6 +138,9 @@ async fn run_first_cluster(
     if has(Feature::Trial) {
         Box::pin(trial::run(operator, reference)).await?;
     }
+    if has(Feature::BadNetwork) {
+        Box::pin(bad_network::run(operator, reference)).await?;
+    }
     if has(Feature::Restore) || has(Feature::Recovery) {
         changes::raise_quota(operator).await;
         disaster::write_long_lived_keys(operator).await?;
@@ -240,6 +244,7 @@ async fn tidy_up(operator: &Operator) -> Result<(), String> {
     let later_phases = [
         Feature::NoisyClient,
         Feature::Trial,
+        Feature::BadNetwork,
         Feature::Backup,
         Feature::Restore,
         Feature::Recovery,
@@ -280,7 +285,9 @@ async fn lose_cluster(
             disaster.restore_file(&file, &*reference.state_at(file.revision)?, timeline).await?;
         }
     }
-    if features.has(Feature::Recovery) {
+    if features.has(Feature::Recovery) && features.has(Feature::BadNetwork) {
+        disaster.recover_behind_proxies().await?;
+    } else if features.has(Feature::Recovery) {
         disaster.recover(&current).await?;
     }
     Ok(())

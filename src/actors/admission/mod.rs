@@ -20,5 +20,6 @@ mod write_queue;
 
 pub(crate) use self::order::Origin;
 pub(crate) use self::shares::{ClientId, ConnectionId, Shares};
+pub(crate) use self::window::Path;
 pub(crate) use self::withdrawals::Ticket;
 pub(crate) use self::write_queue::{Capacity, Destination, NoPermit, Transit, WriteQueue};

@@ -7,6 +7,8 @@
 //!
 //! The samples cannot tell a slow fsync or a long link from a lack of bandwidth, and a latency that is measured under load includes
 //! the queue that it permits. So while writes are late, a *probe* empties the path from time to time and measures it, as BBR does.
+//!
+//! After an idle time, TCP needs several round trips to reach the rate of a link. The delays of that *slow start* are no sign of a queue.
 
 use std::time::Duration;
 
@@ -24,6 +26,9 @@ const MAX_GROWTH: f64 = 4.0;
 /// The time without samples after which the window starts from its minimum again.
 const MAX_SAMPLE_AGE: Duration = Duration::from_secs(5);
 
+/// The length of a slow start. In that many round trips, TCP sends about 15 MB.
+const SLOW_START_ROUND_TRIPS: u32 = 10;
+
 /// The least time between two probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -34,8 +39,18 @@ pub(super) struct Window {
     arrived_bytes: u64,
     /// Only a probe raises it while there are samples.
     latency: Duration,
+    slow_start_ends_at: Option<Instant>,
+    departed_at: Option<Instant>,
     last_probe: Option<Instant>,
     is_probing: bool,
+}
+
+/// What is known of a path before any write has measured it.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Path {
+    pub latency: Duration,
+    /// The part of the latency that is due to the network.
+    pub round_trip: Duration,
 }
 
 /// The start of a sample.
@@ -53,12 +68,22 @@ impl Window {
             && (transit_bytes < min_bytes as u64 || transit_bytes < self.current_estimate_bytes())
     }
 
-    /// Records that a write leaves. `expected_latency` counts only after a time without samples.
-    pub fn depart(&mut self, expected_latency: Duration) -> Departure {
+    /// Records that a write leaves. `path` is asked only after a time without samples.
+    pub fn depart(&mut self, path: impl FnOnce() -> Path) -> Departure {
+        let now = Instant::now();
+        let was_idle = self.departed_at.replace(now).is_none_or(|at| now - at >= MAX_SAMPLE_AGE);
         if !self.has_current_sample() {
-            self.latency = expected_latency;
+            let Path { latency, round_trip } = path();
+            self.latency = latency;
+            if was_idle {
+                self.slow_start_ends_at = Some(now + SLOW_START_ROUND_TRIPS * round_trip);
+            }
         }
-        Departure { at: Instant::now(), arrived_bytes: self.arrived_bytes }
+        Departure { at: now, arrived_bytes: self.arrived_bytes }
+    }
+
+    pub fn was_in_slow_start(&self, at: Instant) -> bool {
+        self.slow_start_ends_at.is_some_and(|end| at < end)
     }
 
     /// Records the arrival of a write. Returns whether it has met a queue, or a higher latency than was known.
@@ -67,7 +92,8 @@ impl Window {
         self.arrived_bytes += len_bytes;
         self.latency = self.latency.min(delay);
         // A write that has just missed a group commit takes twice the latency.
-        let is_delayed = delay > 2 * self.latency + TARGET_DELAY / 2;
+        let is_delayed =
+            delay > 2 * self.latency + TARGET_DELAY / 2 && !self.was_in_slow_start(Instant::now());
         let min_growth = if is_delayed { 0.0 } else { 2.0 };
         let growth = self.target().div_duration_f64(delay).clamp(min_growth, MAX_GROWTH);
         let sample_bytes = ((self.arrived_bytes - departure.arrived_bytes) as f64 * growth) as u64;
@@ -99,7 +125,7 @@ impl Window {
 
     /// Returns to the minimum, because the path has changed.
     pub fn reset(&mut self) {
-        (self.sampled_at, self.latency) = (None, Duration::ZERO);
+        (self.sampled_at, self.departed_at, self.latency) = (None, None, Duration::ZERO);
     }
 
     fn target(&self) -> Duration {
@@ -137,7 +163,10 @@ mod tests {
                 // Under load, a measurement of the latency includes the queue.
                 let measured = round_trip + (busy_until - Instant::now());
                 let expected = if window.has_current_sample() { measured } else { round_trip };
-                in_transit.push_back((window.depart(expected), busy_until + round_trip));
+                in_transit.push_back((
+                    window.depart(|| Path { latency: expected, round_trip }),
+                    busy_until + round_trip,
+                ));
             }
             let (departure, arrival) = in_transit.pop_front().unwrap();
             sleep_until(arrival).await;
@@ -164,7 +193,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn neither_a_burst_nor_an_old_sample_opens_the_window_wide() {
         let mut window = Window::default();
-        let departure = window.depart(Duration::ZERO);
+        let departure = window.depart(Path::default);
         window.arrive(departure, WRITE_BYTES);
         assert!(window.has_room_after(3 * WRITE_BYTES) && !window.has_room_after(4 * WRITE_BYTES));
         sleep(MAX_SAMPLE_AGE).await;

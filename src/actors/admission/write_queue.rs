@@ -325,7 +325,7 @@ impl Drop for WritePermit {
         if !was_waiting {
             lane.finish(self.load);
         }
-        if let Some(start) = self.start {
+        if let Some(start) = self.start.filter(|start| !lane.window.was_in_slow_start(start.at)) {
             lane.service_time.record(start, self.has_waited_long);
         }
         lane.own_total -= self.load.own_writes();

@@ -19,6 +19,9 @@ const MAX_RECENT_ELECTIONS: usize = 5;
 /// The skew from which a clock is reported. It exceeds the time for which a report can be in transit on an ordinary link.
 const MAX_CLOCK_SKEW_MS: u64 = 3_000;
 
+const STUCK_REMEDY: &str = "If a large value is crossing a slow link, wait. Otherwise check the MTU of the leader's links, with \
+    `ping -M do -s 1472 HOST`.";
+
 const NOT_ACKNOWLEDGING: &str = "it does not acknowledge the leader";
 
 /// Returns the verdict of the member `name`, which took the survey.
@@ -47,10 +50,9 @@ pub fn judge(name: &str, survey: &Survey, prediction: &Prediction<'_>) -> Cluste
     }
     if survey.reports().any(|(_, it)| it.is_recovery_provisional) {
         let detail =
-            "The old cluster does not respond, and the first write to this one replaces it"
+            "The old cluster does not respond, and the first write to this one, or a new member, replaces it"
                 .to_owned();
-        let remedy =
-            "If this is a rehearsal at the address of an old member, stop it before clients write.";
+        let remedy = "If this is a rehearsal at the address of an old member, stop it before clients write or members join.";
         problems.add(Code::RecoveryProvisional, Notice, detail, remedy);
     }
     if let Some((member, _)) = survey.reports().find(|(_, it)| it.is_open_despite_password) {
@@ -120,6 +122,20 @@ fn judge_writes(
         let reason =
             format!("{storing} of {} in service{space}, {outlook}.", count(total, "voter"));
         return Writes::Commit { failures_tolerated, reason };
+    }
+    let would_store = |id| acknowledges(id) || survey.stuck_seconds(id).is_some();
+    if leader.is_some_and(|(_, _, leadership)| leadership.quorum().has_quorum(would_store)) {
+        problems.add(
+            Code::NoQuorum,
+            Critical,
+            "The leader's entries reach too few voters".into(),
+            STUCK_REMEDY,
+        );
+        return Writes::Fail {
+            summary:
+                "Writes wait: the leader's entries have not reached a quorum for several seconds."
+                    .into(),
+        };
     }
     let empty = count_of(&|id| match survey.answers.get(&id) {
         Some(Answer::Report(report)) => report.is_corrupt && !report.participates,
@@ -260,6 +276,12 @@ fn add_readiness_problems(
             source.used_bytes >> 20
         );
         return problems.of(name)(Code::MemberLagging, Warning, detail, LAG_REMEDY);
+    }
+    if let Some(seconds) = survey.stuck_seconds(member.node_id) {
+        let detail = format!(
+            "{name} is not storing entries: it responds, but has stored none for {seconds} s"
+        );
+        return problems.of(name)(Code::MemberNotStoring, Warning, detail, STUCK_REMEDY);
     }
     let lag =
         leader.and_then(|(_, _, it)| *it.lags.get(&member.node_id)?).filter(|lag| *lag > MAX_LAG);

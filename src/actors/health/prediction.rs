@@ -16,7 +16,7 @@ use crate::api::health::{ClusterHealth, MemberHealth};
 use crate::health_code::HealthCode as Code;
 use crate::types::NodeId;
 
-const LINK_REMEDY: &str = "Check the firewall, the name resolution and the certificates of both. Do not restart another voter meanwhile.";
+const LINK_REMEDY: &str = "Check the firewall, the name resolution, the MTU and the certificates of both. Do not restart another voter meanwhile.";
 const ELECTION_REMEDY: &str = "Check its disk and its network, or set `raft.election_timeout_min` to three times that on all members, the leader last.";
 const START_REMEDY: &str = "Correct this while it still runs.";
 

@@ -83,6 +83,19 @@ pub enum FrameError {
     Io(#[from] io::Error),
 }
 
+impl FrameError {
+    /// Returns whether the other end has closed or reset the connection instead of sending a frame.
+    pub(crate) fn is_hangup(&self) -> bool {
+        use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset};
+        match self {
+            FrameError::Io(error) => {
+                matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset)
+            }
+            error => matches!(error, FrameError::Closed),
+        }
+    }
+}
+
 fn checksum(meta: &[u8], payload: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(meta);

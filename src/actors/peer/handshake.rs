@@ -202,6 +202,12 @@ async fn receive_message<T: DeserializeOwned>(
     }
 }
 
+/// Tells a caller that it uses the wrong transport. A connection that merely closes would look like a proxy without a node.
+pub(crate) async fn refuse(stream: &mut dyn Stream, why: &str) {
+    let _ =
+        send_message(stream, &Reply::Reject(Reject::OtherCertificate { why: why.into() })).await;
+}
+
 /// An authenticated caller.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Caller {
@@ -253,7 +259,17 @@ pub async fn answer(
     let Opened { stream, certificate } = opened;
     let stream = &mut **stream;
     let exchange = async {
-        let hello: Hello = receive_message(stream).await?;
+        let hello: Hello = match receive_message(stream).await {
+            Err(
+                error @ HandshakeError::Frame(
+                    FrameError::UnknownKind(_) | FrameError::TooLarge { .. },
+                ),
+            ) => {
+                refuse(stream, "this port expects ConureDB's peer protocol without TLS").await;
+                return Err(error);
+            }
+            received => received?,
+        };
         if hello.magic != MAGIC {
             return Err(HandshakeError::NotAPeer);
         }

@@ -60,6 +60,10 @@ pub const MAX_IN_FLIGHT_BYTES: usize = 64 * 1024 * 1024;
 /// after which a live caller closes an idle connection.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(180);
 
+/// The same until the first request of an introduction. If a link drops that request, it also drops the end of the connection, and
+/// repeated tests of that link would use up [`MAX_CONNECTIONS`].
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The time that a caller has to replace its connection after a certificate renewal. The connection is then closed,
 /// because the certificate that authenticated it may have been revoked.
 pub const REPLACED_WITHIN: Duration = Duration::from_secs(60);
@@ -282,12 +286,15 @@ impl PeerServer {
         let read = async {
             let permits = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
             let bytes = Arc::new(Semaphore::new(MAX_IN_FLIGHT_BYTES));
+            let mut idle_timeout =
+                if purpose == Purpose::Introduction { FIRST_REQUEST_TIMEOUT } else { IDLE_TIMEOUT };
             loop {
                 let header = frame::read_header(&mut reader, frame::MAX_PAYLOAD_BYTES);
                 let frame_header = progress
-                    .unless_stalled(IDLE_TIMEOUT, header)
+                    .unless_stalled(idle_timeout, header)
                     .await
                     .map_err(|_| FrameError::Closed)??;
+                idle_timeout = IDLE_TIMEOUT;
                 let permit_bytes = frame_header.len_bytes.min(MAX_IN_FLIGHT_BYTES) as u32;
                 // Neither semaphore is ever closed.
                 let permit =

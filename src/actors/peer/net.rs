@@ -23,7 +23,7 @@ pub trait Network: Send + Sync + 'static {
 
     /// Connects to `host:port`. The name is looked up again, so that a node that has moved is found. If that is slow, the last
     /// answer should be used.
-    /// The error is `InvalidData` if the connection was accepted but could not be secured.
+    /// The error is `InvalidData` if the other end has responded, but the connection could not be secured.
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Stream>>>;
 
     /// Connects and disconnects. Only the remote kernel has to respond, not the node.

@@ -239,11 +239,13 @@ impl Context {
 
     /// Returns the maximum age of the local state, or `None` if that is unknown, as during startup.
     pub fn staleness(&self) -> Option<Duration> {
-        let Some(raft) = self.raft.load_full() else { return self.state_age() };
+        let Some(raft) = self.raft.load_full() else {
+            return self.state_age().map(|age| self.with_pauses(age));
+        };
         let metrics = raft.metrics();
         let age = self.staleness_from(&WatchReceiver::borrow_watched(&metrics))?;
         let applied_end = *self.applied.borrow();
-        Some(age.max(self.freshness.apply_lag().get(applied_end)))
+        Some(self.with_pauses(age.max(self.freshness.apply_lag().get(applied_end))))
     }
 
     /// Returns the time since which this node may lack acknowledged writes. A leader may also lack entries that its

@@ -1,4 +1,4 @@
-//! The members whose disk is full, as this node knows them.
+//! The exchange of which members have a full disk, which this node keeps in its table ([`super::conditions`]).
 //!
 //! Each follower reports its own disk when it checks in, and receives the leader's list (`check_in`). The list is
 //! advisory and is not stored. It steers leadership to members with space, stops puts unless a quorum has space, and
@@ -29,7 +29,7 @@ impl Context {
 
     /// Returns the members whose disk is full, including this node.
     pub(super) fn full_members(&self) -> BTreeSet<NodeId> {
-        let others = self.space.peer_disks.full().into_keys();
+        let others = self.node().conditions.full().into_keys();
         others.chain(self.is_full().then(|| self.own_id())).collect()
     }
 
@@ -55,9 +55,12 @@ impl Context {
         let voters = Voters::of(&metrics.membership_config);
         let quorum_lacks_space =
             full.keys().any(|id| voters.contains(*id)) && !voters.has_quorum(has_space);
-        if full != self.space.peer_disks.full() {
+        if full != self.node().conditions.full() {
             self.metrics.peers.set_full_peers(full.clone());
+            self.node().conditions.set_full(&full);
         }
-        self.space.peer_disks.set(full, quorum_lacks_space);
+        self.space
+            .peer_disks
+            .set(quorum_lacks_space.then(|| Vec::from_iter(full.into_values()).join(", ")));
     }
 }

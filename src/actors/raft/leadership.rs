@@ -58,7 +58,7 @@ pub async fn transfer_leadership(
         );
         return Err(RequestError::NotReady { reason });
     }
-    if context.node().stalls.includes(to.node_id) {
+    if context.node().conditions.is_stalled(to.node_id) {
         let detail = format!(
             "the store of {} has stalled, so leadership was not transferred; check its disk, or choose another node",
             to.name

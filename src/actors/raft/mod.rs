@@ -37,6 +37,7 @@ pub(super) mod archive;
 pub mod batching;
 mod blocking;
 mod check_in;
+mod conditions;
 #[cfg(test)]
 mod conformance;
 pub mod context;

@@ -1,9 +1,11 @@
 //! A member's outlook: whether it could open new connections to the voters, and whether it could start again.
 //!
+//! Each new connection also carries a request that needs packets of the full size, which a wrong MTU drops.
+//!
 //! Replication shows neither. It uses no link between two followers, and an open connection outlives an expired
 //! certificate, a new firewall rule or a wrong DNS record. A running node has also long since read its settings and keys.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,13 +21,18 @@ use super::rpc::{Request, Response};
 use super::survey;
 use crate::actors::messages::Member;
 use crate::actors::messages::diagnostics::Depth;
-use crate::actors::peer::dial::Dialer;
+use crate::actors::peer::dial::{Dialed, Dialer};
+use crate::actors::peer::frame::{self, Frame, Kind};
 use crate::actors::peer::handshake::{Purpose, Secret};
-use crate::actors::peer::net::Network;
+use crate::actors::peer::net::{Network, Stream};
+use crate::codec;
 use crate::types::{NEWEST_LEVEL, NodeId, since};
 
 /// The round trips of a new connection with TLS.
 const DIAL_ROUND_TRIPS: u32 = 4;
+
+/// The size of the request that tests a link. It exceeds a jumbo frame, and fits into TCP's first window.
+const PADDING_BYTES: usize = 9_216;
 
 /// The time for which periodic checks reuse an outlook without problems. Each costs a handshake per voter.
 const MAX_PERIODIC_AGE: Duration = Duration::from_secs(14);
@@ -53,7 +60,7 @@ impl NextStart {
 }
 
 /// It travels as JSON, so that a later release can add fields.
-#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Outlook {
     /// The voters to which the member cannot connect, and why.
@@ -61,6 +68,14 @@ pub(crate) struct Outlook {
     /// The voters for which its vote would come too late, and the time that it would take.
     pub late_votes: BTreeMap<NodeId, Duration>,
     pub start_error: Option<String>,
+    /// The voters that have received a large request from it. Releases before 0.8 neither send nor accept one.
+    pub takes_large_packets: BTreeSet<NodeId>,
+}
+
+impl Outlook {
+    fn has_problems(&self) -> bool {
+        !self.link_errors.is_empty() || !self.late_votes.is_empty() || self.start_error.is_some()
+    }
 }
 
 /// Asks all members at once. Those that do not respond, or run a release before 0.6, are left out.
@@ -68,7 +83,7 @@ pub(crate) async fn of_members(context: &Context, depth: Depth) -> BTreeMap<Node
     let (peers, mut members) = (&context.peers, context.members().members);
     members.retain(|member| member.reservation().is_none());
     let slowest = members.iter().map(|it| peers.round_trip(it.node_id, &context.timing)).max();
-    let limit = survey::TIMEOUT + survey::ROUND_TRIPS * slowest.unwrap_or_default();
+    let limit = survey::TIMEOUT + (survey::ROUND_TRIPS + 1) * slowest.unwrap_or_default();
     let ask_member = async |member: &Member| {
         if member.node_id == context.own_id() {
             return Some(own(context, depth).await);
@@ -98,7 +113,7 @@ pub(super) async fn own(context: &Context, depth: Depth) -> Outlook {
     let mut last = context.node().restart.outlook.lock().await;
     if let Some((completed, outlook)) = &*last {
         let is_recent = depth == Depth::Periodic && completed.elapsed() < MAX_PERIODIC_AGE;
-        if *completed > arrived || is_recent && *outlook == Outlook::default() {
+        if *completed > arrived || is_recent && !outlook.has_problems() {
             return outlook.clone();
         }
     }
@@ -112,13 +127,14 @@ async fn examine(context: &Context, depth: Depth) -> Outlook {
     others.retain(|member| member.node_id != context.own_id());
     let voters = Vec::from_iter(others.iter().filter(|it| it.voter && it.reservation().is_none()));
     let probes = Probes { context, voters, started: Instant::now() };
-    let (Outlook { link_errors, late_votes, .. }, start) = tokio::join!(
+    let (outlook, start) = tokio::join!(
         biased;
         probes.dial_voters(context.peers.dialer()),
         probes.rehearse_start(depth, !others.is_empty()),
     );
     let start_error = start.map_or_else(Some, |next_errors| {
-        let mut reached = probes.voters.iter().filter(|it| !link_errors.contains_key(&it.node_id));
+        let mut reached =
+            probes.voters.iter().filter(|it| !outlook.link_errors.contains_key(&it.node_id));
         reached.find_map(|Member { node_id, name, .. }| {
             let error = next_errors.get(node_id)?;
             Some(format!(
@@ -126,7 +142,7 @@ async fn examine(context: &Context, depth: Depth) -> Outlook {
             ))
         })
     });
-    Outlook { link_errors, late_votes, start_error }
+    Outlook { start_error, ..outlook }
 }
 
 /// The probes for one outlook, which share a deadline.
@@ -172,9 +188,13 @@ impl Probes<'_> {
             (Outlook::default(), *self.context.node().disks.log_fsyncs.borrow());
         for (voter, result) in self.voters.iter().zip(results) {
             match result {
-                Ok(round_trip) if round_trip + fsync < self.context.timing.vote_timeout() => {}
-                Ok(round_trip) => {
-                    outlook.late_votes.insert(voter.node_id, round_trip + fsync);
+                Ok(WorkingLink { round_trip, takes_large_packets }) => {
+                    outlook
+                        .takes_large_packets
+                        .extend(takes_large_packets.then_some(voter.node_id));
+                    if round_trip + fsync >= self.context.timing.vote_timeout() {
+                        outlook.late_votes.insert(voter.node_id, round_trip + fsync);
+                    }
                 }
                 Err(error) => drop(outlook.link_errors.insert(voter.node_id, error)),
             }
@@ -182,20 +202,47 @@ impl Probes<'_> {
         outlook
     }
 
-    /// Opens a connection, and returns the round-trip time.
-    async fn dial(&self, dialer: &Dialer, voter: &Member) -> Result<Duration, String> {
+    /// Opens a connection, and tests it.
+    async fn dial(&self, dialer: &Dialer, voter: &Member) -> Result<WorkingLink, String> {
         let (peers, timing) = (&self.context.peers, &self.context.timing);
         let address = peers.address(voter.node_id, &peer_node(voter, false));
-        let limit = PROBE_TIMEOUT + DIAL_ROUND_TRIPS * peers.round_trip(voter.node_id, timing);
+        let limit =
+            PROBE_TIMEOUT + (DIAL_ROUND_TRIPS + 1) * peers.round_trip(voter.node_id, timing);
         let began = Instant::now();
         let dialed =
             timeout_at(self.started + limit, dialer.dial(&address, Purpose::Introduction)).await;
         let dialed = dialed.map_err(|_| format!("no response within {limit:.1?}"))?;
-        if dialed.map_err(|error| error.to_string())?.info.node_id != voter.node_id {
+        let Dialed { mut stream, info, version } = dialed.map_err(|error| error.to_string())?;
+        if info.node_id != voter.node_id {
             return Err(format!("{address} leads to another node"));
         }
         // The samples are more exact than the time of the handshake, but may be outdated.
         let handshake = began.elapsed();
-        Ok(peers.lasting_round_trip(voter.node_id).clamp(handshake / DIAL_ROUND_TRIPS, handshake))
+        let round_trip =
+            peers.lasting_round_trip(voter.node_id).clamp(handshake / DIAL_ROUND_TRIPS, handshake);
+        let takes_large_packets = version >= since::PADDING;
+        if takes_large_packets {
+            let sent = timeout_at(self.started + limit, send_padding(&mut stream)).await;
+            sent.map_err(|_| format!("small packets arrive, but a request of {PADDING_BYTES} bytes got no response within {limit:.1?}"))??;
+        }
+        Ok(WorkingLink { round_trip, takes_large_packets })
     }
+}
+
+struct WorkingLink {
+    round_trip: Duration,
+    /// `false` if that could not be tested.
+    takes_large_packets: bool,
+}
+
+async fn send_padding(stream: &mut Box<dyn Stream>) -> Result<(), String> {
+    let request = Request::Padding(vec![0; PADDING_BYTES].into());
+    let payload = codec::encode(&request).map_err(|error| error.to_string())?.into();
+    let sent = frame::write(stream, &Frame { kind: Kind::Request, number: 1, payload }).await;
+    sent.map_err(|error| error.to_string())?;
+    // A receipt shows as much as the response.
+    frame::read(stream, frame::MAX_HANDSHAKE_BYTES)
+        .await
+        .map(drop)
+        .map_err(|error| error.to_string())
 }

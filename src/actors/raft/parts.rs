@@ -16,11 +16,13 @@ use tokio::time::Instant;
 
 pub(crate) use self::backup::Backup;
 pub(crate) use self::disks::Disks;
+use super::conditions::Conditions;
 use super::context::Context;
 use super::leadership::apply_stall::Stalls;
 use super::members::bootstrap::RootPassword;
 use super::members::lineage::Findings;
 use super::outlook::{Outlook, StartCheck};
+use super::timing::pauses::Pauses;
 use crate::actors::admission::WriteQueue;
 use crate::actors::fatal_cause::FatalCause;
 use crate::actors::messages::relay::HandlerSlot;
@@ -36,6 +38,8 @@ const MAX_ELECTIONS: usize = 100;
 pub(crate) struct NodeParts {
     pub disks: Disks,
     pub stalls: Stalls,
+    pub conditions: Conditions,
+    pub pauses: Pauses,
     pub backup: Backup,
     pub recovery: Recovery,
     pub restart: Restart,

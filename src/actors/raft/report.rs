@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::async_runtime::WatchReceiver;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -84,8 +85,11 @@ pub(crate) struct Leadership {
     /// The old and the new voters while that is so. Releases before 0.8 do not report them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     joint_voters: Vec<BTreeSet<NodeId>>,
-    /// The members that have acknowledged it recently, each with the number of committed entries that it lacks.
+    /// The members that have acknowledged it recently and are not stuck, each with the number of committed entries that it lacks.
     pub lags: BTreeMap<NodeId, Option<u64>>,
+    /// Those that are stuck, each with the seconds for which its log has stood still. Releases before 0.8 do not report them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub stuck: BTreeMap<NodeId, u64>,
     /// Whether it applies what is committed.
     pub completes_writes: bool,
     pub quorum_lacks_space: bool,
@@ -117,7 +121,7 @@ impl Context {
             quota_bytes: self.space.quota.limit_bytes(),
             is_over_quota: self.space.quota.is_reached(),
             is_full: self.is_full(),
-            full_peers: self.space.peer_disks.full(),
+            full_peers: node.conditions.full(),
             backup: node.backup.status.lock().clone(),
             key_id: node.backup.key_id.clone(),
             compression: Some(node.disks.store.compression.lock().clone()),
@@ -187,11 +191,16 @@ impl Context {
         let applied = wait_applied(self, status.commit_index, Instant::now() + PROBE_TIMEOUT).await;
         let node = self.node();
         let joint_voters = self.voters().filter(|voters| voters.sets().len() > 1);
+        let stuck = self.stuck_members(&self.raft.load_full()?.metrics().borrow_watched());
+        let acknowledging = peers.iter().filter(acknowledges).map(|it| (it.member.node_id, it.lag));
         let leadership = Leadership {
             voters: peers.iter().filter(|it| it.member.voter).map(|it| it.member.node_id).collect(),
             is_joint: joint_voters.is_some(),
             joint_voters: joint_voters.map_or_else(Vec::new, |it| it.sets().to_vec()),
-            lags: peers.iter().filter(acknowledges).map(|it| (it.member.node_id, it.lag)).collect(),
+            lags: acknowledging.clone().filter(|(id, _)| !stuck.contains_key(id)).collect(),
+            stuck: acknowledging
+                .filter_map(|(id, _)| Some((id, stuck.get(&id)?.as_secs())))
+                .collect(),
             completes_writes: applied.is_ok(),
             quorum_lacks_space: self.space.peer_disks.quorum_lacks_space(),
             alarms: self.etcd.borrow().alarms.iter().map(|it| (it.kind, it.node_id)).collect(),

@@ -169,6 +169,8 @@ pub enum Request {
     ReadDelayed {
         index: u64,
     },
+    /// Does nothing. It tests whether large packets arrive. From protocol version 13 on, at any level.
+    Padding(Bytes),
 }
 
 /// The response to the corresponding [`Request`].
@@ -327,6 +329,7 @@ impl Request {
                 | Request::SelfJoin { .. }
                 | Request::Members
                 | Request::Lineage
+                | Request::Padding(_)
         )
     }
 }

@@ -268,6 +268,7 @@ impl PeerService {
                 apply_stall::serve(&self.context, info.node_id, is_stalled)
             }
             Request::ReadApplied { first, end } => applied_log::serve(&self.context, first..end),
+            Request::Padding(_) => Ok(Response::Done),
             Request::AskTerm => quorum::handle_term_query(&self.context),
             Request::AskGone { leader } => {
                 takeover::handle_failure_query(&self.context, leader).await

@@ -122,6 +122,13 @@ impl Survey {
             && lag.is_some_and(|lag| lag <= MAX_LAG)
     }
 
+    /// Returns the seconds for which the log of a member has stood still, if it is stuck and knows of no fault of its own.
+    pub fn stuck_seconds(&self, node_id: NodeId) -> Option<u64> {
+        let has_fault = |it: &Report| it.store_error.is_some() || it.is_full || !it.participates;
+        let seconds = *self.leader()?.2.stuck.get(&node_id)?;
+        (!self.report(node_id).is_some_and(has_fault)).then_some(seconds)
+    }
+
     /// Returns whether a member can store a put.
     pub fn has_space(&self, node_id: NodeId) -> bool {
         self.can_store(node_id) && self.report(node_id).is_none_or(|report| !report.is_full)

@@ -21,6 +21,7 @@ use super::context::Context;
 use super::read::read;
 use super::rpc::Response;
 use super::tracker::ProposalTag;
+use crate::actors::admission::Path;
 use crate::actors::messages::{
     Consistency, Destination, Origin, Read, RequestError, Write, request_id_for_log,
 };
@@ -248,7 +249,10 @@ async fn propose_tagged(
     let proposed = Instant::now();
     let _pending = InFlight::new(&context.metrics.proposals_pending);
     let queue = &context.node().write_queue;
-    let transit = queue.begin_transit(&write.operation, || queue.commit_latency());
+    let transit = queue.begin_transit(&write.operation, || {
+        let round_trip = context.peers.longest_round_trip(&context.timing);
+        Path { latency: queue.commit_latency(), round_trip }
+    });
     let attempt = raft.propose_tagged(command, tag, deadline).await;
     if let Attempt::Done(_) = attempt {
         if let Some(transit) = transit {

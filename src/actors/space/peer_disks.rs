@@ -1,42 +1,30 @@
-//! The disks of the other members, as they last reported them (`raft::full_disks`).
+//! The refusal of puts because of the disks of other members. `raft::full_disks` decides it.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use arc_swap::ArcSwapOption;
 
 use crate::actors::messages::RequestError;
-use crate::sync::Mutex;
-use crate::types::{NodeId, Operation};
+use crate::types::Operation;
 
+/// The names of the members whose disk is full, while every quorum that responds includes one.
 #[derive(Default)]
-pub(crate) struct PeerDisks {
-    full: Mutex<BTreeMap<NodeId, String>>,
-    quorum_lacks_space: AtomicBool,
-}
+pub(crate) struct PeerDisks(ArcSwapOption<String>);
 
 impl PeerDisks {
-    /// Returns the ids and names of the other members whose disk is full.
-    pub fn full(&self) -> BTreeMap<NodeId, String> {
-        self.full.lock().clone()
-    }
-
-    /// Returns whether every quorum that responds includes a full disk.
     pub fn quorum_lacks_space(&self) -> bool {
-        self.quorum_lacks_space.load(Ordering::Relaxed)
+        self.0.load().is_some()
     }
 
-    pub fn set(&self, full: BTreeMap<NodeId, String>, quorum_lacks_space: bool) {
-        *self.full.lock() = full;
-        self.quorum_lacks_space.store(quorum_lacks_space, Ordering::Relaxed);
+    pub fn set(&self, names: Option<String>) {
+        self.0.store(names.map(Into::into));
     }
 
     /// Returns the error for a write that would use up the reserve that the followers need for deletes.
     pub(super) fn refusal(&self, operation: &Operation) -> Option<RequestError> {
-        (self.quorum_lacks_space() && operation.grows_state()).then(|| RequestError::StorageFull {
-            detail: format!(
-                "the disk is full on {}, so no quorum has space: reads and deletes still work; delete keys, or free \
-                 space there",
-                Vec::from_iter(self.full().into_values()).join(", ")
-            ),
-        })
+        let names = self.0.load();
+        let names = names.as_ref().filter(|_| operation.grows_state())?;
+        let detail = format!(
+            "the disk is full on {names}, so no quorum has space: reads and deletes still work; delete keys, or free space there"
+        );
+        Some(RequestError::StorageFull { detail })
     }
 }

@@ -87,3 +87,15 @@ fn a_node_may_start_on_a_full_disk() {
     space.check();
     assert_eq!(space.state(), SpaceState::Enough);
 }
+
+#[test]
+fn disk_without_inodes_stays_full_although_it_has_free_bytes() {
+    let disk = MemDisk::new();
+    let space = space(&disk);
+    space.note_full(&"disk full");
+    for (files, state) in [(1, SpaceState::Reserve), (FILES_TO_RESUME, SpaceState::Enough)] {
+        disk.report_free_files(files);
+        space.check();
+        assert_eq!(space.state(), state);
+    }
+}

@@ -168,6 +168,7 @@ impl Permissions {
             | Operation::Raise { .. }
             | Operation::ClockAhead { .. }
             | Operation::ClockBound { .. }
+            | Operation::DecideRecovery { .. }
             | Operation::ClockStep { .. }
             | Operation::Tick
             | Operation::ExpireWithGrace { .. }

@@ -18,6 +18,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::Tls;
 use super::socket::Socket;
 use super::trust::node_names;
+use crate::actors::peer::handshake;
 use crate::actors::peer::net::{Certificate, Incoming, Listener, Network, Opened, Stream};
 use crate::config::HostPort;
 use crate::os::net;
@@ -71,6 +72,11 @@ fn describe_handshake_error(error: io::Error) -> io::Error {
         Some(rustls::Error::NoCertificatesPresented) => {
             io::Error::other("the peer presented no certificate")
         }
+        Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
+            io::Error::other(
+                "the peer does not use TLS; set tls_dir on it, and tls_mixed on both nodes while the cluster migrates",
+            )
+        }
         None if error.kind() == io::ErrorKind::UnexpectedEof => {
             let why = "the peer closed the connection during the TLS handshake; check that it trusts this node's certificate";
             io::Error::new(error.kind(), why)
@@ -96,7 +102,8 @@ impl Network for TlsNetwork {
                     Ok(Box::new(net::connect(&address).await?) as Box<dyn Stream>)
                 }
                 Err(error) => {
-                    Err(io::Error::new(io::ErrorKind::InvalidData, describe_handshake_error(error)))
+                    // rustls reports what it has received and refused as `InvalidData`. A connection that just closes has another kind.
+                    Err(io::Error::new(error.kind(), describe_handshake_error(error)))
                 }
             }
         })
@@ -138,10 +145,12 @@ impl Listener for TlsListener {
     }
 }
 
-async fn open(stream: TcpStream, tls: Arc<Tls>, is_mixed: bool) -> io::Result<Opened> {
+async fn open(mut stream: TcpStream, tls: Arc<Tls>, is_mixed: bool) -> io::Result<Opened> {
     match (is_plaintext(&stream).await?, is_mixed) {
         (true, true) => return Ok(Opened::plain(Box::new(stream))),
         (true, false) => {
+            handshake::refuse(&mut stream, "the peer requires TLS, which this node does not use")
+                .await;
             return Err(io::Error::other(
                 "the peer does not use TLS; set tls_dir on it, and tls_mixed on both nodes while the cluster migrates (in etcd \
                  mode, --peer-tls-mixed on this member)",

@@ -124,6 +124,7 @@ impl Import {
         txn.delete(kv::SYSTEM, kv::incarnations::INCARNATIONS)?;
         txn.delete(kv::SYSTEM, kv::incarnations::RETIRED_NAMES)?;
         txn.delete(kv::SYSTEM, kv::PREDECESSORS)?;
+        txn.delete(kv::SYSTEM, kv::RECOVERY_DECISION)?;
         kv::add_ancestor(&mut txn, origin)?;
         metadata.put(&mut txn);
         txn.commit()?;

@@ -256,6 +256,13 @@ impl Disk for FileDisk {
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
+    fn free_files(&self) -> Option<u64> {
+        fstatvfs(&self.directory.handle)
+            .ok()
+            .filter(|stat| stat.f_files > 0)
+            .map(|stat| stat.f_ffree)
+    }
+
     #[cfg(feature = "rocksdb")]
     fn directory(&self) -> io::Result<PathBuf> {
         Ok(self.directory.path.clone())

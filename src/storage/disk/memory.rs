@@ -63,6 +63,7 @@ struct State {
     /// Whether the directory was deleted. Files created in it afterwards are lost as well.
     is_deleted: bool,
     capacity_bytes: Option<u64>,
+    free_files: Option<u64>,
     copies_on_write: bool,
     /// An interrupted write stops at a multiple of this many bytes.
     write_unit: usize,
@@ -97,6 +98,7 @@ impl MemDisk {
             names: Names::durable(names),
             is_deleted: false,
             capacity_bytes: None,
+            free_files: None,
             copies_on_write: false,
             write_unit: 1,
             calls: 0,
@@ -212,6 +214,12 @@ impl MemDisk {
         self.lock().capacity_bytes = capacity_bytes;
     }
 
+    /// Sets the result of [`Disk::free_files`]. The disk does not enforce it.
+    #[doc(hidden)]
+    pub fn report_free_files(&self, files: u64) {
+        self.lock().free_files = Some(files);
+    }
+
     /// Switches to copy-on-write behaviour, as in btrfs and ZFS: a write needs free space for its full length even when
     /// it overwrites existing blocks, and then frees the blocks that it replaces.
     pub fn copy_on_write(&self) {
@@ -311,6 +319,10 @@ impl Disk for MemDisk {
 
     fn free_bytes(&self) -> io::Result<u64> {
         Ok(self.begin_call(Calls::Names, "free bytes")?.free_bytes())
+    }
+
+    fn free_files(&self) -> Option<u64> {
+        self.lock().free_files
     }
 
     fn locate(&self, name: &str) -> String {

@@ -87,6 +87,10 @@ impl Disk for SplitDisk {
         Ok(self.state.free_bytes()?.min(self.log.free_bytes()?))
     }
 
+    fn free_files(&self) -> Option<u64> {
+        self.state.free_files().into_iter().chain(self.log.free_files()).min()
+    }
+
     #[cfg(feature = "rocksdb")]
     fn directory(&self) -> io::Result<std::path::PathBuf> {
         self.state.directory()

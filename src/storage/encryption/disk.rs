@@ -142,6 +142,10 @@ impl Disk for EncryptedDisk {
         self.disk.free_bytes()
     }
 
+    fn free_files(&self) -> Option<u64> {
+        self.disk.free_files()
+    }
+
     fn locate(&self, name: &str) -> String {
         self.disk.locate(name)
     }

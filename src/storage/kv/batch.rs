@@ -200,6 +200,7 @@ impl<'a> Batch<'a> {
             Operation::Tick => Ok(Outcome::None),
             Operation::LeaseRevoke { id } => self.revoke_lease(*id),
             Operation::Raise { level } => Ok(self.raise_level(*level)),
+            Operation::DecideRecovery { is_successor } => self.decide_recovery(*is_successor),
             Operation::ClockBound { ahead_ms } => self.set_clock_bound(*ahead_ms),
             Operation::ClockAhead { ms } | Operation::ClockStep { ahead_ms: ms, .. } => {
                 self.set_clock_offset(*ms)

@@ -210,6 +210,7 @@ impl Model {
             | Operation::BoundHistory(_)
             | Operation::ClockAhead { .. }
             | Operation::ClockBound { .. }
+            | Operation::DecideRecovery { .. }
             | Operation::ClockStep { .. }
             | Operation::EtcdUrl { .. }
             | Operation::RetireName { .. }

@@ -81,6 +81,7 @@ impl Store {
             | Operation::Raise { .. }
             | Operation::ClockAhead { .. }
             | Operation::ClockBound { .. }
+            | Operation::DecideRecovery { .. }
             | Operation::ClockStep { .. }
             | Operation::Tick
             | Operation::ExpireWithGrace { .. }

@@ -97,6 +97,29 @@ async fn stalled_request_gets_408() {
 }
 
 #[actix_web::test]
+async fn large_body_may_take_longer_than_the_request_timeout_while_it_keeps_arriving() {
+    with_growing_timeout(Duration::from_millis(400), async |timeout| {
+        let options = HttpOptions {
+            timeouts: Timeouts { request: timeout, ..Timeouts::default() },
+            ..HttpOptions::default()
+        };
+        let server = Server::with_options(options);
+        let mut client = server.connect().await;
+        client.send(b"PUT /kv/k HTTP/1.1\r\nHost: t\r\nContent-Length: 1572864\r\n\r\n").await;
+        for _ in 0..6 {
+            let step = async {
+                tokio::time::sleep(timeout / 4).await;
+                client.send(&[0; 256 << 10]).await;
+            };
+            within(timeout / 2, "a part of the body", step).await?;
+        }
+        assert_eq!(client.reply().await.status, 200);
+        Ok(())
+    })
+    .await;
+}
+
+#[actix_web::test]
 async fn header_size_is_limited() {
     let server = Server::start();
     let livez = async |len_bytes| {

@@ -11,6 +11,7 @@ import httpx
 
 from ._clock import now
 from ._errors import Applied, Unavailable
+from ._names import transport
 from ._threads import submit
 
 _REQUEST_PROBE_INTERVAL = 1.0
@@ -52,7 +53,8 @@ class Server:
     def _probe(self) -> None:
         health: _Health = "ready"
         try:
-            response = httpx.get(f"{self.url}/readyz", verify=self._tls, timeout=_PROBE_TIMEOUT, trust_env=False)
+            with httpx.Client(transport=transport(self._tls, httpx.Limits()), trust_env=False) as client:
+                response = client.get(f"{self.url}/readyz", timeout=_PROBE_TIMEOUT)
             health = "not ready" if response.status_code == 503 else "ready"
         except httpx.TimeoutException:
             health = "silent"

@@ -19,6 +19,9 @@ use crate::{checkpoints, slow_links};
 /// The quota after the operator has raised it.
 pub const AMPLE_QUOTA_BYTES: u64 = 1 << 30;
 
+/// The largest value of a node that takes large ones. Others have a log of small segments, so that a short run fills many.
+pub const MAX_VALUE_BYTES: usize = 1_000_000;
+
 /// The settings with which a node starts.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Settings {
@@ -32,6 +35,8 @@ pub struct Settings {
     /// 0 for no quota.
     pub quota_bytes: u64,
     pub has_small_limits: bool,
+    /// Whether its log takes values of [`MAX_VALUE_BYTES`].
+    pub takes_large_values: bool,
     pub has_log_disk: bool,
     /// The size of its disks, if they are smaller than those of the others.
     pub disk_bytes: Option<u64>,
@@ -135,6 +140,9 @@ impl Operator {
         }
         if settings.has_small_limits {
             (options.store.cache_bytes, options.log.cache_bytes) = (128 << 10, 4 << 10);
+        }
+        if settings.takes_large_values {
+            (options.log.max_payload_bytes, options.log.segment_bytes) = (1 << 20, 2 << 20);
         }
         NodeOptions {
             retention: settings.retention,

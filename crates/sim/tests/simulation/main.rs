@@ -3,6 +3,7 @@
 
 mod addresses;
 mod autopilot;
+mod bad_links;
 mod batches;
 mod bootstrap;
 mod bounded_replay;

@@ -179,3 +179,20 @@ fn leader_with_a_stalled_store_honors_max_stale() {
         assert_eq!(read(&world, "n1").await, Some(Some(b"new".to_vec())));
     });
 }
+
+/// The monotonic clock of a simulation cannot stand still, so the wall clock runs ahead instead.
+#[test]
+fn max_stale_counts_a_pause_of_the_machine() {
+    for node in ["n1", "n2"] {
+        World::run(1, async |world| {
+            start_with_default_timeouts(&world, &NAMES).await;
+            assert_eq!(read(&world, node).await, Some(None));
+            isolate(&world, node, &NAMES);
+            world.clock(node).unwrap().jump(15_000);
+            assert_eq!(read(&world, node).await, None);
+            world.network.heal();
+            sleep(MAX_STALE).await;
+            assert_eq!(read(&world, node).await, Some(None));
+        });
+    }
+}

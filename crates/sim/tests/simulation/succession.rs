@@ -292,3 +292,20 @@ fn recovered_node_yields_to_no_later_copy_at_a_listed_address() {
         site.assert_refuses("n2", "one node only").await;
     });
 }
+
+#[test]
+fn member_that_joins_confirms_a_provisional_recovery_and_outlives_the_founder() {
+    in_both_modes(async |site, world| {
+        world.network.add_proxies();
+        site.crash(&NAMES);
+        recover(world, "n1", "n4").unwrap();
+        site.start_copy("n4", "n4").await;
+        wait_for(world, "a read", async |it| clients::get(it, "n4", "owner").await.ok()).await;
+        world.lose_disk("n3");
+        world.start("n3", &["n4"]).await;
+        wait_for(world, "a join", async |it| clients::get(it, "n3", "owner").await.ok()).await;
+        site.crash(&["n4"]);
+        site.start(&["n1", "n2"]).await;
+        site.until_superseded(&["n1", "n2"]).await;
+    });
+}

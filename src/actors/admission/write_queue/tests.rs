@@ -2,7 +2,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 use super::*;
-use crate::actors::admission::ConnectionId;
+use crate::actors::admission::{ConnectionId, Path};
 use crate::types::{Condition, Key, KeyRange, LeaseId, Lifetime, Txn, TxnOp};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -114,7 +114,7 @@ async fn follower_is_held_up_by_bytes_but_not_by_an_expensive_write() {
     let first = fixture.start(expensive());
     let running = Vec::from_iter((0..6).map(|_| {
         let permit = fixture.start(put(HUGE_BYTES));
-        let mut transit = fixture.queue.begin_transit(&put(HUGE_BYTES), Duration::default).unwrap();
+        let mut transit = fixture.queue.begin_transit(&put(HUGE_BYTES), Path::default).unwrap();
         transit.note_received();
         (transit, permit)
     }));
@@ -189,7 +189,7 @@ async fn large_writes_wait_until_the_connection_has_room_and_small_ones_do_not()
     let (fixture, large) = (Fixture::new(1_000, 1_000, 0), || put(1_000_000));
     fixture.queue.set_destination(Destination::FairLeader);
     let first = fixture.start(large());
-    let mut transit = fixture.queue.begin_transit(&large(), Duration::default).unwrap();
+    let mut transit = fixture.queue.begin_transit(&large(), Path::default).unwrap();
     assert!(transit.needs_receipt);
     let [second, mut third] = [(); 2].map(|()| fixture.queue("noisy", 1, large()));
     drop((fixture.start(put(100)), fixture.start(renewal())));
@@ -294,7 +294,7 @@ async fn large_responses_count_on_a_follower_until_they_arrive() {
     drop([fixture.start(txn.clone()), fixture.start(txn.clone())]);
     fixture.queue.set_destination(Destination::FairLeader);
     let first = fixture.start(txn.clone());
-    let transit = fixture.queue.begin_transit(&txn, Duration::default).unwrap();
+    let transit = fixture.queue.begin_transit(&txn, Path::default).unwrap();
     assert!(!transit.needs_receipt);
     let second = fixture.queue("noisy", 1, txn);
     transit.note_answered();
@@ -313,7 +313,7 @@ async fn slow_fsync_is_not_taken_for_a_lack_of_bandwidth() {
         while began.elapsed() < 2 * TIMEOUT {
             let deadline = Instant::now() + 2 * TIMEOUT;
             let _permit = queue.enter(&operation, ClientId::default, None, deadline).await.unwrap();
-            let transit = queue.begin_transit(&operation, Duration::default).unwrap();
+            let transit = queue.begin_transit(&operation, Path::default).unwrap();
             fsync().await;
             transit.note_applied();
             recent_writes.update(|count| count + usize::from(began.elapsed() > TIMEOUT));
@@ -349,4 +349,24 @@ async fn probe_does_not_measure_a_write_that_has_overtaken_it() {
     };
     fixture.queue.probe(round_trip).await;
     drop((fixture.start(large()), fixture.queue("noisy", 1, large())));
+}
+
+/// TCP's slow start delays the first writes by 2 s. After that, the link carries any amount in a round trip.
+#[tokio::test(start_paused = true)]
+async fn first_burst_on_a_long_link_is_not_refused() {
+    let (fixture, began) = (Fixture::new(1_000, 1_000, 0), Instant::now());
+    let (queue, round_trip) = (&fixture.queue, Duration::from_millis(300));
+    queue.set_destination(Destination::FairLeader);
+    let write = async |_| {
+        let operation = put(100_000);
+        let _permit = queue.enter(&operation, ClientId::default, None, began + TIMEOUT).await?;
+        let path = || Path { latency: round_trip, round_trip };
+        let mut transit = queue.begin_transit(&operation, path).unwrap();
+        sleep(Duration::from_secs(2).saturating_sub(began.elapsed()) + round_trip).await;
+        transit.note_received();
+        sleep(round_trip).await;
+        Ok::<_, NoPermit>(())
+    };
+    futures_util::future::try_join_all((0..100).map(write)).await.unwrap();
+    assert!(began.elapsed() < TIMEOUT);
 }

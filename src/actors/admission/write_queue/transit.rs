@@ -6,7 +6,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{Destination, MIN_WINDOWED_BYTES, WriteQueue};
 use crate::actors::admission::cost;
-use crate::actors::admission::window::{Departure, MIN_WINDOW_BYTES};
+use crate::actors::admission::window::{Departure, MIN_WINDOW_BYTES, Path};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::Operation;
 
@@ -54,11 +54,11 @@ impl WriteQueue {
     pub fn begin_transit(
         &self,
         operation: &Operation,
-        expected_latency: impl FnOnce() -> Duration,
+        path: impl FnOnce() -> Path,
     ) -> Option<Transit<'_>> {
         let bytes = Some(self.windowed_bytes(operation)).filter(|bytes| bytes.total() > 0)?;
-        let (expected_latency, mut lane) = (expected_latency(), self.lane(false));
-        let departure = lane.window.depart(expected_latency);
+        let mut lane = self.lane(false);
+        let departure = lane.window.depart(path);
         // A write with a large response stays in transit until that has arrived.
         let needs_receipt = bytes.response == 0 && lane.transit_bytes() >= MIN_CONFIRMED_BYTES;
         // The least window has grown if the latency has.

@@ -1,5 +1,8 @@
 //! The recovered node's side of a succession: it finds and records its [`Role`], and reports old members that still run.
 //!
+//! The recovered node decides while it is alone. When it admits a member, its role becomes a replicated value, which all members
+//! adopt. Only an operator can then change it, and only from a rehearsal to a successor.
+//!
 //! A node that does not take over keeps out of the old cluster's backup. If it is alone and has the address of an old member,
 //! it also refuses requests, because they are meant for that cluster.
 
@@ -10,9 +13,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::role::{NEXT_ADDRESS, Peers, Role, UNDECIDED};
+use super::role::{NEXT_ADDRESS, Role, UNDECIDED};
 use super::search::Search;
-use crate::actors::membership::TICK;
+use crate::actors::membership::{CHANGE_TIMEOUT, TICK};
 use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::raft::members::admin::Admin;
 use crate::actors::raft::members::client_writes::ClientWrites;
@@ -112,24 +115,37 @@ impl Confirmation {
             };
             let search = tokio::select! {
                 biased;
-                () = until_written(&self.admin, &mut self.writes), if self.role == Role::Provisional => None,
-                search = search => Some(search),
+                role = until_role_changes(&self.admin, &mut self.writes, self.role) => Err(role),
+                search = search => Ok(search),
             };
             interval = MIN_INTERVAL;
-            if self.cluster_id != self.admin.cluster_id() {
-                self.load();
-            } else if let Some(search) = search {
-                self.conclude(&search).await;
-                if matches!(self.role, Role::Successor | Role::Rehearsal | Role::Rejected)
-                    && search.running().is_empty()
-                {
-                    interval =
-                        (self.admin.uptime() / UPTIME_DIVISOR).clamp(MIN_INTERVAL, MAX_INTERVAL);
+            match search {
+                _ if self.cluster_id != self.admin.cluster_id() => self.load(),
+                Ok(search) => {
+                    self.conclude(&search).await;
+                    let is_shared = self.share_role().await;
+                    if matches!(self.role, Role::Successor | Role::Rehearsal | Role::Rejected)
+                        && search.running().is_empty()
+                        && is_shared
+                    {
+                        interval = (self.admin.uptime() / UPTIME_DIVISOR)
+                            .clamp(MIN_INTERVAL, MAX_INTERVAL);
+                    }
                 }
-            } else {
-                self.enter(Role::Successor);
+                Err(role) => self.enter(role),
             }
         }
+    }
+
+    /// Tells the cluster of a takeover that only this node knows of: an operator has confirmed it here, or it dates from before
+    /// protocol level 13. Returns whether nothing remains to be told.
+    async fn share_role(&self) -> bool {
+        if self.role != Role::Successor || is_on_its_own(&self.admin) {
+            return true;
+        }
+        let context = self.admin.context();
+        context.decide_recovery(true, CHANGE_TIMEOUT).await.is_ok()
+            && decision(&self.admin).is_some()
     }
 
     /// Reads the predecessors and the role, once the node has the state of a cluster.
@@ -159,12 +175,11 @@ impl Confirmation {
         self.hold(CHECKING.into());
         self.writes = ClientWrites::default();
         self.read_role();
+        self.role = adopted(&self.admin, self.role);
         if self.role == Role::Successor {
             self.enter(Role::Successor);
         }
-        self.publish(|findings| {
-            findings.is_rehearsal = matches!(self.role, Role::Rehearsal | Role::Rejected)
-        });
+        self.publish(|findings| findings.is_rehearsal = self.role.is_rehearsal());
     }
 
     fn read_role(&mut self) {
@@ -183,25 +198,25 @@ impl Confirmation {
         if self.role == Role::Unreadable {
             self.read_role();
         }
-        let (old, peers) = (search.old_cluster(), search.peers(self.admin.has_bootstrapped()));
-        let mut has_writes = false;
-        if self.role == Role::Provisional && !self.role.next(old, peers, false).takes_over() {
-            // A write that was just admitted must reach the log first.
+        let (old, mut has_writes) = (search.old_cluster(), false);
+        if is_on_its_own(&self.admin)
+            && self.role == Role::Provisional
+            && !self.role.next(old, false).takes_over()
+        {
+            // A write or a member that was just admitted must reach the log first.
             self.hold(CHECKING.into());
             sleep(TICK).await;
             let Ok(exist) = self.writes.exist(self.admin.context()) else { return };
             has_writes = exist;
         }
-        let role = self.role.next(old, peers, has_writes);
-        self.publish(|findings| {
-            findings.running = search.running();
-            // A node may have joined a real successor while the old cluster was back.
-            let is_in_doubt =
-                matches!(peers, Peers::None | Peers::Rehearsal) || !findings.running.is_empty();
-            findings.is_rehearsal = !role.takes_over() && is_in_doubt;
-        });
+        let role = if is_on_its_own(&self.admin) {
+            self.role.next(old, has_writes)
+        } else {
+            adopted(&self.admin, self.role)
+        };
+        self.publish(|findings| findings.running = search.running());
         self.enter(role);
-        if !role.takes_over() {
+        if role.is_rehearsal() {
             self.stand_back(search);
         }
     }
@@ -229,6 +244,7 @@ impl Confirmation {
         self.publish(|findings| {
             findings.confirmed_for = (role == Role::Successor).then_some(self.cluster_id);
             findings.is_provisional = role == Role::Provisional;
+            findings.is_rehearsal = role.is_rehearsal();
         });
         if role.takes_over() {
             self.admin.context().hindrance.withdraw(Cause::Recovery);
@@ -253,7 +269,7 @@ impl Confirmation {
             _ => format!("may still run, but cannot be asked ({})", search.rejections().join("; ")),
         };
         let cause = format!("this node was recovered from a cluster that {state}");
-        if self.is_alone() && search.is_in_place_of_member() {
+        if is_alone(&self.admin) && search.is_in_place_of_member() {
             let reason = format!(
                 "{cause}, and has the address of one of its members. For a rehearsal, restart this node with other \
                  addresses. {TAKEOVER_REMEDY}"
@@ -272,14 +288,9 @@ impl Confirmation {
 
     /// Refuses requests, unless other members depend on this one.
     fn hold(&self, reason: String) {
-        if self.is_alone() {
+        if is_alone(&self.admin) {
             self.admin.context().hindrance.refuse(Cause::Recovery, self.admin.cluster_id(), reason);
         }
-    }
-
-    /// Returns whether this node is the only member. One that has joined may still have a state with only the founder.
-    fn is_alone(&self) -> bool {
-        matches!(&self.admin.applied_members()[..], [only] if only.node_id == self.admin.own_id())
     }
 
     fn own_address(&self) -> String {
@@ -291,11 +302,43 @@ impl Confirmation {
     }
 }
 
-async fn until_written(admin: &Admin, writes: &mut ClientWrites) {
+/// Returns whether this node is the only member. One that has joined may still have a state with only the founder.
+fn is_alone(admin: &Admin) -> bool {
+    matches!(&admin.applied_members()[..], [only] if only.node_id == admin.own_id())
+}
+
+/// Returns whether the cluster has decided to be a successor, or a rehearsal.
+fn decision(admin: &Admin) -> Option<bool> {
+    admin.context().reader.snapshot().is_successor().ok().flatten()
+}
+
+/// Returns whether this node's role is still its own decision.
+fn is_on_its_own(admin: &Admin) -> bool {
+    is_alone(admin) && decision(admin).is_none()
+}
+
+/// Returns the role that follows from the state of the cluster.
+fn adopted(admin: &Admin, role: Role) -> Role {
+    if is_on_its_own(admin) { role } else { role.in_cluster(decision(admin)) }
+}
+
+/// Returns the new role when a client has written to a provisional node, or the cluster has decided otherwise.
+async fn until_role_changes(admin: &Admin, writes: &mut ClientWrites, role: Role) -> Role {
     let mut applied = admin.context().applied.clone();
-    while !matches!(writes.exist(admin.context()), Ok(true)) {
-        if applied.changed().await.is_err() {
-            std::future::pending().await
+    loop {
+        let adopted = adopted(admin, role);
+        if adopted != role {
+            return adopted;
+        }
+        if role == Role::Provisional && matches!(writes.exist(admin.context()), Ok(true)) {
+            return Role::Successor;
+        }
+        // A provisional node must notice its first write at once. No other need look at every entry.
+        if role != Role::Provisional {
+            sleep(TICK).await;
+        }
+        if role == Role::Successor || applied.changed().await.is_err() {
+            return std::future::pending().await;
         }
     }
 }

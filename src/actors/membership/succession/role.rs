@@ -2,12 +2,13 @@
 
 use crate::actors::raft::members::probe::{Doubt, Probe};
 use crate::actors::raft::voters::majority_of;
+use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::ClusterId;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
     Undecided,
-    /// The old cluster is silent. The node serves, and the first write of a client makes it the successor.
+    /// The old cluster is silent. The node serves, and the first write of a client or a new member makes it the successor.
     Provisional,
     /// Old members that find this node stop.
     Successor,
@@ -31,20 +32,6 @@ pub(super) enum OldCluster {
     HasQuorum,
 }
 
-/// What the other members of the recovered cluster say.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Peers {
-    /// This node has founded the cluster, and no other member is a successor.
-    None,
-    /// One is a successor.
-    Confirmed,
-    /// The founder is a rehearsal.
-    Rehearsal,
-    /// All have answered, and none has decided.
-    Undecided,
-    Unknown,
-}
-
 impl OldCluster {
     /// Judges a cluster by the probes of its voters. An answer is whether the node there takes part in that cluster.
     pub fn of_voters(voters: &[Probe<bool>]) -> OldCluster {
@@ -63,22 +50,39 @@ impl OldCluster {
 }
 
 impl Role {
-    /// Returns the role after a search. `has_writes` is whether clients have written to the recovered cluster.
-    pub fn next(self, old: OldCluster, peers: Peers, has_writes: bool) -> Role {
-        match (self, old, peers) {
-            (Role::Successor | Role::Rehearsal | Role::Unreadable, ..) => self,
-            (Role::Provisional, ..) if has_writes => Role::Successor,
-            (_, OldCluster::HasQuorum, _) | (.., Peers::Rehearsal) => Role::Rehearsal,
-            (Role::Rejected, ..) | (_, OldCluster::Rejecting, _) => Role::Rejected,
-            (.., Peers::Unknown) => Role::Undecided,
-            (_, OldCluster::Silent, _) => Role::Provisional,
-            (_, OldCluster::Lost, _) => Role::Successor,
+    /// Returns the role of a node that is alone, after a search. `has_writes` is whether clients have written to it.
+    pub fn next(self, old: OldCluster, has_writes: bool) -> Role {
+        match (self, old) {
+            (Role::Successor | Role::Rehearsal | Role::Unreadable, _) => self,
+            (Role::Provisional, _) if has_writes => Role::Successor,
+            (_, OldCluster::HasQuorum) => Role::Rehearsal,
+            (Role::Rejected, _) | (_, OldCluster::Rejecting) => Role::Rejected,
+            (_, OldCluster::Silent) => Role::Provisional,
+            (_, OldCluster::Lost) => Role::Successor,
+        }
+    }
+
+    /// Returns the role of a node that has had other members. `is_successor` is the decision of its cluster. Without one, as below
+    /// protocol level 13, the node keeps its role. Its own takeover stands, because an operator may have confirmed it.
+    pub fn in_cluster(self, is_successor: Option<bool>) -> Role {
+        match (self, is_successor) {
+            (Role::Successor, _) | (_, Some(true)) => Role::Successor,
+            (_, Some(false)) => Role::Rehearsal,
+            (Role::Provisional, None) if !planted(PlantedBug::AdmissionConfirmsNothing) => {
+                Role::Successor
+            }
+            (_, None) => self,
         }
     }
 
     /// Returns whether the node may serve the clients of the old cluster, and continue its backup.
     pub fn takes_over(self) -> bool {
         matches!(self, Role::Provisional | Role::Successor)
+    }
+
+    /// Returns whether the old cluster may be in service instead.
+    pub fn is_rehearsal(self) -> bool {
+        matches!(self, Role::Rehearsal | Role::Rejected | Role::Unreadable)
     }
 
     /// Returns the text of the marker file. Taking over holds only for one address.
@@ -146,25 +150,28 @@ mod tests {
     #[test]
     fn only_a_lost_cluster_or_a_served_write_makes_a_successor() {
         for old in [Lost, Silent, Rejecting, HasQuorum] {
-            for peers in
-                [Peers::None, Peers::Confirmed, Peers::Rehearsal, Peers::Undecided, Peers::Unknown]
+            for (role, has_writes) in [(Undecided, false), (Undecided, true), (Provisional, false)]
             {
-                for (role, has_writes) in
-                    [(Undecided, false), (Undecided, true), (Provisional, false)]
-                {
-                    let next = role.next(old, peers, has_writes);
-                    let may_take_over = !matches!(peers, Peers::Rehearsal | Peers::Unknown);
-                    assert_eq!(next == Successor, old == Lost && may_take_over);
-                    assert_eq!(next == Provisional, old == Silent && may_take_over);
-                    assert_eq!(next == Rehearsal, old == HasQuorum || peers == Peers::Rehearsal);
-                    assert!(matches!(Rejected.next(old, peers, has_writes), Rejected | Rehearsal));
-                    for decided in [Successor, Rehearsal, Unreadable] {
-                        assert_eq!(decided.next(old, peers, has_writes), decided);
-                    }
+                let next = role.next(old, has_writes);
+                assert_eq!(next == Successor, old == Lost);
+                assert_eq!(next == Provisional, old == Silent);
+                assert_eq!(next == Rehearsal, old == HasQuorum);
+                assert!(matches!(Rejected.next(old, has_writes), Rejected | Rehearsal));
+                for decided in [Successor, Rehearsal, Unreadable] {
+                    assert_eq!(decided.next(old, has_writes), decided);
                 }
-                assert_eq!(Provisional.next(old, peers, true), Successor);
             }
+            assert_eq!(Provisional.next(old, true), Successor);
         }
+    }
+
+    #[test]
+    fn cluster_decides_for_its_members_unless_an_operator_confirms_one() {
+        for role in [Undecided, Provisional, Rehearsal, Rejected, Unreadable] {
+            assert_eq!([true, false].map(|it| role.in_cluster(Some(it))), [Successor, Rehearsal]);
+            assert_eq!(role.in_cluster(None), if role == Provisional { Successor } else { role });
+        }
+        assert_eq!(Successor.in_cluster(Some(false)), Successor);
     }
 
     #[test]

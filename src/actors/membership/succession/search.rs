@@ -1,10 +1,10 @@
-//! A recovered node's query of the old members, and of the members of its own cluster.
+//! A recovered node's query of the old members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 
-use super::role::{OldCluster, Peers};
+use super::role::OldCluster;
 use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::raft::members::admin::Admin;
 use crate::actors::raft::members::lineage::{Lineage, Predecessor};
@@ -33,8 +33,7 @@ impl Search {
         members.retain(|it| it.node_id != own.node_id && it.reservation().is_none());
         let peers = Vec::from_iter(members.into_iter().map(|it| it.raft_addr));
         let recorded = predecessors.iter().flat_map(|it| &it.addresses);
-        let addresses =
-            BTreeSet::from_iter(recorded.chain(&listed).chain(&peers).chain(&caller).cloned());
+        let addresses = BTreeSet::from_iter(recorded.chain(&listed).chain(&caller).cloned());
         let results = join_all(addresses.iter().map(|it| probe(dialer, it, |_| true))).await;
         Search {
             own,
@@ -48,23 +47,6 @@ impl Search {
     /// Returns the state of the predecessor that is most likely to live.
     pub fn old_cluster(&self) -> OldCluster {
         self.predecessors.iter().map(|it| self.state_of(it)).max().unwrap_or(OldCluster::Lost)
-    }
-
-    pub fn peers(&self, is_founder: bool) -> Peers {
-        let lineages =
-            self.peers.iter().filter_map(|it| self.probes[it].answer().ok()?.lineage.as_ref());
-        let lineages = Vec::from_iter(lineages.filter(|it| it.cluster_id == self.own.cluster_id));
-        if lineages.iter().any(|it| it.is_confirmed) {
-            Peers::Confirmed
-        } else if is_founder {
-            Peers::None
-        } else if lineages.iter().any(|it| it.is_rehearsal) {
-            Peers::Rehearsal
-        } else if lineages.len() == self.peers.len() {
-            Peers::Undecided
-        } else {
-            Peers::Unknown
-        }
     }
 
     /// Returns whether an old cluster expects a member where this node is. A node may be unable to dial itself, so its

@@ -20,6 +20,9 @@ pub(super) fn reasons(
     reasons.extend(non_participation_reason(identity.standing).map(str::to_owned));
     reasons.extend(context.hindrance.get(identity.cluster_id));
     reasons.extend(context.node().stalls.own().map(|why| format!("this node has stalled: {why}")));
+    if context.is_blocked(metrics) {
+        reasons.push("this node leads, but its entries reach no quorum".into());
+    }
     if let Err(fatal) = &metrics.running_state {
         reasons.push(format!("Raft stopped: {fatal}"));
     }

@@ -7,9 +7,8 @@
 //!
 //! A stalled node is not ready and unfit to lead ([`super::fitness`]). It tells the others, so that they do not hand over to it.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
@@ -26,7 +25,7 @@ use crate::actors::raft::rpc::{Request, Response};
 use crate::knobs;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::log::Lsn;
-use crate::sync::Mutex;
+
 use crate::types::{NodeId, since};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -35,34 +34,20 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The least by which a stalled node is late. Under a bulk load, a healthy node waits seconds for a checkpoint.
 const MIN_DELAY: Duration = Duration::from_secs(3);
 
-/// The time for which a member counts as stalled after it last said so.
-const NOTICE_LIFETIME: Duration = Duration::from_secs(3);
-
 const REASON: &str = "its store has stopped applying committed entries";
 
-/// The members that are stalled, as this node knows them.
+/// The stalls of this node.
 #[derive(Default)]
 pub(crate) struct Stalls {
     is_own: AtomicBool,
     /// The position at which `log_stall` has last found this node's log stalled.
     pub(super) log_stalled_at: ArcSwapOption<Lsn>,
-    notices: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 impl Stalls {
     /// Returns a description if this node is stalled.
     pub fn own(&self) -> Option<&'static str> {
         self.is_own.load(Ordering::Relaxed).then_some(REASON)
-    }
-
-    pub fn includes(&self, member: NodeId) -> bool {
-        self.notices().contains_key(&member)
-    }
-
-    fn notices(&self) -> MutexGuard<'_, BTreeMap<NodeId, Instant>> {
-        let mut notices = self.notices.lock();
-        notices.retain(|_, received| received.elapsed() < NOTICE_LIFETIME);
-        notices
     }
 }
 
@@ -135,9 +120,7 @@ pub fn serve(
     is_stalled: bool,
 ) -> Result<Response, RequestError> {
     let end = Position::of(context, &*context.raft()?).completed_end;
-    let mut notices = context.node().stalls.notices();
-    notices.remove(&caller);
-    notices.extend(is_stalled.then(|| (caller, Instant::now())));
+    context.node().conditions.note_stall(caller, is_stalled);
     Ok(Response::Applied { end })
 }
 

@@ -1,7 +1,9 @@
 //! The policy that decides whether this node is fit to lead. It alone switches elections on and off, and hands over because of
-//! a disk.
+//! a disk or a link.
 //!
 //! * A leader hands over to a voter that is fitter than itself. Leadership thus does not circulate if all disks are full.
+//! * A leader whose entries reach no quorum hands over to a voter that has just sent large packets to a quorum. Leadership thus
+//!   does not circulate if all links are slow or faulty.
 //! * A stalled node campaigns only if no other member wins an election, since it may have entries that they lack.
 //! * A node that has just started campaigns only when it has looked for a successor of its cluster, and when any promise from
 //!   before its restart has expired. Two old members that are close to each other could otherwise elect a leader before a distant
@@ -13,12 +15,21 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, sleep};
 
-use super::{best_successor, log_stall, step_aside, takeover};
+use super::{
+    best_successor, log_stall, step_aside, takeover, time_since_response, transfer_leadership,
+};
+use crate::actors::messages::diagnostics::Depth;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::{Context, peer_progress};
+use crate::actors::raft::outlook;
+use crate::actors::raft::voters::Voters;
+use crate::knobs;
 use crate::types::{NodeId, since};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The pause of a blocked leader after it has found no successor. Each search tests all links.
+const LINK_TEST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The most entries that the successor of a full leader may be missing. It cannot be elected before it has them.
 const MAX_SUCCESSOR_LAG: u64 = 16;
@@ -28,6 +39,7 @@ const MAX_SUCCESSOR_LAG: u64 = 16;
 pub(super) enum Fitness {
     /// Its log or its store hangs (`log_stall`, `apply_stall`).
     Stalled,
+
     /// Its disk is full, so it would refuse the puts of the whole cluster ([`crate::actors::space`]).
     Full,
     Fit,
@@ -41,7 +53,7 @@ impl Fitness {
     }
 
     pub fn of_member(context: &Context, id: NodeId) -> Fitness {
-        Fitness::new(context.node().stalls.includes(id), context.full_members().contains(&id))
+        Fitness::new(context.node().conditions.is_stalled(id), context.full_members().contains(&id))
     }
 
     fn new(is_stalled: bool, is_full: bool) -> Fitness {
@@ -86,8 +98,12 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
         if context.is_eventual() && is_enabled {
             return;
         }
+        let is_blocked = context.is_blocked(&raft.metrics().borrow_watched());
         if fitness != Fitness::Fit && context.leads(&raft) {
             hand_over(&context, &raft, fitness).await;
+        }
+        if is_blocked && context.leads(&raft) {
+            Box::pin(hand_over_blocked(&context, &raft)).await;
         }
         context.next_tick(CHECK_INTERVAL).await;
     }
@@ -105,6 +121,41 @@ async fn hand_over(context: &Context, raft: &RaftHandle, own: Fitness) {
         let condition = if own == Fitness::Full { "is full" } else { "has stalled" };
         log::warn!("the leader's disk {condition}; transferring leadership to {}", successor.name);
         step_aside(context, raft, Instant::now() + context.timing.contact_timeout()).await;
+    }
+}
+
+/// Hands over to a voter that could commit without this node, whose longer log keeps it from voting.
+async fn hand_over_blocked(context: &Context, raft: &RaftHandle) {
+    let outlooks = outlook::of_members(context, Depth::Current).await;
+    let metrics = raft.metrics().borrow_watched().clone();
+    let stores_entries = |id| {
+        id != metrics.id
+            && Fitness::of_member(context, id) == Fitness::Fit
+            && time_since_response(context, &metrics, id)
+                <= context.timing.transfer_target_timeout()
+    };
+    let could_commit = |candidate: NodeId| {
+        outlooks.get(&candidate).filter(|_| stores_entries(candidate)).is_some_and(|outlook| {
+            let is_reached = |id| id == candidate || outlook.takes_large_packets.contains(&id);
+            Voters::of(&metrics.membership_config)
+                .has_quorum(|id| stores_entries(id) && is_reached(id))
+        })
+    };
+    let successor =
+        context.members().members.into_iter().find(|it| it.voter && could_commit(it.node_id));
+    let Some(successor) = successor.filter(|_| context.is_blocked(&metrics)) else {
+        return sleep(LINK_TEST_INTERVAL).await;
+    };
+    knobs::probe("blocked_leader_handed_over");
+    log::warn!(
+        "this leader's entries reach no quorum, although its heartbeats do; check the MTU of its links. It hands over, because \
+         {} reaches one",
+        successor.name
+    );
+    // The successor lacks entries, so it does not campaign at once. The election that follows may choose another voter.
+    let deadline = Instant::now() + context.timing.contact_timeout();
+    if let Err(error) = transfer_leadership(context, raft, &successor, deadline).await {
+        log::info!("{error}");
     }
 }
 

@@ -29,6 +29,7 @@ pub(crate) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
         return;
     }
     while context.is_running(&raft) {
+        context.look_for_pause();
         let is_leader = raft.metrics().borrow_watched().state.is_leader();
         let is_due = is_leader && (context.leads(&raft) || quorum_responds(&context, &raft).await);
         if is_due && raft.trigger().heartbeat().await.is_err() {

@@ -21,7 +21,7 @@ use crate::actors::raft::rpc::Request;
 use crate::actors::raft::types::{Metrics, PeerNode};
 use crate::types::{NodeId, since};
 
-/// The interval between checks for a new member or a restarted peer, and the initial keep-alive interval after either.
+/// The interval between checks for a new member, a new term or a restarted peer, and the initial keep-alive interval after each.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The limit up to which the keep-alive interval doubles: half of the idle timeout of a connection.
@@ -49,7 +49,7 @@ pub(super) async fn keep_connections_open(context: &Arc<Context>, raft: &Arc<Raf
         }
         // A restarted peer opens its standby connections to this node, so a new incoming connection signals a restart.
         let membership = *raft.metrics().borrow_watched().membership_config.log_id();
-        let seen = Some((membership, context.departures.connections_accepted()));
+        let seen = Some((membership, raft.term(), context.departures.connections_accepted()));
         if std::mem::replace(&mut last_seen, seen) != seen {
             interval = CHECK_INTERVAL;
         } else if Instant::now() < due {
@@ -78,11 +78,16 @@ fn standby_peers(metrics: &Metrics) -> Vec<(NodeId, &PeerNode)> {
 }
 
 async fn send_keepalives(context: &Context, metrics: &Metrics) {
-    let requests = standby_peers(metrics).into_iter().flat_map(|(id, node)| {
-        [Lane::Forward, Lane::Raft, Lane::Heartbeat].map(|lane| {
-            let timeout = Timeout::Stall(KEEPALIVE_TIMEOUT);
-            context.peers.ask_over(id, node, Channel::Lane(lane), &Request::AskLease, timeout)
-        })
+    let lanes = [Lane::Forward, Lane::Raft, Lane::Heartbeat].map(Channel::Lane);
+    let standby =
+        standby_peers(metrics).into_iter().flat_map(|(id, node)| lanes.map(|it| (id, node, it)));
+    // A first burst of large writes must not wait for a handshake.
+    let leader = metrics.current_leader.filter(|id| *id != metrics.id);
+    let bulk =
+        leader.and_then(|id| Some((id, metrics.membership_config.get_node(&id)?, Channel::Bulk)));
+    let timeout = Timeout::Stall(KEEPALIVE_TIMEOUT);
+    let requests = standby.chain(bulk).map(|(id, node, channel)| {
+        context.peers.ask_over(id, node, channel, &Request::AskLease, timeout)
     });
     // The links log their own failures.
     join_all(requests).await;

@@ -129,6 +129,10 @@ impl Admin {
         change: MemberChange,
         deadline: Instant,
     ) -> Result<(), RequestError> {
+        if matches!(change, MemberChange::AddLearner { .. }) {
+            let timeout = deadline.saturating_duration_since(Instant::now());
+            Box::pin(self.context.decide_recovery_for_admission(timeout)).await?;
+        }
         loop {
             let raft = self.context.raft()?;
             let membership = raft.metrics().borrow_watched().membership_config.clone();

@@ -2,18 +2,20 @@
 //! which of them serves (`membership::succession`).
 
 use std::io;
+use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 
 use super::probe::{Probe, probe};
-use crate::actors::messages::{Member, Members};
+use crate::actors::messages::{Member, Members, RequestError, Write};
 use crate::actors::raft::context::Context;
 use crate::actors::raft::state_machine::stored_members;
+use crate::actors::raft::write::write;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::identity::{Identity, Standing};
 use crate::storage::kv::KvSnapshot;
-use crate::types::{ClusterId, Revision};
+use crate::types::{ClusterId, Operation, Revision, since};
 
 /// The number of consecutive recoveries that a store remembers.
 const MAX_PREDECESSORS: usize = 16;
@@ -38,7 +40,7 @@ pub(crate) struct Lineage {
     pub predecessors: Vec<Predecessor>,
     /// Whether this node has confirmed that the predecessors were lost.
     pub is_confirmed: bool,
-    /// Whether this node founded its cluster, and has found that to be a rehearsal.
+    /// Whether this node founded its cluster, and has found that to be a rehearsal. Only release 0.7 reads it.
     #[serde(default)]
     pub is_rehearsal: bool,
     pub has_leader: bool,
@@ -49,7 +51,7 @@ pub(crate) struct Lineage {
 /// What this node has found out about the predecessors of its cluster.
 #[derive(Default)]
 pub(crate) struct Findings {
-    /// This node's cluster, once it has confirmed that the predecessors were lost.
+    /// This node's cluster, once that is known to replace the predecessors.
     pub confirmed_for: Option<ClusterId>,
     /// Whether one of them may still be in service instead.
     pub is_rehearsal: bool,
@@ -99,6 +101,40 @@ impl Context {
         stored_predecessors(&self.reader.snapshot())
     }
 
+    /// Records for the whole cluster whether it replaces its predecessors, unless that is known or the protocol level is too low.
+    pub(crate) async fn decide_recovery(
+        &self,
+        is_successor: bool,
+        timeout: Duration,
+    ) -> Result<(), RequestError> {
+        let decided = self.reader.snapshot().is_successor();
+        let decided =
+            decided.map_err(|error| RequestError::Storage { detail: error.to_string() })?;
+        if decided < Some(is_successor) && self.level() >= since::RECOVERY_DECISION {
+            write(
+                self,
+                &Write::internal(Operation::DecideRecovery { is_successor }, timeout, true),
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Makes the role of a recovered node that of its cluster, before it admits a member. That confirms a provisional role.
+    pub(super) async fn decide_recovery_for_admission(
+        &self,
+        timeout: Duration,
+    ) -> Result<(), RequestError> {
+        let Findings { confirmed_for, is_rehearsal, is_provisional, .. } =
+            *self.node().recovery.findings.borrow();
+        let takes_over = is_provisional && !planted(PlantedBug::AdmissionConfirmsNothing)
+            || confirmed_for == Some(self.identity.borrow().cluster_id);
+        if takes_over || is_rehearsal {
+            self.decide_recovery(takes_over, timeout).await?;
+        }
+        Ok(())
+    }
+
     pub(crate) fn lineage(&self) -> io::Result<Lineage> {
         let Identity { cluster_id, standing, .. } = *self.identity.borrow();
         let Findings { confirmed_for, is_rehearsal, .. } = *self.node().recovery.findings.borrow();
@@ -107,10 +143,14 @@ impl Context {
             // Raft is about to start.
             members = stored_members(&self.reader.snapshot())?;
         }
+        let is_successor =
+            self.reader.snapshot().is_successor().map_err(io::Error::other)? == Some(true);
         Ok(Lineage {
             cluster_id,
             predecessors: self.predecessors()?,
-            is_confirmed: confirmed_for == Some(cluster_id),
+            // The copy of a member that is started at another address speaks for no cluster.
+            is_confirmed: (confirmed_for == Some(cluster_id) || is_successor)
+                && !(members.len() > 1 && self.moved_to().is_some()),
             is_rehearsal: is_rehearsal && standing == Standing::Founder,
             has_leader: leader.is_some(),
             members,

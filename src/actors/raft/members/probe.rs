@@ -14,6 +14,7 @@ use crate::actors::peer::link::Link;
 use crate::actors::peer::versions::Versions;
 use crate::actors::raft::replication::peers::ask;
 use crate::actors::raft::rpc::{Request, Response};
+use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{ClusterId, FIRST_LEVEL, Level, since};
 
 /// The timeout of the handshake, and that of the requests.
@@ -32,7 +33,7 @@ pub(crate) enum Probe<T = Box<FoundNode>> {
 /// The reason why a probe has no result, with its error message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Doubt {
-    /// Nothing came back: the machine is gone, hangs, or cannot be reached.
+    /// Nothing came back: the machine is gone, hangs or cannot be reached, or the connection closed without a byte.
     Silent(String),
     /// A program runs there, but the handshake failed, as with another secret or certificate.
     Rejected(String),
@@ -112,6 +113,12 @@ impl<T> Probe<T> {
                 return Probe::Nobody;
             }
             DialError::Io(error) if error.kind() == ErrorKind::InvalidData => Doubt::Rejected,
+            // A proxy accepts a connection for a node that is gone, and closes it. A node that rejects one says why.
+            DialError::Handshake(HandshakeError::Frame(error))
+                if error.is_hangup() && !planted(PlantedBug::ClosedTakenForRejected) =>
+            {
+                Doubt::Silent
+            }
             DialError::Io(_)
             | DialError::TimedOut
             | DialError::Handshake(HandshakeError::TimedOut) => Doubt::Silent,

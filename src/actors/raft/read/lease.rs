@@ -56,7 +56,7 @@ pub(super) async fn read_index(context: &Context) -> Option<u64> {
     let promises = context.peers.promises();
     let holds = |promise: &Promise| {
         let lease = context.timing.lease_from(promise.duration).unwrap_or_default();
-        promise.term == read.term && promise.since.elapsed() < lease
+        promise.term == read.term && context.with_pauses(promise.since.elapsed()) < lease
     };
     let has_promised = |id| id == metrics.id || promises.get(&id).is_some_and(holds);
     // openraft's metrics lag behind its core. Trust their membership only if they have reached the read index.

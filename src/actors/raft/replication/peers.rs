@@ -188,6 +188,16 @@ impl Peers {
         links.iter().any(|((id, _), link)| *id == node_id && link.version().is_some())
     }
 
+    /// Returns whether a member has confirmed within `period` that more of a large entry or snapshot chunk has arrived.
+    pub(crate) fn is_receiving(&self, node_id: NodeId, period: Duration) -> bool {
+        let links = self.links.lock();
+        let link = |lane| links.get(&(node_id, Channel::Lane(lane)));
+        [Lane::Raft, Lane::Snapshot]
+            .into_iter()
+            .filter_map(link)
+            .any(|link| link.state.receipts.has_moved_within(period))
+    }
+
     /// Makes the next heartbeat reconnect and renegotiate the protocol version.
     pub fn ask_version_again(&self, node_id: NodeId) {
         if let Some(link) = self.close(node_id, Lane::Heartbeat) {
@@ -232,6 +242,11 @@ impl Peers {
             .estimate(node_id)
             .unwrap_or_default()
             .min(timing.heartbeat_timeout())
+    }
+
+    /// Returns the longest such estimate of any member.
+    pub(crate) fn longest_round_trip(&self, timing: &RaftTiming) -> Duration {
+        self.round_trips.lock().longest().unwrap_or_default().min(timing.heartbeat_timeout())
     }
 
     /// Returns a round-trip time that the last several requests to a member all took, or zero if there were too few.

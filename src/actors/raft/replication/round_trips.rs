@@ -66,6 +66,10 @@ impl RoundTrips {
         Some(samples[samples.len().checked_sub(1)? / 2])
     }
 
+    pub(crate) fn longest(&self) -> Option<Duration> {
+        self.peers.keys().filter_map(|peer| self.estimate(*peer)).max()
+    }
+
     /// Returns the shortest of the last [`LASTING_SAMPLES`] round trips, or `None` if there are fewer.
     pub(crate) fn lasting(&self, peer: NodeId) -> Option<Duration> {
         let samples = &self.peers.get(&peer)?.all;

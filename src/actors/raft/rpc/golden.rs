@@ -129,6 +129,7 @@ fn requests() -> Vec<(&'static str, Request)> {
         },
         Withdraw { number: 11 },
         ReadDelayed { index: 300 },
+        Padding("abc".into()),
     }
 }
 

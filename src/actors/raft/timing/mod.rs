@@ -10,5 +10,6 @@ pub mod clock;
 pub mod clock_sync;
 pub mod expiry;
 mod outages;
+pub(super) mod pauses;
 pub mod retention;
 mod wall_clocks;

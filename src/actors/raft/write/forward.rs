@@ -7,6 +7,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::withdrawal::SentWrite;
 use super::{Attempt, inner_timeout, is_repeatable};
+use crate::actors::admission::Path;
 use crate::actors::messages::{Destination, Origin, RequestError, Transit, Write};
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
@@ -54,8 +55,11 @@ pub(super) async fn forward(
     let number = context.node().write_queue.withdrawals.next_number();
     let request = request_for(context, origin, number, write, tag, deadline);
     let may_abandon = tag.is_some() || is_repeatable(write);
-    let round_trip = || context.peers.round_trip(leader, &context.timing);
-    let mut transit = context.node().write_queue.begin_transit(&write.operation, round_trip);
+    let path = || {
+        let round_trip = context.peers.round_trip(leader, &context.timing);
+        Path { latency: round_trip, round_trip }
+    };
+    let mut transit = context.node().write_queue.begin_transit(&write.operation, path);
     let is_bulk = transit.as_ref().is_some_and(|transit| transit.len_bytes() >= MIN_BULK_BYTES);
     let channel = if is_bulk { Channel::Bulk } else { Channel::Lane(Lane::Forward) };
     let route = Route { leader, node, channel };

@@ -44,6 +44,12 @@ impl fmt::Display for Command {
             Operation::Tick => write!(f, "advance the lease clock"),
             Operation::Raise { level } => write!(f, "raise the protocol level to {level}"),
             Operation::ClockAhead { ms } => write!(f, "record that the log clock is {ms} ms ahead"),
+            Operation::DecideRecovery { is_successor: true } => {
+                f.write_str("replace the old cluster")
+            }
+            Operation::DecideRecovery { is_successor: false } => {
+                f.write_str("serve as a rehearsal")
+            }
             Operation::ClockBound { ahead_ms: Some(ms) } => {
                 write!(f, "record that the log clock is at least {ms} ms ahead")
             }

@@ -166,6 +166,10 @@ pub enum Operation {
     ClockBound {
         ahead_ms: Option<i64>,
     },
+    /// Records whether this recovered cluster replaces its predecessors, or is a rehearsal. A successor stays one.
+    DecideRecovery {
+        is_successor: bool,
+    },
 }
 
 impl Operation {

@@ -125,6 +125,7 @@ impl Operation {
             | Operation::Raise { .. }
             | Operation::ClockAhead { .. }
             | Operation::ClockBound { .. }
+            | Operation::DecideRecovery { .. }
             | Operation::ClockStep { .. }
             | Operation::Replica(_)
             | Operation::Access(_)

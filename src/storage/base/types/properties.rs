@@ -126,6 +126,9 @@ impl Operation {
             Operation::BoundHistory(_) => ("retain", since::RECENT_HISTORY, Internal),
             Operation::ClockAhead { .. } => ("set_clock_offset", since::CLOCK_OFFSET, Internal),
             Operation::ClockStep { .. } => ("set_clock_offset", since::CLOCK_STEPS, Internal),
+            Operation::DecideRecovery { .. } => {
+                ("decide_recovery", since::RECOVERY_DECISION, Internal)
+            }
             Operation::ClockBound { .. } => ("set_clock_offset", since::CLOCK_BOUND, Internal),
             Operation::EtcdUrl { .. } => ("update_member", since::ETCD_API, Internal),
             Operation::SetMemberAttribute { .. } => {

@@ -125,3 +125,9 @@ pub const RECEIPTS: Level = 13;
 
 /// A leader remembers a `Request::Withdraw` that overtakes its write.
 pub const EARLY_WITHDRAWALS: Level = 13;
+
+/// `Request::Padding`. This depends only on the version of the connection.
+pub const PADDING: Level = 13;
+
+/// `Operation::DecideRecovery`.
+pub const RECOVERY_DECISION: Level = 13;

@@ -134,6 +134,9 @@ impl Generator<'_> {
         match self.below(12) {
             0 | 1 => Operation::Raise { level: self.max_level.min(self.model.level + 1) },
             2 => Operation::Compact { revision },
+            3 if self.model.level >= 13 && self.below(3) == 0 => {
+                Operation::DecideRecovery { is_successor: self.below(2) == 0 }
+            }
             3 if self.model.level >= 12 && self.below(2) == 0 => {
                 Operation::ClockBound { ahead_ms: (self.below(2) == 0).then_some(-1_000) }
             }

@@ -404,7 +404,7 @@ fn reads_are_correct_during_purge_truncate_and_recycle() {
     let done = AtomicBool::new(false);
     let reads = Mutex::new(0);
     std::thread::scope(|scope| {
-        for _ in 0..2 {
+        let readers = [(); 2].map(|()| {
             scope.spawn(|| {
                 while !done.load(Ordering::SeqCst) {
                     let found = read_all(&log);
@@ -416,8 +416,8 @@ fn reads_are_correct_during_purge_truncate_and_recycle() {
                     }
                     *reads.lock().unwrap() += usize::from(!found.is_empty());
                 }
-            });
-        }
+            })
+        });
         let _done = DoneOnDrop(&done);
         for round in 1..300 {
             let end = round * 20 + 30;
@@ -427,6 +427,13 @@ fn reads_are_correct_during_purge_truncate_and_recycle() {
             log.append(entries(round + 1, end + 11..end + 20)).unwrap();
             log.purge(id(log.term_at(end - 30).unwrap(), end - 30)).unwrap();
             writer.flush().unwrap();
+            // On a busy machine, the readers may not run before the writer is done.
+            while round == 150
+                && *reads.lock().unwrap() == 0
+                && !readers.iter().any(|it| it.is_finished())
+            {
+                std::thread::yield_now();
+            }
         }
     });
     assert!(*reads.lock().unwrap() > 0);

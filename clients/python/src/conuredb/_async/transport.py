@@ -26,6 +26,7 @@ from .._cluster import (
 )
 from .._errors import Error, Unavailable
 from .._lane import Lane
+from .._names import async_transport
 from .._server import Server
 
 T = TypeVar("T")
@@ -172,7 +173,7 @@ class Transport:
     async def _exchange(self, exchange: Exchange) -> None:
         idle = [] if exchange.is_stream else self._resources.idle
         limits = STREAM_POOL if exchange.is_stream else REQUEST_POOL
-        http = idle.pop() if idle else httpx.AsyncHTTPTransport(verify=self.cluster.tls, limits=limits)
+        http = idle.pop() if idle else async_transport(self.cluster.tls, limits)
         with exchange:
             try:
                 if exchange.needs_body(await http.handle_async_request(exchange.request)):

@@ -12,6 +12,7 @@ import httpx
 from .._calls import Plan
 from .._cluster import REQUEST_POOL, STREAM_POOL, UNBOUNDED, Attempts, Call, Cluster, Exchange, Scope
 from .._errors import Error
+from .._names import transport
 from .._server import Server
 from .._threads import submit
 from . import sockets
@@ -93,9 +94,7 @@ class Transport:
         try:
             http = idle.pop()
         except IndexError:
-            http = httpx.HTTPTransport(
-                verify=self.cluster.tls, limits=STREAM_POOL if exchange.is_stream else REQUEST_POOL
-            )
+            http = transport(self.cluster.tls, STREAM_POOL if exchange.is_stream else REQUEST_POOL)
         exchange.request.extensions["trace"] = sockets.tracker()
         try:
             with exchange:

@@ -133,6 +133,13 @@ mod built {
             | PlantedBug::SingleMark => with("backup_script"),
             _ if PlantedBug::OF_BACKUPS.contains(&bug) => with("backup"),
             PlantedBug::WritesWaitInConnection => with("noisy_client"),
+            PlantedBug::AppendTimesOutWhileMoving
+            | PlantedBug::LookupCountsAsConnecting
+            | PlantedBug::StuckLogUnnoticed
+            | PlantedBug::AbandonedWriteOvertaken => with("bad_network"),
+            PlantedBug::AdmissionConfirmsNothing | PlantedBug::ClosedTakenForRejected => {
+                with("bad_network,recovery")
+            }
             PlantedBug::TrimmedByStoredLength => with("small_history"),
             PlantedBug::MissingLogTakenForEmpty => with("file_lost"),
             PlantedBug::IncarnationNotChecked => with("bit_flip_page,scrub"),

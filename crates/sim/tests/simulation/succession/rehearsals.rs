@@ -127,7 +127,7 @@ fn copy_that_was_cut_off_and_has_no_writes_stops_nothing() {
 
 #[test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-fn node_that_joins_a_rehearsal_stops_nothing() {
+fn node_that_joins_a_rehearsal_stops_nothing_until_an_operator_confirms() {
     in_both_modes(async |site, world| {
         recover(world, "n1", "copy").unwrap();
         site.start_copy("copy", "copy").await;
@@ -138,6 +138,12 @@ fn node_that_joins_a_rehearsal_stops_nothing() {
         site.assert_serves(&["n3"], "rehearsal").await;
         site.start(&["n1", "n2"]).await;
         site.assert_serves(&["n1", "n2"], "old").await;
+
+        // An operator's confirmation on any member is that of its cluster.
+        site.crash(&["copy"]);
+        confirm_recovery(&(Arc::new(world.disk("copy").unwrap()) as _)).unwrap();
+        site.start_copy("copy", "copy").await;
+        site.until_superseded(&["n1", "n2"]).await;
     });
 }
 
