@@ -17,6 +17,9 @@ use crate::types::TokenHash;
 /// value that a node can be configured to accept.
 const MIN_RESPONSE_LIMIT_BYTES: usize = 128 << 20;
 
+/// The bytes of a request body that count as progress. A client that sends a byte now and then must not hold its memory for long.
+pub(crate) const BODY_STEP_BYTES: usize = 256 * 1024;
+
 /// The limits, timeouts and names of a node's client servers.
 #[derive(Debug, Clone)]
 pub struct Options {

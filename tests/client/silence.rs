@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use conuredb::client::{Client, Keys, Watch};
+use conuredb::client::{Applied, Client, Keys, Watch};
 use conuredb::types::Condition;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -83,4 +83,24 @@ async fn attempt_lasts_as_long_as_its_response_keeps_arriving() {
         (options.timeout, options.attempt_timeout) = (TEST_TIMEOUT, Duration::from_millis(750));
     });
     assert_eq!(client.get(b"k", Default::default()).await.unwrap().unwrap().bytes.len(), 30);
+}
+
+#[tokio::test]
+async fn attempt_that_times_out_is_known_as_applied_only_if_a_success_has_begun_to_arrive() {
+    for has_begun in [false, true] {
+        let respond =
+            move |_: &Request| if has_begun { Response::Stall("{") } else { Response::Hang };
+        let server = Server::start(respond).await;
+        let client = client_with(&[&server.url], |options| {
+            (options.timeout, options.attempt_timeout) =
+                (Duration::from_secs(2), Duration::from_millis(200));
+        });
+        let error = client.put(b"k", "v", Condition::None).await.unwrap_err();
+        assert_eq!(
+            (error.applied(), error.was_applied()),
+            (Applied::Unknown, has_begun),
+            "{error}"
+        );
+        assert!(error.to_string().contains("timed out"), "{error}");
+    }
 }

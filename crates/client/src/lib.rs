@@ -130,6 +130,7 @@ mod servers;
 mod sessions;
 mod stream;
 pub mod testing;
+mod timeouts;
 mod tls;
 mod transport;
 mod txn;
@@ -208,8 +209,9 @@ pub struct ClientOptions {
     pub seed: u128,
     /// The timeout of one operation, including all retries. Defaults to 15 s.
     pub timeout: Duration,
-    /// The time for which an attempt may neither send nor receive anything. The default of 7 s exceeds the server's
-    /// `timeouts.write` (5 s), so that a slow write gets the server's 504 instead of a closed connection.
+    /// The time for which an attempt waits for the response, and for each further part of it. It does not limit the upload of more
+    /// than 64 KiB. The default of 7 s exceeds the server's `timeouts.write` (5 s), so that a slow write gets the server's 504
+    /// instead of a closed connection.
     pub attempt_timeout: Duration,
     /// The timeout for establishing a connection, after the host name has been looked up. Defaults to 1 s.
     pub connect_timeout: Duration,

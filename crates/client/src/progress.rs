@@ -93,26 +93,6 @@ impl http_body::Body for Upload {
     }
 }
 
-impl Stalled {
-    /// Returns this error as a timeout of reqwest, which has no constructor for its errors.
-    pub(crate) async fn into_timeout(self) -> reqwest::Error {
-        let response = http::Response::new(reqwest::Body::wrap(self));
-        reqwest::Response::from(response).chunk().await.expect_err("this body always fails")
-    }
-}
-
-impl http_body::Body for Stalled {
-    type Data = Bytes;
-    type Error = std::io::Error;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-    ) -> Poll<Option<std::io::Result<Frame<Bytes>>>> {
-        Poll::Ready(Some(Err(std::io::ErrorKind::TimedOut.into())))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::future::pending;
@@ -137,6 +117,5 @@ mod tests {
         assert_eq!(started.elapsed(), 12 * SECOND);
         assert_eq!(progress.unless_stalled(2 * SECOND, sleep(SECOND)).await, Ok(()));
         assert_eq!(progress.unless_stalled(Duration::MAX, sleep(SECOND)).await, Ok(()));
-        assert!(Stalled.into_timeout().await.is_timeout());
     }
 }

@@ -26,6 +26,9 @@ const REUSE_PERIOD: Duration = Duration::from_millis(100);
 /// The number of names from which others than the newest are forgotten. It is far more than a cluster has members.
 const MAX_NAMES: usize = 4_096;
 
+/// A reserved name for which [`HttpResolver`] waits forever.
+pub(crate) const NEVER_RESOLVED: &str = "timeout.conuredb.invalid";
+
 /// The last answer for each name, and the lookups in progress.
 pub struct Resolver {
     start_lookup: Box<dyn Fn(Lookup) + Send + Sync>,
@@ -178,6 +181,9 @@ pub struct HttpResolver;
 impl reqwest::dns::Resolve for HttpResolver {
     fn resolve(&self, name: reqwest::dns::Name) -> reqwest::dns::Resolving {
         Box::pin(async move {
+            if name.as_str() == NEVER_RESOLVED {
+                return std::future::pending().await;
+            }
             let addresses = Resolver::system().resolve(name.as_str(), 0).await?;
             Ok(Box::new(addresses.into_iter()) as reqwest::dns::Addrs)
         })

@@ -33,10 +33,13 @@ use super::liveness::{REQUEST_PROBE_INTERVAL, STREAM_PROBE_INTERVAL};
 use super::progress::Progress;
 use super::resolver::Resolver;
 use super::round::Round;
-use super::{Client, Members};
+use super::{Client, Members, timeouts};
 use crate::api::cluster::{REQUIRE_HEADER, REQUIRE_MEMBER};
 
 const MAX_REDIRECTS: u32 = 5;
+
+/// The size from which a request body may take long on a slow link.
+const LARGE_BODY_BYTES: usize = 64 * 1024;
 
 /// The backoff after the first round, and its upper limit. An election takes a few hundred milliseconds.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
@@ -207,28 +210,22 @@ impl Client {
     ) -> Result<Reply, Failure> {
         let (progress, limit) = (Progress::default(), self.attempt_timeout(call));
         let time_left = deadline.saturating_duration_since(Instant::now());
-        let request = self.request(&server, call, &progress).timeout(time_left);
-        let exchange = self.exchange(&server, call, request, &progress);
-        match progress.unless_stalled(limit, exchange).await {
-            Ok(result) => result,
-            Err(stalled) => Err(lost(&server, call, Box::pin(stalled.into_timeout()).await)),
-        }
-    }
-
-    async fn exchange(
-        &self,
-        server: &str,
-        call: &Call,
-        request: RequestBuilder,
-        progress: &Progress,
-    ) -> Result<Reply, Failure> {
-        let response = check_response(server, call, request.send().await).await?;
-        progress.note();
+        let sending = self.request(&server, call).timeout(time_left).send();
+        // Buffers hide how much of a large body has arrived, so only the deadline limits its upload.
+        let head_limit = if call.body.len() > LARGE_BODY_BYTES { Duration::MAX } else { limit };
+        let sent = match timeout(head_limit, sending).await {
+            Ok(sent) => sent,
+            Err(_) => Err(Box::pin(timeouts::of_request(&self.shared.http)).await),
+        };
+        let response = check_response(&server, call, sent).await?;
         let headers = response.headers().clone();
         let limit_bytes = self.shared.options.max_reply_bytes;
-        let body = read_body(response, limit_bytes, progress).await;
-        let body = body.map_err(|source| lost(server, call, source))?;
-        let server = server.to_owned();
+        let reading = read_body(response, limit_bytes, &progress);
+        let body = match progress.unless_stalled(limit, reading).await {
+            Ok(body) => body,
+            Err(_) => Err(Box::pin(timeouts::of_body()).await),
+        };
+        let body = body.map_err(|source| lost(&server, call, source))?;
         match body {
             Some(body) => Ok(Reply {
                 server,
@@ -245,7 +242,7 @@ impl Client {
     }
 
     /// Builds the request to `server`, without a timeout.
-    fn request(&self, server: &str, call: &Call, progress: &Progress) -> RequestBuilder {
+    fn request(&self, server: &str, call: &Call) -> RequestBuilder {
         // The eventually consistent store has the members and the users of its Raft cluster.
         let is_for_cluster = |path: &&str| call.target.starts_with(path);
         let base = server.strip_suffix("/eventual").unwrap_or(server);
@@ -258,8 +255,7 @@ impl Client {
             // reqwest omits `Content-Length` for an empty body, which the server could not distinguish from a missing
             // body.
             let len_bytes = call.body.len();
-            request =
-                request.header(CONTENT_LENGTH, len_bytes).body(progress.upload(call.body.clone()));
+            request = request.header(CONTENT_LENGTH, len_bytes).body(call.body.clone());
         }
         for (name, value) in &call.headers {
             request = request.header(name, value);
@@ -309,7 +305,7 @@ impl Client {
         deadline: Instant,
     ) -> Result<Response, Failure> {
         let after = self.shared.options.attempt_timeout.min(self.timeout());
-        let request = self.request(server, call, &Progress::default());
+        let request = self.request(server, call);
         let opening = async { check_response(server, call, request.send().await).await };
         match timeout_at(deadline.min(Instant::now() + after), opening).await {
             Ok(opened) => opened,

@@ -10,8 +10,8 @@ use conuredb::api::health::Verdict;
 use conuredb::types::NEWEST_LEVEL;
 use tokio::time::{Duration, Instant, sleep};
 
-use crate::client;
 use crate::features::Choose;
+use crate::http::{Method, Request};
 use crate::operator::Operator;
 use crate::operator::changes::{raise_quota, restart};
 use crate::operator::convergence::{CONVERGENCE_TIMEOUT, converge};
@@ -22,7 +22,7 @@ use crate::reference::Reference;
 /// The largest value needs 10 s at this rate, which is longer than any fixed timeout of an append has been.
 const NARROW_BYTES_PER_SECOND: u32 = 100_000;
 
-/// The time for the largest put. It covers its transfer on a narrow link, or the detection of a blocked leader and an election.
+/// The time for the largest put. It covers a forwarded transfer on narrow links, a handover, and a second transfer.
 const PUT_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The time of a lookup when the first of two name servers is down.
@@ -109,7 +109,7 @@ impl BadNetwork<'_> {
         self.fault != Fault::SmallMtu || working > voters.len() / 2 && are_links_tested
     }
 
-    /// Sends the put to the leader, and again to each new one, as a client that retries would.
+    /// Sends the put once for each leader, as a client that retries would. A wrong MTU on the way to the leader is no fault of the others.
     async fn check_largest_put(&self) -> Result<(), String> {
         let BadNetwork { operator, probe, .. } = self;
         let (world, key, started) = (&operator.world, format!("{PREFIX}largest"), Instant::now());
@@ -126,11 +126,19 @@ impl BadNetwork<'_> {
             }
             if let Some(leader) = operator.leader().filter(|it| leaders.last() != Some(it)) {
                 leaders.push(leader.clone());
-                let result =
-                    client::put(world, &leader, &key, &vec![7; MAX_VALUE_BYTES], None).await;
-                world.trace(format_args!("the largest put at {leader}: {result:?}"));
+                let node = if self.fault == Fault::SmallMtu {
+                    leader
+                } else {
+                    world.random.pick(&operator.names())
+                };
+                probe.until("a login", async || probe.status(&node).await).await?;
+                let put =
+                    Request::new(Method::PUT, format!("/kv/{key}")).body(vec![7; MAX_VALUE_BYTES]);
+                let result = probe.send(&node, put).await.map(drop);
+                world.trace(format_args!("the largest put at {node}: {result:?}"));
             }
-            let may_hand_over = self.fault == Fault::SmallMtu && self.has_working_majority();
+            let may_hand_over =
+                self.fault != Fault::SlowLookups && self.members == leaders[..leaders.len().min(1)];
             if leaders.len() > 1 + usize::from(may_hand_over) {
                 return Err(format!("leadership went round: {leaders:?}"));
             }

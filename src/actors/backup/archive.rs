@@ -105,6 +105,12 @@ struct StartedDownload {
     progress: Progress,
 }
 
+impl StartedDownload {
+    async fn finish(self, limit: Duration) -> Result<Option<Bytes>, LocationError> {
+        unless_stalled(limit, &self.progress, self.request).await
+    }
+}
+
 /// Repeats an attempt with exponential backoff, for up to [`RETRY_TIME`].
 pub(super) async fn with_retries<T, E, F: Future<Output = Result<T, E>>>(
     is_retryable: impl Fn(&E) -> bool,
@@ -147,7 +153,7 @@ impl Archive {
         // A write-once bucket refuses the retry of a request whose response was lost.
         if matches!(error, LocationError::Transient(_))
             && let Ok(stored @ Some(_)) =
-                within(transfer_timeout(bytes), self.location.read(name)).await
+                self.start_download(name).finish(transfer_timeout(bytes)).await
         {
             let download = Download { name: name.into(), bytes: stored };
             let is_equal = download.parse()?.open(&self.keys).is_ok_and(|stored| stored == body);
@@ -175,10 +181,7 @@ impl Archive {
         mut started: Option<StartedDownload>,
     ) -> Result<Download, ArchiveError> {
         let (name, limit) = (object.name.clone(), transfer_timeout(object.bytes));
-        let attempt = || {
-            let started = started.take().unwrap_or_else(|| self.start_download(&name));
-            async move { unless_stalled(limit, &started.progress, started.request).await }
-        };
+        let attempt = || started.take().unwrap_or_else(|| self.start_download(&name)).finish(limit);
         let error = match with_retries(is_retryable, attempt).await {
             Ok(bytes) => return Ok(Download { name, bytes }),
             Err(error) => error,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::prediction::Prediction;
 use super::problems::{LAG_REMEDY, Problems, Writes, absence_remedy, count};
 use crate::actors::messages::Member;
-use crate::actors::raft::report::Report;
+use crate::actors::raft::report::{Lateness, Report};
 use crate::actors::raft::survey::{Answer, MAX_LAG, Survey};
 use crate::actors::raft::voters::majority_of;
 use crate::api::health::Severity::{Critical, Notice, Warning};
@@ -19,8 +19,8 @@ const MAX_RECENT_ELECTIONS: usize = 5;
 /// The skew from which a clock is reported. It exceeds the time for which a report can be in transit on an ordinary link.
 const MAX_CLOCK_SKEW_MS: u64 = 3_000;
 
-const STUCK_REMEDY: &str = "If a large value is crossing a slow link, wait. Otherwise check the MTU of the leader's links, with \
-    `ping -M do -s 1472 HOST`.";
+const STUCK_REMEDY: &str = "If much data is crossing a slow link, wait. Otherwise check the disks of the members that are late, and the MTU \
+    between them and the leader, with `ping -M do -s 1472 HOST`.";
 
 const NOT_ACKNOWLEDGING: &str = "it does not acknowledge the leader";
 
@@ -123,7 +123,7 @@ fn judge_writes(
             format!("{storing} of {} in service{space}, {outlook}.", count(total, "voter"));
         return Writes::Commit { failures_tolerated, reason };
     }
-    let would_store = |id| acknowledges(id) || survey.stuck_seconds(id).is_some();
+    let would_store = |id| acknowledges(id) || survey.lateness(id).is_some();
     if leader.is_some_and(|(_, _, leadership)| leadership.quorum().has_quorum(would_store)) {
         problems.add(
             Code::NoQuorum,
@@ -277,11 +277,19 @@ fn add_readiness_problems(
         );
         return problems.of(name)(Code::MemberLagging, Warning, detail, LAG_REMEDY);
     }
-    if let Some(seconds) = survey.stuck_seconds(member.node_id) {
+    if let Some(Lateness { lag, waited_seconds, is_stuck }) = survey.lateness(member.node_id) {
+        let (code, state) = if is_stuck {
+            (Code::MemberNotStoring, "is not storing entries")
+        } else {
+            (Code::MemberLagging, "is lagging")
+        };
+        let lacking =
+            lag.filter(|lag| *lag > MAX_LAG).map(|lag| format!("it lacks {lag} entries, and "));
         let detail = format!(
-            "{name} is not storing entries: it responds, but has stored none for {seconds} s"
+            "{name} {state}: {}entries have waited {waited_seconds} s for it",
+            lacking.unwrap_or_default()
         );
-        return problems.of(name)(Code::MemberNotStoring, Warning, detail, STUCK_REMEDY);
+        return problems.of(name)(code, Warning, detail, STUCK_REMEDY);
     }
     let lag =
         leader.and_then(|(_, _, it)| *it.lags.get(&member.node_id)?).filter(|lag| *lag > MAX_LAG);

@@ -43,7 +43,7 @@ pub const READ_BUFFER_BYTES: usize = 32 * 1024;
 const READ_STEP_BYTES: usize = 1024 * 1024;
 
 /// The number of a *receipt*: an empty response which says that more bytes of a large request have arrived. No request has it.
-pub(super) const RECEIPT_NUMBER: u64 = 0;
+pub(crate) const RECEIPT_NUMBER: u64 = 0;
 
 /// Request numbers wrap at 56 bits: at a million requests a second, after 2,000 years.
 const NUMBER_BITS: u32 = 56;

@@ -228,7 +228,8 @@ pub async fn call(
 ) -> Result<PeerInfo, HandshakeError> {
     let hello = Hello { magic: MAGIC, version, purpose, info, nonce };
     let exchange = async {
-        send_message(stream, &hello).await?;
+        // If the listener has already closed the connection, it may have said why.
+        let _ = send_message(stream, &hello).await;
         let (welcome, proof) = match receive_message(stream).await? {
             Reply::Welcome { welcome, proof } => (welcome, proof),
             Reply::Reject(reject) => return Err(reject.into()),
@@ -238,14 +239,28 @@ pub async fn call(
             return Err(Reject::WrongSecret.into());
         };
         let proof: [u8; 32] = mac(key, CALLER, &hello, &welcome)?.finalize().into_bytes().into();
-        send_message(stream, &proof).await?;
-        match receive_message(stream).await? {
+        let reply = async {
+            send_message(stream, &proof).await?;
+            receive_message(stream).await
+        };
+        match reply.await.map_err(after_welcome)? {
             Reply::Accepted => Ok(welcome.info),
             Reply::Reject(reject) => Err(reject.into()),
             Reply::Welcome { .. } => Err(HandshakeError::NotAPeer),
         }
     };
     timeout(HANDSHAKE_TIMEOUT, exchange).await.map_err(|_| HandshakeError::TimedOut)?
+}
+
+/// Keeps the end of a connection on which a node has already responded from counting as silence.
+fn after_welcome(error: HandshakeError) -> HandshakeError {
+    match error {
+        HandshakeError::Frame(error) if error.is_hangup() => {
+            let why = "the peer closed the connection in the middle of the handshake";
+            std::io::Error::new(std::io::ErrorKind::UnexpectedEof, why).into()
+        }
+        error => error,
+    }
 }
 
 /// Performs the listener's side of the handshake.

@@ -17,7 +17,7 @@ mod requests;
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -83,6 +83,8 @@ pub(crate) struct ConnectionState {
     progress: Progress,
     /// Only the receipts for a large request.
     pub receipts: Progress,
+    /// The size of the requests that wait for a response without a deadline.
+    pub pending_bytes: AtomicU64,
 }
 
 /// A persistent connection to one peer. Cheap to clone.
@@ -183,6 +185,9 @@ impl Link {
         limit: Duration,
     ) -> Result<Bytes, LinkError> {
         let (sender, response) = oneshot::channel();
+        let (pending_bytes, len_bytes) = (&self.state.pending_bytes, payload.len() as u64);
+        pending_bytes.fetch_add(len_bytes, Ordering::Relaxed);
+        scopeguard::defer! { pending_bytes.fetch_sub(len_bytes, Ordering::Relaxed); }
         let _in_flight = InFlight::new(&self.metrics.peer_requests);
         let call = Call { payload, reply: Reply { sender, claimed: None, _in_flight } };
         let exchange = async {

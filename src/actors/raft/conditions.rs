@@ -5,11 +5,12 @@
 //! |---|---|---|
 //! | *full*: its disk has no space for puts | its check-in, or the leader's response (`check_in`) | until the next report |
 //! | *stalled*: its store does not apply entries | its notice (`leadership::apply_stall`) | [`NOTICE_LIFETIME`] |
-//! | *stuck*: its log stands still while entries wait for it | the leader's own observation | until it stores an entry |
+//! | *late*: entries have waited too long for it | the leader's own observation | until it has stored them |
+//! | *stuck*: it is late, and its log stands still | the same | until it stores an entry |
 //!
-//! The last one needs no knowledge of the cause, which may be a link that passes heartbeats and drops larger packets.
+//! The last two need no knowledge of the cause, which may be a link that passes heartbeats and drops larger packets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -24,8 +25,12 @@ use crate::types::NodeId;
 /// The time for which a member counts as stalled after it last said so.
 const NOTICE_LIFETIME: Duration = Duration::from_secs(3);
 
-/// The least time for which a log must stand still. It is above a slow fsync, and below the default timeout of a write.
+/// The least time for which entries must wait for a member. It is above a slow fsync, and below the default timeout of a write.
 const MIN_STUCK_TIME: Duration = Duration::from_secs(4);
+
+/// The resolution of the times for which entries have waited, and the number of such times for one member.
+const END_INTERVAL: Duration = Duration::from_millis(500);
+const MAX_ENDS: usize = 256;
 
 #[derive(Default)]
 pub(crate) struct Conditions(Mutex<BTreeMap<NodeId, Condition>>);
@@ -35,8 +40,49 @@ struct Condition {
     /// The member's name, while its disk is full.
     full_disk: Option<String>,
     stall_noticed_at: Option<Instant>,
-    /// Set on a leader while entries wait for the member, with the time since which its log has been there.
-    waiting: Option<(LogPosition, Instant)>,
+    /// Set on a leader while entries wait for the member.
+    waiting: Option<Waiting>,
+}
+
+#[derive(PartialEq)]
+struct Waiting {
+    position: LogPosition,
+    moved_at: Instant,
+    /// The ends that the leader's log has had and the member has not reached, with their times. The oldest is first.
+    ends: VecDeque<(Option<u64>, Instant)>,
+}
+
+impl Waiting {
+    fn advance(&mut self, position: LogPosition, leader_end: Option<u64>, now: Instant) -> Delay {
+        if std::mem::replace(&mut self.position, position) != position {
+            self.moved_at = now;
+        }
+        while self.ends.pop_front_if(|(end, _)| *end <= position.last_index).is_some() {}
+        let is_full = self.ends.len() >= MAX_ENDS;
+        match self.ends.back_mut() {
+            Some((end, at)) if is_full || *end == leader_end || now - *at < END_INTERVAL => {
+                *end = leader_end
+            }
+            _ => self.ends.push_back((leader_end, now)),
+        }
+        Delay { waited: now - self.ends[0].1, stood_still: now - self.moved_at }
+    }
+}
+
+/// The times for which entries have waited for a member, and for which its log has stood still.
+#[derive(Debug, Default, Clone, Copy, PartialEq)]
+pub(super) struct Delay {
+    pub waited: Duration,
+    pub stood_still: Duration,
+}
+
+/// The reason why a leader commits nothing.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Obstacle {
+    /// Its entries reach no quorum.
+    Blocked,
+    /// They are still arriving, and have this size.
+    Slow { len_bytes: u64 },
 }
 
 /// The end of a member's log, according to the leader of one term.
@@ -69,18 +115,22 @@ impl Conditions {
         });
     }
 
-    /// Records the members for which entries wait. Returns the time for which the log of each has stood still.
+    /// Records the members for which entries up to `last_index` wait, and returns their delays.
     fn note_waiting(
         &self,
         positions: &BTreeMap<NodeId, LogPosition>,
-    ) -> BTreeMap<NodeId, Duration> {
-        let mut times = BTreeMap::new();
+        last_index: Option<u64>,
+    ) -> BTreeMap<NodeId, Delay> {
+        let (mut delays, now) = (BTreeMap::new(), Instant::now());
         self.update(positions.keys(), |id, condition| {
-            let unchanged = condition.waiting.filter(|(last, _)| positions.get(&id) == Some(last));
-            condition.waiting = unchanged.or(positions.get(&id).map(|it| (*it, Instant::now())));
-            times.extend(condition.waiting.map(|(_, since)| (id, since.elapsed())));
+            let last = condition.waiting.take();
+            let Some(&position) = positions.get(&id) else { return };
+            let last = last.filter(|it| it.position.term == position.term);
+            let new = || Waiting { position, moved_at: now, ends: VecDeque::new() };
+            let waiting = condition.waiting.insert(last.unwrap_or_else(new));
+            delays.insert(id, waiting.advance(position, last_index, now));
         });
-        times
+        delays
     }
 
     /// Adds rows for `members`, changes all rows, and removes those that say nothing.
@@ -102,30 +152,40 @@ impl Conditions {
 }
 
 impl Context {
-    /// Returns the members that are stuck, and for how long. Only a leader knows any, and it must call this regularly.
-    pub(super) fn stuck_members(&self, metrics: &Metrics) -> BTreeMap<NodeId, Duration> {
+    /// Returns the members that are late. Only a leader knows any, and it must call this regularly.
+    pub(super) fn late_members(&self, metrics: &Metrics) -> BTreeMap<NodeId, Delay> {
         let replication = metrics.replication.iter().flatten();
         let positions = replication.filter_map(|(id, matched)| {
             let last_index = matched.map(|id| id.index);
             let has_work = *id != metrics.id && last_index < metrics.last_log_index;
             has_work.then_some((*id, LogPosition { term: metrics.current_term, last_index }))
         });
-        let mut times = self.node().conditions.note_waiting(&positions.collect());
-        times.retain(|_, time| {
-            *time >= self.stuck_time() && !planted(PlantedBug::StuckLogUnnoticed)
+        let mut delays =
+            self.node().conditions.note_waiting(&positions.collect(), metrics.last_log_index);
+        delays.retain(|_, delay| {
+            delay.waited >= self.stuck_time() && !planted(PlantedBug::StuckLogUnnoticed)
         });
-        times
+        delays
     }
 
-    /// Returns whether this node leads, but its entries reach no quorum. A large entry that is still arriving is merely slow.
-    pub(super) fn is_blocked(&self, metrics: &Metrics) -> bool {
-        let stuck = self.stuck_members(metrics);
-        let receives =
-            |id| !stuck.contains_key(&id) || self.peers.is_receiving(id, self.stuck_time());
-        !stuck.is_empty() && !Voters::of(&metrics.membership_config).has_quorum(receives)
+    pub(super) fn stuck_members(&self, metrics: &Metrics) -> BTreeSet<NodeId> {
+        let late = self.late_members(metrics).into_iter();
+        late.filter(|(_, delay)| delay.stood_still >= self.stuck_time()).map(|(id, _)| id).collect()
     }
 
-    fn stuck_time(&self) -> Duration {
+    /// Returns why this node commits nothing, if it leads and every quorum includes a stuck member.
+    pub(super) fn obstacle(&self, metrics: &Metrics) -> Option<Obstacle> {
+        let (stuck, voters) = (self.stuck_members(metrics), Voters::of(&metrics.membership_config));
+        if stuck.is_empty() || voters.has_quorum(|id| !stuck.contains(&id)) {
+            return None;
+        }
+        let arriving = |id| self.peers.arriving_bytes(id, self.stuck_time());
+        let is_moving = voters.has_quorum(|id| !stuck.contains(&id) || arriving(id).is_some());
+        let len_bytes = stuck.iter().filter_map(|id| arriving(*id)).max().filter(|_| is_moving);
+        Some(len_bytes.map_or(Obstacle::Blocked, |len_bytes| Obstacle::Slow { len_bytes }))
+    }
+
+    pub(super) fn stuck_time(&self) -> Duration {
         MIN_STUCK_TIME.max(self.timing.contact_timeout())
     }
 }
@@ -137,14 +197,24 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn log_stands_still_only_while_entries_wait_at_one_position_in_one_term() {
+    async fn entries_wait_until_they_are_stored_and_the_log_stands_still_until_it_moves() {
         let conditions = Conditions::default();
-        let steps = [(Some((1, 5)), 0), (Some((1, 5)), 1), (Some((1, 6)), 0), (Some((2, 6)), 0)];
-        for (position, seconds) in steps.into_iter().chain([(None, 0), (Some((2, 6)), 0)]) {
+        // The member's term and index, the leader's index, and the seconds of the delay.
+        let steps = [
+            (Some((1, 5)), 8, [0, 0]),
+            (Some((1, 5)), 9, [1, 1]),
+            (Some((1, 6)), 9, [2, 0]),
+            (Some((1, 8)), 9, [2, 0]),
+            (Some((2, 8)), 9, [0, 0]),
+            (None, 9, [0, 0]),
+            (Some((2, 8)), 9, [0, 0]),
+        ];
+        for (position, last_index, seconds) in steps {
             let position =
                 position.map(|(term, index)| (7, LogPosition { term, last_index: Some(index) }));
-            let times = conditions.note_waiting(&BTreeMap::from_iter(position));
-            assert_eq!(times.get(&7).map_or(0, Duration::as_secs), seconds);
+            let delays = conditions.note_waiting(&BTreeMap::from_iter(position), Some(last_index));
+            let Delay { waited, stood_still } = delays.get(&7).copied().unwrap_or_default();
+            assert_eq!([waited.as_secs(), stood_still.as_secs()], seconds);
             advance(Duration::from_secs(1)).await;
         }
     }

@@ -45,6 +45,7 @@ mod follower;
 mod format;
 pub mod freshness;
 mod full_disks;
+mod link_test;
 
 pub(crate) mod leadership;
 pub mod log_store;

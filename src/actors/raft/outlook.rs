@@ -5,7 +5,7 @@
 //! Replication shows neither. It uses no link between two followers, and an open connection outlives an expired
 //! certificate, a new firewall rule or a wrong DNS record. A running node has also long since read its settings and keys.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::context::Context;
+use super::link_test::{MIN_TEST_BYTES, Until, send_padding};
 use super::members::admin::peer_node;
 use super::replication::peers::ask;
 use super::report::PROBE_TIMEOUT;
@@ -22,17 +23,14 @@ use super::survey;
 use crate::actors::messages::Member;
 use crate::actors::messages::diagnostics::Depth;
 use crate::actors::peer::dial::{Dialed, Dialer};
-use crate::actors::peer::frame::{self, Frame, Kind};
+
 use crate::actors::peer::handshake::{Purpose, Secret};
-use crate::actors::peer::net::{Network, Stream};
-use crate::codec;
+use crate::actors::peer::net::Network;
+
 use crate::types::{NEWEST_LEVEL, NodeId, since};
 
 /// The round trips of a new connection with TLS.
 const DIAL_ROUND_TRIPS: u32 = 4;
-
-/// The size of the request that tests a link. It exceeds a jumbo frame, and fits into TCP's first window.
-const PADDING_BYTES: usize = 9_216;
 
 /// The time for which periodic checks reuse an outlook without problems. Each costs a handshake per voter.
 const MAX_PERIODIC_AGE: Duration = Duration::from_secs(14);
@@ -60,7 +58,7 @@ impl NextStart {
 }
 
 /// It travels as JSON, so that a later release can add fields.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Outlook {
     /// The voters to which the member cannot connect, and why.
@@ -68,14 +66,6 @@ pub(crate) struct Outlook {
     /// The voters for which its vote would come too late, and the time that it would take.
     pub late_votes: BTreeMap<NodeId, Duration>,
     pub start_error: Option<String>,
-    /// The voters that have received a large request from it. Releases before 0.8 neither send nor accept one.
-    pub takes_large_packets: BTreeSet<NodeId>,
-}
-
-impl Outlook {
-    fn has_problems(&self) -> bool {
-        !self.link_errors.is_empty() || !self.late_votes.is_empty() || self.start_error.is_some()
-    }
 }
 
 /// Asks all members at once. Those that do not respond, or run a release before 0.6, are left out.
@@ -113,7 +103,7 @@ pub(super) async fn own(context: &Context, depth: Depth) -> Outlook {
     let mut last = context.node().restart.outlook.lock().await;
     if let Some((completed, outlook)) = &*last {
         let is_recent = depth == Depth::Periodic && completed.elapsed() < MAX_PERIODIC_AGE;
-        if *completed > arrived || is_recent && !outlook.has_problems() {
+        if *completed > arrived || is_recent && *outlook == Outlook::default() {
             return outlook.clone();
         }
     }
@@ -188,13 +178,9 @@ impl Probes<'_> {
             (Outlook::default(), *self.context.node().disks.log_fsyncs.borrow());
         for (voter, result) in self.voters.iter().zip(results) {
             match result {
-                Ok(WorkingLink { round_trip, takes_large_packets }) => {
-                    outlook
-                        .takes_large_packets
-                        .extend(takes_large_packets.then_some(voter.node_id));
-                    if round_trip + fsync >= self.context.timing.vote_timeout() {
-                        outlook.late_votes.insert(voter.node_id, round_trip + fsync);
-                    }
+                Ok(round_trip) if round_trip + fsync < self.context.timing.vote_timeout() => {}
+                Ok(round_trip) => {
+                    outlook.late_votes.insert(voter.node_id, round_trip + fsync);
                 }
                 Err(error) => drop(outlook.link_errors.insert(voter.node_id, error)),
             }
@@ -202,8 +188,8 @@ impl Probes<'_> {
         outlook
     }
 
-    /// Opens a connection, and tests it.
-    async fn dial(&self, dialer: &Dialer, voter: &Member) -> Result<WorkingLink, String> {
+    /// Opens and tests a connection, and returns the round-trip time.
+    async fn dial(&self, dialer: &Dialer, voter: &Member) -> Result<Duration, String> {
         let (peers, timing) = (&self.context.peers, &self.context.timing);
         let address = peers.address(voter.node_id, &peer_node(voter, false));
         let limit =
@@ -220,29 +206,14 @@ impl Probes<'_> {
         let handshake = began.elapsed();
         let round_trip =
             peers.lasting_round_trip(voter.node_id).clamp(handshake / DIAL_ROUND_TRIPS, handshake);
-        let takes_large_packets = version >= since::PADDING;
-        if takes_large_packets {
-            let sent = timeout_at(self.started + limit, send_padding(&mut stream)).await;
-            sent.map_err(|_| format!("small packets arrive, but a request of {PADDING_BYTES} bytes got no response within {limit:.1?}"))??;
+        if version >= since::PADDING {
+            let sent = timeout_at(
+                self.started + limit,
+                send_padding(&mut stream, MIN_TEST_BYTES, Until::Receipt),
+            )
+            .await;
+            sent.map_err(|_| format!("small packets arrive, but a request of {MIN_TEST_BYTES} bytes got no response within {limit:.1?}"))??;
         }
-        Ok(WorkingLink { round_trip, takes_large_packets })
+        Ok(round_trip)
     }
-}
-
-struct WorkingLink {
-    round_trip: Duration,
-    /// `false` if that could not be tested.
-    takes_large_packets: bool,
-}
-
-async fn send_padding(stream: &mut Box<dyn Stream>) -> Result<(), String> {
-    let request = Request::Padding(vec![0; PADDING_BYTES].into());
-    let payload = codec::encode(&request).map_err(|error| error.to_string())?.into();
-    let sent = frame::write(stream, &Frame { kind: Kind::Request, number: 1, payload }).await;
-    sent.map_err(|error| error.to_string())?;
-    // A receipt shows as much as the response.
-    frame::read(stream, frame::MAX_HANDSHAKE_BYTES)
-        .await
-        .map(drop)
-        .map_err(|error| error.to_string())
 }

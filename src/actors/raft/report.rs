@@ -85,17 +85,28 @@ pub(crate) struct Leadership {
     /// The old and the new voters while that is so. Releases before 0.8 do not report them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     joint_voters: Vec<BTreeSet<NodeId>>,
-    /// The members that have acknowledged it recently and are not stuck, each with the number of committed entries that it lacks.
+    /// The members that have acknowledged it recently and are not late, each with the number of committed entries that it lacks.
     pub lags: BTreeMap<NodeId, Option<u64>>,
-    /// Those that are stuck, each with the seconds for which its log has stood still. Releases before 0.8 do not report them.
+    /// Those that are late (`conditions`). Releases before 0.8 do not report them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub stuck: BTreeMap<NodeId, u64>,
+    pub late: BTreeMap<NodeId, Lateness>,
     /// Whether it applies what is committed.
     pub completes_writes: bool,
     pub quorum_lacks_space: bool,
     pub alarms: Vec<(AlarmKind, NodeId)>,
     pub backup: Option<BackupStatus>,
     pub recent_elections: usize,
+}
+
+/// The state of a member for which entries have waited too long.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Lateness {
+    /// The committed entries that it lacks.
+    pub lag: Option<u64>,
+    pub waited_seconds: u64,
+    /// Whether its log stands still.
+    pub is_stuck: bool,
 }
 
 impl Leadership {
@@ -191,16 +202,19 @@ impl Context {
         let applied = wait_applied(self, status.commit_index, Instant::now() + PROBE_TIMEOUT).await;
         let node = self.node();
         let joint_voters = self.voters().filter(|voters| voters.sets().len() > 1);
-        let stuck = self.stuck_members(&self.raft.load_full()?.metrics().borrow_watched());
+        let late = self.late_members(&self.raft.load_full()?.metrics().borrow_watched());
         let acknowledging = peers.iter().filter(acknowledges).map(|it| (it.member.node_id, it.lag));
+        let lateness = |(id, lag)| {
+            let delay = late.get(&id)?;
+            let is_stuck = delay.stood_still >= self.stuck_time();
+            Some((id, Lateness { lag, waited_seconds: delay.waited.as_secs(), is_stuck }))
+        };
         let leadership = Leadership {
             voters: peers.iter().filter(|it| it.member.voter).map(|it| it.member.node_id).collect(),
             is_joint: joint_voters.is_some(),
             joint_voters: joint_voters.map_or_else(Vec::new, |it| it.sets().to_vec()),
-            lags: acknowledging.clone().filter(|(id, _)| !stuck.contains_key(id)).collect(),
-            stuck: acknowledging
-                .filter_map(|(id, _)| Some((id, stuck.get(&id)?.as_secs())))
-                .collect(),
+            lags: acknowledging.clone().filter(|(id, _)| !late.contains_key(id)).collect(),
+            late: acknowledging.filter_map(lateness).collect(),
             completes_writes: applied.is_ok(),
             quorum_lacks_space: self.space.peer_disks.quorum_lacks_space(),
             alarms: self.etcd.borrow().alarms.iter().map(|it| (it.kind, it.node_id)).collect(),

@@ -171,6 +171,11 @@ pub enum Request {
     },
     /// Does nothing. It tests whether large packets arrive. From protocol version 13 on, at any level.
     Padding(Bytes),
+    /// Asks the node to send a `Padding` of this size to each voter but the sender. From protocol version 13 on, at any level.
+    TestLinks {
+        len_bytes: u64,
+        limit_ms: u64,
+    },
 }
 
 /// The response to the corresponding [`Request`].
@@ -241,6 +246,8 @@ pub enum Response {
     Outlook(String),
     /// The terms and payloads of consecutive log entries.
     Entries(Vec<(u64, Bytes)>),
+    /// The voters that have received the padding in time.
+    Reached(Vec<NodeId>),
 }
 
 /// A candidate's request for a vote or a pre-vote.

@@ -22,7 +22,7 @@ use super::replication::peers::Lane;
 use super::replication::transfer;
 use super::rpc::{MemberStanding, Request, Response};
 use super::tracker::ProposalTag;
-use super::{applied_log, check_in, outlook, relay, write};
+use super::{applied_log, check_in, link_test, outlook, relay, write};
 use crate::actors::messages::entry::ProposalId;
 use crate::actors::messages::{ConnectionId, Join, Remove, RequestError, Transfer, Write};
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
@@ -268,6 +268,10 @@ impl PeerService {
                 apply_stall::serve(&self.context, info.node_id, is_stalled)
             }
             Request::ReadApplied { first, end } => applied_log::serve(&self.context, first..end),
+            Request::TestLinks { len_bytes, limit_ms } => {
+                let limit = Duration::from_millis(limit_ms).min(MAX_REQUEST_TIMEOUT);
+                Ok(link_test::serve(&self.context, info.node_id, len_bytes, limit).await)
+            }
             Request::Padding(_) => Ok(Response::Done),
             Request::AskTerm => quorum::handle_term_query(&self.context),
             Request::AskGone { leader } => {

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::context::Context;
 use super::members::admin::{Admin, peer_node};
 use super::replication::peers::{PeerError, ask};
-use super::report::{Leadership, PROBE_TIMEOUT, Report};
+use super::report::{Lateness, Leadership, PROBE_TIMEOUT, Report};
 use super::rpc::{Request, Response};
 use super::voters::Voters;
 use crate::actors::messages::Member;
@@ -122,11 +122,11 @@ impl Survey {
             && lag.is_some_and(|lag| lag <= MAX_LAG)
     }
 
-    /// Returns the seconds for which the log of a member has stood still, if it is stuck and knows of no fault of its own.
-    pub fn stuck_seconds(&self, node_id: NodeId) -> Option<u64> {
+    /// Returns how late a member is according to the leader, unless it knows of a fault of its own.
+    pub fn lateness(&self, node_id: NodeId) -> Option<Lateness> {
         let has_fault = |it: &Report| it.store_error.is_some() || it.is_full || !it.participates;
-        let seconds = *self.leader()?.2.stuck.get(&node_id)?;
-        (!self.report(node_id).is_some_and(has_fault)).then_some(seconds)
+        let lateness = *self.leader()?.2.late.get(&node_id)?;
+        (!self.report(node_id).is_some_and(has_fault)).then_some(lateness)
     }
 
     /// Returns whether a member can store a put.

@@ -22,6 +22,7 @@ use crate::etcd::rpc::stream::RequestStream;
 use crate::etcd::transport::body::RequestBody;
 use crate::frontend::admission::MemoryHold;
 use crate::frontend::json_shape::JsonShape;
+use crate::frontend::options::BODY_STEP_BYTES;
 
 /// The prefix of a gRPC message: a compression flag and a 32-bit length.
 pub const PREFIX_BYTES: usize = 5;
@@ -88,12 +89,13 @@ impl Reader {
         Reader { body, chunk: Bytes::new(), decoder, is_finished: false }
     }
 
-    /// Reads the only message of a unary call, and returns it with the memory charged for it.
-    pub async fn read_unary<Q>(&mut self) -> Result<(Q, MemoryHold), Status>
+    /// Reads the only message of a unary call, and returns it with the memory charged for it. Calls `on_progress`
+    /// for each [`BODY_STEP_BYTES`].
+    pub async fn read_unary<Q>(&mut self, on_progress: impl Fn()) -> Result<(Q, MemoryHold), Status>
     where
         Q: Message + Json + Default + 'static,
     {
-        let message = self.next().await?.ok_or_else(truncated)?;
+        let message = self.next(on_progress).await?.ok_or_else(truncated)?;
         while self.chunk.is_empty() && !self.is_finished {
             self.read_chunk().await?;
         }
@@ -116,19 +118,28 @@ impl Reader {
         let messages = stream::unfold(Some(self), |reader| async move {
             let mut reader = reader?;
             reader.decoder.hold.release();
-            let next = reader.next::<Q>().await.transpose()?;
+            let next = reader.next::<Q>(|| ()).await.transpose()?;
             let reader = next.is_ok().then_some(reader);
             Some((next, reader))
         });
         messages.fuse().boxed()
     }
 
-    async fn next<Q: Message + Json + Default + 'static>(&mut self) -> Result<Option<Q>, Status> {
+    async fn next<Q: Message + Json + Default + 'static>(
+        &mut self,
+        on_progress: impl Fn(),
+    ) -> Result<Option<Q>, Status> {
+        let mut step_bytes = 0;
         while !self.is_finished {
             if let Some(message) = self.decoder.decode(&mut self.chunk)? {
                 return Ok(Some(message));
             }
             self.read_chunk().await?;
+            step_bytes += self.chunk.len();
+            if step_bytes >= BODY_STEP_BYTES {
+                step_bytes = 0;
+                on_progress();
+            }
             if self.is_finished {
                 return self.decoder.finish();
             }

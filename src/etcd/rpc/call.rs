@@ -1,7 +1,7 @@
 //! A call in progress: its deadline, its shares of the memory budgets, and its requests to the node.
 
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -40,8 +40,8 @@ pub struct Call {
     /// The client's address.
     pub client_ip: IpAddr,
     pub arrived: Instant,
-    /// The time at which the call times out, unless its response is large (see [`Call::time_left`]).
-    pub deadline: Instant,
+    /// The time after `arrived` from which `max_timeout` counts, in milliseconds. The progress of a large request moves it.
+    upload_ms: AtomicU64,
     max_timeout: Duration,
     /// The timeout that the client specified.
     timeout: Option<Duration>,
@@ -73,7 +73,7 @@ impl Call {
             client_ip: client.address.ip(),
             client,
             arrived,
-            deadline: arrived + timeout.unwrap_or(max_timeout).min(max_timeout),
+            upload_ms: AtomicU64::new(0),
             max_timeout,
             timeout,
             is_large: AtomicBool::new(false),
@@ -184,13 +184,25 @@ impl Call {
         Ok(reservation)
     }
 
+    /// Returns the time at which the call times out, unless its response is large (see [`Call::time_left`]).
+    pub fn deadline(&self) -> Instant {
+        let max_timeout =
+            self.max_timeout + Duration::from_millis(self.upload_ms.load(Ordering::Relaxed));
+        self.arrived + self.timeout.unwrap_or(max_timeout).min(max_timeout)
+    }
+
+    /// Records that another part of a large request has arrived.
+    pub fn note_progress(&self) {
+        self.upload_ms.store(self.arrived.elapsed().as_millis() as u64, Ordering::Relaxed);
+    }
+
     /// Returns the time until the call times out.
     pub fn time_left(&self) -> Duration {
         let deadline = if self.is_large.load(Ordering::Relaxed) {
             let max_timeout = self.max_timeout.max(LARGE_RESPONSE_TIMEOUT);
             self.arrived + self.timeout.unwrap_or(max_timeout).min(max_timeout)
         } else {
-            self.deadline
+            self.deadline()
         };
         deadline.saturating_duration_since(Instant::now())
     }
@@ -293,7 +305,7 @@ impl Call {
 
     async fn read_request(&self, consistency: Consistency) -> Result<(Read, Permit), Status> {
         let frontend = self.frontend();
-        let permit = frontend.admission.queue_read(self.deadline).await;
+        let permit = frontend.admission.queue_read(self.deadline()).await;
         let timeout = frontend.options.barrier_timeout.min(self.time_left());
         let request = Read { consistency, timeout, forward: true };
         Ok((request, permit.map_err(error::from_refusal)?))
@@ -310,7 +322,7 @@ impl Call {
         let mut hold = request.unwrap_or_else(|| frontend.admission.hold());
         hold.grow(operation.payload_bytes()).map_err(error::from_refusal)?;
         let capacity = self.etcd.write_capacity;
-        let terms = WriteTerms { forward: true, deadline: self.deadline, capacity };
+        let terms = WriteTerms { forward: true, deadline: self.deadline(), capacity };
         let needs_local_apply = needs_local_apply(&operation);
         let written = node::write(frontend, operation, None, terms, hold).await;
         let outcome = written.map_err(error::from_refusal)?.unstamped();

@@ -145,8 +145,8 @@ async fn wait_for_abort(endpoint: Endpoint, call: &Call) -> EtcdError {
         let _ = call.etcd.closing.subscribe().wait_for(|is_closing| *is_closing).await;
         return EtcdError::Stopped;
     }
-    sleep_until(call.deadline).await;
-    // A large response has more time.
+    sleep_until(call.deadline()).await;
+    // A large request or response has more time.
     while !call.time_left().is_zero() {
         sleep(call.time_left()).await;
     }

@@ -115,7 +115,7 @@ where
     F: Future<Output = Result<A, Status>>,
 {
     let _slot = admit(&call, queue)?;
-    let (message, hold) = reader(framing, body, &call).read_unary().await?;
+    let (message, hold) = reader(framing, body, &call).read_unary(|| call.note_progress()).await?;
     call.keep_request_hold(hold);
     trace::record_bytes(Message::encoded_len(&message));
     let response = handler(message, call.clone()).await?;
@@ -137,13 +137,14 @@ where
     let _slot = admit(&call, queue)?;
     gateway::check_method(&request)?;
     let mut reader = reader(Framing::JsonDocument, request.into_body(), &call);
-    let (message, hold) = match trace::time_body_read(reader.read_unary()).await {
-        Ok(read) => read,
-        Err(status) => {
-            trace::time_body_read(reader.discard()).await;
-            return Err(status);
-        }
-    };
+    let (message, hold) =
+        match trace::time_body_read(reader.read_unary(|| call.note_progress())).await {
+            Ok(read) => read,
+            Err(status) => {
+                trace::time_body_read(reader.discard()).await;
+                return Err(status);
+            }
+        };
     call.keep_request_hold(hold);
     trace::record_bytes(Message::encoded_len(&message));
     let response = handler(message, call.clone()).await?;

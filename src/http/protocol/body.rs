@@ -14,6 +14,7 @@ use actix_web::web::Payload;
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 
+use crate::frontend::options::BODY_STEP_BYTES;
 use crate::http::admission::MemoryHold;
 use crate::http::error::{Code, Problem};
 use crate::http::{HttpOptions, trace};
@@ -22,9 +23,6 @@ use crate::progress::Progress;
 /// The maximum amount of an unwanted body that is drained to keep the connection. Beyond it, closing is cheaper than
 /// reading.
 const MAX_DISCARD_BYTES: usize = 64 * 1024;
-
-/// The bytes of a body that count as progress. A client that sends a byte now and then must not hold its memory for long.
-const STEP_BYTES: usize = 256 * 1024;
 
 /// The timeout for draining an unwanted body. It delays the response, but only for slow clients.
 const DISCARD_TIMEOUT: Duration = Duration::from_millis(500);
@@ -58,7 +56,7 @@ impl RequestBody {
         self.is_announced
     }
 
-    /// Reads the whole body within `limit`, reserving its size in `hold`. `timeout` is the time for each [`STEP_BYTES`].
+    /// Reads the whole body within `limit`, reserving its size in `hold`. `timeout` is the time for each [`BODY_STEP_BYTES`].
     pub async fn read(
         &mut self,
         limit: SizeLimit,
@@ -83,7 +81,7 @@ impl RequestBody {
                     return Err(limit.exceeded());
                 }
                 hold.grow(len_bytes)?;
-                if len_bytes / STEP_BYTES > body.len() / STEP_BYTES {
+                if len_bytes / BODY_STEP_BYTES > body.len() / BODY_STEP_BYTES {
                     progress.note();
                 }
                 body.extend_from_slice(&chunk);

@@ -31,6 +31,8 @@ _LANE_WIDTHS: dict[LaneName, int] = {"ordinary": 32, "keepalive": 16, "release":
 _CONNECT_TIMEOUT = 2.0
 # Longer than a node takes to refuse a write for lack of a quorum.
 _ATTEMPT_TIMEOUT = 7.0
+# Buffers hide how much of a larger body has arrived, so only the deadline limits its upload.
+_LARGE_BODY_BYTES = 64 * 1024
 # Lets the timeouts of httpx fire first, because they tell whether the request was sent.
 _TIMEOUT_MARGIN = 0.05
 
@@ -222,6 +224,8 @@ class Exchange:
     def __init__(self, server: Server, call: Call, token: str | None, time_left: float) -> None:
         self.server, self.is_stream, self._is_success = server, call.is_stream, False
         idle = call.idle_timeout if call.is_stream else min(call.idle_timeout, time_left)
+        if len(call.body or b"") > _LARGE_BODY_BYTES:
+            idle = time_left
         timeouts = {"connect": min(_CONNECT_TIMEOUT, time_left), "read": idle, "write": idle}
         # The store below /eventual has the users of its cluster.
         base = server.url.removesuffix("/eventual") if call.target == "/login" else server.url

@@ -50,6 +50,8 @@ fn leader_with_a_wrong_mtu_is_reported_and_hands_over() {
         wait_for(world, "another leader", async |it| (!it.is_leader("n1")).then_some(())).await;
         put_eventually(world, "n2", "large", &[0; 4_000]).await;
         sleep(Duration::from_secs(6)).await;
+        let refusal = clients::transfer(world, "n2", "n1").await.unwrap_err().to_string();
+        assert!(refusal.contains("is not storing"), "{refusal}");
         let health = health(world, "n2").await;
         assert_eq!((health.verdict, health.failures_tolerated), (Verdict::Degraded, Some(0)));
         assert!(health.members.iter().all(|it| it.in_service == Some(it.id != "n1")), "{health:?}");
@@ -81,11 +83,40 @@ fn large_entry_crosses_narrow_links_once_while_the_verdict_says_that_writes_wait
         sleep(Duration::from_secs(4)).await;
         let waiting = health(world, "n1").await;
         assert!(waiting.summary.starts_with("Writes wait"), "{waiting:?}");
-        assert!(has_problem(&waiting, "member_not_storing", "has stored none"), "{waiting:?}");
+        assert!(has_problem(&waiting, "member_not_storing", "entries have waited"), "{waiting:?}");
         sleep(Duration::from_secs(20)).await;
         assert!(clients::get(world, "n2", "large").await.unwrap().is_some());
         assert_eq!(health(world, "n1").await.verdict, Verdict::Healthy);
         assert_eq!(term(world).await, first_term);
+    });
+}
+
+#[test]
+fn leader_whose_links_alone_are_narrow_hands_over() {
+    with_cluster(async |world| {
+        PAIRS[..2].iter().for_each(|(one, other)| world.network.narrow(one, other, 20_000));
+        clients::put(world, "n1", "large", &vec![1; 1_000_000], None).await.unwrap_err();
+        sleep(Duration::from_secs(8)).await;
+        clients::put(world, "n2", "small", b"1", None).await.unwrap();
+        assert!(!world.is_leader("n1"));
+    });
+}
+
+#[test]
+fn member_that_is_few_entries_but_many_seconds_behind_is_no_part_of_a_quorum() {
+    with_cluster(async |world| {
+        world.network.narrow("n1", "n3", 30_000);
+        for number in 0..40 {
+            clients::put(world, "n1", &format!("k{number}"), &[1; 30_000], None).await.unwrap();
+            sleep(Duration::from_millis(100)).await;
+        }
+        world.kill("n2");
+        clients::put(world, "n1", "small", b"1", None).await.unwrap_err();
+        sleep(Duration::from_secs(4)).await;
+        for _ in 0..8 {
+            assert_eq!(health(world, "n1").await.verdict, Verdict::Unavailable);
+            sleep(Duration::from_secs(1)).await;
+        }
     });
 }
 

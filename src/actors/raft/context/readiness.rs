@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{Context, non_participation_reason};
 use crate::actors::messages::Member;
+use crate::actors::raft::conditions::Obstacle;
 use crate::actors::raft::types::Metrics;
 use crate::compat::fallbacks::MOVED_TO;
 use crate::storage::identity::Identity;
@@ -20,7 +21,8 @@ pub(super) fn reasons(
     reasons.extend(non_participation_reason(identity.standing).map(str::to_owned));
     reasons.extend(context.hindrance.get(identity.cluster_id));
     reasons.extend(context.node().stalls.own().map(|why| format!("this node has stalled: {why}")));
-    if context.is_blocked(metrics) {
+    let leads = leader.is_some_and(|leader| leader.node_id == identity.node_id);
+    if leads && context.obstacle(metrics) == Some(Obstacle::Blocked) {
         reasons.push("this node leads, but its entries reach no quorum".into());
     }
     if let Err(fatal) = &metrics.running_state {

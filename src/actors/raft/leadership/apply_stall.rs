@@ -25,7 +25,6 @@ use crate::actors::raft::rpc::{Request, Response};
 use crate::knobs;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::log::Lsn;
-
 use crate::types::{NodeId, since};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

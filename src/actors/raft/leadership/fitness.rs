@@ -2,8 +2,8 @@
 //! a disk or a link.
 //!
 //! * A leader hands over to a voter that is fitter than itself. Leadership thus does not circulate if all disks are full.
-//! * A leader whose entries reach no quorum hands over to a voter that has just sent large packets to a quorum. Leadership thus
-//!   does not circulate if all links are slow or faulty.
+//! * A leader that commits nothing hands over to a voter that has just sent as much to a quorum, in a fraction of the time.
+//!   Leadership thus does not circulate if all links are slow or faulty.
 //! * A stalled node campaigns only if no other member wins an election, since it may have entries that they lack.
 //! * A node that has just started campaigns only when it has looked for a successor of its cluster, and when any promise from
 //!   before its restart has expired. Two old members that are close to each other could otherwise elect a leader before a distant
@@ -18,18 +18,23 @@ use tokio::time::{Instant, sleep};
 use super::{
     best_successor, log_stall, step_aside, takeover, time_since_response, transfer_leadership,
 };
-use crate::actors::messages::diagnostics::Depth;
+use crate::actors::messages::Member;
 use crate::actors::raft::batching::propose::RaftHandle;
+use crate::actors::raft::conditions::Obstacle;
 use crate::actors::raft::context::{Context, peer_progress};
-use crate::actors::raft::outlook;
+use crate::actors::raft::link_test::{self, MIN_TEST_BYTES};
 use crate::actors::raft::voters::Voters;
 use crate::knobs;
 use crate::types::{NodeId, since};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The pause of a blocked leader after it has found no successor. Each search tests all links.
-const LINK_TEST_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a search for a successor with better links. A slow leader waits longer, because its tests are large.
+const BLOCKED_TEST_INTERVAL: Duration = Duration::from_secs(2);
+const SLOW_TEST_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The factor by which a successor's links must be faster. Equal links can differ by two, because a leader sends to one more member.
+const MIN_SPEEDUP: u32 = 4;
 
 /// The most entries that the successor of a full leader may be missing. It cannot be elected before it has them.
 const MAX_SUCCESSOR_LAG: u64 = 16;
@@ -39,7 +44,6 @@ const MAX_SUCCESSOR_LAG: u64 = 16;
 pub(super) enum Fitness {
     /// Its log or its store hangs (`log_stall`, `apply_stall`).
     Stalled,
-
     /// Its disk is full, so it would refuse the puts of the whole cluster ([`crate::actors::space`]).
     Full,
     Fit,
@@ -84,6 +88,7 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     context.peers.dialer().spawner.spawn(takeover::run(context.clone(), raft.clone()));
     sleep(context.remaining_restart_promise()).await;
     let (mut leader_seen_at, mut is_enabled) = (Instant::now(), false);
+    let mut next_link_test = Instant::now();
     while context.is_running(&raft) {
         let fitness = Fitness::own(&context);
         if fitness != Fitness::Stalled || context.leader(&raft).is_some() {
@@ -98,12 +103,18 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
         if context.is_eventual() && is_enabled {
             return;
         }
-        let is_blocked = context.is_blocked(&raft.metrics().borrow_watched());
+        let obstacle = context.obstacle(&raft.metrics().borrow_watched());
         if fitness != Fitness::Fit && context.leads(&raft) {
             hand_over(&context, &raft, fitness).await;
         }
-        if is_blocked && context.leads(&raft) {
-            Box::pin(hand_over_blocked(&context, &raft)).await;
+        if let Some(obstacle) = obstacle
+            && context.leads(&raft)
+            && Instant::now() >= next_link_test
+        {
+            Box::pin(hand_over_to_better_links(&context, &raft, obstacle)).await;
+            let is_blocked = obstacle == Obstacle::Blocked;
+            next_link_test = Instant::now()
+                + if is_blocked { BLOCKED_TEST_INTERVAL } else { SLOW_TEST_INTERVAL };
         }
         context.next_tick(CHECK_INTERVAL).await;
     }
@@ -125,31 +136,20 @@ async fn hand_over(context: &Context, raft: &RaftHandle, own: Fitness) {
 }
 
 /// Hands over to a voter that could commit without this node, whose longer log keeps it from voting.
-async fn hand_over_blocked(context: &Context, raft: &RaftHandle) {
-    let outlooks = outlook::of_members(context, Depth::Current).await;
-    let metrics = raft.metrics().borrow_watched().clone();
-    let stores_entries = |id| {
-        id != metrics.id
-            && Fitness::of_member(context, id) == Fitness::Fit
-            && time_since_response(context, &metrics, id)
-                <= context.timing.transfer_target_timeout()
+async fn hand_over_to_better_links(context: &Context, raft: &RaftHandle, obstacle: Obstacle) {
+    let Some(successor) = find_better_links(context, raft, obstacle).await else { return };
+    if context.obstacle(&raft.metrics().borrow_watched()).is_none() {
+        return;
+    }
+    knobs::probe("leader_handed_over_to_better_links");
+    let cause = match obstacle {
+        Obstacle::Blocked => {
+            "reach no quorum, although its heartbeats do; check the MTU of its links"
+        }
+        Obstacle::Slow { .. } => "reach a quorum too slowly; check the bandwidth of its links",
     };
-    let could_commit = |candidate: NodeId| {
-        outlooks.get(&candidate).filter(|_| stores_entries(candidate)).is_some_and(|outlook| {
-            let is_reached = |id| id == candidate || outlook.takes_large_packets.contains(&id);
-            Voters::of(&metrics.membership_config)
-                .has_quorum(|id| stores_entries(id) && is_reached(id))
-        })
-    };
-    let successor =
-        context.members().members.into_iter().find(|it| it.voter && could_commit(it.node_id));
-    let Some(successor) = successor.filter(|_| context.is_blocked(&metrics)) else {
-        return sleep(LINK_TEST_INTERVAL).await;
-    };
-    knobs::probe("blocked_leader_handed_over");
     log::warn!(
-        "this leader's entries reach no quorum, although its heartbeats do; check the MTU of its links. It hands over, because \
-         {} reaches one",
+        "this leader's entries {cause}. It hands over, because {} has better ones",
         successor.name
     );
     // The successor lacks entries, so it does not campaign at once. The election that follows may choose another voter.
@@ -157,6 +157,38 @@ async fn hand_over_blocked(context: &Context, raft: &RaftHandle) {
     if let Err(error) = transfer_leadership(context, raft, &successor, deadline).await {
         log::info!("{error}");
     }
+}
+
+async fn find_better_links(
+    context: &Context,
+    raft: &RaftHandle,
+    obstacle: Obstacle,
+) -> Option<Member> {
+    let metrics = raft.metrics().borrow_watched().clone();
+    let mut fit = context.members().members;
+    fit.retain(|&Member { node_id, voter, .. }| {
+        voter
+            && node_id != metrics.id
+            && Fitness::of_member(context, node_id) == Fitness::Fit
+            && time_since_response(context, &metrics, node_id)
+                <= context.timing.transfer_target_timeout()
+    });
+    let is_fit = |id| fit.iter().any(|member| member.node_id == id);
+    let voters = Voters::of(&metrics.membership_config);
+    let len_bytes = match obstacle {
+        Obstacle::Slow { len_bytes } => len_bytes.max(MIN_TEST_BYTES as u64),
+        Obstacle::Blocked => MIN_TEST_BYTES as u64,
+    };
+    for candidate in fit.iter().filter(|_| voters.has_quorum(is_fit)) {
+        let reached =
+            link_test::request(context, candidate, len_bytes, context.stuck_time() / MIN_SPEEDUP)
+                .await;
+        if voters.has_quorum(|id| is_fit(id) && (id == candidate.node_id || reached.contains(&id)))
+        {
+            return Some(candidate.clone());
+        }
+    }
+    None
 }
 
 #[cfg(test)]

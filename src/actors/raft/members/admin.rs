@@ -308,6 +308,17 @@ impl Admin {
         deadline: Instant,
     ) -> Result<(), RequestError> {
         let raft = self.context.raft()?;
+        if self
+            .context
+            .stuck_members(&self.context.raft()?.metrics().borrow_watched())
+            .contains(&to.node_id)
+        {
+            let detail = format!(
+                "{} is not storing the leader's entries, so leadership was not transferred; see `conuresh doctor`",
+                to.name
+            );
+            return Err(RequestError::Refused { detail });
+        }
         if !self.context.is_full() && self.context.full_members().contains(&to.node_id) {
             let name = &to.name;
             let detail = format!(

@@ -188,14 +188,15 @@ impl Peers {
         links.iter().any(|((id, _), link)| *id == node_id && link.version().is_some())
     }
 
-    /// Returns whether a member has confirmed within `period` that more of a large entry or snapshot chunk has arrived.
-    pub(crate) fn is_receiving(&self, node_id: NodeId, period: Duration) -> bool {
+    /// Returns the bytes of entries and snapshot chunks that are on their way to a member, if it has sent a receipt within `period`.
+    pub(crate) fn arriving_bytes(&self, node_id: NodeId, period: Duration) -> Option<u64> {
         let links = self.links.lock();
-        let link = |lane| links.get(&(node_id, Channel::Lane(lane)));
-        [Lane::Raft, Lane::Snapshot]
+        let state = |lane| Some(&links.get(&(node_id, Channel::Lane(lane)))?.state);
+        let moving = [Lane::Raft, Lane::Snapshot]
             .into_iter()
-            .filter_map(link)
-            .any(|link| link.state.receipts.has_moved_within(period))
+            .filter_map(state)
+            .filter(|it| it.receipts.has_moved_within(period));
+        moving.map(|state| state.pending_bytes.load(Ordering::Relaxed)).max()
     }
 
     /// Makes the next heartbeat reconnect and renegotiate the protocol version.

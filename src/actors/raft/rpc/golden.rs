@@ -130,6 +130,7 @@ fn requests() -> Vec<(&'static str, Request)> {
         Withdraw { number: 11 },
         ReadDelayed { index: 300 },
         Padding("abc".into()),
+        TestLinks { len_bytes: 300, limit_ms: 11 },
     }
 }
 
@@ -168,6 +169,7 @@ fn responses() -> Vec<(&'static str, Response)> {
         Applied { end: 300 },
         Outlook("{}".into()),
         Entries(vec![(3, "abc".into())]),
+        Reached(vec![2, 3]),
     }
 }
 

@@ -91,7 +91,7 @@ pub(super) async fn forward(
     if let (Attempt::Unknown { .. }, Some(sent)) = (&attempt, sent)
         && origin.is_unsettled()
     {
-        let (withdrawal, origin) = (sent.withdraw(context, raft), origin.clone());
+        let (withdrawal, origin) = (sent.settle(context, raft), origin.clone());
         context.peers.dialer().spawner.spawn(async move {
             withdrawal.await;
             drop(origin);
