@@ -208,7 +208,7 @@ def test_mirror_ends_when_it_is_closed_or_dropped(db, cluster, key):
 
 @pytest.mark.parametrize("is_async", [False, True])
 def test_connections_use_the_last_answer_while_lookups_hang(cluster, key, monkeypatch, is_async):
-    host, lookups, is_over, real = f"node-{is_async}.invalid".lower(), [], threading.Event(), socket.getaddrinfo
+    host, lookups, is_over, real = f"node-{is_async}.internal".lower(), [], threading.Event(), socket.getaddrinfo
 
     def look_up(name, *args, **kwargs):
         if name in (host, host.encode()):
