@@ -124,6 +124,9 @@
 # Threads that serve clients, for each of HTTP and the etcd API. At most 256; 0 is one per available CPU, from 2 to 16.
 #workers: 0
 
+# The memory that the node divides into its budgets, at least 64MiB. 0 means that of the machine or container.
+#memory_bytes: 0
+
 # The size of the store from which writes that grow it are refused, at least 1MiB. 0 means no limit.
 #quota_bytes: 0
 

@@ -141,6 +141,8 @@ pub struct Config {
     pub log_slow_request: Duration,
     /// The number of threads that serve clients, for each of HTTP and the etcd API; 0 follows the CPU quota.
     pub workers: usize,
+    /// The memory that the node divides into its budgets; 0 for that of the machine or of the process's cgroup.
+    pub memory_bytes: u64,
     /// The size of the store from which writes that grow it are refused; 0 for no limit.
     pub quota_bytes: u64,
     /// The setting `storage.compression`.
@@ -331,6 +333,7 @@ impl Default for Config {
             audit: Audit::default(),
             log_slow_request: Duration::from_secs(1),
             workers: 0,
+            memory_bytes: 0,
             quota_bytes: 0,
             compression: Compression::default(),
             encryption_key_file: None,

@@ -105,6 +105,8 @@ pub mod frontend;
 pub mod health_code;
 pub mod http;
 pub mod logs;
+#[doc(hidden)]
+pub mod memory;
 pub mod metrics;
 pub mod os;
 #[doc(hidden)]

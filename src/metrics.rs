@@ -23,6 +23,7 @@ mod grpc;
 mod http;
 pub(crate) mod kinds;
 mod limits;
+mod memory;
 mod peers;
 mod process;
 mod traffic;
@@ -42,6 +43,7 @@ use self::http::HttpMetrics;
 pub use self::kinds::InFlight;
 use self::limits::LimitEvents;
 pub(crate) use self::limits::{Limit, ReachedLimit};
+use self::memory::MemoryMetrics;
 pub use self::peers::Peers;
 use self::process::ProcessMetrics;
 pub use self::process::Sample;
@@ -71,6 +73,7 @@ macro_rules! metrics {
             limit_events: LimitEvents,
             pub peers: Peers,
             pub(crate) disk: DiskMetrics,
+            pub(crate) memory: MemoryMetrics,
             pub(crate) traffic: Traffic,
             /// The terms in which a leader became known.
             pub(crate) leaders_seen: kinds::Counter,
@@ -89,6 +92,7 @@ macro_rules! metrics {
                     limit_events: LimitEvents::default(),
                     peers: Peers::new(add),
                     disk: DiskMetrics::new(add),
+                    memory: MemoryMetrics::new(add),
                     traffic: Traffic::default(),
                     leaders_seen: kinds::Counter::default(),
                     $($field: kinds::$kind(add, $name, $help),)*

@@ -43,7 +43,9 @@ pub use self::state::NodeState;
 pub use self::view::{
     ChangeId, ChangeKind, History, KeyValue, LeaseKeys, Leases, NotKept, Scan, Version, View,
 };
-pub(crate) use self::view::{Measurement, Usage, without_blocking};
+pub(crate) use self::view::{
+    LengthScan, Measurement, Usage, without_blocking, without_large_values,
+};
 pub use self::watch::{Batch, Event, Feed, Watch, WatchStream, Watching};
 pub(crate) use super::admission::{
     Capacity, ClientId, ConnectionId, Destination, NoPermit, Origin, Shares, Ticket, Transit,

@@ -40,6 +40,7 @@ use super::raft::members::directory::DirectoryError;
 use super::raft::members::recover::describe_gap;
 use super::replica::ReplicaActor;
 use super::scrub::{CurrentLog, ScrubActor};
+use crate::memory::MemoryPlan;
 use crate::storage::encryption::Keyring;
 use crate::storage::error::StorageError;
 use crate::storage::identity::{IdentityError, Standing};
@@ -116,6 +117,9 @@ pub struct StartOptions {
     pub scrub_bytes_per_second: u64,
     /// See [`Node::start_health_checks`].
     pub checks_health: bool,
+    /// The budgets of the process. The sizes in [`NodeOptions`] are not taken from it.
+    #[doc(hidden)]
+    pub memory: MemoryPlan,
     #[doc(hidden)]
     pub protection: Protection,
     /// The password hash of the admin `root`, which the node creates if it founds a cluster.

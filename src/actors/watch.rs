@@ -45,6 +45,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use tokio::sync::watch;
 
+use self::budget::EventBudget;
 pub use self::budget::Share;
 use self::fanout::Fanout;
 use self::feed::WatcherFeed;
@@ -54,6 +55,7 @@ use self::position::Position;
 use super::messages::internal::Close;
 use super::messages::{RequestError, Watch, Watching};
 use super::raft::context::DAMAGED;
+use crate::memory::MemoryPlan;
 use crate::metrics::{Limit, Metrics};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::kv::{HistoryError, KvReader, KvSnapshot};
@@ -119,6 +121,10 @@ impl WatchActor {
             pacer: Pacer::default(),
             is_stall_check_scheduled: false,
         }
+    }
+
+    pub(crate) fn with_memory(self, plan: &MemoryPlan) -> WatchActor {
+        WatchActor { fanout: Fanout::new(EventBudget::new(plan)), ..self }
     }
 
     /// Schedules a round for the next applied batch.
@@ -294,6 +300,7 @@ impl Handler<Watch> for WatchActor {
             reader: self.reader.clone(),
             generation,
             metrics: self.metrics.clone(),
+            memory: self.fanout.budget().clone(),
             request,
             next,
             oldest: state.oldest_revision(),

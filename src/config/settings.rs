@@ -261,6 +261,12 @@ static TOP_LEVEL: &[Setting] = &[
         "a number from 1 to 256, such as 8, or 0 to follow the CPU quota"
     ),
     setting!(
+        "memory_bytes",
+        memory_bytes,
+        |raw| value::size_or_zero(raw, 64 * MIB..=MIB * GIB),
+        "a size of at least 64MiB, such as 2GiB, or 0 for the memory of the machine or container"
+    ),
+    setting!(
         "quota_bytes",
         quota_bytes,
         |raw| value::size_or_zero(raw, MIB..=MIB * GIB),

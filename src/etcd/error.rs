@@ -187,12 +187,32 @@ pub fn response_too_large(max_bytes: usize) -> Status {
     let status = prefixed_status(
         Code::ResourceExhausted,
         format_args!(
-            "the response is too large: this node sends at most {} MiB (2 GiB, or a quarter of its memory); \
+            "the response is too large: this node sends at most {} MiB for such a request; \
              request fewer keys at a time",
             max_bytes >> 20
         ),
     );
     caused_by(Limit::ResponseSize, status)
+}
+
+/// Reports a result that is too large to be sorted in this node's memory.
+pub fn too_large_to_sort(max_bytes: u64) -> Status {
+    let status = prefixed_status(
+        Code::ResourceExhausted,
+        format_args!(
+            "the response is too large to sort: with its memory, this node sorts at most {} MiB; set a limit, read in \
+             key order, or give the node more memory",
+            max_bytes >> 20
+        ),
+    );
+    caused_by(Limit::ResponseSize, status)
+}
+
+/// Reports that a response was abandoned because its client had stopped reading.
+pub fn client_stalled() -> Status {
+    let message =
+        "timed out waiting for the client to read the response; retry with a smaller range";
+    prefixed_status(Code::Aborted, message)
 }
 
 /// Reports a gRPC message that exceeds the limit.

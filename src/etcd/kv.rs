@@ -5,6 +5,7 @@
 
 pub(crate) mod compact;
 pub(crate) mod convert;
+pub(crate) mod listing;
 pub(crate) mod page_counts;
 pub(crate) mod range_stream;
 pub(crate) mod scan;

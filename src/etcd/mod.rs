@@ -64,11 +64,12 @@ pub use cluster::members::VERSION;
 pub use policy::{Policy, PortPolicy};
 pub use transport::server::Server;
 
-/// The concurrent calls, including queued ones, that are allowed beyond one for each permitted connection. Clients open a
+/// The concurrent calls, including queued ones, that are allowed beyond one for each permitted connection, as far as the
+/// memory allows. Clients open a
 /// thousand at once and expect them to be queued; etcd refuses beyond 5,000 writes.
 const EXTRA_CALLS: usize = 8_192;
 
-/// The calls that the writes of heavy clients leave to other clients.
+/// The calls that the writes of heavy clients leave to other clients, but at most an eighth.
 const RESERVED_CALLS: usize = 1_024;
 
 /// The options of the etcd API, in addition to those shared with the other protocols.
@@ -88,8 +89,8 @@ pub struct Etcd {
     frontend: Arc<Frontend>,
     options: EtcdOptions,
     policy: Policy,
-    call_permits: Semaphore,
-    waiter_permits: Semaphore,
+    call_permits: Arc<Semaphore>,
+    waiter_permits: Arc<Semaphore>,
     write_capacity: Capacity,
     page_counts: PageCounts,
     grpc_metrics: GrpcMetrics,
@@ -111,14 +112,16 @@ impl Etcd {
         });
         let [closing, is_leaderless] = [(); 2].map(|()| sync::watch::Sender::new(false));
         let permits = |count: usize| {
-            Semaphore::new(count.saturating_add(EXTRA_CALLS).min(Semaphore::MAX_PERMITS))
+            let count = count.saturating_add(EXTRA_CALLS).min(frontend.options.memory.calls());
+            Arc::new(Semaphore::new(count.min(Semaphore::MAX_PERMITS)))
         };
         let call_permits = permits(options.max_connections);
         let waiter_permits = permits(frontend.options.limits.max_watchers);
+        let reserve = RESERVED_CALLS.min(call_permits.available_permits() / 8);
         let write_capacity = Capacity {
             in_flight: frontend.options.limits.max_inflight_writes,
-            total: call_permits.available_permits() - RESERVED_CALLS,
-            reserve: RESERVED_CALLS,
+            total: call_permits.available_permits() - reserve,
+            reserve,
         };
         let acknowledged = AcknowledgedRevision::default();
         Etcd {

@@ -3,6 +3,7 @@
 pub(crate) mod authority;
 pub(crate) mod body;
 pub(crate) mod http2;
+mod inbox;
 pub(crate) mod server;
 pub(crate) mod socket;
 mod throttle;

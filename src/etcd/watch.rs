@@ -14,6 +14,7 @@
 //! [`watches`] handles requests and orders the responses, [`watcher`] is a single watch, and [`ready_set`] tracks which
 //! watches are ready.
 
+mod events;
 mod ready_set;
 mod watcher;
 mod watches;
@@ -33,9 +34,6 @@ use super::rpc::call::Call;
 use super::rpc::stream::{RequestStream, ResponseSender};
 use crate::frontend::access_control::StreamAuth;
 
-/// The size at which a batch of responses ends. Queued responses are outside the node's memory budgets.
-const MAX_BATCH_BYTES: usize = 16 * 1024;
-
 /// Serves the watches of one stream until the client disconnects.
 pub async fn watch(
     mut requests: RequestStream<WatchRequest>,
@@ -44,9 +42,17 @@ pub async fn watch(
 ) -> Result<(), Status> {
     let (auth, mut auth_changes) =
         (StreamAuth::capture(call.frontend()), StreamAuth::capture(call.frontend()));
-    let mut watches = Watches::new(call);
-    let mut is_half_closed = false;
-    while let Ok(slots) = responses.reserve_many(responses.max_capacity()).await {
+    let max_batch_bytes = call.frontend().options.memory.small_batch_bytes();
+    let mut watches = Watches::new(call.clone());
+    let (mut is_half_closed, mut queued_bytes) = (false, 0);
+    loop {
+        let is_large = std::mem::take(&mut queued_bytes) > 2 * max_batch_bytes;
+        let emptied = tokio::select! {
+            biased;
+            emptied = responses.reserve_many(responses.max_capacity()) => emptied,
+            never = call.disconnect_if_in_the_way(), if is_large => match never {},
+        };
+        let Ok(slots) = emptied else { return Ok(()) };
         let response = tokio::select! {
             request = requests.next(), if !is_half_closed && watches.accepts_requests() => {
                 match request {
@@ -62,24 +68,28 @@ pub async fn watch(
                 continue;
             }
         };
-        if let Err(error) = send_batch(response, slots, &mut watches, &auth).await {
-            for progress in watches.final_progress(&auth) {
-                let Ok(slot) = responses.reserve().await else { break };
-                slot.send(Ok(progress));
+        match send_batch(response, slots, max_batch_bytes, &mut watches, &auth).await {
+            Ok(len_bytes) => queued_bytes = len_bytes,
+            Err(error) => {
+                for progress in watches.final_progress(&auth) {
+                    let Ok(slot) = responses.reserve().await else { break };
+                    slot.send(Ok(progress));
+                }
+                return Err(error);
             }
-            return Err(error);
         }
     }
-    Ok(())
 }
 
-/// Queues `first` and the responses that are ready after it, without waiting. They then share one write to the socket.
+/// Queues `first` and the responses that are ready after it, until they reach `max_bytes`. They then share one write to the socket.
+/// Returns their size.
 async fn send_batch(
     first: Result<WatchResponse, Status>,
     slots: PermitIterator<'_, Result<WatchResponse, Status>>,
+    max_bytes: usize,
     watches: &mut Watches,
     auth: &StreamAuth,
-) -> Result<(), Status> {
+) -> Result<usize, Status> {
     let (mut first, mut bytes) = (Some(first), 0);
     for slot in slots {
         let polled = match first.take() {
@@ -89,9 +99,9 @@ async fn send_batch(
         let Poll::Ready(response) = polled? else { break };
         bytes += response.encoded_len();
         slot.send(Ok(response));
-        if bytes >= MAX_BATCH_BYTES {
+        if bytes >= max_bytes {
             break;
         }
     }
-    Ok(())
+    Ok(bytes)
 }

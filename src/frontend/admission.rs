@@ -12,10 +12,13 @@
 //!
 //! The responses of the etcd API have a separate budget, for which they wait ([`super::responses`]).
 //!
+//! Connections, streams and watches share a budget of memory (`clients`).
+//!
 //! Traffic between the members of an eventually consistent store also has its own budget, so that members and clients
 //! cannot starve each other.
 
 mod byte_budget;
+mod clients;
 
 use std::sync::Arc;
 
@@ -24,12 +27,13 @@ use tokio::time::{Instant, timeout_at};
 
 use self::byte_budget::ByteBudget;
 pub use self::byte_budget::{MemoryHold, STEP_BYTES, UNCOUNTED_BYTES};
+pub(crate) use self::clients::ClientMemory;
 use super::options::Options;
 use super::reads::LongScans;
 use super::refusal::Refusal;
 use super::responses::{Reservation, ResponseBudget};
 use super::trace;
-use crate::codec::MAX_ENCODED_BYTES;
+use crate::memory::{Charge, Pool};
 use crate::metrics::{Limit, Metrics};
 
 /// The reserve of the byte budget is one in this many bytes. The rest holds the JSON response with the largest value. The reserve
@@ -47,12 +51,14 @@ const MAX_BACKUPS: usize = 2;
 /// that it does not know yet. A separate limit keeps unauthenticated clients from using up the read permits of users.
 const MAX_AUTH_READS: usize = 256;
 
-/// The byte budget for replication requests from the members of an eventually consistent store: two requests of the
-/// maximum size, or 33 full batches.
-const MAX_MEMBER_BYTES: usize = 2 * MAX_ENCODED_BYTES;
-
 /// A slot for one request of a kind, released on drop.
 pub type Permit = OwnedSemaphorePermit;
+
+/// The slot and the memory of one watch, released on drop.
+pub struct WatchPermit {
+    _slot: Permit,
+    _memory: Charge,
+}
 
 /// The permits and the byte budget of one server, shared by its workers.
 pub struct Admission {
@@ -64,6 +70,9 @@ pub struct Admission {
     watchers: Arc<Semaphore>,
     backups: Arc<Semaphore>,
     auth_reads: Arc<Semaphore>,
+    pub(crate) clients: ClientMemory,
+    /// The memory of the requests that wait for the byte budget.
+    pub(crate) waiting: Arc<Pool>,
     bytes: Arc<ByteBudget>,
     member_bytes: Arc<ByteBudget>,
     responses: Arc<ResponseBudget>,
@@ -77,6 +86,9 @@ impl Admission {
         let budget_bytes = options.max_body_bytes_in_flight as usize;
         let reserve_bytes = budget_bytes / RESERVE_DIVISOR / STEP_BYTES * STEP_BYTES;
         let reserved_reads = permits(options.limits.max_inflight_reads / RESERVE_DIVISOR);
+        let memory = &options.memory;
+        let waiting = Pool::new(memory.waiting_bytes());
+        let response_bytes = u32::try_from(memory.response_bytes()).unwrap_or(u32::MAX);
         Admission {
             reads: permits(options.limits.max_inflight_reads),
             read_reserve: reserved_reads.available_permits(),
@@ -86,9 +98,19 @@ impl Admission {
             watchers: permits(options.limits.max_watchers),
             backups: permits(MAX_BACKUPS),
             auth_reads: permits(MAX_AUTH_READS),
-            bytes: ByteBudget::new(budget_bytes, reserve_bytes, metrics.clone()),
-            member_bytes: ByteBudget::new(MAX_MEMBER_BYTES, 0, metrics.clone()),
-            responses: ResponseBudget::new(options.max_body_bytes_in_flight, metrics.clone()),
+            clients: ClientMemory::new(memory),
+            bytes: ByteBudget::new(budget_bytes, reserve_bytes, waiting.clone(), metrics.clone()),
+            member_bytes: ByteBudget::new(
+                memory.replication_bytes(),
+                0,
+                waiting.clone(),
+                metrics.clone(),
+            ),
+            responses: ResponseBudget::new(
+                response_bytes.min(options.max_body_bytes_in_flight),
+                metrics.clone(),
+            ),
+            waiting,
             metrics,
         }
     }
@@ -123,8 +145,15 @@ impl Admission {
     }
 
     /// Acquires a permit for the lifetime of a watch.
-    pub fn watcher(&self) -> Result<Permit, Refusal> {
-        self.permit(&self.watchers, Limit::Watchers)
+    pub fn watcher(&self) -> Result<WatchPermit, Refusal> {
+        let _slot = self.permit(&self.watchers, Limit::Watchers)?;
+        let _memory = self.clients.subscribe(self.clients.costs.watch, &self.metrics)?;
+        Ok(WatchPermit { _slot, _memory })
+    }
+
+    /// Takes the memory of a streaming call of the etcd API.
+    pub(crate) fn stream(&self) -> Result<Charge, Refusal> {
+        self.clients.subscribe(self.clients.costs.stream, &self.metrics)
     }
 
     /// Acquires a permit for the duration of a backup transfer.
@@ -206,7 +235,7 @@ mod tests {
         let options = Options { max_body_bytes_in_flight: STEP_BYTES as u32, ..Default::default() };
         let admission = Admission::new(&options, Arc::new(Metrics::new("test")));
         let (mut member, mut client) = (admission.member_hold(), admission.hold());
-        assert!(member.try_grow(MAX_MEMBER_BYTES) && client.try_grow(STEP_BYTES));
+        assert!(member.try_grow(options.memory.replication_bytes()) && client.try_grow(STEP_BYTES));
         assert!(!admission.member_hold().try_grow(STEP_BYTES));
         assert!(!admission.hold().try_grow(STEP_BYTES));
     }

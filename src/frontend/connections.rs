@@ -3,6 +3,8 @@
 //! Each API has its own limit, `limits.max_connections`, and both draw on one budget of file descriptors. An API may use
 //! nearly all of that budget. It leaves the other a few, so that an operator can still reach the node.
 //!
+//! A connection also needs its memory, from a budget that all clients share (`admission::clients`).
+//!
 //! A server accepts a connection first and then waits for its permit, so that a client who waits is noticed. The server
 //! must bound the number of these connections, and leave further ones in the kernel's backlog.
 
@@ -14,6 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::Frontend;
+use crate::memory::{self, Charge};
 use crate::metrics::{Limit, Metrics};
 
 /// The descriptors that each API leaves to the other, but at most a quarter of the budget.
@@ -42,11 +45,16 @@ impl DescriptorBudget {
 pub(crate) struct ConnectionLimit {
     /// A connection needs a permit of each, in this order.
     pools: Vec<Pool>,
+    /// The budget for the memory of connections, unless they are outside it.
+    memory: Option<Arc<memory::Pool>>,
     metrics: Arc<Metrics>,
 }
 
 /// The right to keep one connection open.
-pub(crate) type ConnectionPermit = Vec<OwnedSemaphorePermit>;
+pub(crate) struct ConnectionPermit {
+    _slots: Vec<OwnedSemaphorePermit>,
+    _memory: Option<Charge>,
+}
 
 impl ConnectionLimit {
     pub fn of_api(frontend: &Frontend, max_connections: usize) -> ConnectionLimit {
@@ -56,13 +64,18 @@ impl ConnectionLimit {
         } else {
             Pool::new(*max_per_api, Limit::OpenFiles)
         };
-        ConnectionLimit { pools: vec![own, shared.clone()], metrics: frontend.metrics.clone() }
+        let memory = Some(frontend.admission.clients.pool.clone());
+        ConnectionLimit {
+            pools: vec![own, shared.clone()],
+            memory,
+            metrics: frontend.metrics.clone(),
+        }
     }
 
     /// Creates a limit outside the budget, so that probes pass when clients have used that up.
     pub fn for_monitoring(frontend: &Frontend, max_connections: usize) -> ConnectionLimit {
         let pools = vec![Pool::new(max_connections, Limit::MonitoringConnections)];
-        ConnectionLimit { pools, metrics: frontend.metrics.clone() }
+        ConnectionLimit { pools, memory: None, metrics: frontend.metrics.clone() }
     }
 
     /// Returns the most connections that can be open.
@@ -70,13 +83,33 @@ impl ConnectionLimit {
         self.pools[0].capacity
     }
 
-    /// Waits until one more connection may be served.
-    pub async fn acquire(&self) -> ConnectionPermit {
-        let mut permits = Vec::with_capacity(self.pools.len());
+    /// Waits until one more connection, which takes `cost_bytes` of memory, may be served.
+    pub async fn acquire(&self, cost_bytes: usize) -> ConnectionPermit {
+        let mut slots = Vec::with_capacity(self.pools.len());
         for pool in &self.pools {
-            permits.push(pool.acquire(&self.metrics).await);
+            slots.push(pool.acquire(&self.metrics).await);
         }
-        permits
+        let Some(pool) = &self.memory else {
+            return ConnectionPermit { _slots: slots, _memory: None };
+        };
+        let charge = match pool.take_within(cost_bytes, pool.limit_bytes()) {
+            Some(charge) => charge,
+            None => {
+                reporting(pool.clone().take(cost_bytes), Limit::ClientMemory, &self.metrics).await
+            }
+        };
+        ConnectionPermit { _slots: slots, _memory: Some(charge) }
+    }
+}
+
+/// Waits for `waiting`, and reports `limit` again and again meanwhile.
+async fn reporting<T>(waiting: impl Future<Output = T>, limit: Limit, metrics: &Metrics) -> T {
+    let mut waiting = pin!(waiting);
+    loop {
+        metrics.limit_reached(limit);
+        if let Ok(result) = timeout(REPORT_INTERVAL, &mut waiting).await {
+            return result;
+        }
     }
 }
 
@@ -97,12 +130,7 @@ impl Pool {
         if let Ok(permit) = self.permits.clone().try_acquire_owned() {
             return permit;
         }
-        let mut waiting = pin!(self.permits.clone().acquire_owned());
-        loop {
-            metrics.limit_reached(self.limit);
-            if let Ok(permit) = timeout(REPORT_INTERVAL, &mut waiting).await {
-                return permit.expect("the semaphore is never closed");
-            }
-        }
+        let permit = reporting(self.permits.clone().acquire_owned(), self.limit, metrics).await;
+        permit.expect("the semaphore is never closed")
     }
 }

@@ -111,7 +111,7 @@ impl Frontend {
             has_caught_up: AtomicBool::new(false),
             write_queue: gateway.write_queue(),
             descriptors: DescriptorBudget::new(usize::MAX, false),
-            reads: Reads::new(options.timeouts.request, None).sharing(admission.long_scans.clone()),
+            reads: Reads::for_frontend(&options, &admission, None),
             admission,
             request_ids: RequestIds::new(options.request_id_base),
             sampler: Arc::default(),
@@ -127,7 +127,9 @@ impl Frontend {
 
     /// Makes this the front end of an eventually consistent store that runs alongside a cluster, and shares the users
     /// and rate limits of the cluster's front end.
-    pub fn sharing_users_with(self, cluster: &Frontend) -> Frontend {
+    pub fn sharing_users_with(mut self, cluster: &Frontend) -> Frontend {
+        // Both stores are served on the same connections.
+        self.admission.clients = cluster.admission.clients.clone();
         let (security, rates) = (cluster.security.clone(), cluster.rate_limiter.clone());
         Frontend { security, rate_limiter: rates, cluster: Some(cluster.gateway.clone()), ..self }
     }
@@ -141,7 +143,6 @@ impl Frontend {
     /// Makes reads wait for a simulated disk instead of a thread.
     #[doc(hidden)]
     pub fn with_simulated_reads(self, delay: ReadDelay) -> Frontend {
-        let reads = Reads::new(self.options.timeouts.request, Some(delay));
-        Frontend { reads: reads.sharing(self.admission.long_scans.clone()), ..self }
+        Frontend { reads: Reads::for_frontend(&self.options, &self.admission, Some(delay)), ..self }
     }
 }

@@ -11,11 +11,8 @@ use bytes::Bytes;
 pub use crate::config::FollowerMode;
 use crate::config::{HostName, Limits, Timeouts, WebOrigin};
 use crate::logs::{Audit, LogFormat, LogSwitch};
+use crate::memory::{Demand, MemoryPlan};
 use crate::types::TokenHash;
-
-/// The lower bound of `max_response_bytes`. However little memory there is, a response must be able to hold the largest
-/// value that a node can be configured to accept.
-const MIN_RESPONSE_LIMIT_BYTES: usize = 128 << 20;
 
 /// The bytes of a request body that count as progress. A client that sends a byte now and then must not hold its memory for long.
 pub(crate) const BODY_STEP_BYTES: usize = 256 * 1024;
@@ -62,8 +59,11 @@ pub struct Options {
     /// The limits and timeouts from the node's settings.
     pub limits: Limits,
     pub timeouts: Timeouts,
-    /// The budget for request and response bodies held at the same time. It is at least the cost of one JSON response
-    /// with a value of the maximum length.
+    /// The budgets of the process. Set it with [`Options::with_memory`].
+    #[doc(hidden)]
+    pub memory: MemoryPlan,
+    /// The budget for request and response bodies held at the same time. A larger body is admitted while at most half of it is
+    /// in use.
     pub max_body_bytes_in_flight: u32,
     /// The largest response of the etcd API. gRPC clients accept at most 2 GiB.
     pub max_response_bytes: usize,
@@ -79,19 +79,16 @@ pub struct Options {
 }
 
 impl Options {
-    /// Adjusts the memory limits: a response with the largest value must fit into the byte budget, and the largest
-    /// response must fit into the `memory_bytes` that the process may use.
-    pub fn fitted_to_memory(mut self, memory_bytes: Option<u64>) -> Options {
-        // JSON takes up to six bytes for a byte of a value. The factor of seven leaves some memory for other requests.
-        let largest_reply = u32::try_from(7 * self.limits.max_value_bytes).unwrap_or(u32::MAX);
-        self.max_body_bytes_in_flight = self.max_body_bytes_in_flight.max(largest_reply);
-        // A response may take a quarter of the memory: it exists twice while it is encoded, and the page cache takes
-        // another quarter.
-        if let Some(quarter) = memory_bytes.and_then(|bytes| usize::try_from(bytes / 4).ok()) {
-            self.max_response_bytes =
-                self.max_response_bytes.min(quarter.max(MIN_RESPONSE_LIMIT_BYTES));
-        }
-        self
+    /// Takes the memory limits from the plan of the process.
+    #[doc(hidden)]
+    pub fn with_memory(self, memory: MemoryPlan) -> Options {
+        let max_body_bytes_in_flight = u32::try_from(memory.body_bytes()).unwrap_or(u32::MAX);
+        Options { memory, max_body_bytes_in_flight, ..self }
+    }
+
+    /// Sets the memory limits to those of a node whose process may use `memory_bytes`.
+    pub fn fitted_to_memory(self, memory_bytes: Option<u64>) -> Options {
+        self.with_memory(MemoryPlan::new(memory_bytes, Demand::default()))
     }
 }
 
@@ -118,6 +115,7 @@ impl Default for Options {
             lease_reads: false,
             limits: Limits::default(),
             timeouts: Timeouts::default(),
+            memory: MemoryPlan::default(),
             max_body_bytes_in_flight: 256 * 1024 * 1024,
             max_response_bytes: 2 << 30,
             barrier_timeout: Duration::from_secs(3),

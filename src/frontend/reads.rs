@@ -18,10 +18,14 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
-pub(crate) use self::cursor::{BATCH_BYTES, BATCH_KEYS, Cursor};
+pub(crate) use self::cursor::{BATCH_BYTES, BATCH_KEYS, Cursor, Row};
 pub(super) use self::turns::{LongScans, Scan};
+use super::admission::Admission;
+use super::options::Options;
 use super::trace;
-use crate::actors::messages::{Measurement, RequestError, Usage, View, without_blocking};
+use crate::actors::messages::{
+    Measurement, RequestError, Usage, View, without_blocking, without_large_values,
+};
 use crate::types::{Key, Record};
 
 /// The maximum number of threads that wait for the disk: a common depth of a device's queue.
@@ -47,18 +51,29 @@ pub(crate) struct Reads {
     /// Set in a simulation, which has no threads.
     simulated: Option<ReadDelay>,
     long_scans: Arc<LongScans>,
+    /// The reads on the pool that may load large values. No other budget counts those until the request has them.
+    large_reads: Arc<Semaphore>,
     /// Set if this executor belongs to one request.
     scan: Option<Arc<Scan>>,
 }
 
 impl Reads {
     pub fn new(timeout: Duration, simulated: Option<ReadDelay>) -> Reads {
-        Reads { timeout, simulated, long_scans: Arc::default(), scan: None }
+        let large_reads = Arc::new(Semaphore::new(POOL_THREADS));
+        Reads { timeout, simulated, long_scans: Arc::default(), large_reads, scan: None }
     }
 
-    /// Registers the long scans in `long_scans`.
-    pub(super) fn sharing(self, long_scans: Arc<LongScans>) -> Reads {
-        Reads { long_scans, ..self }
+    pub(super) fn for_frontend(
+        options: &Options,
+        admission: &Admission,
+        simulated: Option<ReadDelay>,
+    ) -> Reads {
+        let large_reads = options.memory.large_reads(options.limits.max_value_bytes);
+        Reads {
+            long_scans: admission.long_scans.clone(),
+            large_reads: Arc::new(Semaphore::new(large_reads.min(POOL_THREADS))),
+            ..Reads::new(options.timeouts.request, simulated)
+        }
     }
 
     /// Returns an executor whose scans count for the current request, also after its handler has returned.
@@ -114,7 +129,7 @@ impl Reads {
         Ok(usage)
     }
 
-    /// Returns `read(view, input)`. `read` may be called twice, so it must have no side effects.
+    /// Returns `read(view, input)`. `read` may be called again, so it must have no side effects.
     ///
     /// # Errors
     /// Fails as `read` does, or with `TimedOut` if the disk does not respond.
@@ -129,13 +144,31 @@ impl Reads {
         {
             return result;
         }
-        // The job owns a pin. If the request is dropped meanwhile, the pages must still not be reused.
-        let (view, input) = (view.clone(), input.clone());
         // Boxed, so that the future of a cached read stays small.
-        let finished = Box::pin(timeout(self.timeout, self.block(move || read(&*view, &input))));
+        let finished = Box::pin(timeout(self.timeout, self.run_blocking(view, input, read)));
         finished.await.unwrap_or_else(|_| {
             Err(RequestError::TimedOut { waiting_for: "a read from this node's disk".into() })
         })
+    }
+
+    /// Runs a read on the pool. If it meets a large value, it is repeated when that may be loaded.
+    async fn run_blocking<I: Clone + Send + Sync + 'static, T: Send + 'static>(
+        &self,
+        view: &Arc<dyn View>,
+        input: &I,
+        read: fn(&dyn View, &I) -> T,
+    ) -> T {
+        // A job owns a pin. If the request is dropped meanwhile, the pages must still not be reused.
+        let new_job = || {
+            let (view, input) = (view.clone(), input.clone());
+            move || read(&*view, &input)
+        };
+        let job = new_job();
+        if let Some(result) = self.block(move || without_large_values(job)).await {
+            return result;
+        }
+        let (job, turn) = (new_job(), self.large_reads.clone().acquire_owned().await);
+        self.block(move || (job(), turn)).await.0
     }
 
     /// Runs a job that may wait for the disk.
@@ -147,11 +180,9 @@ impl Reads {
             return job();
         }
         let thread = FREE_THREADS.acquire().await.expect("the semaphore is never closed");
-        let running = POOL.spawn_blocking(move || {
-            let _thread = thread;
-            job()
-        });
+        // The permit returns with the result, so that results cannot pile up while their worker is busy.
+        let running = POOL.spawn_blocking(move || (job(), thread));
         // The pool never shuts down, so the only failure is a panic.
-        running.await.unwrap_or_else(|error| resume_unwind(error.into_panic()))
+        running.await.unwrap_or_else(|error| resume_unwind(error.into_panic())).0
     }
 }

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::admission::{STEP_BYTES, UNCOUNTED_BYTES};
+use crate::memory;
 use crate::metrics::{Limit, Metrics};
 
 /// The pool for small responses is this many times smaller than the general one.
@@ -145,23 +146,12 @@ impl Reservation {
 
     /// Ties the reservation to the encoded response: it is released when the last slice of the result is dropped.
     pub fn attach(mut self, mut response: Vec<u8>) -> Bytes {
-        struct Reserved {
-            response: Vec<u8>,
-            _reservation: Reservation,
-        }
-
-        impl AsRef<[u8]> for Reserved {
-            fn as_ref(&self) -> &[u8] {
-                &self.response
-            }
-        }
-
         self.shrink(response.len());
         if self.share.is_none() {
             return response.into();
         }
         response.shrink_to_fit();
-        Bytes::from_owner(Reserved { response, _reservation: self })
+        memory::keeping(response.into(), self)
     }
 
     /// Reserves exactly `len_bytes` in `tier` in place of the current share, if that needs no waiting.

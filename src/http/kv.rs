@@ -7,6 +7,8 @@ pub(crate) mod history;
 pub(crate) mod item;
 pub(crate) mod modify;
 
+use std::sync::Arc;
+
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderValue};
@@ -17,6 +19,7 @@ use super::contract::parameters::{DELETE_KEY, ONE_KEY, PUT_KEY, Parameter, READ_
 use super::error::{Code, HandlerResult, Problem};
 use super::protocol::body::{RequestBody, SizeLimit};
 use super::protocol::headers::{self, DELETED, Representation};
+use crate::actors::messages::View;
 use crate::api::write::DeletedRange;
 use crate::frontend::eventual::{self, Claim};
 use crate::types::Record;
@@ -42,8 +45,8 @@ pub async fn get(request: &HttpRequest, in_path: Option<&str>, state: &State) ->
     let absence = eventual::check(Claim::Absence, state);
     let (view, _permit) = history::read(&params, request, state).await?;
     let revision = view.view.revision();
-    let record = state.reads.get(&view.view, &key).await;
-    let record = record.map_err(|error| Problem::from_node(error, request))?;
+    let representation = headers::negotiate_representation(request);
+    let (record, hold) = read_record(&view.view, &key, representation, request, state).await?;
     // 404 comes first: preconditions are ignored if the request would fail without them (RFC 9110, 13.2.1).
     let record =
         record.ok_or_else(|| absence.map_or_else(Problem::from, |()| not_found(revision)))?;
@@ -51,11 +54,10 @@ pub async fn get(request: &HttpRequest, in_path: Option<&str>, state: &State) ->
     if !condition.holds(Some(mod_revision)) {
         return Err(Problem::condition_failed(Some(mod_revision), revision));
     }
-    let representation = headers::negotiate_representation(request);
     let reply = if headers::is_not_modified(request.headers(), mod_revision, representation) {
         Reply::not_modified()
     } else {
-        record_reply(&key, record, representation, state.admission.hold())?
+        record_reply(&key, record, representation, hold)?
     };
     let reply = match expiry {
         Expiry::Never => reply,
@@ -71,6 +73,32 @@ pub async fn get(request: &HttpRequest, in_path: Option<&str>, state: &State) ->
         .revision(revision))
 }
 
+/// Reads a record, and returns it with the memory for its response.
+pub async fn read_record(
+    view: &Arc<dyn View>,
+    key: &Key,
+    representation: Representation,
+    request: &HttpRequest,
+    state: &State,
+) -> Result<(Option<Record>, MemoryHold), Problem> {
+    let read = async || {
+        state.reads.get(view, key).await.map_err(|error| Problem::from_node(error, request))
+    };
+    let size = |record: &Option<Record>| {
+        record.as_ref().map_or(0, |it| reply_bytes(key, it, representation))
+    };
+    let mut hold = state.admission.hold();
+    let record = hold.read_within(state.options.timeouts.request, read, size).await?;
+    Ok((record, hold))
+}
+
+fn reply_bytes(key: &Key, record: &Record, representation: Representation) -> usize {
+    match representation {
+        Representation::Json => item::max_item_bytes(key, record, false),
+        Representation::Raw => record.value.len(),
+    }
+}
+
 /// Encodes a value or its record, within the byte budget.
 fn record_reply(
     key: &Key,
@@ -78,16 +106,12 @@ fn record_reply(
     representation: Representation,
     mut hold: MemoryHold,
 ) -> HandlerResult {
-    Ok(match representation {
-        Representation::Json => {
-            hold.grow(item::max_item_bytes(key, &record, false))?;
-            Reply::json(&item::record_entry(key, &record, false)).holding(hold)
-        }
-        Representation::Raw => {
-            hold.grow(record.value.len())?;
-            Reply::new(StatusCode::OK, "application/octet-stream", record.value).holding(hold)
-        }
-    })
+    hold.grow(reply_bytes(key, &record, representation))?;
+    let reply = match representation {
+        Representation::Json => Reply::json(&item::record_entry(key, &record, false)),
+        Representation::Raw => Reply::new(StatusCode::OK, "application/octet-stream", record.value),
+    };
+    Ok(reply.holding(hold))
 }
 
 /// Returns the error for a key that has no value at `revision`.

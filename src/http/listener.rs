@@ -4,20 +4,22 @@
 //! API. Here a connection occupies a slot only until it has its permit, and then continues as a task of its own. The
 //! slots thus bound the connections that are accepted beyond the budget.
 
+use std::future::ready;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix_http::{HttpService, TlsAcceptorConfig};
+use actix_http::{HttpService, Protocol};
 use actix_service::{IntoServiceFactory, ServiceFactoryExt, fn_factory, fn_service, map_config};
-use actix_tls::accept::rustls_0_23::TlsStream;
+use actix_tls::accept::rustls_0_23::{Acceptor, TlsStream};
 use actix_web::dev::{AppConfig, Extensions, Server, Service, ServiceFactory};
 use actix_web::rt::net::TcpStream;
 use actix_web::{App, HttpRequest, rt, web};
 use tokio::sync::{Mutex, watch};
 
+use super::protocol::connection::Connection;
 use super::{State, configure, wrong_port};
 use crate::frontend::connections::ConnectionLimit;
 use crate::frontend::tls::{self, ClientTls};
@@ -32,6 +34,9 @@ const LINGER: Duration = Duration::from_secs(5);
 #[doc(hidden)]
 pub const CONNECTIONS_PER_SLOT: usize = 64;
 
+/// A round of reading ends after this many times the size of a connection's buffer.
+const BUFFERS_PER_ROUND: usize = 4;
+
 /// A bound listening socket.
 pub struct Socket {
     pub listener: TcpListener,
@@ -39,17 +44,36 @@ pub struct Socket {
     pub tls: Option<ClientTls>,
 }
 
+/// A TCP stream, with or without TLS.
+trait Transport {
+    fn tcp(&self) -> &TcpStream;
+}
+
+impl Transport for TcpStream {
+    fn tcp(&self) -> &TcpStream {
+        self
+    }
+}
+
+impl Transport for TlsStream<TcpStream> {
+    fn tcp(&self) -> &TcpStream {
+        self.get_ref().0
+    }
+}
+
 /// The address of the socket that accepted a connection.
 struct ListenAddress(SocketAddr);
 
-/// Creates the service for the connections of one socket on one worker. It is a macro because the type of that service
-/// cannot be named.
+/// Creates the service for the connections of one socket on one worker, whose streams have the type `$stream`. It is a macro
+/// because the type of that service cannot be named.
 macro_rules! http_service {
-    ($state:expr, $address:expr, $shutdown:expr, $on_connect:expr) => {{
+    ($stream:ty, $state:expr, $address:expr, $shutdown:expr, $on_connect:expr) => {{
         threads::name(c"http");
         let (metrics, shutdown, on_connect) = ($state.metrics.clone(), $shutdown.clone(), $on_connect);
         let app = App::new().configure(configure($state.clone())).into_factory();
-        HttpService::build()
+        let buffer_bytes = $state.options.memory.buffer_bytes();
+        let service = HttpService::build()
+            .h1_write_buffer_size(buffer_bytes)
             .graceful_shutdown_signal(move || {
                 let shutdown = shutdown.clone();
                 async move { shutdown.notified().await }
@@ -61,13 +85,21 @@ macro_rules! http_service {
             // from one that is still reading, so a disconnected watcher would otherwise hold its permit until the second
             // heartbeat.
             .h1_allow_half_closed(false)
-            .tcp_nodelay(true)
-            .on_connect_ext(move |stream, extensions| {
+            .on_connect_ext(move |connection: &Connection<$stream>, extensions| {
                 extensions.insert(InFlight::new(&metrics.http_connections));
                 extensions.insert(ListenAddress($address));
-                on_connect(stream, extensions);
+                extensions.insert(connection.brake.clone());
+                on_connect(&connection.stream, extensions);
             })
-            .finish(map_config(app.map_err(|error| error.error_response()), |()| AppConfig::default()))
+            .finish(map_config(app.map_err(|error| error.error_response()), |()| AppConfig::default()));
+        let prepare = move |stream: $stream| {
+            // If the connection is already closed, its first read detects that.
+            let _ = stream.tcp().set_nodelay(true);
+            let peer = stream.tcp().peer_addr().ok();
+            let connection = Connection::new(stream, BUFFERS_PER_ROUND * buffer_bytes);
+            ready(Ok((connection, Protocol::Http1, peer)))
+        };
+        fn_service(prepare).and_then(service)
     }};
 }
 
@@ -88,6 +120,9 @@ pub fn server(state: State, sockets: Vec<Socket>, workers: usize) -> io::Result<
         .disable_signals();
     for Socket { listener, tls } in sockets {
         platform::set_stall_timeout(&listener, state.options.stall_timeout)?;
+        platform::limit_unsent_bytes(&listener, state.options.memory.unsent_bytes())?;
+        let costs = state.admission.clients.costs;
+        let cost_bytes = costs.http_connection + if tls.is_some() { costs.tls } else { 0 };
         let (state, limit, address) = (state.clone(), limit.clone(), listener.local_addr()?);
         let shutdown = server.graceful_shutdown_signal();
         let wrong_port = Arc::new(wrong_port::Detector::default());
@@ -96,10 +131,11 @@ pub fn server(state: State, sockets: Vec<Socket>, workers: usize) -> io::Result<
                 let wrong_port = wrong_port.clone();
                 let on_connect =
                     move |stream: &TcpStream, _: &mut Extensions| wrong_port.check(stream);
-                limited(http_service!(state, address, shutdown, on_connect).tcp(), limit.clone())
+                let service = http_service!(TcpStream, state, address, shutdown, on_connect);
+                limited(service, limit.clone(), cost_bytes)
             }),
             Some(tls) => server.listen(address.to_string(), listener, move || {
-                let ClientTls { config, judge: verifier } = tls.clone();
+                let ClientTls { mut config, judge: verifier } = tls.clone();
                 let on_connect =
                     move |stream: &TlsStream<TcpStream>, extensions: &mut Extensions| {
                         let chain = stream.get_ref().1.peer_certificates();
@@ -107,10 +143,16 @@ pub fn server(state: State, sockets: Vec<Socket>, workers: usize) -> io::Result<
                             extensions.insert(certificate);
                         }
                     };
-                let acceptor =
-                    TlsAcceptorConfig::default().handshake_timeout(tls::HANDSHAKE_TIMEOUT);
-                let service = http_service!(state, address, shutdown, on_connect);
-                limited(service.rustls_0_23_with_config(config, acceptor), limit.clone())
+                config.alpn_protocols.insert(0, b"http/1.1".to_vec());
+                let mut acceptor = Acceptor::new(config);
+                acceptor.set_handshake_timeout(tls::HANDSHAKE_TIMEOUT);
+                let service =
+                    http_service!(TlsStream<TcpStream>, state, address, shutdown, on_connect);
+                limited(
+                    acceptor.map_err(drop).and_then(service.map_err(drop)),
+                    limit.clone(),
+                    cost_bytes,
+                )
             }),
         }?;
     }
@@ -125,10 +167,11 @@ pub(super) fn listen_address(request: &HttpRequest) -> SocketAddr {
     }
 }
 
-/// Subjects the services of `factory` to the connection limit.
+/// Subjects the services of `factory` to the connection limit, in which each takes `cost_bytes` of memory.
 fn limited<F>(
     factory: F,
     limit: Arc<ConnectionLimit>,
+    cost_bytes: usize,
 ) -> impl ServiceFactory<TcpStream, Config = ()>
 where
     F: ServiceFactory<TcpStream, Config = ()> + 'static,
@@ -139,6 +182,7 @@ where
             let connections = Rc::new(Connections {
                 service: service.await?,
                 limit,
+                cost_bytes,
                 open: watch::Sender::new(()),
                 shutdown_guard: Mutex::new(()),
             });
@@ -151,6 +195,7 @@ where
 struct Connections<S> {
     service: S,
     limit: Arc<ConnectionLimit>,
+    cost_bytes: usize,
     /// Each open connection holds a receiver.
     open: watch::Sender<()>,
     /// A graceful shutdown waits only for occupied slots. The holder keeps its slot until all connections have ended.
@@ -160,7 +205,7 @@ struct Connections<S> {
 impl<S: Service<TcpStream> + 'static> Connections<S> {
     /// Starts to serve a connection once the limit allows it. Returning frees the slot.
     async fn admit(self: Rc<Self>, stream: TcpStream) -> io::Result<()> {
-        let held = (self.limit.acquire().await, self.open.subscribe());
+        let held = (self.limit.acquire(self.cost_bytes).await, self.open.subscribe());
         let serving = Box::pin(self.service.call(stream));
         rt::spawn(async move {
             // An error affects only this client.

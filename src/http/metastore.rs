@@ -28,6 +28,7 @@ use super::access_control::RequiredPermission;
 use super::admin::cluster;
 use super::error::{Code, HandlerResult, Problem};
 use super::protocol::body::{RequestBody, SizeLimit};
+use super::protocol::headers::Representation;
 use super::protocol::reply::Reply;
 use super::protocol::target;
 use super::route::method_label;
@@ -101,14 +102,12 @@ async fn get(key: Key, request: &HttpRequest, state: &State) -> HandlerResult {
     let read = Read { consistency: Consistency::Linearizable, timeout, forward: true };
     let absence = eventual::check(Claim::Absence, state);
     let (view, _permit) = node::read(read, request, state).await?;
-    let record = state.reads.get(&view.view, &key).await;
-    let record = record.map_err(|error| Problem::from_node(error, request))?;
+    let (record, hold) =
+        kv::read_record(&view.view, &key, Representation::Raw, request, state).await?;
     let Some(record) = record else {
         absence?;
         return Err(Problem::new(Code::KeyNotFound, ""));
     };
-    let mut hold = state.admission.hold();
-    hold.grow(record.value.len())?;
     Ok(Reply::new(StatusCode::OK, "application/octet-stream", record.value).holding(hold))
 }
 

@@ -1,6 +1,7 @@
 //! The parts of an HTTP message: request target, headers, bodies and responses.
 
 pub(crate) mod body;
+pub(crate) mod connection;
 pub(crate) mod cors;
 pub(crate) mod headers;
 pub(crate) mod reply;

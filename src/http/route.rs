@@ -10,6 +10,7 @@
 use std::sync::Arc;
 
 use actix_web::body::{BodySize, MessageBody};
+use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderValue};
 use actix_web::http::{ConnectionType, Method};
 use actix_web::{HttpRequest, HttpResponse, web};
@@ -168,6 +169,10 @@ pub async fn serve(
     if certificate
         .is_some_and(|certificate| !certificate.is_valid_for(state.options.keep_alive, state))
     {
+        response.head_mut().set_connection_type(ConnectionType::Close);
+    }
+    // A watcher that was refused must not keep the memory that is left for new connections.
+    if route == "watch" && response.status() == StatusCode::TOO_MANY_REQUESTS {
         response.head_mut().set_connection_type(ConnectionType::Close);
     }
     if let Some(allowed_origin) = allowed_origin {

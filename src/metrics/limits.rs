@@ -48,6 +48,8 @@ limits! {
         "New clients wait. Raise the open file limit (LimitNOFILE= in systemd, ulimit -Hn), or close idle connections."),
     MonitoringConnections("monitoring_connections", "connections to --listen-metrics-urls",
         "Probes wait. Find the client that keeps its connections open."),
+    ClientMemory("client_memory", "memory for connections, streams and watches",
+        "New clients wait, and new watches are refused. Give the node more memory, or spread the clients over the members."),
     PeerConnections("peer_connections", "connections to the peer port",
         "Only members should connect to that port."),
     Streams("streams", "streams of one gRPC connection",
@@ -69,7 +71,8 @@ limits! {
     Rate("rate", "requests of a user per second", "Slow the client down, or raise the rate of its user."),
     PinnedScans("pinned_scans", "revisions kept for paginated scans (limits.max_pinned_scans)",
         "If scans fail with `revision_trimmed`, raise `limits.max_pinned_scans`."),
-    BodyBytes("body_bytes", "memory for requests and responses", "Send fewer large requests at once."),
+    BodyBytes("body_bytes", "memory for requests, responses and events",
+        "Large ones wait. Send fewer at once, or give the node more memory."),
     RequestSize("request_size", "the size of a request",
         "Raise `limits.max_value_bytes` or `limits.max_txn_bytes` (`--max-request-bytes` in etcd mode)."),
     KeySize("key_size", "the length of a key", "Use keys of up to 4,096 bytes."),
@@ -86,8 +89,13 @@ limits! {
 impl Limit {
     /// Returns whether the limit shuts out every new client until others leave, so that a retry does not help.
     fn is_blocking(self) -> bool {
-        use Limit::{Connections, Leases, MonitoringConnections, OpenFiles, Watchers};
-        matches!(self, Connections | OpenFiles | MonitoringConnections | Watchers | Leases)
+        use Limit::{
+            ClientMemory, Connections, Leases, MonitoringConnections, OpenFiles, Watchers,
+        };
+        matches!(
+            self,
+            ClientMemory | Connections | OpenFiles | MonitoringConnections | Watchers | Leases
+        )
     }
 }
 
@@ -131,6 +139,11 @@ impl Metrics {
         if self.limit_events.record(limit, now) {
             log::warn!(target: "conuredb::limits", "reached the limit on {limit}. {}", limit.remedy());
         }
+    }
+
+    /// Returns whether a limit was reached at or after `since`.
+    pub(crate) fn has_reached_since(&self, limit: Limit, since: Instant) -> bool {
+        self.limit_events.0.lock().get(&limit).is_some_and(|last| last.at >= since)
     }
 
     /// Returns the limits that were reached recently.

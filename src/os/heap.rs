@@ -28,6 +28,7 @@ const PURGE_DELAY_OPTION: c_int = 15;
 
 unsafe extern "C" {
     fn mi_option_set_default(option: c_int, value: c_long);
+    safe fn mi_collect(force: bool);
     fn mi_arena_area(arena: c_int, size: *mut usize) -> *mut c_void;
     fn mi_reserve_os_memory_ex(
         size: usize,
@@ -44,6 +45,12 @@ pub fn keep_freed_memory() {
     // SAFETY: the function validates the option and stores a number that affects when memory is released, not which
     // memory.
     unsafe { mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY_MS) }
+}
+
+/// Returns the memory that this thread has freed to the system. The allocator does that only while a thread is busy.
+#[doc(hidden)]
+pub fn release_freed_memory() {
+    mi_collect(true);
 }
 
 /// The size and alignment of the segment that the allocator gives each thread. The first 32 segments are contiguous in

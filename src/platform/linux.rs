@@ -46,6 +46,12 @@ pub(crate) fn set_stall_timeout(listener: &TcpListener, timeout: Duration) -> io
     SockRef::from(listener).set_tcp_user_timeout(Some(timeout))
 }
 
+/// Makes writes to the connections of a listener wait while `max_bytes` are unsent. Otherwise a client that reads nothing ties up
+/// megabytes of the kernel's memory.
+pub(crate) fn limit_unsent_bytes(listener: &TcpListener, max_bytes: u32) -> io::Result<()> {
+    SockRef::from(listener).set_tcp_notsent_lowat(max_bytes)
+}
+
 /// Fails if a listener on `address` would share its port with another. On Linux, `bind` itself refuses that.
 pub(crate) fn refuse_shared_port(_address: std::net::SocketAddr) -> io::Result<()> {
     Ok(())

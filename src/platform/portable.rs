@@ -39,6 +39,11 @@ pub(crate) fn set_stall_timeout(_listener: &TcpListener, _timeout: Duration) -> 
     Ok(())
 }
 
+/// Leaves the size of the send buffers to the system.
+pub(crate) fn limit_unsent_bytes(_listener: &TcpListener, _max_bytes: u32) -> io::Result<()> {
+    Ok(())
+}
+
 /// With `SO_REUSEADDR`, macOS lets a wildcard and a loopback listener share a port, and the latter gets all local clients.
 pub(crate) fn refuse_shared_port(mut address: net::SocketAddr) -> io::Result<()> {
     if address.ip().is_unspecified() {

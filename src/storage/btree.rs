@@ -205,6 +205,7 @@ fn put_at(
         }
         Body::Kept(KeptBody { page, .. }) => {
             debug_assert!(len > MAX_INLINE_VALUE_BYTES);
+            draft.note_page_of_tree(page);
             kept_remainder = draft.kept_remainders.remove(&page).unwrap_or_default();
             Payload::Overflow { head, len_bytes: len as u32, page, remainder: &kept_remainder }
         }

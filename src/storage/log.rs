@@ -120,7 +120,8 @@ impl Lsn {
 pub struct LogOptions {
     /// Length of new segment files, except one created for an oversized record. Existing segments keep their length.
     pub segment_bytes: u64,
-    /// Memory budget for recent entries. Entries that are not yet durable are cached regardless.
+    /// Memory budget for recent entries. Entries that are not yet durable are cached regardless, and the last three may take
+    /// this much each.
     pub cache_bytes: usize,
     /// Maximum payload size of an entry.
     pub max_payload_bytes: usize,
@@ -138,7 +139,7 @@ impl Default for LogOptions {
             // fits into memory while it is recovered.
             segment_bytes: 16 << 20,
             // Replication and the state machine read entries from the last few milliseconds.
-            cache_bytes: 16 << 20,
+            cache_bytes: 4 << 20,
             // An entry with a value of 8 MiB, its key and the encoding overhead.
             max_payload_bytes: 9 << 20,
             max_staged_bytes: 256 << 20,

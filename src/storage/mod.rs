@@ -111,6 +111,8 @@ pub mod versions;
 pub use btree::node::MAX_TREE_KEY_BYTES;
 pub use pages::cache::KEPT_CACHE_BYTES;
 #[doc(hidden)]
+pub use pages::large_reads::without_large_values;
+#[doc(hidden)]
 pub use pages::nonblocking::without_blocking;
 pub use pages::page::TxnId;
 pub use pages::pager::StoredValue;

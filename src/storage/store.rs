@@ -14,8 +14,8 @@
 //! finish_checkpoint (writer)      the root is durable; releases the previous one
 //! ```
 //!
-//! A dirty page that was replaced before any checkpoint wrote it stays in memory for as long as a snapshot can see it.
-//! This costs at most the pages that were dirty when the snapshot was taken.
+//! Two exceptions keep the memory bounded. A very large transaction writes its own pages (`pages::spill`), and a checkpoint
+//! also writes the dirty pages that only snapshots can see, if there are many (`pinned_pages`).
 //!
 //! Nothing here prevents two processes from opening the same file. The owner of the data directory locks it.
 
@@ -24,7 +24,9 @@ pub mod compact;
 #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
 mod costs;
 pub mod cursor;
+mod history_pages;
 pub(crate) mod open;
+mod pinned_pages;
 pub(crate) mod root;
 pub mod snapshot;
 mod tree_sizes;
@@ -51,6 +53,8 @@ use crate::storage::pages::page::{MAX_PAGES, PAGE_BYTES, Page, PageKind, PageRef
 use crate::storage::pages::pager::Pager;
 use crate::storage::store::checkpoint::{Checkpoint, CheckpointDone};
 use crate::storage::store::compact::{Compaction, CompactionTrigger};
+use crate::storage::store::history_pages::HistoryPages;
+use crate::storage::store::pinned_pages::PinnedPages;
 use crate::storage::store::root::{FIRST_FORMAT, Root};
 use crate::storage::store::snapshot::{Reader, Snapshot};
 use crate::storage::store::tree_sizes::TreeSizes;
@@ -89,7 +93,7 @@ pub struct StoreStats {
     pub free_bytes: u64,
     /// Bytes by which the next checkpoint will extend the file.
     pub growth_bytes: u64,
-    /// Live pages that are not yet written, plus those of a checkpoint in flight.
+    /// The pages that the next checkpoint will make durable, plus those of a checkpoint in flight.
     pub dirty_bytes: u64,
     /// Memory used by cached pages, including dirty ones.
     pub cached_bytes: u64,
@@ -108,6 +112,10 @@ pub struct Store {
     pub(super) draft: Draft,
     /// The committed root's pages that are not on disk, except those of a checkpoint in flight.
     pub(super) dirty: DirtySet,
+    pinned_pages: PinnedPages,
+    history_pages: HistoryPages,
+    /// The pages that commits have spilled since the last checkpoint began. They are not durable until the next.
+    spilled_bytes: u64,
     /// The current meta page. Its root has a hold in the free map.
     pub(super) durable: Meta,
     /// The checkpoint that has begun but not finished. Its root has a hold in the free map.
@@ -126,6 +134,10 @@ pub struct PendingCheckpoint {
     meta: Meta,
     pub(super) pages: Arc<DirtyPages>,
     bytes: u64,
+    /// The older roots that have some of the pages. They must not be released while those are being written.
+    _pinned_roots: Vec<Arc<Root>>,
+    /// The pages to evict when it has finished.
+    history_pages: Vec<PageRef>,
 }
 
 impl Store {
@@ -145,6 +157,9 @@ impl Store {
             pager,
             superseded: Vec::new(),
             dirty: DirtySet::default(),
+            pinned_pages: PinnedPages::default(),
+            history_pages: HistoryPages::default(),
+            spilled_bytes: 0,
             durable: meta,
             in_flight: None,
             has_fatal_error: false,
@@ -182,7 +197,7 @@ impl Store {
         let bytes = |pages: u64| pages * PAGE_BYTES as u64;
         let freemap = &self.draft.freemap;
         let (held, free) = (freemap.held_pages(), freemap.free_pages());
-        let allocated = self.in_flight.as_ref().map_or(&self.durable, |pending| &pending.meta).end;
+        let allocated = self.newest_checkpoint().end;
         StoreStats {
             txn: self.root().txn,
             durable_txn: self.durable.root.txn,
@@ -200,7 +215,8 @@ impl Store {
 
     /// See [`StoreStats::dirty_bytes`].
     pub fn dirty_bytes(&self) -> u64 {
-        self.dirty.bytes() + self.in_flight.as_ref().map_or(0, |pending| pending.bytes)
+        let in_flight_bytes = self.in_flight.as_ref().map_or(0, |pending| pending.bytes);
+        self.dirty.bytes() + self.spilled_bytes + self.pinned_pages.due_bytes() + in_flight_bytes
     }
 
     /// Adds totals to a few of the branch cells that an older format wrote, in one commit. Returns whether there were any.
@@ -229,6 +245,11 @@ impl Store {
         **self.committed.load()
     }
 
+    /// Returns the meta page of the checkpoint in flight, or else the durable one.
+    fn newest_checkpoint(&self) -> &Meta {
+        self.in_flight.as_ref().map_or(&self.durable, |pending| &pending.meta)
+    }
+
     pub(super) fn freemap(&self) -> &Freemap {
         &self.draft.freemap
     }
@@ -236,6 +257,7 @@ impl Store {
     /// Makes the draft the newest committed root.
     pub(super) fn publish(&mut self, root: Root) -> TxnId {
         let txn = self.draft.txn();
+        self.spilled_bytes += self.draft.spilled_bytes();
         let dirty = &mut self.dirty;
         // Publish the pages before the root, so that a reader that sees the root finds them.
         let retired = self.draft.publish(|page, frame| dirty.insert(page, frame));
@@ -251,13 +273,18 @@ impl Store {
             self.dirty.remove(page, self.draft.cache.frame(page));
         }
         let keeps_replaced = self.keeps_replaced_pages();
+        let checkpointed = self.newest_checkpoint().root.txn;
         for &page in &retired {
             if self.draft.freemap.retire(page, txn) {
                 self.draft.cache.remove(page);
+            } else if page.birth > checkpointed {
+                self.pinned_pages.add(page);
             } else if !keeps_replaced {
                 self.draft.cache.evict_if_clean(page);
             }
         }
+        self.pinned_pages.count_if_grown(self.pager.cache());
+        self.history_pages.extend(self.draft.history_pages.drain(..), self.pager.cache());
         self.draft.reuse_retired_buffer(retired);
         self.compaction_trigger.record_live_pages(self.freemap().live_pages());
         self.draft.cache.release_retired(&pin());
@@ -319,13 +346,32 @@ impl Store {
         let (end, map_root) = (serialized.end, self.freemap().root());
         let meta = Meta { sequence, end, map: map_root, root };
         self.draft.freemap.hold(root.txn);
-        let bytes = self.dirty.bytes();
-        let pages = Arc::new(self.dirty.take());
-        self.in_flight = Some(PendingCheckpoint { meta, pages: Arc::clone(&pages), bytes });
+        let pages = self.take_dirty_pages(meta);
+        pager.writes.lock().has_spilled = false;
         let commits = root.txn - self.durable.root.txn;
         let may_fill_gaps = !self.is_space_low && !self.compaction_trigger.has_hole;
         let free = may_fill_gaps.then(|| self.freemap().free_set());
         Ok(Some(Checkpoint { pager, meta, pages, map, commits, free }))
+    }
+
+    /// Moves the dirty pages to a new checkpoint in flight, and returns them.
+    fn take_dirty_pages(&mut self, meta: Meta) -> Arc<DirtyPages> {
+        let pinned = self.pinned_pages.take_due(self.pager.cache());
+        let _pinned_roots = if pinned.is_empty() { Vec::new() } else { self.superseded.clone() };
+        for page in pinned {
+            self.dirty.insert(page, self.draft.cache.frame(page));
+        }
+        let bytes = self.dirty.bytes() + std::mem::take(&mut self.spilled_bytes);
+        let pages = Arc::new(self.dirty.take());
+        let history_pages = self.history_pages.take();
+        self.in_flight = Some(PendingCheckpoint {
+            meta,
+            pages: Arc::clone(&pages),
+            bytes,
+            _pinned_roots,
+            history_pages,
+        });
+        pages
     }
 
     /// Loads the last group of the free map. Without it the free tail appears shorter than it is.
@@ -361,6 +407,12 @@ impl Store {
                         self.draft.cache.evict_if_clean(page);
                     }
                 }
+                history_pages::evict(
+                    pending.history_pages,
+                    self.pager.cache(),
+                    &mut self.draft.cache,
+                );
+                self.draft.cache.release_retired(&pin());
                 let previous = std::mem::replace(&mut self.durable, pending.meta);
                 let free_before = self.draft.freemap.free_pages();
                 self.draft.release(previous.root.txn);
@@ -385,9 +437,10 @@ impl Store {
             }
             Err(error) => {
                 for page in pending.pages.iter() {
-                    // Return the unwritten pages to the dirty set. Skip pages that commits have replaced meanwhile,
-                    // and pages already written, which the next checkpoint's sync makes durable.
-                    if self.freemap().is_live(page) && self.pager.cache().is_dirty(page) {
+                    // Skip the pages that were already written, which the next checkpoint's sync makes durable.
+                    if !self.freemap().is_live(page) {
+                        self.pinned_pages.add(page);
+                    } else if self.pager.cache().is_dirty(page) {
                         self.dirty.insert(page, self.draft.cache.frame(page));
                     }
                 }

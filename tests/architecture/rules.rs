@@ -23,6 +23,7 @@ pub const BASE_LAYER: &[&str] = &[
     "health_code",
     "knobs",
     "logs",
+    "memory",
     "planted_bugs",
     "platform",
     "progress",
@@ -123,8 +124,9 @@ const CONFINED_CRATES: &[ConfinedCrate] = &[
         prefix: "tokio",
         modules: &[
             "actors", "frontend", "http", "etcd", "client", "shell", "os", "bin", "progress",
+            "memory",
         ],
-        reason: "storage and the base layer are synchronous, apart from the timeouts of `progress`",
+        reason: "storage and the base layer are synchronous, apart from the timeouts of `progress` and the waits of `memory`",
     },
     ConfinedCrate {
         prefix: "reqwest",

@@ -78,15 +78,16 @@ async fn responses_beyond_the_budget_wait_and_are_served() {
 #[actix_web::test]
 async fn small_response_overtakes_waiting_large_ones() {
     let (_server, address, metrics) = small_server(64 * MIB);
-    // This client grants too little flow-control window to receive its first response, so its other requests wait for
-    // the memory that this response holds.
+    // This client grants too little flow-control window to receive its first responses, so its other requests wait for
+    // the memory that these hold.
     let mut stalled = Connection::connect(&address).await;
-    for _ in 0..4 {
+    for _ in 0..40 {
         let stream = stalled.open("/etcdserverpb.KV/Range").await;
         stalled.send(stream, &grpc_frame(&list(64).encode_to_vec()), true).await;
     }
-    let is_held = async || (metrics.http_body_bytes.get() >= 4 * MIB as i64).then_some(());
-    until("the first response", DEFAULT_TIMEOUT, is_held).await.unwrap();
+    let is_held =
+        async || metrics.encode().unwrap().contains(r#"limit="body_bytes"}"#).then_some(());
+    until("a response to wait", DEFAULT_TIMEOUT, is_held).await.unwrap();
     let mut client = Client::connect(&address).await;
     client.put(PutRequest { value: vec![0; MIB].into(), ..put("large", "") }).await;
     client.put(put("small", "v")).await;

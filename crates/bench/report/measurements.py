@@ -68,7 +68,7 @@ MEASUREMENTS = {
     "cold/linearizable get, 64 clients": f"{COLD} --op get",
     "memory/200,000 puts to 20,000 keys": f"{MEMORY} --clients 256 --keys 20000 --ops 200000",
     "memory/a million puts to a million keys": f"{MEMORY} --op txn --clients 16 --keys 1000000 --ops 10000",
-    "kubernetes/update, 64 clients": "conure-bench kubernetes --json --vs etcd --objects 20000 --seconds 3",
+    "kubernetes/update, 64 clients": "conure-bench kubernetes --json --vs etcd --objects 20000 --updates 15000",
     "counter/one key, 64 clients": f"{CLUSTER} --vs etcd --keys 20000 --rounds 5 --op add",
     "neighbors": "conure-bench neighbors --json --vs etcd --rounds 1",
     "cloud": "conure-bench cloud --json --vs etcd --dir /dev/shm",

@@ -137,6 +137,8 @@ struct Lane {
     cost_in_flight: Duration,
     forwarding_cost_in_flight: Duration,
     windowed_bytes_in_flight: u64,
+    /// The limit that the node's memory sets on those bytes.
+    max_bytes: Option<u64>,
     /// The part of those bytes that the leader has confirmed, and that wait in its queue and not in the connection.
     bytes_at_leader: u64,
     window: Window,
@@ -158,6 +160,12 @@ impl WriteQueue {
     pub fn new(reader: KvReader, random: &dyn Random) -> WriteQueue {
         let withdrawals = Withdrawals::starting_at(random.next_u64());
         WriteQueue { reader: Some(reader), withdrawals, ..WriteQueue::default() }
+    }
+
+    /// Makes further writes wait while `max_bytes` are in flight.
+    pub fn limited_to(self, max_bytes: usize) -> WriteQueue {
+        self.lane(false).max_bytes = Some(max_bytes as u64);
+        self
     }
 
     /// Waits for the permit of a write that must be done by `deadline`. `capacity` is `None` for a forwarded write. Dropping the
@@ -351,8 +359,12 @@ impl Lane {
             Limit::Cost(max) => self.cost_in_flight < max,
             Limit::ForwardingCost(max) => self.forwarding_cost_in_flight < max,
         };
+        let has_room_for_bytes = || {
+            self.max_bytes.is_none_or(|max_bytes| self.windowed_bytes_in_flight < max_bytes)
+                && self.window.has_room_after(self.transit_bytes())
+        };
         is_below_limit
-            && (load.windowed_bytes == 0 || self.window.has_room_after(self.transit_bytes()))
+            && (load.windowed_bytes == 0 || has_room_for_bytes())
             && !(self.is_paused && load.cost >= MIN_PAUSED_COST)
             && load.max_own_writes.is_none_or(|max_writes| self.own_in_flight < max_writes)
     }

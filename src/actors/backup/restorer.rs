@@ -28,7 +28,6 @@ use crate::storage::disk::Disk;
 use crate::storage::store::StoreOptions;
 use crate::types::ClusterId;
 
-const SCRATCH: StoreOptions = StoreOptions { cache_bytes: 64 << 20 };
 /// The time for which a request waits until the location has its target.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3);
 /// A plan that takes longer continues after the response has begun, because clients leave a silent server.
@@ -47,6 +46,7 @@ pub(crate) struct Restorer {
     raft: Addr<RaftActor>,
     /// There is one scratch store at a time.
     scratch: Arc<Semaphore>,
+    scratch_options: StoreOptions,
 }
 
 impl Actor for Restorer {
@@ -86,7 +86,10 @@ impl Restorer {
         disk: Arc<dyn Disk>,
         raft: Addr<RaftActor>,
     ) -> Restorer {
-        Restorer { context, archive, disk, raft, scratch: Arc::new(Semaphore::new(1)) }
+        let scratch = Arc::new(Semaphore::new(1));
+        let scratch_options =
+            StoreOptions { cache_bytes: context.node().memory.transfer_buffer_bytes() };
+        Restorer { context, archive, disk, raft, scratch, scratch_options }
     }
 
     /// Plans the restore of this cluster's own past, once the location has caught up with it.
@@ -163,7 +166,7 @@ impl Restorer {
         let state = tokio::select! {
             biased;
             () = self.until_disk_fills() => return Err(ArchiveError::Refused("the disk has no room for a copy".into())),
-            rebuilt = plan.run(&self.archive, &self.disk, &SCRATCH, &|_, _| {}) => rebuilt?.replay.state(),
+            rebuilt = plan.run(&self.archive, &self.disk, &self.scratch_options, &|_, _| {}) => rebuilt?.replay.state(),
         };
         match state.replica()? {
             Some(replica) => Ok(replica.standing.vector.join(&replica.before.unwrap_or_default())),
@@ -214,7 +217,7 @@ impl Restorer {
     ) -> Result<Arc<dyn View>, ArchiveError> {
         let _permit = self.scratch.acquire().await;
         let report = |done, total| progress.send_modify(|bytes| *bytes = (done, total));
-        let rebuilt = plan.run(&self.archive, &self.disk, &SCRATCH, &report).await?;
+        let rebuilt = plan.run(&self.archive, &self.disk, &self.scratch_options, &report).await?;
         rebuilt.check_unattended()?;
         let state = rebuilt.replay.state();
         Ok(ClockOffset::of(&state)?.view(Arc::new(PinnedView(state))))
@@ -235,7 +238,7 @@ impl Restorer {
         };
         let rebuilt = catalog
             .plan(Target::Newest, None)?
-            .run(&self.archive, &self.disk, &SCRATCH, &report)
+            .run(&self.archive, &self.disk, &self.scratch_options, &report)
             .await?;
         rebuilt.check_unattended()?;
         let Rebuilt { replay, cluster_id, .. } = rebuilt;

@@ -7,7 +7,7 @@ use crate::eventual::Stamp;
 pub use crate::storage::bolt::KeyValue;
 pub use crate::storage::kv::{ChangeId, ChangeKind, Version};
 pub(crate) use crate::storage::kv::{Measurement, Usage};
-pub(crate) use crate::storage::without_blocking;
+pub(crate) use crate::storage::{without_blocking, without_large_values};
 use crate::types::{
     Key, KeyRange, Lease, LeaseId, Operation, Outcome, Record, RequestId, Revision,
 };
@@ -28,6 +28,16 @@ pub trait View: Send + Sync {
     /// Returns the records of a range in key order, descending if `reverse`. With `keys_only`, the values are empty and
     /// large values are not read from disk.
     fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Scan<'_>;
+
+    /// Works like [`View::scan`] with `keys_only`, and also returns the length of each value.
+    #[doc(hidden)]
+    fn scan_lengths(&self, range: &KeyRange, reverse: bool) -> LengthScan<'_> {
+        let measure = |(key, mut record): (Key, Record)| {
+            let value_bytes = std::mem::take(&mut record.value).len();
+            (key, record, value_bytes)
+        };
+        Box::new(self.scan(range, reverse, false).map(move |entry| entry.map(measure)))
+    }
 
     /// Counts the keys of a range in ascending order, up to `max_keys`. If it stops at that limit, it also returns the last
     /// key that it counted. This is API of release 0.4; the server uses `measure`.
@@ -123,6 +133,10 @@ pub type LeaseKeys = Box<dyn Iterator<Item = Result<Key, RequestError>>>;
 
 /// The iterator of [`View::scan`]. It stops after the first error.
 pub type Scan<'a> = Box<dyn Iterator<Item = Result<(Key, Record), RequestError>> + 'a>;
+
+/// The iterator of [`View::scan_lengths`]. It stops after the first error.
+#[doc(hidden)]
+pub type LengthScan<'a> = Box<dyn Iterator<Item = Result<(Key, Record, usize), RequestError>> + 'a>;
 
 /// The iterator of [`View::history`]. It stops after the first error.
 pub trait History: Iterator<Item = Result<Version, RequestError>> {

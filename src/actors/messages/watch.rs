@@ -69,7 +69,7 @@ pub struct Event {
     /// The previous record, if a watcher requested it.
     pub previous: Option<Record>,
     /// The event's share of the memory budget for watchers.
-    _share: Option<Share>,
+    share: Option<Share>,
     plain: OnceLock<Bytes>,
     with_previous: OnceLock<Bytes>,
 }
@@ -83,12 +83,12 @@ impl Event {
         previous: Option<Record>,
     ) -> Event {
         let (plain, with_previous) = (OnceLock::new(), OnceLock::new());
-        Event { revision, kind, key, record, previous, _share: None, plain, with_previous }
+        Event { revision, kind, key, record, previous, share: None, plain, with_previous }
     }
 
     /// Attaches `share`, which is released when the event is dropped.
     pub(in crate::actors) fn with_share(self, share: Share) -> Event {
-        Event { _share: Some(share), ..self }
+        Event { share: Some(share), ..self }
     }
 
     /// Returns the event's size in memory, excluding the encodings cached by `wire`.
@@ -116,10 +116,12 @@ pub struct Batch {
     pub through: Revision,
     /// Whether the watchers requested previous records.
     pub with_previous: bool,
-    /// Whether the batch was read for a single watcher, outside the node's shared memory budget.
+    /// Whether the batch was read for a single watcher.
     pub is_own: bool,
     len_bytes: usize,
-    wire: OnceLock<Vec<Bytes>>,
+    /// The share of the memory budget for events that have none of their own.
+    share: Option<Share>,
+    wire: OnceLock<(Vec<Bytes>, Option<Share>)>,
 }
 
 impl Batch {
@@ -130,7 +132,32 @@ impl Batch {
         is_own: bool,
     ) -> Batch {
         let len_bytes = events.iter().map(|event| event.len_bytes()).sum();
-        Batch { events, through, with_previous, is_own, len_bytes, wire: OnceLock::new() }
+        Batch {
+            events,
+            through,
+            with_previous,
+            is_own,
+            len_bytes,
+            share: None,
+            wire: OnceLock::new(),
+        }
+    }
+
+    /// Attaches `share`, which is released when the batch is dropped.
+    pub(in crate::actors) fn with_share(self, share: Share) -> Batch {
+        Batch { share: Some(share), ..self }
+    }
+
+    /// Returns a batch without the first `count` events.
+    pub(crate) fn without_first(&self, count: usize, through: Revision) -> Batch {
+        let rest =
+            Batch::new(self.events[count..].to_vec(), through, self.with_previous, self.is_own);
+        Batch { share: self.share.as_ref().map(|share| share.another(rest.len_bytes)), ..rest }
+    }
+
+    /// Returns whether the batch counts in the memory budget for watchers.
+    pub(crate) fn is_counted(&self) -> bool {
+        !self.is_own || self.share.is_some()
     }
 
     /// Returns the sum of [`Event::len_bytes`] over its events.
@@ -140,6 +167,12 @@ impl Batch {
 
     /// Returns the encoded batch. `encode` runs only once.
     pub fn wire(&self, encode: impl FnOnce(&Batch) -> Vec<Bytes>) -> &[Bytes] {
-        self.wire.get_or_init(|| encode(self))
+        let encode_counted = || {
+            let parts = encode(self);
+            let share = self.share.as_ref().or_else(|| self.events.first()?.share.as_ref());
+            let share = share.map(|share| share.another(parts.iter().map(Bytes::len).sum()));
+            (parts, share)
+        };
+        &self.wire.get_or_init(encode_counted).0
     }
 }

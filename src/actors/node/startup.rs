@@ -45,6 +45,7 @@ use crate::actors::storage::{
     BackgroundReader, CheckpointActor, LocalLog, Published, Replayed, StorageActor, StoreStatus,
 };
 use crate::actors::watch::WatchActor;
+use crate::memory::MemoryPlan;
 use crate::storage::identity::Identity;
 use crate::storage::kv::{Kv, KvReader};
 use crate::storage::log::{Log, LogWriter};
@@ -61,7 +62,8 @@ impl Node {
         env: Environment,
         start: &StartOptions,
     ) -> Result<Node, NodeError> {
-        let protection = start.protection.clone();
+        let (protection, memory) = (start.protection.clone(), start.memory);
+        env.metrics.memory.show(&memory);
         if let Some(id) = protection.keys.current_id() {
             log::info!("data files and backups are encrypted with key {id}");
         }
@@ -83,7 +85,7 @@ impl Node {
         let checkpoints = startup.start_checkpoint_writer();
         let (storage, subscriptions) =
             startup.start_storage(kv, log.clone(), checkpoints.clone(), store_status.clone());
-        let watch = startup.start_watch(&subscriptions);
+        let watch = startup.start_watch(&subscriptions, memory);
         let access = subscriptions.access.clone();
         let parts = Arc::new(NodeParts {
             disks: Disks::new(
@@ -93,7 +95,11 @@ impl Node {
                 store_status,
             ),
             backup: Backup::new(&protection.keys, protection.backup.as_ref(), &*startup.env.random),
-            write_queue: Arc::new(WriteQueue::new(startup.reader.clone(), &*startup.env.random)),
+            write_queue: Arc::new(
+                WriteQueue::new(startup.reader.clone(), &*startup.env.random)
+                    .limited_to(memory.write_bytes()),
+            ),
+            memory,
             root_password: start
                 .root_password_hash
                 .clone()
@@ -276,11 +282,15 @@ impl Startup {
         (storage, subscriptions)
     }
 
-    fn start_watch(&mut self, subscriptions: &Subscriptions) -> Addr<WatchActor> {
+    fn start_watch(
+        &mut self,
+        subscriptions: &Subscriptions,
+        memory: MemoryPlan,
+    ) -> Addr<WatchActor> {
         let (reader, applied) = (self.reader.clone(), subscriptions.applied.clone());
         let metrics = self.env.metrics.clone();
         start_actor(&self.options.threads, &mut self.arbiters, c"watch", move || {
-            WatchActor::new(reader, applied, metrics)
+            WatchActor::new(reader, applied, metrics).with_memory(&memory)
         })
     }
 
@@ -381,6 +391,7 @@ impl Startup {
         context: &Arc<Context>,
         Actors { raft, membership, .. }: &Actors,
     ) {
+        let max_request_bytes = context.node().memory.peer_request_bytes();
         let service = PeerService {
             context: context.clone(),
             invitation: raft.clone().recipient(),
@@ -411,6 +422,6 @@ impl Startup {
             astray: Arc::new(move |caller| membership.do_send(ForeignPeer { caller })),
             metrics: self.env.metrics.clone(),
         };
-        self.spawner.spawn(server.run_reporting(listener, slow_requests));
+        self.spawner.spawn(server.run_reporting(listener, slow_requests, max_request_bytes));
     }
 }

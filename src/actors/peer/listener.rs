@@ -53,7 +53,8 @@ pub const MAX_HANDSHAKES: usize = 64;
 /// default, so that they wait in the leader's fair queue, and not in the connection.
 pub const MAX_IN_FLIGHT: usize = 4096;
 
-/// The maximum payload bytes in progress per connection. A single larger request is served alone.
+/// The maximum payload bytes in progress per connection, or fewer on a node with little memory. A single larger request is served
+/// alone.
 pub const MAX_IN_FLIGHT_BYTES: usize = 64 * 1024 * 1024;
 
 /// The idle time after which a caller is presumed to have vanished, as after a power failure. It is well above the time
@@ -102,22 +103,30 @@ struct Shared {
     permits: Semaphore,
     refusals: Refusals,
     slow_requests: Progress,
+    max_request_bytes: usize,
 }
 
 impl PeerServer {
     /// Accepts connections until the node closes.
     pub async fn run(self, listener: Box<dyn Listener>) {
-        self.run_reporting(listener, Progress::default()).await;
+        self.run_reporting(listener, Progress::default(), MAX_IN_FLIGHT_BYTES).await;
     }
 
-    /// Like `run`, and notes in `slow_requests` when more of a request has arrived that takes a while.
+    /// Like `run`, and notes in `slow_requests` when more of a request has arrived that takes a while. Each connection may
+    /// have `max_request_bytes` in progress.
     pub(crate) async fn run_reporting(
         self,
         mut listener: Box<dyn Listener>,
         slow_requests: Progress,
+        max_request_bytes: usize,
     ) {
         let permits = Semaphore::new(MAX_CONNECTIONS);
-        let shared = Arc::new(Shared { permits, refusals: Refusals::default(), slow_requests });
+        let shared = Arc::new(Shared {
+            permits,
+            refusals: Refusals::default(),
+            slow_requests,
+            max_request_bytes,
+        });
         // Handshakes in progress, oldest first. Dropping a sender aborts its handshake.
         let mut handshakes: VecDeque<oneshot::Sender<()>> = VecDeque::new();
         let mut is_full = false;
@@ -227,7 +236,7 @@ impl PeerServer {
             biased;
             () = renewal_grace_expired => Err(FrameError::Closed),
             () = reset, if purpose != Purpose::Introduction => Err(FrameError::Closed),
-            result = self.serve_requests(stream, Caller { info, purpose, version }, &shared.slow_requests) => result,
+            result = self.serve_requests(stream, Caller { info, purpose, version }, &shared) => result,
         };
         if purpose != Purpose::Introduction {
             (self.parted)(node_id);
@@ -248,7 +257,7 @@ impl PeerServer {
         &self,
         stream: Box<dyn Stream>,
         Caller { info, purpose, version }: Caller,
-        slow_requests: &Progress,
+        Shared { slow_requests, max_request_bytes, .. }: &Shared,
     ) -> Result<(), FrameError> {
         let progress = Progress::default();
         let (reader, mut writer) = tokio::io::split(TrackedStream::new(stream, progress.clone()));
@@ -285,7 +294,7 @@ impl PeerServer {
         };
         let read = async {
             let permits = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
-            let bytes = Arc::new(Semaphore::new(MAX_IN_FLIGHT_BYTES));
+            let bytes = Arc::new(Semaphore::new(*max_request_bytes));
             let mut idle_timeout =
                 if purpose == Purpose::Introduction { FIRST_REQUEST_TIMEOUT } else { IDLE_TIMEOUT };
             loop {
@@ -295,7 +304,7 @@ impl PeerServer {
                     .await
                     .map_err(|_| FrameError::Closed)??;
                 idle_timeout = IDLE_TIMEOUT;
-                let permit_bytes = frame_header.len_bytes.min(MAX_IN_FLIGHT_BYTES) as u32;
+                let permit_bytes = frame_header.len_bytes.min(*max_request_bytes) as u32;
                 // Neither semaphore is ever closed.
                 let permit =
                     permits.clone().acquire_owned().await.map_err(|_| FrameError::Closed)?;

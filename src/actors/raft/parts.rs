@@ -27,6 +27,7 @@ use crate::actors::admission::WriteQueue;
 use crate::actors::fatal_cause::FatalCause;
 use crate::actors::messages::relay::HandlerSlot;
 use crate::actors::peer::handshake::PeerInfo;
+use crate::memory::MemoryPlan;
 use crate::sync::Mutex;
 
 /// The period over which elections are counted, and the most that are.
@@ -45,6 +46,7 @@ pub(crate) struct NodeParts {
     pub restart: Restart,
     pub elections: Elections,
     pub write_queue: Arc<WriteQueue>,
+    pub memory: MemoryPlan,
     pub root_password: Option<RootPassword>,
     pub fatal_cause: FatalCause,
     pub relay_handler: HandlerSlot,

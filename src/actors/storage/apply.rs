@@ -20,6 +20,10 @@ use crate::types::Outcome;
 /// requested one.
 const CHECKPOINT_DIVISOR: u64 = 2;
 
+/// Frames are not given back at once, so dirty large pages can make a full cache exceed its size. It may do so by a quarter, but
+/// at most by this much. A checkpoint starts halfway.
+const MAX_EXCESS_BYTES: u64 = 256 << 20;
+
 /// Returns whether dirty pages fill more than three quarters of the page cache.
 ///
 /// If so, the response to a batch waits for the checkpoint in progress. This throttles writers that are faster than the
@@ -179,11 +183,18 @@ impl StorageActor {
     ) -> Option<oneshot::Receiver<()>> {
         let (dirty_bytes, cache_limit_bytes) = (self.kv.dirty_bytes(), self.kv.pool_bytes());
         let max_bytes = cache_limit_bytes.min(self.space.max_dirty_bytes());
-        if dirty_bytes >= max_bytes / CHECKPOINT_DIVISOR && !self.is_retry_scheduled {
+        let excess_bytes =
+            self.kv.stats().cached_bytes.saturating_sub(cache_limit_bytes).min(dirty_bytes);
+        let max_excess_bytes = (cache_limit_bytes / 4).min(MAX_EXCESS_BYTES);
+        let is_due = dirty_bytes >= max_bytes / CHECKPOINT_DIVISOR
+            || excess_bytes > max_excess_bytes / CHECKPOINT_DIVISOR
+            || self.kv.has_much_cached_history();
+        if is_due && !self.is_retry_scheduled {
             self.checkpoint(ctx);
         }
-        let waits =
-            needs_backpressure(dirty_bytes, cache_limit_bytes) && self.kv.checkpoint_in_flight();
+        let is_full =
+            needs_backpressure(dirty_bytes, cache_limit_bytes) || excess_bytes > max_excess_bytes;
+        let waits = is_full && self.kv.checkpoint_in_flight();
         waits.then(|| {
             let (held, release) = oneshot::channel();
             self.held_batches.push(held);

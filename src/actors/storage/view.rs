@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use crate::actors::messages::{
-    ChangeId, History, LeaseKeys, Leases, Measurement, NotKept, RequestError, Scan, Usage, Version,
-    View,
+    ChangeId, History, LeaseKeys, Leases, LengthScan, Measurement, NotKept, RequestError, Scan,
+    Usage, Version, View,
 };
 use crate::eventual::Stamp;
-use crate::storage::kv::{HistoryError, KvSnapshot, Versions};
+use crate::storage::kv::{HistoryError, KvSnapshot, Records, Versions};
 use crate::types::{
     Key, KeyRange, Lease, LeaseId, Operation, Outcome, Record, RequestId, Revision,
 };
@@ -59,6 +59,10 @@ fn lease_keys(state: &KvSnapshot, id: LeaseId, after: Option<&Key>) -> LeaseKeys
     Box::new(state.lease_keys(id, after).map(|key| key.map_err(storage_error)))
 }
 
+fn lengths(mut records: Records) -> LengthScan<'static> {
+    Box::new(std::iter::from_fn(move || Some(records.next_sized()?.map_err(storage_error))))
+}
+
 impl View for PinnedView {
     fn revision(&self) -> Revision {
         self.0.revision()
@@ -74,6 +78,10 @@ impl View for PinnedView {
 
     fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Scan<'_> {
         Box::new(self.0.records(range, reverse, keys_only).map(|pair| pair.map_err(storage_error)))
+    }
+
+    fn scan_lengths(&self, range: &KeyRange, reverse: bool) -> LengthScan<'_> {
+        lengths(self.0.records(range, reverse, true))
     }
 
     fn measure(&self, measurement: &mut Measurement) -> Result<Option<Usage>, RequestError> {
@@ -137,6 +145,13 @@ impl View for HistoricalView {
     fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Scan<'_> {
         match self.state.records_before(range, self.change, reverse, keys_only) {
             Ok(records) => Box::new(records.map(|pair| pair.map_err(storage_error))),
+            Err(error) => Box::new(std::iter::once(Err(storage_error(error)))),
+        }
+    }
+
+    fn scan_lengths(&self, range: &KeyRange, reverse: bool) -> LengthScan<'_> {
+        match self.state.records_before(range, self.change, reverse, true) {
+            Ok(records) => lengths(records),
             Err(error) => Box::new(std::iter::once(Err(storage_error(error)))),
         }
     }

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use crate::actors::messages::{
-    ChangeId, History, LeaseKeys, Leases, Measurement, NotKept, RequestError, Scan, Usage, Version,
-    View,
+    ChangeId, History, LeaseKeys, Leases, LengthScan, Measurement, NotKept, RequestError, Scan,
+    Usage, Version, View,
 };
 use crate::storage::error::StorageError;
 use crate::storage::kv::KvSnapshot;
@@ -107,6 +107,11 @@ impl View for WallClockView {
     fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Scan<'_> {
         let scan = self.view.scan(range, reverse, keys_only);
         Box::new(scan.map(|pair| pair.map(|(key, record)| (key, self.offset.record(record)))))
+    }
+
+    fn scan_lengths(&self, range: &KeyRange, reverse: bool) -> LengthScan<'_> {
+        let convert = |(key, record, value_bytes)| (key, self.offset.record(record), value_bytes);
+        Box::new(self.view.scan_lengths(range, reverse).map(move |entry| entry.map(convert)))
     }
 
     fn measure(&self, measurement: &mut Measurement) -> Result<Option<Usage>, RequestError> {

@@ -1,31 +1,79 @@
-//! Accounting of the total memory of events that are queued for watchers.
+//! The memory of the events that watchers have yet to receive.
+//!
+//! An event counts until its last holder drops it, which may be a connection that has stalled. The fan-out never waits, so it
+//! stops sharing events before the budget is full ([`super::fanout`]). A feed that reads events for itself waits for their memory.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
-/// The total bytes of all events that are still referenced.
-#[derive(Clone, Default)]
-pub struct MemoryUsage(Arc<AtomicUsize>);
+use tokio::sync::oneshot;
+use tokio::time::timeout;
 
-/// An event's share of `MemoryUsage`, released on drop.
-pub struct Share {
-    usage: MemoryUsage,
-    len_bytes: usize,
+use crate::memory::{Charge, MemoryPlan, Pool};
+
+/// The time for which memory is kept for a feed that has waited for it. Its client may have stalled meanwhile.
+const GRANT_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Memory that is kept for a feed until this is dropped or [`GRANT_TIMEOUT`] has passed.
+pub(super) struct Grant(oneshot::Sender<()>);
+
+impl Grant {
+    pub fn is_valid(&self) -> bool {
+        !self.0.is_closed()
+    }
 }
 
-impl MemoryUsage {
-    pub fn bytes(&self) -> usize {
-        self.0.load(Ordering::Relaxed)
+/// The budget of one store's watchers.
+#[derive(Clone)]
+pub(super) struct EventBudget {
+    pub pool: Arc<Pool>,
+    /// Batches up to this size never wait, so that quiet watchers go on. They are part of the cost of a client.
+    pub small_bytes: usize,
+}
+
+/// An event's share of the budget, released on drop.
+pub struct Share(pub(super) Charge);
+
+impl Default for EventBudget {
+    fn default() -> EventBudget {
+        EventBudget::new(&MemoryPlan::default())
+    }
+}
+
+impl EventBudget {
+    pub fn new(plan: &MemoryPlan) -> EventBudget {
+        EventBudget { pool: Pool::new(plan.event_bytes()), small_bytes: plan.small_batch_bytes() }
+    }
+
+    /// Returns the limit on the events in mailboxes. The other half is for encodings, and for the events that feeds read.
+    pub fn max_queued_bytes(&self) -> usize {
+        self.pool.limit_bytes() / 2
     }
 
     pub fn share(&self, len_bytes: usize) -> Share {
-        self.0.fetch_add(len_bytes, Ordering::Relaxed);
-        Share { usage: self.clone(), len_bytes }
+        Share(self.pool.charge(len_bytes))
+    }
+
+    /// Queues for `len_bytes`. Dropping the result gives up the place.
+    pub fn request(&self, len_bytes: usize) -> oneshot::Receiver<Grant> {
+        let (pool, (mut reply, granted)) = (self.pool.clone(), oneshot::channel());
+        tokio::spawn(async move {
+            let _charge = tokio::select! {
+                biased;
+                () = reply.closed() => return,
+                charge = pool.take(len_bytes) => charge,
+            };
+            let (grant, used) = oneshot::channel();
+            drop(reply.send(Grant(grant)));
+            drop(timeout(GRANT_TIMEOUT, used).await);
+        });
+        granted
     }
 }
 
-impl Drop for Share {
-    fn drop(&mut self) {
-        self.usage.0.fetch_sub(self.len_bytes, Ordering::Relaxed);
+impl Share {
+    /// Counts `len_bytes` more in the same budget.
+    pub(crate) fn another(&self, len_bytes: usize) -> Share {
+        Share(self.0.pool().charge(len_bytes))
     }
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::WatcherId;
-use super::budget::MemoryUsage;
+use super::budget::EventBudget;
 use super::index::RangeIndex;
 use super::mailbox::{Mailbox, Span};
 use crate::actors::messages::{Batch, Event, RequestError};
@@ -22,10 +22,6 @@ use crate::types::{KeyRange, Revision};
 /// Events, and bytes of events, after which a round delivers what it has collected. A round that reaches either is *large*.
 const FLUSH_EVENTS: usize = 512;
 const FLUSH_BYTES: usize = 256 * 1024;
-
-/// Maximum bytes queued for all watchers together. Above it, the watchers with the longest queues are disconnected. The encoded
-/// events take about as much again.
-pub const MAX_TOTAL_QUEUED_BYTES: usize = 128 * 1024 * 1024;
 
 /// Memory of a slot in a mailbox, allowing for the queue's spare capacity.
 const SLOT_BYTES: usize = 48;
@@ -62,7 +58,7 @@ pub struct Fanout {
     last_group: GroupId,
     /// The number of members that want previous records.
     members_wanting_previous: usize,
-    memory: MemoryUsage,
+    memory: EventBudget,
     /// Members that may have a span in their mailbox.
     members_with_spans: BTreeMap<WatcherId, GroupId>,
 }
@@ -92,6 +88,14 @@ struct Round<'a> {
 }
 
 impl Fanout {
+    pub fn new(memory: EventBudget) -> Fanout {
+        Fanout { memory, ..Fanout::default() }
+    }
+
+    pub fn budget(&self) -> &EventBudget {
+        &self.memory
+    }
+
     pub fn is_empty(&self) -> bool {
         self.groups.is_empty()
     }
@@ -235,23 +239,29 @@ impl Fanout {
         let (plain, with_previous) = (batch(false), batch(true));
         let batch_bytes = size_of::<Batch>() + size_of_val(&events[..]);
         let slot_bytes = SLOT_BYTES + batch_bytes / group.members.len().max(1);
+        let (used_bytes, max_bytes) =
+            (self.memory.pool.used_bytes(), self.memory.max_queued_bytes());
         // Switch to spans early, so that a single large write cannot push the total over its limit.
-        let is_over_budget = round.total_bytes > MAX_TOTAL_QUEUED_BYTES / 4
-            && self.memory.bytes() > MAX_TOTAL_QUEUED_BYTES / 2;
+        let is_nearly_full = round.total_bytes > max_bytes / 4 && used_bytes > max_bytes / 2;
         let (state, from) = (round.state, group.pending_from);
         for (id, member) in &mut group.members {
             if member.span_end >= state.revision() {
                 continue;
             }
             let batch: &Arc<Batch> = if member.wants_previous { &with_previous } else { &plain };
-            let needs_span = round.is_large
-                && !events.is_empty()
-                && (is_over_budget || !member.mailbox.has_spare_capacity(batch));
+            let must_not_queue =
+                used_bytes > max_bytes && batch.len_bytes() > self.memory.small_bytes;
+            let needs_span = must_not_queue
+                || round.is_large
+                    && !events.is_empty()
+                    && (is_nearly_full || !member.mailbox.has_spare_capacity(batch));
             round.stats.deliveries += 1;
             if needs_span && member.mailbox.push_span(Span { state: state.clone(), from }).is_ok() {
                 member.span_end = state.revision();
                 self.members_with_spans.insert(*id, group_id);
-            } else if member.mailbox.push(batch, self.memory.share(slot_bytes)).is_err() {
+            } else if must_not_queue
+                || member.mailbox.push(batch, self.memory.share(slot_bytes)).is_err()
+            {
                 round.slow.push((group_id, *id));
             }
         }
@@ -260,17 +270,19 @@ impl Fanout {
 
     /// Disconnects the members with the longest queues until the total is within its limit.
     fn enforce_budget(&mut self, round: &mut Round<'_>) {
-        if self.memory.bytes() <= MAX_TOTAL_QUEUED_BYTES {
+        let (max_bytes, small_bytes) = (self.memory.max_queued_bytes(), self.memory.small_bytes);
+        if self.memory.pool.used_bytes() <= max_bytes {
             return;
         }
         let members = self.groups.iter().flat_map(|(group_id, group)| {
             group.members.iter().map(|(id, it)| (Reverse(it.mailbox.len_bytes()), *group_id, *id))
         });
-        let mut members: Vec<_> = members.filter(|(Reverse(bytes), ..)| *bytes > 0).collect();
+        let mut members: Vec<_> =
+            members.filter(|(Reverse(bytes), ..)| *bytes > small_bytes).collect();
         members.sort_unstable();
         for (_, group_id, id) in members {
             // Slightly below the limit, so that the next batch does not cause another scan.
-            if self.memory.bytes() <= MAX_TOTAL_QUEUED_BYTES - MAX_TOTAL_QUEUED_BYTES / 64 {
+            if self.memory.pool.used_bytes() <= max_bytes - max_bytes / 64 {
                 break;
             }
             round.stats.disconnected += self.disconnect(group_id, id);

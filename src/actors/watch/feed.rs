@@ -16,15 +16,17 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use actix::Addr;
-use futures_util::Stream;
+use futures_util::{FutureExt, Stream};
+use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep};
 
+use super::budget::{EventBudget, Grant, Share};
 use super::mailbox::{Item, Mailbox, Span};
 use super::{Attach, Detach, WatchActor, WatcherId, history_error, store_reset_error};
 use crate::actors::messages::{Batch, Event, RequestError, Watch, WatchStream};
 use crate::actors::storage::ClockOffset;
-use crate::metrics::Metrics;
+use crate::metrics::{Limit, Metrics};
 use crate::storage::error::StorageError;
 use crate::storage::kv::{Change, ChangeId, ChangeStep, KvReader, KvSnapshot};
 use crate::types::Revision;
@@ -46,6 +48,7 @@ pub struct FeedParams {
     /// The generation of the store in which the watch began.
     pub generation: u64,
     pub metrics: Arc<Metrics>,
+    pub memory: EventBudget,
     pub request: Watch,
     /// The first revision to deliver.
     pub next: Revision,
@@ -68,6 +71,8 @@ pub struct WatcherFeed {
     idle_timer: Option<Pin<Box<Sleep>>>,
     /// Whether to look for the changes by key. An attempt that fails is not repeated until the scan has caught up.
     may_be_narrow: bool,
+    /// The wait for the memory of a chunk, which is read again afterwards.
+    memory_wait: Option<oneshot::Receiver<Grant>>,
     is_finished: bool,
 }
 
@@ -88,6 +93,7 @@ impl WatcherFeed {
             last_event_revision: 0,
             idle_timer: None,
             may_be_narrow: true,
+            memory_wait: None,
             is_finished: false,
             params,
         }
@@ -106,7 +112,7 @@ impl WatcherFeed {
                     self.stage = Stage::Live;
                 }
                 Stage::History | Stage::Joining(_) => {
-                    let (chunk, lag) = self.read_history()?;
+                    let (chunk, lag) = ready!(self.poll_history(cx))?;
                     if matches!(self.stage, Stage::History) && lag <= MAX_ATTACH_LAG {
                         self.params.actor.do_send(Attach(self.params.id));
                         self.stage = Stage::Attaching;
@@ -123,17 +129,49 @@ impl WatcherFeed {
     }
 
     /// Reads the next chunk from the newest state. Also returns how many revisions are left.
-    fn read_history(&mut self) -> Result<(Batch, u64), RequestError> {
+    fn poll_history(&mut self, cx: &mut Context<'_>) -> Poll<Result<(Batch, u64), RequestError>> {
         if let Some(reason) = self.params.mailbox.end_reason() {
-            return Err(reason);
+            return Poll::Ready(Err(reason));
         }
         let (generation, state) = self.params.reader.snapshot_with_generation();
         if generation != self.params.generation {
-            return Err(store_reset_error());
+            return Poll::Ready(Err(store_reset_error()));
         }
-        let chunk = self.read_chunk(&state)?;
+        let chunk = ready!(self.poll_chunk(&state, cx))?;
         let lag = state.revision().saturating_sub(chunk.through);
-        Ok((chunk, lag))
+        Poll::Ready(Ok((chunk, lag)))
+    }
+
+    /// Reads a chunk within the budget. Its size is known only afterwards, so one that does not fit is dropped, and read again
+    /// when its memory is free.
+    fn poll_chunk(
+        &mut self,
+        state: &KvSnapshot,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Batch, RequestError>> {
+        loop {
+            let grant = match &mut self.memory_wait {
+                Some(wait) => ready!(wait.poll_unpin(cx)).ok().filter(Grant::is_valid),
+                None => None,
+            };
+            self.memory_wait = None;
+            let start = (self.next_change, self.may_be_narrow);
+            let chunk = self.read_chunk(state)?;
+            let (len_bytes, EventBudget { pool, small_bytes }) =
+                (chunk.len_bytes(), &self.params.memory);
+            // A newer state may have a larger chunk than the grant was for, which must not wait again.
+            let charge = if grant.is_some() || len_bytes <= *small_bytes {
+                Some(pool.charge(len_bytes))
+            } else {
+                pool.try_take(len_bytes)
+            };
+            if let Some(charge) = charge {
+                return Poll::Ready(Ok(chunk.with_share(Share(charge))));
+            }
+            self.params.metrics.limit_reached(Limit::BodyBytes);
+            self.memory_wait = Some(self.params.memory.request(len_bytes));
+            (self.next_change, self.may_be_narrow) = start;
+        }
     }
 
     /// Reads the events that `state` has from `self.next_change` on, up to the size of a chunk.
@@ -197,7 +235,7 @@ impl WatcherFeed {
                 }
                 Item::Span(Span { state, from }) => {
                     self.next_change = from.max(ChangeId::after_revision(self.through));
-                    let chunk = self.read_chunk(&state)?;
+                    let chunk = ready!(self.poll_chunk(&state, cx))?;
                     self.params.mailbox.advance_span(self.next_change);
                     let chunk = self.skip_if_empty(chunk);
                     return chunk.map_or_else(|| yield_to_runtime(cx), |it| Poll::Ready(Ok(it)));

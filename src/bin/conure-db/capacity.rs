@@ -1,6 +1,10 @@
 //! The adaptation of a node's limits to the memory and the open file limit of its process.
 
+use std::sync::LazyLock;
+
 use conuredb::config::{Config, Limits};
+use conuredb::memory::{Demand, MemoryPlan};
+use conuredb::os::process;
 
 use crate::workers;
 
@@ -11,9 +15,51 @@ const MEMORY_PER_CONNECTION_BYTES: u64 = 256 << 10;
 /// The same for a watch.
 const MEMORY_PER_WATCH_BYTES: u64 = 8 << 10;
 
+/// The memory of the process for each worker that it starts by default. A worker may hold a few large values outside the budgets.
+const MEMORY_PER_WORKER_BYTES: u64 = 128 << 20;
+
+/// The memory that the process may use. It is read once, so that all parts of a node get the same plan.
+static TOTAL_BYTES: LazyLock<Option<u64>> = LazyLock::new(process::memory_bytes);
+
+/// Returns the division of the process's memory under these settings.
+pub fn memory_plan(config: &Config) -> MemoryPlan {
+    let configured =
+        |key: &str, limit: usize| if config.origins.contains_key(key) { limit } else { 0 };
+    let mut demand = Demand::default();
+    demand.has_companion = config.eventual;
+    demand.cache_bytes = Some(config.storage.cache_bytes as u64).filter(|bytes| *bytes > 0);
+    demand.connections = configured("limits.max_connections", config.limits.max_connections);
+    demand.watches = configured("limits.max_watchers", config.limits.max_watchers);
+    MemoryPlan::new(Some(config.memory_bytes).filter(|bytes| *bytes > 0).or(*TOTAL_BYTES), demand)
+}
+
+/// Returns a warning if clients could make the node exceed its memory.
+pub fn memory_warning(config: &Config) -> Option<String> {
+    let plan = memory_plan(config);
+    let (total_mib, minimum_bytes) =
+        (plan.total_bytes() >> 20, plan.minimum_bytes(config.limits.max_value_bytes));
+    if plan.total_bytes() < minimum_bytes {
+        return Some(format!(
+            "this process may use {total_mib} MiB of memory, less than the minimum of {} MiB for its settings, so the kernel \
+             may kill it under load; give it more memory, or lower limits.max_value_bytes",
+            minimum_bytes.div_ceil(1 << 20)
+        ));
+    }
+    (plan.planned_bytes() > plan.total_bytes()).then(|| {
+        format!(
+            "the settings allow {} MiB of memory, but this process may use only {total_mib} MiB, so the kernel may kill it \
+             under load; give it more memory, or lower storage.cache_bytes, limits.max_connections or limits.max_watchers",
+            plan.planned_bytes().div_ceil(1 << 20)
+        )
+    })
+}
+
 /// Chooses the number of workers, and raises the limits that were not set as far as the memory allows. Warns about
 /// settings that the open file limit does not allow.
-pub fn fit(config: &mut Config, file_limit: u64, memory_bytes: Option<u64>) {
+pub fn fit(config: &mut Config, file_limit: u64) {
+    let plan = memory_plan(config);
+    log::info!("dividing the memory of {plan}");
+    memory_warning(config).into_iter().for_each(|warning| log::warn!("{warning}"));
     let warn_if_lowered = |key: &str, configured: usize, allowed: usize, what: &str| {
         if allowed < configured {
             log::warn!(
@@ -24,20 +70,24 @@ pub fn fit(config: &mut Config, file_limit: u64, memory_bytes: Option<u64>) {
     };
     let count = workers::count(config.workers, file_limit);
     warn_if_lowered("workers", config.workers, count, "workers");
+    let affordable = (plan.total_bytes() / MEMORY_PER_WORKER_BYTES) as usize;
+    let count =
+        if config.workers == 0 { count.min(affordable.max(workers::MIN_DEFAULT)) } else { count };
     config.workers = count;
     let Limits { max_connections, max_watchers, .. } = &mut config.limits;
     let descriptors = workers::connections(count, file_limit);
     warn_if_lowered("limits.max_connections", *max_connections, descriptors, "connections");
     let follow_memory = |key: &str, limit: &mut usize, bytes_each: u64| {
         if !config.origins.contains_key(key) {
-            *limit = (*limit).max((memory_bytes.unwrap_or(0) / bytes_each) as usize);
+            *limit = (*limit).max((plan.total_bytes() / bytes_each) as usize);
         }
     };
     follow_memory("limits.max_connections", max_connections, MEMORY_PER_CONNECTION_BYTES);
     follow_memory("limits.max_watchers", max_watchers, MEMORY_PER_WATCH_BYTES);
     log::info!(
-        "allowing {} connections and {max_watchers} watches",
-        descriptors.min(*max_connections)
+        "allowing {} connections and {} watches",
+        descriptors.min(*max_connections).min(plan.connections()),
+        plan.watches().min(*max_watchers)
     );
 }
 
@@ -48,11 +98,12 @@ mod tests {
     #[test]
     fn only_unset_limits_grow_with_the_memory() {
         let fitted = |mut config: Config, gib: u64| {
-            fit(&mut config, 1 << 20, Some(gib << 30));
+            config.memory_bytes = gib << 30;
+            fit(&mut config, 1 << 20);
             (config.limits.max_connections, config.limits.max_watchers)
         };
         let mut config = Config::default();
-        assert_eq!(fitted(config.clone(), 0), (10_000, 65_536));
+        assert_eq!(fitted(config.clone(), 1), (10_000, 131_072));
         assert_eq!(fitted(config.clone(), 8), (32_768, 1_048_576));
         config.origins.insert("limits.max_watchers", "--set".into());
         assert_eq!(fitted(config, 8), (32_768, 65_536));

@@ -25,6 +25,7 @@ use conuredb::storage::disk::Disk;
 use conuredb::storage::store::StoreOptions;
 use tokio::time::sleep;
 
+use crate::capacity::memory_plan;
 use crate::kvs::users_file::UsersFile;
 use crate::options::{backup_options, node_options, peer_secret, start_options};
 use crate::running::runtime_of;
@@ -34,9 +35,6 @@ pub const SYNC_PATH: &str = "/members/sync";
 
 /// Size limit for the keys and values in one message to another node.
 const MAX_CHUNK_BYTES: usize = 4 << 20;
-
-/// Page cache size of a store that runs alongside a Raft node.
-const CACHE_BYTES: usize = 32 << 20;
 
 /// Interval for polling the membership of the Raft cluster.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -142,8 +140,7 @@ impl CompanionStore {
             founds: true,
             seeds: Vec::new(),
             cluster: Vec::new(),
-            store: StoreOptions { cache_bytes: CACHE_BYTES },
-
+            store: StoreOptions { cache_bytes: memory_plan(config).companion_cache_bytes() },
             ..single_node_options(node_options(config, consensus.handle()))
         };
         let mut settings = EventualSettings::from_config(KvsConfig::for_host(&config.node_id));

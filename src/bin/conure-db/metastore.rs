@@ -17,6 +17,7 @@ use std::process::ExitCode;
 
 use clap::Args as _;
 use conuredb::config::Cli;
+use conuredb::memory::{Demand, MemoryPlan};
 use conuredb::os::process;
 use conuredb::storage::engine::IS_ROCKSDB;
 
@@ -149,11 +150,12 @@ fn settings(args: &Args) -> Result<Cli, String> {
     })
 }
 
-/// Returns the cache size, half of the machine's memory, so that the whole state is likely to fit. Unused cache takes
+/// Returns the cache size: up to half of the machine's memory, so that the whole state is likely to fit. Unused cache takes
 /// no memory.
-fn cache_bytes() -> u64 {
-    const MIN_BYTES: u64 = 128 << 20;
-    process::memory_bytes().map_or(MIN_BYTES, |bytes| (bytes / 2).max(MIN_BYTES))
+fn cache_bytes() -> usize {
+    let (total_bytes, mut demand) = (process::memory_bytes(), Demand::default());
+    demand.max_cache_bytes = total_bytes.map(|bytes| bytes / 2);
+    MemoryPlan::new(total_bytes, demand).cache_bytes()
 }
 
 #[cfg(test)]

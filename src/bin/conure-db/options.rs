@@ -12,16 +12,11 @@ use conuredb::env::Random;
 use conuredb::frontend::hash_password;
 use conuredb::http;
 use conuredb::logs::LogSwitch;
-use conuredb::os::{OsRandom, process};
+use conuredb::os::OsRandom;
 use conuredb::storage::backup::etcd::EtcdImportOptions;
 use conuredb::types::{Compression, NEWEST_LEVEL, Retention, hash_of};
 
-/// Returns the size of the page cache: `configured`, or a quarter of the memory if that is 0. Unused cache takes no memory.
-pub fn cache_bytes(configured: usize) -> usize {
-    const FALLBACK_MEMORY_BYTES: u64 = 512 << 20;
-    let quarter_of_memory = process::memory_bytes().unwrap_or(FALLBACK_MEMORY_BYTES) / 4;
-    if configured == 0 { quarter_of_memory as usize } else { configured }
-}
+use crate::capacity::memory_plan;
 
 /// Creates the options that the HTTP API and the etcd API share.
 pub fn http_options(config: &Config, log: LogSwitch) -> http::HttpOptions {
@@ -53,10 +48,11 @@ pub fn http_options(config: &Config, log: LogSwitch) -> http::HttpOptions {
         barrier_timeout: config.barrier_timeout,
         ..http::HttpOptions::default()
     }
-    .fitted_to_memory(process::memory_bytes())
+    .with_memory(memory_plan(config))
 }
 
 pub fn node_options(config: &Config, consensus: ArbiterHandle) -> NodeOptions {
+    let memory = memory_plan(config);
     NodeOptions {
         name: config.node_id.clone(),
         raft_addr: config.raft_addr.to_string(),
@@ -85,12 +81,13 @@ pub fn node_options(config: &Config, consensus: ArbiterHandle) -> NodeOptions {
             bytes: config.storage.history_max_bytes,
             age_ms: config.storage.history_age_ms(),
         },
-        store: StoreOptions { cache_bytes: cache_bytes(config.storage.cache_bytes) },
+        store: StoreOptions { cache_bytes: memory.cache_bytes() },
         log: LogOptions {
             segment_bytes: config.storage.log_segment_bytes,
             // This is not `limits.max_value_bytes`, because the log also holds entries from peers, which may be
             // configured to accept larger values.
             max_payload_bytes: MAX_ENCODED_BYTES,
+            max_staged_bytes: memory.log_backlog_bytes(),
             nonce: rand::random(),
             ..LogOptions::default()
         },
@@ -115,6 +112,7 @@ pub fn start_options(config: &Config, protection: Protection) -> StartOptions {
     start.has_fixed_history_bytes = config.origins.contains_key("storage.history_max_bytes");
     start.scrub_bytes_per_second = config.storage.scrub_bytes_per_second;
     start.checks_health = true;
+    start.memory = memory_plan(config);
     start.admits_nodes_without_secret = config.admin_token.is_none() && !config.client_cert_auth;
     start
 }

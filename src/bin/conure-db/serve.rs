@@ -12,7 +12,7 @@ use conuredb::config::{Cli, Config, HostPort};
 use conuredb::logs::LogSwitch;
 use conuredb::os::net::TcpNetwork;
 use conuredb::os::tls::{Tls, TlsNetwork};
-use conuredb::os::{files, heap, log_output, process};
+use conuredb::os::{files, heap, log_output};
 use conuredb::storage::disk::{self, Disk};
 use conuredb::storage::engine::IS_ROCKSDB;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -87,13 +87,14 @@ pub fn run_replica(config: Config, settings: EventualSettings) -> ExitCode {
 
 /// Completes `--check-config`: checks the keys and the backup location, and prints the warnings and `yaml`.
 pub fn print_checked(config: &Config, yaml: &str) -> ExitCode {
-    for warning in &config.warnings {
+    for warning in config.warnings.iter().chain(&capacity::memory_warning(config)) {
         eprintln!("conure-db: warning: {warning}");
     }
     if let Err(code) = load_protection(config) {
         return code;
     }
     print!("{yaml}");
+    println!("# The memory of {}", capacity::memory_plan(config));
     ExitCode::SUCCESS
 }
 
@@ -126,7 +127,8 @@ pub fn run_with_logger(
     for warning in &config.warnings {
         log::warn!("{warning}");
     }
-    capacity::fit(&mut config, files::raise(), process::memory_bytes());
+    capacity::fit(&mut config, files::raise());
+    disk::set_memory_bytes(capacity::memory_plan(&config).total_bytes());
     heap::extend_small_pages(workers::thread_count(config.workers));
     let code = match System::new().block_on(serve(config, log, protection)) {
         Ok(()) => ExitCode::SUCCESS,
@@ -217,6 +219,8 @@ async fn serve(
     let addresses = parent::addresses(&config, setup.listeners.etcd.is_some());
     let hangup = catch_hangup()?;
     let running = RunningNode::start(&config, setup).await?;
+    // Opening the log has taken more memory than this thread will need again.
+    heap::release_freed_memory();
     let has_users = has_users_file
         || running.has_users()
         || config.admin_token.is_some()

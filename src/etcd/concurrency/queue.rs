@@ -16,7 +16,8 @@ use tonic::{Code, Status};
 
 use crate::actors::messages::{Feed, RequestError, View, Watch};
 use crate::etcd::error::{EtcdError, from_node_error, from_refusal, from_rejected_write};
-use crate::etcd::kv::scan::{self, RangeQuery, RevisionBounds, SortTarget};
+use crate::etcd::kv::listing;
+use crate::etcd::kv::scan::{RangeQuery, RevisionBounds, SortTarget};
 use crate::etcd::proto::KeyValue;
 use crate::etcd::rpc::call::Call;
 use crate::frontend::{access_control, node, trace};
@@ -42,7 +43,7 @@ impl Queue {
     ) -> Result<Option<KeyValue>, Status> {
         let query =
             RangeQuery { limit: 1, sort_by: SortTarget::Create, ..RangeQuery::all(self.0.clone()) };
-        Ok(scan::find(view, &query, call).await?.kvs.pop())
+        listing::first(view, &query, call).await
     }
 
     /// Returns the key for a lease. The id is formatted as in Go: signed hexadecimal.
@@ -158,7 +159,7 @@ impl Waiter {
             with_values: false,
             ..RangeQuery::all(self.queue.0.clone())
         };
-        let found = scan::find(view, &query, call).await?.kvs.pop();
+        let found = listing::first(view, &query, call).await?;
         Ok(found.as_ref().map(stored_key))
     }
 

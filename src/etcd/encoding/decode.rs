@@ -1,16 +1,18 @@
 //! Decoding of request bodies into messages, for gRPC and JSON, unary and streaming.
 //!
 //! The buffer of a message grows with the bytes that have arrived, not with the length that the client announced, and
-//! each growth is charged to the byte budget first. Repeated fields are counted and charged before they are decoded
+//! each growth is charged to the byte budget. If that is short, the reader waits for the memory of the whole message. Repeated fields are counted and charged before they are decoded
 //! (see [`wire`]).
 
 use std::io::Read;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use flate2::bufread::MultiGzDecoder;
 use futures_util::{StreamExt, stream};
 use http::{HeaderMap, Request};
 use prost::Message;
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::json::{self, Json};
@@ -81,12 +83,14 @@ pub struct Reader {
     /// The part of the last chunk that has not been decoded.
     chunk: Bytes,
     decoder: Decoder,
+    /// The longest wait for memory.
+    max_wait: Duration,
     is_finished: bool,
 }
 
 impl Reader {
-    pub fn new(body: RequestBody, decoder: Decoder) -> Reader {
-        Reader { body, chunk: Bytes::new(), decoder, is_finished: false }
+    pub fn new(body: RequestBody, decoder: Decoder, max_wait: Duration) -> Reader {
+        Reader { body, chunk: Bytes::new(), decoder, max_wait, is_finished: false }
     }
 
     /// Reads the only message of a unary call, and returns it with the memory charged for it. Calls `on_progress`
@@ -102,8 +106,7 @@ impl Reader {
         if !self.chunk.is_empty() {
             return Err(Status::internal("a unary call has more than one request message"));
         }
-        let empty = self.decoder.hold.new_empty();
-        Ok((message, std::mem::replace(&mut self.decoder.hold, empty)))
+        Ok((message, self.decoder.hold.take()))
     }
 
     /// Reads and drops the rest of the body. An HTTP/1.1 client that is still sending would not see an error response.
@@ -133,6 +136,12 @@ impl Reader {
         while !self.is_finished {
             if let Some(message) = self.decoder.decode(&mut self.chunk)? {
                 return Ok(Some(message));
+            }
+            if let Some(len_bytes) = self.decoder.awaited_bytes.take() {
+                on_progress();
+                let waiting = self.decoder.hold.wait_for(len_bytes, Instant::now() + self.max_wait);
+                Box::pin(waiting).await.map_err(error::from_refusal)?;
+                on_progress();
             }
             self.read_chunk().await?;
             step_bytes += self.chunk.len();
@@ -166,11 +175,13 @@ pub struct Decoder {
     /// The incomplete message.
     buffer: Vec<u8>,
     hold: MemoryHold,
+    /// The memory for which the reader must wait before it passes more of the message.
+    awaited_bytes: Option<usize>,
 }
 
 impl Decoder {
     pub fn new(framing: Framing, limit: usize, hold: MemoryHold) -> Decoder {
-        Decoder { framing, limit, buffer: Vec::new(), hold }
+        Decoder { framing, limit, buffer: Vec::new(), hold, awaited_bytes: None }
     }
 
     /// Creates the decoder for the body of a streaming call.
@@ -202,7 +213,11 @@ impl Decoder {
                 if consumed == missing {
                     *filled = 0;
                 }
-                self.append(&chunk[..consumed], len_bytes)?;
+                self.append(
+                    &chunk[..consumed],
+                    len_bytes,
+                    len_bytes + wire::usual_lists_bytes::<Q>(),
+                );
                 chunk.advance(consumed);
                 (consumed == missing).then(|| self.parse_protobuf(is_compressed)).transpose()
             }
@@ -235,16 +250,20 @@ impl Decoder {
         }
     }
 
-    /// Appends to a message of at most `max_bytes`.
-    fn append(&mut self, bytes: &[u8], max_bytes: usize) -> Result<(), Status> {
+    /// Appends to a message of at most `max_bytes`, which takes up to `peak_bytes` while it is decoded.
+    fn append(&mut self, bytes: &[u8], max_bytes: usize, peak_bytes: usize) {
         let len_bytes = self.buffer.len() + bytes.len();
         if len_bytes > self.buffer.capacity() {
-            let capacity = (GROWTH_FACTOR * self.buffer.capacity()).min(max_bytes).max(len_bytes);
-            self.hold.grow(capacity).map_err(error::from_refusal)?;
+            let mut capacity =
+                (GROWTH_FACTOR * self.buffer.capacity()).min(max_bytes).max(len_bytes);
+            if self.hold.held_bytes() >= peak_bytes {
+                capacity = max_bytes;
+            } else if !self.hold.try_grow_partly(capacity) {
+                (capacity, self.awaited_bytes) = (len_bytes, Some(peak_bytes));
+            }
             self.buffer.reserve_exact(capacity - self.buffer.len());
         }
         self.buffer.extend_from_slice(bytes);
-        Ok(())
     }
 
     fn append_json(&mut self, text: &[u8]) -> Result<(), Status> {
@@ -252,13 +271,15 @@ impl Decoder {
         if self.buffer.len() + text.len() > max_bytes {
             return Err(EtcdError::TooLarge.into());
         }
-        self.append(text, max_bytes)
+        self.append(text, max_bytes, max_bytes + self.limit);
+        Ok(())
     }
 
     fn parse_protobuf<Q>(&mut self, is_compressed: bool) -> Result<Q, Status>
     where
         Q: Message + Default + 'static,
     {
+        self.awaited_bytes = None;
         if is_compressed {
             self.decompress()?;
         }
@@ -268,8 +289,6 @@ impl Decoder {
     /// Replaces the buffer with its decompressed content, to which the limit applies as well.
     fn decompress(&mut self) -> Result<(), Status> {
         let compressed = std::mem::take(&mut self.buffer);
-        let empty = self.hold.new_empty();
-        let _compressed_hold = std::mem::replace(&mut self.hold, empty);
         let mut gzip = MultiGzDecoder::new(&compressed[..]);
         let mut chunk = [0; 16 * 1024];
         loop {
@@ -287,7 +306,9 @@ impl Decoder {
                     self.limit
                 )));
             }
-            self.append(&chunk[..len_bytes], self.limit)?;
+            let held_bytes = compressed.len() + self.buffer.len() + len_bytes;
+            self.hold.grow(held_bytes).map_err(error::from_refusal)?;
+            self.buffer.extend_from_slice(&chunk[..len_bytes]);
         }
     }
 
@@ -304,7 +325,9 @@ impl Decoder {
             return Err(convert::too_many_in_total());
         }
         let lists_bytes = objects * wire::ITEM_BYTES + values * JSON_VALUE_BYTES;
-        self.hold.grow(text.capacity() + lists_bytes).map_err(error::from_refusal)?;
+        self.awaited_bytes = None;
+        self.hold.grow(text.len() + lists_bytes).map_err(error::from_refusal)?;
+        self.hold.shrink(text.len() + lists_bytes);
         json::parse(&text).map_err(|error| {
             let prefix = if error.is_data() { "" } else { "the body is not valid JSON: " };
             Status::invalid_argument(format!("{prefix}{error}"))

@@ -20,7 +20,7 @@ use super::json::Json;
 use crate::etcd::error::EtcdError;
 use crate::etcd::rpc::call::Call;
 use crate::etcd::rpc::stream::ResponseStream;
-use crate::etcd::transport::body::{SLICE_BYTES, Slices};
+use crate::etcd::transport::body::Slices;
 use crate::frontend::admission::UNCOUNTED_BYTES;
 use crate::frontend::trace;
 
@@ -166,6 +166,7 @@ struct StreamEncoder<A> {
 
 impl<A: Message + Json + 'static> StreamEncoder<A> {
     async fn next(&mut self) -> Option<Result<Bytes, Status>> {
+        self.call.note_read();
         if let Some(slice) = self.slices.next() {
             return Some(Ok(slice));
         }
@@ -192,10 +193,11 @@ impl<A: Message + Json + 'static> StreamEncoder<A> {
     fn batch(&mut self, first: &A, len_bytes: usize) -> Bytes {
         let mut out = self.format.allocate_buffer(len_bytes);
         self.format.write(first, len_bytes, &mut out);
+        let max_bytes = self.call.frontend().options.memory.buffer_bytes();
         while let Some(Some(response)) = self.responses.next().now_or_never() {
             let len_bytes = response.as_ref().map_or(0, Message::encoded_len);
             match response {
-                Ok(message) if out.len() + len_bytes <= SLICE_BYTES => {
+                Ok(message) if out.len() + len_bytes <= max_bytes => {
                     self.format.write(&message, len_bytes, &mut out);
                 }
                 other => {

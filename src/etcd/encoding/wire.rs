@@ -5,7 +5,7 @@
 //! sees them. Decoding transactions here also avoids prost's recursion limit, which is lower than the nesting that etcd
 //! accepts.
 
-use std::any::Any;
+use std::any::{Any, TypeId};
 
 use bytes::Bytes;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
@@ -23,6 +23,11 @@ pub const ITEM_BYTES: usize = 2 * size_of::<RequestOp>();
 /// The maximum number of fields in a message other than a transaction, counting each element of a list. Real requests
 /// have about ten.
 const MAX_FIELDS: usize = 1_024;
+
+/// Returns the memory of the lists in a request of type `Q`, unless it nests transactions.
+pub fn usual_lists_bytes<Q: 'static>() -> usize {
+    if TypeId::of::<Q>() == TypeId::of::<TxnRequest>() { 3 * MAX_ITEMS * ITEM_BYTES } else { 0 }
+}
 
 /// Decodes a request. `hold` already accounts for the bytes of `wire`, and is grown for the lists that are built.
 pub fn decode<Q: Message + Default + 'static>(

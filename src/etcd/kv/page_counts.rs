@@ -10,15 +10,9 @@
 //! caller must have started an authorized read of the range before it uses a count.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
-use tonic::Status;
 
-use super::scan::{self, RangeQuery, RangeResult};
-use crate::actors::messages::View;
-use crate::etcd::concurrency::queue::stored_key;
-use crate::etcd::rpc::call::Call;
 use crate::sync::Mutex;
 use crate::types::{KeyRange, Revision};
 
@@ -77,29 +71,6 @@ fn cache_key(state: StateId, KeyRange { start, end }: &KeyRange) -> [u8; 32] {
     digest.update(start);
     digest.update(end.as_deref().unwrap_or_default());
     digest.finalize().into()
-}
-
-/// Runs [`scan::find`] with the count cache. `view` must be the state at a revision, not one in the middle of a
-/// transaction.
-pub async fn find(
-    view: &Arc<dyn View>,
-    generation: u64,
-    query: &RangeQuery,
-    call: &Call,
-) -> Result<RangeResult, Status> {
-    if !query.is_page() {
-        return scan::find(view, query, call).await;
-    }
-    let (page_counts, state) =
-        (&call.etcd.page_counts, StateId { generation, revision: view.revision() });
-    let count = page_counts.count(state, &query.range);
-    let found = scan::find(view, &RangeQuery { count, ..query.clone() }, call).await?;
-    if let Some(last) = found.kvs.last() {
-        let mut remaining = query.range.clone();
-        remaining.advance_past(&stored_key(last), query.is_descending);
-        page_counts.insert(state, &remaining, found.count - found.kvs.len() as u64);
-    }
-    Ok(found)
 }
 
 #[cfg(test)]

@@ -9,17 +9,21 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use prost::Message;
 use tokio::sync::mpsc::Permit;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::page_counts::StateId;
 use super::scan::{self, RangeQuery};
 use crate::actors::messages::{ReadView, View};
-use crate::etcd::error::{from_history_error, from_node_error, from_stream_refusal};
+use crate::etcd::concurrency::queue::stored_key;
+use crate::etcd::error::{
+    client_stalled, from_history_error, from_node_error, from_stream_refusal,
+};
 use crate::etcd::proto::{KeyValue, RangeRequest, RangeResponse, RangeStreamResponse};
 use crate::etcd::rpc::call::Call;
 use crate::etcd::rpc::stream::{RequestStream, ResponseSender};
 use crate::frontend::{access_control, trace};
+use crate::memory;
 
 /// The lowest read rate of a client: it gets one more stall timeout for each such number of bytes in a chunk.
 const MIN_BYTES_PER_STALL_TIMEOUT: usize = 1024 * 1024;
@@ -33,11 +37,9 @@ pub async fn range_stream(
     trace::record_key(&request.key);
     let query = RangeQuery::from_request(&request)?;
     if !query.is_unfiltered_ascending() {
-        // etcd accepts a sort target that has no sort order. Sorting needs all keys, so they are one chunk.
+        // etcd accepts a sort target that has no sort order.
         if request.sort_order == 0 && !query.is_filtered() {
-            let range_response = Some(super::range(request, call).await?);
-            let _ = responses.send(Ok(RangeStreamResponse { range_response })).await;
-            return Ok(());
+            return send_sorted(request, &responses, &call).await;
         }
         let message = "RangeStream supports only ascending key order without filters; use Range to sort or filter";
         return Err(Status::unimplemented(format!("etcdserver: {message}")));
@@ -47,6 +49,30 @@ pub async fn range_stream(
         result = send_chunks(&request, query, &responses, &call) => result,
         error = revoked => Err(from_node_error(error)),
     }
+}
+
+/// Sends a sorted result, which is one chunk unless it is large.
+async fn send_sorted(
+    request: RangeRequest,
+    responses: &ResponseSender<RangeStreamResponse>,
+    call: &Arc<Call>,
+) -> Result<(), Status> {
+    let (mut last, mut sent_bytes) = (super::range(request, call.clone()).await?, 0);
+    if let Some(listing) = call.take_listings().pop() {
+        last.kvs.clear();
+        let mut reader = listing.reader(call);
+        while let Some(slot) = reserve_slot(responses, sent_bytes, call).await? {
+            let chunk =
+                RangeResponse { kvs: reader.next_batch().await?, ..RangeResponse::default() };
+            if chunk.kvs.is_empty() {
+                break;
+            }
+            sent_bytes = chunk.encoded_len();
+            slot.send(Ok(RangeStreamResponse { range_response: Some(chunk) }));
+        }
+    }
+    let _ = responses.send(Ok(RangeStreamResponse { range_response: Some(last) })).await;
+    Ok(())
 }
 
 async fn send_chunks(
@@ -71,17 +97,15 @@ async fn send_chunks(
     if query.count_only {
         query.limit = 0;
     }
-    let (mut hold, mut count, mut sent_bytes) = (call.frontend().admission.hold(), 0, 0);
+    let (mut count, mut sent_bytes) = (0, 0);
     while let Some(slot) = reserve_slot(responses, sent_bytes, call).await? {
-        // The previous chunk has left the queue.
-        hold.release();
         let (kvs, has_more) = next_chunk(&view, &mut query, call).await?;
         count += kvs.len() as u64;
         let mut chunk = RangeResponse { kvs, ..RangeResponse::default() };
         if !has_more {
             let remaining = match (query.limit, query.count) {
                 (0, Some(total)) => total - count,
-                (0, None) => count_remaining(&view, &query, call).await?,
+                (0, None) => scan::count(&view, query.range.clone(), call).await?,
                 _ => 0,
             };
             page_counts.insert(state, &query.range, remaining);
@@ -90,7 +114,6 @@ async fn send_chunks(
             chunk.count = (count + remaining) as i64;
         }
         sent_bytes = chunk.encoded_len();
-        hold.grow(sent_bytes).map_err(from_stream_refusal)?;
         slot.send(Ok(RangeStreamResponse { range_response: Some(chunk) }));
         if !has_more {
             break;
@@ -111,44 +134,48 @@ async fn reserve_slot<'a>(
     let max_wait = stall_timeout * (1 + sent_bytes / MIN_BYTES_PER_STALL_TIMEOUT) as u32;
     match timeout(max_wait.min(call.time_left()), responses.reserve()).await {
         Ok(slot) => Ok(slot.ok()),
-        Err(_) => {
-            let message =
-                "timed out waiting for the client to read the response; retry with a smaller range";
-            Err(Status::aborted(format!("etcdserver: {message}")))
-        }
+        Err(_) => Err(client_stalled()),
     }
 }
 
-/// Reads the next chunk and advances `query`. Also returns whether another chunk may follow.
+/// Reads the next chunk, which keeps its memory charged until it is encoded, and advances `query`. Also returns whether another
+/// chunk may follow.
 async fn next_chunk(
     view: &Arc<dyn View>,
     query: &mut RangeQuery,
     call: &Call,
 ) -> Result<(Vec<KeyValue>, bool), Status> {
-    let (reads, mut kvs) = (&call.frontend().reads, Vec::new());
-    let mut entries = reads.scan(view, &query.range, false, !query.with_values, query.limit);
-    while query.limit > 0 {
-        let Some(entry) = entries.next().await else { return Ok((kvs, false)) };
-        let (key, record) = entry.map_err(from_node_error)?;
-        query.limit -= 1;
-        let is_last = query.limit == 0 || entries.is_between_batches();
-        if is_last {
-            query.range.advance_past(&key, false);
+    let mut hold = call.frontend().admission.hold();
+    let (mut kvs, has_more) = loop {
+        let (kvs, has_more) = read_chunk(view, query, call).await?;
+        let len_bytes = kvs.iter().map(Message::encoded_len).sum();
+        if hold.try_grow(len_bytes) {
+            break (kvs, has_more);
         }
-        kvs.push(KeyValue::of(key.into_bytes(), record));
-        if is_last {
-            break;
-        }
+        drop(kvs);
+        let deadline = Instant::now() + call.time_left();
+        hold.wait_for(len_bytes, deadline).await.map_err(from_stream_refusal)?;
+    };
+    query.limit -= kvs.len();
+    if let Some(last) = kvs.last_mut() {
+        query.range.advance_past(&stored_key(last), false);
+        last.key = memory::keeping(std::mem::take(&mut last.key), hold);
     }
-    Ok((kvs, query.limit > 0))
+    Ok((kvs, has_more && query.limit > 0))
 }
 
-/// Counts the keys in the rest of the range.
-async fn count_remaining(
+/// Reads one batch of a scan. Also returns whether the range may have more keys.
+async fn read_chunk(
     view: &Arc<dyn View>,
     query: &RangeQuery,
     call: &Call,
-) -> Result<u64, Status> {
-    let count_query = RangeQuery { count_only: true, ..query.clone() };
-    Ok(scan::find(view, &count_query, call).await?.count)
+) -> Result<(Vec<KeyValue>, bool), Status> {
+    let (reads, mut kvs) = (&call.frontend().reads, Vec::new());
+    let mut entries = reads.scan(view, &query.range, false, !query.with_values, query.limit);
+    while kvs.len() < query.limit && (kvs.is_empty() || !entries.is_between_batches()) {
+        let Some(entry) = entries.next().await else { return Ok((kvs, false)) };
+        let (key, record) = entry.map_err(from_node_error)?;
+        kvs.push(KeyValue::of(key.into_bytes(), record));
+    }
+    Ok((kvs, true))
 }

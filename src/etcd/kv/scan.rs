@@ -3,6 +3,9 @@
 //! The scan runs in batches and yields to other tasks after each. If the result is an unfiltered slice of the range in
 //! key order, or is sorted by value, values are read together with their keys. Otherwise only metadata is scanned, and
 //! values are fetched for just the records in the result. Once the result is complete, the rest of the range is only counted.
+//!
+//! The result is built in memory. If it is large, or the memory is in use, the scan gives up, and the caller uses a listing
+//! ([`super::listing`]).
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -15,12 +18,15 @@ use crate::actors::messages::{Measurement, View};
 use crate::etcd::error::{EtcdError, from_node_error};
 use crate::etcd::proto::{KeyValue, RangeRequest};
 use crate::etcd::rpc::call::Call;
-use crate::frontend::reads::BATCH_BYTES;
+use crate::frontend::reads::{BATCH_BYTES, Row};
 use crate::types::{ITEM_OVERHEAD_BYTES, Key, KeyRange, Record};
 
 /// A scan that must sort collects records beyond its limit, and periodically sorts them and drops the excess. This is
 /// the smallest excess at which it does so.
 const MIN_EXCESS_RECORDS: usize = 1_024;
+
+/// The size up to which a response with several records is built in memory. Beyond it, a second scan costs less than the buffers.
+const MAX_BUILT_BYTES: usize = 1 << 20;
 
 /// The field by which records are sorted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -124,21 +130,22 @@ impl RangeQuery {
         [self.created, self.modified] != [RevisionBounds::default(); 2]
     }
 
-    fn passes_filters(&self, record: &Record) -> bool {
+    pub(super) fn passes_filters(&self, record: &Record) -> bool {
         self.created.contains(record.create_revision) && self.modified.contains(record.mod_revision)
     }
 
     /// Returns whether the scan visits records in the order of the result.
-    fn is_in_key_order(&self) -> bool {
+    pub(super) fn is_in_key_order(&self) -> bool {
         self.sort_by == SortTarget::Key
     }
 
-    fn is_backwards(&self) -> bool {
+    pub(super) fn is_backwards(&self) -> bool {
         self.is_in_key_order() && self.is_descending
     }
 
     /// Compares two records for sorting. Ties are broken by ascending key, in either sort order.
-    fn compare(&self, (key, a): &(Key, Record), (other, b): &(Key, Record)) -> Ordering {
+    pub(super) fn compare<R: Row>(&self, row: &R, other_row: &R) -> Ordering {
+        let ((key, a), (other, b)) = (row.parts(), other_row.parts());
         let order = match self.sort_by {
             SortTarget::Key => return Ordering::Equal,
             SortTarget::Version => a.version.cmp(&b.version),
@@ -160,11 +167,40 @@ pub struct RangeResult {
     pub count: u64,
 }
 
+/// The reason why a scan has no result.
+#[derive(derive_more::From)]
+enum Stop {
+    #[from]
+    Failed(Status),
+    DoesNotFit,
+}
+
+/// Returns the result of a query, or `None` if it cannot be built in memory now.
 pub async fn find(
     view: &Arc<dyn View>,
     query: &RangeQuery,
     call: &Call,
-) -> Result<RangeResult, Status> {
+) -> Result<Option<RangeResult>, Status> {
+    match build(view, query, call).await {
+        Ok(found) => Ok(Some(found)),
+        Err(Stop::DoesNotFit) => Ok(None),
+        Err(Stop::Failed(status)) => Err(status),
+    }
+}
+
+/// Counts the keys of a range.
+pub async fn count(view: &Arc<dyn View>, range: KeyRange, call: &Call) -> Result<u64, Status> {
+    let mut measurement = Measurement::new(range, false);
+    loop {
+        let usage = call.frontend().reads.measure(view, &mut measurement).await;
+        if let Some(usage) = usage.map_err(from_node_error)? {
+            return Ok(usage.keys);
+        }
+        call.check_scan_deadline()?;
+    }
+}
+
+async fn build(view: &Arc<dyn View>, query: &RangeQuery, call: &Call) -> Result<RangeResult, Stop> {
     if query.range.is_empty() {
         return Ok(RangeResult::default());
     }
@@ -218,7 +254,7 @@ impl Scanner<'_> {
         self.call.frontend().reads.get(self.view, key).await.map_err(from_node_error)
     }
 
-    async fn look_up(&mut self, key: Key) -> Result<(), Status> {
+    async fn look_up(&mut self, key: Key) -> Result<(), Stop> {
         let Some(record) = self.get(&key).await? else { return Ok(()) };
         self.count = 1;
         if self.query.passes_filters(&record) {
@@ -236,22 +272,15 @@ impl Scanner<'_> {
         query.count_only || query.is_in_key_order() && self.matched >= needed
     }
 
-    async fn count_remaining(&mut self) -> Result<(), Status> {
-        let reads = &self.call.frontend().reads;
-        let mut measurement = Measurement::new(self.remaining.clone(), false);
-        loop {
-            let usage = reads.measure(self.view, &mut measurement).await;
-            if let Some(usage) = usage.map_err(from_node_error)? {
-                self.count += usage.keys;
-                self.matched += usage.keys as usize;
-                return Ok(());
-            }
-            self.call.check_scan_deadline()?;
-        }
+    async fn count_remaining(&mut self) -> Result<(), Stop> {
+        let keys = count(self.view, self.remaining.clone(), self.call).await?;
+        self.count += keys;
+        self.matched += keys as usize;
+        Ok(())
     }
 
     /// Scans until the result is complete, and counts the rest.
-    async fn scan(&mut self) -> Result<(), Status> {
+    async fn scan(&mut self) -> Result<(), Stop> {
         if self.is_complete() {
             return self.count_remaining().await;
         }
@@ -286,7 +315,7 @@ impl Scanner<'_> {
         Ok(())
     }
 
-    fn collect(&mut self, key: Key, record: Record) -> Result<(), Status> {
+    fn collect(&mut self, key: Key, record: Record) -> Result<(), Stop> {
         let limit = self.query.limit;
         if self.query.count_only || self.query.is_in_key_order() && self.collected.len() >= limit {
             return Ok(());
@@ -296,7 +325,15 @@ impl Scanner<'_> {
         if self.collected.len() >= limit.saturating_add(limit.max(MIN_EXCESS_RECORDS)) {
             self.sort_and_truncate();
         }
-        self.call.reserve(self.bytes)
+        self.reserve(self.collected.len())
+    }
+
+    /// Reserves the memory of the `records` so far. A single one takes as much in a listing, whatever its size.
+    fn reserve(&self, records: usize) -> Result<(), Stop> {
+        let finished_bytes = self.call.finished_bytes();
+        let is_small =
+            finished_bytes + self.bytes <= MAX_BUILT_BYTES || finished_bytes == 0 && records == 1;
+        if is_small && self.call.try_reserve(self.bytes) { Ok(()) } else { Err(Stop::DoesNotFit) }
     }
 
     /// Sorts the collected records and truncates them to the limit.
@@ -308,7 +345,7 @@ impl Scanner<'_> {
         self.bytes = self.collected.iter().map(|(key, record)| record_bytes(key, record)).sum();
     }
 
-    async fn finish(mut self) -> Result<RangeResult, Status> {
+    async fn finish(mut self) -> Result<RangeResult, Stop> {
         self.sort_and_truncate();
         let with_values = self.query.with_values;
         let has_values = self.query.sort_by == SortTarget::Value
@@ -320,7 +357,7 @@ impl Scanner<'_> {
                 record.value = Bytes::new();
             } else if !has_values && let Some(with_value) = self.get(&key).await? {
                 self.bytes += with_value.value.len();
-                self.call.reserve(self.bytes)?;
+                self.reserve(kvs.len() + 1)?;
                 bytes_since_yield += ITEM_OVERHEAD_BYTES + with_value.value.len();
                 record = with_value;
             }

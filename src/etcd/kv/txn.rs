@@ -12,9 +12,11 @@ use tonic::Status;
 
 use super::convert;
 use super::key_range;
-use super::page_counts;
+use super::listing::{self, Listing, Measured};
+use super::page_counts::StateId;
 use super::scan::{self, RangeQuery, RangeResult};
 use crate::actors::messages::{ChangeId, ReadView, View};
+use crate::etcd::concurrency::queue::stored_key;
 use crate::etcd::error::{
     EtcdError, from_error_after_write, from_history_error, from_node_error, from_rejected_write,
 };
@@ -26,7 +28,7 @@ use crate::etcd::rpc::call::Call;
 use crate::frontend::admission::Permit;
 use crate::frontend::{access_control, trace};
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::{Operation, Outcome, RangeCompare, Revision, TxnPart, TxnPath};
+use crate::types::{Key, Operation, Outcome, RangeCompare, Revision, TxnPart, TxnPath};
 
 pub async fn txn(request: TxnRequest, call: Arc<Call>) -> Result<TxnResponse, Status> {
     let part = convert::from_txn(&request, &call)?;
@@ -70,7 +72,7 @@ pub struct ResponseBuilder<'a> {
     /// The number of keys changed by the operations so far.
     changes: u64,
     state: Option<ReadView>,
-    /// The read permit. It is released while waiting for memory.
+    /// The read permit. It is released before a listing, which may wait for memory.
     permit: Option<Permit>,
     /// The last header built. The headers of the operations differ only in their revision.
     header: Option<ResponseHeader>,
@@ -165,7 +167,7 @@ impl<'a> ResponseBuilder<'a> {
     }
 
     pub async fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Status> {
-        let found = self.find(&RangeQuery::from_request(request)?, request.revision).await?;
+        let found = self.find(RangeQuery::from_request(request)?, request.revision).await?;
         self.advance();
         Ok(RangeResponse {
             header: self.header(),
@@ -205,29 +207,20 @@ impl<'a> ResponseBuilder<'a> {
 
     /// Returns the keys of a write's range as they were before that write.
     async fn previous_values(&mut self, key: &Bytes, end: &Bytes) -> Result<Vec<KeyValue>, Status> {
-        Ok(self.find(&RangeQuery::all(key_range(key, end)?), 0).await?.kvs)
+        Ok(self.find(RangeQuery::all(key_range(key, end)?), 0).await?.kvs)
     }
 
     /// Reads for the next operation, from the state that it saw or at `revision`.
-    ///
-    /// If the response budget runs out, the partial result is dropped. The call waits until it has reserved twice the
-    /// memory that it failed to get, and then starts the read over. So a waiting call holds little memory, and because
-    /// of the doubling all attempts together cost at most a small multiple of one complete read.
-    async fn find(&mut self, query: &RangeQuery, revision: i64) -> Result<RangeResult, Status> {
-        loop {
-            let error = match self.try_find(query, revision).await {
-                Ok(found) => return Ok(found),
-                Err(error) => error,
-            };
-            let Some(len_bytes) = self.call.take_shortfall() else {
-                return Err(if self.is_write { from_error_after_write(&error) } else { error });
-            };
-            self.permit = None;
-            Box::pin(self.call.wait_for_memory(2 * len_bytes)).await;
-        }
+    async fn find(&mut self, query: RangeQuery, revision: i64) -> Result<RangeResult, Status> {
+        let found = self.try_find(query, revision).await;
+        found.map_err(|error| if self.is_write { from_error_after_write(&error) } else { error })
     }
 
-    async fn try_find(&mut self, query: &RangeQuery, revision: i64) -> Result<RangeResult, Status> {
+    async fn try_find(
+        &mut self,
+        mut query: RangeQuery,
+        revision: i64,
+    ) -> Result<RangeResult, Status> {
         let ReadView { view: state, life: generation, .. } = self.state().await?;
         let view = match u64::try_from(revision) {
             Ok(1..) if planted(PlantedBug::RangeRevisionIgnored) => state,
@@ -235,12 +228,42 @@ impl<'a> ResponseBuilder<'a> {
             _ if self.is_write => {
                 let ordinal = u32::try_from(self.changes).unwrap_or(u32::MAX);
                 let next = ChangeId { revision: self.before + 1, ordinal };
+                // The counts of pages are those of whole revisions.
                 let intermediate = state.before(next).map_err(from_history_error)?;
-                return scan::find(&intermediate, query, self.call).await;
+                return Ok(self.build_or_list(&intermediate, &query).await?.0);
             }
             _ => state,
         };
-        page_counts::find(&view, generation, query, self.call).await
+        let page_counts = &self.call.etcd.page_counts;
+        let page_state = query.is_page().then(|| StateId { generation, revision: view.revision() });
+        query.count = page_state.and_then(|state| page_counts.count(state, &query.range));
+        let (found, end) = self.build_or_list(&view, &query).await?;
+        if let Some((state, (last_key, records))) = page_state.zip(end) {
+            query.range.advance_past(&last_key, query.is_descending);
+            page_counts.insert(state, &query.range, found.count - records as u64);
+        }
+        Ok(found)
+    }
+
+    /// Returns the result of a query, in which a placeholder may stand for the records. For a page, it also returns the last key
+    /// and the number of records.
+    async fn build_or_list(
+        &mut self,
+        view: &Arc<dyn View>,
+        query: &RangeQuery,
+    ) -> Result<(RangeResult, Option<(Key, usize)>), Status> {
+        if let Some(found) = scan::find(view, query, self.call).await? {
+            let last = found.kvs.last().filter(|_| query.is_page());
+            let end = last.map(|last| (stored_key(last), found.kvs.len()));
+            return Ok((found, end));
+        }
+        self.permit = None;
+        let Measured { mut listing, count, has_more, last_key } =
+            Box::pin(Listing::measure(view, query, self.call)).await?;
+        let end = last_key.map(|key| (key, listing.records()));
+        listing.is_after_write = self.is_write;
+        self.call.add_listing(listing)?;
+        Ok((RangeResult { kvs: vec![listing::placeholder()], has_more, count }, end))
     }
 
     /// Returns a local view that includes the write.

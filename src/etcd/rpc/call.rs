@@ -1,12 +1,13 @@
 //! A call in progress: its deadline, its shares of the memory budgets, and its requests to the node.
 
+use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use http::HeaderMap;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::consistency::needs_local_apply;
@@ -14,6 +15,7 @@ use super::route::Client;
 use crate::actors::messages::{Consistency, NodeState, Read, ReadView};
 use crate::etcd::Etcd;
 use crate::etcd::error::{self, EtcdError};
+use crate::etcd::kv::listing::Listing;
 use crate::etcd::proto::ResponseHeader;
 use crate::frontend::admission::{MemoryHold, Permit, UNCOUNTED_BYTES};
 use crate::frontend::node::WriteTerms;
@@ -52,8 +54,10 @@ pub struct Call {
     /// The size of the parts of the response that are already built, such as the results of a transaction's earlier
     /// operations.
     finished_bytes: AtomicUsize,
-    /// The size of the reservation that [`Call::reserve`] failed to get, or 0.
-    shortfall_bytes: AtomicUsize,
+    /// The results that the response has only placeholders for, in their order.
+    listings: Mutex<Vec<Listing>>,
+    /// The number of times that the connection has asked for more of a stream's responses.
+    reads: AtomicU64,
     /// The call's entry in the metrics, if it is a gRPC method.
     pub observation: OnceLock<GrpcCall>,
 }
@@ -80,7 +84,8 @@ impl Call {
             request_hold: Mutex::new(None),
             response_reservation: Mutex::new(etcd.frontend.admission.reservation()),
             finished_bytes: AtomicUsize::new(0),
-            shortfall_bytes: AtomicUsize::new(0),
+            listings: Mutex::default(),
+            reads: AtomicU64::new(0),
             observation: OnceLock::new(),
             etcd,
         })
@@ -127,41 +132,81 @@ impl Call {
     ///
     /// # Errors
     ///
-    /// Fails if the response is too large for this node, or if other responses are using the memory. In the second case
-    /// [`Call::take_shortfall`] returns the number of bytes to wait for.
+    /// Fails if the response is too large to be built in this node's memory, or if other responses are using that.
     pub fn reserve(&self, len_bytes: usize) -> Result<(), Status> {
-        let len_bytes = self.finished_bytes() + len_bytes;
-        if len_bytes <= UNCOUNTED_BYTES {
-            return Ok(());
-        }
-        let max_bytes = self.frontend().options.max_response_bytes;
-        let max_bytes = max_bytes.min(MAX_MESSAGE_BYTES - MAX_HEADERS_BYTES);
-        if len_bytes > max_bytes {
+        let options = &self.frontend().options;
+        let max_bytes = options.max_response_bytes.min(options.memory.buffered_response_bytes());
+        if self.finished_bytes() + len_bytes > max_bytes {
             return Err(error::response_too_large(max_bytes));
         }
-        if len_bytes > LARGE_RESPONSE_BYTES {
-            self.is_large.store(true, Ordering::Relaxed);
-        }
-        if self.response_reservation.lock().try_grow(peak_bytes(len_bytes)) {
+        if self.try_reserve(len_bytes) {
             return Ok(());
         }
-        self.shortfall_bytes.store(peak_bytes(len_bytes), Ordering::Relaxed);
         Err(error::caused_by(Limit::BodyBytes, EtcdError::TooManyRequests.into()))
     }
 
-    /// Returns the size of the reservation that failed because the memory was in use, if one did.
-    pub fn take_shortfall(&self) -> Option<usize> {
-        Some(self.shortfall_bytes.swap(0, Ordering::Relaxed)).filter(|bytes| *bytes > 0)
+    /// Like [`Call::reserve`], for a caller that limits the size itself. Returns whether the memory was free.
+    pub fn try_reserve(&self, len_bytes: usize) -> bool {
+        let len_bytes = self.finished_bytes() + len_bytes;
+        if len_bytes > LARGE_RESPONSE_BYTES {
+            self.is_large.store(true, Ordering::Relaxed);
+        }
+        len_bytes <= UNCOUNTED_BYTES
+            || self.response_reservation.lock().try_grow(peak_bytes(len_bytes))
     }
 
-    /// Waits until the call has reserved `len_bytes`. The caller must have dropped the unfinished part of the response,
-    /// whose reservation is released first.
+    /// Waits until the call has reserved `len_bytes` beyond the finished parts of its response. Whatever else it had
+    /// reserved is released first, so that other calls get their turn.
     pub async fn wait_for_memory(&self, len_bytes: usize) {
         self.is_large.store(true, Ordering::Relaxed);
+        let finished_bytes = peak_bytes(self.finished_bytes());
         let mut reservation = self.response_reservation.lock().take();
-        reservation.shrink(peak_bytes(self.finished_bytes()));
-        reservation.grow(len_bytes).await;
+        reservation.shrink(finished_bytes);
+        reservation.grow(finished_bytes + len_bytes).await;
         *self.response_reservation.lock() = reservation;
+    }
+
+    /// Adds a result that is read only while the response is sent.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the response would be larger than a client accepts.
+    pub fn add_listing(&self, listing: Listing) -> Result<(), Status> {
+        let mut listings = self.listings.lock();
+        let listed_bytes: usize =
+            listings.iter().chain([&listing]).map(Listing::encoded_bytes).sum();
+        let max_bytes = self.frontend().options.max_response_bytes;
+        let max_bytes = max_bytes.min(MAX_MESSAGE_BYTES - MAX_HEADERS_BYTES);
+        if self.finished_bytes() + listed_bytes > max_bytes {
+            return Err(error::response_too_large(max_bytes));
+        }
+        listings.push(listing);
+        Ok(())
+    }
+
+    pub fn take_listings(&self) -> Vec<Listing> {
+        std::mem::take(&mut self.listings.lock())
+    }
+
+    /// Records that the connection asks for more of a stream's responses.
+    pub fn note_read(&self) {
+        self.reads.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Closes the connection if its client reads nothing of this stream for a while, and others wait for memory. Never resolves.
+    pub async fn disconnect_if_in_the_way(&self) -> Infallible {
+        let (frontend, mut since) = (self.frontend(), Instant::now());
+        loop {
+            let (reads, started) = (self.reads.load(Ordering::Relaxed), Instant::now());
+            sleep(frontend.options.stall_timeout).await;
+            // Whoever began to wait a little before the stall may still be waiting.
+            let recently = since.checked_sub(frontend.options.stall_timeout).unwrap_or(since);
+            if self.reads.load(Ordering::Relaxed) != reads {
+                since = started;
+            } else if frontend.metrics.has_reached_since(Limit::BodyBytes, recently.into_std()) {
+                self.client.disconnect.notify_one();
+            }
+        }
     }
 
     /// Counts `len_bytes` as a finished part of the response.
@@ -320,7 +365,12 @@ impl Call {
         let frontend = self.frontend();
         let request = self.request_hold.lock().take();
         let mut hold = request.unwrap_or_else(|| frontend.admission.hold());
-        hold.grow(operation.payload_bytes()).map_err(error::from_refusal)?;
+        if !hold.try_grow(operation.payload_bytes()) {
+            let deadline = Instant::now() + self.time_left() / 2;
+            Box::pin(hold.wait_for(operation.payload_bytes(), deadline))
+                .await
+                .map_err(error::from_refusal)?;
+        }
         let capacity = self.etcd.write_capacity;
         let terms = WriteTerms { forward: true, deadline: self.deadline(), capacity };
         let needs_local_apply = needs_local_apply(&operation);

@@ -33,6 +33,7 @@ use crate::etcd::encoding::json::Json;
 use crate::etcd::error::{self, EtcdError};
 use crate::etcd::transport::body::RequestBody;
 use crate::frontend::trace;
+use crate::memory::Charge;
 
 /// The largest request message of a stream, as in etcd. A larger one ends the stream with all its watches.
 const MAX_REQUEST_BYTES: usize = 2 * 1024 * 1024;
@@ -81,12 +82,18 @@ where
         let requires_leader = requires_leader(request.headers());
         let is_watch =
             Endpoint::from_path(request.version(), request.uri().path()) == Endpoint::Watch;
-        let hold = call.frontend().admission.hold();
-        let decoder = Decoder::for_stream(&request, MAX_REQUEST_BYTES, hold);
-        let requests = Reader::new(request.into_body(), decoder).into_stream();
+        let frontend = call.frontend();
+        let memory = match frontend.admission.stream() {
+            Ok(memory) => memory,
+            Err(refusal) => return error::from_stream_refusal(refusal).into_http(),
+        };
+        let decoder = Decoder::for_stream(&request, MAX_REQUEST_BYTES, frontend.admission.hold());
+        let max_wait = frontend.options.timeouts.request;
+        let requests = Reader::new(request.into_body(), decoder, max_wait).into_stream();
         let streaming_call =
             StreamingCall { call: call.clone(), requires_leader, is_watch, handler };
-        let responses = load::counted(requests, &call, |requests| streaming_call.spawn(requests));
+        let responses =
+            load::counted(requests, &call, |requests| streaming_call.spawn(requests, memory));
         if is_json {
             let lines = encode::messages(responses, Format::JsonLine, call);
             return gateway::streaming_response(lines).await.unwrap_or_else(Status::into_http);
@@ -158,7 +165,8 @@ where
     A: Send + 'static,
     F: Future<Output = Result<(), Status>> + Send + 'static,
 {
-    fn spawn(&self, requests: RequestStream<Q>) -> ResponseStream<A> {
+    /// Starts the handler. `memory` stays charged as long as its responses are being sent.
+    fn spawn(&self, requests: RequestStream<Q>, memory: Charge) -> ResponseStream<A> {
         let capacity = if self.is_watch { WATCH_QUEUE_CAPACITY } else { RESPONSE_QUEUE_CAPACITY };
         let (sender, mut receiver) = mpsc::channel(capacity);
         let mut closing = self.call.etcd.closing.subscribe();
@@ -190,6 +198,10 @@ where
                 let _ = sender.send(Err(failure)).await;
             }
         }));
-        stream::poll_fn(move |cx| receiver.poll_recv(cx)).boxed()
+        let responses = stream::poll_fn(move |cx| {
+            let _memory = &memory;
+            receiver.poll_recv(cx)
+        });
+        responses.boxed()
     }
 }

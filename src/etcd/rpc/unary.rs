@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use hyper::body::{Frame, SizeHint};
 use prost::Message;
-use tokio::sync::SemaphorePermit;
+use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -19,6 +19,7 @@ use super::gateway;
 use crate::etcd::encoding::decode::{Decoder, Framing, Reader};
 use crate::etcd::encoding::encode::{self, Format};
 use crate::etcd::encoding::json::Json;
+use crate::etcd::encoding::piecewise;
 use crate::etcd::error::{EtcdError, caused_by};
 use crate::etcd::maintenance::http_endpoints;
 use crate::etcd::transport::body::{RequestBody, Slices};
@@ -89,17 +90,22 @@ fn respond(
 }
 
 /// Takes a slot among the calls in flight.
-fn admit(call: &Call, queue: Queue) -> Result<SemaphorePermit<'_>, Status> {
+fn admit(call: &Call, queue: Queue) -> Result<OwnedSemaphorePermit, Status> {
     let (permits, limit) = match queue {
         Queue::Node => (&call.etcd.call_permits, Limit::Calls),
         Queue::OtherClients => (&call.etcd.waiter_permits, Limit::Watchers),
     };
-    permits.try_acquire().map_err(|_| caused_by(limit, EtcdError::TooManyRequests.into()))
+    permits
+        .clone()
+        .try_acquire_owned()
+        .map_err(|_| caused_by(limit, EtcdError::TooManyRequests.into()))
 }
 
 fn reader(framing: Framing, body: RequestBody, call: &Call) -> Reader {
     let limit = call.frontend().options.limits.max_value_bytes + MESSAGE_OVERHEAD_BYTES;
-    Reader::new(body, Decoder::new(framing, limit, call.frontend().admission.hold()))
+    let decoder = Decoder::new(framing, limit, call.frontend().admission.hold());
+    // A wait must end before the deadline, whose error would leave the outcome of a write open.
+    Reader::new(body, decoder, call.deadline().saturating_duration_since(call.arrived) * 9 / 10)
 }
 
 async fn serve_grpc<Q, A, F>(
@@ -114,13 +120,12 @@ where
     A: Message + Json + 'static,
     F: Future<Output = Result<A, Status>>,
 {
-    let _slot = admit(&call, queue)?;
+    let slot = admit(&call, queue)?;
     let (message, hold) = reader(framing, body, &call).read_unary(|| call.note_progress()).await?;
     call.keep_request_hold(hold);
     trace::record_bytes(Message::encoded_len(&message));
     let response = handler(message, call.clone()).await?;
-    let slices = encode::message(response, Format::Grpc, &call).await?;
-    Ok(encode::grpc_response(Body::new(UnaryBody { slices, has_trailers: true })))
+    Ok(encode::grpc_response(body_of(response, Format::Grpc, slot, &call).await?))
 }
 
 async fn serve_json<Q, A, F>(
@@ -134,7 +139,7 @@ where
     A: Message + Json + 'static,
     F: Future<Output = Result<A, Status>>,
 {
-    let _slot = admit(&call, queue)?;
+    let slot = admit(&call, queue)?;
     gateway::check_method(&request)?;
     let mut reader = reader(Framing::JsonDocument, request.into_body(), &call);
     let (message, hold) =
@@ -148,9 +153,26 @@ where
     call.keep_request_hold(hold);
     trace::record_bytes(Message::encoded_len(&message));
     let response = handler(message, call.clone()).await?;
-    let slices = encode::message(response, Format::Json, &call).await?;
-    let body = Body::new(UnaryBody { slices, has_trailers: false });
+    let body = body_of(response, Format::Json, slot, &call).await?;
     Ok(http_endpoints::reply(StatusCode::OK, http_endpoints::JSON, body))
+}
+
+/// Encodes a response. It keeps the `slot` of its call until it is sent, or a client that reads none could queue any number.
+async fn body_of<A>(
+    response: A,
+    format: Format,
+    slot: OwnedSemaphorePermit,
+    call: &Arc<Call>,
+) -> Result<Body, Status>
+where
+    A: Message + Json + 'static,
+{
+    let listings = call.take_listings();
+    if !listings.is_empty() {
+        return Ok(piecewise::body(response, listings, format, slot, call.clone()));
+    }
+    let slices = encode::message(response, format, call).await?;
+    Ok(Body::new(UnaryBody { slices, has_trailers: format == Format::Grpc, _slot: slot }))
 }
 
 /// The body of a successful response.
@@ -158,6 +180,7 @@ struct UnaryBody {
     slices: Slices,
     /// Whether gRPC's trailers are still to be sent.
     has_trailers: bool,
+    _slot: OwnedSemaphorePermit,
 }
 
 impl hyper::body::Body for UnaryBody {

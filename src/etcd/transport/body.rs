@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use tokio::sync::Notify;
 use tonic::Status;
 
-use super::http2::Inbox;
+use super::inbox::Inbox;
 use crate::etcd::rpc::route::Client;
 
 /// The number of bytes handed to the connection at a time. Counting these slices shows whether a client is still

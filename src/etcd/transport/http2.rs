@@ -8,20 +8,19 @@
 //! closes the connection when there are too many, so frames must be taken out of h2 promptly. But when hyper takes a
 //! frame, it also enlarges the client's flow-control window, which removes the backpressure. Here every frame moves
 //! into a compact [`Inbox`] at once, and the window is enlarged only when the handler reads the frame, so a stalled
-//! handler slows its client.
+//! handler slows its client. What stays unread counts as the memory of waiting requests. If that is exhausted, the call fails.
 
-use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::Poll;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use h2::server::{Builder, SendResponse};
-use h2::{FlowControl, Ping, PingPong, Reason, RecvStream};
+use h2::{Ping, PingPong, Reason};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{Request, Response};
 use http_body_util::BodyExt;
@@ -29,18 +28,18 @@ use hyper::body::Body as _;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::unconstrained;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::Status;
 use tonic::body::Body;
 
 use super::body::RequestBody;
+use super::inbox::{FrameForwarder, Inbox};
 use super::socket::Socket;
 use super::throttle::Throttle;
 use crate::etcd::Etcd;
 use crate::etcd::coalescing::CoalescingWriter;
 use crate::etcd::rpc::route::{self, Client};
 use crate::frontend::options::Options;
+use crate::memory::Pool;
 use crate::metrics::{GrpcMetrics, Limit};
-use crate::sync::Mutex;
 
 /// The maximum number of concurrent streams of a connection. A Go client puts all its calls and watches on one
 /// connection, and other clients open a stream for each watch or lease.
@@ -54,16 +53,15 @@ const MAX_PENDING_RESETS: usize = READ_BYTES_PER_ROUND / 8;
 /// with another reset.
 const MAX_REMEMBERED_RESETS: usize = 1_024;
 
-/// The flow-control windows: the maximum unread request bytes of a stream and of a connection. The connection's window
-/// is larger, so that a few stalled streams do not block the others.
-const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
+/// The bounds of a stream's flow-control window, the most that it may have unread.
+const MIN_STREAM_WINDOW_BYTES: usize = 64 << 10;
+const MAX_STREAM_WINDOW_BYTES: usize = 1 << 20;
+
+/// The number of full windows that fit into the memory for waiting requests, unless a window has its minimum size.
+const WAITING_STREAMS: usize = 128;
 
 /// The maximum bytes read from the socket before the frames move to their inboxes. This bounds the frames in h2.
 const READ_BYTES_PER_ROUND: usize = 64 * 1024;
-
-/// Frames up to this size are copied into a shared buffer; larger ones are queued without a copy.
-const MAX_COPIED_BYTES: usize = 4 * 1024;
 
 /// The time for which the rest of a request is discarded after its response.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -107,7 +105,13 @@ pub async fn serve<S>(
                 Box::pin(route::serve(request, Instant::now(), client.clone(), etcd.clone()));
             // `unconstrained` keeps the requests from using up tokio's cooperative budget, which is needed for reading
             // the connection. With many requests, the budget would run out before all of them were polled.
-            in_flight.push(unconstrained(serve_request(handler, forwarder, reply, metrics)));
+            in_flight.push(unconstrained(serve_request(
+                handler,
+                forwarder,
+                reply,
+                metrics,
+                &etcd.frontend.admission.waiting,
+            )));
             if in_flight.len() >= MAX_STREAMS as usize {
                 etcd.frontend.metrics.limit_reached(Limit::Streams);
             }
@@ -125,10 +129,14 @@ pub async fn serve<S>(
 }
 
 fn builder(options: &Options) -> Builder {
+    let waiting_bytes = options.memory.waiting_bytes();
+    let stream_window =
+        (waiting_bytes / WAITING_STREAMS).clamp(MIN_STREAM_WINDOW_BYTES, MAX_STREAM_WINDOW_BYTES);
     let mut builder = Builder::new();
     builder
-        .initial_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_window_size(stream_window as u32)
+        // Streams that wait for memory must never fill this window, or they would block those that have it.
+        .initial_connection_window_size((waiting_bytes + 4 * MAX_STREAM_WINDOW_BYTES) as u32)
         // Disable h2's limit on buffered DATA frames; the inboxes bound that memory instead. Any finite limit would
         // eventually be reached, because h2 never refunds frames that arrive for a reset stream.
         .data_frame_budget(usize::MAX)
@@ -157,6 +165,7 @@ async fn serve_request(
     mut forwarder: FrameForwarder,
     mut reply: SendResponse<Bytes>,
     metrics: Option<&GrpcMetrics>,
+    unread_budget: &Arc<Pool>,
 ) {
     let mut responding = pin!(async move {
         let response = tokio::select! {
@@ -169,14 +178,18 @@ async fn serve_request(
     });
     poll_fn(|cx| {
         forwarder.poll(cx, metrics);
-        responding.as_mut().poll(cx)
+        let polled = responding.as_mut().poll(cx);
+        if polled.is_pending() {
+            forwarder.charge_unread(unread_budget);
+        }
+        polled
     })
     .await;
     // Dropping an unfinished request resets its stream. gRPC expects that, but curl then discards the response.
     if metrics.is_none() {
         let drained = poll_fn(|cx| {
             forwarder.poll(cx, None);
-            if forwarder.frames.is_none() { Poll::Ready(()) } else { Poll::Pending }
+            if forwarder.is_finished() { Poll::Ready(()) } else { Poll::Pending }
         });
         let _ = Box::pin(timeout(DRAIN_TIMEOUT, drained)).await;
     }
@@ -223,104 +236,4 @@ async fn send(
         stream.send_data(data, is_finished)?;
     }
     Ok(())
-}
-
-/// The body of a request, as far as it has arrived. Reading it enlarges the client's flow-control window.
-pub struct Inbox {
-    queue: Arc<Mutex<Queue>>,
-    window: FlowControl,
-}
-
-/// Moves the frames of a request from h2 to its [`Inbox`].
-struct FrameForwarder {
-    queue: Arc<Mutex<Queue>>,
-    /// `None` after the end of the body.
-    frames: Option<RecvStream>,
-}
-
-#[derive(Default)]
-struct Queue {
-    chunks: VecDeque<Bytes>,
-    /// The small frames that arrived after `chunks`.
-    tail: BytesMut,
-    end: Option<Result<(), h2::Error>>,
-    reader: Option<Waker>,
-    is_abandoned: bool,
-}
-
-impl Inbox {
-    fn new(mut frames: RecvStream) -> (Inbox, FrameForwarder) {
-        let (queue, window) = (Arc::<Mutex<Queue>>::default(), frames.flow_control().clone());
-        (Inbox { queue: queue.clone(), window }, FrameForwarder { queue, frames: Some(frames) })
-    }
-
-    /// Polls for the next chunk, or `None` at the end of the body.
-    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
-        let mut queue = self.queue.lock();
-        if let Some(chunk) = queue.pop() {
-            let _ = self.window.release_capacity(chunk.len());
-            return Poll::Ready(Ok(Some(chunk)));
-        }
-        match &queue.end {
-            Some(Ok(())) => Poll::Ready(Ok(None)),
-            Some(Err(error)) => Poll::Ready(Err(Status::cancelled(error.to_string()))),
-            None => {
-                queue.reader = Some(cx.waker().clone());
-                Poll::Pending
-            }
-        }
-    }
-}
-
-impl Drop for Inbox {
-    fn drop(&mut self) {
-        let mut queue = self.queue.lock();
-        queue.is_abandoned = true;
-        while let Some(chunk) = queue.pop() {
-            let _ = self.window.release_capacity(chunk.len());
-        }
-    }
-}
-
-impl FrameForwarder {
-    fn poll(&mut self, cx: &mut Context<'_>, metrics: Option<&GrpcMetrics>) {
-        while let Some(frames) = &mut self.frames
-            && let Poll::Ready(frame) = frames.poll_data(cx)
-        {
-            if let (Some(metrics), Some(Ok(chunk))) = (metrics, &frame) {
-                metrics.received_bytes.inc_by(chunk.len() as u64);
-            }
-            let mut queue = self.queue.lock();
-            match frame.transpose() {
-                Ok(Some(chunk)) if queue.is_abandoned => {
-                    let _ = frames.flow_control().release_capacity(chunk.len());
-                }
-                Ok(Some(chunk)) => queue.push(chunk, frames.is_end_stream()),
-                end => (queue.end, self.frames) = (Some(end.map(drop)), None),
-            }
-            if let Some(reader) = queue.reader.take() {
-                reader.wake();
-            }
-        }
-    }
-}
-
-impl Queue {
-    fn push(&mut self, chunk: Bytes, is_last: bool) {
-        // Most requests are one frame, which is not copied.
-        if chunk.len() <= MAX_COPIED_BYTES && !is_last {
-            return self.tail.extend_from_slice(&chunk);
-        }
-        if !self.tail.is_empty() {
-            self.chunks.push_back(std::mem::take(&mut self.tail).freeze());
-        }
-        self.chunks.push_back(chunk);
-    }
-
-    fn pop(&mut self) -> Option<Bytes> {
-        let tail = &mut self.tail;
-        self.chunks
-            .pop_front()
-            .or_else(|| (!tail.is_empty()).then(|| std::mem::take(tail).freeze()))
-    }
 }

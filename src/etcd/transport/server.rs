@@ -69,14 +69,22 @@ impl Server {
             Arc::new(ConnectionLimit::of_api(&etcd.frontend, etcd.options.max_connections));
         let for_monitoring =
             Arc::new(ConnectionLimit::for_monitoring(&etcd.frontend, MAX_MONITORING_CONNECTIONS));
+        let costs = etcd.frontend.admission.clients.costs;
+        let cost_bytes = costs.etcd_connection + if etcd.tls.is_some() { costs.tls } else { 0 };
         let mut ports = Vec::new();
         for (socket, policy) in sockets {
             platform::set_stall_timeout(&socket, etcd.frontend.options.stall_timeout)?;
+            platform::limit_unsent_bytes(&socket, etcd.frontend.options.memory.unsent_bytes())?;
             socket.set_nonblocking(true)?;
             let _runtime_guard = workers.first().enter();
             let limit =
                 if policy.is_for_monitoring { &for_monitoring } else { &for_clients }.clone();
-            ports.push(Port { listener: TcpListener::from_std(socket)?, policy, limit });
+            ports.push(Port {
+                listener: TcpListener::from_std(socket)?,
+                policy,
+                limit,
+                cost_bytes,
+            });
         }
         let (stop, stopped) = oneshot::channel();
         let (finished_sender, finished) = oneshot::channel();
@@ -122,6 +130,8 @@ struct Port {
     listener: TcpListener,
     policy: PortPolicy,
     limit: Arc<ConnectionLimit>,
+    /// The memory of one connection.
+    cost_bytes: usize,
 }
 
 /// A connection within the limit.
@@ -142,7 +152,7 @@ impl Port {
         loop {
             match self.listener.accept().await {
                 Ok((stream, from)) => {
-                    let permit = self.limit.acquire().await;
+                    let permit = self.limit.acquire(self.cost_bytes).await;
                     return Accepted { stream, from, policy: self.policy, permit };
                 }
                 Err(_) => sleep(ACCEPT_BACKOFF).await,
@@ -264,6 +274,7 @@ async fn serve_requests(
         }
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(options.timeouts.request);
+        builder.max_buf_size(options.limits.max_header_bytes + 4 * options.memory.buffer_bytes());
         let service = service_fn(|request: Request<Incoming>| {
             let request = request.map(RequestBody::Http1);
             // Boxed, so that the future is freed when the response begins. A response may last for days.

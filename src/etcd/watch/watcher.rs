@@ -2,23 +2,28 @@
 //!
 //! A response contains whole revisions, so events are buffered until their revision is complete. The exception is a
 //! response that is sent in fragments, which starts as soon as its first fragment is full. That happens if the client
-//! enabled fragments, and also if a revision is too large to buffer.
+//! enabled fragments, and also if a revision is too large to buffer, or the memory for it is in use.
+//!
+//! Events count against a budget all the way. The batch from which they came stays alive until their response is encoded. While
+//! they wait for the rest of their revision, the byte budget covers them instead, so that the feed is not waiting for its own
+//! memory.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
-use prost::Message;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::actors::messages::{Batch, ChangeKind, Event, Feed, RequestError, Watch, Watching};
+use super::events::{DELETE, PUT, encode, framed_len, revision_of};
+use crate::actors::messages::{Batch, ChangeKind, Feed, RequestError, Watch, Watching};
 use crate::etcd::error::{EtcdError, from_node_error};
-use crate::etcd::proto::{self, KeyValue, WatchCreateRequest, WatchResponse};
+use crate::etcd::proto::{self, WatchCreateRequest, WatchResponse};
 use crate::etcd::rpc::call::Call;
-use crate::frontend::admission::{MemoryHold, Permit};
-use crate::knobs;
+use crate::frontend::admission::{MemoryHold, WatchPermit};
 use crate::types::{KeyRange, Revision};
+use crate::{knobs, memory};
 
 /// Maximum bytes of events in a fragment. Clients that enable fragments accept messages below 2 MiB.
 const FRAGMENT_BYTES: usize = 2 * 1024 * 1024 - 1024;
@@ -26,14 +31,8 @@ const FRAGMENT_BYTES: usize = 2 * 1024 * 1024 - 1024;
 /// Maximum bytes that are buffered for one revision. gRPC messages are limited to 2 GiB.
 const MAX_BUFFERED_BYTES: usize = 1024 * 1024 * 1024;
 
-/// Upper bound of the protobuf tag and length that precede an event.
-const EVENT_FRAME_BYTES: usize = 6;
-
 /// Batches that one poll consumes before it yields to other tasks.
 const BATCHES_PER_POLL: usize = 16;
-
-const PUT: i32 = 0;
-const DELETE: i32 = 1;
 
 /// A response without its header and watch ID.
 pub struct Response {
@@ -94,11 +93,13 @@ pub struct Watcher {
     duplicates: usize,
     buffer: VecDeque<proto::Event>,
     buffer_bytes: usize,
+    /// The large batch whose events are about to be sent.
+    batch: Option<Arc<Batch>>,
     /// While a response is being sent in fragments, the last revision that it covers.
     fragmenting_through: Option<Revision>,
     is_progress_due: bool,
     sent_at: Instant,
-    _permit: Permit,
+    _permit: WatchPermit,
 }
 
 impl Watcher {
@@ -108,7 +109,7 @@ impl Watcher {
         range: KeyRange,
         from: Option<Revision>,
         create: &WatchCreateRequest,
-        permit: Permit,
+        permit: WatchPermit,
         waker: Waker,
     ) -> Watcher {
         let progress_every = create.progress_notify.then_some(call.etcd.policy.progress_interval);
@@ -128,6 +129,7 @@ impl Watcher {
             duplicates: 0,
             buffer: VecDeque::new(),
             buffer_bytes: 0,
+            batch: None,
             fragmenting_through: None,
             is_progress_due: false,
             sent_at: Instant::now(),
@@ -174,9 +176,10 @@ impl Watcher {
         self.fragmenting_through.is_some()
     }
 
-    /// Returns whether the watch has buffered events that `window` does not postpone.
+    /// Returns whether the watch has begun a response: it has sent a fragment, or buffered events that `window` does not postpone.
     pub fn is_buffering(&self, window: Window) -> bool {
-        self.buffer.front().is_some_and(|next| revision_of(next) <= window.max_event)
+        self.is_fragmenting()
+            || self.buffer.front().is_some_and(|next| revision_of(next) <= window.max_event)
     }
 
     /// Cancels the watch. It must not be in the middle of a fragmented response.
@@ -206,14 +209,18 @@ impl Watcher {
         hold: &mut MemoryHold,
     ) -> Poll<Result<Response, Status>> {
         let waker = self.waker.clone();
-        for _ in 0..BATCHES_PER_POLL {
+        for polled_batches in 0.. {
             if let Some(response) = self.take_events(window, hold) {
                 (self.sent_at, self.is_progress_due) = (Instant::now(), false);
                 self.wake();
                 return Poll::Ready(Ok(response));
             }
+            self.batch = None;
             if !self.buffer.is_empty() && !self.is_buffering(window) {
                 return Poll::Pending;
+            }
+            if polled_batches == BATCHES_PER_POLL {
+                break;
             }
             let feed = match &mut self.source {
                 Source::Feed(feed) => feed,
@@ -227,7 +234,11 @@ impl Watcher {
             };
             match feed.as_mut().poll_next(&mut Context::from_waker(&waker)) {
                 Poll::Pending => return self.poll_progress(call, window).map(Ok),
-                Poll::Ready(Some(Ok(batch))) => self.buffer_events(&batch),
+                Poll::Ready(Some(Ok(batch))) => {
+                    self.buffer_events(&batch);
+                    let small_bytes = call.frontend().options.memory.small_batch_bytes();
+                    self.batch = Some(batch).filter(|batch| batch.len_bytes() > small_bytes);
+                }
                 Poll::Ready(
                     Some(Err(RequestError::SlowWatcher | RequestError::NotReady { .. })) | None,
                 ) => {
@@ -288,7 +299,7 @@ impl Watcher {
 
     fn finish(&mut self, last: Response) {
         self.received_through = last.revision;
-        (self.buffer, self.buffer_bytes) = (VecDeque::new(), 0);
+        (self.buffer, self.buffer_bytes, self.batch) = (VecDeque::new(), 0, None);
         self.source = Source::Canceled(Some(Box::new(last)));
         self.wake();
     }
@@ -321,22 +332,34 @@ impl Watcher {
 
     /// Removes the events of the next response or fragment from the buffer, if there are enough.
     fn take_events(&mut self, window: Window, hold: &mut MemoryHold) -> Option<Response> {
-        let first = revision_of(self.buffer.front()?);
-        let through = self
-            .fragmenting_through
-            .unwrap_or(self.received_through.max(first).min(window.max_event));
+        let through = match self.fragmenting_through {
+            Some(through) => through,
+            None => {
+                self.received_through.max(revision_of(self.buffer.front()?)).min(window.max_event)
+            }
+        };
         let available = self.buffer.partition_point(|event| revision_of(event) <= through);
         let is_complete = through <= self.received_through;
         let memory_bytes = self.buffer_bytes + self.buffer.len() * size_of::<proto::Event>();
-        let may_split = self.allows_fragments
-            || self.is_fragmenting()
-            || !is_complete && (memory_bytes > MAX_BUFFERED_BYTES || !hold.try_grow(memory_bytes));
+        let must_send =
+            !is_complete && (memory_bytes > MAX_BUFFERED_BYTES || !hold.try_grow(memory_bytes));
+        let may_split = self.allows_fragments || self.is_fragmenting() || must_send;
         let count = if may_split { self.fragment_len().min(available) } else { available };
-        let fragment = count < available;
-        if count == 0 || !fragment && !is_complete {
+        let fragment = count < available || must_send;
+        // If all events have been sent when their revision turns out to be complete, the last fragment is empty.
+        let is_last_fragment = self.is_fragmenting() && is_complete;
+        if count == 0 && !is_last_fragment || !fragment && !is_complete {
             return None;
         }
-        let events: Vec<_> = self.buffer.drain(..count).collect();
+        let mut events: Vec<_> = self.buffer.drain(..count).collect();
+        let has_more_fragments = fragment && !self.buffer.is_empty();
+        let batch = if has_more_fragments { self.batch.clone() } else { self.batch.take() };
+        let hold = (!has_more_fragments && hold.held_bytes() > 0).then(|| hold.take());
+        if (batch.is_some() || hold.is_some())
+            && let Some(last) = events.last_mut().and_then(|event| event.kv.as_mut())
+        {
+            last.key = memory::keeping(std::mem::take(&mut last.key), (batch, hold));
+        }
         if self.buffer.is_empty() {
             // Thousands of idle watches must not each keep an allocation.
             (self.buffer, self.buffer_bytes) = (VecDeque::new(), 0);
@@ -366,7 +389,7 @@ impl Watcher {
     /// Returns a progress notification if one is due and its revision is not below that of an earlier response of the
     /// stream.
     fn poll_progress(&mut self, call: &Call, window: Window) -> Poll<Response> {
-        if !self.is_progress_due || !self.buffer.is_empty() {
+        if !self.is_progress_due || !self.buffer.is_empty() || self.is_fragmenting() {
             return Poll::Pending;
         }
         if self.position() < window.min_progress && self.poll_position() < window.min_progress {
@@ -398,28 +421,4 @@ fn subscribe(request: &Watch, call: &Call) -> Source {
     // actix applies a mailbox's limit per sender, so a fresh clone of the recipient queues the request at once.
     let response = call.frontend().gateway.watch.clone().send(request.clone());
     Source::Subscribing(Box::pin(async move { response.await.map_err(|_| closing())? }))
-}
-
-fn revision_of(event: &proto::Event) -> Revision {
-    event.kv.as_ref().map_or(0, |kv| kv.mod_revision as Revision)
-}
-
-fn framed_len(event: &proto::Event) -> usize {
-    event.encoded_len() + EVENT_FRAME_BYTES
-}
-
-/// Converts an event to its etcd form. Values are shared, not copied.
-fn encode(event: &Event, with_previous: bool) -> proto::Event {
-    let Event { key, record, previous, revision, kind, .. } = event;
-    let tombstone = || KeyValue {
-        key: key.clone().into_bytes(),
-        mod_revision: *revision as i64,
-        ..KeyValue::default()
-    };
-    let to_key_value = |record| KeyValue::of(key.clone().into_bytes(), record);
-    proto::Event {
-        r#type: if *kind == ChangeKind::Put { PUT } else { DELETE },
-        kv: Some(record.clone().map_or_else(tombstone, to_key_value)),
-        prev_kv: previous.clone().filter(|_| with_previous).map(to_key_value),
-    }
 }

@@ -73,7 +73,7 @@ pub struct Watches {
     round: BTreeSet<i64>,
     /// The watch that is buffering a revision or sending fragments. No other watch is polled meanwhile.
     current: Option<i64>,
-    /// The memory charged for the buffer of `current`, and then for the response built from that buffer.
+    /// The memory charged for the buffer of `current`.
     hold: MemoryHold,
     /// The highest revision in any response so far.
     highest_sent: Revision,

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use super::{Permissions, Principal};
 use crate::actors::messages::{
-    ChangeId, History, LeaseKeys, Leases, Measurement, NotKept, RequestError, Scan, Usage, View,
+    ChangeId, History, LeaseKeys, Leases, LengthScan, Measurement, NotKept, RequestError, Scan,
+    Usage, View,
 };
 use crate::eventual::Stamp;
 use crate::frontend::Frontend;
@@ -47,6 +48,13 @@ impl View for RestrictedView {
     fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Scan<'_> {
         match self.permissions.read(range) {
             Ok(()) => self.view.scan(range, reverse, keys_only),
+            Err(refusal) => Box::new(std::iter::once(Err(refusal))),
+        }
+    }
+
+    fn scan_lengths(&self, range: &KeyRange, reverse: bool) -> LengthScan<'_> {
+        match self.permissions.read(range) {
+            Ok(()) => self.view.scan_lengths(range, reverse),
             Err(refusal) => Box::new(std::iter::once(Err(refusal))),
         }
     }

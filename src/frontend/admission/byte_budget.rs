@@ -4,12 +4,19 @@
 //! the socket. Bodies up to [`UNCOUNTED_BYTES`] are not counted; the limits on requests and connections bound those.
 //!
 //! The last part of the budget is a reserve, which the clients that hold the most cannot use ([`Shares`]).
+//!
+//! A request that finds the budget exhausted waits, in order ([`Pool`]). Its connection holds a little meanwhile, which a second
+//! budget counts. Only when that is exhausted too are requests refused.
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout_at};
 
 use crate::actors::messages::{ClientId, Shares};
 use crate::frontend::refusal::Refusal;
 use crate::frontend::trace;
+use crate::memory::{Charge, Pool};
 use crate::metrics::{Limit, Metrics};
 use crate::sync::Mutex;
 
@@ -19,34 +26,50 @@ pub const UNCOUNTED_BYTES: usize = 16 * 1024;
 /// The granularity in which a growing body acquires budget.
 pub const STEP_BYTES: usize = 64 * 1024;
 
+/// The memory of a waiting request: what it has read before it began to wait, and the buffers of its connection.
+const WAITER_BYTES: usize = 32 * 1024;
+
 pub(super) struct ByteBudget {
     /// The bytes that are open to all clients.
-    common_bytes: usize,
+    common: Arc<Pool>,
     reserve_bytes: usize,
     shares: Mutex<Shares>,
+    waiting: Arc<Pool>,
     metrics: Arc<Metrics>,
 }
 
 impl ByteBudget {
-    pub fn new(total_bytes: usize, reserve_bytes: usize, metrics: Arc<Metrics>) -> Arc<ByteBudget> {
-        let (common_bytes, shares) = (total_bytes - reserve_bytes, Mutex::default());
-        Arc::new(ByteBudget { common_bytes, reserve_bytes, shares, metrics })
+    pub fn new(
+        total_bytes: usize,
+        reserve_bytes: usize,
+        waiting: Arc<Pool>,
+        metrics: Arc<Metrics>,
+    ) -> Arc<ByteBudget> {
+        let (common, shares) = (Pool::new(total_bytes - reserve_bytes), Mutex::default());
+        Arc::new(ByteBudget { common, reserve_bytes, shares, waiting, metrics })
     }
 
     /// Creates an empty share, which grows with a body.
     pub fn hold(self: &Arc<Self>) -> MemoryHold {
-        MemoryHold { budget: self.clone(), client: ClientId::default(), held_bytes: 0 }
+        MemoryHold { budget: self.clone(), client: ClientId::default(), charge: None }
     }
 
-    fn try_take(&self, client: ClientId, len_bytes: usize) -> bool {
-        let (mut shares, amount) = (self.shares.lock(), len_bytes as u64);
-        let open_bytes = self.common_bytes + shares.reserve_for(client, amount, self.reserve_bytes);
-        let fits = shares.total().saturating_add(amount) <= open_bytes as u64;
-        if fits {
-            shares.add(client, amount);
-            self.metrics.http_body_bytes.inc_by(amount as i64);
-        }
-        fits
+    fn try_take(&self, client: ClientId, len_bytes: usize) -> Option<Charge> {
+        self.common.try_take(len_bytes).or_else(|| {
+            let open = self.shares.lock().reserve_for(client, len_bytes as u64, self.reserve_bytes);
+            // A body that the reserve could not hold must not overtake those that wait.
+            let max_bytes = if len_bytes <= open { self.common.limit_bytes() + open } else { 0 };
+            self.common.take_within(len_bytes, max_bytes)
+        })
+    }
+
+    fn refusal(&self) -> Refusal {
+        self.metrics.limit_reached(Limit::BodyBytes);
+        Refusal::Overloaded(format!(
+            "this node has reached its memory limit for request and response bodies ({} MiB); try again later, \
+             or give the node more memory",
+            (self.common.limit_bytes() + self.reserve_bytes) >> 20
+        ))
     }
 }
 
@@ -54,7 +77,7 @@ impl ByteBudget {
 pub struct MemoryHold {
     budget: Arc<ByteBudget>,
     client: ClientId,
-    held_bytes: usize,
+    charge: Option<Charge>,
 }
 
 impl MemoryHold {
@@ -63,43 +86,126 @@ impl MemoryHold {
         self.budget.hold()
     }
 
+    /// Moves the share out, leaving an empty one.
+    pub fn take(&mut self) -> MemoryHold {
+        let empty = self.new_empty();
+        std::mem::replace(self, empty)
+    }
+
+    /// Reports that the budget is exhausted, and returns the error that clients see.
+    pub fn refusal(&self) -> Refusal {
+        self.budget.refusal()
+    }
+
     pub fn held_bytes(&self) -> usize {
-        self.held_bytes
+        self.charge.as_ref().map_or(0, Charge::len_bytes)
+    }
+
+    /// Returns the bytes that the share lacks for a body of `len_bytes`, if any.
+    fn missing_bytes(&mut self, len_bytes: usize) -> Option<usize> {
+        if len_bytes <= UNCOUNTED_BYTES.max(self.held_bytes()) {
+            return None;
+        }
+        if self.charge.is_none() {
+            self.client = trace::client();
+        }
+        Some(len_bytes.next_multiple_of(STEP_BYTES) - self.held_bytes())
+    }
+
+    fn add(&mut self, more: Charge) {
+        self.budget.shares.lock().add(self.client, more.len_bytes() as u64);
+        self.budget.metrics.http_body_bytes.inc_by(more.len_bytes() as i64);
+        match &mut self.charge {
+            Some(charge) => charge.merge(more),
+            None => self.charge = Some(more),
+        }
     }
 
     /// Grows the share to cover a body of `len_bytes`. Returns `false` and changes nothing if the budget is exhausted.
     pub fn try_grow(&mut self, len_bytes: usize) -> bool {
-        if len_bytes <= UNCOUNTED_BYTES.max(self.held_bytes()) {
-            return true;
-        }
-        if self.held_bytes == 0 {
-            self.client = trace::client();
-        }
-        let wanted_bytes = len_bytes.next_multiple_of(STEP_BYTES);
-        let has_grown = self.budget.try_take(self.client, wanted_bytes - self.held_bytes);
-        if has_grown {
-            self.held_bytes = wanted_bytes;
-        }
-        has_grown
+        let Some(missing_bytes) = self.missing_bytes(len_bytes) else { return true };
+        self.budget.try_take(self.client, missing_bytes).map(|more| self.add(more)).is_some()
     }
 
-    /// Calls [`MemoryHold::try_grow`], and turns a failure into the error that clients see.
+    /// Grows the share to cover a body of `len_bytes`, without waiting. The body may exceed the budget if others use at most half of
+    /// it, so the caller must limit its size.
     pub fn grow(&mut self, len_bytes: usize) -> Result<(), Refusal> {
         if self.try_grow(len_bytes) {
             return Ok(());
         }
-        self.budget.metrics.limit_reached(Limit::BodyBytes);
-        let detail = "this node has reached its memory limit for request and response bodies; try again later";
-        Err(Refusal::Overloaded(detail.to_owned()))
+        let missing_bytes = self.missing_bytes(len_bytes).unwrap_or(0);
+        let common = &self.budget.common;
+        let max_bytes = common.limit_bytes() / 2 + self.held_bytes() + missing_bytes;
+        let more = common.take_within(missing_bytes, max_bytes);
+        self.add(more.ok_or_else(|| self.budget.refusal())?);
+        Ok(())
+    }
+
+    /// Grows the share for a part of a body, but only so far that the holder may still wait for the rest.
+    pub fn try_grow_partly(&mut self, len_bytes: usize) -> bool {
+        let missing_bytes = self.missing_bytes(len_bytes);
+        missing_bytes.is_none_or(|missing| self.budget.common.is_half_empty_after(missing))
+            && self.try_grow(len_bytes)
+    }
+
+    /// Waits until the share covers a whole body of `len_bytes`, which may exceed the budget. The share must be empty, or have grown
+    /// only by [`MemoryHold::try_grow_partly`].
+    pub async fn wait_for(&mut self, len_bytes: usize, deadline: Instant) -> Result<(), Refusal> {
+        if self.try_grow(len_bytes) {
+            return Ok(());
+        }
+        let missing_bytes = self.missing_bytes(len_bytes).unwrap_or(0);
+        let budget = &self.budget;
+        let _place = budget.waiting.try_take(WAITER_BYTES).ok_or_else(|| budget.refusal())?;
+        if budget.common.used_bytes() > budget.common.limit_bytes() / 2 {
+            budget.metrics.limit_reached(Limit::BodyBytes);
+        }
+        let taking = Box::pin(timeout_at(deadline, budget.common.clone().take(missing_bytes)));
+        let more = taking.await.map_err(|_| budget.refusal())?;
+        self.add(more);
+        Ok(())
+    }
+
+    /// Returns the result of `read` once the share, which must be empty, covers its `size`. A result for which there is no memory
+    /// is dropped, and read again after the wait. If it has grown meanwhile, the excess is not counted.
+    pub async fn read_within<T, E: From<Refusal>>(
+        &mut self,
+        timeout: Duration,
+        read: impl AsyncFn() -> Result<T, E>,
+        size: impl FnOnce(&T) -> usize,
+    ) -> Result<T, E> {
+        let len_bytes = {
+            let result = read().await?;
+            let len_bytes = size(&result);
+            if self.try_grow(len_bytes) {
+                return Ok(result);
+            }
+            len_bytes
+        };
+        // Boxed, so that the future of a read that fits stays small.
+        let reading_again = async {
+            self.wait_for(len_bytes, Instant::now() + timeout).await?;
+            read().await
+        };
+        Box::pin(reading_again).await
+    }
+
+    /// Releases what a body of `len_bytes` does not need.
+    pub fn shrink(&mut self, len_bytes: usize) {
+        let kept_bytes = len_bytes.next_multiple_of(STEP_BYTES);
+        let Some(charge) = self.charge.as_mut().filter(|it| it.len_bytes() > kept_bytes) else {
+            return;
+        };
+        let released_bytes = charge.len_bytes() - kept_bytes;
+        self.budget.shares.lock().remove(self.client, released_bytes as u64);
+        self.budget.metrics.http_body_bytes.dec_by(released_bytes as i64);
+        charge.shrink_to(kept_bytes);
     }
 
     /// Releases all bytes, so that the share can cover another body.
     pub fn release(&mut self) {
-        let held_bytes = std::mem::take(&mut self.held_bytes);
-        if held_bytes > 0 {
-            self.budget.shares.lock().remove(self.client, held_bytes as u64);
-            self.budget.metrics.http_body_bytes.dec_by(held_bytes as i64);
-        }
+        self.shrink(0);
+        self.charge = None;
     }
 }
 
@@ -118,8 +224,12 @@ mod tests {
 
     #[tokio::test]
     async fn reserve_is_left_to_a_client_that_holds_little() {
-        let budget =
-            ByteBudget::new(16 * STEP_BYTES, 4 * STEP_BYTES, Arc::new(Metrics::new("test")));
+        let budget = ByteBudget::new(
+            16 * STEP_BYTES,
+            4 * STEP_BYTES,
+            Pool::new(0),
+            Arc::new(Metrics::new("test")),
+        );
         let hold_for = async |port: u16, steps: usize| {
             let client = Some(SocketAddr::from(([127, 0, 0, 1], port)));
             let mut hold = budget.hold();

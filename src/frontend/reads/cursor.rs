@@ -12,14 +12,64 @@ use crate::types::{Key, KeyRange, Record};
 pub const BATCH_KEYS: usize = 256;
 pub const BATCH_BYTES: usize = 64 * 1024;
 
-type Entry = Result<(Key, Record), RequestError>;
+/// The form in which a scan returns a record.
+pub trait Row: Sized + Send + 'static {
+    fn scan<'a>(
+        view: &'a dyn View,
+        range: &KeyRange,
+        reverse: bool,
+        keys_only: bool,
+    ) -> Rows<'a, Self>;
+
+    fn parts(&self) -> (&Key, &Record);
+}
+
+type Rows<'a, R> = Box<dyn Iterator<Item = Result<R, RequestError>> + 'a>;
+
+impl Row for (Key, Record) {
+    fn scan<'a>(
+        view: &'a dyn View,
+        range: &KeyRange,
+        reverse: bool,
+        keys_only: bool,
+    ) -> Rows<'a, Self> {
+        view.scan(range, reverse, keys_only)
+    }
+
+    fn parts(&self) -> (&Key, &Record) {
+        (&self.0, &self.1)
+    }
+}
+
+/// A record with the length of its value, which is known even if the value is omitted.
+impl Row for (Key, Record, usize) {
+    fn scan<'a>(
+        view: &'a dyn View,
+        range: &KeyRange,
+        reverse: bool,
+        keys_only: bool,
+    ) -> Rows<'a, Self> {
+        if keys_only {
+            return view.scan_lengths(range, reverse);
+        }
+        let measure = |(key, record): (Key, Record)| {
+            let value_bytes = record.value.len();
+            (key, record, value_bytes)
+        };
+        Box::new(view.scan(range, reverse, false).map(move |entry| entry.map(measure)))
+    }
+
+    fn parts(&self) -> (&Key, &Record) {
+        (&self.0, &self.1)
+    }
+}
 
 /// The records of a range, in the order of [`View::scan`]. It stops after the first error.
-pub struct Cursor {
+pub struct Cursor<R = (Key, Record)> {
     reads: Reads,
     view: Arc<dyn View>,
     next: BatchQuery,
-    batch: vec::IntoIter<Entry>,
+    batch: vec::IntoIter<Result<R, RequestError>>,
     is_last_batch: bool,
 }
 
@@ -42,6 +92,18 @@ impl Reads {
         keys_only: bool,
         expected_keys: usize,
     ) -> Cursor {
+        self.scan_rows(view, range, reverse, keys_only, expected_keys)
+    }
+
+    /// Works like [`Reads::scan`], for any form of the records.
+    pub fn scan_rows<R: Row>(
+        &self,
+        view: &Arc<dyn View>,
+        range: &KeyRange,
+        reverse: bool,
+        keys_only: bool,
+        expected_keys: usize,
+    ) -> Cursor<R> {
         let max_keys = expected_keys.clamp(1, BATCH_KEYS);
         Cursor {
             reads: self.for_current_request(),
@@ -53,8 +115,8 @@ impl Reads {
     }
 }
 
-impl Cursor {
-    pub async fn next(&mut self) -> Option<Entry> {
+impl<R: Row> Cursor<R> {
+    pub async fn next(&mut self) -> Option<Result<R, RequestError>> {
         if self.is_between_batches() {
             self.read_batch().await;
         }
@@ -69,13 +131,14 @@ impl Cursor {
     async fn read_batch(&mut self) {
         let scan = self.reads.current_scan();
         let _turn = scan.pause_if_due().await;
-        let read = self.reads.run(&self.view, &self.next, |view, query| Ok(query.read(view))).await;
+        let read =
+            self.reads.run(&self.view, &self.next, |view, query| Ok(query.read::<R>(view))).await;
         let (batch, is_full) = read.unwrap_or_else(|error| (vec![Err(error)], false));
         // A batch that large values have filled counts as much as one of many keys.
         let has_large_values = is_full && batch.len() < self.next.max_keys;
         scan.add_keys(if has_large_values { BATCH_KEYS } else { batch.len().max(1) });
-        if let (true, Some(Ok((last, _)))) = (is_full, batch.last()) {
-            self.next.range.advance_past(last, self.next.reverse);
+        if let (true, Some(Ok(last))) = (is_full, batch.last()) {
+            self.next.range.advance_past(last.parts().0, self.next.reverse);
             self.next.max_keys = (2 * self.next.max_keys).min(BATCH_KEYS);
         }
         self.is_last_batch = !is_full || self.next.range.is_empty();
@@ -86,11 +149,14 @@ impl Cursor {
 impl BatchQuery {
     /// Returns a batch, and whether it ended at a limit. An error is the last entry, so that a caller that stops before
     /// it does not fail.
-    fn read(&self, view: &dyn View) -> (Vec<Entry>, bool) {
+    fn read<R: Row>(&self, view: &dyn View) -> (Vec<Result<R, RequestError>>, bool) {
         let (mut batch, mut bytes) = (Vec::new(), 0);
-        for entry in view.scan(&self.range, self.reverse, self.keys_only) {
-            let entry_bytes =
-                entry.as_ref().map(|(key, record)| key.as_bytes().len() + record.value.len()).ok();
+        for entry in R::scan(view, &self.range, self.reverse, self.keys_only) {
+            let entry_bytes = entry
+                .as_ref()
+                .map(R::parts)
+                .map(|(key, record)| key.as_bytes().len() + record.value.len())
+                .ok();
             batch.push(entry);
             let Some(entry_bytes) = entry_bytes else { break };
             bytes += entry_bytes;

@@ -16,6 +16,7 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use super::item;
+use crate::actors::messages::Version;
 use crate::actors::messages::{NotKept, ReadView, RequestError, View};
 use crate::http::admission::Permit;
 use crate::http::error::{Code, HandlerResult, Problem};
@@ -106,19 +107,17 @@ pub async fn history(
     let deadline = Instant::now() + state.options.timeouts.request;
     let (view, _permit) = read(params, request, state).await?;
     let to_problem = |error| Problem::from_node(error, request);
-    state.reads.run(&view.view, &(key.clone(), limit), load_versions).await.map_err(to_problem)?;
+    let loaded = state.reads.run(&view.view, &(key.clone(), limit), load_versions).await;
     let mut hold = state.admission.hold();
+    hold.wait_for(loaded.map_err(to_problem)?, deadline).await?;
     let mut items = vec![b'['];
     let (mut count, mut preceding_revision, mut is_full) = (0, None, false);
     let mut versions = view.view.history(key).map_err(to_problem)?;
     let mut next = None;
     for version in versions.by_ref() {
         let version = version.map_err(to_problem)?;
-        let value_bytes = version.record.as_ref().map_or(0, |record| record.value.len());
-        let item_bytes = item::max_json_bytes(value_bytes);
-        if count == 0 {
-            hold.grow(item_bytes)?;
-        } else if is_full || !hold.try_grow(items.len() + item_bytes) {
+        let item_bytes = max_version_bytes(&version);
+        if count > 0 && (is_full || !hold.try_grow(items.len() + item_bytes)) {
             next = preceding_revision;
             break;
         }
@@ -147,14 +146,21 @@ pub async fn history(
 }
 
 /// Loads the versions of one page into the cache. A history cannot be resumed in the middle without walking it again, so
-/// it is not read in batches as a range is.
-fn load_versions(view: &dyn View, (key, limit): &(Key, usize)) -> Result<(), RequestError> {
-    let mut bytes = 0;
+/// it is not read in batches as a range is. Returns the memory that the first version needs.
+fn load_versions(view: &dyn View, (key, limit): &(Key, usize)) -> Result<usize, RequestError> {
+    let (mut bytes, mut first_bytes) = (0, None);
     for version in view.history(key)?.take(limit + 1) {
-        bytes += version?.record.map_or(0, |record| record.value.len());
+        let version = version?;
+        first_bytes.get_or_insert_with(|| max_version_bytes(&version));
+        bytes += version.record.map_or(0, |record| record.value.len());
         if bytes > MAX_PAGE_BYTES {
             break;
         }
     }
-    Ok(())
+    Ok(first_bytes.unwrap_or(0))
+}
+
+fn max_version_bytes(version: &Version) -> usize {
+    let value_bytes = version.record.as_ref().map_or(0, |it| item::max_value_bytes(&it.value));
+    item::max_json_bytes(0) + value_bytes
 }

@@ -7,6 +7,9 @@ use crate::types::{Key, Record};
 /// The longest JSON encoding of one byte: `\u001f`. Base64 is shorter.
 const MAX_JSON_BYTES_PER_BYTE: usize = 6;
 
+/// The length from which a value is examined for a closer bound.
+const MIN_EXAMINED_BYTES: usize = 256 * 1024;
+
 /// An upper bound on the field names, numbers and punctuation of one item.
 const FRAME_BYTES: usize = 256;
 
@@ -17,7 +20,17 @@ pub fn max_json_bytes(len_bytes: usize) -> usize {
 
 /// Returns an upper bound on the JSON size of a record's entry.
 pub fn max_item_bytes(key: &Key, record: &Record, key_only: bool) -> usize {
-    max_json_bytes(key.as_bytes().len() + if key_only { 0 } else { record.value.len() })
+    max_json_bytes(key.as_bytes().len()) + if key_only { 0 } else { max_value_bytes(&record.value) }
+}
+
+/// Returns an upper bound on the memory of a value and its JSON.
+pub fn max_value_bytes(value: &[u8]) -> usize {
+    if value.len() < MIN_EXAMINED_BYTES {
+        return value.len() * MAX_JSON_BYTES_PER_BYTE;
+    }
+    // Apart from control characters, a byte takes at most two.
+    let control_bytes = value.iter().filter(|byte| **byte < b' ').count();
+    3 * value.len() + (MAX_JSON_BYTES_PER_BYTE - 2) * control_bytes
 }
 
 pub fn record_entry<'a>(key: &'a Key, record: &'a Record, key_only: bool) -> Entry<'a> {

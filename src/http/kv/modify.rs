@@ -2,6 +2,7 @@
 
 use actix_web::HttpRequest;
 use actix_web::http::header;
+use tokio::time::Instant;
 
 use super::{execute_write, item, not_found, parse_key_and_params, put_reply, record_reply};
 use crate::actors::messages::{Consistency, Read};
@@ -62,7 +63,7 @@ pub async fn post(
         _ => Box::pin(local_value_bytes(&key, request, state)).await,
     };
     // The value counts against the budget as that of a put does. A small response then needs no further share.
-    hold.grow(value_bytes)?;
+    hold.wait_for(value_bytes, Instant::now() + state.options.timeouts.request).await?;
     let mut response_hold = hold.new_empty();
     response_hold.grow(item::max_json_bytes(key.as_bytes().len() + MAX_COUNTER_BYTES))?;
     let operation = Operation::Modify {

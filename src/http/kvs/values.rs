@@ -146,8 +146,12 @@ async fn get(key: Key, replicas: &Replicas, request: &HttpRequest, state: &State
         await_version(&key, &after, replicas, request, state).await?;
     }
     let absence = eventual::check(Claim::Absence, state);
+    let read = async || read_local_version(&key, replicas, request, state).await;
+    let size =
+        |local: &LocalVersion| local.version.as_ref().map_or(0, |(record, _)| record.value.len());
+    let mut hold = state.admission.hold();
     let LocalVersion { version, revision, _permit } =
-        read_local_version(&key, replicas, request, state).await?;
+        hold.read_within(state.options.timeouts.request, read, size).await?;
     let (record, stamp) =
         version.ok_or_else(|| absence.map_or_else(Problem::from, |()| kv::not_found(revision)))?;
     let dot = stamp.map(|stamp| stamp.name);
@@ -156,8 +160,6 @@ async fn get(key: Key, replicas: &Replicas, request: &HttpRequest, state: &State
     let reply = match headers::if_none_match_contains(request.headers(), is_match) {
         true => Reply::not_modified(),
         false => {
-            let mut hold = state.admission.hold();
-            hold.grow(record.value.len())?;
             let media_type = match state.options.takes_any_bytes {
                 true => "application/octet-stream",
                 false => "application/json",

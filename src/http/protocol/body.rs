@@ -13,7 +13,9 @@ use actix_web::http::header;
 use actix_web::web::Payload;
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
+use tokio::time::Instant;
 
+use super::connection::Brake;
 use crate::frontend::options::BODY_STEP_BYTES;
 use crate::http::admission::MemoryHold;
 use crate::http::error::{Code, Problem};
@@ -30,6 +32,8 @@ const DISCARD_TIMEOUT: Duration = Duration::from_millis(500);
 /// The unread part of a request body.
 pub struct RequestBody {
     payload: Payload,
+    /// `None` if the caller of `http::configure` runs its own server.
+    brake: Option<Brake>,
     /// Whether the headers announce a body, even an empty one.
     is_announced: bool,
     /// The `Content-Length`, or `None` for a chunked body.
@@ -45,6 +49,7 @@ impl RequestBody {
         let length = headers.get(header::CONTENT_LENGTH);
         RequestBody {
             payload,
+            brake: request.conn_data().cloned(),
             is_announced: length.is_some() || headers.contains_key(header::TRANSFER_ENCODING),
             // The parser has already rejected anything but a single plain number.
             len_bytes: length.and_then(|length| length.to_str().ok()?.trim().parse().ok()),
@@ -56,7 +61,8 @@ impl RequestBody {
         self.is_announced
     }
 
-    /// Reads the whole body within `limit`, reserving its size in `hold`. `timeout` is the time for each [`BODY_STEP_BYTES`].
+    /// Reads the whole body within `limit`, reserving its size in `hold`. `timeout` is the time for each [`BODY_STEP_BYTES`],
+    /// and for the wait for memory.
     pub async fn read(
         &mut self,
         limit: SizeLimit,
@@ -68,7 +74,7 @@ impl RequestBody {
             Some(Ok(announced)) if announced <= limit.bytes => announced,
             Some(_) => return Err(limit.exceeded()),
         };
-        hold.grow(announced)?;
+        self.wait_for_memory(announced, timeout, hold).await?;
         let progress = Progress::default();
         let receive = async {
             let mut body = BytesMut::with_capacity(announced);
@@ -80,13 +86,19 @@ impl RequestBody {
                 if len_bytes > limit.bytes {
                     return Err(limit.exceeded());
                 }
-                hold.grow(len_bytes)?;
+                if !hold.try_grow_partly(len_bytes) {
+                    progress.note();
+                    // The wait must end first, so that it is not blamed on the client.
+                    self.wait_for_memory(limit.bytes, timeout / 2, hold).await?;
+                    progress.note();
+                }
                 if len_bytes / BODY_STEP_BYTES > body.len() / BODY_STEP_BYTES {
                     progress.note();
                 }
                 body.extend_from_slice(&chunk);
             }
             trace::record_bytes(body.len());
+            hold.shrink(body.len());
             Ok(body.freeze())
         };
         let Ok(body) = trace::time_body_read(progress.unless_stalled(timeout, receive)).await
@@ -97,6 +109,19 @@ impl RequestBody {
             return Err(Problem::new(Code::RequestTimeout, detail));
         };
         body
+    }
+
+    async fn wait_for_memory(
+        &self,
+        len_bytes: usize,
+        timeout: Duration,
+        hold: &mut MemoryHold,
+    ) -> Result<(), Problem> {
+        if !hold.try_grow(len_bytes) {
+            let _braking = self.brake.as_ref().map(Brake::apply);
+            Box::pin(hold.wait_for(len_bytes, Instant::now() + timeout)).await?;
+        }
+        Ok(())
     }
 
     /// Drains the rest of a small body, so that a refusal does not cost the client its connection.

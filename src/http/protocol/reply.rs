@@ -31,8 +31,8 @@ use crate::frontend::top::StreamLoad;
 use crate::http::admission::MemoryHold;
 use crate::types::Revision;
 
-/// The size of one write to the socket, equal to the protocol layer's write buffer.
-const SLICE_BYTES: usize = 32 * 1024;
+/// The size of the pieces that are copied into a connection's write buffer, which may exceed its size by one piece.
+pub(crate) const SLICE_BYTES: usize = 4 * 1024;
 
 /// The headers of every response that does not set its own.
 ///

@@ -209,10 +209,15 @@ impl ChunkedScan {
                 Some(common_prefix) => item::max_json_bytes(common_prefix.len()),
                 None => item::max_item_bytes(&key, &record, scan_plan.keys_only),
             };
-            match chunk.is_empty() {
-                true => hold.grow(entry_bytes)?,
-                false if hold.try_grow(chunk.len() + entry_bytes) => {}
-                false => break,
+            if !hold.try_grow(chunk.len() + entry_bytes) {
+                if !chunk.is_empty() {
+                    break;
+                }
+                // No value may be held during the wait.
+                entries = scan_plan.scan(reads, view, remaining.unwrap_or(usize::MAX));
+                drop(record);
+                hold.wait_for(entry_bytes, Instant::now() + STALL_TIMEOUT / 2).await?;
+                continue;
             }
             match &common_prefix {
                 Some(common_prefix) => page::write_prefix(&mut chunk, common_prefix),

@@ -84,10 +84,15 @@ pub async fn build(
             Some(common_prefix) => item::max_json_bytes(common_prefix.len()),
             None => item::max_item_bytes(&key, &record, remaining.keys_only),
         };
-        if writer.entries == 0 {
-            hold.grow(entry_bytes)?;
-        } else if !hold.try_grow(writer.len_bytes() + entry_bytes) {
+        if writer.entries > 0 && !hold.try_grow(writer.len_bytes() + entry_bytes) {
             is_full = true;
+            continue;
+        }
+        if !hold.try_grow(entry_bytes) {
+            // No value may be held during the wait.
+            entries = remaining.scan(reads, view, limit);
+            drop(record);
+            hold.wait_for(entry_bytes, deadline).await?;
             continue;
         }
         match &common_prefix {

@@ -12,6 +12,7 @@ use crate::actors::messages::View;
 use crate::frontend::reads::Reads;
 use crate::http::admission::MemoryHold;
 use crate::http::kv::item;
+use crate::types::Record;
 
 /// The number and the total length of the keys that one page examines.
 const MAX_EXAMINED_KEYS: usize = 50_000;
@@ -39,13 +40,18 @@ pub async fn build(
             if writer.entries >= limit || writer.len_bytes() >= MAX_PAGE_BYTES {
                 break;
             }
-            if !plan.keys_only {
-                record = reads.get(view, &key).await?.unwrap_or(record);
-            }
-            let item_bytes = item::max_item_bytes(&key, &record, plan.keys_only);
-            if writer.entries == 0 {
-                hold.grow(item_bytes)?;
-            } else if !hold.try_grow(writer.len_bytes() + item_bytes) {
+            let read = async || {
+                let found = if plan.keys_only { None } else { reads.get(view, &key).await? };
+                Ok::<_, PageError>(found.unwrap_or_else(|| record.clone()))
+            };
+            let size = |record: &Record| item::max_item_bytes(&key, record, plan.keys_only);
+            record = if writer.entries == 0 {
+                hold.read_within(deadline.saturating_duration_since(Instant::now()), read, size)
+                    .await?
+            } else {
+                read().await?
+            };
+            if writer.entries > 0 && !hold.try_grow(writer.len_bytes() + size(&record)) {
                 break;
             }
             writer.item(&key, &record, plan.keys_only);

@@ -11,8 +11,9 @@ use actix_web::body::{BodySize, MessageBody};
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 
-use super::super::admission::{MemoryHold, Permit};
+use super::super::admission::{MemoryHold, WatchPermit};
 use super::super::error::Problem;
+use super::super::protocol::reply::SLICE_BYTES;
 use super::position::Position;
 use super::wire;
 use crate::actors::messages::replica::Origin;
@@ -22,9 +23,6 @@ use crate::frontend::trace;
 use crate::http::State;
 use crate::http::scan::ndjson::NdjsonStream;
 use crate::types::{KeyRange, Revision};
-
-/// The size of one write to the socket, so that a large event is not copied whole into the connection's buffer.
-const SLICE_BYTES: usize = 32 * 1024;
 
 /// The server-sent event stream of one watch.
 pub struct EventStream {
@@ -48,9 +46,9 @@ pub struct EventStream {
     /// Resolves when the permission is revoked, which closes an idle watch.
     revoked: LocalBoxFuture<'static, RequestError>,
     outage: LocalBoxFuture<'static, Problem>,
-    /// The byte budget reserved for a batch that is not shared with other watchers.
+    /// The byte budget reserved for a batch that the budget for watchers does not cover, such as one from an embedder's feed.
     hold: MemoryHold,
-    _permit: Permit,
+    _permit: WatchPermit,
 }
 
 impl EventStream {
@@ -59,7 +57,7 @@ impl EventStream {
         watching: Watching,
         origin: Option<Origin>,
         range: KeyRange,
-        permit: Permit,
+        permit: WatchPermit,
         state: &State,
     ) -> EventStream {
         let position = Position { origin, revision: watching.next - 1 };
@@ -120,12 +118,7 @@ impl EventStream {
         if skipped == 0 && batch.through >= delivered {
             return batch;
         }
-        Arc::new(Batch::new(
-            batch.events[skipped..].to_vec(),
-            batch.through.max(delivered),
-            batch.with_previous,
-            batch.is_own,
-        ))
+        Arc::new(batch.without_first(skipped, batch.through.max(delivered)))
     }
 
     fn enqueue(&mut self, batch: Arc<Batch>) {
@@ -135,11 +128,8 @@ impl EventStream {
         if let Err(refusal) = self.auth.check_read(&self.range) {
             return self.fail(Problem::of_stream(refusal, &self.auth));
         }
-        // `is_own`: the batch was read for this watcher alone, so no other budget covers it.
-        if batch.is_own
-            && let Err(problem) = self.hold.grow(batch.len_bytes())
-        {
-            return self.fail(problem.into());
+        if !batch.is_counted() && !self.hold.try_grow(batch.len_bytes()) {
+            return self.fail(self.hold.refusal().into());
         }
         self.position.revision = batch.through;
         self.is_mid_revision =

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::Import;
 use super::file::BackupHeader;
 use super::restore::Restored;
-use super::staging::{CHECKPOINT_BYTES, StagingStore, TempFile};
+use super::staging::{StagingStore, TempFile, checkpoint_bytes};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
@@ -38,7 +38,7 @@ impl Replay {
 
     /// Continues from a finished import.
     pub fn new(import: Import, options: StoreOptions) -> Result<Replay, StorageError> {
-        let StagingStore { file, mut store } = import.staging;
+        let StagingStore { file, mut store, .. } = import.staging;
         if planted(PlantedBug::HistoryDroppedBeforeReplay) {
             let mut txn = store.begin();
             let mut metadata = KvMetadata::decode(txn.metadata());
@@ -114,7 +114,7 @@ impl Replay {
         let mut rest = &entries[..];
         while !rest.is_empty() {
             rest = &rest[self.kv.apply_some(rest)?.len()..];
-            if self.kv.dirty_bytes() >= CHECKPOINT_BYTES
+            if self.kv.dirty_bytes() >= checkpoint_bytes(self.kv.pool_bytes())
                 && let Some(checkpoint) = self.kv.begin_checkpoint()?
             {
                 self.kv.finish_checkpoint(checkpoint.write())?;
@@ -130,6 +130,7 @@ impl Replay {
         membership: &[u8],
         now_ms: u64,
     ) -> Result<(Import, Restored), StorageError> {
+        let checkpoint_bytes = checkpoint_bytes(self.kv.pool_bytes());
         let state = self.state();
         let about = BackupHeader {
             cluster_id: origin,
@@ -138,8 +139,11 @@ impl Replay {
             taken_at_ms: state.clock_ms().saturating_sub_signed(state.clock_ahead_ms()?),
         };
         drop(state);
-        let mut import =
-            Import::of_store(StagingStore { file: self.file, store: self.kv.into_store() });
+        let mut import = Import::of_store(StagingStore {
+            file: self.file,
+            store: self.kv.into_store(),
+            checkpoint_bytes,
+        });
         import.staging.drop_history()?;
         let revision = import.start_new_log(origin, membership, now_ms)?;
         import.staging.checkpoint()?;

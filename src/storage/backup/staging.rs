@@ -13,7 +13,12 @@ use crate::storage::node_file::{INCOMING_PREFIX, NodeFile};
 use crate::storage::store::StoreOptions;
 
 /// Dirty bytes after which a checkpoint is written, so that memory stays bounded.
-pub const CHECKPOINT_BYTES: u64 = 32 * 1024 * 1024;
+const MAX_CHECKPOINT_BYTES: u64 = 32 * 1024 * 1024;
+
+/// Returns the dirty bytes after which a store under construction, with a cache of this size, writes a checkpoint.
+pub fn checkpoint_bytes(cache_bytes: u64) -> u64 {
+    (cache_bytes / 2).min(MAX_CHECKPOINT_BYTES)
+}
 
 /// The number of tombstones that are deleted in one commit.
 const BATCH_KEYS: usize = 1_024;
@@ -22,6 +27,8 @@ const BATCH_KEYS: usize = 1_024;
 pub struct StagingStore {
     pub file: TempFile,
     pub store: Store,
+    /// See [`checkpoint_bytes`].
+    pub checkpoint_bytes: u64,
 }
 
 pub struct TempFile {
@@ -46,7 +53,8 @@ impl StagingStore {
             return Err(StorageError::Io { file: disk.locate(&name), action, offset: 0, source });
         }
         let file = TempFile { disk: disk.clone(), name: Some(name.clone()) };
-        Ok(StagingStore { store: Store::open(disk, &name, options)?, file })
+        let checkpoint_bytes = checkpoint_bytes(options.cache_bytes as u64);
+        Ok(StagingStore { store: Store::open(disk, &name, options)?, file, checkpoint_bytes })
     }
 
     /// Deletes the entries that belong to the history only.
@@ -82,7 +90,7 @@ impl StagingStore {
 
     /// Writes a checkpoint if too much is dirty. Call it after each commit.
     pub fn checkpoint_if_needed(&mut self) -> Result<(), StorageError> {
-        if self.store.dirty_bytes() >= CHECKPOINT_BYTES { self.checkpoint() } else { Ok(()) }
+        if self.store.dirty_bytes() >= self.checkpoint_bytes { self.checkpoint() } else { Ok(()) }
     }
 
     /// Makes all commits durable.

@@ -18,6 +18,12 @@ impl Kv {
         self.store.slow_misses()
     }
 
+    /// Returns whether a checkpoint is due so that history can leave the cache.
+    #[doc(hidden)]
+    pub fn has_much_cached_history(&self) -> bool {
+        self.store.has_much_cached_history()
+    }
+
     /// Starts the disk reads that applying `entries` will need. Changes nothing.
     #[doc(hidden)]
     pub fn read_ahead(&mut self, entries: &[Entry]) {

@@ -171,7 +171,7 @@ impl KvSnapshot {
     }
 
     /// Calls `read` with the entry of `key`, which must exist. Reads no overflow page.
-    fn read_entry<T>(
+    pub(super) fn read_entry<T>(
         &self,
         tree: TreeId,
         key: &[u8],

@@ -19,6 +19,7 @@ mod verify;
 
 use bytes::{Buf, Bytes};
 
+pub(super) use self::entry::ValueSize;
 pub use self::recompress::Recompression;
 use super::layout::{BadBytes, EncodedRecord, StoredRecord};
 use super::{KV, Kv, KvSnapshot, SYSTEM, bad_value};
@@ -26,6 +27,7 @@ use crate::eventual::Stamp;
 use crate::storage::compression::{Compressor, Dictionary, DictionaryId, EncodedValue};
 use crate::storage::engine::{IS_ROCKSDB, WriteTxn};
 use crate::storage::error::StorageError;
+use crate::storage::pages::large_reads;
 use crate::storage::record_head::PLAIN_LEN_BYTES;
 use crate::storage::{StoredValue, TreeId};
 use crate::types::{Compression, KeyRange, Level, since};
@@ -204,9 +206,8 @@ impl KvSnapshot {
         key: &[u8],
         value: EncodedValue,
     ) -> Result<Bytes, StorageError> {
-        if value.plain_len.is_none() {
-            return Ok(value.bytes);
-        }
+        let Some(plain_len) = value.plain_len else { return Ok(value.bytes) };
+        large_reads::check(plain_len as usize)?;
         let corrupt =
             |found: &str| self.snapshot.corrupt_entry(tree, key, "a compressed value", found);
         let decoded = match value.dictionary() {

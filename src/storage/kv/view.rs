@@ -13,6 +13,7 @@ use bytes::Bytes;
 use super::change::{self, ChangeEntry, ChangeId};
 use super::historical_read::RecordLocation;
 use super::layout::{self, BadBytes, KvMetadata, StoredRecord};
+use super::values::ValueSize;
 use super::watch_backlog::WatchBacklog;
 use super::{AppliedState, CHANGES, KV, MEMBERSHIP, SYSTEM, bad_value};
 use crate::storage::engine::{EntryRef, Range, Reader, Scrub, Snapshot};
@@ -222,8 +223,26 @@ impl Iterator for Records {
     type Item = Result<(Key, Record), StorageError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let Records { state, inner, change, keys_only, .. } = self;
-        let read = |entry: EntryRef<'_>| match read_record(state, entry, *change, *keys_only) {
+        let keys_only = self.keys_only;
+        self.next_with(|state, entry, change| read_record(state, entry, change, keys_only))
+    }
+}
+
+impl Records {
+    /// Returns the next record without its value, and the length of that value, which is not read.
+    #[doc(hidden)]
+    pub fn next_sized(&mut self) -> Option<Result<(Key, Record, usize), StorageError>> {
+        self.next_with(read_sized)
+    }
+
+    /// Returns the first result that `read` finds in the remaining entries.
+    #[inline]
+    fn next_with<T>(
+        &mut self,
+        read: impl Fn(&KvSnapshot, EntryRef<'_>, ChangeId) -> Result<Option<T>, StorageError>,
+    ) -> Option<Result<T, StorageError>> {
+        let Records { state, inner, change, .. } = self;
+        let read = |entry: EntryRef<'_>| match read(state, entry, *change) {
             Ok(None) => ControlFlow::Continue(()),
             Ok(Some(found)) => ControlFlow::Break(Ok(found)),
             Err(error) => ControlFlow::Break(Err(error)),
@@ -251,6 +270,23 @@ fn read_record(
         };
     }
     Ok(Some((copy_key(&entry)?, record)))
+}
+
+/// Works like [`read_record`], but returns the length of the value instead of the value.
+fn read_sized(
+    state: &KvSnapshot,
+    entry: EntryRef<'_>,
+    change: ChangeId,
+) -> Result<Option<(Key, Record, usize)>, StorageError> {
+    let Some((location, record)) = find_live(state, &entry, change)? else { return Ok(None) };
+    let size = match location {
+        RecordLocation::Current => ValueSize::of(KV, &entry),
+        RecordLocation::ReplacedBy(id) => {
+            state.read_entry(CHANGES, &id.encode(), |it| Ok(ValueSize::of(CHANGES, it)))?
+        }
+    };
+    let size = size.ok_or(bad_value(BadBytes("a live record has no value")))?;
+    Ok(Some((copy_key(&entry)?, record, size.plain_len)))
 }
 
 /// Works like [`read_record`], but returns the record without its value, and where that is stored.

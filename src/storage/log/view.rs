@@ -16,6 +16,9 @@ use crate::types::LogId;
 /// follower that lags further behind are read from the segment files.
 const MAX_CACHED_ENTRIES: usize = 64;
 
+/// So few entries may each fill the cache's budget. Otherwise the store and each follower would read a large one from the file.
+const FEW_ENTRIES: usize = 3;
+
 /// The location of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum EntryLocation {
@@ -145,13 +148,18 @@ impl View {
 
     /// Evicts durable entries until the cache is within its budget.
     pub fn evict(&mut self, budget_bytes: usize) {
-        while self.cache_bytes > budget_bytes || self.cache.len() > MAX_CACHED_ENTRIES {
+        while self.is_cache_over(budget_bytes) {
             let oldest = self.slots[self.slots.len() - self.cache.len()];
             if matches!(oldest.location, EntryLocation::Staged(_)) {
                 return;
             }
             self.evict_oldest();
         }
+    }
+
+    fn is_cache_over(&self, budget_bytes: usize) -> bool {
+        let budgets = if self.cache.len() <= FEW_ENTRIES { FEW_ENTRIES } else { 1 };
+        self.cache_bytes > budgets * budget_bytes || self.cache.len() > MAX_CACHED_ENTRIES
     }
 
     fn slot(&self, index: u64) -> Option<&Slot> {

@@ -55,7 +55,7 @@ use self::frames::FrameId;
 use self::large::LargePages;
 use self::pool::{FrameMemory, Pool};
 pub use self::writer::CacheWriter;
-use crate::storage::pages::page::{PAGE_BYTES, Page, PageRef};
+use crate::storage::pages::page::{self, PAGE_BYTES, Page, PageRef};
 
 const ID_MASK: u32 = (1 << 29) - 1;
 const REFERENCED: u32 = 1 << 29;
@@ -262,6 +262,23 @@ impl Cache {
         at.span > 1 || slot.is_some_and(|slot| slot.load(Ordering::Relaxed) & DIRTY != 0)
     }
 
+    /// Returns whether exactly the page `at`, which may have been freed, is committed and exists only in memory.
+    pub fn is_unwritten(&self, at: PageRef) -> bool {
+        if at.span > 1 {
+            return self.large.is_dirty(at);
+        }
+        self.is_dirty(at) && self.holds(at)
+    }
+
+    /// Returns whether exactly the page `at`, which may have been freed, is committed and in memory.
+    pub fn holds(&self, at: PageRef) -> bool {
+        self.get(at, &pin()).is_some_and(|it| page::reference(&it) == at)
+    }
+
+    pub fn pool_bytes(&self) -> usize {
+        self.pool_bytes
+    }
+
     /// Prefaults memory for `frames` additional frames, up to the pool's capacity. Otherwise their first user would
     /// wait for the page faults: milliseconds per 2 MiB on a virtual machine whose host must fault the memory in too.
     pub fn prefault(&self, frames: usize) {
@@ -283,7 +300,7 @@ impl Cache {
 
     /// Returns the bytes used by cached pages and by the pool's unused frames.
     pub fn used_bytes(&self) -> usize {
-        self.memory.pool().len() * PAGE_BYTES + self.large.clean_bytes()
+        self.memory.pool().len() * PAGE_BYTES + self.large.total_bytes()
     }
 
     /// Returns the number of never-used frames that are prefaulted or being prefaulted.
@@ -351,7 +368,7 @@ impl Cache {
 
     /// Returns the number of frames that the pool may have.
     fn capacity(&self) -> usize {
-        self.pool_bytes.saturating_sub(self.large.clean_bytes()) / PAGE_BYTES
+        self.pool_bytes.saturating_sub(self.large.total_bytes()) / PAGE_BYTES
     }
 
     /// Evicts up to `count` clean pages that were not read recently. Examines at most `max_probes` page table entries.

@@ -4,13 +4,14 @@
 //! allocated page and *retires* the original, which will be freed once no root in use contains it. Later edits in the
 //! same transaction modify the copy in place. The pages that a transaction created are *fresh*, and it recognizes them
 //! by their birth (the transaction number in the reference). Fresh pages are invisible to readers until the commit
-//! publishes them, so a rollback only needs to free them.
+//! publishes them, so a rollback only needs to free them. A large transaction moves some to the file ([`super::spill`]).
 //!
 //! The tree algorithms read and edit through a draft and never deal with page allocation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::knobs;
 use crate::storage::btree::PathStep;
 use crate::storage::btree::append::Edges;
 use crate::storage::btree::node::{Cell, Payload, Summary};
@@ -21,6 +22,11 @@ use crate::storage::pages::page::{
     self, MAX_PAGES, MAX_TXN, PageKind, PageRef, TxnId, span_of_payload,
 };
 use crate::storage::pages::pager::{Pager, Pages};
+use crate::storage::pages::spill;
+
+/// A transaction spills whenever its new pages amount to the size of the cache divided by this, or to the maximum.
+const SPILL_DIVISOR: usize = 4;
+const MAX_UNSPILLED_BYTES: usize = 64 << 20;
 
 /// The writer's workspace; empty between transactions.
 pub struct Draft {
@@ -32,6 +38,12 @@ pub struct Draft {
     /// Pages that the transaction created. Some may have been discarded since, or be listed twice; a page still exists
     /// only if the cache has it as a private page.
     fresh: Vec<PageRef>,
+    /// Fresh pages that are in the file instead of the cache.
+    spilled: BTreeSet<PageRef>,
+    /// The size of the pages that the transaction has created or loaded since it began or last spilled.
+    unspilled_bytes: usize,
+    /// Pages that the transaction has added to history. Some may have been discarded since.
+    pub(crate) history_pages: Vec<PageRef>,
     /// Committed pages that the transaction replaced.
     retired: Vec<PageRef>,
     /// Pages created minus pages discarded, since the transaction last took this count.
@@ -66,6 +78,9 @@ impl Draft {
             freemap,
             txn: 0,
             fresh,
+            spilled: BTreeSet::new(),
+            unspilled_bytes: 0,
+            history_pages: Vec::new(),
             retired,
             net_pages: 0,
             path,
@@ -84,6 +99,8 @@ impl Draft {
     pub fn begin(&mut self, committed: TxnId) {
         debug_assert!(self.fresh.is_empty() && self.retired.is_empty());
         self.txn = committed + 1;
+        self.history_pages.clear();
+        self.unspilled_bytes = 0;
         self.edges = Edges::default();
         self.kept_remainders.clear();
         assert!(self.txn < MAX_TXN, "transaction number exceeds 48 bits");
@@ -100,7 +117,44 @@ impl Draft {
 
     /// Returns the number of pages created so far, including those discarded since.
     pub fn created_pages(&self) -> u64 {
-        self.fresh.iter().map(|at| u64::from(at.span)).sum()
+        self.fresh.iter().chain(&self.spilled).map(|at| u64::from(at.span)).sum()
+    }
+
+    pub fn spilled_bytes(&self) -> u64 {
+        self.spilled.iter().map(|at| at.len_bytes() as u64).sum()
+    }
+
+    /// Moves the fresh leaves and values to the file if they take too much memory. Branches stay, because the transaction
+    /// edits them again and again.
+    ///
+    /// # Errors
+    /// Every error is fatal to the store. If the pages merely cannot be written, they stay in memory.
+    #[inline]
+    pub fn spill_if_large(&mut self) -> Result<(), StorageError> {
+        let max_bytes = (self.pager.cache().pool_bytes() / SPILL_DIVISOR).min(MAX_UNSPILLED_BYTES);
+        if self.unspilled_bytes > max_bytes { self.spill() } else { Ok(()) }
+    }
+
+    #[cold]
+    fn spill(&mut self) -> Result<(), StorageError> {
+        self.unspilled_bytes = 0;
+        self.fresh.retain(|&at| self.cache.is_private(at));
+        self.fresh.sort_unstable();
+        self.fresh.dedup();
+        let is_branch =
+            |at: &PageRef| page::kind(self.cache.private_bytes(*at)) == PageKind::Branch;
+        let (branches, others): (Vec<_>, Vec<_>) = self.fresh.iter().copied().partition(is_branch);
+        if let Err(error) = spill::write(&self.pager, &self.cache, &others) {
+            return if error.is_fatal() { Err(error) } else { Ok(()) };
+        }
+        knobs::probe("transaction_spilled");
+        self.fresh = branches;
+        self.history_pages.retain(|at| at.birth != self.txn);
+        for at in others {
+            self.cache.drop_private(at);
+            self.spilled.insert(at);
+        }
+        Ok(())
     }
 
     /// Returns whether an extent of `span` pages allocated now would end at or below page `limit`.
@@ -120,7 +174,7 @@ impl Draft {
         let class = self.class_for(kind);
         let at = allocate(&mut self.freemap, &self.pager, class, self.txn, span)?;
         self.cache.create(kind, at, guard, fill);
-        self.fresh.push(at);
+        self.add_fresh(at);
         self.net_pages += i64::from(at.span);
         Ok(at)
     }
@@ -135,7 +189,7 @@ impl Draft {
         let (class, span) = (self.class_for(PageKind::Value), span_of_payload(body.len()));
         let at = allocate(&mut self.freemap, &self.pager, class, self.txn, span)?;
         self.cache.create_value(at, body, guard);
-        self.fresh.push(at);
+        self.add_fresh(at);
         self.net_pages += i64::from(at.span);
         Ok(at)
     }
@@ -148,6 +202,11 @@ impl Draft {
         change: impl FnOnce(&mut [u8]),
     ) -> Result<PageRef, StorageError> {
         if self.is_fresh(at) {
+            if self.spilled.contains(&at) {
+                self.cache.create_copy(self.pager.read(at)?.bytes(), at, guard);
+                self.spilled.remove(&at);
+                self.add_fresh(at);
+            }
             change(self.cache.private_mut(at));
             return Ok(at);
         }
@@ -156,7 +215,8 @@ impl Draft {
         let class = self.class_for(page::kind(&page));
         let copy = allocate(&mut self.freemap, &self.pager, class, self.txn, at.span)?;
         change(self.cache.create_copy(&page, copy, guard));
-        self.fresh.push(copy);
+        drop(page);
+        self.add_fresh(copy);
         Ok(copy)
     }
 
@@ -171,20 +231,21 @@ impl Draft {
             return self.record_retired(at);
         }
         self.edges.invalidate(at);
-        let was_present = self.cache.drop_private(at);
+        let was_present = self.cache.drop_private(at) || self.spilled.remove(&at);
         assert!(was_present, "{at} was already discarded");
         self.freemap.free(at);
         Ok(())
     }
 
-    /// Publishes the transaction's pages and calls `on_publish` for each, with its cache frame if it has one. Returns
-    /// the pages that the transaction replaced.
+    /// Publishes the transaction's pages and calls `on_publish` for each that is not in the file, with its cache frame if it has
+    /// one. Returns the pages that the transaction replaced.
     pub fn publish(&mut self, mut on_publish: impl FnMut(PageRef, Option<u32>)) -> Vec<PageRef> {
         for at in self.fresh.drain(..) {
             if self.cache.publish(at) {
                 on_publish(at, self.cache.frame(at));
             }
         }
+        self.spilled.clear();
         std::mem::take(&mut self.retired)
     }
 
@@ -208,7 +269,23 @@ impl Draft {
                 self.freemap.free(at);
             }
         }
+        while let Some(at) = self.spilled.pop_first() {
+            self.freemap.free(at);
+        }
         self.retired.clear();
+    }
+
+    fn add_fresh(&mut self, at: PageRef) {
+        self.fresh.push(at);
+        self.unspilled_bytes += at.len_bytes();
+        self.note_page_of_tree(at);
+    }
+
+    /// Records that a page now belongs to the tree that is being changed.
+    pub(crate) fn note_page_of_tree(&mut self, at: PageRef) {
+        if self.node_class == PageClass::History {
+            self.history_pages.push(at);
+        }
     }
 
     fn class_for(&self, kind: PageKind) -> Option<PageClass> {
@@ -248,7 +325,13 @@ fn allocate(
 impl Pages for Draft {
     #[inline]
     fn page<'g>(&'g self, at: PageRef, guard: &'g Guard) -> Result<PageView<'g>, StorageError> {
-        if self.is_fresh(at) { Ok(self.cache.private(at)) } else { self.pager.page(at, guard) }
+        if !self.is_fresh(at) {
+            self.pager.page(at, guard)
+        } else if self.spilled.contains(&at) {
+            Ok(PageView::Large(Arc::new(self.pager.read(at)?)))
+        } else {
+            Ok(self.cache.private(at))
+        }
     }
 
     fn prefetch(&self, at: PageRef, whole_page: bool) {

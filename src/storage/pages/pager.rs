@@ -1,7 +1,8 @@
 //! The pager: resolves page references from the cache, or from disk with verification.
 //!
 //! Readers and the writer share one [`Pager`]. It never writes: dirty pages enter the cache at a commit
-//! ([`crate::storage::store`]) and reach the disk at a checkpoint ([`crate::storage::store::checkpoint`]).
+//! ([`crate::storage::store`]) and reach the disk at a checkpoint ([`crate::storage::store::checkpoint`]), unless their
+//! transaction has spilled them ([`super::spill`]).
 //!
 //! A page read from disk is verified once: its reference (number, birth, span), its checksum and, for a node, the
 //! structure of its cells. Higher layers may then index into it without further checks. Any mismatch becomes
@@ -22,9 +23,11 @@ use crate::storage::error::{LastCorruption, StorageError};
 use crate::storage::pages::cache::{Cache, Guard, PageView};
 use crate::storage::pages::freemap::MapPages;
 use crate::storage::pages::meta::META_PAGES;
-use crate::storage::pages::nonblocking;
 use crate::storage::pages::page::{self, MAX_PAGES, Page, PageKind, PageRef};
 use crate::storage::pages::preload::Preloader;
+use crate::storage::pages::spill::WriteState;
+use crate::storage::pages::{large_reads, nonblocking};
+use crate::sync::Mutex;
 
 /// A read that takes this long was not served from the kernel's page cache.
 const SLOW_MISS: Duration = Duration::from_micros(250);
@@ -175,6 +178,8 @@ pub struct Pager {
     pub has_read_single_child: AtomicBool,
     /// The dictionaries that the readers of this file share.
     pub(crate) dictionaries: DictionaryCache,
+    /// Locked by whoever writes pages or resizes the file.
+    pub(crate) writes: Mutex<WriteState>,
 }
 
 impl Pager {
@@ -188,6 +193,7 @@ impl Pager {
             last_corruption: LastCorruption::default(),
             has_read_single_child: false.into(),
             dictionaries: DictionaryCache::default(),
+            writes: Mutex::default(),
         }
     }
 
@@ -219,6 +225,7 @@ impl Pager {
     /// Reads a page from disk, bypassing the cache, and verifies it.
     pub fn read(&self, at: PageRef) -> Result<Page, StorageError> {
         self.check_reference(at)?;
+        large_reads::check(at.len_bytes())?;
         // A value's span comes from disk and may be corrupt, so check it against the file length before allocating the
         // buffer. A node's span is bounded, so there the read itself is check enough.
         if at.span > MAX_NODE_PAGES {
@@ -366,7 +373,12 @@ impl Pager {
         error
     }
 
-    fn io_error(&self, action: &'static str, at: PageRef, source: io::Error) -> StorageError {
+    pub(super) fn io_error(
+        &self,
+        action: &'static str,
+        at: PageRef,
+        source: io::Error,
+    ) -> StorageError {
         StorageError::Io { file: self.location.clone(), action, offset: at.offset(), source }
     }
 }

@@ -266,6 +266,10 @@ impl Store {
 
     pub(crate) fn set_space_low(&mut self, _: bool) {}
 
+    pub(crate) fn has_much_cached_history(&self) -> bool {
+        false
+    }
+
     pub(crate) fn slow_misses(&self) -> u64 {
         0
     }

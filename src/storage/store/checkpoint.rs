@@ -95,8 +95,12 @@ impl Checkpoint {
     }
 
     /// Makes the root durable. Blocks on disk I/O.
-    pub fn write(self) -> Result<CheckpointDone, StorageError> {
-        let hole_offset = self.resize_file()?;
+    pub fn write(mut self) -> Result<CheckpointDone, StorageError> {
+        let pager = Arc::clone(&self.pager);
+        let writes = pager.writes.lock();
+        // Pages that were free when this checkpoint began may hold spilled ones now.
+        self.free.take_if(|_| writes.has_spilled);
+        let hole_offset = self.resize_file(!writes.has_spilled)?;
         if let Err(error) = self.write_pages(hole_offset.is_some()) {
             // Release the space used by pages written into the hole; they will be written again.
             if let Some(len) = hole_offset.filter(|_| !error.is_fatal()) {
@@ -142,10 +146,13 @@ impl Checkpoint {
     /// Resizes the file to the length that the new root needs. Truncating before the new root is durable is safe,
     /// because only free pages are cut off, and no page of the previous durable root is free yet. Returns the offset of
     /// the hole, if the file was extended with one.
-    fn resize_file(&self) -> Result<Option<u64>, StorageError> {
+    fn resize_file(&self, may_truncate: bool) -> Result<Option<u64>, StorageError> {
         let file = self.pager.file();
         let end = self.meta.end * PAGE_BYTES as u64;
         let len = file.len().map_err(|source| self.io_error("read the file length", 0, source))?;
+        if len > end && !may_truncate {
+            return Ok(None);
+        }
         if len > end {
             return match file.set_len(end) {
                 Ok(()) => Ok(None),

@@ -12,6 +12,9 @@ use crate::storage::pages::page::PAGE_BYTES;
 /// The fewest pages of a compaction step: the leaves that are merged at once.
 const MIN_STEP_PAGES: u64 = 16;
 
+/// The least cached history for which a checkpoint is taken.
+const MIN_EVICTED_HISTORY_BYTES: u64 = 8 << 20;
+
 impl Store {
     /// Sets whether the disk has too little space to spend any on saving requests.
     pub(crate) fn set_space_low(&mut self, is_low: bool) {
@@ -21,6 +24,15 @@ impl Store {
     /// Returns the number of cache misses that have waited for the disk since the file was opened.
     pub(crate) fn slow_misses(&self) -> u64 {
         self.pager.slow_misses()
+    }
+
+    /// Returns whether a checkpoint is worth its writes for the history that it would evict. That must be much of the cache and of the
+    /// dirty pages, so that the records are not written much more often.
+    pub(crate) fn has_much_cached_history(&self) -> bool {
+        let history_bytes = self.history_pages.len_bytes();
+        history_bytes >= MIN_EVICTED_HISTORY_BYTES
+            && history_bytes
+                >= (self.dirty.bytes() / 2).max(self.pager.cache().used_bytes() as u64 / 4)
     }
 
     /// Returns the pages of a compaction step. Commits wait for it, so one that may read the disk is no larger than a slice.

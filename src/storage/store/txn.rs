@@ -239,7 +239,7 @@ impl<'a> WriteTxn<'a> {
         self.change(tree, btree::clear)
     }
 
-    /// Atomically makes the changes visible to new snapshots. Does no I/O; the changes become durable at the next
+    /// Atomically makes the changes visible to new snapshots. They become durable at the next
     /// checkpoint. Returns the transaction's number, or the previous number if nothing changed.
     pub fn commit(mut self) -> Result<TxnId, StorageError> {
         self.change(RECORDS, |draft, tree| totals::update(draft, *tree))?;
@@ -279,8 +279,11 @@ impl<'a> WriteTxn<'a> {
             if is_new_format && id == RECORDS { Summary::Pending } else { Summary::Absent };
         let result = operation(draft, &mut self.root.trees[id.index()]);
         self.grown_pages[id.index()] += std::mem::take(&mut draft.net_pages);
-        self.has_failed = result.is_err();
-        result
+        self.has_failed = true;
+        let changed = result?;
+        draft.spill_if_large().inspect_err(|_| self.store.has_fatal_error = true)?;
+        self.has_failed = false;
+        Ok(changed)
     }
 }
 

@@ -6,6 +6,7 @@ mod append;
 mod compact;
 mod corruption;
 mod crash;
+mod memory;
 mod model;
 mod overflow;
 mod requests;
@@ -49,6 +50,12 @@ fn open(disk: &MemDisk) -> Result<Store, StorageError> {
     // A page cache of 64 pages, small enough that tests reach its limit.
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     Store::open(&disk, FILE, StoreOptions { cache_bytes: 256 << 10 })
+}
+
+/// Opens a store whose cache is so large that no transaction spills.
+fn open_without_spills(disk: &MemDisk) -> Store {
+    let disk: Arc<dyn Disk> = Arc::new(disk.clone());
+    Store::open(&disk, FILE, StoreOptions::default()).unwrap()
 }
 
 fn put_all<'a>(store: &mut Store, entries: impl IntoIterator<Item = (&'a [u8], &'a [u8])>) {

@@ -78,7 +78,7 @@ fn replaced_page_is_evicted_unless_dirty() {
 #[test]
 fn pages_written_by_failed_checkpoint_are_not_rewritten() {
     let disk = MemDisk::new();
-    let mut store = open(&disk).unwrap();
+    let mut store = open_without_spills(&disk);
     let model: Model = (0..3_000).map(|nth| (key(nth).to_vec(), vec![nth as u8; 1_000])).collect();
     put_all(&mut store, model.iter().map(|(key, value)| (&key[..], &value[..])));
     let dirty = store.stats().dirty_bytes;
@@ -391,7 +391,7 @@ fn memory_exceeds_pool_by_at_most_a_tenth() {
 #[test]
 fn checkpoint_on_full_disk_needs_no_space_for_free_pages() {
     let disk = MemDisk::new();
-    let mut store = open(&disk).unwrap();
+    let mut store = open_without_spills(&disk);
     let model: Model = (0..400).map(|nth| (key(nth).to_vec(), vec![nth as u8; 9_000])).collect();
     put_all(&mut store, model.iter().map(|(key, value)| (&key[..], &value[..])));
     let keys: Vec<_> = model.keys().cloned().collect();

@@ -5,7 +5,7 @@ use crate::storage::disk::{Calls, Fault, PowerCut};
 
 /// Creates a store whose next checkpoint writes slightly more than 4 MiB. Writing back takes no time on its device.
 fn store_with_dirty_pages(is_log_active: bool, disk: &MemDisk) -> Store {
-    let (mut store, value) = (open(disk).unwrap(), [7; 4_000]);
+    let (mut store, value) = (open_without_spills(disk), [7; 4_000]);
     let keys: Vec<[u8; 2]> = (0..1_024_u16).map(u16::to_be_bytes).collect();
     put_all(&mut store, keys.iter().map(|key| (&key[..], &value[..])));
     if is_log_active {

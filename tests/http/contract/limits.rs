@@ -232,7 +232,7 @@ async fn connections_are_counted_while_they_are_open() {
 }
 
 #[actix_web::test]
-async fn bytes_of_bodies_in_flight_are_bounded() {
+async fn body_beyond_the_budget_waits() {
     let options =
         HttpOptions { max_body_bytes_in_flight: (2 * MIB) as u32, ..HttpOptions::default() };
     let server = Server::with_options(options);
@@ -242,10 +242,15 @@ async fn bytes_of_bodies_in_flight_are_bounded() {
     first.send(&request("PUT", "/kv/a", &[], Some(&body))).await;
     server.fake.wait_for_requests(1).await;
     assert!(server.metrics.http_body_bytes.get() >= body.len() as i64);
-    let refused = server.put("/kv/b", &body).await;
-    refused.assert_problem(429, "overloaded");
-    server.fake.gate.send_replace(true);
-    assert_eq!(first.reply().await.status, 200);
+    let release = async {
+        while !server.metrics.encode().unwrap().contains(r#"limit="body_bytes"} 1"#) {
+            tokio::task::yield_now().await;
+        }
+        assert!(server.metrics.http_body_bytes.get() < 2 * body.len() as i64);
+        server.fake.gate.send_replace(true);
+    };
+    let (waited, ()) = tokio::join!(server.put("/kv/b", &body), release);
+    assert_eq!((first.reply().await.status, waited.status), (200, 200));
     assert_eq!(server.get("/kv/a").await.body.len(), body.len());
 }
 

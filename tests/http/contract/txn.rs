@@ -272,6 +272,13 @@ async fn applied_txn_is_not_refused_for_reply_size() {
     let server = Server::with_options(options);
     server.put("/kv/large", &[b'x'; 100 * 1024]).await;
     let get = json!({ "op": "get", "key": "large" });
+    assert_eq!(post(&server, &json!({ "success": [get, get] })).await.status, 200);
+    // An upload that never ends keeps most of the budget.
+    let mut upload = server.connect().await;
+    upload.send(b"PUT /kv/b HTTP/1.1\r\nHost: localhost\r\nContent-Length: 60000\r\n\r\n").await;
+    while server.metrics.http_body_bytes.get() == 0 {
+        tokio::task::yield_now().await;
+    }
     post(&server, &json!({ "success": [get, get] })).await.assert_problem(429, "overloaded");
     let put = json!({ "op": "put", "key": "a", "value": "1" });
     let reply = post(&server, &json!({ "success": [get, get, put] })).await;

@@ -32,6 +32,9 @@ pub struct KubernetesArgs {
     /// Measured duration of a round in seconds
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3_600))]
     pub seconds: u32,
+    /// Make exactly this many updates in each round, without a warm-up, so that the systems keep the same history
+    #[arg(long, value_name = "N", conflicts_with_all = ["seconds", "warmup"], value_parser = clap::value_parser!(u64).range(1..))]
+    pub updates: Option<u64>,
     /// Unmeasured warm-up before each round, in seconds
     #[arg(long, value_name = "S", default_value_t = 1, value_parser = clap::value_parser!(u32).range(0..=600))]
     pub warmup: u32,

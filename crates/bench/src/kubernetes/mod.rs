@@ -127,7 +127,10 @@ impl SystemUnderTest {
         let shared = Rc::new(Shared {
             system: self.system,
             objects: self.objects.clone(),
-            window: Window::for_duration(args.warmup, args.seconds)?,
+            window: args.updates.map_or_else(
+                || Window::for_duration(args.warmup, args.seconds),
+                Window::for_operations,
+            )?,
             page_every: args.page_every.into(),
             page_permits: Semaphore::new(0),
             page_latencies: RefCell::new(histogram()?),

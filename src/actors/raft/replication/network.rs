@@ -398,7 +398,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let upto = snapshot.meta.last_log_id.as_ref().map_or(0, |id| id.index);
         let mut catch_up = self.catch_ups.register(self.target, &self.node.name, upto);
         let sending = async {
-            let response = transfer::send(link, vote, snapshot, pace, &metrics).await?;
+            let max_bytes = self.peers.node().memory.transfer_buffer_bytes();
+            let response =
+                transfer::send_within(link, vote, snapshot, pace, max_bytes, &metrics).await?;
             let is_valid = response.vote == vote || self.supersedes(response.vote, vote);
             is_valid.then_some(response).ok_or(SendError::Peer(PeerError::Mismatch))
         };

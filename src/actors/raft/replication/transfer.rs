@@ -86,6 +86,18 @@ pub async fn send(
     pace: Pace,
     metrics: &Metrics,
 ) -> Result<SnapshotResponse<TypeConfig>, SendError> {
+    send_within(link, vote, snapshot, pace, usize::MAX, metrics).await
+}
+
+/// Sends a snapshot, of which at most `max_bytes` may be unacknowledged.
+pub(super) async fn send_within(
+    link: Link,
+    vote: Vote,
+    snapshot: SnapshotOf<TypeConfig, SnapshotData>,
+    pace: Pace,
+    max_bytes: usize,
+    metrics: &Metrics,
+) -> Result<SnapshotResponse<TypeConfig>, SendError> {
     let SnapshotData::Pinned(pinned) = snapshot.snapshot else {
         let detail = "cannot send a received snapshot before it is installed".into();
         return Err(PeerError::Failed(RequestError::Storage { detail }).into());
@@ -94,7 +106,7 @@ pub async fn send(
     let Response::SnapshotBegun { transfer } = response else {
         return Err(PeerError::Mismatch.into());
     };
-    let window = Window::new(link.clone(), transfer, pace.timeout);
+    let window = Window::new(link.clone(), transfer, pace.timeout, max_bytes);
     let chunks = send_chunks(*pinned, window, pace, metrics).await?;
     log::info!("sent a snapshot of {chunks} chunks to {}", link.address());
     let end = Request::SnapshotEnd { transfer, vote, meta: snapshot.meta };

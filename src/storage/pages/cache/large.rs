@@ -1,8 +1,8 @@
 //! The cache for pages with a span above one: large values, and nodes with very long keys.
 //!
 //! These pages are few and large, so a locked map is sufficient. Each is reference-counted, so a reader can keep a
-//! value for as long as it needs, regardless of eviction. Dirty pages are not evicted. Clean pages are kept up to a
-//! byte limit with CLOCK eviction: a page that was read since the hand last passed gets a second chance.
+//! value for as long as it needs, regardless of eviction. Dirty pages are not evicted. Clean pages are kept in what those leave of a
+//! byte limit, with CLOCK eviction: a page that was read since the hand last passed gets a second chance.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ptr;
@@ -12,7 +12,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 use foldhash::fast::FixedState;
 
 use super::frames::prefetch;
-use crate::storage::pages::page::{PAGE_BYTES, Page};
+use crate::storage::pages::page::{PAGE_BYTES, Page, PageRef};
 use crate::sync::Mutex;
 
 /// Number of shards, selected by the low bits of the page number, to reduce lock contention between readers.
@@ -54,6 +54,8 @@ struct Clock {
     ring: BTreeMap<u64, u64>,
     next_position: u64,
     bytes: usize,
+    /// The size of the cached pages that are not in the ring.
+    dirty_bytes: usize,
 }
 
 impl Clock {
@@ -66,10 +68,13 @@ impl Clock {
         self.bytes += cached.page.bytes().len();
     }
 
+    /// Stops counting a page, which must then be dropped or moved.
     fn unlink(&mut self, cached: &mut CachedPage) {
         if let Some(position) = cached.position.take() {
             self.ring.remove(&position);
             self.bytes -= cached.page.bytes().len();
+        } else {
+            self.dirty_bytes -= cached.page.bytes().len();
         }
     }
 }
@@ -86,9 +91,18 @@ impl LargePages {
         Some(Arc::clone(&cached.page))
     }
 
-    /// Inserts a dirty page.
-    pub fn publish(&self, number: u64, page: Arc<Page>) {
-        self.insert(&mut self.clock.lock(), number, page);
+    /// Returns whether exactly the page `at` is cached and dirty.
+    pub fn is_dirty(&self, at: PageRef) -> bool {
+        let shard = self.shard(at.number).read().unwrap_or_else(PoisonError::into_inner);
+        let cached = shard.get(&at.number);
+        cached.is_some_and(|cached| cached.position.is_none() && cached.page.reference() == at)
+    }
+
+    /// Inserts a dirty page, and evicts clean ones in its place.
+    pub fn publish(&self, number: u64, page: Arc<Page>, limit_bytes: usize) {
+        let mut clock = self.clock.lock();
+        self.insert(&mut clock, number, page);
+        self.evict(&mut clock, limit_bytes);
     }
 
     /// Inserts a page read from disk, unless it is too large to cache.
@@ -127,11 +141,19 @@ impl LargePages {
     }
 
     /// Returns the total size of the cached clean pages.
+    #[cfg(test)]
     pub fn clean_bytes(&self) -> usize {
         self.clock.lock().bytes
     }
 
+    /// Returns the total size of all cached pages.
+    pub fn total_bytes(&self) -> usize {
+        let clock = self.clock.lock();
+        clock.bytes + clock.dirty_bytes
+    }
+
     fn insert(&self, clock: &mut Clock, number: u64, page: Arc<Page>) {
+        clock.dirty_bytes += page.bytes().len();
         let address = page.bytes().as_ptr().addr();
         let cached =
             CachedPage { page, address, referenced: AtomicBool::new(false), position: None };
@@ -159,7 +181,7 @@ impl LargePages {
     /// loop running.
     fn evict(&self, clock: &mut Clock, limit_bytes: usize) {
         let second_round = clock.next_position;
-        while clock.bytes > limit_bytes {
+        while clock.bytes > limit_bytes.saturating_sub(clock.dirty_bytes) {
             self.advance_hand(clock, second_round);
         }
     }
@@ -218,7 +240,7 @@ mod tests {
         let pages = LargePages::default();
         (0..7).for_each(|number| pages.install(number, page(number), LIMIT));
         for number in 100..200 {
-            pages.publish(number, page(number));
+            pages.publish(number, page(number), LIMIT);
             pages.mark_clean(number, 1, LIMIT);
             pages.remove(number);
         }
@@ -242,7 +264,7 @@ mod tests {
     #[test]
     fn dirty_pages_are_not_evicted() {
         let pages = LargePages::default();
-        (0..50).for_each(|number| pages.publish(number, page(number)));
+        (0..50).for_each(|number| pages.publish(number, page(number), LIMIT));
         (100..150).for_each(|number| pages.install(number, page(number), LIMIT));
         assert!((0..50).all(|number| pages.get(number).is_some()));
         (0..50).for_each(|number| pages.mark_clean(number, 1, LIMIT));

@@ -74,20 +74,37 @@ impl CacheWriter {
         bytes
     }
 
-    /// Returns the bytes of a private page.
-    ///
-    /// # Panics
-    /// If there is no such page. The caller can tell that a page is private from its birth, which is the current
-    /// transaction.
+    /// Returns whether `at` is a private page.
+    #[inline]
+    pub fn is_private(&self, at: PageRef) -> bool {
+        if at.span > 1 {
+            return self.large.get(&at.number).is_some_and(|page| page.reference() == at);
+        }
+        self.private_frame(at).is_some()
+    }
+
+    /// Returns a private page. Panics as [`CacheWriter::private_bytes`] does.
     pub fn private(&self, at: PageRef) -> PageView<'_> {
         if at.span > 1 {
             // Copying is acceptable: the writer rarely reads its own large pages, and those it reads are short.
             return PageView::Large(Arc::new(self.large[&at.number].clone()));
         }
+        PageView::Frame(self.private_frame_bytes(at))
+    }
+
+    /// Returns the bytes of a private page.
+    ///
+    /// # Panics
+    /// If there is no such page.
+    pub fn private_bytes(&self, at: PageRef) -> &[u8] {
+        if at.span > 1 { self.large[&at.number].bytes() } else { self.private_frame_bytes(at) }
+    }
+
+    fn private_frame_bytes(&self, at: PageRef) -> &[u8; PAGE_BYTES] {
         let id = self.private_frame(at).expect("private pages are always cached");
         // SAFETY: the entry is private, so no reader can reach the frame. The writer modifies it only through
         // `&mut self`, which the result's borrow of `self` excludes.
-        PageView::Frame(unsafe { self.cache.memory.frames.bytes(id) })
+        unsafe { self.cache.memory.frames.bytes(id) }
     }
 
     /// Returns the bytes of a private page for writing. Panics as [`CacheWriter::private`] does.
@@ -120,7 +137,7 @@ impl CacheWriter {
     pub fn publish(&mut self, at: PageRef) -> bool {
         if at.span > 1 {
             let Some(page) = self.take_large(at) else { return false };
-            self.cache.large.publish(at.number, Arc::new(page));
+            self.cache.large.publish(at.number, Arc::new(page), self.cache.large_limit());
             return true;
         }
         let Some(id) = self.private_frame(at) else { return false };
@@ -129,7 +146,7 @@ impl CacheWriter {
         true
     }
 
-    /// Drops a public page whose number is about to be reused.
+    /// Drops a public page that is clean, or whose number is about to be reused.
     pub fn remove(&mut self, at: PageRef) {
         if at.span > 1 {
             self.cache.large.remove(at.number);

@@ -5,7 +5,7 @@
 //! bandwidth as relocating them would.
 //!
 //! A crash keeps any subset of the written sectors, and each has the same contents either way. The log relies on the same when it
-//! appends to a partly filled block. Only checkpoints write pages, so a gap cannot change between its read and its write. The bytes come from
+//! appends to a partly filled block. Nothing else writes pages during a checkpoint, so a gap cannot change between its read and its write. The bytes come from
 //! the page cache if possible. Those that are read must match their checksum, so that a faulty read does not become permanent.
 
 use std::io;

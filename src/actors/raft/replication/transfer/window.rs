@@ -49,12 +49,14 @@ pub(super) struct Window {
     bytes_in_flight: usize,
     /// The bytes in flight at which the next chunk waits. One chunk may always be in flight.
     limit_bytes: usize,
+    /// The size up to which that limit grows.
+    max_bytes: usize,
     /// The time of the first failure since the last acknowledgement.
     interrupted_at: Option<Instant>,
 }
 
 impl Window {
-    pub(super) fn new(link: Link, transfer: u64, timeout: Duration) -> Window {
+    pub(super) fn new(link: Link, transfer: u64, timeout: Duration, max_bytes: usize) -> Window {
         Window {
             link,
             transfer,
@@ -64,6 +66,7 @@ impl Window {
             in_flight: FuturesOrdered::new(),
             bytes_in_flight: 0,
             limit_bytes: 0,
+            max_bytes: max_bytes.clamp(INITIAL_WINDOW_BYTES, MAX_WINDOW_BYTES),
             interrupted_at: None,
         }
     }
@@ -163,7 +166,7 @@ impl Window {
             self.limit_bytes = self.limit_bytes.saturating_sub(chunk_bytes);
         } else if self.link.version().is_some_and(|version| version >= since::SNAPSHOT_WINDOW) {
             self.limit_bytes =
-                (self.limit_bytes + chunk_bytes).clamp(INITIAL_WINDOW_BYTES, MAX_WINDOW_BYTES);
+                (self.limit_bytes + chunk_bytes).clamp(INITIAL_WINDOW_BYTES, self.max_bytes);
         }
     }
 

@@ -1,0 +1,189 @@
+//! Responses that are sent piece by piece, in memory that does not depend on their size.
+//!
+//! A task reads the listings of the response ([`crate::etcd::kv::listing`]) and encodes their records into small pieces, each when
+//! the connection has taken the previous one. A client that stops reading loses its response, which frees the memory and the
+//! pinned state. An error can then no longer be a response of its own: gRPC reports it in the trailers, and the gateway aborts
+//! the body.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use prost::Message;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::time::timeout;
+use tonic::Status;
+use tonic::body::Body;
+
+use super::encode::{self, Format};
+use super::json::Json;
+use super::outline::{Outline, Segment, write_field_head};
+use crate::etcd::error::{self, EtcdError};
+use crate::etcd::kv::listing::{self, Listing};
+use crate::etcd::proto::KeyValue;
+use crate::etcd::rpc::call::Call;
+use crate::frontend::trace;
+
+/// The tag of `KeyValue::value`.
+const VALUE_TAG: u32 = 5;
+
+/// Returns the body of a response whose placeholders stand for `listings`. It keeps the `slot` of its call.
+pub fn body<A>(
+    response: A,
+    listings: Vec<Listing>,
+    format: Format,
+    slot: OwnedSemaphorePermit,
+    call: Arc<Call>,
+) -> Body
+where
+    A: Message + Json + 'static,
+{
+    let outline = match format {
+        Format::Grpc => Outline::of_grpc(response, listings),
+        Format::Json | Format::JsonLine => Outline::of_json(&response, listings),
+    };
+    trace::record_bytes(outline.len_bytes);
+    let (pieces, mut receiver) = mpsc::channel(1);
+    let options = &call.frontend().options;
+    let piece_bytes = 2 * options.memory.buffer_bytes();
+    let mut output = Output {
+        pieces,
+        format,
+        buffer: Vec::new(),
+        piece_bytes,
+        stall_timeout: 2 * options.stall_timeout,
+    };
+    let sending = tokio::spawn(trace::with_current_context(async move {
+        let pieces = output.pieces.clone();
+        tokio::select! {
+            () = pieces.closed() => Ok(()),
+            sent = output.send(outline, &call) => sent,
+        }
+    }));
+    let end = async move {
+        let _slot = slot;
+        let result = sending.await.unwrap_or_else(|_| Err(EtcdError::Stopped.into()));
+        match format {
+            Format::Grpc => Some(Ok(Frame::trailers(encode::trailers(result.err().as_ref())))),
+            Format::Json | Format::JsonLine => result.err().map(Err),
+        }
+    };
+    let pieces =
+        stream::poll_fn(move |cx| receiver.poll_recv(cx)).map(|piece| Ok(Frame::data(piece)));
+    Body::new(StreamBody::new(pieces.chain(stream::once(end).filter_map(std::future::ready))))
+}
+
+/// The encoder of one response.
+struct Output {
+    pieces: mpsc::Sender<Bytes>,
+    format: Format,
+    /// The next piece.
+    buffer: Vec<u8>,
+    piece_bytes: usize,
+    stall_timeout: Duration,
+}
+
+impl Output {
+    async fn send(&mut self, outline: Outline, call: &Call) -> Result<(), Status> {
+        let is_after_write = outline
+            .segments
+            .iter()
+            .any(|it| matches!(it, Segment::Listing(listing, _) if listing.is_after_write));
+        let sent = self.send_segments(outline.segments, call).await;
+        sent.map_err(
+            |error| if is_after_write { error::from_error_after_write(&error) } else { error },
+        )
+    }
+
+    async fn send_segments(&mut self, segments: Vec<Segment>, call: &Call) -> Result<(), Status> {
+        for segment in segments {
+            match segment {
+                Segment::Bytes(bytes) => self.write(&bytes).await?,
+                Segment::Listing(listing, tag) => self.write_listing(&listing, tag, call).await?,
+            }
+        }
+        self.flush().await
+    }
+
+    async fn write_listing(
+        &mut self,
+        listing: &Listing,
+        tag: u32,
+        call: &Call,
+    ) -> Result<(), Status> {
+        let (mut reader, mut encoded_bytes) = (listing.reader(call), 0);
+        loop {
+            let batch = reader.next_batch().await?;
+            if batch.is_empty() {
+                return if encoded_bytes == listing.encoded_bytes() {
+                    Ok(())
+                } else {
+                    Err(listing::changed())
+                };
+            }
+            for record in batch {
+                if self.format == Format::Grpc {
+                    write_field_head(tag, record.encoded_len(), &mut self.buffer);
+                } else if encoded_bytes > 0 {
+                    self.buffer.push(b',');
+                }
+                encoded_bytes += prost::encoding::message::encoded_len(1, &record);
+                self.write_record(record).await?;
+            }
+        }
+    }
+
+    /// Writes a record. A large value follows its other fields, and is encoded in pieces.
+    async fn write_record(&mut self, mut record: KeyValue) -> Result<(), Status> {
+        let is_large = record.value.len() > self.piece_bytes;
+        let large_value = is_large.then(|| std::mem::take(&mut record.value));
+        if self.format == Format::Grpc {
+            record.encode_raw(&mut self.buffer);
+            if let Some(value) = large_value {
+                write_field_head(VALUE_TAG, value.len(), &mut self.buffer);
+                self.write(&value).await?;
+            }
+        } else {
+            Json::write(&record, "", &mut self.buffer);
+            if let Some(value) = large_value {
+                // The object has its key, and ends with a brace.
+                self.buffer.pop();
+                self.buffer.extend_from_slice(br#","value":""#);
+                for part in value.chunks(self.piece_bytes / 4 * 3) {
+                    self.write(STANDARD.encode(part).as_bytes()).await?;
+                }
+                self.buffer.extend_from_slice(br#""}"#);
+            }
+        }
+        self.flush_if_full().await
+    }
+
+    async fn write(&mut self, bytes: &[u8]) -> Result<(), Status> {
+        for part in bytes.chunks(self.piece_bytes) {
+            self.buffer.extend_from_slice(part);
+            self.flush_if_full().await?;
+        }
+        Ok(())
+    }
+
+    async fn flush_if_full(&mut self) -> Result<(), Status> {
+        if self.buffer.len() >= self.piece_bytes { self.flush().await } else { Ok(()) }
+    }
+
+    async fn flush(&mut self) -> Result<(), Status> {
+        if self.buffer.is_empty() {
+            return Ok(());
+        }
+        let piece = Bytes::copy_from_slice(&self.buffer);
+        self.buffer.clear();
+        match timeout(self.stall_timeout, self.pieces.send(piece)).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(_)) | Err(_) => Err(error::client_stalled()),
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! A budget of bytes for which work can wait.
+//!
+//! Waiters are served in order. One that does not fit is served once the pool is at most half full, so a request of any size makes
+//! progress, and the pool holds at most its limit, or half of it plus the largest request. A holder may wait for more without
+//! causing a deadlock if it got what it has while the pool was at most half full ([`Pool::is_half_empty_after`]).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
+
+use scopeguard::guard;
+use tokio::sync::oneshot;
+
+use crate::sync::Mutex;
+
+pub(crate) struct Pool {
+    limit_bytes: usize,
+    used_bytes: AtomicUsize,
+    /// The number of waiters, which spares a release the lock.
+    waiting: AtomicUsize,
+    queue: Mutex<Queue>,
+}
+
+#[derive(Default)]
+struct Queue {
+    waiters: BTreeMap<u64, Waiter>,
+    last_number: u64,
+}
+
+struct Waiter {
+    len_bytes: usize,
+    grant: oneshot::Sender<Charge>,
+}
+
+/// Bytes of a pool, which are released on drop.
+pub(crate) struct Charge {
+    pool: Arc<Pool>,
+    len_bytes: usize,
+}
+
+impl Pool {
+    pub fn new(limit_bytes: usize) -> Arc<Pool> {
+        let (used_bytes, waiting, queue) = Default::default();
+        Arc::new(Pool { limit_bytes, used_bytes, waiting, queue })
+    }
+
+    pub fn limit_bytes(&self) -> usize {
+        self.limit_bytes
+    }
+
+    pub fn used_bytes(&self) -> usize {
+        self.used_bytes.load(SeqCst)
+    }
+
+    pub fn is_half_empty_after(&self, len_bytes: usize) -> bool {
+        self.used_bytes().saturating_add(len_bytes) <= self.limit_bytes / 2
+    }
+
+    /// Counts memory that is already in use, whatever the limit.
+    pub fn charge(self: &Arc<Self>, len_bytes: usize) -> Charge {
+        self.used_bytes.fetch_add(len_bytes, SeqCst);
+        Charge { pool: self.clone(), len_bytes }
+    }
+
+    /// Takes `len_bytes` if they fit and nobody waits.
+    pub fn try_take(self: &Arc<Self>, len_bytes: usize) -> Option<Charge> {
+        if self.waiting.load(SeqCst) > 0 {
+            return None;
+        }
+        self.take_within(len_bytes, self.limit_bytes)
+    }
+
+    /// Takes `len_bytes` ahead of any waiters if the pool then holds at most `max_bytes`.
+    pub fn take_within(self: &Arc<Self>, len_bytes: usize, max_bytes: usize) -> Option<Charge> {
+        let add = |used: usize| used.checked_add(len_bytes).filter(|sum| *sum <= max_bytes);
+        self.used_bytes.fetch_update(SeqCst, SeqCst, add).ok()?;
+        Some(Charge { pool: self.clone(), len_bytes })
+    }
+
+    /// Waits for `len_bytes`. Dropping the future gives up its place.
+    pub async fn take(self: Arc<Self>, len_bytes: usize) -> Charge {
+        let (grant, granted) = oneshot::channel();
+        let number = {
+            let mut queue = self.queue.lock();
+            queue.last_number += 1;
+            let number = queue.last_number;
+            queue.waiters.insert(number, Waiter { len_bytes, grant });
+            self.waiting.store(queue.waiters.len(), SeqCst);
+            number
+        };
+        let _place = guard(&self, |pool| {
+            pool.queue.lock().waiters.remove(&number);
+            pool.serve_waiters();
+        });
+        self.serve_waiters();
+        granted.await.expect("a waiter leaves the queue only with a grant")
+    }
+
+    fn serve_waiters(self: &Arc<Self>) {
+        let mut unwanted = Vec::new();
+        let mut queue = self.queue.lock();
+        while let Some(first) = queue.waiters.first_entry() {
+            let len_bytes = first.get().len_bytes;
+            let max_bytes = self.limit_bytes.max(len_bytes.saturating_add(self.limit_bytes / 2));
+            let Some(charge) = self.take_within(len_bytes, max_bytes) else { break };
+            unwanted.extend(first.remove().grant.send(charge).err());
+        }
+        self.waiting.store(queue.waiters.len(), SeqCst);
+        // Dropping a charge may take the lock.
+        drop(queue);
+    }
+}
+
+impl Charge {
+    pub fn len_bytes(&self) -> usize {
+        self.len_bytes
+    }
+
+    pub fn pool(&self) -> &Arc<Pool> {
+        &self.pool
+    }
+
+    /// Takes over the bytes of another charge of the same pool.
+    pub fn merge(&mut self, mut other: Charge) {
+        debug_assert!(Arc::ptr_eq(&self.pool, &other.pool));
+        self.len_bytes += std::mem::take(&mut other.len_bytes);
+    }
+
+    /// Releases all but `len_bytes`.
+    pub fn shrink_to(&mut self, len_bytes: usize) {
+        let released = self.len_bytes.saturating_sub(len_bytes);
+        if released == 0 {
+            return;
+        }
+        self.len_bytes = len_bytes;
+        self.pool.used_bytes.fetch_sub(released, SeqCst);
+        if self.pool.waiting.load(SeqCst) > 0 {
+            self.pool.serve_waiters();
+        }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.shrink_to(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn waiters_are_served_in_order() {
+        let pool = Pool::new(100);
+        let held = pool.try_take(90).unwrap();
+        let (mut large, mut small) = (pool.clone().take(50).boxed(), pool.clone().take(5).boxed());
+        assert!((&mut large).now_or_never().is_none() && (&mut small).now_or_never().is_none());
+        assert!(pool.try_take(5).is_none());
+        drop(held);
+        let charges = [large.now_or_never().unwrap(), small.now_or_never().unwrap()];
+        assert_eq!(pool.used_bytes(), 55);
+        drop(charges);
+        assert_eq!(pool.used_bytes(), 0);
+    }
+
+    #[test]
+    fn oversized_request_waits_for_a_half_empty_pool() {
+        let pool = Pool::new(100);
+        let mut held = pool.try_take(51).unwrap();
+        let mut oversized = pool.clone().take(500).boxed();
+        assert!((&mut oversized).now_or_never().is_none());
+        held.shrink_to(50);
+        assert_eq!(oversized.now_or_never().unwrap().len_bytes(), 500);
+    }
+
+    #[test]
+    fn cancelled_waiter_makes_way_and_returns_its_grant() {
+        let pool = Pool::new(100);
+        let _held = pool.try_take(90).unwrap();
+        let (mut large, mut small) = (pool.clone().take(50).boxed(), pool.clone().take(5).boxed());
+        assert!((&mut large).now_or_never().is_none() && (&mut small).now_or_never().is_none());
+        drop(large);
+        assert_eq!(pool.used_bytes(), 95);
+        drop(small);
+        assert!(pool.used_bytes() == 90 && pool.try_take(10).is_some());
+    }
+}
