@@ -313,6 +313,25 @@ step_partitions() {
     tests/cluster/silence.sh 3
 }
 
+# Runs the memory tests at full size, with each node in a cgroup of its own.
+step_memory() {
+    local own group status=0
+    if own=$(grep --max-count=1 --extended-regexp '^[0-9]+:memory:' /proc/self/cgroup); then
+        group=/sys/fs/cgroup/memory${own#*:memory:}/conuredb-$$
+    else
+        # Under cgroup v2, only the root may have both processes and limited children.
+        group=/sys/fs/cgroup/conuredb-$$
+    fi
+    mkdir "$group" 2>/dev/null || skip 'no cgroup can be created (that needs root, and a writable /sys/fs/cgroup)'
+    if [[ ! -e $group/memory.limit_in_bytes ]] && ! { echo +memory >"$group/cgroup.subtree_control"; } 2>/dev/null; then
+        rmdir "$group"
+        skip 'new cgroups have no memory controller'
+    fi
+    CONUREDB_TEST_CGROUP=$group cargo_test --test integration -- etcd::memory:: --test-threads=1 --nocapture || status=$?
+    find "$group" -depth -type d -delete
+    return "$status"
+}
+
 step_short_conformance() {
     needs go
     build_debug

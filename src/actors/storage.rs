@@ -32,6 +32,7 @@ mod hiding;
 pub mod observer;
 mod published;
 pub(crate) mod quota;
+mod read_results;
 mod receive;
 mod recompression;
 pub(crate) mod reorder;
@@ -60,6 +61,7 @@ use self::checkpoint_writer::WriteCheckpoint;
 #[doc(hidden)]
 pub use self::hiding::HidingView;
 pub use self::published::Published;
+use self::read_results::ReadResults;
 use self::receive::{Receiving, Shortage};
 pub(crate) use self::status::StoreStatus;
 pub use self::view::PinnedView;
@@ -72,6 +74,7 @@ use super::messages::internal::{Close, GetReader, LastSnapshot, TakeSnapshot, Wi
 use super::space::Space;
 #[doc(hidden)]
 pub use crate::compat::names::actors_storage::*;
+use crate::memory::MemoryPlan;
 use crate::metrics::Metrics;
 use crate::storage::TxnId;
 use crate::storage::backup::Import;
@@ -110,6 +113,7 @@ pub struct StorageActor {
     apply_time: Duration,
     /// Applied batches whose responses wait for the checkpoint in progress.
     held_batches: Vec<oneshot::Sender<()>>,
+    read_results: ReadResults,
     /// Whether the last checkpoint found the disk full and a retry is scheduled.
     is_retry_scheduled: bool,
     /// The start time of the last checkpoint.
@@ -166,6 +170,7 @@ impl StorageActor {
             warmth: Warmth::default(),
             apply_time: Duration::ZERO,
             held_batches: Vec::new(),
+            read_results: ReadResults::new(&MemoryPlan::default()),
             is_retry_scheduled: false,
             last_checkpoint_at: Instant::now(),
             last_checked_txn: 0,

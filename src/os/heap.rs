@@ -11,11 +11,17 @@
 //!   in huge ones.
 //!
 //! The heap therefore starts with small pages, and uses huge pages once it grows beyond its first segments.
+//!
+//! A node with little memory also maps its large allocations separately (`large`).
+
+mod large;
 
 use std::ffi::{c_int, c_long, c_void};
 
 pub use mimalloc::MiMalloc as Allocator;
 
+#[doc(hidden)]
+pub use self::large::NodeAllocator;
 use crate::platform;
 
 /// The time for which freed memory is kept for reuse before it is returned to the system. With mimalloc's default of 10

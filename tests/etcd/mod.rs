@@ -29,6 +29,8 @@
 //! compression   members that store values differently
 //! errors        error codes and texts
 //! limits        limits on sizes and memory
+//! memory        nodes with a memory limit, through both APIs
+//! listings      results that are sent piece by piece
 //! cold_data     data that is not in memory, through both APIs
 //! json          the JSON gateway
 //! etcdctl       the real `etcdctl`, from Debian's package etcd-client
@@ -67,8 +69,10 @@ mod keep_alive;
 mod keys;
 mod lease;
 mod limits;
+mod listings;
 mod logins;
 mod members;
+mod memory;
 mod metrics;
 mod migration;
 mod mode;

@@ -123,6 +123,8 @@ struct Load {
     /// The part of the cost that counts while it is in flight to a [`Destination::FairLeader`].
     forwarding_cost: Duration,
     windowed_bytes: u64,
+    /// The same, and on a leader the records that it returns.
+    memory_bytes: u64,
     /// [`Capacity::in_flight`], or `None` for a forwarded write, which counts on the node of its client.
     max_own_writes: Option<usize>,
 }
@@ -137,10 +139,10 @@ struct Lane {
     cost_in_flight: Duration,
     forwarding_cost_in_flight: Duration,
     windowed_bytes_in_flight: u64,
-    /// The limit that the node's memory sets on those bytes.
-    max_bytes: Option<u64>,
     /// The part of those bytes that the leader has confirmed, and that wait in its queue and not in the connection.
     bytes_at_leader: u64,
+    memory_bytes_in_flight: u64,
+    max_memory_bytes: Option<u64>,
     window: Window,
     service_time: ServiceTime,
     own_in_flight: usize,
@@ -164,7 +166,7 @@ impl WriteQueue {
 
     /// Makes further writes wait while `max_bytes` are in flight.
     pub fn limited_to(self, max_bytes: usize) -> WriteQueue {
-        self.lane(false).max_bytes = Some(max_bytes as u64);
+        self.lane(false).max_memory_bytes = Some(max_bytes as u64);
         self
     }
 
@@ -184,6 +186,7 @@ impl WriteQueue {
             cost,
             forwarding_cost: cost.min(cost::of_bytes(operation) + MAX_FORWARDED_WORK),
             windowed_bytes: bytes.total(),
+            memory_bytes: bytes.total() + self.local_response_bytes(operation),
             max_own_writes: capacity.map(|capacity| capacity.in_flight),
         };
         let (mut permit, start) = self.join(load, operation.is_renewal(), client, capacity)?;
@@ -359,12 +362,10 @@ impl Lane {
             Limit::Cost(max) => self.cost_in_flight < max,
             Limit::ForwardingCost(max) => self.forwarding_cost_in_flight < max,
         };
-        let has_room_for_bytes = || {
-            self.max_bytes.is_none_or(|max_bytes| self.windowed_bytes_in_flight < max_bytes)
-                && self.window.has_room_after(self.transit_bytes())
-        };
+        let has_memory = self.max_memory_bytes.is_none_or(|max| self.memory_bytes_in_flight < max);
         is_below_limit
-            && (load.windowed_bytes == 0 || has_room_for_bytes())
+            && (load.memory_bytes == 0 || has_memory)
+            && (load.windowed_bytes == 0 || self.window.has_room_after(self.transit_bytes()))
             && !(self.is_paused && load.cost >= MIN_PAUSED_COST)
             && load.max_own_writes.is_none_or(|max_writes| self.own_in_flight < max_writes)
     }
@@ -377,6 +378,7 @@ impl Lane {
 
     fn start(&mut self, load: Load) {
         self.windowed_bytes_in_flight += load.windowed_bytes;
+        self.memory_bytes_in_flight += load.memory_bytes;
         self.cost_in_flight += load.cost;
         self.forwarding_cost_in_flight += load.forwarding_cost;
         self.own_in_flight += load.own_writes();
@@ -384,6 +386,7 @@ impl Lane {
 
     fn finish(&mut self, load: Load) {
         self.windowed_bytes_in_flight -= load.windowed_bytes;
+        self.memory_bytes_in_flight -= load.memory_bytes;
         self.cost_in_flight -= load.cost;
         self.forwarding_cost_in_flight -= load.forwarding_cost;
         self.own_in_flight -= load.own_writes();

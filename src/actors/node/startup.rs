@@ -83,8 +83,13 @@ impl Node {
         let (log_fsyncs, store_status) = (watch::Sender::default(), Arc::<StoreStatus>::default());
         let log = startup.start_log(log_writer, log_fsyncs.clone());
         let checkpoints = startup.start_checkpoint_writer();
-        let (storage, subscriptions) =
-            startup.start_storage(kv, log.clone(), checkpoints.clone(), store_status.clone());
+        let (storage, subscriptions) = startup.start_storage(
+            kv,
+            log.clone(),
+            checkpoints.clone(),
+            store_status.clone(),
+            memory,
+        );
         let watch = startup.start_watch(&subscriptions, memory);
         let access = subscriptions.access.clone();
         let parts = Arc::new(NodeParts {
@@ -257,6 +262,7 @@ impl Startup {
         log: Addr<LogActor>,
         checkpoints: Addr<CheckpointActor>,
         status: Arc<StoreStatus>,
+        memory: MemoryPlan,
     ) -> (Addr<StorageActor>, Subscriptions) {
         let published = Published::of(&kv);
         let log = LocalLog { actor: log, delays_access_change: watch::Sender::new(false) };
@@ -272,12 +278,9 @@ impl Startup {
         let (threads, arbiters) = (&self.options.threads, &mut self.arbiters);
         let reader = start_actor(threads, arbiters, c"warm-up", || BackgroundReader);
         let storage = start_actor(threads, arbiters, c"storage", move || {
-            StorageActor::new(kv, checkpoints, published, space, metrics, on_fatal).in_node(
-                log,
-                reader,
-                status,
-                fatal_cause,
-            )
+            StorageActor::new(kv, checkpoints, published, space, metrics, on_fatal)
+                .in_node(log, reader, status, fatal_cause)
+                .with_memory(&memory)
         });
         (storage, subscriptions)
     }

@@ -9,10 +9,12 @@ use futures_util::TryFutureExt;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::read_results::ReadResults;
 use super::{StorageActor, observer};
 use crate::actors::log::{LogActor, persist};
 use crate::actors::messages::entry::{AppliedEntry, changes_access};
 use crate::actors::messages::internal::{Apply, ApplyCommitted, ApplyTracked, ReadAhead, Suspend};
+use crate::memory::MemoryPlan;
 use crate::metrics::SLOW_APPLY_MS;
 use crate::types::Outcome;
 
@@ -85,15 +87,17 @@ impl Handler<Apply> for StorageActor {
             self.kv.set_space_low(self.space.is_low_for_store());
             let known = observer::count_known(&message.entries, &self.kv);
             let applied = self.warmth.time(|| self.kv.apply_some(&message.entries));
-            let applied = applied.inspect(|outcomes| {
+            let applied = applied.map(|mut outcomes| {
                 observer::notify(
                     known,
                     message.entries.drain(..outcomes.len()).as_slice(),
-                    outcomes,
+                    &outcomes,
                     &self.kv,
                 );
+                self.read_results.limit(&mut outcomes, message.entries.is_empty());
                 self.count_applied(outcomes.len() as u64, started.elapsed());
                 self.publish();
+                outcomes
             });
             applied.map_err(|error| self.fatal(error))
         });
@@ -138,6 +142,11 @@ impl Handler<ReadAhead> for StorageActor {
 }
 
 impl StorageActor {
+    pub(crate) fn with_memory(mut self, plan: &MemoryPlan) -> StorageActor {
+        self.read_results = ReadResults::new(plan);
+        self
+    }
+
     /// Applies a batch, but a change of the access rules only once this node's own log has it. The other voters can
     /// commit an entry first, and a crash would then bring the old rules back without a trace.
     ///

@@ -71,12 +71,12 @@ use std::process::ExitCode;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use conuredb::config::Cli;
 use conuredb::os::flags::ignore_empty_variables;
-use conuredb::os::heap::{self, Allocator};
+use conuredb::os::heap::{self, NodeAllocator};
 use conuredb::os::manpages::{Completions, Man};
 use conuredb::storage::engine;
 
 #[global_allocator]
-static ALLOCATOR: Allocator = Allocator;
+static ALLOCATOR: NodeAllocator = NodeAllocator;
 
 /// Run a node of ConureDB, a distributed key-value store.
 ///

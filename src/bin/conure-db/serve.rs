@@ -128,8 +128,10 @@ pub fn run_with_logger(
         log::warn!("{warning}");
     }
     capacity::fit(&mut config, files::raise());
-    disk::set_memory_bytes(capacity::memory_plan(&config).total_bytes());
-    heap::extend_small_pages(workers::thread_count(config.workers));
+    let total_bytes = capacity::memory_plan(&config).total_bytes();
+    disk::set_memory_bytes(total_bytes);
+    heap::NodeAllocator::set_memory_bytes(total_bytes);
+    heap::extend_small_pages(workers::threads_with_small_pages(config.workers, total_bytes));
     let code = match System::new().block_on(serve(config, log, protection)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(reason) => {

@@ -44,3 +44,12 @@ pub fn connections(workers: usize, file_limit: u64) -> usize {
 pub fn thread_count(workers: usize) -> usize {
     OTHER_THREADS + 2 * workers
 }
+
+/// Returns the number of threads whose heaps must have no huge pages. With little memory, those include the threads that start on
+/// demand.
+pub fn threads_with_small_pages(workers: usize, memory_bytes: u64) -> usize {
+    const MIN_MEMORY_FOR_HUGE_PAGES: u64 = 2 << 30;
+    const ON_DEMAND_THREADS: usize = 48;
+    thread_count(workers)
+        + if memory_bytes < MIN_MEMORY_FOR_HUGE_PAGES { ON_DEMAND_THREADS } else { 0 }
+}

@@ -43,7 +43,7 @@ pub(super) struct Batch<'a> {
     pub(super) trimmed_through: Revision,
     /// Tombstones added minus tombstones removed since counting began (`super::tombstones`).
     pub(super) tombstones_added: i64,
-    /// The size of the values that this commit has written although its entries do not contain them.
+    /// The size of the values that this commit has written or returned although its entries do not contain them.
     pub(super) copied_bytes: usize,
     /// The number of keys that this commit has visited in ranges. Decompressed bytes count too, by their cost.
     pub(super) scanned_keys: Cell<usize>,

@@ -19,7 +19,8 @@ use crate::storage::error::StorageError;
 use crate::storage::record_head;
 use crate::types::{Key, Record};
 
-/// The memory limit of a round, which holds keys and a [`SortEntry`] for each.
+/// The memory limit of a round, which holds keys and a [`SortEntry`] for each. It is a quarter of the cache, within these bounds.
+const MIN_ROUND_BYTES: usize = 4 * 1024 * 1024;
 const ROUND_BYTES: usize = 32 * 1024 * 1024;
 
 /// A function that computes a record's encoded size from its key, the record without its value, and the length of the
@@ -62,7 +63,7 @@ impl KvSnapshot {
         ByChange {
             state: self.clone(),
             measure,
-            round_bytes: ROUND_BYTES,
+            round_bytes: (self.snapshot.cache_bytes() / 4).clamp(MIN_ROUND_BYTES, ROUND_BYTES),
             pending,
             keys,
             next_round,

@@ -19,8 +19,8 @@ use crate::types::{Access, Outcome};
 /// A callback that receives new access rules before readers can see a state that has them.
 pub(super) type AccessListener = Box<dyn Fn(&Arc<Access>) + Send + Sync>;
 
-/// The size of touched and copied values after which a commit ends. Their entries are small, so the size of a batch does
-/// not limit its dirty pages.
+/// The size of touched, copied and read values after which a commit ends. Their entries are small, so the size of a batch does
+/// not limit its memory.
 const MAX_COPIED_BYTES: usize = 16 << 20;
 
 /// The number of scanned keys after which a commit ends: a few milliseconds of work. A read on a follower that has a backlog

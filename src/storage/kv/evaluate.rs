@@ -86,6 +86,7 @@ impl Batch<'_> {
                 }
             }
         }
+        self.copied_bytes += MAX_TXN_RESULT_BYTES - read_budget;
         Ok(if plan.reply == Reply::Path {
             Outcome::Nested(TxnPath { before, succeeded, changed })
         } else {

@@ -82,6 +82,11 @@ impl Snapshot {
     }
 
     /// Returns `None`: RocksDB schedules its own I/O.
+    /// Returns no limit, because RocksDB manages its own memory.
+    pub(crate) fn cache_bytes(&self) -> usize {
+        usize::MAX
+    }
+
     pub(crate) fn device(&self) -> Option<&Arc<crate::storage::disk::Device>> {
         None
     }

@@ -60,6 +60,11 @@ impl Store {
 }
 
 impl Snapshot {
+    /// Returns the size of the page cache, by which work on this state sizes its own buffers.
+    pub(crate) fn cache_bytes(&self) -> usize {
+        self.pager().cache().pool_bytes()
+    }
+
     pub(crate) fn device(&self) -> Option<&Arc<Device>> {
         self.pager().file().device()
     }

@@ -108,6 +108,18 @@ impl WriteQueue {
             .map(|len_bytes| if len_bytes < MIN_WINDOWED_BYTES { 0 } else { len_bytes });
         WindowedBytes { request, response }
     }
+
+    /// Estimates the records that a write returns if this node is the leader. They pass no link, but take memory.
+    pub(super) fn local_response_bytes(&self, operation: &Operation) -> u64 {
+        let has_reads =
+            matches!(operation.unwrapped(), Operation::Txn(_) | Operation::ExtendedTxn(_));
+        if !has_reads || !self.has_destination(Destination::OwnLog) {
+            return 0;
+        }
+        Some(cost::response_bytes(operation, self.reader.as_ref()))
+            .filter(|bytes| *bytes >= MIN_WINDOWED_BYTES)
+            .unwrap_or(0)
+    }
 }
 
 impl Transit<'_> {

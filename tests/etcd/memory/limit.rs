@@ -1,0 +1,187 @@
+//! Nodes under a memory limit, and the record of how much they have used.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+use std::{env, fs, thread};
+
+use conure_harness::POLL_INTERVAL;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tempfile::TempDir;
+
+use crate::etcd::server;
+use crate::harness::process::{Node, run};
+
+pub const MIB: usize = 1 << 20;
+
+/// The longest put of a quiet client under the full loads.
+const MAX_QUIET_LATENCY: Duration = Duration::from_secs(5);
+
+fn cgroup() -> Option<String> {
+    env::var("CONUREDB_TEST_CGROUP").ok()
+}
+
+/// Returns `full` if the nodes run in cgroups.
+pub fn size<T>(short: T, full: T) -> T {
+    if cgroup().is_some() { full } else { short }
+}
+
+fn limit_bytes() -> u64 {
+    env::var("CONUREDB_TEST_MEMORY_MIB").map_or(256, |mib| mib.parse().unwrap()) << 20
+}
+
+/// A program that starts a node under the limit, and the peaks of the nodes that it has started.
+pub struct Limit {
+    _directory: TempDir,
+    program: PathBuf,
+    peaks: Vec<(String, u32, Arc<AtomicU64>)>,
+}
+
+impl Limit {
+    /// `subcommand` precedes the program's arguments.
+    pub async fn new(subcommand: &str) -> Limit {
+        let files = getrlimit(Resource::Nofile);
+        setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
+        let limit_bytes = limit_bytes();
+        let limiting = match cgroup() {
+            Some(parent) => format!(
+                "group='{parent}'/$$; mkdir $group; file=memory.max; [ -e $group/$file ] || file=memory.limit_in_bytes\n\
+                 echo {limit_bytes} >$group/$file; echo $$ >$group/cgroup.procs"
+            ),
+            None => format!("export CONURE_MEMORY_BYTES={limit_bytes}"),
+        };
+        let script = format!(
+            "#!/bin/sh\nset -e\n{limiting}\nexec '{}' {subcommand} \"$@\"\n",
+            env!("CARGO_BIN_EXE_conure-db")
+        );
+        let directory = tempfile::tempdir().unwrap();
+        let program = directory.path().join("limited");
+        // If this process had the script open for writing while another test forks, executing it would fail with ETXTBSY.
+        let mut write = Command::new("sh");
+        write.args(["-c", r#"printf %s "$1" >"$0" && chmod +x "$0""#]).arg(&program).arg(script);
+        assert!(run(write).await.status.success());
+        Limit { _directory: directory, program, peaks: Vec::new() }
+    }
+
+    pub fn program(&self) -> &Path {
+        &self.program
+    }
+
+    /// Samples the memory that a process has allocated, until it ends.
+    pub fn observe(&mut self, name: String, pid: u32) {
+        let peak = Arc::new(AtomicU64::new(0));
+        self.peaks.retain(|(other, ..)| *other != name);
+        self.peaks.push((name, pid, peak.clone()));
+        thread::spawn(move || {
+            while let Some(bytes) = allocated_bytes(pid).filter(|_| Arc::strong_count(&peak) > 1) {
+                peak.fetch_max(bytes, Ordering::Relaxed);
+                thread::sleep(Duration::from_millis(5));
+            }
+        });
+    }
+
+    fn are_all_running(&self) -> bool {
+        self.peaks.iter().all(|(_, pid, _)| allocated_bytes(*pid).is_some())
+    }
+
+    /// Asserts that all processes are running, and have never exceeded the limit.
+    pub fn assert_kept(&self) {
+        let peaks =
+            self.peaks.iter().map(|(name, pid, peak)| (name, *pid, peak.load(Ordering::Relaxed)));
+        for (name, _, peak_bytes) in peaks.clone() {
+            println!("{name} has allocated up to {} MiB", peak_bytes >> 20);
+        }
+        for (name, pid, peak_bytes) in peaks {
+            assert!(allocated_bytes(pid).is_some(), "{name} was killed");
+            assert!(peak_bytes < limit_bytes(), "{name} has exceeded the limit");
+        }
+    }
+}
+
+/// Returns `None` if the process has ended.
+fn allocated_bytes(pid: u32) -> Option<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
+    Some(line.trim_end_matches("kB").trim().parse::<u64>().ok()? << 10)
+}
+
+/// A cluster whose first node leads.
+pub struct LimitedCluster {
+    pub nodes: Vec<Node>,
+    limit: Limit,
+}
+
+impl LimitedCluster {
+    pub async fn start(count: usize) -> LimitedCluster {
+        let mut cluster = LimitedCluster { nodes: Vec::new(), limit: Limit::new("").await };
+        for _ in 0..count {
+            cluster.add_node().await;
+        }
+        for node in &cluster.nodes {
+            node.wait_for_voters(count).await;
+            node.wait_until_ready().await;
+        }
+        cluster
+    }
+
+    /// Starts another node, and does not wait until it has joined.
+    pub async fn add_node(&mut self) {
+        let seeds = self.nodes.first().map(|first| format!("--seeds={}", first.url()));
+        let flags = seeds.as_ref().map_or(Vec::new(), |seeds| vec!["--bootstrap=false", seeds]);
+        let mut process = server::node(&format!("node{}", self.nodes.len() + 1), &flags);
+        process.set_program(self.limit.program());
+        self.nodes.push(Node::start_process(process).await);
+        self.observe(self.nodes.len() - 1);
+    }
+
+    pub async fn crash_and_restart(&mut self, index: usize) {
+        let node = &mut self.nodes[index];
+        node.kill();
+        node.spawn().unwrap();
+        self.observe(index);
+        self.nodes[index].wait_until_ready().await;
+    }
+
+    fn observe(&mut self, index: usize) {
+        let node = &self.nodes[index];
+        self.limit.observe(node.name.clone(), node.pid().unwrap().as_raw_nonzero().get() as u32);
+    }
+
+    /// Runs `load` while a client makes small puts at the leader, each on a new connection.
+    pub async fn beside_quiet_client<T>(&self, load: impl Future<Output = T>) -> T {
+        let (mut slowest, mut failures) = (Duration::ZERO, Vec::new());
+        let quiet = async {
+            loop {
+                let started = Instant::now();
+                let reply = self.nodes[0].try_put("/kv/quiet", "1").await;
+                slowest = slowest.max(started.elapsed());
+                match reply {
+                    Ok(reply) if reply.status == 200 => {}
+                    Ok(reply) => failures.push(reply.text()),
+                    Err(error) => failures.push(error.to_string()),
+                }
+                if !self.limit.are_all_running() {
+                    self.limit.assert_kept();
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        let result = tokio::select! {
+            result = load => result,
+            () = quiet => unreachable!(),
+        };
+        println!("the slowest quiet put took {slowest:?}");
+        self.limit.assert_kept();
+        // The gate's machine may be too busy for any put.
+        if cgroup().is_some() {
+            assert!(failures.is_empty() && slowest < MAX_QUIET_LATENCY, "{failures:?}");
+        }
+        result
+    }
+
+    pub fn assert_within_limit(&self) {
+        self.limit.assert_kept();
+    }
+}
