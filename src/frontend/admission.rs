@@ -27,7 +27,7 @@ use tokio::time::{Instant, timeout_at};
 
 use self::byte_budget::ByteBudget;
 pub use self::byte_budget::{MemoryHold, STEP_BYTES, UNCOUNTED_BYTES};
-pub(crate) use self::clients::ClientMemory;
+pub(crate) use self::clients::{ClientMemory, Subscription};
 use super::options::Options;
 use super::reads::LongScans;
 use super::refusal::Refusal;
@@ -147,13 +147,13 @@ impl Admission {
     /// Acquires a permit for the lifetime of a watch.
     pub fn watcher(&self) -> Result<WatchPermit, Refusal> {
         let _slot = self.permit(&self.watchers, Limit::Watchers)?;
-        let _memory = self.clients.subscribe(self.clients.costs.watch, &self.metrics)?;
+        let _memory = self.clients.subscribe(Subscription::Watch, &self.metrics)?;
         Ok(WatchPermit { _slot, _memory })
     }
 
     /// Takes the memory of a streaming call of the etcd API.
-    pub(crate) fn stream(&self) -> Result<Charge, Refusal> {
-        self.clients.subscribe(self.clients.costs.stream, &self.metrics)
+    pub(crate) fn stream(&self, kind: Subscription) -> Result<Charge, Refusal> {
+        self.clients.subscribe(kind, &self.metrics)
     }
 
     /// Acquires a permit for the duration of a backup transfer.

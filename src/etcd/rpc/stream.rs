@@ -32,6 +32,7 @@ use crate::etcd::encoding::encode::{self, Format};
 use crate::etcd::encoding::json::Json;
 use crate::etcd::error::{self, EtcdError};
 use crate::etcd::transport::body::RequestBody;
+use crate::frontend::admission::Subscription;
 use crate::frontend::trace;
 use crate::memory::Charge;
 
@@ -83,7 +84,8 @@ where
         let is_watch =
             Endpoint::from_path(request.version(), request.uri().path()) == Endpoint::Watch;
         let frontend = call.frontend();
-        let memory = match frontend.admission.stream() {
+        let kind = if is_watch { Subscription::WatchStream } else { Subscription::OtherStream };
+        let memory = match frontend.admission.stream(kind) {
             Ok(memory) => memory,
             Err(refusal) => return error::from_stream_refusal(refusal).into_http(),
         };

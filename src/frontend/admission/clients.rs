@@ -1,7 +1,8 @@
 //! The memory of the clients that stay: connections, streams and watches.
 //!
 //! Each takes a fixed amount from one budget ([`ClientCosts`]). A connection waits for it. Streams and watches are refused
-//! instead, a little earlier, so that other clients can still connect.
+//! instead, a little earlier, so that other clients can still connect. Watches are the first to be refused, so that they cannot
+//! keep a lease from being renewed or a snapshot from being saved.
 
 use std::sync::Arc;
 
@@ -9,8 +10,13 @@ use crate::frontend::refusal::Refusal;
 use crate::memory::{Charge, ClientCosts, MemoryPlan, Pool};
 use crate::metrics::{Limit, Metrics};
 
-/// Streams and watches leave one in this many bytes to connections.
-const RESERVE_DIVISOR: usize = 8;
+/// What takes memory for as long as its client likes.
+#[derive(Clone, Copy)]
+pub(crate) enum Subscription {
+    Watch,
+    WatchStream,
+    OtherStream,
+}
 
 /// The budget of a process.
 #[derive(Clone)]
@@ -24,10 +30,14 @@ impl ClientMemory {
         ClientMemory { pool: Pool::new(plan.client_bytes()), costs: plan.client_costs() }
     }
 
-    /// Takes the memory of a stream or a watch.
-    pub fn subscribe(&self, len_bytes: usize, metrics: &Metrics) -> Result<Charge, Refusal> {
+    pub fn subscribe(&self, kind: Subscription, metrics: &Metrics) -> Result<Charge, Refusal> {
         let limit_bytes = self.pool.limit_bytes();
-        self.pool.take_within(len_bytes, limit_bytes - limit_bytes / RESERVE_DIVISOR).ok_or_else(|| {
+        let (len_bytes, reserve_bytes) = match kind {
+            Subscription::Watch => (self.costs.watch, limit_bytes / 8),
+            Subscription::WatchStream => (self.costs.stream, limit_bytes / 8),
+            Subscription::OtherStream => (self.costs.stream, limit_bytes / 16),
+        };
+        self.pool.take_within(len_bytes, limit_bytes - reserve_bytes).ok_or_else(|| {
             metrics.limit_reached(Limit::ClientMemory);
             Refusal::Overloaded(format!(
                 "this node has reached its memory limit for connections, streams and watches ({} MiB); use another \
