@@ -214,7 +214,7 @@ raft:
   #lease_clock_drift: 0s
 
 storage:
-  # The size of the page cache, at least 1MiB. 0 means a quarter of the machine's memory or of the container's limit.
+  # The size of the page cache, at least 1MiB. 0 means a share of memory_bytes, up to a quarter.
   #cache_bytes: 0
 
   # The size of a preallocated log segment: at most 1GiB, and at least 1MiB more than limits.max_value_bytes and

@@ -7,7 +7,7 @@ mod pool;
 
 use bytes::Bytes;
 
-pub(crate) use self::plan::ClientCosts;
+pub(crate) use self::plan::{ClientCosts, MAX_UNCOUNTED_BYTES};
 pub use self::plan::{Demand, MemoryPlan, Part};
 pub(crate) use self::pool::{Charge, Pool};
 

@@ -40,6 +40,7 @@ use self::disk::DiskMetrics;
 pub(crate) use self::format::Format;
 pub(crate) use self::grpc::{GrpcCall, GrpcMetrics, MethodKind};
 use self::http::HttpMetrics;
+pub(crate) use self::kinds::Gauge;
 pub use self::kinds::InFlight;
 use self::limits::LimitEvents;
 pub(crate) use self::limits::{Limit, ReachedLimit};

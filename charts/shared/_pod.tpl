@@ -53,6 +53,17 @@ resources:
   requests: { cpu: 10m, memory: 32Mi }
 {{- end }}
 
+{{- /* The resources of a node. Its memory follows docs/SIZING.md unless the values name some. A default in values.yaml would be
+merged with the user's, and a limit could then lie below the request. */}}
+{{- define "conuredb.nodeResources" -}}
+{{- $resources := deepCopy (. | default dict) }}
+{{- $defaults := dict "requests" (dict "memory" "256Mi") }}
+{{- if not (or (($resources.requests).memory) (($resources.limits).memory)) }}
+{{- $defaults = dict "requests" (dict "memory" "512Mi") "limits" (dict "memory" "512Mi") }}
+{{- end }}
+{{- merge $resources $defaults | toYaml }}
+{{- end }}
+
 {{- define "conuredb.url" -}}
 {{ include "conuredb.scheme" . }}://{{ include "conuredb.fullname" . }}.{{ .Release.Namespace }}.svc:{{ include "conuredb.port" . }}
 {{- end }}

@@ -164,6 +164,10 @@ pub struct Cli {
     #[arg(long, value_name = "COUNT")]
     pub workers: Option<String>,
 
+    /// Memory that the node divides into its budgets [default: 0, that of the machine or container]
+    #[arg(long, value_name = "SIZE")]
+    pub memory_bytes: Option<String>,
+
     /// Size of the store from which writes that grow it are refused [default: 0, no limit]
     #[arg(long, value_name = "SIZE")]
     pub quota_bytes: Option<String>,
@@ -233,6 +237,7 @@ impl Cli {
             ("audit", &self.audit),
             ("log_slow_request", &self.log_slow_request),
             ("workers", &self.workers),
+            ("memory_bytes", &self.memory_bytes),
             ("quota_bytes", &self.quota_bytes),
             ("backup_to", &self.backup_to),
             ("encryption_key_file", &self.encryption_key_file),

@@ -44,15 +44,11 @@ pub async fn watch(
         (StreamAuth::capture(call.frontend()), StreamAuth::capture(call.frontend()));
     let max_batch_bytes = call.frontend().options.memory.small_batch_bytes();
     let mut watches = Watches::new(call.clone());
-    let (mut is_half_closed, mut queued_bytes) = (false, 0);
+    let mut is_half_closed = false;
     loop {
-        let is_large = std::mem::take(&mut queued_bytes) > 2 * max_batch_bytes;
-        let emptied = tokio::select! {
-            biased;
-            emptied = responses.reserve_many(responses.max_capacity()) => emptied,
-            never = call.disconnect_if_in_the_way(), if is_large => match never {},
+        let Ok(slots) = responses.reserve_many(responses.max_capacity()).await else {
+            return Ok(());
         };
-        let Ok(slots) = emptied else { return Ok(()) };
         let response = tokio::select! {
             request = requests.next(), if !is_half_closed && watches.accepts_requests() => {
                 match request {
@@ -68,28 +64,25 @@ pub async fn watch(
                 continue;
             }
         };
-        match send_batch(response, slots, max_batch_bytes, &mut watches, &auth).await {
-            Ok(len_bytes) => queued_bytes = len_bytes,
-            Err(error) => {
-                for progress in watches.final_progress(&auth) {
-                    let Ok(slot) = responses.reserve().await else { break };
-                    slot.send(Ok(progress));
-                }
-                return Err(error);
+        if let Err(error) = send_batch(response, slots, max_batch_bytes, &mut watches, &auth).await
+        {
+            for progress in watches.final_progress(&auth) {
+                let Ok(slot) = responses.reserve().await else { break };
+                slot.send(Ok(progress));
             }
+            return Err(error);
         }
     }
 }
 
 /// Queues `first` and the responses that are ready after it, until they reach `max_bytes`. They then share one write to the socket.
-/// Returns their size.
 async fn send_batch(
     first: Result<WatchResponse, Status>,
     slots: PermitIterator<'_, Result<WatchResponse, Status>>,
     max_bytes: usize,
     watches: &mut Watches,
     auth: &StreamAuth,
-) -> Result<usize, Status> {
+) -> Result<(), Status> {
     let (mut first, mut bytes) = (Some(first), 0);
     for slot in slots {
         let polled = match first.take() {
@@ -103,5 +96,5 @@ async fn send_batch(
             break;
         }
     }
-    Ok(bytes)
+    Ok(())
 }

@@ -88,6 +88,10 @@ impl Admission {
         let reserved_reads = permits(options.limits.max_inflight_reads / RESERVE_DIVISOR);
         let memory = &options.memory;
         let waiting = Pool::new(memory.waiting_bytes());
+        let byte_budget = |total_bytes, reserve_bytes| {
+            let (uncounted_bytes, waiting) = (memory.uncounted_body_bytes(), waiting.clone());
+            ByteBudget::new(total_bytes, reserve_bytes, uncounted_bytes, waiting, metrics.clone())
+        };
         let response_bytes = u32::try_from(memory.response_bytes()).unwrap_or(u32::MAX);
         Admission {
             reads: permits(options.limits.max_inflight_reads),
@@ -99,13 +103,8 @@ impl Admission {
             backups: permits(MAX_BACKUPS),
             auth_reads: permits(MAX_AUTH_READS),
             clients: ClientMemory::new(memory),
-            bytes: ByteBudget::new(budget_bytes, reserve_bytes, waiting.clone(), metrics.clone()),
-            member_bytes: ByteBudget::new(
-                memory.replication_bytes(),
-                0,
-                waiting.clone(),
-                metrics.clone(),
-            ),
+            bytes: byte_budget(budget_bytes, reserve_bytes),
+            member_bytes: byte_budget(memory.replication_bytes(), 0),
             responses: ResponseBudget::new(
                 response_bytes.min(options.max_body_bytes_in_flight),
                 metrics.clone(),

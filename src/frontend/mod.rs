@@ -31,6 +31,7 @@ pub(crate) mod json_shape;
 pub(crate) mod node;
 pub mod options;
 pub(crate) mod origin;
+pub(crate) mod patience;
 pub(crate) mod reads;
 pub(crate) mod refusal;
 pub(crate) mod request_key;

@@ -111,6 +111,7 @@ impl Reservation {
             return;
         }
         self.budget.metrics.limit_reached(Limit::BodyBytes);
+        let _waiter = self.budget.metrics.memory.waiter();
         let share = tokio::select! {
             biased;
             share = self.budget.acquire(Tier::Small, len_bytes) => share,

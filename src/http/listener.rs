@@ -34,9 +34,6 @@ const LINGER: Duration = Duration::from_secs(5);
 #[doc(hidden)]
 pub const CONNECTIONS_PER_SLOT: usize = 64;
 
-/// A round of reading ends after this many times the size of a connection's buffer.
-const BUFFERS_PER_ROUND: usize = 4;
-
 /// A bound listening socket.
 pub struct Socket {
     pub listener: TcpListener,
@@ -71,9 +68,9 @@ macro_rules! http_service {
         threads::name(c"http");
         let (metrics, shutdown, on_connect) = ($state.metrics.clone(), $shutdown.clone(), $on_connect);
         let app = App::new().configure(configure($state.clone())).into_factory();
-        let buffer_bytes = $state.options.memory.buffer_bytes();
+        let memory = $state.options.memory;
         let service = HttpService::build()
-            .h1_write_buffer_size(buffer_bytes)
+            .h1_write_buffer_size(memory.buffer_bytes())
             .graceful_shutdown_signal(move || {
                 let shutdown = shutdown.clone();
                 async move { shutdown.notified().await }
@@ -88,7 +85,7 @@ macro_rules! http_service {
             .on_connect_ext(move |connection: &Connection<$stream>, extensions| {
                 extensions.insert(InFlight::new(&metrics.http_connections));
                 extensions.insert(ListenAddress($address));
-                extensions.insert(connection.brake.clone());
+                extensions.insert(connection.control.clone());
                 on_connect(&connection.stream, extensions);
             })
             .finish(map_config(app.map_err(|error| error.error_response()), |()| AppConfig::default()));
@@ -96,7 +93,7 @@ macro_rules! http_service {
             // If the connection is already closed, its first read detects that.
             let _ = stream.tcp().set_nodelay(true);
             let peer = stream.tcp().peer_addr().ok();
-            let connection = Connection::new(stream, BUFFERS_PER_ROUND * buffer_bytes);
+            let connection = Connection::new(stream, memory.read_round_bytes());
             ready(Ok((connection, Protocol::Http1, peer)))
         };
         fn_service(prepare).and_then(service)

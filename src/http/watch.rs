@@ -40,12 +40,14 @@ use self::position::Position;
 use self::stream::EventStream;
 use super::contract::parameters;
 use super::error::{Code, HandlerResult, Problem};
+use super::protocol::connection::Control;
 use super::protocol::headers::CLUSTER_ID;
 use super::protocol::reply::Reply;
 use super::protocol::target::Params;
 use super::{State, node, scan};
 use crate::actors::messages::Watch;
 use crate::actors::messages::replica::{Origin, OriginHistory};
+use crate::frontend::patience::Patience;
 use crate::types::{ClusterId, Key, KeyRange, Revision};
 
 /// The idle time after which a heartbeat is sent. Proxies close connections that are idle for a minute.
@@ -60,6 +62,9 @@ const UNBUFFERED: (HeaderName, HeaderValue) =
     (HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
 
 pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
+    if let Some(connection) = request.conn_data::<Control>() {
+        connection.set_patience(Patience::new(state));
+    }
     let params = Params::parse(request.uri().query(), &[parameters::WATCH])?;
     let last_position = parse_last_event_id(request)?;
     let watched_cluster = parse_cluster_id(request)?;

@@ -29,6 +29,9 @@ const MAX_CACHE_EXCESS_BYTES: u64 = 320 * MIB;
 /// The largest cache of an eventually consistent store that runs alongside a Raft node.
 const MAX_COMPANION_CACHE_BYTES: u64 = 32 * MIB;
 
+/// Larger bodies and responses always count in a budget.
+pub(crate) const MAX_UNCOUNTED_BYTES: usize = 16 * KIB;
+
 /// The smallest memory for a store, besides its largest values.
 const MIN_STORE_BYTES: u64 = 128 * MIB;
 
@@ -154,7 +157,8 @@ impl MemoryPlan {
     fn size_clients(&mut self, demand: Demand) {
         let available = self.bytes(Part::Clients) + self.unplanned_bytes();
         // Larger buffers save system calls. They grow once there is room for the default of 10,000 connections.
-        self.buffer_bytes = 1 << (available as usize / 30_000).clamp(4 * KIB, 32 * KIB).ilog2();
+        let buffer_bytes = (available as usize / 5 * 4 / 10_000).saturating_sub(8 * KIB) / 3;
+        self.buffer_bytes = 1 << buffer_bytes.clamp(4 * KIB, 32 * KIB).ilog2();
         let costs = self.client_costs();
         let connection_bytes = costs.etcd_connection + costs.tls + costs.stream;
         let configured = demand.connections.saturating_mul(connection_bytes) as u64 / 2
@@ -275,6 +279,16 @@ impl MemoryPlan {
         self.buffer_bytes
     }
 
+    /// Returns the bytes that an HTTP connection reads before it lets its request run.
+    pub(crate) fn read_round_bytes(&self) -> usize {
+        if self.buffer_bytes < 16 * KIB { self.buffer_bytes } else { 4 * self.buffer_bytes }
+    }
+
+    /// Returns the size up to which a body is part of the cost of its connection or call.
+    pub(crate) fn uncounted_body_bytes(&self) -> usize {
+        self.buffer_bytes.min(MAX_UNCOUNTED_BYTES)
+    }
+
     /// Returns the size up to which a batch of events is part of the cost of its client, and never waits for memory.
     pub(crate) fn small_batch_bytes(&self) -> usize {
         self.buffer_bytes / 2
@@ -311,7 +325,8 @@ impl MemoryPlan {
             http_connection: 8 * KIB + 3 * self.buffer_bytes,
             etcd_connection: 32 * KIB + self.buffer_bytes,
             tls: 32 * KIB,
-            stream: 16 * KIB + 2 * self.buffer_bytes,
+            // A stream that is not read holds two small responses, or two batches of them.
+            stream: 12 * KIB + 2 * self.buffer_bytes.max(MAX_UNCOUNTED_BYTES),
             watch: 2 * KIB,
             call: 8 * KIB,
         }
@@ -368,6 +383,11 @@ mod tests {
         let budgets = [plan.cache_bytes(), plan.body_bytes(), plan.response_bytes()];
         assert_eq!(budgets.map(|len_bytes| len_bytes >> 20), [4_096, 256, 256]);
         assert!(plan.connections() >= 65_536 && plan.watches() >= 2 << 20, "{plan}");
+    }
+
+    #[test]
+    fn larger_buffers_never_cost_the_default_connections() {
+        assert!((1_024..20_000).step_by(37).all(|mib| plan(mib * MIB).connections() >= 10_000));
     }
 
     #[test]

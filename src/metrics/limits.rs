@@ -141,11 +141,6 @@ impl Metrics {
         }
     }
 
-    /// Returns whether a limit was reached at or after `since`.
-    pub(crate) fn has_reached_since(&self, limit: Limit, since: Instant) -> bool {
-        self.limit_events.0.lock().get(&limit).is_some_and(|last| last.at >= since)
-    }
-
     /// Returns the limits that were reached recently.
     pub(crate) fn reached_limits(&self, now: Instant) -> Vec<ReachedLimit> {
         let events = self.limit_events.0.lock();

@@ -4,7 +4,7 @@ use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::{Registry, Unit};
 
-use super::kinds::Gauge;
+use super::kinds::{Gauge, InFlight};
 use crate::memory::MemoryPlan;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -16,6 +16,7 @@ struct PartLabels {
 pub(crate) struct MemoryMetrics {
     budgets: Family<PartLabels, Gauge>,
     limit: Gauge,
+    pub waiters: Gauge,
 }
 
 impl MemoryMetrics {
@@ -25,8 +26,15 @@ impl MemoryMetrics {
         registry.register_with_unit("memory_limit", help, Unit::Bytes, memory.limit.clone());
         let help = "Memory that is set aside for each part of the process";
         registry.register_with_unit("memory_budget", help, Unit::Bytes, memory.budgets.clone());
+        let help = "Requests, responses and watchers that wait for memory";
+        registry.register("memory_waiters", help, memory.waiters.clone());
         memory.show(&MemoryPlan::default());
         memory
+    }
+
+    /// Counts a waiter until the result is dropped.
+    pub fn waiter(&self) -> InFlight {
+        InFlight::new(&self.waiters)
     }
 
     pub fn show(&self, plan: &MemoryPlan) {

@@ -265,7 +265,8 @@ impl Log {
             .clone()
             .try_for_each(|len| check_len("a payload", len, options.max_payload_bytes))?;
         let mut batch = std::mem::take(&mut self.shared.lock_for_staging()?.spare_buffer);
-        batch.reserve(payloads.map(record_bytes).sum());
+        // The writer pads the last block, which must not make it copy a large batch.
+        batch.reserve(payloads.map(record_bytes).sum::<usize>() + writer::BLOCK_BYTES as usize);
         for LogEntry { id, payload } in &entries {
             Record::Entry(*id).encode(payload, &mut batch);
         }

@@ -89,7 +89,7 @@ async fn delete_of_compressible_values_reaches_its_client_and_watchers() {
     fill(node, "doc/", &zeros(MIB), count).await;
     let watches =
         [previous_values(node, "doc/", count).await, previous_values(node, "doc/", count).await];
-    let _stalled = stalled_watchers(node, "doc/", 20).await;
+    let _stalled = stalled_watchers(node, "doc/", size(6, 20)).await;
     let load = async {
         let range_end = prefix("doc/").range_end;
         let deleted = grpc(node)
@@ -205,6 +205,7 @@ async fn all_loads_fit_at_once() {
             },
             download(first, Method::GET, first.url() + "/backup", String::new()),
             etcd_snapshot_bytes(first),
+            hash_passwords(first, size(1, 100)),
         )
     };
     cluster.beside_quiet_client(Box::pin(load)).await;

@@ -10,9 +10,17 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::memory::{Charge, MemoryPlan, Pool};
+use crate::metrics::InFlight;
 
 /// The time for which memory is kept for a feed that has waited for it. Its client may have stalled meanwhile.
 const GRANT_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// The memory of a span in a mailbox.
+const SPAN_BYTES: usize = 200;
+
+/// The bounds of the spans that a mailbox may have. The minimum is part of the cost of a watch.
+const MIN_SPANS: usize = 4;
+const MAX_SPANS: usize = 64;
 
 /// Memory that is kept for a feed until this is dropped or [`GRANT_TIMEOUT`] has passed.
 pub(super) struct Grant(oneshot::Sender<()>);
@@ -50,12 +58,17 @@ impl EventBudget {
         self.pool.limit_bytes() / 2
     }
 
+    /// Returns the spans that each of `watchers` may have. They cannot be charged, because a feed may need memory to read one.
+    pub fn max_spans(&self, watchers: usize) -> usize {
+        (self.pool.limit_bytes() / 4 / SPAN_BYTES / watchers.max(1)).clamp(MIN_SPANS, MAX_SPANS)
+    }
+
     pub fn share(&self, len_bytes: usize) -> Share {
         Share(self.pool.charge(len_bytes))
     }
 
     /// Queues for `len_bytes`. Dropping the result gives up the place.
-    pub fn request(&self, len_bytes: usize) -> oneshot::Receiver<Grant> {
+    pub fn request(&self, len_bytes: usize, waiter: InFlight) -> oneshot::Receiver<Grant> {
         let (pool, (mut reply, granted)) = (self.pool.clone(), oneshot::channel());
         tokio::spawn(async move {
             let _charge = tokio::select! {
@@ -63,6 +76,7 @@ impl EventBudget {
                 () = reply.closed() => return,
                 charge = pool.take(len_bytes) => charge,
             };
+            drop(waiter);
             let (grant, used) = oneshot::channel();
             drop(reply.send(Grant(grant)));
             drop(timeout(GRANT_TIMEOUT, used).await);

@@ -244,6 +244,8 @@ impl Fanout {
         // Switch to spans early, so that a single large write cannot push the total over its limit.
         let is_nearly_full = round.total_bytes > max_bytes / 4 && used_bytes > max_bytes / 2;
         let (state, from) = (round.state, group.pending_from);
+        let span = || Span { state: state.clone(), from };
+        let max_spans = self.memory.max_spans(self.members_with_spans.len());
         for (id, member) in &mut group.members {
             if member.span_end >= state.revision() {
                 continue;
@@ -256,7 +258,7 @@ impl Fanout {
                     && !events.is_empty()
                     && (is_nearly_full || !member.mailbox.has_spare_capacity(batch));
             round.stats.deliveries += 1;
-            if needs_span && member.mailbox.push_span(Span { state: state.clone(), from }).is_ok() {
+            if needs_span && member.mailbox.push_span(span(), max_spans).is_ok() {
                 member.span_end = state.revision();
                 self.members_with_spans.insert(*id, group_id);
             } else if must_not_queue

@@ -169,7 +169,8 @@ impl WatcherFeed {
                 return Poll::Ready(Ok(chunk.with_share(Share(charge))));
             }
             self.params.metrics.limit_reached(Limit::BodyBytes);
-            self.memory_wait = Some(self.params.memory.request(len_bytes));
+            self.memory_wait =
+                Some(self.params.memory.request(len_bytes, self.params.metrics.memory.waiter()));
             (self.next_change, self.may_be_narrow) = start;
         }
     }

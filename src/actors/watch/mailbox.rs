@@ -25,9 +25,6 @@ pub const MAX_EVENTS: usize = 16_384;
 /// Maximum bytes of events in a mailbox. Events are shared between watchers, and their total has a limit of its own.
 pub const MAX_BYTES: usize = 8 * 1024 * 1024;
 
-/// Maximum spans in a mailbox.
-const MAX_SPANS: usize = 64;
-
 /// The longest time for which a watcher with a span may read nothing. A span keeps the pages of its state from being
 /// reused.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -123,13 +120,13 @@ impl Mailbox {
         Ok(())
     }
 
-    /// Appends a span.
-    pub fn push_span(&self, span: Span) -> Result<(), Overflow> {
+    /// Appends a span, unless the mailbox has `max_spans`.
+    pub fn push_span(&self, span: Span, max_spans: usize) -> Result<(), Overflow> {
         let mut inner = self.inner.lock();
         if inner.end.is_some() {
             return Ok(());
         }
-        if inner.spans == MAX_SPANS {
+        if inner.spans >= max_spans {
             return Err(Overflow);
         }
         let queued_at = Instant::now();

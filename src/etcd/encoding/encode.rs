@@ -166,7 +166,6 @@ struct StreamEncoder<A> {
 
 impl<A: Message + Json + 'static> StreamEncoder<A> {
     async fn next(&mut self) -> Option<Result<Bytes, Status>> {
-        self.call.note_read();
         if let Some(slice) = self.slices.next() {
             return Some(Ok(slice));
         }

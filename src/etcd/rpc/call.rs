@@ -1,13 +1,12 @@
 //! A call in progress: its deadline, its shares of the memory budgets, and its requests to the node.
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use http::HeaderMap;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::consistency::needs_local_apply;
@@ -56,8 +55,6 @@ pub struct Call {
     finished_bytes: AtomicUsize,
     /// The results that the response has only placeholders for, in their order.
     listings: Mutex<Vec<Listing>>,
-    /// The number of times that the connection has asked for more of a stream's responses.
-    reads: AtomicU64,
     /// The call's entry in the metrics, if it is a gRPC method.
     pub observation: OnceLock<GrpcCall>,
 }
@@ -85,7 +82,6 @@ impl Call {
             response_reservation: Mutex::new(etcd.frontend.admission.reservation()),
             finished_bytes: AtomicUsize::new(0),
             listings: Mutex::default(),
-            reads: AtomicU64::new(0),
             observation: OnceLock::new(),
             etcd,
         })
@@ -186,27 +182,6 @@ impl Call {
 
     pub fn take_listings(&self) -> Vec<Listing> {
         std::mem::take(&mut self.listings.lock())
-    }
-
-    /// Records that the connection asks for more of a stream's responses.
-    pub fn note_read(&self) {
-        self.reads.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Closes the connection if its client reads nothing of this stream for a while, and others wait for memory. Never resolves.
-    pub async fn disconnect_if_in_the_way(&self) -> Infallible {
-        let (frontend, mut since) = (self.frontend(), Instant::now());
-        loop {
-            let (reads, started) = (self.reads.load(Ordering::Relaxed), Instant::now());
-            sleep(frontend.options.stall_timeout).await;
-            // Whoever began to wait a little before the stall may still be waiting.
-            let recently = since.checked_sub(frontend.options.stall_timeout).unwrap_or(since);
-            if self.reads.load(Ordering::Relaxed) != reads {
-                since = started;
-            } else if frontend.metrics.has_reached_since(Limit::BodyBytes, recently.into_std()) {
-                self.client.disconnect.notify_one();
-            }
-        }
     }
 
     /// Counts `len_bytes` as a finished part of the response.

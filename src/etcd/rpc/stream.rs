@@ -33,6 +33,7 @@ use crate::etcd::encoding::json::Json;
 use crate::etcd::error::{self, EtcdError};
 use crate::etcd::transport::body::RequestBody;
 use crate::frontend::admission::Subscription;
+use crate::frontend::patience::Patience;
 use crate::frontend::trace;
 use crate::memory::Charge;
 
@@ -100,7 +101,13 @@ where
             let lines = encode::messages(responses, Format::JsonLine, call);
             return gateway::streaming_response(lines).await.unwrap_or_else(Status::into_http);
         }
-        encode::grpc_response(with_trailers(encode::messages(responses, Format::Grpc, call)))
+        let patience = is_watch.then(|| Patience::new(frontend));
+        let messages = encode::messages(responses, Format::Grpc, call);
+        let mut response = encode::grpc_response(with_trailers(messages));
+        if let Some(patience) = patience {
+            response.extensions_mut().insert(patience);
+        }
+        response
     })
 }
 

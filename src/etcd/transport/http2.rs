@@ -13,6 +13,7 @@
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -38,6 +39,7 @@ use crate::etcd::Etcd;
 use crate::etcd::coalescing::CoalescingWriter;
 use crate::etcd::rpc::route::{self, Client};
 use crate::frontend::options::Options;
+use crate::frontend::patience::Patience;
 use crate::memory::Pool;
 use crate::metrics::{GrpcMetrics, Limit};
 
@@ -85,6 +87,7 @@ pub async fn serve<S>(
     let Ok(Ok(mut connection)) = timeout(options.timeouts.request, handshake).await else { return };
     let pings = connection.ping_pong().expect("the ping handle is taken only once");
     let mut closing = pin!(closing.fuse());
+    let output = Output { client, frames: AtomicU64::new(0) };
     let mut in_flight = FuturesUnordered::new();
     let driving = poll_fn(|cx| {
         if closing.as_mut().poll(cx).is_ready() {
@@ -110,6 +113,7 @@ pub async fn serve<S>(
                 forwarder,
                 reply,
                 metrics,
+                &output,
                 &etcd.frontend.admission.waiting,
             )));
             if in_flight.len() >= MAX_STREAMS as usize {
@@ -125,6 +129,22 @@ pub async fn serve<S>(
         biased;
         () = driving => {}
         () = until_unresponsive(pings, options) => {}
+    }
+}
+
+/// What the responses of a connection share.
+struct Output<'a> {
+    client: &'a Client,
+    /// The number of frames that they have sent.
+    frames: AtomicU64,
+}
+
+impl Output<'_> {
+    async fn disconnect_after(&self, patience: Option<Patience>) {
+        if let Some(patience) = patience {
+            patience.run_out(|| self.frames.load(Ordering::Relaxed)).await;
+            self.client.disconnect.notify_one();
+        }
     }
 }
 
@@ -165,6 +185,7 @@ async fn serve_request(
     mut forwarder: FrameForwarder,
     mut reply: SendResponse<Bytes>,
     metrics: Option<&GrpcMetrics>,
+    output: &Output<'_>,
     unread_budget: &Arc<Pool>,
 ) {
     let mut responding = pin!(async move {
@@ -174,7 +195,7 @@ async fn serve_request(
             _ = poll_fn(|cx| reply.poll_reset(cx)) => return,
         };
         // Sending fails only if the stream or the connection is gone.
-        let _ = send(response, reply, metrics).await;
+        let _ = send(response, reply, metrics, output).await;
     });
     poll_fn(|cx| {
         forwarder.poll(cx, metrics);
@@ -199,8 +220,10 @@ async fn send(
     response: Response<Body>,
     mut reply: SendResponse<Bytes>,
     metrics: Option<&GrpcMetrics>,
+    output: &Output<'_>,
 ) -> Result<(), h2::Error> {
     let (mut parts, mut body) = response.into_parts();
+    let patience = parts.extensions.remove::<Patience>();
     let mut is_finished = body.is_end_stream();
     if let Some(len_bytes) = body.size_hint().exact().filter(|_| !is_finished) {
         parts.headers.insert(CONTENT_LENGTH, len_bytes.into());
@@ -227,8 +250,14 @@ async fn send(
         // others.
         stream.reserve_capacity(1);
         while stream.capacity() == 0 {
-            poll_fn(|cx| stream.poll_capacity(cx)).await.ok_or(Reason::CANCEL)??;
+            let granted = tokio::select! {
+                biased;
+                granted = poll_fn(|cx| stream.poll_capacity(cx)) => granted,
+                () = Box::pin(output.disconnect_after(patience.clone())), if patience.is_some() => None,
+            };
+            granted.ok_or(Reason::CANCEL)??;
         }
+        output.frames.fetch_add(1, Ordering::Relaxed);
         is_finished = body.is_end_stream();
         if let Some(metrics) = metrics {
             metrics.sent_bytes.inc_by(data.len() as u64);

@@ -1,7 +1,7 @@
 //! The byte budget, which limits the memory of all request and response bodies.
 //!
 //! It covers a body from its first byte: a request body until the node has responded, and a response body until it is handed to
-//! the socket. Bodies up to [`UNCOUNTED_BYTES`] are not counted; the limits on requests and connections bound those.
+//! the socket. Small bodies are not counted; the limits on requests and connections bound those.
 //!
 //! The last part of the budget is a reserve, which the clients that hold the most cannot use ([`Shares`]).
 //!
@@ -16,23 +16,27 @@ use tokio::time::{Instant, timeout_at};
 use crate::actors::messages::{ClientId, Shares};
 use crate::frontend::refusal::Refusal;
 use crate::frontend::trace;
-use crate::memory::{Charge, Pool};
+use crate::memory::{Charge, MAX_UNCOUNTED_BYTES, Pool};
 use crate::metrics::{Limit, Metrics};
 use crate::sync::Mutex;
 
-/// Bodies up to this size are not charged to the byte budget, so most requests never touch the shared counter.
-pub const UNCOUNTED_BYTES: usize = 16 * 1024;
+/// With enough memory, bodies up to this size are not charged to the byte budget, so most requests never touch the shared counter.
+pub const UNCOUNTED_BYTES: usize = MAX_UNCOUNTED_BYTES;
 
-/// The granularity in which a growing body acquires budget.
-pub const STEP_BYTES: usize = 64 * 1024;
+/// The granularity in which a growing body then acquires budget.
+pub const STEP_BYTES: usize = STEP_FACTOR * UNCOUNTED_BYTES;
 
-/// The memory of a waiting request: what it has read before it began to wait, and the buffers of its connection.
+/// The ratio of a step to the largest body that is not counted.
+const STEP_FACTOR: usize = 4;
+
+/// The most memory of a waiting request: what it has read before it began to wait, and the buffers of its connection.
 const WAITER_BYTES: usize = 32 * 1024;
 
 pub(super) struct ByteBudget {
     /// The bytes that are open to all clients.
     common: Arc<Pool>,
     reserve_bytes: usize,
+    uncounted_bytes: usize,
     shares: Mutex<Shares>,
     waiting: Arc<Pool>,
     metrics: Arc<Metrics>,
@@ -42,16 +46,21 @@ impl ByteBudget {
     pub fn new(
         total_bytes: usize,
         reserve_bytes: usize,
+        uncounted_bytes: usize,
         waiting: Arc<Pool>,
         metrics: Arc<Metrics>,
     ) -> Arc<ByteBudget> {
         let (common, shares) = (Pool::new(total_bytes - reserve_bytes), Mutex::default());
-        Arc::new(ByteBudget { common, reserve_bytes, shares, waiting, metrics })
+        Arc::new(ByteBudget { common, reserve_bytes, uncounted_bytes, shares, waiting, metrics })
     }
 
     /// Creates an empty share, which grows with a body.
     pub fn hold(self: &Arc<Self>) -> MemoryHold {
         MemoryHold { budget: self.clone(), client: ClientId::default(), charge: None }
+    }
+
+    fn in_steps(&self, len_bytes: usize) -> usize {
+        len_bytes.next_multiple_of(STEP_FACTOR * self.uncounted_bytes)
     }
 
     fn try_take(&self, client: ClientId, len_bytes: usize) -> Option<Charge> {
@@ -103,13 +112,13 @@ impl MemoryHold {
 
     /// Returns the bytes that the share lacks for a body of `len_bytes`, if any.
     fn missing_bytes(&mut self, len_bytes: usize) -> Option<usize> {
-        if len_bytes <= UNCOUNTED_BYTES.max(self.held_bytes()) {
+        if len_bytes <= self.budget.uncounted_bytes.max(self.held_bytes()) {
             return None;
         }
         if self.charge.is_none() {
             self.client = trace::client();
         }
-        Some(len_bytes.next_multiple_of(STEP_BYTES) - self.held_bytes())
+        Some(self.budget.in_steps(len_bytes) - self.held_bytes())
     }
 
     fn add(&mut self, more: Charge) {
@@ -156,10 +165,12 @@ impl MemoryHold {
         }
         let missing_bytes = self.missing_bytes(len_bytes).unwrap_or(0);
         let budget = &self.budget;
-        let _place = budget.waiting.try_take(WAITER_BYTES).ok_or_else(|| budget.refusal())?;
+        let place = budget.waiting.try_take(WAITER_BYTES.min(len_bytes));
+        let _place = place.ok_or_else(|| budget.refusal())?;
         if budget.common.used_bytes() > budget.common.limit_bytes() / 2 {
             budget.metrics.limit_reached(Limit::BodyBytes);
         }
+        let _waiter = budget.metrics.memory.waiter();
         let taking = Box::pin(timeout_at(deadline, budget.common.clone().take(missing_bytes)));
         let more = taking.await.map_err(|_| budget.refusal())?;
         self.add(more);
@@ -192,7 +203,7 @@ impl MemoryHold {
 
     /// Releases what a body of `len_bytes` does not need.
     pub fn shrink(&mut self, len_bytes: usize) {
-        let kept_bytes = len_bytes.next_multiple_of(STEP_BYTES);
+        let kept_bytes = self.budget.in_steps(len_bytes);
         let Some(charge) = self.charge.as_mut().filter(|it| it.len_bytes() > kept_bytes) else {
             return;
         };
@@ -227,6 +238,7 @@ mod tests {
         let budget = ByteBudget::new(
             16 * STEP_BYTES,
             4 * STEP_BYTES,
+            UNCOUNTED_BYTES,
             Pool::new(0),
             Arc::new(Metrics::new("test")),
         );

@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use tokio::time::Instant;
 
-use super::connection::Brake;
+use super::connection::Control;
 use crate::frontend::options::BODY_STEP_BYTES;
 use crate::http::admission::MemoryHold;
 use crate::http::error::{Code, Problem};
@@ -33,7 +33,7 @@ const DISCARD_TIMEOUT: Duration = Duration::from_millis(500);
 pub struct RequestBody {
     payload: Payload,
     /// `None` if the caller of `http::configure` runs its own server.
-    brake: Option<Brake>,
+    control: Option<Control>,
     /// Whether the headers announce a body, even an empty one.
     is_announced: bool,
     /// The `Content-Length`, or `None` for a chunked body.
@@ -49,7 +49,7 @@ impl RequestBody {
         let length = headers.get(header::CONTENT_LENGTH);
         RequestBody {
             payload,
-            brake: request.conn_data().cloned(),
+            control: request.conn_data().cloned(),
             is_announced: length.is_some() || headers.contains_key(header::TRANSFER_ENCODING),
             // The parser has already rejected anything but a single plain number.
             len_bytes: length.and_then(|length| length.to_str().ok()?.trim().parse().ok()),
@@ -118,7 +118,7 @@ impl RequestBody {
         hold: &mut MemoryHold,
     ) -> Result<(), Problem> {
         if !hold.try_grow(len_bytes) {
-            let _braking = self.brake.as_ref().map(Brake::apply);
+            let _paused = self.control.as_ref().map(Control::pause_reading);
             Box::pin(hold.wait_for(len_bytes, Instant::now() + timeout)).await?;
         }
         Ok(())

@@ -35,7 +35,7 @@ use crate::storage::encryption;
 const MAX_RETAINED_BUFFER_BYTES: usize = 1 << 20;
 
 /// A write is padded with zeros to the end of a block. The kernel would otherwise read that block first, unless it is cached.
-const BLOCK_BYTES: u64 = 4_096;
+pub(super) const BLOCK_BYTES: u64 = 4_096;
 
 /// Window of the moving average of flush sizes. Averaging hides the occasional small flush in a workload of large ones.
 const AVERAGED_FLUSHES: usize = 8;

@@ -13,6 +13,8 @@ const COUNT_STEP_BYTES: u64 = 1 << 20;
 pub(super) struct HistoryPages {
     counted: Vec<PageRef>,
     counted_bytes: u64,
+    /// What was left of `counted_bytes` when the pages were last checked. Trimming frees them.
+    checked_bytes: u64,
     new: Vec<PageRef>,
     new_bytes: u64,
 }
@@ -37,11 +39,16 @@ impl HistoryPages {
             self.counted.push(page);
             self.counted_bytes += page.len_bytes() as u64;
         }
+        if self.counted_bytes > self.checked_bytes + self.checked_bytes / 4 {
+            self.counted.retain(|&page| cache.holds(page));
+            self.counted_bytes = self.counted.iter().map(|page| page.len_bytes() as u64).sum();
+            self.checked_bytes = self.counted_bytes;
+        }
     }
 
     /// Removes the counted pages, for a checkpoint that will write those that are dirty.
     pub fn take(&mut self) -> Vec<PageRef> {
-        self.counted_bytes = 0;
+        (self.counted_bytes, self.checked_bytes) = (0, 0);
         std::mem::take(&mut self.counted)
     }
 }

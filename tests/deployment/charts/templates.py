@@ -191,6 +191,18 @@ def test_config_accepts_dotted_and_nested_keys() -> None:
     assert given["CONURE_LIMITS__MAX_VALUE_BYTES"] == "1MiB"
 
 
+@pytest.mark.parametrize(("chart", "key"), [(HA, "voters.resources"), (SINGLE, "resources")])
+def test_memory_has_a_default_only_if_the_values_name_none(chart: str, key: str) -> None:
+    def memory(*flags: str) -> list[str | None]:
+        [node] = one(render(chart, *flags), "StatefulSet")["spec"]["template"]["spec"]["containers"]
+        assert node["resources"]["requests"]["cpu"] == "100m"
+        return [node["resources"].get(kind, {}).get("memory") for kind in ["requests", "limits"]]
+
+    assert memory() == memory(f"--set={key}.limits.cpu=1") == ["512Mi", "512Mi"]
+    assert memory(f"--set={key}.requests.memory=4Gi") == ["4Gi", None]
+    assert memory(f"--set={key}.limits.memory=4Gi") == ["256Mi", "4Gi"]
+
+
 def test_scaling_up_restarts_no_pod() -> None:
     few, many = (one(render(HA, f"--set=voters.replicas={count}"), "StatefulSet") for count in [3, 7])
     assert (few["spec"]["replicas"], many["spec"]["replicas"]) == (3, 7)

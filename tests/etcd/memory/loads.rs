@@ -163,6 +163,18 @@ pub async fn reading_transactions(node: &Node, key: &str, clients: usize, rounds
     tally("transactions that read", join_all((0..clients).map(client)).await.concat());
 }
 
+/// Adds users, which takes the memory of as many logins.
+pub async fn hash_passwords(node: &Node, count: usize) {
+    let (mut client, mut outcomes) = (grpc(node).await, Vec::new());
+    for number in 0..count {
+        let (name, password) = (format!("user{number}"), "secret".to_owned());
+        let user = AuthUserAddRequest { name, password, options: None };
+        let added = client.unary::<_, AuthResponse>("/etcdserverpb.Auth/UserAdd", user);
+        outcomes.push(outcome(added.await));
+    }
+    tally("new users", outcomes);
+}
+
 async fn http_outcome(response: reqwest::Result<reqwest::Response>) -> String {
     match response {
         Ok(response) if response.status() == 200 => {

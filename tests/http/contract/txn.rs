@@ -275,7 +275,7 @@ async fn applied_txn_is_not_refused_for_reply_size() {
     assert_eq!(post(&server, &json!({ "success": [get, get] })).await.status, 200);
     // An upload that never ends keeps most of the budget.
     let mut upload = server.connect().await;
-    upload.send(b"PUT /kv/b HTTP/1.1\r\nHost: localhost\r\nContent-Length: 60000\r\n\r\n").await;
+    upload.send(b"PUT /kv/b HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100000\r\n\r\n").await;
     while server.metrics.http_body_bytes.get() == 0 {
         tokio::task::yield_now().await;
     }

@@ -6,6 +6,7 @@ use conuredb::actors::node::{NodeOptions, Protection};
 use conuredb::actors::raft::context::RaftTiming;
 use conuredb::env::Random;
 use conuredb::frontend::options::Options;
+use conuredb::memory::{Demand, MemoryPlan};
 use conuredb::types::{Compression, Level, NEWEST_LEVEL, Retention};
 
 use super::Operator;
@@ -161,18 +162,26 @@ impl Operator {
             start.scrub_bytes_per_second =
                 if self.features.has(Feature::Scrub) { SCRUB_BYTES_PER_SECOND } else { 0 };
             start.checks_health = true;
+            start.memory = self.memory_plan(name);
         });
+    }
+
+    /// With small limits, a node has the smallest budgets and buffers that a plan can give.
+    fn memory_plan(&self, name: &str) -> MemoryPlan {
+        MemoryPlan::new(self.settings(name).has_small_limits.then_some(0), Demand::default())
     }
 
     /// Configures the client APIs of a node that has started.
     pub(super) fn configure_servers(&self, name: &str, lease_reads: bool) {
         let settings = self.settings(name);
-        let mut options = Options { node_name: name.to_owned(), lease_reads, ..Options::default() };
+        let mut options = Options { node_name: name.to_owned(), lease_reads, ..Options::default() }
+            .with_memory(self.memory_plan(name));
         options.timeouts.write = REQUEST_TIMEOUT;
         if settings.has_small_limits {
             let limits = &mut options.limits;
             (limits.max_inflight_writes, limits.max_inflight_reads, limits.max_pinned_scans) =
                 (3, 2, 1);
+            options.max_body_bytes_in_flight = 32 << 10;
         }
         self.world.configure_servers(name, options);
     }
