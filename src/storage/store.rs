@@ -283,7 +283,8 @@ impl Store {
             }
         }
         self.pinned_pages.count_if_grown(self.pager.cache());
-        self.history_pages.extend(self.draft.history_pages.drain(..), self.pager.cache());
+        let counts = |page| self.pager.cache().holds(page) && !self.draft.freemap.is_retired(page);
+        self.history_pages.extend(self.draft.history_pages.drain(..), counts);
         self.draft.reuse_retired_buffer(retired);
         self.compaction_trigger.record_live_pages(self.freemap().live_pages());
         self.draft.cache.release_retired(&pin());

@@ -227,6 +227,14 @@ impl Freemap {
                 .all(|(group, range)| self.groups[group].is_live(range))
     }
 
+    /// Returns whether an extent that was live has been retired since. That would have loaded its groups.
+    pub(crate) fn is_retired(&self, page: PageRef) -> bool {
+        page.end() > self.end
+            || split_by_group(page.number, u64::from(page.span)).any(|(group, range)| {
+                self.groups[group].is_loaded() && !self.groups[group].is_live(range)
+            })
+    }
+
     /// Returns the maximal free runs of the loaded groups, in address order.
     pub fn free_runs(&self) -> Vec<Run> {
         let loaded = (0_u64..).zip(&self.groups).filter(|(_, group)| group.is_loaded());

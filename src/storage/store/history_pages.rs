@@ -25,8 +25,12 @@ impl HistoryPages {
         self.counted_bytes
     }
 
-    /// Adds the pages of a commit.
-    pub fn extend(&mut self, pages: impl Iterator<Item = PageRef>, cache: &Cache) {
+    /// Adds the pages of a commit. `counts` tells whether a page is still in use and in the cache.
+    pub fn extend(
+        &mut self,
+        pages: impl Iterator<Item = PageRef>,
+        counts: impl Fn(PageRef) -> bool,
+    ) {
         for page in pages {
             self.new.push(page);
             self.new_bytes += page.len_bytes() as u64;
@@ -35,12 +39,12 @@ impl HistoryPages {
             return;
         }
         self.new_bytes = 0;
-        for page in self.new.drain(..).filter(|&page| cache.holds(page)) {
+        for page in self.new.drain(..).filter(|&page| counts(page)) {
             self.counted.push(page);
             self.counted_bytes += page.len_bytes() as u64;
         }
         if self.counted_bytes > self.checked_bytes + self.checked_bytes / 4 {
-            self.counted.retain(|&page| cache.holds(page));
+            self.counted.retain(|&page| counts(page));
             self.counted_bytes = self.counted.iter().map(|page| page.len_bytes() as u64).sum();
             self.checked_bytes = self.counted_bytes;
         }
