@@ -5,8 +5,8 @@ voters:
     size: 10Gi
     # If empty, the cluster's default storage class.
     storageClassName: ""
-  # Unless you name a memory request or limit, both are 512Mi. A node stays within its limit, which should be at least 256Mi
-  # (docs/SIZING.md). Without a limit, it plans for the memory of the whole machine.
+  # The memory request and limit are 512Mi, unless you name either, or `config` sizes the cache, values, connections or watches.
+  # A node stays within its limit, which should be at least 256Mi (docs/SIZING.md). Without one, it plans for the whole machine.
   resources:
     requests: { cpu: 100m }
 

@@ -53,12 +53,14 @@ resources:
   requests: { cpu: 10m, memory: 32Mi }
 {{- end }}
 
-{{- /* The resources of a node. Its memory follows docs/SIZING.md unless the values name some. A default in values.yaml would be
+{{- /* The resources of a node. Its memory follows docs/SIZING.md unless the values name some, or a setting that
+decides how much it needs. A default in values.yaml would be
 merged with the user's, and a limit could then lie below the request. */}}
 {{- define "conuredb.nodeResources" -}}
-{{- $resources := deepCopy (. | default dict) }}
+{{- $resources := deepCopy (.resources | default dict) }}
 {{- $defaults := dict "requests" (dict "memory" "256Mi") }}
-{{- if not (or (($resources.requests).memory) (($resources.limits).memory)) }}
+{{- $needsMore := regexMatch "cache_bytes|memory_bytes|max_value_bytes|max_connections|max_watchers" (toYaml .config) }}
+{{- if not (or (($resources.requests).memory) (($resources.limits).memory) $needsMore) }}
 {{- $defaults = dict "requests" (dict "memory" "512Mi") "limits" (dict "memory" "512Mi") }}
 {{- end }}
 {{- merge $resources $defaults | toYaml }}

@@ -55,7 +55,7 @@ spec:
             - { name: etcd, containerPort: {{ . }} }
             {{- end }}
             - { name: raft, containerPort: {{ .Values.service.raftPort }} }
-          resources: {{ include "conuredb.nodeResources" $nodes.resources | nindent 12 }}
+          resources: {{ include "conuredb.nodeResources" (dict "resources" $nodes.resources "config" .Values.config) | nindent 12 }}
           lifecycle:
             preStop:
               # Wait until the pod is removed from the Service. SIGTERM then transfers leadership.

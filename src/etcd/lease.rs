@@ -4,6 +4,7 @@ pub(crate) mod keep_alive;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tokio::task::yield_now;
 use tonic::Status;
 
@@ -14,9 +15,11 @@ use super::proto::{
     LeaseTimeToLiveResponse,
 };
 use super::rpc::call::Call;
+use crate::actors::messages::View;
 use crate::frontend::access_control::lease_filter;
+use crate::frontend::admission::UNCOUNTED_BYTES;
 use crate::frontend::trace;
-use crate::types::{ETCD_MAX_TTL_S, Lease, LeaseId, Operation, Outcome};
+use crate::types::{ETCD_MAX_TTL_S, Key, Lease, LeaseId, Operation, Outcome};
 
 /// The minimum TTL. Shorter ones are raised to it, as in etcd.
 const MIN_TTL_S: i64 = 2;
@@ -69,6 +72,39 @@ pub async fn revoke(
     }
 }
 
+/// The tag of `LeaseTimeToLiveResponse::keys`.
+pub const KEYS_TAG: u32 = 5;
+
+/// The size at which a batch of a lease's keys ends.
+const BATCH_KEY_BYTES: usize = 4 << 10;
+
+/// The keys of a lease, which are read again while they are sent, as the records of a listing are.
+pub struct LeaseKeys {
+    view: Arc<dyn View>,
+    id: LeaseId,
+    /// Their length in protobuf.
+    pub encoded_bytes: usize,
+}
+
+impl LeaseKeys {
+    /// Returns some of the keys after `last`, and advances that. Returns `None` at the end.
+    pub async fn next_batch(&self, last: &mut Option<Key>) -> Result<Option<Vec<Bytes>>, Status> {
+        if last.is_some() {
+            yield_now().await;
+        }
+        let (mut batch, mut len_bytes) = (Vec::new(), 0);
+        for key in self.view.lease_keys(self.id, last.as_ref()) {
+            let key = key.map_err(from_node_error)?;
+            len_bytes += key.as_bytes().len();
+            batch.push(last.insert(key).clone().into_bytes());
+            if len_bytes >= BATCH_KEY_BYTES {
+                break;
+            }
+        }
+        Ok(Some(batch).filter(|batch| !batch.is_empty()))
+    }
+}
+
 /// Returns the remaining TTL of a lease. A missing lease has a TTL of -1 and is not an error.
 pub async fn time_to_live(
     request: LeaseTimeToLiveRequest,
@@ -89,15 +125,23 @@ pub async fn time_to_live(
     response.ttl = (expires_at_ms.saturating_sub(state.now_ms) / 1_000) as i64;
     response.granted_ttl = (ttl_ms / 1_000) as i64;
     if request.keys {
-        let mut len_bytes = 0;
-        for key in view.lease_keys(id, None) {
-            let key = key.map_err(from_node_error)?.into_bytes();
-            len_bytes += key.len();
-            call.reserve(len_bytes)?;
-            response.keys.push(key);
+        let (mut keys, mut count) =
+            (LeaseKeys { view: state.view.clone(), id, encoded_bytes: 0 }, 0);
+        let mut last = None;
+        while let Some(batch) = keys.next_batch(&mut last).await? {
+            count += batch.len();
+            keys.encoded_bytes += prost::encoding::bytes::encoded_len_repeated(KEYS_TAG, &batch);
+            response.keys.extend(batch);
+            if keys.encoded_bytes > UNCOUNTED_BYTES {
+                response.keys.clear();
+            }
+            call.check_deadline()?;
+        }
+        if keys.encoded_bytes > UNCOUNTED_BYTES {
+            call.set_lease_keys(keys);
         }
         // The view omits the keys that the caller may not read.
-        if call.etcd.policy.is_etcd_mode && response.keys.len() < lease.keys as usize {
+        if call.etcd.policy.is_etcd_mode && count < lease.keys as usize {
             return Err(EtcdError::PermissionDenied.into());
         }
     }

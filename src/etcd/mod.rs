@@ -46,7 +46,7 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{self, Semaphore};
+use tokio::sync;
 use tokio_rustls::TlsAcceptor;
 
 use crate::actors::messages::Capacity;
@@ -69,7 +69,7 @@ pub use transport::server::Server;
 /// thousand at once and expect them to be queued; etcd refuses beyond 5,000 writes.
 const EXTRA_CALLS: usize = 8_192;
 
-/// The calls that the writes of heavy clients leave to other clients, but at most an eighth.
+/// The calls that the writes of heavy clients leave to other clients.
 const RESERVED_CALLS: usize = 1_024;
 
 /// The options of the etcd API, in addition to those shared with the other protocols.
@@ -89,8 +89,7 @@ pub struct Etcd {
     frontend: Arc<Frontend>,
     options: EtcdOptions,
     policy: Policy,
-    call_permits: Arc<Semaphore>,
-    waiter_permits: Arc<Semaphore>,
+    slots: rpc::slots::Slots,
     write_capacity: Capacity,
     page_counts: PageCounts,
     grpc_metrics: GrpcMetrics,
@@ -111,25 +110,20 @@ impl Etcd {
             (TlsAcceptor::from(Arc::new(config)), verifier)
         });
         let [closing, is_leaderless] = [(); 2].map(|()| sync::watch::Sender::new(false));
-        let permits = |count: usize| {
-            let count = count.saturating_add(EXTRA_CALLS).min(frontend.options.memory.calls());
-            Arc::new(Semaphore::new(count.min(Semaphore::MAX_PERMITS)))
-        };
-        let call_permits = permits(options.max_connections);
-        let waiter_permits = permits(frontend.options.limits.max_watchers);
-        let reserve = RESERVED_CALLS.min(call_permits.available_permits() / 8);
+        let [calls, waiters] = [options.max_connections, frontend.options.limits.max_watchers]
+            .map(|count| count.saturating_add(EXTRA_CALLS));
+        let slots = rpc::slots::Slots::new(calls, waiters, &frontend.options.memory);
         let write_capacity = Capacity {
             in_flight: frontend.options.limits.max_inflight_writes,
-            total: call_permits.available_permits() - reserve,
-            reserve,
+            total: calls - RESERVED_CALLS,
+            reserve: RESERVED_CALLS,
         };
         let acknowledged = AcknowledgedRevision::default();
         Etcd {
             frontend,
             options,
             policy: Policy::default(),
-            call_permits,
-            waiter_permits,
+            slots,
             write_capacity,
             page_counts: PageCounts::default(),
             grpc_metrics: GrpcMetrics::new(rpc::endpoint::grpc_methods()),

@@ -5,5 +5,6 @@ pub(crate) mod consistency;
 pub(crate) mod endpoint;
 pub(crate) mod gateway;
 pub(crate) mod route;
+pub(super) mod slots;
 pub(crate) mod stream;
 pub(crate) mod unary;

@@ -19,6 +19,7 @@
 
 mod byte_budget;
 mod clients;
+mod waiting_room;
 
 use std::sync::Arc;
 
@@ -28,12 +29,13 @@ use tokio::time::{Instant, timeout_at};
 use self::byte_budget::ByteBudget;
 pub use self::byte_budget::{MemoryHold, STEP_BYTES, UNCOUNTED_BYTES};
 pub(crate) use self::clients::{ClientMemory, Subscription};
+pub(crate) use self::waiting_room::WaitingRoom;
 use super::options::Options;
 use super::reads::LongScans;
 use super::refusal::Refusal;
 use super::responses::{Reservation, ResponseBudget};
 use super::trace;
-use crate::memory::{Charge, Pool};
+use crate::memory::Charge;
 use crate::metrics::{Limit, Metrics};
 
 /// The reserve of the byte budget is one in this many bytes. The rest holds the JSON response with the largest value. The reserve
@@ -71,8 +73,7 @@ pub struct Admission {
     backups: Arc<Semaphore>,
     auth_reads: Arc<Semaphore>,
     pub(crate) clients: ClientMemory,
-    /// The memory of the requests that wait for the byte budget.
-    pub(crate) waiting: Arc<Pool>,
+    pub(crate) waiting: WaitingRoom,
     bytes: Arc<ByteBudget>,
     member_bytes: Arc<ByteBudget>,
     responses: Arc<ResponseBudget>,
@@ -87,7 +88,8 @@ impl Admission {
         let reserve_bytes = budget_bytes / RESERVE_DIVISOR / STEP_BYTES * STEP_BYTES;
         let reserved_reads = permits(options.limits.max_inflight_reads / RESERVE_DIVISOR);
         let memory = &options.memory;
-        let waiting = Pool::new(memory.waiting_bytes());
+        let clients = ClientMemory::new(memory);
+        let waiting = WaitingRoom::new(memory, &clients);
         let byte_budget = |total_bytes, reserve_bytes| {
             let (uncounted_bytes, waiting) = (memory.uncounted_body_bytes(), waiting.clone());
             ByteBudget::new(total_bytes, reserve_bytes, uncounted_bytes, waiting, metrics.clone())
@@ -102,7 +104,7 @@ impl Admission {
             watchers: permits(options.limits.max_watchers),
             backups: permits(MAX_BACKUPS),
             auth_reads: permits(MAX_AUTH_READS),
-            clients: ClientMemory::new(memory),
+            clients,
             bytes: byte_budget(budget_bytes, reserve_bytes),
             member_bytes: byte_budget(memory.replication_bytes(), 0),
             responses: ResponseBudget::new(
@@ -145,8 +147,13 @@ impl Admission {
 
     /// Acquires a permit for the lifetime of a watch.
     pub fn watcher(&self) -> Result<WatchPermit, Refusal> {
+        self.watcher_of(0)
+    }
+
+    /// Like [`Admission::watcher`], for a watch whose range has bounds of `key_bytes` in total.
+    pub(crate) fn watcher_of(&self, key_bytes: usize) -> Result<WatchPermit, Refusal> {
         let _slot = self.permit(&self.watchers, Limit::Watchers)?;
-        let _memory = self.clients.subscribe(Subscription::Watch, &self.metrics)?;
+        let _memory = self.clients.subscribe(Subscription::Watch { key_bytes }, &self.metrics)?;
         Ok(WatchPermit { _slot, _memory })
     }
 

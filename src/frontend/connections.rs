@@ -3,7 +3,8 @@
 //! Each API has its own limit, `limits.max_connections`, and both draw on one budget of file descriptors. An API may use
 //! nearly all of that budget. It leaves the other a few, so that an operator can still reach the node.
 //!
-//! A connection also needs its memory, from a budget that all clients share (`admission::clients`).
+//! A connection also needs its memory, from a budget that all clients share (`admission::clients`). The first few
+//! of each API are outside it, for the same reason.
 //!
 //! A server accepts a connection first and then waits for its permit, so that a client who waits is noticed. The server
 //! must bound the number of these connections, and leave further ones in the kernel's backlog.
@@ -47,6 +48,8 @@ pub(crate) struct ConnectionLimit {
     pools: Vec<Pool>,
     /// The budget for the memory of connections, unless they are outside it.
     memory: Option<Arc<memory::Pool>>,
+    /// The slots of the connections that are outside that budget.
+    exempt: Arc<Semaphore>,
     metrics: Arc<Metrics>,
 }
 
@@ -68,6 +71,7 @@ impl ConnectionLimit {
         ConnectionLimit {
             pools: vec![own, shared.clone()],
             memory,
+            exempt: Arc::new(Semaphore::new(LEFT_TO_OTHER_API)),
             metrics: frontend.metrics.clone(),
         }
     }
@@ -75,7 +79,8 @@ impl ConnectionLimit {
     /// Creates a limit outside the budget, so that probes pass when clients have used that up.
     pub fn for_monitoring(frontend: &Frontend, max_connections: usize) -> ConnectionLimit {
         let pools = vec![Pool::new(max_connections, Limit::MonitoringConnections)];
-        ConnectionLimit { pools, memory: None, metrics: frontend.metrics.clone() }
+        let (exempt, metrics) = (Arc::new(Semaphore::new(0)), frontend.metrics.clone());
+        ConnectionLimit { pools, memory: None, exempt, metrics }
     }
 
     /// Returns the most connections that can be open.
@@ -89,7 +94,9 @@ impl ConnectionLimit {
         for pool in &self.pools {
             slots.push(pool.acquire(&self.metrics).await);
         }
-        let Some(pool) = &self.memory else {
+        let exempt = self.exempt.clone().try_acquire_owned().ok();
+        let Some(pool) = self.memory.as_ref().filter(|_| exempt.is_none()) else {
+            slots.extend(exempt);
             return ConnectionPermit { _slots: slots, _memory: None };
         };
         let charge = match pool.take_within(cost_bytes, pool.limit_bytes()) {

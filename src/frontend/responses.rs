@@ -27,6 +27,9 @@ const SMALL_POOL_DIVISOR: usize = 4;
 /// pool.
 const MIN_SMALL_RESERVATIONS: usize = 16;
 
+/// A reservation of up to this size may use that pool if four of its size would fit.
+const USUAL_RESERVATION_BYTES: usize = 1 << 20;
+
 /// The memory for the responses of one node.
 pub struct ResponseBudget {
     small: Pool,
@@ -56,8 +59,9 @@ impl ResponseBudget {
         };
         let general_bytes = pool_bytes as usize;
         let small_bytes = general_bytes / SMALL_POOL_DIVISOR;
+        let usual_bytes = USUAL_RESERVATION_BYTES.min(small_bytes / 4);
         Arc::new(ResponseBudget {
-            small: pool(small_bytes, small_bytes / MIN_SMALL_RESERVATIONS),
+            small: pool(small_bytes, usual_bytes.max(small_bytes / MIN_SMALL_RESERVATIONS)),
             general: pool(general_bytes, general_bytes),
             overflow: pool(1, usize::MAX),
             metrics,
@@ -120,6 +124,21 @@ impl Reservation {
         };
         self.share = Some(share);
         self.set_len(len_bytes);
+    }
+
+    /// Like [`Reservation::grow`], for a part of a response that its client may read for minutes. It leaves the pool for small
+    /// responses and the overflow slot to others if it can: an empty reservation cannot deadlock in the general pool.
+    pub(crate) async fn grow_for_long(&mut self, len_bytes: usize) {
+        let fits = self.budget.cost(Tier::General, len_bytes).is_some();
+        if self.share.is_some() || !fits || len_bytes <= UNCOUNTED_BYTES {
+            return self.grow(len_bytes).await;
+        }
+        if !self.try_move(Tier::General, len_bytes) {
+            self.budget.metrics.limit_reached(Limit::BodyBytes);
+            let _waiter = self.budget.metrics.memory.waiter();
+            self.share = Some(self.budget.acquire(Tier::General, len_bytes).await);
+            self.set_len(len_bytes);
+        }
     }
 
     /// Shrinks the reservation to `len_bytes`, and returns the rest to the budget. A reservation in the overflow slot

@@ -68,7 +68,7 @@ macro_rules! http_service {
         threads::name(c"http");
         let (metrics, shutdown, on_connect) = ($state.metrics.clone(), $shutdown.clone(), $on_connect);
         let app = App::new().configure(configure($state.clone())).into_factory();
-        let memory = $state.options.memory;
+        let (memory, clients) = ($state.options.memory, $state.admission.clients.clone());
         let service = HttpService::build()
             .h1_write_buffer_size(memory.buffer_bytes())
             .graceful_shutdown_signal(move || {
@@ -93,7 +93,7 @@ macro_rules! http_service {
             // If the connection is already closed, its first read detects that.
             let _ = stream.tcp().set_nodelay(true);
             let peer = stream.tcp().peer_addr().ok();
-            let connection = Connection::new(stream, memory.read_round_bytes());
+            let connection = Connection::new(stream, &memory, clients.clone());
             ready(Ok((connection, Protocol::Http1, peer)))
         };
         fn_service(prepare).and_then(service)

@@ -4,5 +4,6 @@ pub(crate) mod body;
 pub(crate) mod connection;
 pub(crate) mod cors;
 pub(crate) mod headers;
+mod heads;
 pub(crate) mod reply;
 pub(crate) mod target;

@@ -12,6 +12,7 @@ use std::time::Duration;
 use actix_web::HttpRequest;
 use bytes::Bytes;
 use serde_json_borrow::Value;
+use tokio::time::Instant;
 
 use self::fields::{Fields, KEY, VALUE};
 use super::State;
@@ -61,8 +62,11 @@ pub async fn post(request: &HttpRequest, body: &mut RequestBody, state: &State) 
     match execute_write(operation, request_id, forward, hold, request, state).await? {
         Outcome::Txn { succeeded, revision, mut results } => {
             let mut hold = state.admission.hold();
-            if let Err(refusal) = hold.grow(response::max_json_bytes(&results)) {
-                // A transaction that has written must not be reported as refused. If its results do not fit into the
+            let (len_bytes, deadline) =
+                (response::max_json_bytes(&results), Instant::now() + options.timeouts.request / 2);
+            let present_bytes = results.iter().map(found_bytes).sum();
+            if let Err(refusal) = hold.wait_with(present_bytes, len_bytes, deadline).await {
+                // A transaction that has written must not be reported as refused. If its results cannot even wait for the
                 // byte budget, those of its reads are omitted from the response instead, by marking them `Forgotten`.
                 let is_read = |result: &TxnResult| {
                     matches!(result, TxnResult::Found { .. } | TxnResult::Forgotten)
@@ -93,6 +97,11 @@ pub async fn post(request: &HttpRequest, body: &mut RequestBody, state: &State) 
         }
         outcome => Err(outcome_to_problem(outcome)),
     }
+}
+
+fn found_bytes(result: &TxnResult) -> usize {
+    let TxnResult::Found { items, .. } = result else { return 0 };
+    items.iter().map(|(key, record)| key.as_bytes().len() + record.value.len()).sum()
 }
 
 fn parse(bytes: &[u8], max_ops: usize, value_limit: SizeLimit) -> Result<ExtendedTxn, Problem> {

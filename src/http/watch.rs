@@ -47,7 +47,7 @@ use super::protocol::target::Params;
 use super::{State, node, scan};
 use crate::actors::messages::Watch;
 use crate::actors::messages::replica::{Origin, OriginHistory};
-use crate::frontend::patience::Patience;
+use crate::frontend::stall_timeout::StallTimeout;
 use crate::types::{ClusterId, Key, KeyRange, Revision};
 
 /// The idle time after which a heartbeat is sent. Proxies close connections that are idle for a minute.
@@ -63,7 +63,7 @@ const UNBUFFERED: (HeaderName, HeaderValue) =
 
 pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
     if let Some(connection) = request.conn_data::<Control>() {
-        connection.set_patience(Patience::new(state));
+        connection.set_stall_timeout(StallTimeout::new(state));
     }
     let params = Params::parse(request.uri().query(), &[parameters::WATCH])?;
     let last_position = parse_last_event_id(request)?;
@@ -81,7 +81,7 @@ pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
     if request.method() == Method::HEAD {
         return Ok(Reply::new(StatusCode::OK, MEDIA_TYPE, Bytes::new()));
     }
-    let permit = state.admission.watcher()?;
+    let permit = state.admission.watcher_of(request.query_string().len())?;
     let range = watch.range.clone();
     let watching = node::watch(watch, state).await;
     let watching = watching.map_err(|error| Problem::from_node(error, request))?;

@@ -87,6 +87,9 @@ pub struct Demand {
     /// The configured numbers of connections and watches, or 0.
     pub connections: usize,
     pub watches: usize,
+    /// Whether those connections may be to the etcd API, and may use TLS.
+    pub serves_etcd: bool,
+    pub has_tls: bool,
 }
 
 /// The memory that one client takes while it is slow, apart from large bodies and events.
@@ -160,11 +163,13 @@ impl MemoryPlan {
         let buffer_bytes = (available as usize / 5 * 4 / 10_000).saturating_sub(8 * KIB) / 3;
         self.buffer_bytes = 1 << buffer_bytes.clamp(4 * KIB, 32 * KIB).ilog2();
         let costs = self.client_costs();
-        let connection_bytes = costs.etcd_connection + costs.tls + costs.stream;
-        let configured = demand.connections.saturating_mul(connection_bytes) as u64 / 2
-            + demand.watches.saturating_mul(costs.watch) as u64 / 2;
-        // Calls and the reserve for new connections take the last third.
-        self.set(Part::Clients, available.max(configured.saturating_mul(3)));
+        let connection_bytes = if demand.serves_etcd { costs.etcd_connection } else { 0 }
+            .max(costs.http_connection)
+            + if demand.has_tls { costs.tls } else { 0 };
+        let configured = (demand.connections.saturating_mul(connection_bytes))
+            .saturating_add(demand.watches.saturating_mul(costs.watch));
+        // Calls take a fifth of the part, and watches leave an eighth of the rest.
+        self.set(Part::Clients, available.max((configured as u64 / 2).saturating_mul(3)));
     }
 
     fn set(&mut self, part: Part, len_bytes: u64) {
@@ -282,6 +287,11 @@ impl MemoryPlan {
     /// Returns the bytes that an HTTP connection reads before it lets its request run.
     pub(crate) fn read_round_bytes(&self) -> usize {
         if self.buffer_bytes < 16 * KIB { self.buffer_bytes } else { 4 * self.buffer_bytes }
+    }
+
+    /// Returns the number of requests that an HTTP connection may have parsed and not yet answered.
+    pub(crate) fn pipelined_requests(&self) -> usize {
+        self.buffer_bytes / (4 * KIB)
     }
 
     /// Returns the size up to which a body is part of the cost of its connection or call.
@@ -407,6 +417,8 @@ mod tests {
         assert!(fitting.cache_bytes() == 300 << 20 && fitting.planned_bytes() <= GIB, "{fitting}");
         let excessive = with(Demand { cache_bytes: Some(GIB), ..Demand::default() });
         assert!(excessive.cache_bytes() == 1 << 30 && excessive.planned_bytes() > GIB);
+        let few = Demand { connections: 1_000, serves_etcd: true, ..Demand::default() };
+        assert!(MemoryPlan::new(Some(256 * MIB), few).planned_bytes() <= 256 * MIB);
         let crowded = with(Demand { connections: 50_000, watches: 1 << 20, ..Demand::default() });
         assert!(crowded.connections() >= 50_000 && crowded.watches() >= 1 << 20, "{crowded}");
     }

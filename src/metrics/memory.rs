@@ -26,7 +26,7 @@ impl MemoryMetrics {
         registry.register_with_unit("memory_limit", help, Unit::Bytes, memory.limit.clone());
         let help = "Memory that is set aside for each part of the process";
         registry.register_with_unit("memory_budget", help, Unit::Bytes, memory.budgets.clone());
-        let help = "Requests, responses and watchers that wait for memory";
+        let help = "Responses of the etcd API and watchers that wait for memory";
         registry.register("memory_waiters", help, memory.waiters.clone());
         memory.show(&MemoryPlan::default());
         memory

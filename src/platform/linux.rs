@@ -62,6 +62,22 @@ pub(crate) fn start_writeback(file: &File) {
     let _ = fs::fadvise(file, 0, None, fs::Advice::DontNeed);
 }
 
+/// Resizes a mapping without copying it, and returns its new address.
+///
+/// # Safety
+///
+/// `start` and `len_bytes` must be those of an anonymous mapping, which nothing else refers to.
+pub(crate) unsafe fn resize_mapping(
+    start: *mut u8,
+    len_bytes: usize,
+    new_len_bytes: usize,
+) -> Option<*mut u8> {
+    // SAFETY: the caller's promise.
+    let moved =
+        unsafe { mm::mremap(start.cast(), len_bytes, new_len_bytes, mm::MremapFlags::MAYMOVE) };
+    moved.ok().map(<*mut c_void>::cast)
+}
+
 /// Asks for small pages in a range of memory. A failure only leaves huge pages enabled.
 pub(crate) fn avoid_huge_pages(start: *mut c_void, len_bytes: usize) {
     // SAFETY: the advice changes neither contents nor access permissions, whatever is mapped in the range.

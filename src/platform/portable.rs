@@ -60,6 +60,15 @@ pub(crate) fn refuse_shared_port(mut address: net::SocketAddr) -> io::Result<()>
 
 pub(crate) fn start_writeback(_file: &File) {}
 
+/// Returns `None`: only Linux can resize a mapping.
+pub(crate) fn resize_mapping(
+    _start: *mut u8,
+    _len_bytes: usize,
+    _new_len_bytes: usize,
+) -> Option<*mut u8> {
+    None
+}
+
 pub(crate) fn avoid_huge_pages(_start: *mut c_void, _len_bytes: usize) {}
 
 pub(crate) fn memory_bytes() -> Option<u64> {

@@ -176,7 +176,7 @@ pub const OVERSIZED: &[(&str, &str)] = &[];
 pub const UNSAFE: &[(&str, &str)] = &[
     ("src/os/heap.rs", "page size and purge delay of the allocator, which have no safe API"),
     ("src/os/heap/large.rs", "a global allocator, whose trait is unsafe"),
-    ("src/platform/linux.rs", "advice on memory, which has no safe API"),
+    ("src/platform/linux.rs", "advice on memory and resizing a mapping, which have no safe API"),
     ("src/storage/platform/linux.rs", "advice on memory, which has no safe API"),
     ("src/storage/platform/portable.rs", "replacing a mapping, which has no safe API"),
     (

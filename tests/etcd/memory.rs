@@ -7,6 +7,7 @@
 
 mod limit;
 mod loads;
+mod unusual_loads;
 
 use bytes::Bytes;
 use conure_harness::incompressible;
@@ -15,11 +16,14 @@ use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::json;
 use tokio::join;
+use tokio::net::TcpStream;
 
 use self::limit::{Limit, LimitedCluster, MIB, size};
 use self::loads::*;
-use crate::etcd::client::{code_and_message, delete};
+use self::unusual_loads::*;
+use crate::etcd::client::{code_and_message, delete, put};
 use crate::harness::kvs::KvsNodes;
+use crate::harness::process::until;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_puts_wait_for_memory() {
@@ -175,6 +179,85 @@ async fn results_of_small_entries_fit_when_they_are_applied_and_replayed() {
         .map(|node| reading_transactions(node, "doc/0000000", size(150, 500), size(1, 3)));
     cluster.beside_quiet_client(join_all(load)).await;
     cluster.crash_and_restart(0).await;
+    cluster.assert_within_limit();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pipelined_requests_large_headers_and_long_watch_keys_fit() {
+    let cluster = LimitedCluster::start(1).await;
+    let node = &cluster.nodes[0];
+    fill(node, "doc/", &random(15_000), 1).await;
+    let get = "GET /kv/doc/0000000 HTTP/1.1\r\nHost: localhost\r\n";
+    let load = async {
+        let pipelined = format!("{get}\r\n").repeat(1_000);
+        let connections = unread_requests(node, &pipelined, 300).await;
+        assert_eq!(count_responses(connections.into_iter().next().unwrap(), 1_000).await, 1_000);
+        let unfinished = format!("{get}Cookie: {}", "a".repeat(60_000));
+        let _connections = unread_requests(node, &unfinished, size(600, 1_000)).await;
+        assert_eq!(node.get("/livez").await.status, 200);
+    };
+    cluster.beside_quiet_client(load).await;
+    let accepted = cluster.beside_quiet_client(watches_of_long_keys(node, 6_000)).await;
+    assert!(accepted < 6_000, "their keys alone take more than the budget");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_wait_for_memory_that_they_need_only_after_their_arrival() {
+    let cluster = LimitedCluster::start(1).await;
+    let node = &cluster.nodes[0];
+    fill(node, "doc/", &vec![b'a'; 500_000].into(), 64).await;
+    let txn = json!({ "success": [{ "op": "get", "key": "doc/0000000" }, { "op": "delete", "key": "none" }] });
+    let results = async {
+        for _ in 0..5 {
+            let reply = node.post("/txn", &txn.to_string()).await.json();
+            assert_eq!(reply["results"][0]["forgotten"], json!(null), "{}", reply["results"][0]);
+        }
+    };
+    let touch = async |number| node.post(&format!("/kv/doc/{number:07}?ttl=1h"), "").await.status;
+    let large = random(4 * MIB);
+    let ((), statuses, _) =
+        join!(results, join_all((1..64).map(touch)), http_puts(node, "a/", &large, 8, 3));
+    assert_eq!(statuses, [200; 63]);
+    assert_eq!(compressed_puts(node, &zeros(4 * MIB), 16).await, 16);
+    assert_eq!(grpc_puts(node, "b/", &random(100_000), 400, 1).await, 400);
+    assert_eq!(grpc_puts(node, "c/", &random(100), 3_000, 1).await, 3_000);
+    cluster.assert_within_limit();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_that_read_nothing_do_not_shut_out_others() {
+    let cluster = LimitedCluster::start(1).await;
+    let node = &cluster.nodes[0];
+    fill(node, "doc/", &random(4 * MIB), 3).await;
+    fill(node, "one/", &random(100_000), 1).await;
+    let _stalled = stalled_ranges(node, "doc/", 5_000).await;
+    let mut quiet = grpc(node).await;
+    quiet.put(put("quiet", "1")).await;
+    assert_eq!(quiet.get("one/0000000").await.unwrap().value.len(), 100_000);
+    cluster.assert_within_limit();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connections_of_one_api_leave_room_for_the_other() {
+    let cluster = LimitedCluster::start(1).await;
+    let (node, mut idle) = (&cluster.nodes[0], Vec::new());
+    for _ in 0..1_500 {
+        idle.push(TcpStream::connect(node.etcd_addr().unwrap()).await.unwrap());
+    }
+    until("the limit", async || node.log_lines("on memory for connections").pop()).await;
+    let probes = unread_requests(node, "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n", 10).await;
+    for probe in probes {
+        assert_eq!(count_responses(probe, 1).await, 1);
+    }
+    cluster.assert_within_limit();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_of_a_lease_are_sent_piece_by_piece() {
+    let cluster = LimitedCluster::start(1).await;
+    let (node, count) = (&cluster.nodes[0], size(500, 20_000));
+    let keys = Vec::from_iter((0..count).map(|number| Bytes::from(format!("{number:04000}"))));
+    assert_eq!(keys_of_new_lease(node, &keys).await, [keys.clone(), keys]);
     cluster.assert_within_limit();
 }
 

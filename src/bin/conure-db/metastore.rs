@@ -16,7 +16,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Args as _;
-use conuredb::config::Cli;
+use conuredb::config::{Cli, Config};
 use conuredb::memory::{Demand, MemoryPlan};
 use conuredb::os::process;
 use conuredb::storage::engine::IS_ROCKSDB;
@@ -126,7 +126,7 @@ fn settings(args: &Args) -> Result<Cli, String> {
     })?;
     let bare_addr = args.bare_http_addr.clone().unwrap_or_else(|| format!(":{}", args.port));
     let mut mode_defaults = vec![
-        ("storage.cache_bytes", cache_bytes().to_string()),
+        ("storage.cache_bytes", cache_bytes(&args.set).to_string()),
         ("exit_when_removed", "true".into()),
         ("etcd_addr", "none".into()),
     ];
@@ -150,10 +150,16 @@ fn settings(args: &Args) -> Result<Cli, String> {
     })
 }
 
-/// Returns the cache size: up to half of the machine's memory, so that the whole state is likely to fit. Unused cache takes
-/// no memory.
-fn cache_bytes() -> usize {
-    let (total_bytes, mut demand) = (process::memory_bytes(), Demand::default());
+const MEMORY_VARIABLE: &str = "CONURE_MEMORY_BYTES";
+
+/// Returns the cache size: up to half of the memory, so that the whole state is likely to fit. Unused cache takes no memory.
+fn cache_bytes(set: &[(String, String)]) -> usize {
+    // Only this setting is read here. The node reports it if it is invalid.
+    let set = set.iter().filter(|(key, _)| key == "memory_bytes").cloned().collect();
+    let variable = std::env::var(MEMORY_VARIABLE).map(|text| (MEMORY_VARIABLE.to_owned(), text));
+    let config = Config::from_layers(None, variable, &Cli { set, ..Cli::default() });
+    let configured = config.ok().map(|it| it.memory_bytes).filter(|bytes| *bytes > 0);
+    let (total_bytes, mut demand) = (configured.or_else(process::memory_bytes), Demand::default());
     demand.max_cache_bytes = total_bytes.map(|bytes| bytes / 2);
     MemoryPlan::new(total_bytes, demand).cache_bytes()
 }
@@ -182,6 +188,12 @@ mod tests {
         assert_eq!(cli.raft_addr.as_deref(), Some("127.0.0.1:22379"));
         assert_eq!(cli.cluster.as_deref(), Some("127.0.0.1:12379,127.0.0.1:22379"));
         assert_eq!((cli.http_addr, cli.join), (cli.bare_http_addr, None));
+    }
+
+    #[test]
+    fn default_cache_follows_the_configured_memory() {
+        let defaults = cli("--id 1 --set memory_bytes=256MiB").unwrap().defaults;
+        assert!(defaults.contains(&("storage.cache_bytes".into(), (27 << 20).to_string())));
     }
 
     #[test]

@@ -4,27 +4,24 @@
 //! each growth is charged to the byte budget. If that is short, the reader waits for the memory of the whole message. Repeated fields are counted and charged before they are decoded
 //! (see [`wire`]).
 
+mod reader;
+
 use std::io::Read;
-use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use flate2::bufread::MultiGzDecoder;
-use futures_util::{StreamExt, stream};
 use http::{HeaderMap, Request};
 use prost::Message;
-use tokio::time::Instant;
 use tonic::Status;
 
+pub use self::reader::Reader;
 use super::json::{self, Json};
 use super::wire;
 use crate::etcd::error::{self, EtcdError};
 use crate::etcd::kv::convert::{self, MAX_TOTAL_ITEMS};
 use crate::etcd::rpc::gateway;
-use crate::etcd::rpc::stream::RequestStream;
-use crate::etcd::transport::body::RequestBody;
 use crate::frontend::admission::MemoryHold;
 use crate::frontend::json_shape::JsonShape;
-use crate::frontend::options::BODY_STEP_BYTES;
 
 /// The prefix of a gRPC message: a compression flag and a 32-bit length.
 pub const PREFIX_BYTES: usize = 5;
@@ -77,96 +74,6 @@ impl Framing {
     }
 }
 
-/// Reads the messages of a request.
-pub struct Reader {
-    body: RequestBody,
-    /// The part of the last chunk that has not been decoded.
-    chunk: Bytes,
-    decoder: Decoder,
-    /// The longest wait for memory.
-    max_wait: Duration,
-    is_finished: bool,
-}
-
-impl Reader {
-    pub fn new(body: RequestBody, decoder: Decoder, max_wait: Duration) -> Reader {
-        Reader { body, chunk: Bytes::new(), decoder, max_wait, is_finished: false }
-    }
-
-    /// Reads the only message of a unary call, and returns it with the memory charged for it. Calls `on_progress`
-    /// for each [`BODY_STEP_BYTES`].
-    pub async fn read_unary<Q>(&mut self, on_progress: impl Fn()) -> Result<(Q, MemoryHold), Status>
-    where
-        Q: Message + Json + Default + 'static,
-    {
-        let message = self.next(on_progress).await?.ok_or_else(truncated)?;
-        while self.chunk.is_empty() && !self.is_finished {
-            self.read_chunk().await?;
-        }
-        if !self.chunk.is_empty() {
-            return Err(Status::internal("a unary call has more than one request message"));
-        }
-        Ok((message, self.decoder.hold.take()))
-    }
-
-    /// Reads and drops the rest of the body. An HTTP/1.1 client that is still sending would not see an error response.
-    pub async fn discard(&mut self) {
-        self.decoder.buffer = Vec::new();
-        self.decoder.hold.release();
-        while !self.is_finished && self.read_chunk().await.is_ok() {}
-    }
-
-    /// Returns the messages of a streaming call. The stream ends after the first error.
-    pub fn into_stream<Q: Message + Json + Default + 'static>(self) -> RequestStream<Q> {
-        let messages = stream::unfold(Some(self), |reader| async move {
-            let mut reader = reader?;
-            reader.decoder.hold.release();
-            let next = reader.next::<Q>(|| ()).await.transpose()?;
-            let reader = next.is_ok().then_some(reader);
-            Some((next, reader))
-        });
-        messages.fuse().boxed()
-    }
-
-    async fn next<Q: Message + Json + Default + 'static>(
-        &mut self,
-        on_progress: impl Fn(),
-    ) -> Result<Option<Q>, Status> {
-        let mut step_bytes = 0;
-        while !self.is_finished {
-            if let Some(message) = self.decoder.decode(&mut self.chunk)? {
-                return Ok(Some(message));
-            }
-            if let Some(len_bytes) = self.decoder.awaited_bytes.take() {
-                on_progress();
-                let waiting = self.decoder.hold.wait_for(len_bytes, Instant::now() + self.max_wait);
-                Box::pin(waiting).await.map_err(error::from_refusal)?;
-                on_progress();
-            }
-            self.read_chunk().await?;
-            step_bytes += self.chunk.len();
-            if step_bytes >= BODY_STEP_BYTES {
-                step_bytes = 0;
-                on_progress();
-            }
-            if self.is_finished {
-                return self.decoder.finish();
-            }
-        }
-        Ok(None)
-    }
-
-    async fn read_chunk(&mut self) -> Result<(), Status> {
-        // Drop the old chunk before waiting: even an empty slice keeps the connection's read buffer alive.
-        self.chunk = Bytes::new();
-        self.is_finished = true;
-        if let Some(chunk) = self.body.next().await? {
-            (self.chunk, self.is_finished) = (chunk, false);
-        }
-        Ok(())
-    }
-}
-
 /// Assembles messages from the chunks of a body.
 pub struct Decoder {
     framing: Framing,
@@ -177,11 +84,26 @@ pub struct Decoder {
     hold: MemoryHold,
     /// The memory for which the reader must wait before it passes more of the message.
     awaited_bytes: Option<usize>,
+    deferred: Option<Deferred>,
+}
+
+/// A complete message for whose decoded form there was no memory.
+struct Deferred {
+    bytes: Bytes,
+    encoding: Encoding,
+    needed_bytes: usize,
+}
+
+#[derive(Clone, Copy)]
+enum Encoding {
+    Protobuf,
+    Gzip,
+    Json,
 }
 
 impl Decoder {
     pub fn new(framing: Framing, limit: usize, hold: MemoryHold) -> Decoder {
-        Decoder { framing, limit, buffer: Vec::new(), hold, awaited_bytes: None }
+        Decoder { framing, limit, buffer: Vec::new(), hold, awaited_bytes: None, deferred: None }
     }
 
     /// Creates the decoder for the body of a streaming call.
@@ -219,7 +141,8 @@ impl Decoder {
                     len_bytes + wire::usual_lists_bytes::<Q>(),
                 );
                 chunk.advance(consumed);
-                (consumed == missing).then(|| self.parse_protobuf(is_compressed)).transpose()
+                let encoding = if is_compressed { Encoding::Gzip } else { Encoding::Protobuf };
+                if consumed == missing { self.parse_buffer(encoding) } else { Ok(None) }
             }
             Framing::JsonDocument => {
                 self.append_json(&std::mem::take(chunk))?;
@@ -235,18 +158,20 @@ impl Decoder {
                 }
                 let text = chunk.split_to(end.unwrap_or(chunk.len()));
                 self.append_json(&text)?;
-                end.map(|_| self.parse_json()).transpose()
+                end.map_or(Ok(None), |_| self.parse_buffer(Encoding::Json))
             }
         }
     }
 
     /// Handles the end of the body. An empty JSON body is one empty message.
-    pub fn finish<Q: Json + Default>(&mut self) -> Result<Option<Q>, Status> {
+    pub fn finish<Q: Message + Json + Default + 'static>(&mut self) -> Result<Option<Q>, Status> {
         match self.framing {
             Framing::Grpc { filled: 0, .. } => Ok(None),
             Framing::Grpc { .. } => Err(truncated()),
             Framing::JsonSequence { is_first: false, .. } if self.buffer.is_empty() => Ok(None),
-            Framing::JsonDocument | Framing::JsonSequence { .. } => self.parse_json().map(Some),
+            Framing::JsonDocument | Framing::JsonSequence { .. } => {
+                self.parse_buffer(Encoding::Json)
+            }
         }
     }
 
@@ -275,21 +200,39 @@ impl Decoder {
         Ok(())
     }
 
-    fn parse_protobuf<Q>(&mut self, is_compressed: bool) -> Result<Q, Status>
+    fn parse_buffer<Q>(&mut self, encoding: Encoding) -> Result<Option<Q>, Status>
     where
-        Q: Message + Default + 'static,
+        Q: Message + Json + Default + 'static,
     {
         self.awaited_bytes = None;
-        if is_compressed {
-            self.decompress()?;
-        }
-        wire::decode(std::mem::take(&mut self.buffer).into(), &mut self.hold)
+        let bytes = std::mem::take(&mut self.buffer);
+        self.parse(bytes.into(), encoding)
     }
 
-    /// Replaces the buffer with its decompressed content, to which the limit applies as well.
-    fn decompress(&mut self) -> Result<(), Status> {
-        let compressed = std::mem::take(&mut self.buffer);
-        let mut gzip = MultiGzDecoder::new(&compressed[..]);
+    /// Parses a complete message, or defers it.
+    fn parse<Q>(&mut self, bytes: Bytes, encoding: Encoding) -> Result<Option<Q>, Status>
+    where
+        Q: Message + Json + Default + 'static,
+    {
+        let parsed = match encoding {
+            Encoding::Protobuf => wire::decode(bytes.clone(), &mut self.hold),
+            Encoding::Gzip => {
+                self.decompress(&bytes).and_then(|plain| wire::decode(plain.into(), &mut self.hold))
+            }
+            Encoding::Json => self.parse_json(&bytes),
+        };
+        let Some(refused_bytes) = self.hold.take_refused_bytes() else { return parsed.map(Some) };
+        // The whole need is unknown until the message is parsed, so each attempt gets more than the last one lacked.
+        let more_bytes =
+            (GROWTH_FACTOR * refused_bytes.saturating_sub(bytes.len())).min(self.limit);
+        self.deferred =
+            Some(Deferred { bytes, encoding, needed_bytes: refused_bytes + more_bytes });
+        Ok(None)
+    }
+
+    /// Returns the decompressed content, to which the limit applies as well.
+    fn decompress(&mut self, compressed: &[u8]) -> Result<Vec<u8>, Status> {
+        let (mut gzip, mut plain) = (MultiGzDecoder::new(compressed), Vec::new());
         let mut chunk = [0; 16 * 1024];
         loop {
             let len_bytes = gzip.read(&mut chunk).map_err(|error| {
@@ -298,23 +241,22 @@ impl Decoder {
                 ))
             })?;
             if len_bytes == 0 {
-                return Ok(());
+                return Ok(plain);
             }
-            if self.buffer.len() + len_bytes > self.limit {
+            if plain.len() + len_bytes > self.limit {
                 return Err(error::message_too_large(format!(
                     "grpc: received message after decompression larger than max {}",
                     self.limit
                 )));
             }
-            let held_bytes = compressed.len() + self.buffer.len() + len_bytes;
+            let held_bytes = compressed.len() + plain.len() + len_bytes;
             self.hold.grow(held_bytes).map_err(error::from_refusal)?;
-            self.buffer.extend_from_slice(&chunk[..len_bytes]);
+            plain.extend_from_slice(&chunk[..len_bytes]);
         }
     }
 
-    fn parse_json<Q: Json + Default>(&mut self) -> Result<Q, Status> {
-        let text = std::mem::take(&mut self.buffer);
-        let JsonShape { objects, values, max_depth, .. } = JsonShape::measure(&text);
+    fn parse_json<Q: Json + Default>(&mut self, text: &[u8]) -> Result<Q, Status> {
+        let JsonShape { objects, values, max_depth, .. } = JsonShape::measure(text);
         if max_depth > MAX_JSON_DEPTH {
             return Err(error::invalid(format_args!(
                 "the request is nested too deeply: unlike etcd, ConureDB reads at most {MAX_JSON_DEPTH} levels of JSON, \
@@ -325,10 +267,9 @@ impl Decoder {
             return Err(convert::too_many_in_total());
         }
         let lists_bytes = objects * wire::ITEM_BYTES + values * JSON_VALUE_BYTES;
-        self.awaited_bytes = None;
         self.hold.grow(text.len() + lists_bytes).map_err(error::from_refusal)?;
         self.hold.shrink(text.len() + lists_bytes);
-        json::parse(&text).map_err(|error| {
+        json::parse(text).map_err(|error| {
             let prefix = if error.is_data() { "" } else { "the body is not valid JSON: " };
             Status::invalid_argument(format!("{prefix}{error}"))
         })

@@ -10,8 +10,10 @@ use memchr::memmem;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 
+use super::encode::Format;
 use super::json::Json;
 use crate::etcd::kv::listing::{self, Listing};
+use crate::etcd::lease::LeaseKeys;
 use crate::etcd::proto::{
     DeleteRangeResponse, KeyValue, PutResponse, RangeResponse, ResponseOp, TxnResponse,
 };
@@ -20,11 +22,12 @@ pub(super) enum Segment {
     Bytes(Vec<u8>),
     /// The records of the protobuf field with this tag.
     Listing(Listing, u32),
+    LeaseKeys(LeaseKeys),
 }
 
 #[derive(Default)]
-pub(super) struct Outline {
-    pub segments: Vec<Segment>,
+pub struct Outline {
+    pub(super) segments: Vec<Segment>,
     /// The length of the whole in protobuf.
     pub len_bytes: usize,
 }
@@ -33,7 +36,39 @@ pub(super) struct Outline {
 type Listings = vec::IntoIter<Listing>;
 
 impl Outline {
-    pub fn of_json(response: &impl Json, listings: Vec<Listing>) -> Outline {
+    /// Returns the outline of a response whose placeholders stand for `listings`.
+    pub fn of<A: Json + 'static>(response: A, listings: Vec<Listing>, format: Format) -> Outline {
+        match format {
+            Format::Grpc => Outline::of_grpc(response, listings),
+            Format::Json | Format::JsonLine => Outline::of_json(&response, listings),
+        }
+    }
+
+    /// Returns the outline of a response about a lease, whose last field `keys` is still missing.
+    pub fn with_lease_keys(
+        response: &(impl Message + Json),
+        keys: LeaseKeys,
+        format: Format,
+    ) -> Outline {
+        let (mut head, len_bytes) = (Vec::new(), response.encoded_len() + keys.encoded_bytes);
+        let tail = if format == Format::Grpc {
+            head.put_u8(0);
+            head.put_u32(len_bytes as u32);
+            response.encode_raw(&mut head);
+            ""
+        } else {
+            response.write("", &mut head);
+            // The object has a header, and ends with a brace.
+            head.pop();
+            head.extend_from_slice(br#","keys":["#);
+            "]}"
+        };
+        let segments =
+            vec![Segment::Bytes(head), Segment::LeaseKeys(keys), Segment::Bytes(tail.into())];
+        Outline { segments, len_bytes }
+    }
+
+    fn of_json(response: &impl Json, listings: Vec<Listing>) -> Outline {
         let (mut text, mut placeholder) = (Vec::new(), Vec::new());
         response.write("", &mut text);
         Json::write(&listing::placeholder(), "", &mut placeholder);
@@ -52,7 +87,7 @@ impl Outline {
     ///
     /// # Panics
     /// If the response is not that of an operation or a transaction.
-    pub fn of_grpc<A: 'static>(response: A, listings: Vec<Listing>) -> Outline {
+    fn of_grpc<A: 'static>(response: A, listings: Vec<Listing>) -> Outline {
         fn take<T: Default + 'static>(response: &mut dyn Any) -> Option<T> {
             response.downcast_mut().map(std::mem::take)
         }
@@ -90,6 +125,7 @@ impl Outline {
             match segment {
                 Segment::Bytes(bytes) => self.push(bytes),
                 Segment::Listing(listing, tag) => self.push_listing(listing, tag),
+                Segment::LeaseKeys(_) => unreachable!("no operation returns a lease"),
             }
         }
     }

@@ -15,7 +15,7 @@ use futures_util::{StreamExt, stream};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use prost::Message;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
@@ -25,28 +25,18 @@ use super::json::Json;
 use super::outline::{Outline, Segment, write_field_head};
 use crate::etcd::error::{self, EtcdError};
 use crate::etcd::kv::listing::{self, Listing};
+use crate::etcd::lease::{self, LeaseKeys};
 use crate::etcd::proto::KeyValue;
 use crate::etcd::rpc::call::Call;
+use crate::etcd::rpc::slots::Slot;
+use crate::frontend::stall_timeout::StallTimeout;
 use crate::frontend::trace;
 
 /// The tag of `KeyValue::value`.
 const VALUE_TAG: u32 = 5;
 
-/// Returns the body of a response whose placeholders stand for `listings`. It keeps the `slot` of its call.
-pub fn body<A>(
-    response: A,
-    listings: Vec<Listing>,
-    format: Format,
-    slot: OwnedSemaphorePermit,
-    call: Arc<Call>,
-) -> Body
-where
-    A: Message + Json + 'static,
-{
-    let outline = match format {
-        Format::Grpc => Outline::of_grpc(response, listings),
-        Format::Json | Format::JsonLine => Outline::of_json(&response, listings),
-    };
+/// Returns the body of a response. It keeps the `slot` of its call.
+pub fn body(outline: Outline, format: Format, slot: Slot, call: Arc<Call>) -> Body {
     trace::record_bytes(outline.len_bytes);
     let (pieces, mut receiver) = mpsc::channel(1);
     let options = &call.frontend().options;
@@ -56,7 +46,8 @@ where
         format,
         buffer: Vec::new(),
         piece_bytes,
-        stall_timeout: 2 * options.stall_timeout,
+        max_stall: 2 * options.stall_timeout,
+        stall_timeout: StallTimeout::new(call.frontend()),
     };
     let sending = tokio::spawn(trace::with_current_context(async move {
         let pieces = output.pieces.clone();
@@ -85,7 +76,8 @@ struct Output {
     /// The next piece.
     buffer: Vec<u8>,
     piece_bytes: usize,
-    stall_timeout: Duration,
+    max_stall: Duration,
+    stall_timeout: StallTimeout,
 }
 
 impl Output {
@@ -105,6 +97,7 @@ impl Output {
             match segment {
                 Segment::Bytes(bytes) => self.write(&bytes).await?,
                 Segment::Listing(listing, tag) => self.write_listing(&listing, tag, call).await?,
+                Segment::LeaseKeys(keys) => self.write_lease_keys(&keys).await?,
             }
         }
         self.flush().await
@@ -136,6 +129,23 @@ impl Output {
                 self.write_record(record).await?;
             }
         }
+    }
+
+    async fn write_lease_keys(&mut self, keys: &LeaseKeys) -> Result<(), Status> {
+        let (mut last, mut separator) = (None, "");
+        while let Some(batch) = keys.next_batch(&mut last).await? {
+            for key in batch {
+                if self.format == Format::Grpc {
+                    prost::encoding::bytes::encode(lease::KEYS_TAG, &key, &mut self.buffer);
+                } else {
+                    self.buffer
+                        .extend_from_slice(std::mem::replace(&mut separator, ",").as_bytes());
+                    Json::write(&key, "", &mut self.buffer);
+                }
+            }
+            self.flush_if_full().await?;
+        }
+        Ok(())
     }
 
     /// Writes a record. A large value follows its other fields, and is encoded in pieces.
@@ -181,9 +191,11 @@ impl Output {
         }
         let piece = Bytes::copy_from_slice(&self.buffer);
         self.buffer.clear();
-        match timeout(self.stall_timeout, self.pieces.send(piece)).await {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) | Err(_) => Err(error::client_stalled()),
-        }
+        let is_sent = tokio::select! {
+            biased;
+            sent = timeout(self.max_stall, self.pieces.send(piece)) => matches!(sent, Ok(Ok(()))),
+            () = self.stall_timeout.clone().elapsed(|| 0) => false,
+        };
+        if is_sent { Ok(()) } else { Err(error::client_stalled()) }
     }
 }

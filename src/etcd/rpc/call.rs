@@ -15,6 +15,7 @@ use crate::actors::messages::{Consistency, NodeState, Read, ReadView};
 use crate::etcd::Etcd;
 use crate::etcd::error::{self, EtcdError};
 use crate::etcd::kv::listing::Listing;
+use crate::etcd::lease::LeaseKeys;
 use crate::etcd::proto::ResponseHeader;
 use crate::frontend::admission::{MemoryHold, Permit, UNCOUNTED_BYTES};
 use crate::frontend::node::WriteTerms;
@@ -55,6 +56,8 @@ pub struct Call {
     finished_bytes: AtomicUsize,
     /// The results that the response has only placeholders for, in their order.
     listings: Mutex<Vec<Listing>>,
+    /// The keys that the response about a lease leaves out.
+    lease_keys: Mutex<Option<LeaseKeys>>,
     /// The call's entry in the metrics, if it is a gRPC method.
     pub observation: OnceLock<GrpcCall>,
 }
@@ -82,6 +85,7 @@ impl Call {
             response_reservation: Mutex::new(etcd.frontend.admission.reservation()),
             finished_bytes: AtomicUsize::new(0),
             listings: Mutex::default(),
+            lease_keys: Mutex::default(),
             observation: OnceLock::new(),
             etcd,
         })
@@ -158,7 +162,7 @@ impl Call {
         let finished_bytes = peak_bytes(self.finished_bytes());
         let mut reservation = self.response_reservation.lock().take();
         reservation.shrink(finished_bytes);
-        reservation.grow(finished_bytes + len_bytes).await;
+        reservation.grow_for_long(finished_bytes + len_bytes).await;
         *self.response_reservation.lock() = reservation;
     }
 
@@ -182,6 +186,14 @@ impl Call {
 
     pub fn take_listings(&self) -> Vec<Listing> {
         std::mem::take(&mut self.listings.lock())
+    }
+
+    pub fn set_lease_keys(&self, keys: LeaseKeys) {
+        *self.lease_keys.lock() = Some(keys);
+    }
+
+    pub fn take_lease_keys(&self) -> Option<LeaseKeys> {
+        self.lease_keys.lock().take()
     }
 
     /// Counts `len_bytes` as a finished part of the response.

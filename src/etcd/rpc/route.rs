@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue, ORIGIN};
 use http::uri::Authority;
 use http::{Method, Request, Response};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Status;
 use tonic::body::Body;
@@ -47,6 +47,8 @@ pub struct Client {
     pub is_for_monitoring: bool,
     /// A signal that closes the connection.
     pub disconnect: Notify,
+    /// The share of the reserve of calls that the connection may still use.
+    pub reserved_calls: Arc<Semaphore>,
 }
 
 /// Serves a request whose headers were read at `started`.

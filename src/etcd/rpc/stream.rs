@@ -33,7 +33,7 @@ use crate::etcd::encoding::json::Json;
 use crate::etcd::error::{self, EtcdError};
 use crate::etcd::transport::body::RequestBody;
 use crate::frontend::admission::Subscription;
-use crate::frontend::patience::Patience;
+use crate::frontend::stall_timeout::StallTimeout;
 use crate::frontend::trace;
 use crate::memory::Charge;
 
@@ -101,11 +101,11 @@ where
             let lines = encode::messages(responses, Format::JsonLine, call);
             return gateway::streaming_response(lines).await.unwrap_or_else(Status::into_http);
         }
-        let patience = is_watch.then(|| Patience::new(frontend));
+        let stall_timeout = is_watch.then(|| StallTimeout::new(frontend));
         let messages = encode::messages(responses, Format::Grpc, call);
         let mut response = encode::grpc_response(with_trailers(messages));
-        if let Some(patience) = patience {
-            response.extensions_mut().insert(patience);
+        if let Some(stall_timeout) = stall_timeout {
+            response.extensions_mut().insert(stall_timeout);
         }
         response
     })

@@ -10,21 +10,20 @@ use futures_util::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use hyper::body::{Frame, SizeHint};
 use prost::Message;
-use tokio::sync::OwnedSemaphorePermit;
 use tonic::Status;
 use tonic::body::Body;
 
 use super::call::Call;
 use super::gateway;
+use super::slots::{Queue, Slot};
 use crate::etcd::encoding::decode::{Decoder, Framing, Reader};
 use crate::etcd::encoding::encode::{self, Format};
 use crate::etcd::encoding::json::Json;
+use crate::etcd::encoding::outline::Outline;
 use crate::etcd::encoding::piecewise;
-use crate::etcd::error::{EtcdError, caused_by};
 use crate::etcd::maintenance::http_endpoints;
 use crate::etcd::transport::body::{RequestBody, Slices};
 use crate::frontend::trace;
-use crate::metrics::Limit;
 
 /// The allowance in a message beyond the largest value, for keys, numbers and framing.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
@@ -57,13 +56,6 @@ where
     serve(request, call, Queue::OtherClients, handler)
 }
 
-/// The kind of slot that a call takes. Lock waiters have slots of their own, or they could keep out the call that releases the lock.
-#[derive(Clone, Copy)]
-enum Queue {
-    Node,
-    OtherClients,
-}
-
 fn serve<Q, A, F>(
     request: Request<RequestBody>,
     call: Arc<Call>,
@@ -89,18 +81,6 @@ fn respond(
     Box::pin(handling.unwrap_or_else(Status::into_http))
 }
 
-/// Takes a slot among the calls in flight.
-fn admit(call: &Call, queue: Queue) -> Result<OwnedSemaphorePermit, Status> {
-    let (permits, limit) = match queue {
-        Queue::Node => (&call.etcd.call_permits, Limit::Calls),
-        Queue::OtherClients => (&call.etcd.waiter_permits, Limit::Watchers),
-    };
-    permits
-        .clone()
-        .try_acquire_owned()
-        .map_err(|_| caused_by(limit, EtcdError::TooManyRequests.into()))
-}
-
 fn reader(framing: Framing, body: RequestBody, call: &Call) -> Reader {
     let limit = call.frontend().options.limits.max_value_bytes + MESSAGE_OVERHEAD_BYTES;
     let decoder = Decoder::new(framing, limit, call.frontend().admission.hold());
@@ -120,7 +100,7 @@ where
     A: Message + Json + 'static,
     F: Future<Output = Result<A, Status>>,
 {
-    let slot = admit(&call, queue)?;
+    let slot = call.etcd.slots.take(&call, queue)?;
     let (message, hold) = reader(framing, body, &call).read_unary(|| call.note_progress()).await?;
     call.keep_request_hold(hold);
     trace::record_bytes(Message::encoded_len(&message));
@@ -139,7 +119,7 @@ where
     A: Message + Json + 'static,
     F: Future<Output = Result<A, Status>>,
 {
-    let slot = admit(&call, queue)?;
+    let slot = call.etcd.slots.take(&call, queue)?;
     gateway::check_method(&request)?;
     let mut reader = reader(Framing::JsonDocument, request.into_body(), &call);
     let (message, hold) =
@@ -161,7 +141,7 @@ where
 async fn body_of<A>(
     response: A,
     format: Format,
-    slot: OwnedSemaphorePermit,
+    slot: Slot,
     call: &Arc<Call>,
 ) -> Result<Body, Status>
 where
@@ -169,7 +149,12 @@ where
 {
     let listings = call.take_listings();
     if !listings.is_empty() {
-        return Ok(piecewise::body(response, listings, format, slot, call.clone()));
+        let outline = Outline::of(response, listings, format);
+        return Ok(piecewise::body(outline, format, slot, call.clone()));
+    }
+    if let Some(keys) = call.take_lease_keys() {
+        let outline = Outline::with_lease_keys(&response, keys, format);
+        return Ok(piecewise::body(outline, format, slot, call.clone()));
     }
     let slices = encode::message(response, format, call).await?;
     Ok(Body::new(UnaryBody { slices, has_trailers: format == Format::Grpc, _slot: slot }))
@@ -180,7 +165,7 @@ struct UnaryBody {
     slices: Slices,
     /// Whether gRPC's trailers are still to be sent.
     has_trailers: bool,
-    _slot: OwnedSemaphorePermit,
+    _slot: Slot,
 }
 
 impl hyper::body::Body for UnaryBody {

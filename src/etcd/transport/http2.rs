@@ -38,9 +38,9 @@ use super::throttle::Throttle;
 use crate::etcd::Etcd;
 use crate::etcd::coalescing::CoalescingWriter;
 use crate::etcd::rpc::route::{self, Client};
+use crate::frontend::admission::WaitingRoom;
 use crate::frontend::options::Options;
-use crate::frontend::patience::Patience;
-use crate::memory::Pool;
+use crate::frontend::stall_timeout::StallTimeout;
 use crate::metrics::{GrpcMetrics, Limit};
 
 /// The maximum number of concurrent streams of a connection. A Go client puts all its calls and watches on one
@@ -83,7 +83,8 @@ pub async fn serve<S>(
     let read_budget = socket.read_budget();
     let socket = Throttle::new(CoalescingWriter::new(socket));
     let backlog = socket.backlog();
-    let handshake = builder(options).handshake::<_, Bytes>(socket);
+    let handshake =
+        builder(options, &etcd.frontend.admission.waiting).handshake::<_, Bytes>(socket);
     let Ok(Ok(mut connection)) = timeout(options.timeouts.request, handshake).await else { return };
     let pings = connection.ping_pong().expect("the ping handle is taken only once");
     let mut closing = pin!(closing.fuse());
@@ -140,15 +141,15 @@ struct Output<'a> {
 }
 
 impl Output<'_> {
-    async fn disconnect_after(&self, patience: Option<Patience>) {
-        if let Some(patience) = patience {
-            patience.run_out(|| self.frames.load(Ordering::Relaxed)).await;
+    async fn disconnect_after(&self, stall_timeout: Option<StallTimeout>) {
+        if let Some(stall_timeout) = stall_timeout {
+            stall_timeout.elapsed(|| self.frames.load(Ordering::Relaxed)).await;
             self.client.disconnect.notify_one();
         }
     }
 }
 
-fn builder(options: &Options) -> Builder {
+fn builder(options: &Options, waiting_room: &WaitingRoom) -> Builder {
     let waiting_bytes = options.memory.waiting_bytes();
     let stream_window =
         (waiting_bytes / WAITING_STREAMS).clamp(MIN_STREAM_WINDOW_BYTES, MAX_STREAM_WINDOW_BYTES);
@@ -156,7 +157,9 @@ fn builder(options: &Options) -> Builder {
     builder
         .initial_window_size(stream_window as u32)
         // Streams that wait for memory must never fill this window, or they would block those that have it.
-        .initial_connection_window_size((waiting_bytes + 4 * MAX_STREAM_WINDOW_BYTES) as u32)
+        .initial_connection_window_size(
+            (waiting_room.max_bytes() + 4 * MAX_STREAM_WINDOW_BYTES) as u32,
+        )
         // Disable h2's limit on buffered DATA frames; the inboxes bound that memory instead. Any finite limit would
         // eventually be reached, because h2 never refunds frames that arrive for a reset stream.
         .data_frame_budget(usize::MAX)
@@ -186,7 +189,7 @@ async fn serve_request(
     mut reply: SendResponse<Bytes>,
     metrics: Option<&GrpcMetrics>,
     output: &Output<'_>,
-    unread_budget: &Arc<Pool>,
+    waiting_room: &WaitingRoom,
 ) {
     let mut responding = pin!(async move {
         let response = tokio::select! {
@@ -201,7 +204,7 @@ async fn serve_request(
         forwarder.poll(cx, metrics);
         let polled = responding.as_mut().poll(cx);
         if polled.is_pending() {
-            forwarder.charge_unread(unread_budget);
+            forwarder.charge_unread(waiting_room);
         }
         polled
     })
@@ -223,7 +226,7 @@ async fn send(
     output: &Output<'_>,
 ) -> Result<(), h2::Error> {
     let (mut parts, mut body) = response.into_parts();
-    let patience = parts.extensions.remove::<Patience>();
+    let stall_timeout = parts.extensions.remove::<StallTimeout>();
     let mut is_finished = body.is_end_stream();
     if let Some(len_bytes) = body.size_hint().exact().filter(|_| !is_finished) {
         parts.headers.insert(CONTENT_LENGTH, len_bytes.into());
@@ -253,7 +256,7 @@ async fn send(
             let granted = tokio::select! {
                 biased;
                 granted = poll_fn(|cx| stream.poll_capacity(cx)) => granted,
-                () = Box::pin(output.disconnect_after(patience.clone())), if patience.is_some() => None,
+                () = Box::pin(output.disconnect_after(stall_timeout.clone())), if stall_timeout.is_some() => None,
             };
             granted.ok_or(Reason::CANCEL)??;
         }

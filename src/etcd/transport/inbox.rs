@@ -9,8 +9,8 @@ use h2::{FlowControl, RecvStream};
 use tonic::Status;
 
 use crate::etcd::error::{EtcdError, caused_by};
-use crate::frontend::admission::UNCOUNTED_BYTES;
-use crate::memory::{Charge, Pool};
+use crate::frontend::admission::{UNCOUNTED_BYTES, WaitingRoom};
+use crate::memory::Charge;
 use crate::metrics::{GrpcMetrics, Limit};
 use crate::sync::Mutex;
 
@@ -103,8 +103,8 @@ impl FrameForwarder {
         }
     }
 
-    /// Charges what the handler has left unread. If the budget is exhausted, the request is dropped, and reading it fails.
-    pub fn charge_unread(&mut self, budget: &Arc<Pool>) {
+    /// Charges what the handler has left unread. If there is no room, the request is dropped, and reading it fails.
+    pub fn charge_unread(&mut self, waiting_room: &WaitingRoom) {
         let mut queue = self.queue.lock();
         if queue.len_bytes
             <= UNCOUNTED_BYTES.max(queue.charge.as_ref().map_or(0, Charge::len_bytes))
@@ -112,7 +112,7 @@ impl FrameForwarder {
             return;
         }
         queue.charge = None;
-        queue.charge = budget.try_take(queue.len_bytes);
+        queue.charge = waiting_room.try_take(queue.len_bytes);
         if queue.charge.is_none() {
             queue.end = Some(Err(caused_by(Limit::BodyBytes, EtcdError::TooManyRequests.into())));
             queue.abandon(&mut self.window);

@@ -19,7 +19,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::body::RequestBody;
@@ -28,6 +28,7 @@ use super::socket::Socket;
 use super::workers::{Dispatcher, Workers};
 use crate::etcd::coalescing::CoalescingWriter;
 use crate::etcd::rpc::route::{self, Client};
+use crate::etcd::rpc::slots::RESERVED_CALLS_PER_CONNECTION;
 use crate::etcd::rpc::stream::monitor_leader;
 use crate::etcd::{Etcd, PortPolicy};
 use crate::frontend::connections::{ConnectionLimit, ConnectionPermit};
@@ -119,6 +120,7 @@ impl Etcd {
             lacks_required_tls: false,
             is_for_monitoring: false,
             disconnect: Notify::new(),
+            reserved_calls: Arc::new(Semaphore::new(RESERVED_CALLS_PER_CONNECTION)),
         };
         let shutdown = GracefulShutdown::new();
         serve_requests(stream, Arc::new(client), shutdown.watcher(), &self).await;
@@ -217,6 +219,7 @@ async fn serve(
             lacks_required_tls,
             is_for_monitoring: policy.is_for_monitoring,
             disconnect: Notify::new(),
+            reserved_calls: Arc::new(Semaphore::new(RESERVED_CALLS_PER_CONNECTION)),
         })
     };
     let Some((acceptor, verifier)) = etcd.tls.as_ref().filter(|_| policy.is_tls != Some(false))

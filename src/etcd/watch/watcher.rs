@@ -342,7 +342,7 @@ impl Watcher {
         let is_complete = through <= self.received_through;
         let memory_bytes = self.buffer_bytes + self.buffer.len() * size_of::<proto::Event>();
         let must_send =
-            !is_complete && (memory_bytes > MAX_BUFFERED_BYTES || !hold.try_grow(memory_bytes));
+            !is_complete && (memory_bytes > MAX_BUFFERED_BYTES || !hold.try_exceed(memory_bytes));
         let may_split = self.allows_fragments || self.is_fragmenting() || must_send;
         let count = if may_split { self.fragment_len().min(available) } else { available };
         let fragment = count < available || must_send;

@@ -357,6 +357,7 @@ impl Watches {
         let text = |status: Status| status.message().to_owned();
         let range = watched_range(&request.key, &request.range_end)
             .ok_or("mvcc: watcher range is empty")?;
+        let key_bytes = request.key.len() + request.range_end.len();
         let is_in_use = |id| id == NO_ID || id != 0 && self.watchers.contains_key(&id);
         if is_in_use(request.watch_id) {
             return Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned());
@@ -369,7 +370,8 @@ impl Watches {
         auth.check_read(&range).map_err(|error| with_code(from_node_error(error)))?;
         extensions::record_stream_use(self.call.frontend());
         let admission = &self.call.frontend().admission;
-        let permit = admission.watcher().map_err(|refusal| text(from_refusal(refusal)))?;
+        let permit =
+            admission.watcher_of(key_bytes).map_err(|refusal| text(from_refusal(refusal)))?;
         let id = if request.watch_id == 0 { self.allocate_id() } else { request.watch_id };
         let (from, waker) = ((from > 0).then_some(from), self.ready.waker(id));
         let watcher = Watcher::new(&self.call, range, from, request, permit, waker);

@@ -5,14 +5,15 @@
 //!
 //! The last part of the budget is a reserve, which the clients that hold the most cannot use ([`Shares`]).
 //!
-//! A request that finds the budget exhausted waits, in order ([`Pool`]). Its connection holds a little meanwhile, which a second
-//! budget counts. Only when that is exhausted too are requests refused.
+//! A request that finds the budget exhausted waits, in order ([`Pool`]). Its connection holds a little meanwhile, which the
+//! [`WaitingRoom`] counts. Only when that is full too are requests refused.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
+use super::WaitingRoom;
 use crate::actors::messages::{ClientId, Shares};
 use crate::frontend::refusal::Refusal;
 use crate::frontend::trace;
@@ -38,7 +39,7 @@ pub(super) struct ByteBudget {
     reserve_bytes: usize,
     uncounted_bytes: usize,
     shares: Mutex<Shares>,
-    waiting: Arc<Pool>,
+    waiting: WaitingRoom,
     metrics: Arc<Metrics>,
 }
 
@@ -47,7 +48,7 @@ impl ByteBudget {
         total_bytes: usize,
         reserve_bytes: usize,
         uncounted_bytes: usize,
-        waiting: Arc<Pool>,
+        waiting: WaitingRoom,
         metrics: Arc<Metrics>,
     ) -> Arc<ByteBudget> {
         let (common, shares) = (Pool::new(total_bytes - reserve_bytes), Mutex::default());
@@ -56,7 +57,8 @@ impl ByteBudget {
 
     /// Creates an empty share, which grows with a body.
     pub fn hold(self: &Arc<Self>) -> MemoryHold {
-        MemoryHold { budget: self.clone(), client: ClientId::default(), charge: None }
+        let (budget, client) = (self.clone(), ClientId::default());
+        MemoryHold { budget, client, charge: None, refused_bytes: None }
     }
 
     fn in_steps(&self, len_bytes: usize) -> usize {
@@ -87,6 +89,8 @@ pub struct MemoryHold {
     budget: Arc<ByteBudget>,
     client: ClientId,
     charge: Option<Charge>,
+    /// The size to which [`MemoryHold::grow`] last failed to grow.
+    refused_bytes: Option<usize>,
 }
 
 impl MemoryHold {
@@ -146,8 +150,20 @@ impl MemoryHold {
         let common = &self.budget.common;
         let max_bytes = common.limit_bytes() / 2 + self.held_bytes() + missing_bytes;
         let more = common.take_within(missing_bytes, max_bytes);
+        self.refused_bytes = more.is_none().then_some(len_bytes);
         self.add(more.ok_or_else(|| self.budget.refusal())?);
         Ok(())
+    }
+
+    /// Returns the size to which [`MemoryHold::grow`] has failed to grow since the last call, if any.
+    pub(crate) fn take_refused_bytes(&mut self) -> Option<usize> {
+        self.refused_bytes.take()
+    }
+
+    /// Like [`MemoryHold::grow`], but at most to twice the budget.
+    pub(crate) fn try_exceed(&mut self, len_bytes: usize) -> bool {
+        let budget_bytes = self.budget.common.limit_bytes() + self.budget.reserve_bytes;
+        len_bytes <= 2 * budget_bytes && self.grow(len_bytes).is_ok()
     }
 
     /// Grows the share for a part of a body, but only so far that the holder may still wait for the rest.
@@ -163,14 +179,41 @@ impl MemoryHold {
         if self.try_grow(len_bytes) {
             return Ok(());
         }
+        let place = self.budget.waiting.try_take(WAITER_BYTES.min(len_bytes));
+        self.wait_in(place, len_bytes, deadline).await
+    }
+
+    /// Like [`MemoryHold::wait_for`], for any share. The caller has `present_bytes` of the body in memory already, which move to the
+    /// waiting room meanwhile.
+    pub(crate) async fn wait_with(
+        &mut self,
+        present_bytes: usize,
+        len_bytes: usize,
+        deadline: Instant,
+    ) -> Result<(), Refusal> {
+        if self.grow(len_bytes).is_ok() {
+            return Ok(());
+        }
+        self.refused_bytes = None;
+        let place = self.budget.waiting.try_take(present_bytes);
+        if place.is_some() {
+            self.release();
+        }
+        self.wait_in(place, len_bytes, deadline).await
+    }
+
+    async fn wait_in(
+        &mut self,
+        place: Option<Charge>,
+        len_bytes: usize,
+        deadline: Instant,
+    ) -> Result<(), Refusal> {
         let missing_bytes = self.missing_bytes(len_bytes).unwrap_or(0);
         let budget = &self.budget;
-        let place = budget.waiting.try_take(WAITER_BYTES.min(len_bytes));
         let _place = place.ok_or_else(|| budget.refusal())?;
         if budget.common.used_bytes() > budget.common.limit_bytes() / 2 {
             budget.metrics.limit_reached(Limit::BodyBytes);
         }
-        let _waiter = budget.metrics.memory.waiter();
         let taking = Box::pin(timeout_at(deadline, budget.common.clone().take(missing_bytes)));
         let more = taking.await.map_err(|_| budget.refusal())?;
         self.add(more);
@@ -231,15 +274,18 @@ mod tests {
     use std::net::SocketAddr;
 
     use super::*;
+    use crate::frontend::admission::ClientMemory;
     use crate::frontend::trace::{RequestContext, RequestIds};
+    use crate::memory::MemoryPlan;
 
     #[tokio::test]
     async fn reserve_is_left_to_a_client_that_holds_little() {
+        let plan = MemoryPlan::default();
         let budget = ByteBudget::new(
             16 * STEP_BYTES,
             4 * STEP_BYTES,
             UNCOUNTED_BYTES,
-            Pool::new(0),
+            WaitingRoom::new(&plan, &ClientMemory::new(&plan)),
             Arc::new(Metrics::new("test")),
         );
         let hold_for = async |port: u16, steps: usize| {

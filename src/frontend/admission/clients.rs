@@ -10,10 +10,13 @@ use crate::frontend::refusal::Refusal;
 use crate::memory::{Charge, ClientCosts, MemoryPlan, Pool};
 use crate::metrics::{Limit, Metrics};
 
+/// A buffer that grows by more than this must leave half of the budget to others.
+const USUAL_GROWTH_BYTES: usize = 16 << 10;
+
 /// What takes memory for as long as its client likes.
 #[derive(Clone, Copy)]
 pub(crate) enum Subscription {
-    Watch,
+    Watch { key_bytes: usize },
     WatchStream,
     OtherStream,
 }
@@ -30,10 +33,18 @@ impl ClientMemory {
         ClientMemory { pool: Pool::new(plan.client_bytes()), costs: plan.client_costs() }
     }
 
+    /// Takes memory by which a connection's buffer outgrows its usual cost.
+    pub fn try_enlarge_buffer(&self, len_bytes: usize) -> Option<Charge> {
+        let sixteenths = if len_bytes <= USUAL_GROWTH_BYTES { 15 } else { 8 };
+        self.pool.take_within(len_bytes, self.pool.limit_bytes() / 16 * sixteenths)
+    }
+
     pub fn subscribe(&self, kind: Subscription, metrics: &Metrics) -> Result<Charge, Refusal> {
         let limit_bytes = self.pool.limit_bytes();
         let (len_bytes, reserve_bytes) = match kind {
-            Subscription::Watch => (self.costs.watch, limit_bytes / 8),
+            Subscription::Watch { key_bytes } => {
+                (self.costs.watch + 2 * key_bytes, limit_bytes / 8)
+            }
             Subscription::WatchStream => (self.costs.stream, limit_bytes / 8),
             Subscription::OtherStream => (self.costs.stream, limit_bytes / 16),
         };

@@ -110,7 +110,7 @@ pub async fn history(
     let loaded = state.reads.run(&view.view, &(key.clone(), limit), load_versions).await;
     let mut hold = state.admission.hold();
     hold.wait_for(loaded.map_err(to_problem)?, deadline).await?;
-    let mut items = vec![b'['];
+    let mut items = b"{\"items\":[".to_vec();
     let (mut count, mut preceding_revision, mut is_full) = (0, None, false);
     let mut versions = view.view.history(key).map_err(to_problem)?;
     let mut next = None;
@@ -137,8 +137,7 @@ pub async fn history(
         "oldest_revision": view.view.oldest_revision(),
         "revision": view.view.revision(),
     });
-    let mut body = b"{\"items\":".to_vec();
-    body.append(&mut items);
+    let mut body = items;
     body.push(b',');
     body.extend_from_slice(&other_fields.to_string().as_bytes()[1..]);
     let reply = Reply::encoded_json(body);

@@ -4,11 +4,10 @@ use actix_web::HttpRequest;
 use actix_web::http::header;
 use tokio::time::Instant;
 
-use super::{execute_write, item, not_found, parse_key_and_params, put_reply, record_reply};
+use super::{execute_write, not_found, parse_key_and_params, put_reply, record_reply, reply_bytes};
 use crate::actors::messages::{Consistency, Read};
 use crate::api::item::text_or_base64;
 use crate::compat::fallbacks::SET_OVERWRITE;
-use crate::http::admission::MemoryHold;
 use crate::http::contract::parameters::MODIFY_KEY;
 use crate::http::error::{Code, HandlerResult, Problem};
 use crate::http::protocol::body::{RequestBody, SizeLimit};
@@ -62,17 +61,15 @@ pub async fn post(
         Modification::Add(_) => MAX_COUNTER_BYTES,
         _ => Box::pin(local_value_bytes(&key, request, state)).await,
     };
-    // The value counts against the budget as that of a put does. A small response then needs no further share.
+    // The value counts against the budget as that of a put does.
     hold.wait_for(value_bytes, Instant::now() + state.options.timeouts.request).await?;
-    let mut response_hold = hold.new_empty();
-    response_hold.grow(item::max_json_bytes(key.as_bytes().len() + MAX_COUNTER_BYTES))?;
     let operation = Operation::Modify {
         key: key.clone(),
         condition,
         modification: Box::new(modification.clone()),
     };
     match execute_write(operation, request_id, forward, hold, request, state).await? {
-        Outcome::Modified(modified) => reply(&key, *modified, response_hold, request, state)
+        Outcome::Modified(modified) => reply(&key, *modified, request, state)
             .await
             .map_err(|problem| problem.hint("the write itself was applied").outcome_unknown()),
         Outcome::NotModified { cause, revision, .. } => {
@@ -202,18 +199,23 @@ fn parse(key: &Key, params: &Params) -> Result<Modification, Problem> {
 async fn reply(
     key: &Key,
     modified: Modified,
-    hold: MemoryHold,
     request: &HttpRequest,
     state: &State,
 ) -> HandlerResult {
     let Modified { mut record, has_value, mut ttl_ms, .. } = modified;
-    if !has_value {
+    let (representation, timeout) =
+        (headers::negotiate_representation(request), state.options.timeouts.request);
+    let (mut hold, size) =
+        (state.admission.hold(), |it: &Record| reply_bytes(key, it, representation));
+    if has_value {
+        hold.wait_with(record.value.len(), size(&record), Instant::now() + timeout).await?;
+    } else {
         let written = record.mod_revision;
-        record = Box::pin(read_back(key, written, request, state)).await?;
+        let read = async || read_back(key, written, request, state).await;
+        record = Box::pin(hold.read_within(timeout, read, size)).await?;
         ttl_ms = ttl_ms.filter(|_| record.mod_revision == written);
     }
-    let (revision, lease, representation) =
-        (record.mod_revision, record.lease(), headers::negotiate_representation(request));
+    let (revision, lease) = (record.mod_revision, record.lease());
     let reply = record_reply(key, record, representation, hold)?
         .header(header::ETAG, headers::etag_for(revision, representation))
         .revision(revision);

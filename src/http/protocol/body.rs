@@ -5,6 +5,7 @@
 //! that the connection can be reused. A large one is drained after the response, for up to [`crate::http::LINGER`], so
 //! that the client sees the response and not a TCP reset. The connection is then closed (see [`super::reply`]).
 
+use std::future::poll_fn;
 use std::time::Duration;
 
 use actix_web::HttpRequest;
@@ -15,7 +16,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use tokio::time::Instant;
 
-use super::connection::Control;
+use super::connection::{Control, InProgress};
 use crate::frontend::options::BODY_STEP_BYTES;
 use crate::http::admission::MemoryHold;
 use crate::http::error::{Code, Problem};
@@ -34,10 +35,12 @@ pub struct RequestBody {
     payload: Payload,
     /// `None` if the caller of `http::configure` runs its own server.
     control: Option<Control>,
+    in_progress: Option<InProgress>,
     /// Whether the headers announce a body, even an empty one.
     is_announced: bool,
     /// The `Content-Length`, or `None` for a chunked body.
     len_bytes: Option<u64>,
+    read_bytes: u64,
     /// Whether the body has finished, failed or timed out. The payload must not be polled again, because it would never
     /// become ready.
     is_finished: bool,
@@ -50,6 +53,8 @@ impl RequestBody {
         RequestBody {
             payload,
             control: request.conn_data().cloned(),
+            in_progress: request.conn_data().map(Control::begin_request),
+            read_bytes: 0,
             is_announced: length.is_some() || headers.contains_key(header::TRANSFER_ENCODING),
             // The parser has already rejected anything but a single plain number.
             len_bytes: length.and_then(|length| length.to_str().ok()?.trim().parse().ok()),
@@ -144,18 +149,40 @@ impl RequestBody {
     }
 
     /// Returns the unread part of the body, which the response must own (see [`super::reply`]).
-    pub fn into_unread(self) -> Payload {
-        self.payload
+    pub fn into_unread(self) -> Unread {
+        if let Some(control) = self.control.filter(|_| self.is_announced && !self.is_finished) {
+            // The protocol layer will discard the rest, and then close the connection.
+            control.await_body(self.len_bytes.map_or(0, |len| len - self.read_bytes));
+        }
+        Unread { _payload: self.payload, _in_progress: self.in_progress }
     }
 
     async fn next(&mut self) -> Option<Result<Bytes, PayloadError>> {
         if self.is_finished {
             return None;
         }
-        let chunk = self.payload.next().await;
+        let chunk = poll_fn(|cx| {
+            let polled = self.payload.poll_next_unpin(cx);
+            match &self.control {
+                Some(control) if polled.is_pending() => {
+                    control.await_body(self.len_bytes.map_or(0, |len| len - self.read_bytes));
+                }
+                Some(control) => control.stop_awaiting_body(),
+                None => {}
+            }
+            polled
+        })
+        .await;
+        self.read_bytes += chunk.iter().flatten().map(|it| it.len() as u64).sum::<u64>();
         self.is_finished = !matches!(chunk, Some(Ok(_)));
         chunk
     }
+}
+
+/// What a response keeps of its request.
+pub struct Unread {
+    _payload: Payload,
+    _in_progress: Option<InProgress>,
 }
 
 /// The size limit of a value or document.

@@ -1,30 +1,62 @@
-//! The stream of a connection, which keeps actix-http's read buffer small.
+//! The stream of a connection, which bounds what actix-http reads ahead of its handler.
 //!
-//! actix-http reads up to 128 KiB ahead of its handler, and keeps the buffer that it has grown. With thousands of connections, that
-//! is more than a small node has. This stream ends each round of reading early, and reads nothing while its request waits for
-//! memory, so that the data stays with the client. It also fails the writes to a watcher that is in the way of others ([`Patience`]).
+//! actix-http reads up to 128 KiB ahead, keeps the buffer that it has grown, and parses all requests in it at once, into 7 KiB each.
+//! With thousands of connections, that is more than a node has. This stream therefore
+//!
+//! * ends each round of reading early, and reads nothing while its request waits for memory;
+//! * withholds pipelined requests until the earlier ones are answered ([`super::heads`]);
+//! * charges large headers to the memory of the clients;
+//! * fails the writes to a watcher that is in the way of others ([`StallTimeout`]).
 
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
+use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use scopeguard::guard;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Sleep, sleep};
 
-use crate::frontend::patience::Patience;
+use super::heads::HeadScanner;
+use crate::frontend::admission::ClientMemory;
+use crate::frontend::stall_timeout::StallTimeout;
+use crate::memory::{Charge, MemoryPlan};
+
+/// The size of a head that is part of the cost of a connection.
+const USUAL_HEAD_BYTES: usize = 4 << 10;
+
+/// The most that actix-http buffers.
+const MAX_BUFFER_BYTES: usize = 128 << 10;
+
+/// The time between the attempts to get memory for a head. Waiting in line would hold up new connections.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub(crate) struct Connection<S> {
     pub stream: S,
     pub control: Control,
     round_bytes: usize,
-    /// The bytes that were read since the stream last returned `Pending`.
+    /// The bytes that were passed on since the stream last returned `Pending`.
     read_bytes: usize,
-    /// Resolves when a write has been blocked for too long.
-    blocked: Option<LocalBoxFuture<'static, ()>>,
+    heads: HeadScanner,
+    /// What was read beyond the heads that actix-http may have.
+    withheld: Bytes,
+    head_memory: HeadMemory,
+    is_output_blocked: bool,
+    /// Resolves when the output has been blocked for too long.
+    stall: Option<LocalBoxFuture<'static, ()>>,
+}
+
+/// The memory of a read buffer that has grown for a large head. It never shrinks.
+struct HeadMemory {
+    clients: ClientMemory,
+    charges: Vec<Charge>,
+    max_head_bytes: usize,
+    retry: Option<Pin<Box<Sleep>>>,
 }
 
 /// The handle with which a request controls its connection.
@@ -34,82 +66,184 @@ pub(crate) struct Control(Rc<ControlState>);
 #[derive(Default)]
 struct ControlState {
     is_paused: Cell<bool>,
+    requests: Cell<usize>,
+    /// Set when a handler has consumed all input, and then the number of bytes that are known to follow in its body.
+    awaited_bytes: Cell<Option<u64>>,
+    /// The waker of a read that waits for one of the above.
     reader: RefCell<Option<Waker>>,
-    patience: RefCell<Option<Patience>>,
+    stall_timeout: RefCell<Option<StallTimeout>>,
 }
 
+/// Marks a request as in progress, until its response has been handed over.
+pub(crate) struct InProgress(Control);
+
 impl Control {
-    /// Closes the connection if its output is ever blocked for longer than `patience` lasts.
-    pub fn set_patience(&self, patience: Patience) {
-        self.0.patience.replace(Some(patience));
+    pub fn begin_request(&self) -> InProgress {
+        self.0.requests.update(|count| count + 1);
+        InProgress(self.clone())
+    }
+
+    /// Reports that the request needs more input, of which `len_bytes` are known to be its body.
+    pub fn await_body(&self, len_bytes: u64) {
+        self.0.awaited_bytes.set(Some(len_bytes));
+        self.wake_reader();
+    }
+
+    /// Reports that the input for which the request waited had already been read.
+    pub fn stop_awaiting_body(&self) {
+        self.0.awaited_bytes.set(None);
+    }
+
+    /// Closes the connection if its output is ever blocked for longer than `stall_timeout`.
+    pub fn set_stall_timeout(&self, stall_timeout: StallTimeout) {
+        self.0.stall_timeout.replace(Some(stall_timeout));
     }
 
     /// Reads nothing more until the result is dropped.
     pub fn pause_reading(&self) -> impl Drop + use<> {
         self.0.is_paused.set(true);
-        guard(self.0.clone(), |state| {
-            state.is_paused.set(false);
-            state.reader.take().into_iter().for_each(Waker::wake);
+        guard(self.clone(), |control| {
+            control.0.is_paused.set(false);
+            control.wake_reader();
         })
+    }
+
+    fn wake_reader(&self) {
+        self.0.reader.take().into_iter().for_each(Waker::wake);
+    }
+
+    fn park_reader<T>(&self, cx: &Context<'_>) -> Poll<T> {
+        self.0.reader.replace(Some(cx.waker().clone()));
+        Poll::Pending
+    }
+}
+
+impl Drop for InProgress {
+    fn drop(&mut self) {
+        self.0.0.requests.update(|count| count - 1);
+        self.0.wake_reader();
+    }
+}
+
+impl HeadMemory {
+    /// Waits until the buffer may double for a head that has `head_bytes` so far.
+    fn poll_cover(&mut self, cx: &mut Context<'_>, head_bytes: usize) -> Poll<()> {
+        while head_bytes.min(MAX_BUFFER_BYTES) > self.max_head_bytes {
+            // The head keeps its buffer, and the next request gets another.
+            if let Some(charge) = self.clients.try_enlarge_buffer(2 * self.max_head_bytes) {
+                self.charges.push(charge);
+                self.max_head_bytes *= 2;
+            } else {
+                let retry = self.retry.get_or_insert_with(|| Box::pin(sleep(RETRY_DELAY)));
+                ready!(retry.poll_unpin(cx));
+            }
+            self.retry = None;
+        }
+        Poll::Ready(())
     }
 }
 
 impl<S> Connection<S> {
-    pub fn new(stream: S, round_bytes: usize) -> Connection<S> {
+    pub fn new(stream: S, plan: &MemoryPlan, clients: ClientMemory) -> Connection<S> {
+        let (charges, max_head_bytes) = (Vec::new(), USUAL_HEAD_BYTES);
         Connection {
             stream,
             control: Control::default(),
-            round_bytes,
+            round_bytes: plan.read_round_bytes(),
             read_bytes: 0,
-            blocked: None,
+            heads: HeadScanner::new(plan.pipelined_requests()),
+            withheld: Bytes::new(),
+            head_memory: HeadMemory { clients, charges, max_head_bytes, retry: None },
+            is_output_blocked: false,
+            stall: None,
         }
+    }
+}
+
+impl<S: AsyncRead + Unpin> Connection<S> {
+    /// Fills `buffer` with at most the bytes of a round. A read that fills it would make actix-http double it.
+    fn poll_fill(
+        &mut self,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if buffer.remaining() <= self.round_bytes {
+            return Pin::new(&mut self.stream).poll_read(cx, buffer);
+        }
+        let mut part = ReadBuf::new(buffer.initialize_unfilled_to(self.round_bytes));
+        ready!(Pin::new(&mut self.stream).poll_read(cx, &mut part))?;
+        let len_bytes = part.filled().len();
+        buffer.advance(len_bytes);
+        Poll::Ready(Ok(()))
     }
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for Connection<S> {
     fn poll_read(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let read_bytes = std::mem::take(&mut self.read_bytes);
-        if self.control.0.is_paused.get() {
-            self.control.0.reader.replace(Some(cx.waker().clone()));
-            return Poll::Pending;
+        let this = self.get_mut();
+        let (read_bytes, state) = (std::mem::take(&mut this.read_bytes), &this.control.0);
+        if state.is_paused.get() {
+            return this.control.park_reader(cx);
         }
-        if read_bytes >= self.round_bytes {
+        // Between two rounds, actix-http parses all that it has, and starts the next request unless one is in progress.
+        if let Some(body_bytes) = state.awaited_bytes.take() {
+            this.heads.restart_in_body(body_bytes);
+        } else if read_bytes == 0 && state.requests.get() == 0 && !this.is_output_blocked {
+            this.heads.restart();
+        }
+        if read_bytes >= this.round_bytes || read_bytes > 0 && !this.withheld.is_empty() {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let before = buffer.filled().len();
-        if buffer.remaining() <= self.round_bytes {
-            ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        ready!(this.head_memory.poll_cover(cx, this.heads.partial_head_bytes()));
+        let start = buffer.filled().len();
+        if this.withheld.is_empty() {
+            ready!(this.poll_fill(cx, buffer))?;
+            let arrived = &buffer.filled()[start..];
+            let admitted = this.heads.admit(arrived);
+            this.withheld = Bytes::copy_from_slice(&arrived[admitted..]);
+            buffer.set_filled(start + admitted);
         } else {
-            // A read that fills the buffer would make actix-http double it.
-            let mut part = ReadBuf::new(buffer.initialize_unfilled_to(self.round_bytes));
-            ready!(Pin::new(&mut self.stream).poll_read(cx, &mut part))?;
-            let len_bytes = part.filled().len();
-            buffer.advance(len_bytes);
+            let admitted =
+                this.heads.admit(&this.withheld[..this.withheld.len().min(buffer.remaining())]);
+            buffer.put_slice(&this.withheld[..admitted]);
+            this.withheld.advance(admitted);
         }
-        self.read_bytes = read_bytes + buffer.filled().len() - before;
+        let len_bytes = buffer.filled().len() - start;
+        if len_bytes == 0 && !this.withheld.is_empty() {
+            // The round may have ended with the last head that it could have, and with no request in progress.
+            if read_bytes > 0 {
+                cx.waker().wake_by_ref();
+            }
+            return this.control.park_reader(cx);
+        }
+        this.read_bytes = read_bytes + len_bytes;
         Poll::Ready(Ok(()))
     }
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Connection<S> {
     fn poll_write(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let Connection { stream, control, blocked, .. } = &mut *self;
+        let Connection { stream, control, is_output_blocked, stall, .. } = self.get_mut();
         let written = Pin::new(stream).poll_write(cx, bytes);
+        let was_blocked = std::mem::replace(is_output_blocked, written.is_pending());
         if written.is_ready() {
-            *blocked = None;
-        } else if let Some(patience) = &*control.0.patience.borrow() {
-            let run_out = || patience.clone().run_out(|| 0).boxed_local();
-            ready!(blocked.get_or_insert_with(run_out).poll_unpin(cx));
-            *blocked = None;
+            *stall = None;
+            if was_blocked {
+                control.wake_reader();
+            }
+        } else if let Some(stall_timeout) = &*control.0.stall_timeout.borrow() {
+            let elapsed = || stall_timeout.clone().elapsed(|| 0).boxed_local();
+            ready!(stall.get_or_insert_with(elapsed).poll_unpin(cx));
+            *stall = None;
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         written

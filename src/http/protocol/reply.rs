@@ -21,11 +21,11 @@ use std::time::Duration;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderName, HeaderValue};
-use actix_web::web::Payload;
 use actix_web::{HttpResponse, HttpResponseBuilder};
 use bytes::Bytes;
 use serde::Serialize;
 
+use super::body::Unread;
 use super::headers::{REVISION, STALE_MS};
 use crate::frontend::top::StreamLoad;
 use crate::http::admission::MemoryHold;
@@ -183,7 +183,7 @@ impl Reply {
     pub fn finish(
         self,
         id_headers: [(HeaderName, HeaderValue); 2],
-        unread: Payload,
+        unread: Unread,
     ) -> HttpResponse {
         let mut response = HttpResponseBuilder::new(self.status);
         for header in COMMON_HEADERS.into_iter().chain(self.headers).chain(id_headers) {
@@ -201,7 +201,7 @@ type BoxError = Box<dyn Error>;
 struct Body {
     content: Content,
     _hold: Option<MemoryHold>,
-    _unread: Payload,
+    _unread: Unread,
 }
 
 impl MessageBody for Body {

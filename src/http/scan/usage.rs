@@ -73,7 +73,7 @@ pub async fn build(
         seen += 1;
         if let Some((prefix, range)) = prefix.zip(range) {
             json_bytes += item::max_json_bytes(prefix.len());
-            hold.grow(json_bytes)?;
+            hold.wait_with(json_bytes, json_bytes, deadline).await?;
             let usage = measure(reads, view, range, true, deadline).await?;
             page.common_prefixes.push(PrefixUsage::new(prefix, usage.keys, usage.bytes));
             entries = plan.scan(reads, view, 1);

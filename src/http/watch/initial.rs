@@ -54,7 +54,7 @@ async fn open(
     state: &State,
 ) -> HandlerResult {
     eventual::check(Claim::AllKeys, state)?;
-    let permit = state.admission.watcher()?;
+    let permit = state.admission.watcher_of(request.query_string().len())?;
     // This feed begins before the read, so the changes after the read need no history.
     let live = node::watch(watch.clone(), state).await.map_err(Problem::without_request)?;
     let query = Read {

@@ -13,6 +13,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use mimalloc::MiMalloc;
 use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous, munmap};
 
+use crate::platform;
+
 /// Smaller allocations are never mapped, and have no header.
 const MIN_LARGE_BYTES: usize = 64 << 10;
 
@@ -116,6 +118,16 @@ unsafe impl GlobalAlloc for NodeAllocator {
                     let start = MiMalloc.realloc(address.sub(HEADER_BYTES), whole, new.size());
                     if start.is_null() { start } else { start.add(HEADER_BYTES) }
                 }
+                (Some(whole), Some(new))
+                    if address.sub(HEADER_BYTES).read() == 1
+                        && let Some(start) = platform::resize_mapping(
+                            address.sub(HEADER_BYTES),
+                            whole.size(),
+                            new.size(),
+                        ) =>
+                {
+                    start.add(HEADER_BYTES)
+                }
                 _ => {
                     let moved = self.alloc(new_layout);
                     if !moved.is_null() {
@@ -136,7 +148,7 @@ mod tests {
     #[test]
     fn contents_survive_every_change_of_size_and_owner() {
         let layout = |size| Layout::from_size_align(size, 16).unwrap();
-        let sizes = [100, 70_000, 200_000, 5 << 20, 6 << 20, 100_000, 3 << 20, 50];
+        let sizes = [100, 70_000, 200_000, 5 << 20, 6 << 20, 100, 3 << 20, 2 << 20, 50];
         // SAFETY: each call gets the current address and layout, and all accesses are within the smallest size.
         unsafe {
             let mut address = NodeAllocator.alloc_zeroed(layout(sizes[0]));

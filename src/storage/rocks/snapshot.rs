@@ -81,12 +81,12 @@ impl Snapshot {
         &self.state.borrow_owner().root
     }
 
-    /// Returns `None`: RocksDB schedules its own I/O.
     /// Returns no limit, because RocksDB manages its own memory.
     pub(crate) fn cache_bytes(&self) -> usize {
         usize::MAX
     }
 
+    /// Returns `None`: RocksDB schedules its own I/O.
     pub(crate) fn device(&self) -> Option<&Arc<crate::storage::disk::Device>> {
         None
     }

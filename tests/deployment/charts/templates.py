@@ -201,6 +201,7 @@ def test_memory_has_a_default_only_if_the_values_name_none(chart: str, key: str)
     assert memory() == memory(f"--set={key}.limits.cpu=1") == ["512Mi", "512Mi"]
     assert memory(f"--set={key}.requests.memory=4Gi") == ["4Gi", None]
     assert memory(f"--set={key}.limits.memory=4Gi") == ["256Mi", "4Gi"]
+    assert memory("--set=config.storage.cache_bytes=4GiB") == ["256Mi", None]
 
 
 def test_scaling_up_restarts_no_pod() -> None:

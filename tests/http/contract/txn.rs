@@ -1,11 +1,14 @@
 //! Transactions: the JSON format of comparisons, operations and results, and invalid transactions.
 
-use conuredb::config::Limits;
+use std::time::Duration;
+
+use conure_harness::{with_growing_timeout, within};
+use conuredb::config::{Limits, Timeouts};
 use conuredb::http::HttpOptions;
 use conuredb::types::*;
 use serde_json::{Value, json};
 
-use crate::http::contract::server::{Reply, Server};
+use crate::http::contract::server::{Client, Reply, Server};
 
 async fn post(server: &Server, body: &Value) -> Reply {
     server.request("POST", "/txn", &[], Some(body.to_string().as_bytes())).await
@@ -266,24 +269,68 @@ async fn retried_txn_is_applied_once() {
     send("c:1").await.assert_problem(409, "superseded");
 }
 
-#[actix_web::test]
-async fn applied_txn_is_not_refused_for_reply_size() {
-    let options = HttpOptions { max_body_bytes_in_flight: 128 * 1024, ..HttpOptions::default() };
-    let server = Server::with_options(options);
+/// Starts a server that has the key `large`, and a byte budget for little more than its value.
+async fn server_with_small_budget(request_timeout: Duration) -> Server {
+    let server = Server::with_options(HttpOptions {
+        max_body_bytes_in_flight: 128 * 1024,
+        timeouts: Timeouts { request: request_timeout, ..Timeouts::default() },
+        ..HttpOptions::default()
+    });
     server.put("/kv/large", &[b'x'; 100 * 1024]).await;
-    let get = json!({ "op": "get", "key": "large" });
-    assert_eq!(post(&server, &json!({ "success": [get, get] })).await.status, 200);
-    // An upload that never ends keeps most of the budget.
+    server
+}
+
+/// Starts an upload that never ends, and keeps most of that budget.
+async fn occupy_budget(server: &Server) -> Client {
+    while server.metrics.http_body_bytes.get() != 0 {
+        tokio::task::yield_now().await;
+    }
     let mut upload = server.connect().await;
     upload.send(b"PUT /kv/b HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100000\r\n\r\n").await;
     while server.metrics.http_body_bytes.get() == 0 {
         tokio::task::yield_now().await;
     }
-    post(&server, &json!({ "success": [get, get] })).await.assert_problem(429, "overloaded");
-    let put = json!({ "op": "put", "key": "a", "value": "1" });
-    let reply = post(&server, &json!({ "success": [get, get, put] })).await;
-    // The write was applied, so the response succeeds and omits the large read results, marked as `forgotten`.
-    assert_eq!((reply.status, &reply.json()["results"][0]["forgotten"]), (200, &json!(true)));
+    upload
+}
+
+#[actix_web::test]
+async fn results_of_a_txn_wait_for_memory() {
+    let server = server_with_small_budget(Duration::from_secs(600)).await;
+    let upload = occupy_budget(&server).await;
+    let get = json!({ "op": "get", "key": "large" });
+    let txn = json!({ "success": [get, get, { "op": "put", "key": "a", "value": "1" }] });
+    let abandon_upload = async {
+        while server.get("/kv/a").await.status != 200 {}
+        drop(upload);
+    };
+    let (reply, ()) = tokio::join!(post(&server, &txn), abandon_upload);
+    assert_eq!(reply.status, 200);
+    assert!(reply.body.len() > 200 * 1024, "{}", reply.json());
+}
+
+#[actix_web::test]
+async fn applied_txn_is_not_refused_for_reply_size() {
+    with_growing_timeout(Duration::from_millis(800), async |timeout| {
+        // The results wait for half of the timeout, and the upload holds the budget for all of it.
+        let post_without_memory = async |txn: Value| {
+            let server = server_with_small_budget(timeout).await;
+            within(timeout / 8 * 7, "the transaction", async {
+                let _upload = occupy_budget(&server).await;
+                post(&server, &txn).await
+            })
+            .await
+        };
+        let get = json!({ "op": "get", "key": "large" });
+        post_without_memory(json!({ "success": [get, get] }))
+            .await?
+            .assert_problem(429, "overloaded");
+        let put = json!({ "op": "put", "key": "a", "value": "1" });
+        let reply = post_without_memory(json!({ "success": [get, get, put] })).await?;
+        // The write was applied, so the response succeeds and omits the large read results, marked as `forgotten`.
+        assert_eq!((reply.status, &reply.json()["results"][0]["forgotten"]), (200, &json!(true)));
+        Ok(())
+    })
+    .await;
 }
 
 #[actix_web::test]

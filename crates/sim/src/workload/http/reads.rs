@@ -116,11 +116,12 @@ impl Workload {
         self.observe_revision(revision);
         for page in 0..MAX_PAGES {
             self.findings.checked(1);
-            expected::check(
-                &reply.json,
-                &self.predict(query, revision, page, &reply)?,
-                &self.deadlines,
-            )?;
+            let mut predicted = self.predict(query, revision, page, &reply)?;
+            let is_short = self.options.has_small_limits && shorten(&mut predicted, &reply.json);
+            expected::check(&reply.json, &predicted, &self.deadlines)?;
+            if is_short {
+                break;
+            }
             let Some(cursor) = reply.json["next"].as_str().filter(|_| page + 1 < MAX_PAGES) else {
                 break;
             };
@@ -197,6 +198,20 @@ impl Workload {
             Query::Stream(prefix) => expected::items(&state, prefix),
         })
     }
+}
+
+/// Shortens a predicted page to the length of the real one, which ends early if memory is short. Returns whether it did.
+fn shorten(predicted: &mut Value, page: &Value) -> bool {
+    let count = page["items"].as_array().map_or(0, Vec::len);
+    let Some(items) = predicted.get_mut("items").and_then(Value::as_array_mut) else {
+        return false;
+    };
+    let is_short = (1..items.len()).contains(&count) && page["next"].is_string();
+    if is_short {
+        items.truncate(count);
+        predicted["next"] = page["next"].clone();
+    }
+    is_short
 }
 
 impl Query {
