@@ -23,11 +23,16 @@ use super::rpc::stream::{RequestStream, ResponseSender};
 use super::{kv, lease};
 use crate::actors::messages::RequestError;
 use crate::frontend::access_control;
+use crate::frontend::admission::Subscription;
+use crate::memory;
 use crate::types::{Key, KeyRange, LeaseId, Lifetime, Revision, TxnOp};
 use queue::{Queue, Waiter, is_created_at, is_resumable, stored_key, transact, watch_changes};
 
 /// The TTL of the lease that the server grants if the client specifies none.
 const DEFAULT_TTL_S: u64 = 60;
+
+/// The size up to which the values on their way to an observer are part of the cost of its stream.
+const MAX_UNCOUNTED_VALUE_BYTES: usize = 1_024;
 
 /// The error texts of these services in etcd, which have no `etcdserver: ` prefix.
 const EXPIRED: &str = "mutex: session is expired";
@@ -61,16 +66,30 @@ pub async fn campaign(
     request: CampaignRequest,
     call: Arc<Call>,
 ) -> Result<CampaignResponse, Status> {
-    let CampaignRequest { name, lease, value } = request;
+    let CampaignRequest { name: shared_name, lease, value } = request;
+    // The name shares its buffer with the value, which must be freed before the wait.
+    let name = Bytes::copy_from_slice(&shared_name);
+    drop(shared_name);
     let lease = lease_or_grant(lease, &call).await?;
-    let (waiter, previous) = Waiter::join(Queue::new(&name), lease, value.clone(), &call).await?;
-    if previous.is_some_and(|previous| previous != value) {
-        put_value(&waiter.key, waiter.create_revision, lease, value, &call).await?;
-    }
+    let waiter = become_candidate(&name, lease, value, &call).await?;
     let revision = waiter.wait(&call).await?.ok_or(Status::unknown(EXPIRED))?;
     let (rev, lease) = (waiter.create_revision as i64, lease.number() as i64);
     let leader = Some(LeaderKey { name, key: waiter.key.into_bytes(), rev, lease });
     Ok(CampaignResponse { header: call.header(revision), leader })
+}
+
+/// Joins the queue of an election, or updates the value of a candidate that has joined before.
+async fn become_candidate(
+    name: &Bytes,
+    lease: LeaseId,
+    value: Bytes,
+    call: &Call,
+) -> Result<Waiter, Status> {
+    let (waiter, previous) = Waiter::join(Queue::new(name), lease, value.clone(), call).await?;
+    if previous.is_some_and(|previous| previous != value) {
+        put_value(&waiter.key, waiter.create_revision, lease, value, call).await?;
+    }
+    Ok(waiter)
 }
 
 /// Sets the value of a candidate's key, provided that the key's create revision is still `created`.
@@ -128,7 +147,8 @@ pub async fn observe(
 ) -> Result<(), Status> {
     let Some(request) = requests.next().await else { return Ok(()) };
     let queue = Queue::new(&request?.name);
-    let _watcher_permit = call.frontend().admission.watcher().map_err(from_refusal)?;
+    let key_bytes = 2 * queue.0.start.len();
+    let _watcher_permit = call.frontend().admission.watcher_of(key_bytes).map_err(from_refusal)?;
     let revoked = access_control::revocation(call.frontend(), queue.0.clone());
     tokio::select! {
         result = send_leader_changes(&queue, &responses, &call) => result,
@@ -143,11 +163,12 @@ async fn send_leader_changes(
 ) -> Result<(), Status> {
     let auth = access_control::StreamAuth::capture(call.frontend());
     let send = async |kv: KeyValue, revision: Revision| {
-        let response = LeaderResponse { header: call.header(revision), kv: Some(kv) };
         // The permission is checked after the value was read, so the access rules are at least as new as the value.
-        let allowed = auth.check_read(&queue.0).map_err(from_node_error);
-        let is_allowed = allowed.is_ok();
-        responses.send(allowed.map(|()| response)).await.is_ok() && is_allowed
+        let kv =
+            auth.check_read(&queue.0).map_err(from_node_error).and_then(|()| charged(kv, call));
+        let is_ok = kv.is_ok();
+        let response = kv.map(|kv| LeaderResponse { header: call.header(revision), kv: Some(kv) });
+        responses.send(response).await.is_ok() && is_ok
     };
     let mut seen_revision = call.for_next_request().read(false).await?.0.view.revision();
     loop {
@@ -196,4 +217,14 @@ async fn send_leader_changes(
             }
         }
     }
+}
+
+/// Counts a leader's value in the memory of the clients until it is encoded, because an observer may read nothing.
+fn charged(mut kv: KeyValue, call: &Call) -> Result<KeyValue, Status> {
+    if kv.value.len() > MAX_UNCOUNTED_VALUE_BYTES {
+        let value = Subscription::Value { len_bytes: kv.value.len() };
+        let charge = call.frontend().admission.stream(value).map_err(from_refusal)?;
+        kv.value = memory::keeping(kv.value, charge);
+    }
+    Ok(kv)
 }

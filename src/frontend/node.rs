@@ -108,14 +108,15 @@ impl WriteTerms {
     }
 }
 
-/// Waits for the permit of a write, authorizes and proposes it, and waits for its outcome. `hold` covers the value's bytes.
+/// Waits for the permit of a write, authorizes and proposes it, and waits for its outcome. `hold` covers the value's bytes, and is
+/// returned for a caller that still has them.
 pub async fn write(
     state: &Frontend,
     mut operation: Operation,
     mut request_id: Option<RequestId>,
     WriteTerms { forward, deadline, capacity }: WriteTerms,
     hold: MemoryHold,
-) -> Result<Outcome, Refusal> {
+) -> Result<(Outcome, MemoryHold), Refusal> {
     trace::record_write(operation.action(), operation.plan().as_ref());
     // A renewal that has arrived in time must count, although its caller has timed out. Its order does not matter.
     let (abandoned, is_ordered) = (&state.write_queue.abandoned, !operation.is_renewal());
@@ -153,7 +154,7 @@ pub async fn write(
             state.metrics.limit_reached(limit);
         }
         if outcome != Outcome::Outdated {
-            return Ok(outcome);
+            return Ok((outcome, held.1));
         }
         // The state machine rejected the write because the auth epoch has changed. Wait until this node has applied
         // that change, then authorize the write again and retry.

@@ -49,10 +49,11 @@ pub async fn write(
     request: &HttpRequest,
 ) -> Result<Outcome, Problem> {
     let terms = WriteTerms::with_short_queue(state, forward);
-    node::write(state, operation, request_id, terms, hold).await.map_err(|refusal| match refusal {
-        Refusal::Node(error) => Problem::from_node(error, request),
-        refusal => refusal.into(),
-    })
+    match node::write(state, operation, request_id, terms, hold).await {
+        Ok((outcome, _)) => Ok(outcome),
+        Err(Refusal::Node(error)) => Err(Problem::from_node(error, request)),
+        Err(refusal) => Err(refusal.into()),
+    }
 }
 
 /// Returns a view of the keys that the caller may read, and a read permit to hold until the response is built.

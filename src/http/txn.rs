@@ -59,12 +59,13 @@ pub async fn post(request: &HttpRequest, body: &mut RequestBody, state: &State) 
     } else {
         Operation::ExtendedTxn(extended.clone())
     };
+    let request_bytes = operation.payload_bytes();
     match execute_write(operation, request_id, forward, hold, request, state).await? {
         Outcome::Txn { succeeded, revision, mut results } => {
             let mut hold = state.admission.hold();
             let (len_bytes, deadline) =
                 (response::max_json_bytes(&results), Instant::now() + options.timeouts.request / 2);
-            let present_bytes = results.iter().map(found_bytes).sum();
+            let present_bytes = request_bytes + results.iter().map(found_bytes).sum::<usize>();
             if let Err(refusal) = hold.wait_with(present_bytes, len_bytes, deadline).await {
                 // A transaction that has written must not be reported as refused. If its results cannot even wait for the
                 // byte budget, those of its reads are omitted from the response instead, by marking them `Forgotten`.

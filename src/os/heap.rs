@@ -53,6 +53,19 @@ pub fn keep_freed_memory() {
     unsafe { mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY_MS) }
 }
 
+/// The least memory in which freed memory is kept. Under load, that is up to 50 MiB.
+const MIN_MEMORY_FOR_PURGE_DELAY: u64 = 512 << 20;
+
+/// Adapts the [`NodeAllocator`] to the memory that the process may use. Must be called before other threads allocate.
+#[doc(hidden)]
+pub fn fit_into(total_bytes: u64) {
+    NodeAllocator::set_memory_bytes(total_bytes);
+    if total_bytes < MIN_MEMORY_FOR_PURGE_DELAY {
+        // SAFETY: as in `keep_freed_memory`.
+        unsafe { mi_option_set_default(PURGE_DELAY_OPTION, 0) }
+    }
+}
+
 /// Returns the memory that this thread has freed to the system. The allocator does that only while a thread is busy.
 #[doc(hidden)]
 pub fn release_freed_memory() {

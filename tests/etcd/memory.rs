@@ -9,6 +9,8 @@ mod limit;
 mod loads;
 mod unusual_loads;
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use conure_harness::incompressible;
 use conuredb::etcd::proto::*;
@@ -17,11 +19,13 @@ use reqwest::Method;
 use serde_json::json;
 use tokio::join;
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use self::limit::{Limit, LimitedCluster, MIB, size};
 use self::loads::*;
 use self::unusual_loads::*;
 use crate::etcd::client::{code_and_message, delete, put};
+use crate::etcd::txn::{read, txn_of, write};
 use crate::harness::kvs::KvsNodes;
 use crate::harness::process::until;
 
@@ -234,6 +238,44 @@ async fn clients_that_read_nothing_do_not_shut_out_others() {
     let mut quiet = grpc(node).await;
     quiet.put(put("quiet", "1")).await;
     assert_eq!(quiet.get("one/0000000").await.unwrap().value.len(), 100_000);
+    cluster.assert_within_limit();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transactions_count_until_their_responses_have_memory() {
+    let cluster = LimitedCluster::start(1).await;
+    let node = &cluster.nodes[0];
+    fill(node, "doc/", &random(4 * MIB), 3).await;
+    let _stalled = stalled_ranges(node, "doc/", 50).await;
+    // Each transaction is applied, and then waits behind those ranges.
+    let txn = txn_of(vec![
+        write(PutRequest { value: zeros(7 * MIB), ..put("t", "") }),
+        read(prefix("doc/")),
+    ]);
+    let mut clients = join_all([node; 40].map(grpc)).await;
+    let calls = clients.iter_mut().map(|client| client.try_txn(txn.clone()));
+    // The load ends before the stalled ranges do.
+    let _ = timeout(Duration::from_secs(4), join_all(calls)).await;
+    cluster.assert_within_limit();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_candidates_keep_neither_their_values_nor_the_padding_of_their_requests() {
+    let cluster = LimitedCluster::start(1).await;
+    let node = &cluster.nodes[0];
+    let _candidates = candidates(node, "value/", &zeros(6 * MIB), 0, 45).await;
+    let _candidates = candidates(node, "padding/", &Bytes::new(), 6 * MIB, 45).await;
+    cluster.assert_within_limit();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn observers_of_an_election_with_long_names_and_large_values_fit() {
+    let cluster = LimitedCluster::start(1).await;
+    let node = &cluster.nodes[0];
+    fill(node, "election/", &zeros(6 * MIB), 1).await;
+    let _observers = observers(node, "election".into(), 60).await;
+    let _observers = observers(node, zeros(4 * MIB), 40).await;
+    grpc(node).await.put(put("quiet", "1")).await;
     cluster.assert_within_limit();
 }
 

@@ -130,7 +130,7 @@ pub fn run_with_logger(
     capacity::fit(&mut config, files::raise());
     let total_bytes = capacity::memory_plan(&config).total_bytes();
     disk::set_memory_bytes(total_bytes);
-    heap::NodeAllocator::set_memory_bytes(total_bytes);
+    heap::fit_into(total_bytes);
     heap::extend_small_pages(workers::threads_with_small_pages(config.workers, total_bytes));
     let code = match System::new().block_on(serve(config, log, protection)) {
         Ok(()) => ExitCode::SUCCESS,

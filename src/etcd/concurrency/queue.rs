@@ -22,8 +22,8 @@ use crate::etcd::proto::KeyValue;
 use crate::etcd::rpc::call::Call;
 use crate::frontend::{access_control, node, trace};
 use crate::types::{
-    Compare, Key, KeyRange, LeaseId, Lifetime, Operand, Operation, Outcome, Relation, Revision,
-    Txn, TxnOp,
+    Compare, Key, KeyRange, LeaseId, Lifetime, MAX_KEY_BYTES, Operand, Operation, Outcome,
+    Relation, Revision, Txn, TxnOp,
 };
 
 /// The key range of a queue: the holder and all waiters for one name.
@@ -32,7 +32,9 @@ pub struct Queue(pub KeyRange);
 
 impl Queue {
     pub fn new(name: &Bytes) -> Queue {
-        Queue(KeyRange::prefix([&name[..], b"/"].concat()))
+        // No key starts with a longer name either, and an observer keeps the range for long.
+        let name = &name[..name.len().min(MAX_KEY_BYTES)];
+        Queue(KeyRange::prefix([name, b"/"].concat()))
     }
 
     /// Returns the key at the head of the queue, which is that of the holder.
@@ -101,6 +103,7 @@ impl Waiter {
     ///
     /// A client that disconnects or times out meanwhile is removed from the queue.
     pub async fn wait(&self, call: &Arc<Call>) -> Result<Option<Revision>, Status> {
+        call.release_request_hold();
         let cleanup = trace::with_current_context(self.clone().leave(call.clone()));
         let cleanup_guard = guard(Box::pin(cleanup), |cleanup| drop(tokio::spawn(cleanup)));
         let waited = call.within_client_timeout(self.wait_for_head(call)).await?;

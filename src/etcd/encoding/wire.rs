@@ -24,6 +24,9 @@ pub const ITEM_BYTES: usize = 2 * size_of::<RequestOp>();
 /// have about ten.
 const MAX_FIELDS: usize = 1_024;
 
+/// The bytes of unknown or repeated fields that a decoded request may keep alive.
+const MAX_UNKNOWN_BYTES: usize = 256;
+
 /// Returns the memory of the lists in a request of type `Q`, unless it nests transactions.
 pub fn usual_lists_bytes<Q: 'static>() -> usize {
     if TypeId::of::<Q>() == TypeId::of::<TxnRequest>() { 3 * MAX_ITEMS * ITEM_BYTES } else { 0 }
@@ -31,6 +34,21 @@ pub fn usual_lists_bytes<Q: 'static>() -> usize {
 
 /// Decodes a request. `hold` already accounts for the bytes of `wire`, and is grown for the lists that are built.
 pub fn decode<Q: Message + Default + 'static>(
+    wire: Bytes,
+    hold: &mut MemoryHold,
+) -> Result<Q, Status> {
+    let wire_bytes = wire.len();
+    let message: Q = decode_in_place(wire, hold)?;
+    // Keys and values share the buffer, and may outlive the request. Unknown fields must not stay in memory with them.
+    if wire_bytes > MAX_UNKNOWN_BYTES && wire_bytes > message.encoded_len() + MAX_UNKNOWN_BYTES {
+        let wire = message.encode_to_vec();
+        drop(message);
+        return decode_in_place(wire.into(), hold);
+    }
+    Ok(message)
+}
+
+fn decode_in_place<Q: Message + Default + 'static>(
     wire: Bytes,
     hold: &mut MemoryHold,
 ) -> Result<Q, Status> {

@@ -122,10 +122,15 @@ impl Call {
         response_header(state, state.revision)
     }
 
-    /// Keeps the memory of the decoded request charged until the call ends or, if the call writes, until the write
-    /// completes.
+    /// Keeps the memory of the decoded request charged until the call ends. That also covers the structure of a transaction's
+    /// response while it waits to be encoded.
     pub fn keep_request_hold(&self, hold: MemoryHold) {
         *self.request_hold.lock() = Some(hold);
+    }
+
+    /// Releases that memory, for a call that has dropped its request and may wait indefinitely.
+    pub fn release_request_hold(&self) {
+        self.request_hold.lock().take();
     }
 
     /// Reserves memory for `len_bytes` of response in addition to the parts that are already built, without waiting.
@@ -362,7 +367,9 @@ impl Call {
         let terms = WriteTerms { forward: true, deadline: self.deadline(), capacity };
         let needs_local_apply = needs_local_apply(&operation);
         let written = node::write(frontend, operation, None, terms, hold).await;
-        let outcome = written.map_err(error::from_refusal)?.unstamped();
+        let (outcome, hold) = written.map_err(error::from_refusal)?;
+        self.keep_request_hold(hold);
+        let outcome = outcome.unstamped();
         self.etcd.acknowledged_revision.record(&outcome);
         if needs_local_apply {
             self.catch_up_after_change().await;

@@ -365,7 +365,7 @@ async fn register(change: AccessChange, state: &Frontend) -> Result<Outcome, Ref
     let mut terms = node::WriteTerms::with_short_queue(state, true);
     terms.capacity.total = usize::MAX;
     let (operation, hold) = (Operation::Access(Box::new(change)), state.admission.hold());
-    let outcome = node::write(state, operation, None, terms, hold).await?;
+    let (outcome, _) = node::write(state, operation, None, terms, hold).await?;
     node::catch_up(state).await?;
     Ok(outcome.unstamped())
 }

@@ -16,9 +16,15 @@ const USUAL_GROWTH_BYTES: usize = 16 << 10;
 /// What takes memory for as long as its client likes.
 #[derive(Clone, Copy)]
 pub(crate) enum Subscription {
-    Watch { key_bytes: usize },
+    Watch {
+        key_bytes: usize,
+    },
     WatchStream,
     OtherStream,
+    /// A value that is queued for a stream.
+    Value {
+        len_bytes: usize,
+    },
 }
 
 /// The budget of a process.
@@ -47,6 +53,7 @@ impl ClientMemory {
             }
             Subscription::WatchStream => (self.costs.stream, limit_bytes / 8),
             Subscription::OtherStream => (self.costs.stream, limit_bytes / 16),
+            Subscription::Value { len_bytes } => (len_bytes, limit_bytes / 4),
         };
         self.pool.take_within(len_bytes, limit_bytes - reserve_bytes).ok_or_else(|| {
             metrics.limit_reached(Limit::ClientMemory);

@@ -31,7 +31,7 @@ pub struct NodeAllocator;
 
 impl NodeAllocator {
     /// Sets the memory that the process may use. Until then, nothing is mapped.
-    pub fn set_memory_bytes(total_bytes: u64) {
+    pub(super) fn set_memory_bytes(total_bytes: u64) {
         let min_bytes = usize::try_from(total_bytes / MAX_MAPPINGS).unwrap_or(usize::MAX);
         MIN_MAPPED_BYTES.store(min_bytes, Ordering::Relaxed);
     }

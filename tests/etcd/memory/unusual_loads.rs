@@ -14,9 +14,10 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpSocket, TcpStream};
 
-use super::loads::grpc;
+use super::loads::{grpc, wait_for_count};
 use crate::etcd::client::put;
 use crate::etcd::frames::{Connection, grpc_frame};
+use crate::etcd::lease::grant;
 use crate::etcd::txn::{txn_of, write};
 use crate::harness::process::Node;
 
@@ -94,4 +95,37 @@ pub async fn keys_of_new_lease(node: &Node, keys: &[Bytes]) -> [Vec<Bytes>; 2] {
     let document: Value = serde_json::from_slice(&text).unwrap();
     let decode = |key: &Value| STANDARD.decode(key.as_str().unwrap()).unwrap().into();
     [response.keys, document["keys"].as_array().unwrap().iter().map(decode).collect()]
+}
+
+/// Starts `count` campaigns for one election, whose requests also have an unknown field of `padding_bytes`.
+pub async fn candidates(
+    node: &Node,
+    name: &'static str,
+    value: &Bytes,
+    padding_bytes: usize,
+    count: usize,
+) -> Connection {
+    let mut client = grpc(node).await;
+    let mut connection = Connection::connect(&node.etcd_addr().unwrap()).await;
+    for number in 0..count {
+        let lease = grant(&mut client).await;
+        let mut request =
+            CampaignRequest { name: name.into(), lease, value: value.clone() }.encode_to_vec();
+        prost::encoding::bytes::encode(99, &vec![0; padding_bytes], &mut request);
+        let stream = connection.open("/v3electionpb.Election/Campaign").await;
+        connection.send(stream, &grpc_frame(&request), true).await;
+        wait_for_count(node, name, number + 1).await;
+    }
+    connection
+}
+
+/// Starts `count` observers of an election, which read nothing.
+pub async fn observers(node: &Node, name: Bytes, count: usize) -> Connection {
+    let mut connection = Connection::connect(&node.etcd_addr().unwrap()).await;
+    let request = grpc_frame(&LeaderRequest { name }.encode_to_vec());
+    for _ in 0..count {
+        let stream = connection.open("/v3electionpb.Election/Observe").await;
+        connection.send(stream, &request, true).await;
+    }
+    connection
 }
