@@ -197,7 +197,7 @@ async fn pipelined_requests_large_headers_and_long_watch_keys_fit() {
         let connections = unread_requests(node, &pipelined, 300).await;
         assert_eq!(count_responses(connections.into_iter().next().unwrap(), 1_000).await, 1_000);
         let unfinished = format!("{get}Cookie: {}", "a".repeat(60_000));
-        let _connections = unread_requests(node, &unfinished, size(600, 1_000)).await;
+        let _connections = unread_requests(node, &unfinished, size(600, 1_200)).await;
         assert_eq!(node.get("/livez").await.status, 200);
     };
     cluster.beside_quiet_client(load).await;

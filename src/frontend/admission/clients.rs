@@ -10,7 +10,7 @@ use crate::frontend::refusal::Refusal;
 use crate::memory::{Charge, ClientCosts, MemoryPlan, Pool};
 use crate::metrics::{Limit, Metrics};
 
-/// A buffer that grows by more than this must leave half of the budget to others.
+/// A buffer that grows by more than this must leave half of the buffers' share to others.
 const USUAL_GROWTH_BYTES: usize = 16 << 10;
 
 /// What takes memory for as long as its client likes.
@@ -32,17 +32,21 @@ pub(crate) enum Subscription {
 pub(crate) struct ClientMemory {
     pub pool: Arc<Pool>,
     pub costs: ClientCosts,
+    /// The share of the budget that enlarged buffers may take, so that large headers cannot shut out new connections.
+    buffers: Arc<Pool>,
 }
 
 impl ClientMemory {
     pub fn new(plan: &MemoryPlan) -> ClientMemory {
-        ClientMemory { pool: Pool::new(plan.client_bytes()), costs: plan.client_costs() }
+        let (pool, buffers) = (Pool::new(plan.client_bytes()), Pool::new(plan.client_bytes() / 2));
+        ClientMemory { pool, costs: plan.client_costs(), buffers }
     }
 
     /// Takes memory by which a connection's buffer outgrows its usual cost.
-    pub fn try_enlarge_buffer(&self, len_bytes: usize) -> Option<Charge> {
-        let sixteenths = if len_bytes <= USUAL_GROWTH_BYTES { 15 } else { 8 };
-        self.pool.take_within(len_bytes, self.pool.limit_bytes() / 16 * sixteenths)
+    pub fn try_enlarge_buffer(&self, len_bytes: usize) -> Option<[Charge; 2]> {
+        let divisor = if len_bytes <= USUAL_GROWTH_BYTES { 1 } else { 2 };
+        let share = self.buffers.take_within(len_bytes, self.buffers.limit_bytes() / divisor)?;
+        Some([share, self.pool.take_within(len_bytes, self.pool.limit_bytes() / 16 * 15)?])
     }
 
     pub fn subscribe(&self, kind: Subscription, metrics: &Metrics) -> Result<Charge, Refusal> {

@@ -130,8 +130,8 @@ impl HeadMemory {
     fn poll_cover(&mut self, cx: &mut Context<'_>, head_bytes: usize) -> Poll<()> {
         while head_bytes.min(MAX_BUFFER_BYTES) > self.max_head_bytes {
             // The head keeps its buffer, and the next request gets another.
-            if let Some(charge) = self.clients.try_enlarge_buffer(2 * self.max_head_bytes) {
-                self.charges.push(charge);
+            if let Some(charges) = self.clients.try_enlarge_buffer(2 * self.max_head_bytes) {
+                self.charges.extend(charges);
                 self.max_head_bytes *= 2;
             } else {
                 let retry = self.retry.get_or_insert_with(|| Box::pin(sleep(RETRY_DELAY)));
