@@ -13,7 +13,6 @@ use super::actor::RaftActor;
 use super::context::Context;
 use super::read::read;
 use super::{pinned, write};
-use crate::actors::messages::diagnostics::Backlog;
 use crate::actors::messages::{Consistency, Origin, Read, RequestError, Service, Write};
 use crate::actors::storage::ClockOffset;
 use crate::metrics::InFlight;
@@ -25,7 +24,7 @@ pub fn writes(context: &Arc<Context>, actor: &Addr<RaftActor>) -> Service<Write>
         if !ClockOffset::applies_to(&outcome) {
             return Ok(outcome);
         }
-        if context.hindrance.backlog() == Backlog::Everything {
+        if context.may_lack_clock_offset() {
             Box::pin(await_clock_offset(&context, deadline)).await?;
         }
         Ok(context.clock_offset().outcome(outcome))
@@ -36,12 +35,12 @@ pub fn reads(context: &Arc<Context>, actor: &Addr<RaftActor>) -> Service<Read> {
     service(context, actor, |context, message, _| pinned::view(context, message))
 }
 
-/// Waits until a joining node has the cluster's state. It can forward a write earlier, but not convert the deadlines in the outcome.
+/// Waits until a joining or restarted node has the cluster's state. It can forward a write earlier, but not convert the deadlines in the outcome.
 async fn await_clock_offset(context: &Context, deadline: Instant) -> Result<(), RequestError> {
     let timeout = deadline.saturating_duration_since(Instant::now());
     let query = Read { consistency: Consistency::Linearizable, timeout, forward: true };
     read(context, query).await.map(drop).map_err(|error| RequestError::OutcomeUnknown {
-        reason: format!("this node is still joining, and cannot report the result: {error}"),
+        reason: format!("this node is still catching up, and cannot report the result: {error}"),
     })
 }
 

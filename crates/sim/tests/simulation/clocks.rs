@@ -220,13 +220,33 @@ fn first_write_at_a_joining_node_reports_a_wall_clock_deadline() {
         World::run(seed, |world| async move {
             let expected_ms = start_with_clock_offset(&world).await;
             world.start("n4", &["n1"]).await;
-            let grant = Operation::LeaseGrant { ttl_ms: DAY_MS as u64 };
-            let request = async || match clients::write(&world, "n4", grant.clone(), None).await {
-                Ok(Outcome::Lease(lease)) => Some(lease.expires_at_ms),
-                _ => None,
-            };
-            assert_first_deadline(expected_ms, request).await;
+            assert_first_deadline(expected_ms, async || deadline_of_new_lease(&world, "n4").await)
+                .await;
         });
+    }
+}
+
+/// A power cut may lose the commit index, and with it the offset that the node had applied.
+#[test]
+fn first_write_after_a_power_cut_reports_a_wall_clock_deadline() {
+    for seed in 0..12 {
+        World::run(seed, |world| async move {
+            let expected_ms = start_with_clock_offset(&world).await;
+            world.crash("n3");
+            world.start("n3", &[]).await;
+            // Raft needs the store to start.
+            sleep(Duration::from_millis(2)).await;
+            world.stall_store("n3", Instant::now() + Duration::from_millis(520));
+            assert_first_deadline(expected_ms, async || deadline_of_new_lease(&world, "n3").await)
+                .await;
+        });
+    }
+}
+
+async fn deadline_of_new_lease(world: &World, name: &str) -> Option<u64> {
+    match clients::write(world, name, Operation::LeaseGrant { ttl_ms: DAY_MS as u64 }, None).await {
+        Ok(Outcome::Lease(lease)) => Some(lease.expires_at_ms),
+        _ => None,
     }
 }
 

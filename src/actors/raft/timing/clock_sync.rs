@@ -76,6 +76,22 @@ impl Context {
         ClockOffset(recorded_ms)
     }
 
+    /// Returns whether the cluster's offset may be among the entries that this node has yet to apply after its start.
+    pub(crate) fn may_lack_clock_offset(&self) -> bool {
+        match self.hindrance.backlog() {
+            Backlog::Nothing => false,
+            Backlog::Everything => true,
+            // A power cut can take back an offset. If the node's own clocks confirm its offset, renewals need not wait.
+            Backlog::Entries | Backlog::AccessChange => {
+                self.log_clock.synchronized_ms().is_none_or(|log_ms| {
+                    let error_ms =
+                        self.clock_offset().wall_ms(log_ms).abs_diff(self.clock.unix_ms());
+                    error_ms > MARGIN_MS.unsigned_abs()
+                })
+            }
+        }
+    }
+
     /// Updates the log clock and its offset from the applied state.
     pub(crate) fn load_log_clock(&self) {
         let state = self.reader.snapshot();
