@@ -22,11 +22,11 @@ start() {
     start_at "$1" kvs "$file"
 }
 
-# get_all PATH: prints each node's response, one per line.
+# get_all PATH [FORMAT]: prints each node's response, one per line, followed by curl's FORMAT.
 get_all() {
     local node urls=()
     for ((node = 1; node <= NODES; node++)); do urls+=("http://$(address "$node")$1"); done
-    ip netns exec "$HUB" curl --silent --max-time 2 --write-out '\n' "${urls[@]}" || true
+    ip netns exec "$HUB" curl --silent --max-time 2 --write-out "${2:-}\n" "${urls[@]}" || true
 }
 
 # all_agree PATH PATTERN: succeeds if all nodes return the same response and it matches PATTERN.
@@ -36,8 +36,11 @@ all_agree() {
     [[ $responses =~ ^\ *$NODES\  && $responses =~ $2 ]]
 }
 
-# Succeeds if every node knows all members.
-all_joined() { (($(get_all /health | grep -c "\"member_count\":$NODES,") == NODES)); }
+# Succeeds if every node knows all members and accepts writes. It learns the members before its initial sync has finished.
+all_joined() {
+    (($(get_all /health | grep -c "\"member_count\":$NODES,") == NODES)) &&
+        (($(get_all /readyz 'status %{http_code}' | grep -c 'status 200$') == NODES))
+}
 
 # Writes keys through a node and prints how many were acknowledged. The first node of each half writes the shared keys
 # first.
