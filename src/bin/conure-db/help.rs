@@ -57,6 +57,7 @@ const TOPICS: &[(&str, &[&str])] = &[
             "node_id",
             "data_dir",
             "quota_bytes",
+            "memory_bytes",
             "backup_to",
             "eventual",
             "workers",
@@ -137,7 +138,7 @@ mod tests {
     #[test]
     fn every_flag_has_a_heading() {
         for flag in crate::command().get_arguments() {
-            assert!(flag.get_help_heading().is_some(), "{flag}");
+            assert!(flag.get_help_heading().is_some(), "{}", flag.get_id());
         }
     }
 
