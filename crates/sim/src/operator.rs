@@ -242,14 +242,17 @@ impl Operator {
         });
     }
 
-    /// Returns whether a machine's data is still corrupted. A new incarnation clears this state.
+    /// Returns whether a machine's data is still corrupted. A new incarnation clears this state, but only once the process
+    /// that the corruption has stopped is gone.
     pub fn is_corrupted(&self, name: &str) -> bool {
         let Some(corrupted_id) = self.with_machine(name, |machine| machine.corrupted_id) else {
             return false;
         };
         match self.incarnation(name) {
             Some((current_id, status))
-                if current_id != corrupted_id && status != Standing::Resetting =>
+                if current_id != corrupted_id
+                    && status != Standing::Resetting
+                    && self.world.fatal_error(name).is_none() =>
             {
                 self.world.trace(format_args!("{name} has become a new incarnation"));
                 self.with_machine(name, |machine| {

@@ -74,10 +74,7 @@ impl Operator {
         for name in self.names() {
             self.check_access_rules(&name);
             let fatal_error = self.world.fatal_error(&name);
-            // The fatal error may come from a corrupted incarnation that has just been replaced.
-            let was_corrupted = fatal_error.is_some()
-                && self.with_machine(&name, |machine| machine.corrupted_id.is_some());
-            let is_corrupted = self.is_corrupted(&name) || was_corrupted;
+            let is_corrupted = self.is_corrupted(&name);
             let start_count = self.world.start_count(&name);
             let has_read_error =
                 self.world.is_running(&name) && self.findings.has_storage_error(&name, start_count);
