@@ -374,3 +374,29 @@ fn sliding_window_does_not_trigger_compaction() {
     delete(&mut store, &mut model, &removed);
     assert!(store.wants_compaction(), "{:?}", store.stats());
 }
+
+#[test]
+fn compaction_beside_inserts_leaves_no_pages_at_the_end() {
+    let (rng, mut store) = (&mut rng(7), open(&MemDisk::new()).unwrap());
+    let mut next = 0_u32;
+    let mut append = |store: &mut Store, count: u32, len: usize| {
+        let mut txn = store.begin();
+        for number in next..next + count {
+            txn.put(T, &number.to_be_bytes(), &random_bytes(rng, len)).unwrap();
+        }
+        txn.commit().unwrap();
+        next += count;
+    };
+    append(&mut store, 300, 80_000);
+    append(&mut store, 3_000, 1_800);
+    checkpoint(&mut store).unwrap();
+    let mut txn = store.begin();
+    (0..300_u32).for_each(|number| assert!(txn.delete(T, &number.to_be_bytes()).unwrap()));
+    txn.commit().unwrap();
+    checkpoint(&mut store).unwrap();
+
+    compact(&mut store, |store| append(store, 30, 1_800));
+    let stats = store.stats();
+    assert!(stats.file_bytes < stats.live_bytes * 5 / 4, "{stats:?}");
+    store.check().unwrap();
+}

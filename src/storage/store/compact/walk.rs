@@ -291,9 +291,9 @@ impl Descent<'_> {
     /// Relocates a page that is beyond the target. If there is no space below the target and `waits_for_space` is set,
     /// calls `stop` instead.
     ///
-    /// Once waiting has proved useless and `waits_for_space` is cleared, a value that fits in no free run below the
-    /// target moves to the lowest run that fits. Left at the end of the file, one such value would prevent truncating
-    /// all free pages before it.
+    /// Once waiting has proved useless and `waits_for_space` is cleared, the page moves to the lowest free run that
+    /// fits. Concurrent inserts may have used up the space below the target, or a value may fit in no run there. Left at
+    /// the end of the file, one such page would prevent truncating all free pages before it.
     fn move_page(
         &mut self,
         at: PageRef,
@@ -308,7 +308,7 @@ impl Descent<'_> {
         if self.walk.limits.waits_for_space {
             self.walk.is_blocked = true;
             stop(self.walk, self.from);
-        } else if at.span > 1 && self.draft.can_allocate_below(at.span, at.number)? {
+        } else if self.draft.can_allocate_below(at.span, at.number)? {
             return self.draft.edit(at, self.guard, |_| {});
         }
         Ok(at)
