@@ -26,6 +26,7 @@ mod limits;
 mod memory;
 mod peers;
 mod process;
+mod tasks;
 mod traffic;
 
 use std::fmt;
@@ -48,6 +49,8 @@ use self::memory::MemoryMetrics;
 pub use self::peers::Peers;
 use self::process::ProcessMetrics;
 pub use self::process::Sample;
+use self::tasks::Tasks;
+pub(crate) use self::tasks::{Task, TaskKind};
 pub(crate) use self::traffic::PeerTraffic;
 use self::traffic::Traffic;
 #[doc(hidden)]
@@ -72,6 +75,7 @@ macro_rules! metrics {
             sampler: OnceLock<Sampler>,
             http: HttpMetrics,
             limit_events: LimitEvents,
+            tasks: Tasks,
             pub peers: Peers,
             pub(crate) disk: DiskMetrics,
             pub(crate) memory: MemoryMetrics,
@@ -91,6 +95,7 @@ macro_rules! metrics {
                 Metrics {
                     http: HttpMetrics::new(add),
                     limit_events: LimitEvents::default(),
+                    tasks: Tasks::default(),
                     peers: Peers::new(add),
                     disk: DiskMetrics::new(add),
                     memory: MemoryMetrics::new(add),

@@ -4,6 +4,9 @@
 //! to keep to the rate. A pass covers both completely, and starts at most once a day. In a real node the actor has its
 //! own thread, because a step blocks on the disk.
 //!
+//! A pass saves its position now and then, and continues there after a restart. It saves none beyond corruption, so that the
+//! next process finds that again at once.
+//!
 //! Corruption found by the scrub does not stop the node. A corrupt page is never served, because every load verifies
 //! it, and all other data is still valid. If every node stopped at its first bad sector, a batch of faulty disks could
 //! stop a cluster that still has an intact copy of every byte. Instead, each pass reports the corruption in a log
@@ -22,12 +25,14 @@ use tokio::time::Instant;
 
 use super::messages::internal::{Close, LastSnapshot};
 use super::storage::StorageActor;
-use crate::metrics::Metrics;
+use crate::metrics::{Metrics, Task, TaskKind};
+use crate::storage::disk::Disk;
 use crate::storage::engine::{IS_ROCKSDB, Scrub};
 use crate::storage::inspect::{Corruption, KeySpan};
 use crate::storage::kv::{KvSnapshot, tree_name};
 use crate::storage::log::Log;
 use crate::storage::log::scrub::LogScrub;
+use crate::storage::verify::position::ScrubPosition;
 
 /// The approximate size of a step: a few milliseconds on a slow disk.
 const STEP_BYTES: u64 = 256 << 10;
@@ -40,11 +45,16 @@ const MIN_STEP_DELAY: Duration = Duration::from_millis(20);
 const REST_FACTOR: u32 = 9;
 const MAX_REST: Duration = Duration::from_secs(5);
 
-/// A node that has just started needs its disk to catch up. The first pass waits as long as it will take, up to this limit.
+/// A node that has just started needs its disk to catch up. The first pass waits as long as the rest of it will take, up to this limit.
 const MAX_START_DELAY: Duration = Duration::from_secs(600);
 
 /// The interval between the starts of two passes, unless a pass takes longer.
 const PASS_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
+
+/// The position is saved this many times in a pass, but within these intervals, and when the node stops.
+const SAVES_PER_PASS: u32 = 20;
+const MIN_SAVE_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Maximum bytes of a key that are shown in a log message.
 const MAX_LOGGED_KEY_BYTES: usize = 64;
@@ -62,6 +72,13 @@ pub struct ScrubActor {
     /// The number of corruptions found in this pass.
     corruptions: u64,
     pass_started: Instant,
+    /// The bytes that this pass has read.
+    verified_bytes: u64,
+    /// The progress of the pass, from its first step in this process.
+    task: Option<Task>,
+    /// The disk on which the position is kept, and the time at which it was last saved.
+    disk: Option<Arc<dyn Disk>>,
+    last_saved: Instant,
 }
 
 enum Stage {
@@ -78,10 +95,46 @@ impl ScrubActor {
         metrics: Arc<Metrics>,
     ) -> ScrubActor {
         let (stage, pass_started) = (Stage::Store(Scrub::default()), Instant::now());
-        ScrubActor { bytes_per_second, storage, log, metrics, stage, corruptions: 0, pass_started }
+        ScrubActor {
+            bytes_per_second,
+            storage,
+            log,
+            metrics,
+            stage,
+            corruptions: 0,
+            pass_started,
+            verified_bytes: 0,
+            task: None,
+            disk: None,
+            last_saved: pass_started,
+        }
+    }
+
+    /// Makes the actor keep its position on `disk`, and continue at the one that is there.
+    pub(crate) fn resuming_on(mut self, disk: Arc<dyn Disk>) -> ScrubActor {
+        if let Some(position) = ScrubPosition::load(&*disk) {
+            self.verified_bytes = position.verified_bytes;
+            self.stage = match position.segment {
+                0 => Stage::Store(Scrub::at(position.tree, position.key)),
+                segment => Stage::Log(LogScrub::at(segment)),
+            };
+        }
+        ScrubActor { disk: Some(disk), ..self }
     }
 
     fn step(&mut self, ctx: &mut Context<Self>) {
+        if self.task.is_none() {
+            self.last_saved = Instant::now();
+            self.task = Some(self.metrics.begin_task(
+                TaskKind::Scrub,
+                self.verified_bytes,
+                self.last_saved.into_std(),
+            ));
+        }
+        let interval = self.step_delay(self.pass_bytes()) / SAVES_PER_PASS;
+        if self.last_saved.elapsed() >= interval.clamp(MIN_SAVE_INTERVAL, MAX_SAVE_INTERVAL) {
+            self.save_position();
+        }
         match &mut self.stage {
             Stage::Store(_) => {
                 let request = self.storage.send(LastSnapshot).into_actor(self);
@@ -135,6 +188,27 @@ impl ScrubActor {
         self.metrics.scrub_bytes.inc_by(read_bytes);
         // The previous pass's count remains until this pass finishes.
         self.metrics.scrub_damaged.set(reported.max(self.corruptions));
+        self.verified_bytes += read_bytes;
+        self.task.iter().for_each(|task| task.set(self.verified_bytes, self.pass_bytes()));
+    }
+
+    /// Estimates the bytes that a whole pass reads.
+    fn pass_bytes(&self) -> u64 {
+        self.metrics.db_live_bytes.get() + self.metrics.log_bytes.get()
+    }
+
+    fn save_position(&mut self) {
+        self.last_saved = Instant::now();
+        let Some(disk) = self.disk.as_ref().filter(|_| self.corruptions == 0) else { return };
+        let mut position = ScrubPosition::default();
+        position.verified_bytes = self.verified_bytes;
+        match &self.stage {
+            Stage::Store(scrub) => (position.tree, position.key) = scrub.position(),
+            Stage::Log(scrub) => position.segment = scrub.segment().max(1),
+        }
+        if let Err(error) = position.save(&**disk) {
+            log::debug!("failed to save the position of the scrub: {error}");
+        }
     }
 
     fn end_pass(&mut self, ctx: &mut Context<Self>) {
@@ -147,7 +221,12 @@ impl ScrubActor {
         }
         let delay = PASS_INTERVAL.saturating_sub(self.pass_started.elapsed()).max(MIN_STEP_DELAY);
         self.stage = Stage::Store(Scrub::default());
-        self.corruptions = 0;
+        if let Some(disk) = self.disk.as_ref().filter(|_| self.corruptions == 0)
+            && let Err(error) = ScrubPosition::remove(&**disk)
+        {
+            log::debug!("failed to remove the position of the scrub: {error}");
+        }
+        (self.corruptions, self.verified_bytes, self.task) = (0, 0, None);
         self.pass_started = Instant::now() + delay;
         self.sleep(delay, ctx);
     }
@@ -191,7 +270,8 @@ impl Actor for ScrubActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        let pass_time = self.step_delay(self.metrics.db_live_bytes.get());
+        let pass_time =
+            self.step_delay(self.metrics.db_live_bytes.get().saturating_sub(self.verified_bytes));
         self.sleep(self.step_delay(STEP_BYTES).max(pass_time.min(MAX_START_DELAY)), ctx);
     }
 }
@@ -200,6 +280,9 @@ impl Handler<Close> for ScrubActor {
     type Result = ();
 
     fn handle(&mut self, _: Close, ctx: &mut Self::Context) {
+        if self.task.is_some() {
+            self.save_position();
+        }
         ctx.stop();
     }
 }

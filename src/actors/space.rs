@@ -250,6 +250,13 @@ impl Space {
         self.free_bytes() < self.reserve_bytes
     }
 
+    /// Returns whether the store can grow by `bytes` without making space scarce. It asks the disk, because work that no client paces
+    /// can fill one between two checks.
+    pub(crate) fn can_spare(&self, bytes: u64) -> bool {
+        let needed_bytes = self.growth_bytes.load(Ordering::Acquire) + self.reserve_bytes + bytes;
+        !self.is_full() && self.disk_free_bytes() >= needed_bytes
+    }
+
     /// Returns the limit on dirty pages, which applies only while the disk is full.
     pub fn max_dirty_bytes(&self) -> u64 {
         match self.state() {

@@ -10,7 +10,9 @@ use super::output::{Output, for_terminal_or_script};
 use super::run::{MEMBER_TIMEOUT, Mode, Session};
 use super::top::{reason_for_listing, serves_only_keys};
 use super::{json, membership, print};
-use crate::client::{Client, ClientError, ClusterHealth, Member, Members, Severity, Verdict};
+use crate::client::{
+    Client, ClientError, ClusterHealth, Member, Members, RunningTask, Severity, Verdict,
+};
 
 /// The time that a server may need for its verdict if a member hangs.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -199,7 +201,24 @@ fn describe(health: &ClusterHealth) -> String {
         text +=
             &format!("\n{severity} [{}] {}\n  {}\n", problem.code, problem.detail, problem.remedy);
     }
+    let tasks = health
+        .members
+        .iter()
+        .flat_map(|member| member.tasks.iter().map(|task| describe_task(&member.id, task)));
+    let tasks = String::from_iter(tasks);
+    if !tasks.is_empty() {
+        text += &format!("\n{tasks}");
+    }
     print::sanitize(&text)
+}
+
+fn describe_task(member: &str, task: &RunningTask) -> String {
+    let left = task.seconds_left.map_or(String::new(), |seconds| match seconds {
+        0..120 => format!(", about {seconds} s left"),
+        120..7_200 => format!(", about {} min left", seconds.div_ceil(60)),
+        _ => format!(", about {} h left", seconds.div_ceil(3_600)),
+    });
+    format!("running [{}] on {member}: {}% done{left}\n", task.kind, task.percent)
 }
 
 fn with_health(mut document: Value, health: Option<&ClusterHealth>) -> Value {

@@ -19,12 +19,10 @@
 //! replay         applies log entries to an imported snapshot
 //! revisions      chooses the first revision of a restored store
 //! etcd           builds a data directory from an etcd snapshot
-//! external_sort  sorts the keys of an etcd snapshot
 //! staging        the file of a store under construction
 //! ```
 
 pub mod etcd;
-mod external_sort;
 pub mod file;
 mod import;
 pub mod replay;

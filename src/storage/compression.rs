@@ -9,6 +9,7 @@ use std::cell::RefCell;
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -103,7 +104,11 @@ impl Dictionary {
 
 /// The dictionaries of one file that were prepared last. Reading takes no lock.
 #[derive(Default)]
-pub struct DictionaryCache(ArcSwap<Vec<Arc<Dictionary>>>);
+pub struct DictionaryCache {
+    prepared: ArcSwap<Vec<Arc<Dictionary>>>,
+    /// The id of a dictionary that is corrupt, or 0.
+    corrupt_id: AtomicU32,
+}
 
 impl DictionaryCache {
     /// Calls `read` with a dictionary, which comes from `load` unless it is cached.
@@ -113,15 +118,29 @@ impl DictionaryCache {
         load: impl FnOnce() -> Result<Dictionary, E>,
         read: impl FnOnce(&Dictionary) -> T,
     ) -> Result<T, E> {
-        if let Some(cached) = self.0.load().iter().find(|cached| cached.id == id) {
+        if let Some(cached) = self.prepared.load().iter().find(|cached| cached.id == id) {
             return Ok(read(cached));
         }
         let loaded = Arc::new(load()?);
-        self.0.rcu(|cached| {
+        self.forget_corruption(id);
+        self.prepared.rcu(|cached| {
             let others = cached.iter().filter(|other| other.id != id).take(MAX_DICTIONARIES - 1);
             Vec::from_iter(std::iter::once(&loaded).chain(others).cloned())
         });
         Ok(read(&loaded))
+    }
+
+    pub fn record_corruption(&self, id: DictionaryId) {
+        self.corrupt_id.store(id.get(), Ordering::Relaxed);
+    }
+
+    /// Records that a dictionary could be read after all, or was removed.
+    pub fn forget_corruption(&self, id: DictionaryId) {
+        let _ = self.corrupt_id.compare_exchange(id.get(), 0, Ordering::Relaxed, Ordering::Relaxed);
+    }
+
+    pub fn has_corruption(&self) -> bool {
+        self.corrupt_id.load(Ordering::Relaxed) != 0
     }
 }
 

@@ -42,7 +42,7 @@ mod access;
 mod ancestors;
 mod batch;
 pub mod by_change;
-mod change;
+pub(super) mod change;
 mod changes;
 mod clock_offset;
 #[doc(hidden)]

@@ -41,8 +41,10 @@
 //!   tree_sizes    the pages that one tree uses
 //! verify          consistency checks
 //!   walk          traversal that verifies and accounts for every page
+//!   claims        the bitmap of the pages that it has accounted for
 //!   check         the same traversal on an open store
 //!   scrub         incremental verification of all pages while the store is in use
+//!   position      the file from which an interrupted scrub continues
 //! record_head     the part of a record's encoding that the totals depend on
 //! error           errors, classified by how the caller must react
 //! ```
@@ -60,6 +62,7 @@
 //! engine          selects the engine under `kv`: `store`, or `rocks` with the feature `rocksdb`
 //! backup          snapshot streams and backup files
 //! encryption      encryption of data files and backups
+//! external_sort   sorts more keys than fit into memory, for etcd's file format
 //! bolt            etcd's database file format
 //! node_file       the table of the kinds of files
 //! identity        the file that names the node and its cluster
@@ -82,6 +85,7 @@ pub mod encryption;
 #[doc(hidden)]
 pub mod engine;
 pub mod error;
+mod external_sort;
 #[doc(hidden)]
 pub mod identity;
 #[doc(hidden)]

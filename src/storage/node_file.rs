@@ -6,6 +6,7 @@ use super::{identity, kv, reserve};
 /// The lock file, which marks a directory as in use.
 pub(super) const LOCK: &str = "LOCK";
 pub(super) const COMMIT: &str = "commit";
+pub(super) const SCRUB: &str = "scrub";
 /// The file that is being prepared as a spare segment.
 pub(super) const PARTIAL_SPARE: &str = "log.part";
 /// The file of a log directory that has the path of the data directory. It is not a symbolic link, because two directories
@@ -35,6 +36,8 @@ pub enum NodeFile {
     Marker,
     Lock,
     LogOwner,
+    /// The position of an unfinished scrub, which includes a key.
+    Scrub,
 }
 
 /// The place of a file if a node has a separate log directory.
@@ -59,6 +62,7 @@ impl NodeFile {
             PARTIAL_SPARE => NodeFile::Spare,
             COMMIT => NodeFile::Commit,
             reserve::FILE => NodeFile::Reserve,
+            SCRUB => NodeFile::Scrub,
             LOCK => NodeFile::Lock,
             LOG_OWNER => NodeFile::LogOwner,
             _ if log_suffix == Some("seg") => NodeFile::Segment,
@@ -81,7 +85,7 @@ impl NodeFile {
         use NodeFile::*;
         match self {
             Identity | Store | RocksDirectory | Incoming | Segment | Spare | Commit | Reserve
-            | Marker => true,
+            | Marker | Scrub => true,
             Lock | LogOwner => false,
         }
     }
@@ -91,7 +95,7 @@ impl NodeFile {
         use NodeFile::*;
         match self {
             Identity | Store | Segment | Commit | Lock => true,
-            RocksDirectory | Incoming | Spare | Reserve | Marker | LogOwner => false,
+            RocksDirectory | Incoming | Spare | Reserve | Marker | LogOwner | Scrub => false,
         }
     }
 
@@ -101,9 +105,8 @@ impl NodeFile {
         match self {
             Identity | Store | Segment => true,
             // The store's file leads to a directory of RocksDB, and notices its loss.
-            RocksDirectory | Incoming | Spare | Commit | Reserve | Marker | Lock | LogOwner => {
-                false
-            }
+            RocksDirectory | Incoming | Spare | Commit | Reserve | Marker | Lock | LogOwner
+            | Scrub => false,
         }
     }
 
@@ -111,7 +114,7 @@ impl NodeFile {
     pub(super) fn is_encrypted(self) -> bool {
         use NodeFile::*;
         match self {
-            Store | Incoming | Segment | Spare => true,
+            Store | Incoming | Segment | Spare | Scrub => true,
             Identity | RocksDirectory | Commit | Reserve | Marker | Lock | LogOwner => false,
         }
     }
@@ -119,10 +122,15 @@ impl NodeFile {
     pub(super) fn directory(self) -> Directory {
         use NodeFile::*;
         match self {
-            Store | RocksDirectory | Incoming => Directory::Data,
+            Store | RocksDirectory | Incoming | Scrub => Directory::Data,
             Identity | Segment | Spare | Commit | Reserve | Marker | Lock | LogOwner => {
                 Directory::Log
             }
         }
     }
+}
+
+/// Returns a name for a temporary file that is cleaned up if its writer does not finish.
+pub(super) fn temp_file_name(label: impl std::fmt::Display) -> String {
+    format!("{INCOMING_PREFIX}{label}.db")
 }

@@ -56,6 +56,14 @@ const ROOT: &[u8] = &[TREES as u8];
 pub struct Scrub(());
 
 impl Scrub {
+    pub fn at(_: u8, _: Vec<u8>) -> Scrub {
+        Scrub(())
+    }
+
+    pub fn position(&self) -> (u8, Vec<u8>) {
+        (0, Vec::new())
+    }
+
     pub fn step(&mut self, _: &Snapshot, _: u64) -> ScrubReport {
         ScrubReport { is_pass_done: true, ..ScrubReport::default() }
     }

@@ -168,7 +168,7 @@ pub use watch::initial::{InitialWatcher, Update};
 pub use watch::{Event, EventKind, Keys, Watch, WatchCloser, Watcher};
 
 pub use api::cluster::{Compacting, Health, Join, Member, Members, Peer, Stats, Status};
-pub use api::health::{ClusterHealth, HealthProblem, MemberHealth, Severity, Verdict};
+pub use api::health::{ClusterHealth, HealthProblem, MemberHealth, RunningTask, Severity, Verdict};
 pub use api::item::{BadItem, History, Item, Page, Version, VersionKind};
 pub use api::lease::{LeaseInfo, LeaseKeys, LeasePage};
 pub use api::top::{Grouping, MissingMember, Top, TopEntry};

@@ -15,7 +15,7 @@ use crate::storage::backup::replay::Replay;
 use crate::storage::backup::{Import, ImportError};
 use crate::storage::disk::Disk;
 use crate::storage::store::StoreOptions;
-use crate::types::{ClusterId, Revision};
+use crate::types::{ClusterId, Compression, Revision};
 
 #[non_exhaustive]
 pub struct Rebuilt {
@@ -30,6 +30,12 @@ impl Plan {
     /// Returns the size of the snapshot, which is compressed. The restored store is larger.
     pub(super) fn snapshot_bytes(&self) -> u64 {
         self.candidates[0].1.newest_snapshot().bytes()
+    }
+
+    /// Sets how the values of the log are stored. By default they are compressed.
+    #[doc(hidden)]
+    pub fn with_compression(self, compression: Compression) -> Plan {
+        Plan { compression, ..self }
     }
 
     /// Builds the state in a temporary file. `progress` receives the downloaded and the total bytes.
@@ -147,6 +153,7 @@ impl Reader<'_> {
             }
             warnings.push(error.to_string());
         };
+        replay.set_compression(self.plan.compression);
         match goal {
             Goal::Newest => {}
             Goal::Revision(revision) => replay.stop_at_revision(revision),

@@ -26,7 +26,7 @@ use crate::actors::storage::{ClockOffset, PinnedView};
 use crate::eventual::Vector;
 use crate::storage::disk::Disk;
 use crate::storage::store::StoreOptions;
-use crate::types::ClusterId;
+use crate::types::{ClusterId, Compression};
 
 /// The time for which a request waits until the location has its target.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(3);
@@ -47,6 +47,8 @@ pub(crate) struct Restorer {
     /// There is one scratch store at a time.
     scratch: Arc<Semaphore>,
     scratch_options: StoreOptions,
+    /// The node's setting, which a restore of the cluster follows.
+    compression: Compression,
 }
 
 impl Actor for Restorer {
@@ -85,11 +87,12 @@ impl Restorer {
         archive: Archive,
         disk: Arc<dyn Disk>,
         raft: Addr<RaftActor>,
+        compression: Compression,
     ) -> Restorer {
         let scratch = Arc::new(Semaphore::new(1));
         let scratch_options =
             StoreOptions { cache_bytes: context.node().memory.transfer_buffer_bytes() };
-        Restorer { context, archive, disk, raft, scratch, scratch_options }
+        Restorer { context, archive, disk, raft, scratch, scratch_options, compression }
     }
 
     /// Plans the restore of this cluster's own past, once the location has caught up with it.
@@ -238,6 +241,7 @@ impl Restorer {
         };
         let rebuilt = catalog
             .plan(Target::Newest, None)?
+            .with_compression(self.compression)
             .run(&self.archive, &self.disk, &self.scratch_options, &report)
             .await?;
         rebuilt.check_unattended()?;

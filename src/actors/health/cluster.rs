@@ -239,7 +239,10 @@ fn judge_member(
             add_readiness_problems(member, report, survey, problems);
         }
     }
-    MemberHealth::new(name.clone(), *voter, survey.has_responded(*node_id), in_service)
+    let mut health =
+        MemberHealth::new(name.clone(), *voter, survey.has_responded(*node_id), in_service);
+    health.tasks = survey.report(*node_id).map_or_else(Vec::new, |report| report.tasks.clone());
+    health
 }
 
 /// Returns whether a full disk on this member makes puts fail.

@@ -78,6 +78,7 @@ pub fn report(name: &str, storage: &Report, parts: &ReplicaParts) -> ReplicaRepo
         lag_seconds: parts.observed.load().lag_seconds.clone(),
         is_in_service: obstacle.is_none() && restriction.is_none(),
         is_corrupt: storage.is_corrupt,
+        tasks: storage.tasks.clone(),
         ..ReplicaReport::default()
     }
 }
@@ -117,6 +118,7 @@ pub fn judge(
     let mut problems = Problems::default();
     problems.add_reported(&own.problems, Critical);
     let mut members = vec![MemberHealth::new(name.into(), false, true, Some(own.is_in_service))];
+    members[0].tasks.clone_from(&own.tasks);
     for (peer, SurveyedReplica { address, report }) in peers {
         let is_in_service = match report {
             Ok(report) => {
@@ -135,7 +137,10 @@ pub fn judge(
                 false
             }
         };
-        members.push(MemberHealth::new(peer.clone(), false, report.is_ok(), Some(is_in_service)));
+        let mut member =
+            MemberHealth::new(peer.clone(), false, report.is_ok(), Some(is_in_service));
+        member.tasks.extend(report.iter().flatten().flat_map(|report| report.tasks.clone()));
+        members.push(member);
     }
     members.sort_by(|one, other| one.id.cmp(&other.id));
 

@@ -83,6 +83,9 @@ pub(crate) struct ReplicaReport {
     pub is_leaving: bool,
     /// Whether it has yet to catch up with its store for the first time. Release 0.6 does not say.
     pub may_lack_keys: bool,
+    /// Releases before 0.8 do not report them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tasks: Vec<crate::api::health::RunningTask>,
 }
 
 /// Requests the reports of the other members, by name.

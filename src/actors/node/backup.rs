@@ -10,18 +10,25 @@ use super::startup::Startup;
 use crate::actors::backup::{Archive, Restorer, Uploader};
 use crate::actors::raft::actor::RaftActor;
 use crate::actors::raft::context::Context;
+use crate::types::Compression;
 
 impl Startup {
     pub(super) fn start_backup(
         &mut self,
         protection: &Protection,
+        compression: Compression,
         context: &Arc<Context>,
         raft: &Addr<RaftActor>,
     ) -> Option<(Addr<Uploader>, Addr<Restorer>)> {
         let (options, context) = (protection.backup.clone()?, context.clone());
         let archive = Archive { location: options.location.clone(), keys: protection.keys.clone() };
-        let restorer =
-            Restorer::new(context.clone(), archive.clone(), self.env.disk.clone(), raft.clone());
+        let restorer = Restorer::new(
+            context.clone(),
+            archive.clone(),
+            self.env.disk.clone(),
+            raft.clone(),
+            compression,
+        );
         let (threads, arbiters) = (&self.options.threads, &mut self.arbiters);
         let own = restorer.clone();
         let uploader = start_actor(threads, arbiters, c"backup", || {

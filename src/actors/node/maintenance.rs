@@ -74,10 +74,10 @@ impl Node {
     pub fn start_scrub(&mut self, bytes_per_second: u64) {
         if bytes_per_second > 0 && self.scrub.is_none() {
             let (storage, log) = (self.actors.storage.clone(), self.log_in_use());
-            let metrics = self.context.metrics.clone();
+            let (metrics, disk) = (self.context.metrics.clone(), self.context.space.disk.clone());
             self.scrub =
                 Some(start_actor(&self.threads, &mut self.arbiters, c"scrub", move || {
-                    ScrubActor::new(bytes_per_second, storage, log, metrics)
+                    ScrubActor::new(bytes_per_second, storage, log, metrics).resuming_on(disk)
                 }));
         }
     }

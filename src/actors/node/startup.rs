@@ -117,7 +117,8 @@ impl Node {
         replay::run(&context).await;
         storage.do_send(Replayed);
         let raft = startup.start_raft(&context, &log);
-        let (uploader, restorer) = startup.start_backup(&protection, &context, &raft).unzip();
+        let (uploader, restorer) =
+            startup.start_backup(&protection, start.compression, &context, &raft).unzip();
         let bootstrap =
             restorer.clone().filter(|_| restores).map_or(raft.clone().recipient(), Addr::recipient);
         let membership = startup.start_membership(&context, &raft, bootstrap);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::actor::RaftActor;
 use super::context::Context;
@@ -13,9 +14,12 @@ use crate::actors::messages::{
     request_id_for_log,
 };
 use crate::actors::storage::PinnedView;
+use crate::metrics::{Metrics, TaskKind};
 use crate::storage::backup::file;
 use crate::storage::bolt::write;
+use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
+use crate::storage::kv::KvSnapshot;
 
 /// Returns the client-facing view of the state that satisfies a read's consistency level.
 pub async fn view(context: Arc<Context>, message: Read) -> Result<ReadView, RequestError> {
@@ -63,13 +67,35 @@ impl Handler<TakeEtcdFile> for RaftActor {
             let state = read(&context, source).await?.state;
             let (revision, request_id) = (state.revision(), request_id_for_log(&trace));
             log::info!("etcd snapshot started at revision {revision} request_id={request_id}");
-            let file: EtcdFile = Box::new(move || {
-                let mut file = write::File::new(&state).map_err(storage_error)?;
-                Ok((file.len_bytes(), chunks(move || Ok(file.next_chunk()?.map(Bytes::from)))))
-            });
+            let (disk, metrics) = (context.space.disk.clone(), context.metrics.clone());
+            let file: EtcdFile =
+                Box::new(move || open_etcd_file(&state, disk, &metrics).map_err(storage_error));
             Ok(file)
         })
     }
+}
+
+/// Returns the length and the chunks of `state` in etcd's format. Blocks while it reads all keys.
+fn open_etcd_file(
+    state: &KvSnapshot,
+    disk: Arc<dyn Disk>,
+    metrics: &Metrics,
+) -> Result<(u64, Chunks), StorageError> {
+    let begin = |kind| metrics.begin_task(kind, 0, Instant::now().into_std());
+    let sorting = begin(TaskKind::EtcdSnapshotSort);
+    let sorted = write::File::sorted_on(state, disk, &|done, total| sorting.set(done, total));
+    let mut file = sorted.or_else(|error| {
+        log::warn!("sorting the etcd snapshot without a temporary file, which is slow for many keys: {error}");
+        write::File::new(state)
+    })?;
+    let (sending, len_bytes, mut sent_bytes) = (begin(TaskKind::EtcdSnapshot), file.len_bytes(), 0);
+    let next = move || {
+        let chunk = file.next_chunk()?.map(Bytes::from);
+        sent_bytes += chunk.as_ref().map_or(0, |chunk| chunk.len() as u64);
+        sending.set(sent_bytes, len_bytes);
+        Ok(chunk)
+    };
+    Ok((len_bytes, chunks(next)))
 }
 
 fn storage_error(error: StorageError) -> RequestError {

@@ -13,6 +13,7 @@ use super::members::admin::{Admin, Peer};
 use super::read::wait_applied;
 use super::voters::Voters;
 use crate::actors::messages::diagnostics::{Backlog, StorageState};
+use crate::api::health::RunningTask;
 use crate::metrics::{BackupState, BackupStatus, ReachedLimit};
 use crate::types::{AlarmKind, NodeId};
 
@@ -71,6 +72,9 @@ pub(crate) struct Report {
     /// Whether it was given a root password, but its cluster requires no login.
     pub is_open_despite_password: bool,
     pub reached_limits: Vec<ReachedLimit>,
+    /// Releases before 0.8 do not report them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tasks: Vec<RunningTask>,
     /// Its wall clock when it sent the report. Releases before 0.7 do not report it.
     pub unix_ms: Option<u64>,
 }
@@ -188,6 +192,7 @@ impl Context {
             is_open_despite_password: self.hindrance.backlog() == Backlog::Nothing
                 && node.root_password.as_ref().is_some_and(|it| it.access.borrow().is_open()),
             reached_limits: self.metrics.reached_limits(Instant::now().into_std()),
+            tasks: self.metrics.running_tasks(Instant::now().into_std()),
             unix_ms: Some(self.clock.unix_ms()),
             renewal_seconds: seconds_until(self.metrics.tls_renew_by_seconds.get()),
         }

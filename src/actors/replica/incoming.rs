@@ -233,7 +233,7 @@ impl Core {
             }
             SyncRequestBody::Compare { after, sums } if is_member => {
                 let (state, replica) = self.state()?;
-                let (mut from, mut differing) = (after, Vec::new());
+                let (state, mut from, mut differing) = (state.uncached(), after, Vec::new());
                 for (number, sum) in sums.into_iter().enumerate() {
                     if state.range_checksum(&replica, &from, &sum.to).map_err(storage_error)?
                         != sum.sum

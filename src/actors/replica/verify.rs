@@ -2,13 +2,15 @@
 //!
 //! Orphaned versions, whose writer is permanently gone, are reissued. Range checksums are compared with another member
 //! to find and repair divergence caused by a bug or disk corruption.
+//!
+//! Both checks read the whole store. They do so at a limited rate, from a new state for each chunk, and a large store is checked
+//! less often. A comparison that a write or an outage interrupts continues in the next round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::task::yield_now;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::chunk_size::small_chunk_bytes;
 use super::outgoing::{Destination, SendOptions};
@@ -16,8 +18,9 @@ use super::wire::{SyncReply, SyncReplyBody, SyncRequestBody};
 use super::{Core, VERSIONS_PER_YIELD};
 use crate::eventual::step::{Coverage, MAX_REISSUED, ReplicatedRecord, Step};
 use crate::eventual::{Dot, Stamp, Vector};
+use crate::metrics::{Task, TaskKind};
 use crate::storage::kv::KvSnapshot;
-use crate::storage::kv::replica::{Limits, RangeChecksum, Replica, ScanChunk};
+use crate::storage::kv::replica::{KEYS_PER_CHECKSUM, Limits, RangeChecksum, Replica, ScanChunk};
 use crate::types::Key;
 
 /// The delay before a differing range is checked again, since a write may have been in flight.
@@ -27,18 +30,56 @@ const RECHECK_DELAY: Duration = Duration::from_secs(5);
 /// on this thread wait, on both nodes.
 const MAX_CHECKSUMS: usize = 32;
 
+/// The rate at which the checks read the store, which is the default of the scrub.
+const BYTES_PER_SECOND: f64 = (4 << 20) as f64;
+
+/// The size of a record in a store that has no totals yet.
+const GUESSED_RECORD_BYTES: u64 = 1_000;
+
+/// After a round that has left nothing to do, the pause is at least this many times as long as its reading took, up to `MAX_REST`.
+const REST_FACTOR: u32 = 9;
+const MAX_REST: Duration = Duration::from_secs(24 * 3_600);
+
+/// The position of an unfinished comparison: the last key that was compared, and the number of keys up to it.
+#[derive(Default)]
+struct Cursor {
+    after: Option<Key>,
+    keys: u64,
+}
+
 impl Core {
     pub async fn run_verification(self: Rc<Self>) {
-        let mut orphans = BTreeSet::new();
+        let (mut orphans, mut cursor, mut rest) =
+            (BTreeSet::new(), Cursor::default(), Duration::ZERO);
         loop {
-            sleep(self.options.proof_pause).await;
+            sleep(self.options.proof_pause.max(rest)).await;
             if let Err(reason) = self.reissue_orphans(&mut orphans).await {
                 log::debug!("skipped the search for orphaned versions: {reason}");
             }
-            if let Err(reason) = self.compare_with_random_peer().await {
+            if let Err(reason) = self.compare_with_random_peer(&mut cursor).await {
                 log::debug!("skipped the checksum comparison: {reason}");
             }
+            rest = match orphans.is_empty() {
+                true => (2 * REST_FACTOR * self.reading_time(1.0)).min(MAX_REST),
+                false => Duration::ZERO,
+            };
         }
+    }
+
+    /// Returns the time that the checks take to read a fraction of the store.
+    fn reading_time(&self, fraction: f64) -> Duration {
+        let Ok((state, _)) = self.state() else { return Duration::ZERO };
+        let guess = state.records_and_tombstones() * GUESSED_RECORD_BYTES;
+        let store_bytes =
+            state.data_size().ok().flatten().map_or(guess, |size| size.stored_bytes) as f64;
+        Duration::from_secs_f64(fraction.min(1.0) * store_bytes / BYTES_PER_SECOND)
+    }
+
+    /// Records that a check has read `keys` more of the `total` keys, and waits as long as the rate demands.
+    async fn pace(&self, task: &Task, done: &mut u64, keys: usize, total: u64) {
+        *done += keys as u64;
+        task.set(*done, total);
+        sleep(self.reading_time(keys as f64 / total.max(1) as f64)).await;
     }
 
     /// Reissues orphaned versions: stored versions that are covered by no member's version vector, not even this
@@ -48,27 +89,25 @@ impl Core {
         &self,
         previous_orphans: &mut BTreeSet<(Key, Dot)>,
     ) -> Result<(), String> {
-        let (state, replica) = self.state()?;
-        let mut joined_vector = replica.standing.vector.clone();
-        for destination in self.other_destinations(&replica) {
-            let peers = self.peers.borrow();
-            let peer = destination.name.as_ref().and_then(|name| peers.get(name));
-            joined_vector = joined_vector
-                .join(&peer.ok_or("a member has sent no message yet")?.sync_state.vector);
-        }
-        let state = state.uncached();
+        let task =
+            self.env.metrics.begin_task(TaskKind::OrphanSearch, 0, Instant::now().into_std());
         let limits = Limits { looked_at: VERSIONS_PER_YIELD, ..self.chunk_limits() };
-        let (mut found, mut after) = (BTreeSet::new(), None);
+        let (mut found, mut after, mut done) = (BTreeSet::new(), None, 0);
         loop {
-            let chunk =
-                state.uncovered_versions_without_values(&replica, &after, &joined_vector, limits);
+            let (state, replica) = self.state()?;
+            let vector = self.joined_vector(&replica)?;
+            let chunk = state
+                .uncached()
+                .uncovered_versions_without_values(&replica, &after, &vector, limits);
             let ScanChunk { records, to } = chunk.map_err(|error| error.to_string())?;
             found.extend(records.into_iter().map(|it| (it.key, it.stamp.dot())));
             after = to;
             if after.is_none() || found.len() >= MAX_REISSUED {
                 break;
             }
-            yield_now().await;
+            let total = state.records_and_tombstones();
+            drop(state);
+            self.pace(&task, &mut done, VERSIONS_PER_YIELD, total).await;
         }
         let versions = found.intersection(previous_orphans).take(MAX_REISSUED).cloned();
         let versions: Vec<(Key, Dot)> = versions.collect();
@@ -80,28 +119,50 @@ impl Core {
         Ok(())
     }
 
-    /// Compares range checksums with a random member in the same sync state, and repairs differences.
-    async fn compare_with_random_peer(&self) -> Result<(), String> {
+    /// Returns the join of the version vectors of all members.
+    fn joined_vector(&self, replica: &Replica) -> Result<Vector, String> {
+        let mut joined = replica.standing.vector.clone();
+        for destination in self.other_destinations(replica) {
+            let peers = self.peers.borrow();
+            let peer = destination.name.as_ref().and_then(|name| peers.get(name));
+            joined =
+                joined.join(&peer.ok_or("a member has sent no message yet")?.sync_state.vector);
+        }
+        Ok(joined)
+    }
+
+    /// Compares range checksums with a random member in the same sync state, from `cursor` on, and repairs differences.
+    async fn compare_with_random_peer(&self, cursor: &mut Cursor) -> Result<(), String> {
         let (_, replica) = self.state()?;
         let Some(peer) = self.random_peer(&replica, |peer_state| *peer_state == replica.standing)
         else {
             return Ok(());
         };
-        let mut after = None;
+        let task = self.env.metrics.begin_task(
+            TaskKind::ReplicaComparison,
+            cursor.keys,
+            Instant::now().into_std(),
+        );
         loop {
             let (state, replica) = self.state()?;
-            let checksums = state.uncached().range_checksums(&replica, &after, MAX_CHECKSUMS);
+            let checksums =
+                state.uncached().range_checksums(&replica, &cursor.after, MAX_CHECKSUMS);
             let checksums = checksums.map_err(|error| error.to_string())?;
-            let differing = self.differing_ranges(&peer, &after, &checksums).await?;
+            let total = state.records_and_tombstones();
+            drop(state);
+            let differing = self.differing_ranges(&peer, &cursor.after, &checksums).await?;
             for number in differing {
-                let from = number.checked_sub(1).map_or(&after, |before| &checksums[before].to);
+                let from =
+                    number.checked_sub(1).map_or(&cursor.after, |before| &checksums[before].to);
                 sleep(RECHECK_DELAY).await;
                 self.recheck_range(&peer, from, &checksums[number].to).await?;
             }
-            after = checksums.last().and_then(|checksum| checksum.to.clone());
-            if after.is_none() {
+            cursor.after = checksums.last().and_then(|checksum| checksum.to.clone());
+            if cursor.after.is_none() {
+                cursor.keys = 0;
                 return Ok(());
             }
+            self.pace(&task, &mut cursor.keys, checksums.len() * KEYS_PER_CHECKSUM, total).await;
         }
     }
 

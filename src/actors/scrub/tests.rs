@@ -29,6 +29,15 @@ fn entry(index: u64) -> Entry {
 /// Creates a durable store of 1.5 MB and a log of several segments, applies `corrupt`, and runs `during` while they are
 /// scrubbed.
 async fn run_scrub(corrupt: impl Fn(&MemDisk), during: impl AsyncFn(&Metrics)) {
+    run_scrub_restarting(corrupt, None, during).await
+}
+
+/// Works like [`run_scrub`], and replaces the scrub actor at every `interval`.
+async fn run_scrub_restarting(
+    corrupt: impl Fn(&MemDisk),
+    interval: Option<Duration>,
+    during: impl AsyncFn(&Metrics),
+) {
     let disk = MemDisk::new();
     let options =
         LogOptions { segment_bytes: 64 << 10, max_payload_bytes: 9_000, ..LogOptions::default() };
@@ -54,8 +63,20 @@ async fn run_scrub(corrupt: impl Fn(&MemDisk), during: impl AsyncFn(&Metrics)) {
     corrupt(&disk);
     let log = Arc::new(log);
     let current: CurrentLog = Arc::new(move || Some(log.clone()));
-    ScrubActor::new(RATE, storage, current, metrics.clone()).start();
-    during(&metrics).await;
+    let restarts = async {
+        loop {
+            let scrub = ScrubActor::new(RATE, storage.clone(), current.clone(), metrics.clone());
+            let scrub = scrub.resuming_on(Arc::new(disk.clone())).start();
+            tokio::time::sleep(interval.unwrap_or(9 * PASS_INTERVAL)).await;
+            scrub.send(Close).await.unwrap();
+            metrics.scrub_damaged.set(0);
+        }
+    };
+    tokio::select! {
+        biased;
+        () = restarts => {}
+        () = during(&metrics) => {}
+    }
 }
 
 async fn wait_for_pass(metrics: &Metrics, number: u64) {
@@ -107,6 +128,44 @@ fn every_pass_reports_corruption_without_stopping_the_node() {
         for number in 1..=2 {
             wait_for_pass(metrics, number).await;
             assert_eq!(metrics.scrub_damaged.get(), 2, "after pass {number}");
+        }
+    }));
+}
+
+/// The first process has time for about two steps, after its first wait.
+const RESTART_INTERVAL: Duration = Duration::from_secs(20);
+
+#[cfg_attr(feature = "rocksdb", ignore = "the scrub does not read RocksDB")]
+#[test]
+fn pass_continues_after_restarts() {
+    in_paused_time(run_scrub_restarting(
+        |_| {},
+        Some(RESTART_INTERVAL),
+        async |metrics| {
+            let started = Instant::now();
+            wait_for_pass(metrics, 1).await;
+            assert!(started.elapsed() > RESTART_INTERVAL);
+            assert!(
+                (900_000..2_500_000).contains(&metrics.scrub_bytes.get()),
+                "{}",
+                metrics.scrub_bytes.get()
+            );
+        },
+    ));
+}
+
+#[cfg_attr(feature = "rocksdb", ignore = "the scrub does not read RocksDB")]
+#[test]
+fn restarts_do_not_skip_corruption() {
+    let corrupt = |disk: &MemDisk| {
+        let offset = disk.contents()[FILE].windows(500).position(|bytes| bytes == [1; 500]);
+        disk.flip_bit(FILE, offset.unwrap() as u64, 3);
+    };
+    in_paused_time(run_scrub_restarting(corrupt, Some(RESTART_INTERVAL), async |metrics| {
+        tokio::time::sleep(RESTART_INTERVAL - MIN_STEP_DELAY).await;
+        for _ in 0..5 {
+            assert_eq!(metrics.scrub_damaged.get(), 1);
+            tokio::time::sleep(RESTART_INTERVAL).await;
         }
     }));
 }

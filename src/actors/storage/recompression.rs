@@ -7,13 +7,14 @@ use actix::prelude::*;
 use tokio::sync::oneshot;
 
 use super::StorageActor;
-use crate::actors::space::{Quota, is_near_quota};
+use crate::actors::space::{Quota, Space, is_near_quota};
 use crate::knobs;
 use crate::storage::error::StorageError;
 use crate::storage::kv::Recompression;
 
 /// The pages that a recompression dirties before it waits for a checkpoint, which frees the pages that they replace.
 const CHECKPOINT_BYTES: u64 = 16 << 20;
+const SCARCE_CHECKPOINT_BYTES: u64 = 256 << 10;
 
 /// Longer values also split leaves, so the store may grow by this many times as much as they do.
 const GROWTH_FACTOR: u64 = 2;
@@ -61,13 +62,22 @@ impl Progress {
     }
 }
 
+/// Returns whether the prepared step leaves the disk enough space. One that shrinks the values always does, as a delete would, so
+/// that compressing is a way out of a full disk.
+fn fits_disk(job: &Recompression, space: &Space, dictionaries: u64) -> bool {
+    if job.adds_dictionary() {
+        return dictionaries < 2 || !space.is_scarce();
+    }
+    let Ok(step_bytes @ 1..) = u64::try_from(job.growth_bytes()) else { return true };
+    space.can_spare(GROWTH_FACTOR * step_bytes)
+}
+
 impl StorageActor {
     /// Begins the recompression, unless there is nothing to do.
     pub(super) fn begin_recompression(&mut self, ctx: &mut Context<Self>) {
         self.status.compression.lock().error = None;
         match self.kv.begin_recompression() {
             Ok(None) => {}
-            Ok(Some(_)) if self.space.is_scarce() => self.report_interruption(&Interruption::Space),
             Ok(Some(job)) => {
                 self.recompression = Some(Progress::default());
                 self.prepare_step(job, ctx);
@@ -125,11 +135,11 @@ impl StorageActor {
     /// Commits a prepared step, if there is space. Returns the job unless it has finished.
     fn commit_step(&mut self, job: Recompression) -> Result<Option<Recompression>, Interruption> {
         let Some(progress) = &mut self.recompression else { return Ok(None) };
-        if self.space.is_scarce() {
+        let dictionaries = self.status.compression.lock().dictionaries;
+        if !fits_disk(&job, &self.space, dictionaries) {
             return Err(Interruption::Space);
         }
         progress.growth_bytes += job.growth_bytes();
-        let dictionaries = self.status.compression.lock().dictionaries;
         if !progress.fits_quota(&job, &self.space.quota, dictionaries) {
             return Err(Interruption::Quota);
         }
@@ -145,7 +155,10 @@ impl StorageActor {
     /// Goes on with `job`, after a checkpoint if one is due, or else with the file compaction.
     fn continue_recompression(&mut self, job: Option<Recompression>, ctx: &mut Context<Self>) {
         let Some(progress) = &mut self.recompression else { return };
-        let max_bytes = CHECKPOINT_BYTES.min(self.kv.pool_bytes() / 4) >> knobs::compaction_shift();
+        let max_bytes = match self.space.is_scarce() {
+            true => SCARCE_CHECKPOINT_BYTES,
+            false => CHECKPOINT_BYTES.min(self.kv.pool_bytes() / 4),
+        } >> knobs::compaction_shift();
         let Some(job) = job else {
             self.recompression = None;
             self.kv.restart_compaction();

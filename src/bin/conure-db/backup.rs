@@ -84,8 +84,8 @@ pub struct RestoreArgs {
     /// With --from-etcd, leave out users and roles, so that authentication is off
     #[arg(long, conflicts_with = "from")]
     pub no_users: bool,
-    /// With --from-etcd, how to store the values: value or off [default: CONURE_STORAGE__COMPRESSION, or value]
-    #[arg(long, value_name = "HOW", conflicts_with = "from")]
+    /// How to store the values of etcd, or of the log of a continuous backup: value or off [default: CONURE_STORAGE__COMPRESSION, or value]
+    #[arg(long, value_name = "HOW")]
     pub compression: Option<String>,
     /// Restore this revision of a continuous backup, instead of the newest
     #[arg(long, value_name = "N", conflicts_with_all = ["at", "from_etcd"])]
@@ -197,6 +197,12 @@ pub fn run_restore(args: &RestoreArgs) -> ExitCode {
             return Err(Failure::cannot_open(
                 "a backup file holds one state; --revision, --at and --timeline need a continuous backup, such as \
                  --from s3://acme/prod",
+            ));
+        }
+        if args.compression.is_some() {
+            return Err(Failure::cannot_open(
+                "a backup file keeps its values as its source stored them; leave out --compression, and run `conuresh compact` \
+                 once the node runs with its setting",
             ));
         }
         let disk = open_target(&args.data_dir, &keys)?;

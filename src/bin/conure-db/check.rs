@@ -6,7 +6,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use conuredb::actors::raft::members::directory::find_fault;
-use conuredb::storage::inspect::survey::{Finding, StoreSurvey, Survey, survey};
+use conuredb::shell::Progress;
+use conuredb::storage::inspect::survey::{Finding, StoreSurvey, Survey, survey_with_progress};
 use conuredb::types::LogId;
 use serde_json::{Value, json};
 
@@ -52,7 +53,9 @@ fn survey_node(dir: &DataDir) -> Result<Survey, Box<dyn Error>> {
     let keys = dir.keys.load().map_err(io::Error::other)?;
     let survey_at = |directory: &Path| -> Result<Survey, Box<dyn Error>> {
         let disk = open_stopped(directory, &keys)?;
-        let mut survey = survey(&disk)?;
+        let bar = Progress::new("check", Some(0));
+        let mut survey =
+            survey_with_progress(&disk, &|done, total| bar.set_with_total(done, total))?;
         // The survey describes corrupt files in more detail.
         if survey.findings.is_empty() {
             survey.findings.extend(find_fault(disk)?);

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use conuredb::actors::backup::{Archive, ArchiveError, Rebuilt, Verification};
 use conuredb::actors::messages::archive::{Inventory, Target, format_time};
+use conuredb::config;
 use conuredb::os::location;
 use conuredb::shell::Progress;
 use conuredb::storage::backup::restore::NewDirectory;
@@ -154,6 +155,8 @@ pub async fn restore(
     keys: Keyring,
     out: &mut dyn Write,
 ) -> Result<Verdict, Failure> {
+    let compression =
+        config::compression(args.compression.as_deref()).map_err(Failure::CannotOpen)?;
     let archive = open(text, keys)?;
     let target = args.revision.map(Target::Revision).or(args.at).unwrap_or(Target::Newest);
     let catalog = archive.catalog_for(target, args.timeline.as_deref()).await?;
@@ -163,10 +166,11 @@ pub async fn restore(
     let rebuilt = async {
         let (plan, bar) =
             (catalog.plan(target, args.timeline.as_deref())?, Progress::new("restore", Some(0)));
-        plan.run(&archive, &disk, &StoreOptions::default(), &|done, total| {
-            bar.set_with_total(done, total)
-        })
-        .await
+        plan.with_compression(compression)
+            .run(&archive, &disk, &StoreOptions::default(), &|done, total| {
+                bar.set_with_total(done, total)
+            })
+            .await
     };
     let Rebuilt { replay, cluster_id, mut warnings, is_unauthenticated, .. } = match rebuilt.await {
         Err(error @ ArchiveError::Corrupt(_)) => {

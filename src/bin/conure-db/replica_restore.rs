@@ -7,6 +7,7 @@ use std::time::Duration;
 use conuredb::actors::backup::Archive;
 use conuredb::actors::messages::archive::Target;
 use conuredb::actors::node::StoreOptions;
+use conuredb::config::Config;
 use conuredb::os::seeds::HttpSeeds;
 use conuredb::storage::backup::restore::NewDirectory;
 use conuredb::storage::identity::{Identity, Standing};
@@ -21,7 +22,7 @@ use crate::running::NodeSetup;
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 pub async fn restore_if_empty(
-    name: &str,
+    config: &Config,
     setup: &NodeSetup,
     seeds: &HttpSeeds,
 ) -> Result<(), Box<dyn Error>> {
@@ -39,7 +40,7 @@ pub async fn restore_if_empty(
         Archive { location: backup.location.clone(), keys: setup.protection.keys.clone() };
     let (report, reason) = watch::channel(format!("restoring {}", archive.location));
     let attempts = async {
-        while let Err(error) = restore(name, setup, &archive).await {
+        while let Err(error) = restore(config, setup, &archive).await {
             if join_all(eventual.replica.seeds.iter().map(|seed| seeds.is_ready(seed)))
                 .await
                 .contains(&true)
@@ -58,14 +59,19 @@ pub async fn restore_if_empty(
     Ok(answering_probes(&setup.listeners.http, reason, attempts).await?)
 }
 
-async fn restore(name: &str, setup: &NodeSetup, archive: &Archive) -> Result<(), Box<dyn Error>> {
+async fn restore(
+    config: &Config,
+    setup: &NodeSetup,
+    archive: &Archive,
+) -> Result<(), Box<dyn Error>> {
     let catalog = archive.catalog_for(Target::Newest, None).await?;
     if catalog.is_empty() {
         return Ok(());
     }
-    let node = new_node(name).map_err(|_| "cannot encode the membership")?;
+    let node = new_node(&config.node_id).map_err(|_| "cannot encode the membership")?;
     let (plan, directory) =
         (catalog.plan(Target::Newest, None)?, NewDirectory::create(&setup.disk, &node)?);
+    let plan = plan.with_compression(config.compression);
     let rebuilt = plan.run(archive, &setup.disk, &StoreOptions::default(), &|_, _| {}).await?;
     rebuilt.check_unattended()?;
     let restored = directory.fill(rebuilt.replay, rebuilt.cluster_id)?;

@@ -106,7 +106,7 @@ impl RunningNode {
             metrics: metrics.clone(),
             on_fatal: setup.on_fatal.clone(),
         };
-        let restored = replica_restore::restore_if_empty(&config.node_id, &setup, &seeds).await;
+        let restored = replica_restore::restore_if_empty(config, &setup, &seeds).await;
         restored.map_err(|error| to_message(&error))?;
         let options = node_options(config, consensus.handle());
         let mut options =

@@ -9,13 +9,15 @@ use std::sync::Arc;
 
 use crc32fast::Hasher;
 use tokio::task::yield_now;
+use tokio::time::Instant;
 use tonic::Status;
 
-use crate::actors::messages::View;
+use crate::actors::messages::{Measurement, View};
 use crate::etcd::error::{from_history_error, from_node_error};
 use crate::etcd::proto::{HashKvRequest, HashKvResponse, HashRequest, HashResponse, KeyValue};
 use crate::etcd::rpc::call::Call;
 use crate::frontend::reads::BATCH_KEYS;
+use crate::metrics::TaskKind;
 use crate::types::{KeyRange, Lease, LeaseId};
 
 pub async fn hash(_: HashRequest, call: Arc<Call>) -> Result<HashResponse, Status> {
@@ -55,9 +57,15 @@ fn finalize(hasher: Hasher) -> u32 {
 }
 
 async fn hash_keys(view: &Arc<dyn View>, hasher: &mut Hasher, call: &Call) -> Result<(), Status> {
-    let mut entries =
-        call.frontend().reads.scan(view, &KeyRange::default(), false, false, usize::MAX);
+    let (reads, all) = (&call.frontend().reads, KeyRange::default());
+    // One step suffices unless the store lacks totals, or the revision is an old one. The progress is then unknown.
+    let usage = reads.measure(view, &mut Measurement::new(all.clone(), false)).await;
+    let total = usage.map_err(from_node_error)?.map_or(u64::MAX, |usage| usage.keys);
+    let mut entries = reads.scan(view, &all, false, false, usize::MAX);
+    let task = call.frontend().metrics.begin_task(TaskKind::Hash, 0, Instant::now().into_std());
+    let mut done = 0;
     while let Some(entry) = entries.next().await {
+        done += 1;
         let (key, record) = entry.map_err(from_node_error)?;
         let KeyValue { key, create_revision, mod_revision, version, lease, value } =
             KeyValue::of(key.into_bytes(), record);
@@ -68,6 +76,7 @@ async fn hash_keys(view: &Arc<dyn View>, hasher: &mut Hasher, call: &Call) -> Re
         }
         hasher.update(&value);
         if entries.is_between_batches() {
+            task.set(done, total);
             call.check_scan_deadline()?;
         }
     }

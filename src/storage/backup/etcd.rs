@@ -34,7 +34,6 @@ pub use self::limits::LimitViolations;
 use self::limits::describe_large_value;
 #[doc(hidden)]
 pub use self::members::read_members;
-use super::external_sort::SortedEntries;
 use super::file;
 use super::restore::{NewNode, RestoreError, initialize_directory, prepare_directory};
 use super::staging::StagingStore;
@@ -259,7 +258,7 @@ impl<F: Read + Seek> Importer<F> {
     /// Writes the records in batches, one commit each.
     fn import_keys(
         &mut self,
-        mut keys: SortedEntries,
+        mut keys: keys::LiveKeys,
         compression: Compression,
     ) -> Result<(), RestoreError> {
         let mut encoder = ValueEncoder::with_dictionary(compression, None);

@@ -14,7 +14,7 @@ use crate::storage::kv::clock_steps::MIN_STEP_MS;
 use crate::storage::kv::layout::KvMetadata;
 use crate::storage::kv::{Entry, Kv, KvSnapshot, Payload};
 use crate::storage::store::StoreOptions;
-use crate::types::{ClusterId, LogId, Operation, Revision};
+use crate::types::{ClusterId, Compression, LogId, Operation, Revision};
 
 /// The number of the temporary file, which no snapshot transfer reaches.
 const FILE_NUMBER: u64 = u64::MAX;
@@ -46,7 +46,8 @@ impl Replay {
             metadata.put(&mut txn);
             txn.commit()?;
         }
-        let kv = Kv::from_store(file.disk.clone(), store, options, false)?;
+        let mut kv = Kv::from_store(file.disk.clone(), store, options, false)?;
+        kv.set_replay_compression(Compression::default());
         Ok(Replay {
             kv,
             file,
@@ -55,6 +56,11 @@ impl Replay {
             has_passed_time: false,
             was_time_skipped: false,
         })
+    }
+
+    /// Sets how the values of the log are stored. By default they are compressed.
+    pub fn set_compression(&mut self, setting: Compression) {
+        self.kv.set_replay_compression(setting);
     }
 
     /// Ignores the commands after the one that takes `revision`, even within a log entry.

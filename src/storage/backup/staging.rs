@@ -9,7 +9,7 @@ use crate::storage::disk::Disk;
 use crate::storage::engine::Store;
 use crate::storage::error::StorageError;
 use crate::storage::kv::{self, KvSnapshot};
-use crate::storage::node_file::{INCOMING_PREFIX, NodeFile};
+use crate::storage::node_file::{INCOMING_PREFIX, NodeFile, temp_file_name};
 use crate::storage::store::StoreOptions;
 
 /// Dirty bytes after which a checkpoint is written, so that memory stays bounded.
@@ -123,11 +123,6 @@ impl Drop for TempFile {
             let _ = self.disk.remove(name);
         }
     }
-}
-
-/// Returns a name for a temporary file that is cleaned up if its writer does not finish.
-pub fn temp_file_name(label: impl std::fmt::Display) -> String {
-    format!("{INCOMING_PREFIX}{label}.db")
 }
 
 /// Removes the temporary files of unfinished imports.

@@ -9,26 +9,30 @@
 //!
 //! The meta pages come first but refer to the last page, and the receiver needs the length of the file in advance. The
 //! trees are therefore built twice from the same state: once to count their pages and once to write them
-//! (`TreeBuilder`). Memory holds one page and the sort buffer of [`ByChange`].
+//! (`TreeBuilder`). Memory holds one page and the buffer with which the records are sorted (`order`).
 //!
 //! To etcd, the store appears compacted at the revision of the state: each key has only its current version.
 
+mod order;
 #[cfg(test)]
 mod tests;
 mod tree;
 
 use std::slice;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use zerocopy::IntoBytes;
 
+use self::order::ChangeOrder;
 use self::tree::{Pages, Tree};
 use super::KeyValue;
 use super::page::{Bucket, FREE_LIST, IS_BUCKET, MAGIC, META, Meta, VERSION};
 use crate::codec;
 use crate::storage::bolt;
+use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
-use crate::storage::kv::by_change::{ByChange, MeasuredRecord};
+use crate::storage::kv::by_change::MeasuredRecord;
 use crate::storage::kv::layout::{self, Due};
 use crate::storage::kv::{DEADLINES, KvSnapshot};
 use crate::types::{Lease, LogId};
@@ -85,13 +89,30 @@ enum Part {
 }
 
 impl File {
-    /// Counts the pages, which takes as long as reading all keys.
+    /// Counts the pages without a temporary file. The time grows with the square of the number of keys.
     pub fn new(state: &KvSnapshot) -> Result<File, StorageError> {
         let state = state.uncached();
-        let mut counting = TreeBuilder::new(state.clone(), None);
+        File::count(ChangeOrder::in_rounds(&state), state)
+    }
+
+    /// Sorts the keys in a temporary file on `disk` and counts the pages, which takes about as long as reading all keys. `progress`
+    /// receives the number of keys that were read, and their total.
+    pub fn sorted_on(
+        state: &KvSnapshot,
+        disk: Arc<dyn Disk>,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<File, StorageError> {
+        let state = state.uncached();
+        File::count(ChangeOrder::on_disk(&state, disk, progress)?, state)
+    }
+
+    fn count(records: ChangeOrder, state: KvSnapshot) -> Result<File, StorageError> {
+        let mut counting = TreeBuilder::new(state, records, None);
         while counting.step()? {}
-        let builder = TreeBuilder::new(state, Some(Vec::new()));
-        Ok(File { builder, pages: counting.pages.next, next: Part::Header })
+        let TreeBuilder { state, mut records, pages, .. } = counting;
+        records.rewind(&state)?;
+        let builder = TreeBuilder::new(state, records, Some(Vec::new()));
+        Ok(File { builder, pages: pages.next, next: Part::Header })
     }
 
     pub fn len_bytes(&self) -> u64 {
@@ -151,6 +172,7 @@ fn header_pages(page_count: u64) -> Vec<u8> {
 /// Builds all trees, entry by entry.
 struct TreeBuilder {
     state: KvSnapshot,
+    records: ChangeOrder,
     pages: Pages,
     buckets: slice::Iter<'static, (&'static str, BucketContents)>,
     /// The bucket that is being filled.
@@ -160,17 +182,17 @@ struct TreeBuilder {
 }
 
 enum Entries {
-    Records(Box<ByChange>),
+    Records,
     Deadlines(Box<dyn Iterator<Item = Result<Bytes, StorageError>> + Send>),
     Leases(Box<dyn Iterator<Item = Result<Lease, StorageError>> + Send>),
     Fixed(std::vec::IntoIter<(&'static str, Vec<u8>)>),
 }
 
 impl TreeBuilder {
-    fn new(state: KvSnapshot, buffer: Option<Vec<u8>>) -> TreeBuilder {
+    fn new(state: KvSnapshot, records: ChangeOrder, buffer: Option<Vec<u8>>) -> TreeBuilder {
         let pages = Pages::new(FREE_LIST_PAGE + 1, buffer);
         let (buckets, current, root) = (BUCKETS.iter(), None, Tree::default());
-        TreeBuilder { state, pages, buckets, current, root }
+        TreeBuilder { state, records, pages, buckets, current, root }
     }
 
     /// Processes one entry. Returns whether there is more to do.
@@ -181,8 +203,8 @@ impl TreeBuilder {
         let is_writing = self.pages.is_writing();
         let pages = &mut self.pages;
         match entries {
-            Entries::Records(records) => {
-                if let Some(measured) = records.next().transpose()? {
+            Entries::Records => {
+                if let Some(measured) = self.records.next()? {
                     let MeasuredRecord { change, key, len_bytes } = measured;
                     let change_key = revision_key(change.revision, change.ordinal);
                     let value = tree.put(pages, 0, &change_key, len_bytes);
@@ -239,9 +261,7 @@ impl TreeBuilder {
                 Entries::Deadlines(Box::new(self.state.entries(DEADLINES).keys()))
             }
             BucketContents::Leases => Entries::Leases(Box::new(self.state.leases(None))),
-            BucketContents::Records => {
-                Entries::Records(Box::new(self.state.by_change(KeyValue::len_bytes)))
-            }
+            BucketContents::Records => Entries::Records,
         };
         self.current = Some((name, Tree::default(), entries));
         Ok(true)

@@ -2,7 +2,7 @@
 //!
 //! zstd builds a dictionary from verbatim pieces of the samples, so it would keep a session token long after its key was deleted.
 //! The bytes that only few samples share are therefore shuffled among themselves first. That destroys such secrets, and keeps the
-//! frequencies from which the entropy tables are built.
+//! frequencies from which the entropy tables are built. A record that consists of common sequences can still be kept whole.
 
 use bytes::Bytes;
 use rand::SeedableRng;

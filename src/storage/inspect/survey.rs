@@ -3,6 +3,7 @@
 //! Corruption is collected as findings instead of being returned as an error, so that one bad sector does not hide
 //! another. An error means that this release cannot check the directory.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 
@@ -78,6 +79,14 @@ impl StoreSurvey {
 
 /// Checks everything in the directory.
 pub fn survey(disk: &Arc<dyn Disk>) -> Result<Survey, SurveyError> {
+    survey_with_progress(disk, &|_, _| {})
+}
+
+/// Works like [`survey`]. `progress` receives the bytes of the store that were read, and an estimate of their total.
+pub fn survey_with_progress(
+    disk: &Arc<dyn Disk>,
+    progress: &dyn Fn(u64, u64),
+) -> Result<Survey, SurveyError> {
     let names = disk.list().map_err(SurveyError::Directory)?;
     let mut survey =
         Survey { log: log::survey(&**disk).map_err(SurveyError::Log)?, ..Survey::default() };
@@ -89,7 +98,7 @@ pub fn survey(disk: &Arc<dyn Disk>) -> Result<Survey, SurveyError> {
     survey.check_identity(disk)?;
     survey.findings.extend(survey.log.damages.iter().map(log_finding));
     if let Some(store) = &store {
-        survey.check_store(store)?;
+        survey.check_store(store, progress)?;
     }
     survey.check_log_gap(disk.locate(kv::FILE), store.is_some());
     Ok(survey)
@@ -114,7 +123,11 @@ impl Survey {
         Ok(())
     }
 
-    fn check_store(&mut self, store: &StoreFile) -> Result<(), SurveyError> {
+    fn check_store(
+        &mut self,
+        store: &StoreFile,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<(), SurveyError> {
         let file = || store.location().to_owned();
         let meta = store.meta();
         for (number, page) in (0_u64..).zip(store.meta_pages()) {
@@ -136,7 +149,16 @@ impl Survey {
             Err(error) if error.is_corrupt() => return Ok(()), // both were reported above
             Err(error) => return Err(SurveyError::Store(error)),
         };
-        let mut walk = Walk::new(&store.pager, Default::default());
+        // The pages are read once for their structure, and once for their values.
+        let live_pages =
+            store.free_map(&meta).map_or(meta.end, |map| meta.end.saturating_sub(map.free_pages()));
+        let (read_bytes, total_bytes) =
+            (Cell::new(0), live_pages.saturating_mul(2 * PAGE_BYTES as u64));
+        let on_read = |bytes: u64| {
+            read_bytes.update(|sum| total_bytes.min(bytes.saturating_add(sum)));
+            progress(read_bytes.get(), total_bytes);
+        };
+        let mut walk = Walk::new(&store.pager, Default::default()).reporting_to(&on_read);
         let trees = TreeId::all().map(|id| {
             let tree = meta.root.tree(id);
             (id, tree, walk.check_tree(id, tree))
@@ -154,11 +176,8 @@ impl Survey {
         let (problems, count) = walk.into_corruptions();
         self.unlisted = count - problems.len() as u64;
         self.findings.extend(problems.into_iter().map(store_finding));
-        // A scan would stop at the first corrupt page.
         #[cfg(not(feature = "rocksdb"))]
-        if count == 0 {
-            self.check_values(store, &meta);
-        }
+        self.check_values(store, &meta, count == 0, &on_read);
         self.store = Some(StoreSurvey {
             meta,
             metadata: KvMetadata::decode(&meta.root.metadata),
@@ -171,12 +190,35 @@ impl Survey {
 
     /// Reports the compressed values that cannot be decoded.
     #[cfg(not(feature = "rocksdb"))]
-    fn check_values(&mut self, store: &StoreFile, meta: &Meta) {
+    fn check_values(
+        &mut self,
+        store: &StoreFile,
+        meta: &Meta,
+        are_pages_intact: bool,
+        on_read: &dyn Fn(u64),
+    ) {
         use crate::storage::store::snapshot::Snapshot;
         use crate::storage::verify::walk::MAX_CORRUPTIONS;
 
         let state = kv::KvSnapshot::new(Snapshot::of_file(store.pager.clone(), meta.root));
-        let checked = state.check_values(|tree, key, error| {
+        let dictionaries = state.values_of_corrupt_dictionaries();
+        for (key, count) in &dictionaries {
+            let loss = format!(
+                "this compression dictionary is corrupt, so {count} values and earlier versions cannot be read"
+            );
+            let tree = Some((kv::SYSTEM, KeySpan::single_key(key)));
+            match self.findings.iter_mut().find(|finding| finding.tree == tree) {
+                Some(finding) => finding.problem += &format!("; {loss}"),
+                None => self
+                    .findings
+                    .push(Finding { tree, ..Finding::in_file(store.location().into(), 0, loss) }),
+            }
+        }
+        // A scan would stop at the first corrupt page.
+        if !are_pages_intact || !dictionaries.is_empty() {
+            return;
+        }
+        let checked = state.check_values(on_read, |tree, key, error| {
             if self.findings.len() >= MAX_CORRUPTIONS {
                 self.unlisted += 1;
                 return;
@@ -234,7 +276,10 @@ impl Finding {
 /// Reports a truncated file. It is acceptable if only free pages are missing from the end: a checkpoint truncates those
 /// before its meta page, which records the new length, is durable, and the process may have crashed in between.
 fn check_truncation(store: &StoreFile, meta: &Meta, map: Option<&Freemap>) -> Option<Finding> {
-    let last_free = map.and_then(|map| map.free_runs().last().copied());
+    let join_if_adjacent = |(start, pages), (next, more)| {
+        if start + pages == next { (start, pages + more) } else { (next, more) }
+    };
+    let last_free = map.and_then(|map| map.unmerged_free_runs().reduce(join_if_adjacent));
     let tail = last_free.filter(|(start, pages)| start + pages == meta.end);
     let end = tail.map_or(meta.end, |(start, _)| start);
     let end_bytes = end.saturating_mul(PAGE_BYTES as u64);

@@ -35,6 +35,18 @@ pub struct MeasuredRecord {
     pub len_bytes: usize,
 }
 
+impl MeasuredRecord {
+    pub(in crate::storage) fn new(
+        change: ChangeId,
+        key: &[u8],
+        len_bytes: usize,
+    ) -> Result<MeasuredRecord, StorageError> {
+        let key = Key::new(Bytes::copy_from_slice(key));
+        let key = key.map_err(|_| bad_value(BadBytes("a key has an invalid length")))?;
+        Ok(MeasuredRecord { change, key, len_bytes })
+    }
+}
+
 /// An iterator over records in change order. It stops after the first error.
 pub struct ByChange {
     state: KvSnapshot,
@@ -63,11 +75,46 @@ impl KvSnapshot {
         ByChange {
             state: self.clone(),
             measure,
-            round_bytes: (self.snapshot.cache_bytes() / 4).clamp(MIN_ROUND_BYTES, ROUND_BYTES),
+            round_bytes: self.sort_bytes(),
             pending,
             keys,
             next_round,
         }
+    }
+
+    pub(in crate::storage) fn cache_bytes(&self) -> usize {
+        self.snapshot.cache_bytes()
+    }
+
+    /// Returns the memory that a sort of the records may use.
+    pub(in crate::storage) fn sort_bytes(&self) -> usize {
+        (self.cache_bytes() / 4).clamp(MIN_ROUND_BYTES, ROUND_BYTES)
+    }
+
+    /// Calls `visit` with the last change, the key and the measured size of each record, in key order. Reads no large values.
+    pub(in crate::storage) fn measure_records(
+        &self,
+        measure: Measure,
+        mut visit: impl FnMut(ChangeId, &[u8], usize) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        let failure = self.entries(KV).visit(|entry| {
+            let visited = layout::decode_record_head(&mut entry.head())
+                .map_err(bad_value)
+                .and_then(|stored| {
+                    if stored.is_deleted {
+                        return Ok(());
+                    }
+                    let value_bytes =
+                        record_head::value_len(entry.head(), entry.value_len()).unwrap_or_default();
+                    visit(
+                        ChangeId::of(&stored),
+                        entry.key,
+                        measure(entry.key, &stored.record, value_bytes),
+                    )
+                });
+            visited.map_or_else(ControlFlow::Break, ControlFlow::Continue)
+        })?;
+        failure.map_or(Ok(()), Err)
     }
 }
 
@@ -75,30 +122,20 @@ impl ByChange {
     /// Runs one round: collects and sorts the earliest records at or after `from`.
     fn sort_round(&mut self, from: ChangeId) -> Result<(), StorageError> {
         self.keys.clear();
-        let mut entries = self.state.entries(KV);
-        let failure = entries.visit(|entry| {
-            let stored = match layout::decode_record_head(&mut entry.head()) {
-                Ok(stored) => stored,
-                Err(error) => return ControlFlow::Break(bad_value(error)),
-            };
-            let change = ChangeId::of(&stored);
-            let is_later = self.next_round.is_some_and(|next| change >= next);
-            if stored.is_deleted || change < from || is_later {
-                return ControlFlow::Continue(());
+        self.state.clone().measure_records(self.measure, |change, key, len_bytes| {
+            if change < from || self.next_round.is_some_and(|next| change >= next) {
+                return Ok(());
             }
-            let value_bytes =
-                record_head::value_len(entry.head(), entry.value_len()).unwrap_or_default();
-            let len_bytes = (self.measure)(entry.key, &stored.record, value_bytes);
-            let (key_offset, key_bytes) = (self.keys.len(), entry.key.len());
-            self.keys.extend_from_slice(entry.key);
+            let (key_offset, key_bytes) = (self.keys.len(), key.len());
+            self.keys.extend_from_slice(key);
             self.pending.push(SortEntry { change, len_bytes, key_offset, key_bytes });
             if self.buffered_bytes() > self.round_bytes {
                 self.defer_later_half();
             }
-            ControlFlow::Continue(())
+            Ok(())
         })?;
         self.pending.sort_unstable_by_key(|entry| Reverse(entry.change));
-        failure.map_or(Ok(()), Err)
+        Ok(())
     }
 
     fn buffered_bytes(&self) -> usize {
@@ -133,9 +170,7 @@ impl ByChange {
         else {
             return Ok(None);
         };
-        let key = Key::new(Bytes::copy_from_slice(&self.keys[key_offset..][..key_bytes]));
-        let key = key.map_err(|_| bad_value(BadBytes("a key has an invalid length")))?;
-        Ok(Some(MeasuredRecord { change, key, len_bytes }))
+        MeasuredRecord::new(change, &self.keys[key_offset..][..key_bytes], len_bytes).map(Some)
     }
 }
 

@@ -32,6 +32,8 @@ mod write;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use self::checksums::KEYS_PER_CHECKSUM;
 pub use self::checksums::{Digest, RangeChecksum};
 pub use self::read::{Limits, ScanChunk};
 pub use self::version_meta::VersionMeta;

@@ -5,6 +5,7 @@
 //!
 //! ```text
 //! "compression/dictionary/" id u32 big-endian → a zstd dictionary
+//! "compression/examined"                      → revision u64: the plain values up to it do not compress without a dictionary
 //! "compression/newest"                        → id u32: the dictionary for new values, if it exists
 //! "compression/saved"                         → bytes saved in the records i64 · in history i64
 //! ```
@@ -34,6 +35,7 @@ use crate::types::{Compression, KeyRange, Level, since};
 
 const LOCAL_PREFIX: &[u8] = b"compression/";
 const DICTIONARY_PREFIX: &[u8] = b"compression/dictionary/";
+const EXAMINED: &[u8] = b"compression/examined";
 const NEWEST_DICTIONARY: &[u8] = b"compression/newest";
 const SAVED: &[u8] = b"compression/saved";
 
@@ -153,7 +155,20 @@ impl Kv {
     /// Sets how new values are stored. Until then, they are compressed if the store has compressed ones.
     pub fn set_compression(&mut self, setting: Compression) {
         self.cancel_recompression();
-        self.encoder = ValueEncoder::load(setting, &self.reader.snapshot());
+        let state = self.reader.snapshot();
+        // A node must know of a corrupt dictionary before a client reads a value that needs it.
+        state.corrupt_dictionaries();
+        self.encoder = ValueEncoder::load(setting, &state);
+    }
+
+    /// Sets how a tool that replays a log stores values. Unless `setting` is `Off`, it uses the dictionary that the store was using.
+    #[doc(hidden)]
+    pub fn set_replay_compression(&mut self, setting: Compression) {
+        self.set_compression(if setting == Compression::Off {
+            setting
+        } else {
+            Compression::Dictionary
+        });
     }
 
     /// Returns how new values are stored.
@@ -212,19 +227,43 @@ impl KvSnapshot {
             |found: &str| self.snapshot.corrupt_entry(tree, key, "a compressed value", found);
         let decoded = match value.dictionary() {
             None => value.decode(None),
-            Some(id) => {
-                let load = || {
-                    let stored = self.snapshot.get(SYSTEM, &dictionary_key(id))?;
-                    let dictionary = stored.and_then(|bytes| Dictionary::new(id, &bytes));
-                    dictionary
-                        .ok_or_else(|| corrupt("a frame whose dictionary is missing or invalid"))
-                };
-                self.snapshot
-                    .dictionaries()
-                    .with(id, load, |dictionary| value.decode(Some(dictionary)))?
-            }
+            Some(id) => self.with_dictionary(id, |dictionary| value.decode(Some(dictionary)))?,
         };
         decoded.map_err(corrupt)
+    }
+
+    /// Calls `read` with a dictionary. One that is missing or invalid is corruption.
+    #[inline]
+    fn with_dictionary<T>(
+        &self,
+        id: DictionaryId,
+        read: impl FnOnce(&Dictionary) -> T,
+    ) -> Result<T, StorageError> {
+        let (cache, load) = (self.snapshot.dictionaries(), || {
+            let key = dictionary_key(id);
+            let stored = self.snapshot.get(SYSTEM, &key)?;
+            stored.and_then(|bytes| Dictionary::new(id, &bytes)).ok_or_else(|| {
+                self.snapshot.corrupt_entry(
+                    SYSTEM,
+                    &key,
+                    "a dictionary",
+                    "a missing or invalid one",
+                )
+            })
+        });
+        cache.with(id, load, read).inspect_err(|error| {
+            if error.is_corrupt() {
+                cache.record_corruption(id);
+            }
+        })
+    }
+
+    /// Loads all dictionaries, and returns the ids of those that are corrupt.
+    pub(super) fn corrupt_dictionaries(&self) -> Vec<DictionaryId> {
+        let keys = self.dictionary_keys().unwrap_or_default();
+        let is_corrupt =
+            |id: &DictionaryId| self.with_dictionary(*id, |_| ()).is_err_and(|it| it.is_corrupt());
+        keys.iter().filter_map(|key| dictionary_id(key)).filter(is_corrupt).collect()
     }
 
     fn saved_bytes(&self) -> Result<SavedBytes, StorageError> {
@@ -252,4 +291,8 @@ impl KvSnapshot {
 
 fn dictionary_key(id: DictionaryId) -> Vec<u8> {
     [DICTIONARY_PREFIX, &id.get().to_be_bytes()].concat()
+}
+
+fn dictionary_id(key: &[u8]) -> Option<DictionaryId> {
+    DictionaryId::new(u32::from_be_bytes(key.strip_prefix(DICTIONARY_PREFIX)?.try_into().ok()?))
 }

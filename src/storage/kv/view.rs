@@ -73,6 +73,12 @@ impl KvReader {
         self.current.load().reader.damage()
     }
 
+    /// Returns whether a compression dictionary cannot be read, and with it every value that was compressed with it.
+    #[doc(hidden)]
+    pub fn has_corrupt_dictionary(&self) -> bool {
+        self.current.load().reader.snapshot().dictionaries().has_corruption()
+    }
+
     /// Returns whether this is the empty placeholder for a corrupt store. Reads from it are meaningless.
     pub fn is_placeholder(&self) -> bool {
         self.current.load().is_placeholder
@@ -145,7 +151,8 @@ impl KvSnapshot {
     }
 
     /// Returns the number of keys, including deleted keys that still have a tombstone.
-    pub(crate) fn records_and_tombstones(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn records_and_tombstones(&self) -> u64 {
         self.snapshot.len(KV)
     }
 

@@ -45,6 +45,16 @@ pub struct LogScrubReport {
 }
 
 impl LogScrub {
+    /// Continues a pass at the start of a segment.
+    pub fn at(sequence: u32) -> LogScrub {
+        LogScrub { sequence, cursor: None }
+    }
+
+    /// Returns the first segment that this pass has not verified completely.
+    pub fn segment(&self) -> u32 {
+        self.sequence
+    }
+
     /// Verifies records until about `budget_bytes` were read.
     pub fn step(&mut self, log: &Log, budget_bytes: u64) -> LogScrubReport {
         let mut report = LogScrubReport::default();

@@ -235,15 +235,20 @@ impl Freemap {
             })
     }
 
-    /// Returns the maximal free runs of the loaded groups, in address order.
-    pub fn free_runs(&self) -> Vec<Run> {
+    /// Returns the free runs of the loaded groups. They are in address order, followed by the recently freed pages, and may be adjacent.
+    pub(crate) fn unmerged_free_runs(&self) -> impl Iterator<Item = Run> {
         let loaded = (0_u64..).zip(&self.groups).filter(|(_, group)| group.is_loaded());
         let in_groups = loaded.flat_map(|(index, group)| {
             let first = index * GROUP_PAGES;
             group.runs().map(move |run| (first + u64::from(run.start), run.len() as u64))
         });
-        let mut runs: Vec<Run> =
-            in_groups.chain(self.recently_freed.iter().map(|&number| (number, 1))).collect();
+        in_groups.chain(self.recently_freed.iter().map(|&number| (number, 1)))
+    }
+
+    /// Returns the maximal free runs of the loaded groups, in address order.
+    #[cfg(test)]
+    pub fn free_runs(&self) -> Vec<Run> {
+        let mut runs: Vec<Run> = self.unmerged_free_runs().collect();
         runs.sort_unstable();
         runs.dedup_by(|next, run| {
             let is_adjacent = run.0 + run.1 == next.0;

@@ -42,6 +42,16 @@ pub struct ScrubReport {
 }
 
 impl Scrub {
+    /// Continues a pass at a key of a tree.
+    pub fn at(tree: u8, key: Vec<u8>) -> Scrub {
+        Scrub { tree: tree.into(), from: key }
+    }
+
+    /// Returns the arguments with which [`Scrub::at`] continues this pass.
+    pub fn position(&self) -> (u8, Vec<u8>) {
+        (self.tree as u8, self.from.clone())
+    }
+
     /// Verifies about `budget_bytes` of the pages of `snapshot`, all of which must be on disk.
     pub fn step(&mut self, snapshot: &Snapshot, budget_bytes: u64) -> ScrubReport {
         let mut report = ScrubReport::default();

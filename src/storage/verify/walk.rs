@@ -9,11 +9,12 @@
 //! key range and continues with the rest. It then reports no leaked pages, because any page that it did not reach may
 //! belong to that subtree.
 //!
-//! The walk keeps one record per extent in memory.
+//! The walk keeps one bit per page in memory.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::ops::Range;
 
+use super::claims::Claims;
 use crate::storage::btree::node::{Node, Payload, Summary};
 use crate::storage::error::StorageError;
 use crate::storage::pages::cache::pin;
@@ -74,8 +75,9 @@ pub struct Walk<'a> {
     pager: &'a Pager,
     /// Pages that are in memory only.
     dirty: BTreeSet<PageRef>,
-    /// The extents accounted for so far, by first page number: their span, and what they are used as.
-    claims: BTreeMap<u64, (u64, &'static str)>,
+    claims: Claims,
+    /// Receives the size of each page that was read.
+    on_read: &'a dyn Fn(u64),
     corruptions: Vec<Corruption>,
     corruption_count: u64,
     /// A branch with a single child, if any was found. That is not corruption.
@@ -164,11 +166,17 @@ impl<'a> Walk<'a> {
         Walk {
             pager,
             dirty,
-            claims: BTreeMap::new(),
+            claims: Claims::default(),
+            on_read: &|_| {},
             corruptions: Vec::new(),
             corruption_count: 0,
             single_child_branch: None,
         }
+    }
+
+    /// Sets the function that receives the size of each page that was read.
+    pub fn reporting_to(self, on_read: &'a dyn Fn(u64)) -> Walk<'a> {
+        Walk { on_read, ..self }
     }
 
     /// Walks a tree and returns the statistics of its readable part.
@@ -304,64 +312,76 @@ impl<'a> Walk<'a> {
         at: PageRef,
         affected: impl Fn() -> Option<(TreeId, KeySpan)>,
     ) -> Option<Vec<u8>> {
-        if !self.claim(at, "live", affected()) {
+        if self.claims.contains(at.number) {
+            self.record_double_use(affected(), at.number, "live");
             return None;
         }
         let loaded = match self.dirty.contains(&at) {
             true => self.pager.page(at, &pin()).map(|page| page.to_vec()),
             false => self.pager.read_in_bulk(at).map(|page| page.bytes().to_vec()),
         };
-        loaded
-            .map_err(|error| self.record(Corruption { error, page: at.number, tree: affected() }))
-            .ok()
+        match loaded {
+            Ok(bytes) => {
+                (self.on_read)(bytes.len() as u64);
+                self.claim(at.number..at.end(), "live", affected);
+                Some(bytes)
+            }
+            // The reference itself may be what is wrong, so its span claims nothing.
+            Err(error) => {
+                self.record(Corruption { error, page: at.number, tree: affected() });
+                None
+            }
+        }
     }
 
-    /// Accounts for a page. Reports a problem and returns `false` if it was already accounted for.
+    /// Accounts for pages, and reports a problem if one of them was already accounted for.
     fn claim(
         &mut self,
-        page: PageRef,
-        usage: &'static str,
-        affected: Option<(TreeId, KeySpan)>,
-    ) -> bool {
-        let other = match self.claims.entry(page.number) {
-            Entry::Vacant(entry) => {
-                entry.insert((u64::from(page.span), usage));
-                return true;
-            }
-            Entry::Occupied(entry) => entry.into_mut(),
-        };
-        other.0 = other.0.max(page.span.into());
-        let found = format!("a page already counted as {}", other.1);
-        self.record_mismatch(affected, page, format!("a {usage} page"), found);
-        false
+        pages: Range<u64>,
+        usage: &str,
+        affected: impl Fn() -> Option<(TreeId, KeySpan)>,
+    ) {
+        if let Some(number) = self.claims.insert(pages) {
+            self.record_double_use(affected(), number, usage);
+        }
+    }
+
+    fn record_double_use(&mut self, affected: Option<(TreeId, KeySpan)>, number: u64, usage: &str) {
+        let found = "a page that has another use too".into();
+        self.record_mismatch(affected, single_page(number), format!("a {usage} page"), found);
     }
 
     /// Checks that the pages of the file are each accounted for once, after all trees were walked.
     pub fn check_page_accounting(&mut self, freemap: &Freemap) {
         let is_intact = self.corruption_count == 0;
+        self.claim(0..META_PAGES, "meta", || None);
         for page in freemap.map_pages() {
-            self.claim(page, "map", None);
+            // A reference to an unreadable page may be anything. One page beyond the end of the file shows that.
+            let pages = u64::from(page.span).min(freemap.end().saturating_sub(page.number) + 1);
+            self.claim(page.number..page.number.saturating_add(pages), "map", || None);
         }
         for page in freemap.held_extents() {
-            self.claim(page, "held", None);
+            self.claim(page.number..page.end(), "held", || None);
         }
-        for (number, pages) in freemap.free_runs() {
-            let span = u32::try_from(pages).expect("the file has fewer than 2^32 pages");
-            self.claim(PageRef { number, birth: 0, span }, "free", None);
+        for (number, pages) in freemap.unmerged_free_runs() {
+            self.claim(number..number + pages, "free", || None);
         }
-        let end = (freemap.end(), (0, "end"));
-        let claims = std::mem::take(&mut self.claims);
-        let mut at = META_PAGES;
-        for (start, (pages, usage)) in claims.into_iter().chain([end]) {
-            let page = PageRef { number: at.min(start), birth: 0, span: 1 };
-            if start < at {
-                let found = format!("page {start} also used as {usage}");
-                self.record_mismatch(None, page, format!("an extent up to page {at}"), found);
-            } else if at < start && is_intact && !freemap.is_any_unloaded(at..start) {
-                let found = format!("leaked pages up to page {start}");
-                self.record_mismatch(None, page, "live or free pages".into(), found);
+        if let Some(number) = self.claims.last().filter(|last| *last >= freemap.end()) {
+            let expected = format!("a page before the end of the file at page {}", freemap.end());
+            self.record_mismatch(None, single_page(number), expected, "a page in use".into());
+        }
+        let mut from = 0;
+        while is_intact && let Some(gap) = self.claims.first_gap(from..freemap.end()) {
+            from = gap.end;
+            if !freemap.is_any_unloaded(gap.clone()) {
+                let found = format!("leaked pages up to page {}", gap.end);
+                self.record_mismatch(
+                    None,
+                    single_page(gap.start),
+                    "live or free pages".into(),
+                    found,
+                );
             }
-            at = at.max(start + pages);
         }
     }
 
@@ -382,4 +402,8 @@ impl<'a> Walk<'a> {
             self.corruptions.push(corruption);
         }
     }
+}
+
+fn single_page(number: u64) -> PageRef {
+    PageRef { number, birth: 0, span: 1 }
 }

@@ -6,6 +6,8 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -178,10 +180,11 @@ async fn backup(address: String, stop: Rc<Cell<bool>>) -> Result<WorkDone, Clien
 /// Writes and then deletes temporary keys, which leaves the file mostly empty.
 async fn fragment_file(address: &str, keys: &Keys) -> Result<(), ClientError> {
     let mut client = HttpClient::connect(address).await?;
-    let value = "x".repeat(keys.next_value(0).len());
+    // A value that compresses would leave a file with little to reclaim.
+    let value = STANDARD.encode(keys.next_value(0));
     for first in (0..keys.len() * TEMP_KEYS_PER_KEY).step_by(KEYS_PER_TXN) {
         let numbers = first..first + KEYS_PER_TXN;
-        let put = |number| serde_json::json!({ "op": "put", "key": format!("{TEMP_PREFIX}{number:010}"), "value": value });
+        let put = |number| serde_json::json!({ "op": "put", "key": format!("{TEMP_PREFIX}{number:010}"), "value_base64": value });
         let txn = serde_json::json!({ "success": numbers.map(put).collect::<Vec<Value>>() });
         client.send("POST", "/txn", txn.to_string().as_bytes()).await?;
     }

@@ -93,6 +93,29 @@ pub struct MemberHealth {
     pub dependable: Option<bool>,
     /// The running voters to which it cannot open a connection, or deliver a vote in time.
     pub cannot_reach: Vec<String>,
+    /// Its long background work.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tasks: Vec<RunningTask>,
+}
+
+/// The progress of long background work on a member.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RunningTask {
+    /// A stable identifier, such as `scrub`.
+    pub kind: String,
+    /// The part that is done, from 0 to 99.
+    pub percent: u8,
+    /// The time that it still needs at its pace so far, if that can be estimated.
+    pub seconds_left: Option<u64>,
+}
+
+#[doc(hidden)]
+impl RunningTask {
+    pub fn new(kind: &str, percent: u8, seconds_left: Option<u64>) -> RunningTask {
+        RunningTask { kind: kind.into(), percent, seconds_left }
+    }
 }
 
 impl ClusterHealth {

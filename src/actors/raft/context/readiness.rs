@@ -21,6 +21,12 @@ pub(super) fn reasons(
     reasons.extend(non_participation_reason(identity.standing).map(str::to_owned));
     reasons.extend(context.hindrance.get(identity.cluster_id));
     reasons.extend(context.node().stalls.own().map(|why| format!("this node has stalled: {why}")));
+    if context.reader.has_corrupt_dictionary() {
+        reasons.push(
+            "a compression dictionary is corrupt, so this node cannot read the values that need it"
+                .into(),
+        );
+    }
     let leads = leader.is_some_and(|leader| leader.node_id == identity.node_id);
     if leads && context.obstacle(metrics) == Some(Obstacle::Blocked) {
         reasons.push("this node leads, but its entries reach no quorum".into());

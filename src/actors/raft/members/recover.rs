@@ -31,7 +31,7 @@ use crate::storage::identity::{self, Identity, IdentityError, Standing};
 use crate::storage::kv::{self, Kv, KvSnapshot};
 use crate::storage::log::{Log, LogError, LogOptions};
 use crate::storage::store::StoreOptions;
-use crate::types::{ClusterId, LogId};
+use crate::types::{ClusterId, Compression, LogId};
 
 /// Bytes of entries that are read and applied at once.
 const READ_BYTES: u64 = 4 << 20;
@@ -200,6 +200,7 @@ impl Survivor {
     ) -> Result<Survivor, RecoverError> {
         let mut kv =
             directory.kv.map_or_else(|| Kv::open(disk.clone(), StoreOptions::default()), Ok)?;
+        kv.set_replay_compression(Compression::default());
         let checkpoint = kv.reader().snapshot().applied();
         let replayed = directory.log.map_or(Ok(0), |(log, ..)| replay(&log, &mut kv))?;
         let state = kv.reader().snapshot();

@@ -17,11 +17,17 @@ struct Fixture {
 
 impl Fixture {
     async fn start() -> Fixture {
+        let mut fixture = Fixture::open(&MemDisk::new(), Compression::Dictionary, 1);
+        fixture.initialize().await;
+        fixture
+    }
+
+    fn open(disk: &MemDisk, setting: Compression, next_index: u64) -> Fixture {
         let (disk, metrics): (Arc<dyn Disk>, _) =
-            (Arc::new(MemDisk::new()), Arc::new(Metrics::new("test")));
+            (Arc::new(disk.clone()), Arc::new(Metrics::new("test")));
         let mut kv = Kv::open(disk.clone(), StoreOptions::default()).unwrap();
-        kv.set_compression(Compression::Dictionary);
-        let space = Arc::new(Space::open(disk, 1 << 10, metrics.clone()).unwrap());
+        kv.set_compression(setting);
+        let space = Arc::new(Space::open(disk, 1 << 20, metrics.clone()).unwrap());
         let on_fatal: OnFatal = Arc::new(|reason| panic!("{reason}"));
         let actor = StorageActor::new(
             kv,
@@ -32,13 +38,19 @@ impl Fixture {
             on_fatal,
         );
         let status = actor.status.clone();
-        let actor = actor.start();
-        apply(
-            &actor,
-            vec![command(1, Operation::Raise { level: NEWEST_LEVEL }), disable_history(2)],
-        )
-        .await;
-        Fixture { actor, space, status, next_index: 3 }
+        Fixture { actor: actor.start(), space, status, next_index }
+    }
+
+    async fn initialize(&mut self) {
+        let entries =
+            vec![command(1, Operation::Raise { level: NEWEST_LEVEL }), disable_history(2)];
+        apply(&self.actor, entries).await;
+        self.next_index = 3;
+    }
+
+    async fn restart(self, disk: &MemDisk, setting: Compression) -> Fixture {
+        self.actor.send(Close).await.unwrap();
+        Fixture::open(disk, setting, self.next_index)
     }
 
     async fn write(&mut self, operation: Operation) {
@@ -121,5 +133,35 @@ fn nearly_full_store_replaces_its_dictionary() {
             assert_eq!((status.error, status.dictionaries), (None, 1));
             assert!(!fixture.space.quota.is_reached());
         }
+    });
+}
+
+#[test]
+fn decompression_stops_before_the_disk_is_full_and_can_be_reversed_on_a_full_one() {
+    in_paused_time(async {
+        let disk = MemDisk::new();
+        let mut fixture = Fixture::open(&disk, Compression::Value, 1);
+        fixture.initialize().await;
+        fixture.fill("log", 100, &[b'x'; 200_000]).await;
+        disk.set_capacity(Some(12 << 20));
+
+        let fixture = fixture.restart(&disk, Compression::Off).await;
+        fixture.compact().await;
+        fixture.space.check();
+        let status = fixture.status.compression.lock().clone();
+        assert!(
+            status.error.is_some_and(|it| it.contains("low on space"))
+                && status.stored_bytes > 4 << 20
+        );
+        assert!(!fixture.space.is_full());
+
+        let used_bytes: usize = disk.contents().values().map(Vec::len).sum();
+        disk.set_capacity(Some(used_bytes as u64 + (200 << 10)));
+        let fixture = fixture.restart(&disk, Compression::Value).await;
+        fixture.space.check();
+        assert!(fixture.space.is_scarce());
+        fixture.compact().await;
+        let status = fixture.status.compression.lock().clone();
+        assert!(status.error.is_none() && status.stored_bytes < 1 << 20, "{status:?}");
     });
 }

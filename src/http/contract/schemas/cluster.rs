@@ -61,9 +61,11 @@ pub fn add_to(schemas: &mut Map<String, Value>) {
         code: example("member_down"), severity: one_of(&["critical", "warning", "notice"]),
         member: or_null(text()), detail: text(), remedy: text(),
     };
+    let task =
+        fields! { kind: example("scrub"), percent: number(), seconds_left: or_null(number()) };
     let member = fields! {
         id: text(), voter: flag(), reachable: flag(), in_service: or_null(flag()), dependable: or_null(flag()),
-        cannot_reach: list(text()),
+        cannot_reach: list(text()), tasks?: list(object(task)),
     };
     let cluster_health = fields! {
         node_id: text(), verdict: one_of(&["healthy", "degraded", "unavailable", "unknown"]), summary: text(),

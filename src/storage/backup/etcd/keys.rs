@@ -3,18 +3,66 @@
 use std::io::{Read, Seek};
 use std::sync::Arc;
 
+use bytes::{Buf, BufMut};
+
 use super::corrupt;
 use super::limits::{LimitViolations, LongKeys};
-use crate::storage::backup::external_sort::{ExternalSorter, SortedEntries, ValueLocation};
 use crate::storage::backup::restore::RestoreError;
 use crate::storage::bolt::read::{BoltError, BoltFile, Span};
 use crate::storage::bolt::{MAX_KEY_OFFSET, locate_key};
 use crate::storage::disk::Disk;
+use crate::storage::error::StorageError;
+use crate::storage::external_sort::{ExternalSorter, SortSpace, SortedEntries};
 use crate::types::{MAX_KEY_BYTES, Revision};
+
+/// The memory in which keys are sorted.
+const SORT_BYTES: usize = 32 << 20;
+
+/// The location of a key's last change. `bytes` is 0 for a deleted key.
+pub struct ValueLocation {
+    pub offset: u64,
+    pub bytes: u32,
+    /// The position of this change within its revision.
+    pub ordinal: u32,
+}
+
+/// The keys that exist, in key order.
+pub struct LiveKeys(SortedEntries);
+
+impl LiveKeys {
+    pub fn next(&mut self) -> Result<Option<(Vec<u8>, ValueLocation)>, StorageError> {
+        while let Some((key, encoded)) = self.0.next()? {
+            let location = ValueLocation::decode(&encoded);
+            if location.bytes > 0 {
+                return Ok(Some((key, location)));
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl ValueLocation {
+    fn encode(&self) -> [u8; 16] {
+        let mut encoded = [0; 16];
+        let mut rest = &mut encoded[..];
+        rest.put_u64_le(self.offset);
+        rest.put_u32_le(self.bytes);
+        rest.put_u32_le(self.ordinal);
+        encoded
+    }
+
+    fn decode(mut encoded: &[u8]) -> ValueLocation {
+        ValueLocation {
+            offset: encoded.get_u64_le(),
+            bytes: encoded.get_u32_le(),
+            ordinal: encoded.get_u32_le(),
+        }
+    }
+}
 
 /// The sorted keys, the last revision, and the keys that are too long.
 pub struct SortedKeys {
-    pub keys: SortedEntries,
+    pub keys: LiveKeys,
     pub revision: Revision,
     pub violations: LimitViolations,
 }
@@ -33,7 +81,8 @@ pub fn sort_keys<F: Read + Seek>(
     file: &mut BoltFile<F>,
     saved_revision: Revision,
 ) -> Result<SortedKeys, RestoreError> {
-    let mut sorter = ExternalSorter::new(disk)?;
+    let space = SortSpace { disk: disk.clone(), memory_bytes: SORT_BYTES, min_free_bytes: 0 };
+    let mut sorter = ExternalSorter::new(space)?;
     let mut long_keys = LongKeys::default();
     // The revision of an empty etcd.
     let mut revision = 1;
@@ -64,7 +113,7 @@ pub fn sort_keys<F: Read + Seek>(
             long_keys.apply(key, is_tombstone);
         } else {
             let bytes = if is_tombstone { 0 } else { span.bytes };
-            sorter.push(key, ValueLocation { offset: span.offset, bytes, ordinal })?;
+            sorter.push(key, &ValueLocation { offset: span.offset, bytes, ordinal }.encode())?;
         }
     }
     // A compaction removes deletes, so the store's revision may be higher than that of any remaining change. It is
@@ -78,7 +127,7 @@ pub fn sort_keys<F: Read + Seek>(
         }
     }
     Ok(SortedKeys {
-        keys: sorter.into_sorted()?,
+        keys: LiveKeys(sorter.into_sorted()?),
         revision,
         violations: long_keys.into_violations(),
     })

@@ -131,3 +131,6 @@ pub const PADDING: Level = 13;
 
 /// `Operation::DecideRecovery`.
 pub const RECOVERY_DECISION: Level = 13;
+
+/// A store records which of its plain values a compaction has found incompressible.
+pub const EXAMINED_VALUES: Level = 13;

@@ -103,6 +103,14 @@ fn buckets_after(operations: Vec<Operation>) -> BTreeMap<String, Pairs> {
     let chunks = std::iter::from_fn(|| writer.next_chunk().unwrap());
     let file = chunks.collect::<Vec<_>>().concat();
     assert_eq!(file.len() as u64, writer.len_bytes());
+    let scratch = MemDisk::new();
+    let mut sorted =
+        File::sorted_on(&kv.reader().snapshot(), Arc::new(scratch.clone()), &|_, _| {}).unwrap();
+    assert!(
+        std::iter::from_fn(|| sorted.next_chunk().unwrap()).collect::<Vec<_>>().concat() == file
+    );
+    drop(sorted);
+    assert!(scratch.contents().is_empty());
 
     let metas =
         [0, 1].map(|page| read_struct::<Meta>(&file, page * PAGE_BYTES + size_of::<Header>()));
@@ -154,4 +162,34 @@ fn file_contains_records_by_revision_leases_and_metadata() {
     let metadata = [number(6), revision_key(5, 0), revision_key(5, 0), number(3)];
     assert!(buckets["meta"].iter().map(|(_, value)| value).eq(&metadata));
     assert!(buckets["members"].is_empty());
+}
+
+#[test]
+fn keys_are_read_once_for_the_sort_which_leaves_the_disk_some_space() {
+    let mut kv = Kv::open(Arc::new(MemDisk::new()), StoreOptions { cache_bytes: 1 << 20 }).unwrap();
+    // The keys take three times the memory of the sort.
+    let entries = (1..=3_000).map(|index| {
+        let key = Key::new(format!("{:04000}", index * 7 % 3_001)).unwrap();
+        let operation = Operation::Put {
+            key,
+            value: "v".into(),
+            condition: Condition::None,
+            lifetime: Lifetime::Unbounded,
+        };
+        let payload = Payload::Command(Command { time_ms: 0, request_id: None, operation });
+        Entry { id: LogId { term: 1, index }, payload }
+    });
+    kv.apply(entries.collect()).unwrap();
+    let (state, scratch, reads) = (kv.reader().snapshot(), MemDisk::new(), std::cell::Cell::new(0));
+    let sort = || {
+        File::sorted_on(&state, Arc::new(scratch.clone()), &|_, _| reads.update(|count| count + 1))
+    };
+    let contents = |mut file: File| {
+        std::iter::from_fn(|| file.next_chunk().unwrap()).collect::<Vec<_>>().concat()
+    };
+    assert!(contents(sort().unwrap()) == contents(File::new(&state).unwrap()));
+    assert_eq!(reads.get(), 3_000);
+
+    scratch.set_capacity(Some(100 << 20));
+    assert!(sort().is_err_and(|error| error.is_disk_full()) && scratch.contents().is_empty());
 }

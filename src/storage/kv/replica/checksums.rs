@@ -13,7 +13,7 @@ use crate::storage::kv::view::KvSnapshot;
 use crate::types::Key;
 
 /// The number of keys that one range checksum covers.
-const KEYS_PER_CHECKSUM: usize = 4_096;
+pub const KEYS_PER_CHECKSUM: usize = 4_096;
 
 /// The size of the digest's buffer. BLAKE3 hashes 16 KiB in parallel if it receives them in one call.
 const DIGEST_BUFFER_BYTES: usize = 16 * 1024;

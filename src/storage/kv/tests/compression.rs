@@ -1,5 +1,7 @@
 //! Tests of compressed values. `model::machine` also changes the setting and recompresses between its random entries.
 
+mod maintenance;
+
 use super::model::plain_contents;
 use super::*;
 use crate::eventual::Origin;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::entry::{ValueEntry, ValueSize};
 use super::sample::Sampler;
-use super::{NEWEST_DICTIONARY, SavedBytes, ValueEncoder, dictionary_key};
+use super::{EXAMINED, NEWEST_DICTIONARY, SavedBytes, ValueEncoder, dictionary_id, dictionary_key};
 use crate::knobs;
 use crate::storage::TreeId;
 use crate::storage::compression::{DictionaryId, EncodedValue, MAX_DICTIONARIES, VALUE_BYTES};
@@ -23,7 +23,7 @@ use crate::storage::kv::change::ChangeId;
 use crate::storage::kv::layout::{self, BadBytes};
 use crate::storage::kv::{CHANGES, KV, Kv, KvSnapshot, SYSTEM, bad_value};
 use crate::storage::store::cursor::Bounds;
-use crate::types::{Compression, since};
+use crate::types::{Compression, Revision, since};
 
 /// The work of a step, in bytes of plain values: a few milliseconds.
 pub const STEP_BYTES: usize = 512 << 10;
@@ -37,6 +37,8 @@ pub struct Recompression {
     /// See `Kv::recompression_number`.
     number: u64,
     reader: Reader,
+    /// The revision of the store when it began.
+    revision: Revision,
     phase: Phase,
     rewriter: Rewriter,
 }
@@ -61,6 +63,8 @@ struct Rewriter {
     encoder: ValueEncoder,
     /// Whether the store has any dictionary. If not, all frames have the same form.
     has_dictionaries: bool,
+    /// The revision up to which an earlier recompression has tried all values in the same way.
+    examined: Option<Revision>,
     prepared: Vec<Rewrite>,
 }
 
@@ -85,6 +89,11 @@ impl Kv {
         {
             return Ok(None);
         }
+        if setting != Compression::Value && state.snapshot.get(SYSTEM, EXAMINED)?.is_some() {
+            let mut txn = self.store.begin();
+            txn.delete(SYSTEM, EXAMINED)?;
+            txn.commit()?;
+        }
         let phase = match setting {
             Compression::Dictionary if dictionaries < MAX_DICTIONARIES => {
                 Phase::Sampling(Sampler::new(&state)?)
@@ -93,7 +102,13 @@ impl Kv {
             Compression::Off | Compression::Value => Phase::Adopting(None),
         };
         let (number, reader) = (self.recompression_number, self.store.reader());
-        Ok(Some(Recompression { number, reader, phase, rewriter: self.load_rewriter()? }))
+        Ok(Some(Recompression {
+            number,
+            reader,
+            revision: state.revision(),
+            phase,
+            rewriter: self.load_rewriter()?,
+        }))
     }
 
     /// Ends the recompression in progress, if any.
@@ -124,6 +139,7 @@ impl Kv {
             Phase::Rewritten(KV) => Phase::Rewriting(Scan::new(&self.reader.snapshot(), CHANGES)?),
             Phase::Rewritten(_) => {
                 self.remove_dictionaries_except(job.rewriter.encoder.compressor.dictionary())?;
+                self.record_examined(job.revision)?;
                 return Ok(None);
             }
             unfinished => unfinished,
@@ -141,8 +157,25 @@ impl Kv {
         Ok(Rewriter {
             encoder,
             has_dictionaries: state.dictionary_count()? > 0,
+            examined: state
+                .snapshot
+                .get(SYSTEM, EXAMINED)?
+                .and_then(|it| it[..].try_into().ok())
+                .map(u64::from_le_bytes),
             prepared: Vec::new(),
         })
+    }
+
+    /// Records that the values up to `revision` that are still plain do not compress, so that the next recompression skips them.
+    fn record_examined(&mut self, revision: Revision) -> Result<(), StorageError> {
+        if self.compression() != Compression::Value
+            || self.reader.snapshot().level() < since::EXAMINED_VALUES
+        {
+            return Ok(());
+        }
+        let mut txn = self.store.begin();
+        txn.put(SYSTEM, EXAMINED, &revision.to_le_bytes())?;
+        txn.commit().map(drop)
     }
 
     fn adopt_dictionary(&mut self, dictionary: Option<Vec<u8>>) -> Result<(), StorageError> {
@@ -177,11 +210,13 @@ impl Kv {
         &mut self,
         kept: Option<DictionaryId>,
     ) -> Result<(), StorageError> {
-        let (keys, kept) = (self.reader.snapshot().dictionary_keys()?, kept.map(dictionary_key));
+        let state = self.reader.snapshot();
+        let (keys, kept) = (state.dictionary_keys()?, kept.map(dictionary_key));
         let mut txn = self.store.begin();
         for key in keys.iter().filter(|key| kept.as_deref() != Some(key)) {
             knobs::probe("dictionary_removed");
             txn.delete(SYSTEM, key)?;
+            dictionary_id(key).inspect(|id| state.snapshot.dictionaries().forget_corruption(*id));
         }
         txn.commit().map(drop)
     }
@@ -261,6 +296,14 @@ impl Scan {
 }
 
 impl Rewriter {
+    fn was_examined(&self, tree: TreeId, entry: &EntryRef<'_>) -> bool {
+        let change = || match tree {
+            KV => layout::decode_record_head(&mut entry.head()).map(|it| ChangeId::of(&it)),
+            _ => ChangeId::decode(entry.key),
+        };
+        self.examined.is_some_and(|last| change().is_ok_and(|it| it.revision <= last))
+    }
+
     /// Prepares the new form of an entry, if it has another. Returns the cost.
     fn examine(
         &mut self,
@@ -271,7 +314,9 @@ impl Rewriter {
         let is_off = self.encoder.setting == Compression::Off;
         let may_change = |size: &ValueSize| match size.is_compressed {
             true => is_off || self.has_dictionaries,
-            false => !is_off && VALUE_BYTES.contains(&size.plain_len),
+            false => {
+                !is_off && VALUE_BYTES.contains(&size.plain_len) && !self.was_examined(tree, entry)
+            }
         };
         let Some(size) = ValueSize::of(tree, entry).filter(may_change) else {
             return Ok(ENTRY_COST_BYTES);

@@ -1,11 +1,12 @@
 //! Decoding of a whole store, to check it or to compare it with that of another node.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
 use super::entry::{VALUE_TREES, ValueEntry, ValueSize};
-use super::{LOCAL_PREFIX, SavedBytes};
+use super::{LOCAL_PREFIX, SavedBytes, dictionary_key};
 use crate::storage::TreeId;
 use crate::storage::compression::EncodedValue;
 use crate::storage::engine::EntryRef;
@@ -56,14 +57,41 @@ impl KvSnapshot {
         Ok(())
     }
 
+    /// Returns the key of each corrupt dictionary with the number of values, in the records and in history, that need it. Values
+    /// beyond a corrupt page are not counted.
+    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the offline check does not support that engine
+    pub(crate) fn values_of_corrupt_dictionaries(&self) -> Vec<(Vec<u8>, u64)> {
+        let mut counts =
+            BTreeMap::from_iter(self.corrupt_dictionaries().into_iter().map(|id| (id, 0)));
+        if counts.is_empty() {
+            return Vec::new();
+        }
+        for tree in VALUE_TREES {
+            // The traversal reports the page at which a scan fails.
+            let _ = self.entries(tree).visit(|entry| {
+                if ValueSize::of(tree, &entry).is_some_and(|size| size.is_compressed)
+                    && let Ok(mut parsed) = ValueEntry::read(tree, &entry)
+                    && let Some(count) =
+                        parsed.value_mut().dictionary().and_then(|id| counts.get_mut(&id))
+                {
+                    *count += 1;
+                }
+                ControlFlow::<()>::Continue(())
+            });
+        }
+        counts.into_iter().map(|(id, count)| (dictionary_key(id), count)).collect()
+    }
+
     /// Decodes every compressed value, and calls `report` for each entry that fails.
     #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the offline check does not support that engine
     pub(crate) fn check_values(
         &self,
+        on_read: &dyn Fn(u64),
         mut report: impl FnMut(TreeId, &[u8], StorageError),
     ) -> Result<(), StorageError> {
         for tree in VALUE_TREES {
             self.entries(tree).visit(|entry| {
+                on_read((entry.key.len() + entry.value_len()) as u64);
                 if ValueSize::of(tree, &entry).is_some_and(|size| size.is_compressed)
                     && let Err(error) = self.plain_entry(tree, &entry)
                 {
