@@ -206,8 +206,8 @@ raft:
   # Log entries retained before a checkpoint, so that a follower that lags by fewer needs no snapshot.
   #keep_log_entries: 10000
 
-  # The rate limit for sending a snapshot to a follower that cannot catch up from the log. 0 means unlimited.
-  #snapshot_bytes_per_second: 64MiB
+  # The rate limit for sending a snapshot to a follower that cannot catch up from the log. With 0, it takes what the disks and the link can spare.
+  #snapshot_bytes_per_second: 0
 
   # The maximum drift between two nodes' clocks during election_timeout_min, such as 50ms. 0s disables
   # consistency=lease.

@@ -348,7 +348,7 @@ impl Default for Config {
                 election_timeout_max: elections::DEFAULT_MAX,
                 checkpoint_log_bytes: 0,
                 keep_log_entries: 10_000,
-                snapshot_bytes_per_second: 64 * 1024 * 1024,
+                snapshot_bytes_per_second: 0,
                 lease_clock_drift: Duration::ZERO,
             },
             storage: StorageSettings {

@@ -20,6 +20,8 @@ pub mod replica;
 mod reservation;
 mod security;
 mod service;
+#[doc(hidden)]
+pub mod snapshot;
 mod state;
 mod view;
 mod watch;

@@ -292,6 +292,7 @@ impl Actor for StorageActor {
         self.metrics.cache_limit_bytes.set(self.kv.pool_bytes());
         self.publish();
         self.publish_dictionaries();
+        self.find_interrupted_transfer();
     }
 }
 

@@ -16,6 +16,7 @@ const MIN_REPORTED_TIME: Duration = Duration::from_secs(5);
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum TaskKind {
     Scrub,
+    SnapshotTransfer,
     EtcdSnapshotSort,
     EtcdSnapshot,
     Hash,
@@ -87,6 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[allow(clippy::disallowed_methods, reason = "only the differences of the times matter")]
     fn estimate_counts_only_the_work_since_the_task_was_resumed() {
         let (metrics, start) = (Metrics::new("test"), Instant::now());
         let after = |seconds| metrics.running_tasks(start + Duration::from_secs(seconds));

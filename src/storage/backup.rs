@@ -14,6 +14,7 @@
 //!
 //! ```text
 //! import         builds a store from chunks
+//! resume         continues an interrupted stream
 //! file           the backup file: chunks, each with its length and checksum
 //! restore        builds the data directory of a new cluster from a backup file
 //! replay         applies log entries to an imported snapshot
@@ -27,6 +28,7 @@ pub mod file;
 mod import;
 pub mod replay;
 pub mod restore;
+mod resume;
 mod revisions;
 mod staging;
 #[cfg(test)]
@@ -37,6 +39,7 @@ use std::ops::ControlFlow;
 use bytes::{Buf, BufMut};
 
 pub use self::import::Import;
+pub use self::resume::StreamPosition;
 pub(super) use self::staging::remove_temp_files;
 use super::error::StorageError;
 use super::kv::KvSnapshot;
@@ -103,13 +106,25 @@ pub struct Export {
     records: u64,
     crc: crc32fast::Hasher,
     next_kind: u8,
+    chunk_bytes: usize,
+    /// The number of records for the last chunk, if this export has not counted all of them itself.
+    total_records: Option<u64>,
 }
 
 impl Export {
     pub fn new(state: KvSnapshot) -> Export {
         let trees = Box::new(TreeId::all());
         let crc = crc32fast::Hasher::new();
-        Export { state: state.uncached(), trees, range: None, records: 0, crc, next_kind: HEADER }
+        Export {
+            state: state.uncached(),
+            trees,
+            range: None,
+            records: 0,
+            crc,
+            next_kind: HEADER,
+            chunk_bytes: CHUNK_BYTES,
+            total_records: None,
+        }
     }
 
     /// Returns the next chunk, or `None` after the last.
@@ -130,7 +145,7 @@ impl Export {
             }
             TRAILER => {
                 chunk.put_u8(TRAILER);
-                chunk.put_u64_le(self.records);
+                chunk.put_u64_le(self.total_records.unwrap_or(self.records));
                 chunk.put_slice(self.state.metadata());
                 self.crc.update(&chunk[..]);
                 chunk.put_u32_le(self.crc.clone().finalize());
@@ -151,11 +166,11 @@ impl Export {
                 self.range = Some((tree, self.state.entries(tree)));
                 continue;
             };
-            let records = &mut self.records;
+            let (records, chunk_bytes) = (&mut self.records, self.chunk_bytes);
             let full = range.visit(|entry| {
                 *records += 1;
                 match put_record(chunk, *tree, &entry) {
-                    Ok(()) if chunk.len() < CHUNK_BYTES => ControlFlow::Continue(()),
+                    Ok(()) if chunk.len() < chunk_bytes => ControlFlow::Continue(()),
                     written => ControlFlow::Break(written),
                 }
             })?;

@@ -84,7 +84,7 @@ pub use self::writer::LogWriter;
 
 use self::record::{Record, record_bytes};
 use self::segment::{SEGMENT_HEADER_BYTES, Segment};
-use self::view::View;
+use self::view::{EntryLocation, View};
 use super::disk::Disk;
 use super::error::LastCorruption;
 use crate::types::LogId;
@@ -233,6 +233,30 @@ impl Log {
     /// Returns the total size of the segment files in use.
     pub fn file_bytes(&self) -> u64 {
         self.shared.lock().segments.iter().map(|segment| segment.len_bytes).sum()
+    }
+
+    /// Returns about how many bytes the entries from `index` on take, or `None` if the first of them is purged.
+    #[doc(hidden)]
+    pub fn bytes_from(&self, index: u64) -> Option<u64> {
+        let inner = self.shared.lock();
+        if index < inner.view.first_index() {
+            return None;
+        }
+        // The position in the concatenation of all segments. Entries that are not written yet count as nothing.
+        let position = |index| match inner.view.location(index)? {
+            EntryLocation::Staged(_) => None,
+            EntryLocation::Written { sequence, offset, payload_bytes } => {
+                let earlier = inner.segments.iter().take_while(|it| it.sequence < sequence);
+                let start = earlier.map(|it| it.len_bytes).sum::<u64>() + u64::from(offset);
+                Some(start..start + u64::from(payload_bytes))
+            }
+        };
+        let last = (index..inner.view.end_index()).rev().find_map(position);
+        Some(
+            position(index)
+                .zip(last)
+                .map_or(0, |(first, last)| last.end.saturating_sub(first.start)),
+        )
     }
 
     /// Returns the total size of the records staged since the log was opened.

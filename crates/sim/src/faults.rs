@@ -8,6 +8,7 @@ mod links;
 mod lost_files;
 mod members;
 mod plan;
+pub(crate) mod snapshots;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -139,6 +140,7 @@ impl<'a> Faults<'a> {
                 self.inject_random().await;
                 next_fault_at = next_time();
             }
+            self.interrupt_snapshots();
             self.operator.supervise().await;
         }
         self.operator.repair_faults();

@@ -50,10 +50,11 @@ pub(crate) enum Feature {
     LongFaults,
     DelayedTasks,
     BadNetwork,
+    InterruptedSnapshots,
 }
 
 /// Each feature, its name, and the percentage of the seeds that have it.
-const FEATURES: [(Feature, &str, u64); 35] = [
+const FEATURES: [(Feature, &str, u64); 36] = [
     (Feature::Http, "http", 60),
     (Feature::Etcd, "etcd", 50),
     (Feature::Users, "users", 35),
@@ -89,6 +90,7 @@ const FEATURES: [(Feature, &str, u64); 35] = [
     (Feature::LongFaults, "long_faults", 5),
     (Feature::DelayedTasks, "delayed_tasks", 25),
     (Feature::BadNetwork, "bad_network", 20),
+    (Feature::InterruptedSnapshots, "interrupted_snapshots", 30),
 ];
 
 impl Feature {

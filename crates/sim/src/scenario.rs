@@ -32,7 +32,9 @@ use super::timeline::Timeline;
 use super::watchers::Watchers;
 use super::workload::{Workload, WorkloadOptions};
 use super::world::{TraceListener, World, join_tasks};
-use super::{bad_network, bounds, checkpoints, final_state, noisy_client, slow_links, trial};
+use super::{
+    bad_network, bounds, checkpoints, faults, final_state, noisy_client, slow_links, trial,
+};
 use conuredb::env::Random;
 use conuredb::knobs::{self, Knobs};
 
@@ -99,6 +101,9 @@ async fn scenario(operator: &Operator, seed: u64, plan: Plan) -> Result<(), Stri
     }
     if features.has(Feature::FileCompaction) {
         knobs::set_compaction_shift(COMPACTION_SHIFT);
+    }
+    if features.has(Feature::InterruptedSnapshots) {
+        knobs::set_snapshot_chunk_shift(faults::snapshots::CHUNK_SHIFT);
     }
     let settings = Settings::choose(*features, &*random);
     let load = random_load(*features, &plan, &settings, &*random);

@@ -173,6 +173,7 @@ impl Shared {
         )
         .for_node()
         .observed_by(&self.context);
+        let network = network.with_log(log_store.clone());
         if identity.standing == Standing::Founder {
             self.write_initial_entries(&log_store).await?;
         }

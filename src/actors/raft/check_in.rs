@@ -2,7 +2,8 @@
 //!
 //! The response contains a read index, which bounds the age of the follower's state ([`super::freshness`]). From
 //! [`since::CHECK_IN`] on, the exchange also tells every node which disks are full (`full_disks`). Heartbeats cannot
-//! carry that, because a follower that cannot write its log does not respond to them.
+//! carry that, because a follower that cannot write its log does not respond to them. From [`since::LOG_NEEDS`] on, the response
+//! also says which entries other members need (`log_needs`).
 
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use tokio::time::{Instant, timeout};
 use super::batching::propose::RaftHandle;
 use super::context::Context;
 use super::leadership::unless_replaced;
+use super::log_needs::LogNeeds;
 use super::read::quorum::{TermReport, term_to_report};
 use super::read::rounds::run_round;
 use super::replication::peers::Lane;
@@ -67,6 +69,16 @@ async fn request_read_index(
             context.set_full_members(raft, full_members);
             Some(index)
         }
+        Ok(Response::CheckInWithLog {
+            index,
+            full_members,
+            needed_by_members: members,
+            needed_after_snapshot: after_snapshot,
+        }) => {
+            context.set_full_members(raft, full_members);
+            context.node().log_needs.note_told(LogNeeds { members, after_snapshot });
+            Some(index)
+        }
         _ => None,
     }
 }
@@ -86,5 +98,15 @@ pub(super) async fn serve(
     let round = context.rounds.for_follower(context, &raft, Some(report));
     let round = timeout(context.timing.election_timeout_max, round).await;
     let index = round.map_err(|_| no_leader("the leader timed out waiting for a quorum"))??;
-    Ok(Response::CheckIn { index, full_members: Vec::from_iter(context.full_members()) })
+    let full_members = Vec::from_iter(context.full_members());
+    if context.level() < since::LOG_NEEDS {
+        return Ok(Response::CheckIn { index, full_members });
+    }
+    let LogNeeds { members, after_snapshot } = context.node().log_needs.current();
+    Ok(Response::CheckInWithLog {
+        index,
+        full_members,
+        needed_by_members: members,
+        needed_after_snapshot: after_snapshot,
+    })
 }

@@ -91,6 +91,11 @@ impl Follower<'_> {
         let last_term = meta.last_log_id.map_or(0, |id| log_id(&id).term);
         require(last_term <= vote.leader_id.term, "a snapshot is newer than its leader")?;
         self.check_leader(&vote, &meta.last_log_id)?;
+        // Raft would refuse the snapshot too, but it would then be lost to the current leader.
+        let own_vote = self.raft.metrics().borrow_watched().vote;
+        if own_vote > vote {
+            return Ok(Response::SnapshotEnd(openraft::raft::SnapshotResponse::new(own_vote)));
+        }
         transfer::end(&self.context.storage, &self.raft, transfer, vote, meta).await
     }
 

@@ -118,6 +118,11 @@ impl LogStore {
         persist(&self.actor).await
     }
 
+    /// Returns whether the log has the entry `id`, or begins directly after it.
+    pub(super) fn contains(&self, id: LogId) -> bool {
+        self.log.term_at(id.index) == Some(id.term)
+    }
+
     /// Reads entries in bounded steps.
     pub(super) fn stream(
         &self,

@@ -48,6 +48,7 @@ mod full_disks;
 mod link_test;
 
 pub(crate) mod leadership;
+mod log_needs;
 pub mod log_store;
 pub mod members;
 pub mod monitor;

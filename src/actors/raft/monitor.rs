@@ -29,7 +29,7 @@ use crate::actors::space::SpaceState;
 pub use crate::compat::names::actors_raft_monitor::*;
 use crate::knobs;
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::NodeId;
+use crate::types::{NodeId, since};
 
 /// The interval between checks of the log size and of leader contact.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -251,7 +251,17 @@ pub async fn checkpoints(context: Arc<Context>, raft: Arc<RaftHandle>) {
             state_bytes: context.space.store_usage.get().live_bytes,
             free_bytes: context.space.free_bytes(),
         };
-        let upto = purge::purge_index(&raft.metrics().borrow_watched(), &size, raft.catch_ups());
+        let upto = {
+            let raft_metrics = raft.metrics();
+            let raft_metrics = raft_metrics.borrow_watched();
+            let after_snapshot = raft.catch_ups().purge_limit(&raft_metrics).map(|index| index + 1);
+            let needs = context.node().log_needs.update(
+                &raft_metrics,
+                after_snapshot,
+                context.level() >= since::LOG_NEEDS,
+            );
+            purge::purge_index(&raft_metrics, &size, &needs, &log)
+        };
         let upto =
             upto.and_then(|upto| context.node().backup.log_hold.limit(upto, size.excess_bytes()));
         if let Some(upto) = upto.filter(|_| upto > log.state().purged.map(|id| id.index))

@@ -19,9 +19,11 @@ pub(crate) use self::disks::Disks;
 use super::conditions::Conditions;
 use super::context::Context;
 use super::leadership::apply_stall::Stalls;
+use super::log_needs::KnownNeeds;
 use super::members::bootstrap::RootPassword;
 use super::members::lineage::Findings;
 use super::outlook::{Outlook, StartCheck};
+use super::replication::transfer::Sources;
 use super::timing::pauses::Pauses;
 use crate::actors::admission::WriteQueue;
 use crate::actors::fatal_cause::FatalCause;
@@ -41,6 +43,8 @@ pub(crate) struct NodeParts {
     pub stalls: Stalls,
     pub conditions: Conditions,
     pub pauses: Pauses,
+    pub log_needs: KnownNeeds,
+    pub snapshot_sources: Sources,
     pub backup: Backup,
     pub recovery: Recovery,
     pub restart: Restart,

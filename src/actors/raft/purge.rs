@@ -3,19 +3,23 @@
 //! The log is purged up to the last checkpoint. `keep_entries` entries are retained for followers that lag slightly,
 //! unless the log exceeds several times the checkpoint threshold.
 //!
+//! A member that is away or behind gets the entries that it has missed, as long as that is cheaper than a snapshot.
+//!
 //! A follower that receives a snapshot also needs every entry appended during the transfer and until it has caught up.
 //! If those were purged, it would need another snapshot, and under steady load it would never catch up. The log is
 //! therefore retained for it, up to a limit that grows with the size of the state, since a larger snapshot takes
 //! longer. Beyond that limit the log is purged anyway, and the now useless transfer is cancelled.
 //!
-//! In either case, extra entries are retained only while the log is no larger than the remaining free disk space.
+//! Every node retains these entries, not only the leader (`log_needs`). In each case, it does so only while the log is no larger than the remaining free disk space.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
+use super::log_needs::LogNeeds;
 use super::types::{Metrics, RaftLogId};
+use crate::storage::log::Log;
 use crate::sync::Mutex;
 use crate::types::NodeId;
 
@@ -29,6 +33,13 @@ const CATCH_UP_FACTOR: u64 = 16;
 /// The log is retained for such a follower up to this multiple of the state's size. One snapshot therefore suffices as
 /// long as clients write at most this many times as fast as the snapshot is sent.
 const CATCH_UP_STATE_FACTOR: u64 = 8;
+
+/// A member's missed entries are retained up to the size of the state divided by this. Applying them costs more than importing.
+const MISSED_STATE_DIVISOR: u64 = 2;
+
+/// Further limits on those entries. A start reads them all, and each takes 24 bytes of memory.
+const MAX_MISSED_BYTES: u64 = 1 << 30;
+const MAX_MISSED_ENTRIES: u64 = 500_000;
 
 /// The lag, in entries, at which a follower counts as caught up. Under load it is never zero.
 const CAUGHT_UP_ENTRIES: u64 = 128;
@@ -94,6 +105,13 @@ impl CatchUps {
         SnapshotTransfer { number, cancelled }
     }
 
+    /// Records that a registered follower continues from `index`, if that is earlier than its registered snapshot.
+    pub(super) fn keep_after(&self, peer: NodeId, index: u64) {
+        if let Some(catch_up) = self.0.lock().peers.get_mut(&peer) {
+            catch_up.progress = catch_up.progress.min(index);
+        }
+    }
+
     /// Unregisters a failed transfer. A newer transfer to the same peer is not affected.
     pub fn unregister(&self, peer: NodeId, number: u64) {
         self.0.lock().peers.retain(|id, catch_up| *id != peer || catch_up.number != number);
@@ -101,7 +119,7 @@ impl CatchUps {
 
     /// Returns the index up to which no catching-up follower needs the log. `None` if there is no such follower, which
     /// is always the case unless this node is the leader.
-    fn purge_limit(&self, metrics: &Metrics) -> Option<u64> {
+    pub(super) fn purge_limit(&self, metrics: &Metrics) -> Option<u64> {
         let last = metrics.last_log_index.unwrap_or(0);
         let progress: BTreeMap<NodeId, u64> = metrics
             .replication
@@ -130,7 +148,7 @@ impl CatchUps {
         for (_, CatchUp { name, cancel, .. }) in overtaken {
             log::warn!(
                 "{name} needs another snapshot: clients write faster than it catches up, and the log retained \
-                 for it exceeded its size limit. Raise raft.snapshot_bytes_per_second, or free space on this \
+                 for it exceeded its size limit. Raise raft.snapshot_bytes_per_second if it is set, or free space on this \
                  disk, since the retained log is also limited to the free space"
             );
             let _ = cancel.send(()); // the transfer may have finished
@@ -162,6 +180,13 @@ impl LogSize {
         }
     }
 
+    /// Returns whether entries that a member has missed are cheaper than a snapshot, and fit.
+    fn is_worth_keeping(&self, bytes: u64, entries: u64) -> bool {
+        bytes <= (self.state_bytes / MISSED_STATE_DIVISOR).min(MAX_MISSED_BYTES)
+            && entries <= MAX_MISSED_ENTRIES
+            && self.on_disk_bytes <= self.free_bytes
+    }
+
     /// Returns the maximum log size that is retained for followers catching up from a snapshot.
     fn catch_up_bytes(&self) -> u64 {
         let by_checkpoint = CATCH_UP_FACTOR.saturating_mul(self.checkpoint_bytes);
@@ -171,9 +196,27 @@ impl LogSize {
 }
 
 /// Returns the index up to which the log may be purged, or `None` if nothing more may be.
-pub fn purge_index(metrics: &Metrics, size: &LogSize, catch_ups: &CatchUps) -> Option<u64> {
+pub(super) fn purge_index(
+    metrics: &Metrics,
+    size: &LogSize,
+    needs: &LogNeeds,
+    log: &Log,
+) -> Option<u64> {
     let checkpoint = metrics.snapshot.as_ref()?.index;
-    let upto = purge_bound(checkpoint, size, catch_ups.purge_limit(metrics))?;
+    let first_index = metrics.purged.map_or(0, |id| id.index + 1);
+    let after_snapshot = needs.after_snapshot.filter(|index| *index >= first_index);
+    let mut upto =
+        purge_bound(checkpoint, size, after_snapshot.map(|index| index.saturating_sub(1)))?;
+    let end = metrics.last_log_index.map_or(0, |index| index + 1);
+    let is_kept = |first: &u64| {
+        log.bytes_from(*first).is_some_and(|bytes| size.is_worth_keeping(bytes, end - first))
+    };
+    if let Some(first_kept) =
+        needs.members.iter().copied().filter(|first| *first <= upto).filter(is_kept).min()
+    {
+        crate::knobs::probe("log_kept_for_member");
+        upto = first_kept.checked_sub(1)?;
+    }
     assert!(upto <= checkpoint, "an entry is purged only after a checkpoint includes it");
     let purged = metrics.purged.as_ref().map(|id| id.index);
     purged.is_none_or(|purged| upto > purged).then_some(upto)
@@ -218,6 +261,17 @@ mod tests {
             purge_bound(50, &low_on_space(201), None),
             Some(50),
             "the log exceeds the free space"
+        );
+    }
+
+    #[test]
+    fn missed_entries_are_retained_while_they_are_cheaper_than_a_snapshot_and_fit() {
+        assert!(size(900).is_worth_keeping(50, 10) && !size(900).is_worth_keeping(51, 10));
+        assert!(!LogSize { free_bytes: 899, ..size(900) }.is_worth_keeping(50, 10));
+        let huge = LogSize { state_bytes: 1 << 40, ..size(900) };
+        assert!(
+            !huge.is_worth_keeping(MAX_MISSED_BYTES + 1, 10)
+                && !huge.is_worth_keeping(50, MAX_MISSED_ENTRIES + 1)
         );
     }
 

@@ -19,7 +19,9 @@ use super::types::{ENVELOPE_BYTES, RaftLogId, SnapshotMeta, TypeConfig, Vote, ex
 use crate::actors::messages::diagnostics::Depth;
 use crate::actors::messages::entry::ProposalId;
 use crate::actors::messages::relay::NodeRequest;
+use crate::actors::messages::snapshot::{ReceiverState, SnapshotOffer};
 use crate::actors::messages::{Join, Members, Remove, RequestError, Trace, Transfer};
+use crate::storage::backup::StreamPosition;
 use crate::types::{AskedBy, ClusterId, LogId, NodeId, Operation, Outcome, RequestId};
 
 /// A request to a peer.
@@ -176,6 +178,18 @@ pub enum Request {
         len_bytes: u64,
         limit_ms: u64,
     },
+    /// Starts a snapshot transfer that can be resumed. The chunks and the end follow as after `SnapshotBegin`. From protocol level 13 on.
+    SnapshotOffer(SnapshotOffer),
+    /// Requests the position at which the source of such a transfer continues. From protocol level 13 on.
+    SnapshotResume {
+        transfer: u64,
+    },
+    /// Asks what the node has applied, and which snapshot it is receiving. From protocol level 13 on.
+    ReceiverState,
+    /// Asks whether the node is still the source of a transfer. From protocol level 13 on.
+    SnapshotSource {
+        transfer: u64,
+    },
 }
 
 /// The response to the corresponding [`Request`].
@@ -248,6 +262,19 @@ pub enum Response {
     Entries(Vec<(u64, Bytes)>),
     /// The voters that have received the padding in time.
     Reached(Vec<NodeId>),
+    /// `None` if all chunks have arrived.
+    SnapshotPosition(Option<StreamPosition>),
+    ReceiverState(ReceiverState),
+    SnapshotSource {
+        has_it: bool,
+    },
+    /// A `CheckIn` with the first log indexes that the members need (`log_needs`). From protocol level 13 on.
+    CheckInWithLog {
+        index: u64,
+        full_members: Vec<NodeId>,
+        needed_by_members: Vec<u64>,
+        needed_after_snapshot: Option<u64>,
+    },
 }
 
 /// A candidate's request for a vote or a pre-vote.
@@ -346,7 +373,12 @@ impl Response {
     pub(crate) fn is_in_range(&self) -> bool {
         const LIMIT: u64 = 1 << 60;
         match *self {
-            Response::ReadIndex { index } | Response::CheckIn { index, .. } => index < LIMIT,
+            Response::ReadIndex { index }
+            | Response::CheckIn { index, .. }
+            | Response::CheckInWithLog { index, .. } => index < LIMIT,
+            Response::SnapshotPosition(Some(ref at)) => {
+                at.chunks.max(at.records).max(at.bytes) < LIMIT
+            }
             Response::Term(number) | Response::Applied { end: number } => number < LIMIT,
             Response::Heartbeat { promise_ms, .. } => promise_ms < LIMIT,
             Response::Clock { wall_ms, log_ms } => wall_ms.max(log_ms.unwrap_or(0)) < LIMIT,

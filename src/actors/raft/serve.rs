@@ -151,6 +151,18 @@ impl PeerService {
                 let result = transfer::begin(&self.context.storage).await;
                 result.inspect_err(|error| log_snapshot_failure(info, error))
             }
+            Request::SnapshotOffer(offer) => {
+                self.context.raft()?;
+                let result = transfer::accept_offer(&self.context.storage, offer).await;
+                result.inspect_err(|error| log_snapshot_failure(info, error))
+            }
+            Request::SnapshotResume { transfer } => {
+                transfer::position(&self.context.storage, transfer).await
+            }
+            Request::ReceiverState => transfer::receiver_state(&self.context.storage).await,
+            Request::SnapshotSource { transfer } => Ok(Response::SnapshotSource {
+                has_it: self.context.node().snapshot_sources.has(transfer),
+            }),
             Request::SnapshotPiece { transfer, sequence, piece: chunk } => {
                 let result =
                     transfer::receive_chunk(&self.context.storage, transfer, sequence, chunk).await;

@@ -3,6 +3,8 @@
 //! There is one transfer at a time, and a new one supersedes it. A complete snapshot is kept under its transfer number
 //! until Raft installs or discards it. A transfer whose sender has gone silent is deleted.
 //!
+//! A transfer that began with a [`SnapshotOffer`] can be resumed. Its file has a checkpoint every few seconds and survives a restart.
+//!
 //! After a transfer has filled the disk, further ones are refused until there is more space. The snapshot may also have
 //! shrunk, so one is accepted from time to time, with exponential backoff.
 
@@ -18,12 +20,20 @@ use super::reorder::ReorderBuffer;
 use crate::actors::messages::internal::{
     BeginReceive, DropReceived, FinishReceive, Install, InstallRestored, Receive,
 };
-use crate::metrics::Metrics;
-use crate::storage::backup::{Import, ImportError};
-use crate::storage::kv::AppliedState;
+use crate::actors::messages::snapshot::{
+    GetReceiverState, PendingSnapshot, ReceiverState, ResumeReceive, SnapshotOffer, keep_time,
+};
+use crate::metrics::{Metrics, Task, TaskKind};
+use crate::storage::backup::{Import, ImportError, StreamPosition};
+use crate::storage::error::StorageError;
+use crate::storage::kv::{AppliedState, Kv};
+use crate::{codec, knobs};
 
 /// The time without progress after which a transfer is abandoned. It exceeds the time for which a sender reconnects.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// The interval at which a resumable transfer saves its position. A restart repeats at most that much of it.
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The limits of the backoff between transfers to a disk whose free space has not grown.
 const MIN_SHORTAGE_BACKOFF: Duration = Duration::from_secs(60);
@@ -56,9 +66,43 @@ pub struct Receiving {
     last_chunk_at: Instant,
     bytes: u64,
     logged_bytes: u64,
+    resumable: Option<Resumable>,
+}
+
+/// The part of a transfer that only a resumable one has.
+struct Resumable {
+    offer: SnapshotOffer,
+    saved_at: Instant,
+    /// Whether the process has restarted, so that the source must ask for the position before it sends more.
+    awaits_source: bool,
+    task: Task,
+}
+
+impl Resumable {
+    fn new(offer: SnapshotOffer, records: u64, metrics: &Metrics) -> Resumable {
+        let now = Instant::now();
+        let task = metrics.begin_task(TaskKind::SnapshotTransfer, records, now.into_std());
+        task.set(records, offer.records);
+        Resumable { offer, saved_at: now, awaits_source: false, task }
+    }
 }
 
 impl Receiving {
+    fn new(transfer: u64, import: Import, resumable: Option<Resumable>) -> Receiving {
+        let (chunks, bytes) = import.position().map_or((0, 0), |it| (it.chunks, it.bytes));
+        let (reorder, started) = (ReorderBuffer::starting_at(chunks), Instant::now());
+        Receiving {
+            transfer,
+            import,
+            reorder,
+            started,
+            last_chunk_at: started,
+            bytes,
+            logged_bytes: bytes,
+            resumable,
+        }
+    }
+
     /// Accepts a chunk, and imports all chunks whose predecessors have arrived.
     fn accept(
         &mut self,
@@ -74,6 +118,13 @@ impl Receiving {
             self.bytes += chunk_bytes;
             metrics.snapshot_received_bytes.inc_by(chunk_bytes);
         }
+        if let Some(Resumable { offer, saved_at, task, .. }) = &mut self.resumable {
+            task.set(self.import.position().map_or(0, |it| it.records), offer.records);
+            if saved_at.elapsed() >= SAVE_INTERVAL / (1 << knobs::snapshot_chunk_shift()) {
+                self.import.save_position()?;
+                *saved_at = Instant::now();
+            }
+        }
         Ok(())
     }
 }
@@ -81,10 +132,52 @@ impl Receiving {
 impl StorageActor {
     /// Abandons the transfer in progress, if any.
     pub(super) fn abort_receiving(&mut self) {
-        if self.receiving.take().is_some() {
+        if let Some(receiving) = self.receiving.take() {
+            receiving.import.discard();
             self.metrics.snapshot_receive_failures.inc();
             self.publish_progress();
         }
+    }
+
+    /// Continues the transfer that an earlier process has left, if any.
+    pub(super) fn find_interrupted_transfer(&mut self) {
+        let Some((import, label)) = Import::find_interrupted(&self.kv) else { return };
+        let Ok(offer) = codec::decode::<SnapshotOffer>(&label) else { return import.discard() };
+        let (transfer, records) = (offer.transfer, import.position().map_or(0, |it| it.records));
+        let resumable =
+            Resumable { awaits_source: true, ..Resumable::new(offer, records, &self.metrics) };
+        let receiving = self.receiving.insert(Receiving::new(transfer, import, Some(resumable)));
+        log::info!(
+            "found {} MiB of a snapshot; its transfer continues if its source still runs",
+            receiving.bytes >> 20
+        );
+        self.publish_progress();
+    }
+
+    /// Returns the time for which nothing of the transfer has arrived, not even a part of a chunk.
+    fn idle_time(&self, receiving: &Receiving) -> Duration {
+        let since_chunk = receiving.last_chunk_at.elapsed();
+        let is_moving = self.status.slow_requests.has_moved_within(since_chunk.min(IDLE_TIMEOUT));
+        if is_moving { Duration::ZERO } else { since_chunk }
+    }
+
+    /// Makes way for a new transfer, and creates its import.
+    fn begin_import(
+        &mut self,
+        create: impl FnOnce(&Kv) -> Result<Import, StorageError>,
+    ) -> io::Result<Import> {
+        // Drop the previous transfer first, to free its disk space.
+        self.abort_receiving();
+        if let Some(shortage) = &mut self.shortage {
+            shortage.requested_at = Instant::now();
+            if !shortage.may_be_over(self.space.disk_free_bytes()) {
+                let message = "the receiver's disk is too small for the snapshot";
+                return Err(io::Error::new(io::ErrorKind::StorageFull, message));
+            }
+        }
+        let import = create(&self.kv).map_err(|error| self.receive_error(error.into()))?;
+        log::info!("receiving a snapshot from the leader");
+        Ok(import)
     }
 
     fn publish_progress(&self) {
@@ -106,11 +199,18 @@ impl StorageActor {
 
     /// Deletes a transfer that its sender has abandoned, and forgets a shortage once no snapshot is offered any more.
     pub(super) fn expire_transfers(&mut self) {
-        if self.receiving.as_ref().is_some_and(|it| it.last_chunk_at.elapsed() >= IDLE_TIMEOUT)
-            && !self.status.slow_requests.has_moved_within(IDLE_TIMEOUT)
-        {
-            log::info!("deleting an incomplete snapshot: no data has arrived for {IDLE_TIMEOUT:?}");
-            self.abort_receiving();
+        if let Some(receiving) = &self.receiving {
+            let (idle, offer) =
+                (self.idle_time(receiving), receiving.resumable.as_ref().map(|it| &it.offer));
+            let applied = self.kv.reader().snapshot().applied();
+            if offer.zip(applied).is_some_and(|(offer, applied)| applied.index >= offer.last.index)
+            {
+                log::info!("deleting an incomplete snapshot: this node has caught up without it");
+                self.abort_receiving();
+            } else if idle >= offer.map_or(IDLE_TIMEOUT, |_| keep_time(receiving.bytes)) {
+                log::info!("deleting an incomplete snapshot: no data has arrived for {idle:.0?}");
+                self.abort_receiving();
+            }
         }
         let is_stale = |shortage: &Shortage| shortage.requested_at.elapsed() >= IDLE_TIMEOUT;
         if self.receiving.is_none() && self.shortage.as_ref().is_some_and(is_stale) {
@@ -146,31 +246,61 @@ impl Handler<BeginReceive> for StorageActor {
     type Result = Result<u64, io::Error>;
 
     fn handle(&mut self, _: BeginReceive, _: &mut Self::Context) -> Self::Result {
-        // Drop the previous transfer first, to free its disk space.
-        self.abort_receiving();
-        if let Some(shortage) = &mut self.shortage {
-            shortage.requested_at = Instant::now();
-            if !shortage.may_be_over(self.space.disk_free_bytes()) {
-                let message = "the receiver's disk is too small for the snapshot";
-                return Err(io::Error::new(io::ErrorKind::StorageFull, message));
-            }
-        }
         self.last_transfer += 1;
-        let created = Import::begin(&self.kv, self.last_transfer);
-        let import = created.map_err(|error| self.receive_error(error.into()))?;
-        let (transfer, started) = (self.last_transfer, Instant::now());
-        self.receiving = Some(Receiving {
-            transfer,
-            import,
-            reorder: ReorderBuffer::default(),
-            started,
-            last_chunk_at: started,
-            bytes: 0,
-            logged_bytes: 0,
-        });
-        log::info!("receiving a snapshot from the leader");
+        let transfer = self.last_transfer;
+        let import = self.begin_import(|kv| Import::begin(kv, transfer))?;
+        self.receiving = Some(Receiving::new(transfer, import, None));
         self.publish_progress();
-        Ok(self.last_transfer)
+        Ok(transfer)
+    }
+}
+
+impl Handler<SnapshotOffer> for StorageActor {
+    type Result = Result<(), io::Error>;
+
+    fn handle(&mut self, offer: SnapshotOffer, _: &mut Self::Context) -> Self::Result {
+        let (transfer, label) = (offer.transfer, codec::encode(&offer).map_err(io::Error::other)?);
+        if self.received.contains_key(&transfer) {
+            return Err(io::Error::other("that snapshot has arrived already"));
+        }
+        let import = self.begin_import(|kv| Import::begin_resumable(kv, transfer, label.into()))?;
+        self.receiving =
+            Some(Receiving::new(transfer, import, Some(Resumable::new(offer, 0, &self.metrics))));
+        self.publish_progress();
+        Ok(())
+    }
+}
+
+impl Handler<ResumeReceive> for StorageActor {
+    type Result = Result<Option<StreamPosition>, io::Error>;
+
+    fn handle(
+        &mut self,
+        ResumeReceive { transfer }: ResumeReceive,
+        _: &mut Self::Context,
+    ) -> Self::Result {
+        let receiving = self.receiving.as_mut().filter(|it| it.transfer == transfer);
+        let Some(Receiving { import, resumable: Some(resumable), .. }) = receiving else {
+            return Err(no_transfer(transfer));
+        };
+        resumable.awaits_source = false;
+        Ok(import.position().filter(|_| !import.is_complete()).cloned())
+    }
+}
+
+impl Handler<GetReceiverState> for StorageActor {
+    type Result = MessageResult<GetReceiverState>;
+
+    fn handle(&mut self, _: GetReceiverState, _: &mut Self::Context) -> Self::Result {
+        let pending = self.receiving.as_ref().and_then(|receiving| {
+            Some(PendingSnapshot {
+                offer: receiving.resumable.as_ref()?.offer.clone(),
+                received_bytes: receiving.bytes,
+                is_complete: receiving.import.is_complete(),
+                idle_ms: self.idle_time(receiving).as_millis() as u64,
+            })
+        });
+        MessageResult(ReceiverState { applied: self.kv.reader().snapshot().applied(), pending })
     }
 }
 
@@ -183,7 +313,11 @@ impl Handler<Receive> for StorageActor {
     type Result = Result<(), io::Error>;
 
     fn handle(&mut self, message: Receive, _: &mut Self::Context) -> Self::Result {
-        let receiving = self.receiving.as_mut().filter(|it| it.transfer == message.transfer);
+        let is_expected = |it: &Receiving| {
+            it.transfer == message.transfer
+                && !it.resumable.as_ref().is_some_and(|it| it.awaits_source)
+        };
+        let receiving = self.receiving.as_mut().filter(|it| is_expected(it));
         let receiving = receiving.ok_or_else(|| no_transfer(message.transfer))?;
         let accepted = receiving.accept(message.sequence, message.piece, &self.metrics);
         self.publish_progress();

@@ -10,8 +10,7 @@ use bytes::Bytes;
 use crate::codec::MAX_ENCODED_BYTES;
 use crate::storage::backup::ImportError;
 
-/// The unacknowledged bytes at which a sender stops. It sustains the default rate of 64 MiB/s up to a round-trip time
-/// of 500 ms.
+/// The unacknowledged bytes at which a sender stops. It sustains 64 MiB/s up to a round-trip time of 500 ms.
 pub(crate) const MAX_WINDOW_BYTES: usize = 32 * 1024 * 1024;
 
 /// The maximum size of the buffered chunks. The last chunk of a window may be as large as a frame.
@@ -29,6 +28,10 @@ pub(super) struct ReorderBuffer {
 }
 
 impl ReorderBuffer {
+    pub(super) fn starting_at(next_sequence: u64) -> ReorderBuffer {
+        ReorderBuffer { next_sequence, ..ReorderBuffer::default() }
+    }
+
     /// Adds a chunk, unless it is a duplicate.
     ///
     /// # Errors

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 
+use super::resume::Resumption;
 use super::revisions::first_revision;
 use super::staging::StagingStore;
 use super::{FIRST_VERSION, ImportError, Record, StreamValidator};
@@ -20,10 +21,11 @@ use crate::storage::store::StoreOptions;
 use crate::storage::store::root::FIRST_FORMAT;
 use crate::types::{ClusterId, LogId, Revision};
 
-/// A snapshot import in progress. Dropping it aborts the import and removes its file.
+/// A snapshot import in progress. Dropping it aborts the import and removes its file, unless it is resumable.
 pub struct Import {
     pub(super) staging: StagingStore,
-    validator: StreamValidator,
+    pub(super) validator: StreamValidator,
+    pub(super) resumption: Option<Resumption>,
     /// Whether to skip the history and import only the current state.
     skips_history: bool,
 }
@@ -59,7 +61,12 @@ impl Import {
     }
 
     pub(super) fn of_store(staging: StagingStore) -> Import {
-        Import { staging, validator: StreamValidator::default(), skips_history: false }
+        Import {
+            staging,
+            validator: StreamValidator::default(),
+            resumption: None,
+            skips_history: false,
+        }
     }
 
     /// Returns whether `sequence` is the number of the most recently accepted chunk.
@@ -80,9 +87,10 @@ impl Import {
         txn.set_format(
             FIRST_FORMAT + u32::from(self.validator.version.saturating_sub(FIRST_VERSION)),
         );
-        let skips_history = self.skips_history;
+        let (skips_history, resumption) = (self.skips_history, &mut self.resumption);
         self.validator.accept(&chunk, |record| {
             let Record { tree, key, head, body } = record;
+            resumption.iter_mut().for_each(|it| it.note_record(tree, key));
             if is_omitted_by_planted_bug(tree)
                 || skips_history && kv::is_history_entry(tree, key, head.chain(body))?
             {
@@ -93,8 +101,19 @@ impl Import {
         if let Some(metadata) = self.validator.metadata {
             KvMetadata::decode(&metadata).put(&mut txn);
         }
+        if let Some(resumption) = &mut self.resumption {
+            resumption.advance(&mut txn, &self.validator, chunk.len() as u64)?;
+        }
         txn.commit()?;
-        self.staging.checkpoint_if_needed()?;
+        if !self.is_complete() {
+            self.staging.checkpoint_if_needed()?;
+        } else if self.resumption.is_some()
+            && KvSnapshot::new(self.staging.store.snapshot()).entry_count()
+                != self.validator.records
+            && !TreeId::all().any(is_omitted_by_planted_bug)
+        {
+            return Err(ImportError::Damaged { sequence, what: "some records have arrived twice" });
+        }
         Ok(())
     }
 
@@ -140,7 +159,8 @@ impl Import {
 
     /// Makes the imported state durable, and returns its last applied entry and membership.
     pub fn finish(&mut self) -> Result<AppliedState, ImportError> {
-        if self.validator.metadata.is_none() {
+        self.staging.file.is_kept = false;
+        if !self.is_complete() {
             return Err(ImportError::Unfinished);
         }
         let state = KvSnapshot::new(self.staging.store.snapshot());

@@ -5,6 +5,7 @@ use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use super::resume::is_resumable_file;
 use crate::storage::disk::Disk;
 use crate::storage::engine::Store;
 use crate::storage::error::StorageError;
@@ -35,16 +36,18 @@ pub struct TempFile {
     pub disk: Arc<dyn Disk>,
     /// `None` once the file is in place.
     name: Option<String>,
+    /// Whether the file stays when this is dropped, for the next process.
+    pub is_kept: bool,
 }
 
 impl StagingStore {
-    /// Creates an empty store; `number` is part of the name of its temporary file.
+    /// Creates an empty store; `label` is part of the name of its temporary file.
     pub fn begin(
         disk: &Arc<dyn Disk>,
         options: StoreOptions,
-        number: u64,
+        label: impl std::fmt::Display,
     ) -> Result<StagingStore, StorageError> {
-        let name = temp_file_name(number);
+        let name = temp_file_name(label);
         // An earlier attempt may have failed to remove its file, whose records would then join the new ones.
         if let Err(source) = disk.remove(&name)
             && source.kind() != io::ErrorKind::NotFound
@@ -52,7 +55,16 @@ impl StagingStore {
             let action = "remove the file of an earlier attempt";
             return Err(StorageError::Io { file: disk.locate(&name), action, offset: 0, source });
         }
-        let file = TempFile { disk: disk.clone(), name: Some(name.clone()) };
+        StagingStore::open(disk, options, name)
+    }
+
+    /// Opens the store in the file `name`, or creates it.
+    pub fn open(
+        disk: &Arc<dyn Disk>,
+        options: StoreOptions,
+        name: String,
+    ) -> Result<StagingStore, StorageError> {
+        let file = TempFile { disk: disk.clone(), name: Some(name.clone()), is_kept: false };
         let checkpoint_bytes = checkpoint_bytes(options.cache_bytes as u64);
         Ok(StagingStore { store: Store::open(disk, &name, options)?, file, checkpoint_bytes })
     }
@@ -118,14 +130,14 @@ impl StagingStore {
 
 impl Drop for TempFile {
     fn drop(&mut self) {
-        if let Some(name) = &self.name {
+        if let Some(name) = self.name.as_ref().filter(|_| !self.is_kept) {
             // If this fails, the file is removed at the next start.
             let _ = self.disk.remove(name);
         }
     }
 }
 
-/// Removes the temporary files of unfinished imports.
+/// Removes the temporary files of unfinished imports, except those that can be resumed.
 pub fn remove_temp_files(disk: &dyn Disk) -> Result<(), StorageError> {
     let io = |source: io::Error| StorageError::Io {
         file: disk.locate(INCOMING_PREFIX),
@@ -134,7 +146,7 @@ pub fn remove_temp_files(disk: &dyn Disk) -> Result<(), StorageError> {
         source,
     };
     for name in disk.list().map_err(io)? {
-        if NodeFile::from_any_name(&name) == Some(NodeFile::Incoming) {
+        if NodeFile::from_any_name(&name) == Some(NodeFile::Incoming) && !is_resumable_file(&name) {
             disk.remove(&name).map_err(io)?;
         }
     }

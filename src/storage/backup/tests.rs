@@ -1,5 +1,8 @@
 //! Tests of backups: their contents, the detection of corruption, and crashes during a restore.
 
+#[cfg(not(feature = "rocksdb"))]
+mod resume;
+
 use std::sync::Arc;
 
 use bytes::Bytes;

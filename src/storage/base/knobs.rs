@@ -26,6 +26,7 @@ thread_local! {
     static WRITE_COST_FACTOR: Cell<u32> = const { Cell::new(1) };
     static EXTRA_SLACK_PAGES: Cell<u64> = const { Cell::new(0) };
     static COMPACTION_SHIFT: Cell<u32> = const { Cell::new(0) };
+    static SNAPSHOT_CHUNK_SHIFT: Cell<u32> = const { Cell::new(0) };
     static PROBES: RefCell<BTreeMap<&'static str, u64>> = RefCell::default();
 }
 
@@ -35,6 +36,7 @@ pub fn set(knobs: Knobs) {
     WRITE_COST_FACTOR.set(1);
     EXTRA_SLACK_PAGES.set(0);
     COMPACTION_SHIFT.set(0);
+    SNAPSHOT_CHUNK_SHIFT.set(0);
     PROBES.take();
 }
 
@@ -77,6 +79,19 @@ pub fn set_compaction_shift(shift: u32) {
 #[inline]
 pub fn compaction_shift() -> u32 {
     COMPACTION_SHIFT.get()
+}
+
+/// Divides the chunks of a resumable snapshot, and the time between two saves of its position, by 2 to the power of `shift`, until
+/// the next [`set`].
+#[doc(hidden)]
+pub fn set_snapshot_chunk_shift(shift: u32) {
+    SNAPSHOT_CHUNK_SHIFT.set(shift);
+}
+
+#[doc(hidden)]
+#[inline]
+pub fn snapshot_chunk_shift() -> u32 {
+    SNAPSHOT_CHUNK_SHIFT.get()
 }
 
 /// Returns how often this thread has passed each probe since [`set`].

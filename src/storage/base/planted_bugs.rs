@@ -165,6 +165,8 @@ pub enum PlantedBug {
     AdmissionConfirmsNothing,
     /// A connection that closes without a byte counts as a rejection.
     ClosedTakenForRejected,
+    /// A resumed snapshot skips the rest of a tree, and counts only the records that it has sent.
+    ResumedAtWrongKey,
 }
 
 impl PlantedBug {
@@ -219,6 +221,7 @@ impl PlantedBug {
         PlantedBug::AbandonedWriteOvertaken,
         PlantedBug::AdmissionConfirmsNothing,
         PlantedBug::ClosedTakenForRejected,
+        PlantedBug::ResumedAtWrongKey,
     ];
 
     /// Returns whether the bug is in the eventually consistent store.

@@ -128,6 +128,12 @@ impl MemDisk {
         self.lock().write_unit = bytes;
     }
 
+    /// Returns the names of all files. Unlike a listing, this is no call that can fail or cut the power.
+    #[doc(hidden)]
+    pub fn file_names(&self) -> Vec<String> {
+        self.lock().names.live().keys().cloned().collect()
+    }
+
     /// Returns the contents of all files as reads currently see them.
     pub fn contents(&self) -> BTreeMap<String, Vec<u8>> {
         let state = self.lock();

@@ -197,6 +197,20 @@ impl KvSnapshot {
         self.snapshot.range(tree, Bounds::ALL)
     }
 
+    pub(in crate::storage) fn entries_within(
+        &self,
+        tree: TreeId,
+        bounds: Bounds,
+    ) -> Range<Snapshot> {
+        self.snapshot.range(tree, bounds)
+    }
+
+    /// Returns the number of entries in all trees.
+    #[doc(hidden)]
+    pub fn entry_count(&self) -> u64 {
+        TreeId::all().map(|tree| self.snapshot.len(tree)).sum()
+    }
+
     /// Returns the raw metadata in the root, for exporting a snapshot.
     pub(in crate::storage) fn metadata(&self) -> &Metadata {
         self.snapshot.metadata()

@@ -202,6 +202,11 @@ impl Operator {
         let has_lease_reads = self.features.has(Feature::LeaseReads) && !world.random.one_in(5);
         RaftTiming {
             lease_clock_drift: timing.lease_clock_drift.filter(|_| has_lease_reads),
+            snapshot_bytes_per_second: if self.features.has(Feature::InterruptedSnapshots) {
+                crate::faults::snapshots::BYTES_PER_SECOND
+            } else {
+                0
+            },
             ..timing
         }
     }

@@ -8,6 +8,7 @@ mod batches;
 mod bootstrap;
 mod bounded_replay;
 mod busy_store;
+mod catch_up;
 mod clocks;
 mod corruption;
 mod etcd_calls;

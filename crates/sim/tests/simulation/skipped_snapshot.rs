@@ -20,9 +20,11 @@ fn follower_with_a_stalled_log_catches_up_after_a_crash() {
         world.crash(follower);
         world.try_start(follower, options).await.unwrap();
         let status = async || clients::status(&world, &leader).await.unwrap();
+        // The follower must miss so much that the leader does not keep the log for it.
+        let value = [7; 10_000];
         let put_until = async |index| {
             while status().await.applied_index < index {
-                clients::put(&world, &leader, "key", b"", None).await.unwrap();
+                clients::put(&world, &leader, "key", &value, None).await.unwrap();
             }
         };
         // The leader takes a checkpoint after 40 entries, and then keeps the last ten.

@@ -30,6 +30,7 @@ use super::pipeline::{self, EMPTY_REQUEST_DELAY, Signals};
 use super::transfer::{self, Pace, SendError};
 use crate::actors::peer::link::LinkError;
 use crate::actors::raft::leadership::failure_tracker::FailureTracker;
+use crate::actors::raft::log_store::LogStore;
 use crate::actors::raft::observer::{self, Event};
 use crate::actors::raft::purge::CatchUps;
 use crate::actors::raft::read::lease::Promise;
@@ -50,6 +51,7 @@ pub struct NetworkFactory {
     /// The rate limit for snapshots to each peer; 0 means unlimited.
     snapshot_bytes_per_second: u64,
     failure_tracker: Arc<FailureTracker>,
+    log: Option<LogStore>,
 }
 
 /// The highest log index that each peer has acknowledged, with the leader vote under which it did so. Shared by all
@@ -92,7 +94,13 @@ impl NetworkFactory {
             catch_ups,
             snapshot_bytes_per_second,
             failure_tracker,
+            log: None,
         }
+    }
+
+    /// Gives the clients the log with which they can continue a snapshot of an earlier leader. Without it, none is resumed.
+    pub(in crate::actors::raft) fn with_log(self, log: LogStore) -> NetworkFactory {
+        NetworkFactory { log: Some(log), ..self }
     }
 }
 
@@ -111,6 +119,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             lane: Lane::Raft,
             snapshot_bytes_per_second: self.snapshot_bytes_per_second,
             failure_tracker: self.failure_tracker.clone(),
+            log: self.log.clone(),
         }
     }
 
@@ -121,13 +130,14 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
 
 /// The client for Raft RPCs to one peer.
 pub struct PeerClient {
-    own_id: NodeId,
-    target: NodeId,
-    node: PeerNode,
-    peers: Peers,
+    pub(super) own_id: NodeId,
+    pub(super) target: NodeId,
+    pub(super) node: PeerNode,
+    pub(super) peers: Peers,
     acknowledged: Acknowledged,
     signals: Signals,
-    catch_ups: CatchUps,
+    pub(super) catch_ups: CatchUps,
+    pub(super) log: Option<LogStore>,
     lane: Lane,
     snapshot_bytes_per_second: u64,
     failure_tracker: Arc<FailureTracker>,
@@ -157,14 +167,14 @@ impl PeerClient {
         result.map_err(|error| self.rpc_error(error, action, timeout))
     }
 
-    async fn append(
+    pub(super) async fn append_within(
         &self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        timeout: Duration,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let limit = match rpc.entries.is_empty() {
-            true => option.soft_ttl(),
-            false => APPEND_STALL_TIMEOUT.max(option.soft_ttl()),
+            true => timeout,
+            false => APPEND_STALL_TIMEOUT.max(timeout),
         };
         let (vote, prev, last) = (rpc.vote, rpc.prev_log_id, rpc.last_log_id());
         // Read this before sending. An acknowledgement recorded later may be newer than this request's response.
@@ -307,7 +317,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
-        self.append(rpc, option).await
+        self.append_within(rpc, option.soft_ttl()).await
     }
 
     fn stream_append<'s, S>(
@@ -327,7 +337,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             _ => EMPTY_REQUEST_DELAY,
         };
         let responses = pipeline::run(input, signals, empty_request_delay, move |rpc| {
-            client.append(rpc, option.clone())
+            client.append_within(rpc, option.soft_ttl())
         });
         Box::pin(std::future::ready(Ok(responses)))
     }
@@ -390,7 +400,6 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let link = self.peers.link(self.target, &self.node, Lane::Snapshot);
         let pace =
             Pace { timeout: option.soft_ttl(), bytes_per_second: self.snapshot_bytes_per_second };
         let metrics = self.peers.dialer().metrics.clone();
@@ -398,9 +407,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let upto = snapshot.meta.last_log_id.as_ref().map_or(0, |id| id.index);
         let mut catch_up = self.catch_ups.register(self.target, &self.node.name, upto);
         let sending = async {
-            let max_bytes = self.peers.node().memory.transfer_buffer_bytes();
-            let response =
-                transfer::send_within(link, vote, snapshot, pace, max_bytes, &metrics).await?;
+            let response = transfer::send_for(self, vote, snapshot, pace).await?;
             let is_valid = response.vote == vote || self.supersedes(response.vote, vote);
             is_valid.then_some(response).ok_or(SendError::Peer(PeerError::Mismatch))
         };

@@ -151,6 +151,12 @@ impl Peers {
         }
     }
 
+    /// Returns the link to a current member, or `None` if the node is none.
+    pub(crate) fn member_link(&self, node_id: NodeId, lane: Lane) -> Option<Link> {
+        let raft_addr = self.addresses.lock().get(node_id)?.to_owned();
+        Some(self.link(node_id, &PeerNode { raft_addr, ..PeerNode::default() }, lane))
+    }
+
     /// Returns the link for requests about a member. It is separate because a request that times out closes its
     /// connection, and monitoring a slow member must not fail the writes or the snapshot on their way there.
     pub(crate) fn monitoring_link(&self, node_id: NodeId, node: &PeerNode) -> Link {
@@ -221,6 +227,7 @@ impl Peers {
         links.retain(|(node_id, _), _| members.contains_key(node_id));
         self.monitoring_links.lock().retain(|node_id, _| members.contains_key(node_id));
         self.round_trips.lock().retain(|node_id| members.contains_key(node_id));
+        self.node.snapshot_sources.retain(|node_id| members.contains_key(&node_id));
         self.promises().retain(|node_id, _| members.contains_key(node_id));
         self.addresses.lock().remember(members);
     }

@@ -1,13 +1,19 @@
 //! Chunked snapshot transfer between nodes.
 //!
 //! The sender streams a pinned state through a sliding window of unacknowledged chunks (`window`), so the round-trip
-//! time does not limit the throughput, and a slow receiver applies backpressure. The transfer is rate-limited
-//! ([`Pace`]) to leave capacity for client writes. The receiver builds a new store next to the current one and installs
+//! time does not limit the throughput, and a slow receiver applies backpressure. The window keeps the link's queue short, and the
+//! disk's pacer puts the log first, which leaves capacity for client writes. A configured rate ([`Pace`]) is a further cap. The receiver builds a new store next to the current one and installs
 //! it with one rename (`crate::storage::backup`).
 //!
 //! If the connection breaks, the sender reconnects for up to ten seconds and resumes from the oldest unacknowledged
-//! chunk; the receiver ignores duplicates. If either node restarts, the transfer starts over; no progress is persisted.
+//! chunk; the receiver ignores duplicates.
+//!
+//! From [`since::RESUMABLE_SNAPSHOTS`] on, a transfer also survives longer outages, a restart of
+//! the receiver and a change of leader. Its `source` sends the chunks, and the current leader (`catch_up`) completes it. Below that level,
+//! it starts over.
 
+mod catch_up;
+mod source;
 mod window;
 
 use std::io;
@@ -19,17 +25,21 @@ use openraft::alias::SnapshotOf;
 use openraft::raft::SnapshotResponse;
 use tokio::time::{Instant, sleep_until};
 
+use self::catch_up::CatchUp;
+pub(crate) use self::source::Sources;
 use self::window::Window;
-use super::peers::{PeerError, ask};
+use super::network::PeerClient;
+use super::peers::{Lane, PeerError, ask, ask_with};
 use crate::actors::messages::RequestError;
 use crate::actors::messages::internal::{
     BeginReceive, DropReceived, FinishReceive, Install, Receive,
 };
+use crate::actors::messages::snapshot::{GetReceiverState, ResumeReceive, SnapshotOffer};
 use crate::actors::peer::link::Link;
 use crate::actors::raft::blocking::read_from_disk;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::state_machine::SnapshotData;
-use crate::actors::raft::types::{Raft, SnapshotMeta, TypeConfig, Vote, raft_log_id};
+use crate::actors::raft::types::{Raft, SnapshotMeta, TypeConfig, Vote, log_id, raft_log_id};
 use crate::actors::storage::StorageActor;
 #[doc(hidden)]
 pub use crate::compat::names::actors_raft_replication_transfer::*;
@@ -37,6 +47,7 @@ use crate::metrics::Metrics;
 use crate::storage::backup::Export;
 use crate::storage::error::StorageError;
 use crate::storage::kv::KvSnapshot;
+use crate::types::since;
 
 /// The error from sending a snapshot.
 #[derive(Debug, thiserror::Error)]
@@ -89,8 +100,27 @@ pub async fn send(
     send_within(link, vote, snapshot, pace, usize::MAX, metrics).await
 }
 
+/// Brings the peer of `client` up to a snapshot, in the way that the snapshot's level allows.
+pub(super) async fn send_for(
+    client: &PeerClient,
+    vote: Vote,
+    snapshot: SnapshotOf<TypeConfig, SnapshotData>,
+    pace: Pace,
+) -> Result<SnapshotResponse<TypeConfig>, SendError> {
+    if let SnapshotData::Pinned(state) = &snapshot.snapshot
+        && state.level() >= since::RESUMABLE_SNAPSHOTS
+        && let Some((log, last)) = client.log.as_ref().zip(snapshot.meta.last_log_id)
+    {
+        return CatchUp::new(client, log, vote, pace, log_id(&last), snapshot).run().await;
+    }
+    let PeerClient { peers, target, node, .. } = client;
+    let (link, max_bytes) =
+        (peers.link(*target, node, Lane::Snapshot), peers.node().memory.transfer_buffer_bytes());
+    send_within(link, vote, snapshot, pace, max_bytes, &peers.dialer().metrics).await
+}
+
 /// Sends a snapshot, of which at most `max_bytes` may be unacknowledged.
-pub(super) async fn send_within(
+async fn send_within(
     link: Link,
     vote: Vote,
     snapshot: SnapshotOf<TypeConfig, SnapshotData>,
@@ -106,8 +136,9 @@ pub(super) async fn send_within(
     let Response::SnapshotBegun { transfer } = response else {
         return Err(PeerError::Mismatch.into());
     };
-    let window = Window::new(link.clone(), transfer, pace.timeout, max_bytes);
-    let chunks = send_chunks(*pinned, window, pace, metrics).await?;
+    let mut window = Window::new(link.clone(), transfer, pace.timeout, max_bytes);
+    let may_block = pinned.may_block();
+    let chunks = send_chunks(Export::new(*pinned), may_block, &mut window, pace, metrics).await?;
     log::info!("sent a snapshot of {chunks} chunks to {}", link.address());
     let end = Request::SnapshotEnd { transfer, vote, meta: snapshot.meta };
     match ask(&link, &end, pace.timeout).await? {
@@ -118,13 +149,13 @@ pub(super) async fn send_within(
 
 /// Sends all chunks at the configured rate and waits until they are acknowledged. Returns their number.
 async fn send_chunks(
-    state: KvSnapshot,
-    mut window: Window,
+    mut export: Export,
+    may_block: bool,
+    window: &mut Window,
     pace: Pace,
     metrics: &Metrics,
 ) -> Result<u64, SendError> {
-    let (may_block, mut next_at) = (state.may_block(), Instant::now());
-    let mut export = Export::new(state);
+    let mut next_at = Instant::now();
     loop {
         let reading = read_from_disk(may_block, move || (export.next_chunk(), export));
         let chunk;
@@ -162,6 +193,17 @@ pub async fn copy(
     storage.send(Install { life: generation, transfer }).await.map_err(closed)?
 }
 
+/// Returns whether a peer that has failed in this way may succeed later.
+fn is_transient(error: &PeerError) -> bool {
+    matches!(error, PeerError::Link(_) | PeerError::Failed(RequestError::NotReady { .. }))
+}
+
+fn abandoned() -> PeerError {
+    PeerError::Failed(RequestError::Storage {
+        detail: "the snapshot transfer was abandoned".into(),
+    })
+}
+
 fn unavailable(error: impl std::fmt::Display) -> RequestError {
     RequestError::NotReady { reason: error.to_string() }
 }
@@ -172,12 +214,38 @@ fn map_storage_error<T>(result: Result<T, io::Error>) -> Result<T, RequestError>
 
 /// Starts receiving a snapshot.
 pub async fn begin(storage: &Addr<StorageActor>) -> Result<Response, RequestError> {
-    match storage.send(BeginReceive).await.map_err(unavailable)? {
+    let begun = storage.send(BeginReceive).await.map_err(unavailable)?;
+    respond_to_begin(begun.map(|transfer| Response::SnapshotBegun { transfer }))
+}
+
+/// Starts receiving a snapshot whose transfer can be resumed.
+pub(crate) async fn accept_offer(
+    storage: &Addr<StorageActor>,
+    offer: SnapshotOffer,
+) -> Result<Response, RequestError> {
+    respond_to_begin(storage.send(offer).await.map_err(unavailable)?.map(|()| Response::Done))
+}
+
+/// Returns the position at which a transfer continues.
+pub(crate) async fn position(
+    storage: &Addr<StorageActor>,
+    transfer: u64,
+) -> Result<Response, RequestError> {
+    let position = storage.send(ResumeReceive { transfer }).await.map_err(unavailable)?;
+    map_storage_error(position).map(Response::SnapshotPosition)
+}
+
+pub(crate) async fn receiver_state(storage: &Addr<StorageActor>) -> Result<Response, RequestError> {
+    storage.send(GetReceiverState).await.map(Response::ReceiverState).map_err(unavailable)
+}
+
+fn respond_to_begin(result: io::Result<Response>) -> Result<Response, RequestError> {
+    match result {
         // The cause was logged when the disk filled up, so do not have the caller log each refusal.
         Err(error) if error.kind() == io::ErrorKind::StorageFull => {
             Ok(Response::Failed(RequestError::Storage { detail: error.to_string() }))
         }
-        result => map_storage_error(result).map(|transfer| Response::SnapshotBegun { transfer }),
+        result => map_storage_error(result),
     }
 }
 

@@ -9,6 +9,7 @@ use openraft::raft::TransferLeaderError;
 use serde::de::DeserializeOwned;
 
 use super::*;
+use crate::actors::messages::snapshot;
 use crate::actors::raft::types::{
     self, EncodedBatch, Entry, Membership, PeerNode, RaftLogId, StoredMembership, raft_log_id,
 };
@@ -54,6 +55,11 @@ fn entries() -> Vec<Entry> {
     let payloads =
         [EntryPayload::Blank, EntryPayload::Normal(batch), EntryPayload::Membership(membership())];
     (301..).zip(payloads).map(|(index, payload)| Entry { log_id: id(index), payload }).collect()
+}
+
+fn offer() -> snapshot::SnapshotOffer {
+    let last = LogId { term: 3, index: 200 };
+    snapshot::SnapshotOffer { transfer: 300, source: NODE, last, meta: "abc".into(), records: 5 }
 }
 
 fn requests() -> Vec<(&'static str, Request)> {
@@ -131,6 +137,10 @@ fn requests() -> Vec<(&'static str, Request)> {
         ReadDelayed { index: 300 },
         Padding("abc".into()),
         TestLinks { len_bytes: 300, limit_ms: 11 },
+        SnapshotOffer(offer()),
+        SnapshotResume { transfer: 300 },
+        ReceiverState,
+        SnapshotSource { transfer: 300 },
     }
 }
 
@@ -140,6 +150,12 @@ fn responses() -> Vec<(&'static str, Response)> {
     let vote_changed =
         TransferLeaderError::VoteChanged { expected: leader(), actual: Vote::new(5, 2) };
     let not_flushed = TransferLeaderError::LogNotFlushed { expected: Some(id(300)), actual: None };
+    let pending = snapshot::PendingSnapshot {
+        offer: offer(),
+        received_bytes: 7,
+        is_complete: true,
+        idle_ms: 8,
+    };
     samples! { Response:
         Append(AppendEntriesResponse::HigherVote(leader())),
         Vote(VoteResponse::new(Vote::new(5, NODE), Some(id(300)), true)),
@@ -170,6 +186,10 @@ fn responses() -> Vec<(&'static str, Response)> {
         Outlook("{}".into()),
         Entries(vec![(3, "abc".into())]),
         Reached(vec![2, 3]),
+        SnapshotPosition(Some(codec::decode(&[1, 2, 3, 4, 5, 1, 6, 1, b'k', 7]).unwrap())),
+        ReceiverState(snapshot::ReceiverState { applied: last, pending: Some(pending) }),
+        SnapshotSource { has_it: true },
+        CheckInWithLog { index: 300, full_members: vec![2], needed_by_members: vec![10, 11], needed_after_snapshot: Some(9) },
     }
 }
 

@@ -134,3 +134,9 @@ pub const RECOVERY_DECISION: Level = 13;
 
 /// A store records which of its plain values a compaction has found incompressible.
 pub const EXAMINED_VALUES: Level = 13;
+
+/// `Request::SnapshotOffer`, and the other messages of a snapshot transfer that can be resumed.
+pub const RESUMABLE_SNAPSHOTS: Level = 13;
+
+/// `Response::CheckInWithLog`.
+pub const LOG_NEEDS: Level = 13;

@@ -140,6 +140,7 @@ mod built {
             PlantedBug::AdmissionConfirmsNothing | PlantedBug::ClosedTakenForRejected => {
                 with("bad_network,recovery")
             }
+            PlantedBug::ResumedAtWrongKey => with("interrupted_snapshots"),
             PlantedBug::TrimmedByStoredLength => with("small_history"),
             PlantedBug::MissingLogTakenForEmpty => with("file_lost"),
             PlantedBug::IncarnationNotChecked => with("bit_flip_page,scrub"),

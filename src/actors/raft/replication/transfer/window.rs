@@ -1,8 +1,8 @@
 //! The sliding window of a snapshot transfer: the chunks that have been read but not yet acknowledged.
 //!
-//! The window's limit adapts to the link. It doubles with every round trip while acknowledgements arrive within
-//! [`TARGET_LATENCY`], and shrinks while they do not. On a link with little bandwidth, chunks therefore do not queue
-//! until they time out. After a connection failure, all unacknowledged chunks are sent again (go-back-N).
+//! The window's limit adapts to the link. It doubles with every round trip while chunks wait in queues for less than
+//! [`TARGET_QUEUE_TIME`], and halves while they wait longer, as in LEDBAT. The transfer therefore takes what the link and the receiver
+//! have to spare, and delays other messages little. After a connection failure, all unacknowledged chunks are sent again (go-back-N).
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -24,9 +24,12 @@ use crate::types::since;
 /// The limit after the first timely acknowledgement on a connection.
 const INITIAL_WINDOW_BYTES: usize = 1024 * 1024;
 
-/// The time to acknowledge a chunk above which the window shrinks. It is well above any round-trip time, and well below
-/// the timeout of a chunk.
-const TARGET_LATENCY: Duration = Duration::from_secs(2);
+/// The window shrinks if an acknowledgement takes longer than the quickest one by this much, and by `1 / JITTER_DIVISOR` of that.
+const TARGET_QUEUE_TIME: Duration = Duration::from_millis(20);
+const JITTER_DIVISOR: u32 = 8;
+
+/// The acknowledgements of smaller chunks say nothing about the time that a usual one takes without a queue.
+const MIN_MEASURED_BYTES: usize = 128 * 1024;
 
 /// The time for which the sender reconnects after a failure, unless a chunk is acknowledged.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,6 +56,9 @@ pub(super) struct Window {
     max_bytes: usize,
     /// The time of the first failure since the last acknowledgement.
     interrupted_at: Option<Instant>,
+    /// The time that an acknowledgement takes without a queue.
+    base_latency: Option<Duration>,
+    acknowledged_bytes: u64,
 }
 
 impl Window {
@@ -68,7 +74,18 @@ impl Window {
             limit_bytes: 0,
             max_bytes: max_bytes.clamp(INITIAL_WINDOW_BYTES, MAX_WINDOW_BYTES),
             interrupted_at: None,
+            base_latency: None,
+            acknowledged_bytes: 0,
         }
+    }
+
+    /// Makes the first chunk have the sequence number `sequence`.
+    pub(super) fn starting_at(self, sequence: u64) -> Window {
+        Window { oldest_sequence: sequence, ..self }
+    }
+
+    pub(super) fn acknowledged_bytes(&self) -> u64 {
+        self.acknowledged_bytes
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -162,11 +179,22 @@ impl Window {
         self.oldest_sequence += 1;
         self.bytes_in_flight -= chunk_bytes;
         self.interrupted_at = None;
-        if latency > TARGET_LATENCY {
-            self.limit_bytes = self.limit_bytes.saturating_sub(chunk_bytes);
+        self.acknowledged_bytes += chunk_bytes as u64;
+        let floor = if self.base_latency.is_none() { INITIAL_WINDOW_BYTES } else { 0 };
+        if chunk_bytes >= MIN_MEASURED_BYTES {
+            // A chunk that has travelled alone shows whether the link itself has become slower.
+            let earlier = self
+                .base_latency
+                .filter(|_| self.limit_bytes > chunk_bytes || !self.in_flight.is_empty());
+            self.base_latency = Some(earlier.map_or(latency, |base| base.min(latency)));
+        }
+        if self
+            .base_latency
+            .is_some_and(|base| latency > base + TARGET_QUEUE_TIME.max(base / JITTER_DIVISOR))
+        {
+            self.limit_bytes = self.limit_bytes.saturating_sub(chunk_bytes / 2);
         } else if self.link.version().is_some_and(|version| version >= since::SNAPSHOT_WINDOW) {
-            self.limit_bytes =
-                (self.limit_bytes + chunk_bytes).clamp(INITIAL_WINDOW_BYTES, self.max_bytes);
+            self.limit_bytes = (self.limit_bytes + chunk_bytes).clamp(floor, self.max_bytes);
         }
     }
 
@@ -182,7 +210,7 @@ impl Window {
             }
         }
         self.in_flight = FuturesOrdered::new();
-        (self.bytes_in_flight, self.limit_bytes) = (0, 0);
+        (self.bytes_in_flight, self.limit_bytes, self.base_latency) = (0, 0, None);
         Ok(())
     }
 }

@@ -1,0 +1,69 @@
+//! The messages of a snapshot transfer that can be resumed (`raft::replication::transfer`).
+
+use std::io;
+use std::time::Duration;
+
+use actix::Message;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::storage::backup::StreamPosition;
+use crate::types::{LogId, NodeId};
+
+/// An interrupted transfer is kept this long, plus the time that its bytes would take at the rate, up to the maximum.
+const MIN_KEEP_TIME: Duration = Duration::from_secs(20);
+const KEEP_BYTES_PER_SECOND: u64 = 8 << 20;
+const MAX_KEEP_TIME: Duration = Duration::from_secs(3_600);
+
+/// Returns the time for which both ends keep a transfer that stands still after `bytes`. Keeping it costs disk space at both, which is
+/// worth more the more work would be repeated.
+pub(crate) fn keep_time(bytes: u64) -> Duration {
+    (MIN_KEEP_TIME + Duration::from_secs(bytes / KEEP_BYTES_PER_SECOND)).min(MAX_KEEP_TIME)
+}
+
+/// To the storage actor: start receiving this snapshot, abandoning any transfer in progress.
+#[derive(Clone, Debug, Message, Serialize, Deserialize)]
+#[rtype(result = "Result<(), io::Error>")]
+#[non_exhaustive]
+pub struct SnapshotOffer {
+    /// The random number of the transfer.
+    pub transfer: u64,
+    /// The member that has pinned the state.
+    pub source: NodeId,
+    /// The last entry that the state has applied.
+    pub last: LogId,
+    /// Raft's description of the snapshot, encoded.
+    pub meta: Bytes,
+    pub records: u64,
+}
+
+/// To the storage actor: the source is about to continue. Returns where, or `None` if all chunks have arrived.
+#[derive(Message)]
+#[rtype(result = "Result<Option<StreamPosition>, io::Error>")]
+pub(crate) struct ResumeReceive {
+    pub transfer: u64,
+}
+
+/// To the storage actor: describe what this node has.
+#[derive(Message)]
+#[rtype(result = "ReceiverState")]
+pub(crate) struct GetReceiverState;
+
+/// What a node has that a leader can build on.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ReceiverState {
+    pub applied: Option<LogId>,
+    pub pending: Option<PendingSnapshot>,
+}
+
+/// A snapshot that a node is receiving.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PendingSnapshot {
+    pub offer: SnapshotOffer,
+    pub received_bytes: u64,
+    pub is_complete: bool,
+    /// The time for which nothing has arrived.
+    pub idle_ms: u64,
+}

@@ -1,0 +1,268 @@
+//! The leader's part in a resumable transfer: it brings a member up to the leader's last checkpoint, by the cheapest way.
+//!
+//! openraft asks for that when the member needs entries that are purged. The leader builds on what the member has, if its own log
+//! continues it: the state that it has applied, or a snapshot that it is receiving from any source. Otherwise it becomes the source of
+//! a new one. It has the member install a complete snapshot under the leader's own vote, and then appends the entries up to the
+//! checkpoint. Those are ordinary Raft messages, so a transfer adds nothing to what Raft's safety depends on.
+
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use openraft::alias::SnapshotOf;
+use openraft::raft::{AppendEntriesRequest, AppendError, SnapshotResponse};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::source::{Results, Source};
+use super::{Pace, SendError, abandoned, is_transient};
+use crate::actors::messages::RequestError;
+use crate::actors::messages::snapshot::{PendingSnapshot, ReceiverState, SnapshotOffer, keep_time};
+use crate::actors::raft::format;
+use crate::actors::raft::log_store::LogStore;
+use crate::actors::raft::replication::network::PeerClient;
+use crate::actors::raft::replication::peers::{Channel, Lane, PeerError, Timeout};
+use crate::actors::raft::rpc::{Request, Response};
+use crate::actors::raft::state_machine::SnapshotData;
+use crate::actors::raft::types::{
+    SnapshotMeta, TypeConfig, Vote, expected_bytes, log_id, raft_log_id,
+};
+use crate::knobs;
+use crate::types::LogId;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The time without a chunk from which the source is asked whether it can continue, and the time that it has to answer.
+const QUIET_TIME: Duration = Duration::from_secs(1);
+
+/// A silent transfer is replaced after the time that its bytes would take at this rate, up to the maximum. The wait thus adds a
+/// fraction to the time of a new transfer. If the source says that it continues, the wait exceeds its longest pause between chunks.
+const WAIT_BYTES_PER_SECOND: u64 = 256 << 20;
+const MAX_WAIT: Duration = Duration::from_secs(600);
+const MIN_WAIT_FOR_LIVE_SOURCE: Duration = Duration::from_secs(12);
+
+/// The size from which no further entry joins an append.
+const APPEND_BYTES: usize = 1 << 20;
+
+type Reply = SnapshotResponse<TypeConfig>;
+
+/// One attempt to bring a member up to `target`.
+pub(super) struct CatchUp<'a> {
+    client: &'a PeerClient,
+    log: &'a LogStore,
+    vote: Vote,
+    pace: Pace,
+    target: LogId,
+    /// This node's snapshot at `target`, until it is offered, or another one is found to be on its way.
+    own_snapshot: Option<SnapshotOf<TypeConfig, SnapshotData>>,
+    own_source: Option<Results>,
+    /// The time until which the member may be away without losing what it has received.
+    kept_until: Instant,
+    is_log_unreadable: bool,
+}
+
+impl<'a> CatchUp<'a> {
+    pub fn new(
+        client: &'a PeerClient,
+        log: &'a LogStore,
+        vote: Vote,
+        pace: Pace,
+        target: LogId,
+        snapshot: SnapshotOf<TypeConfig, SnapshotData>,
+    ) -> CatchUp<'a> {
+        let (own_snapshot, kept_until) = (Some(snapshot), Instant::now());
+        CatchUp {
+            client,
+            log,
+            vote,
+            pace,
+            target,
+            own_snapshot,
+            own_source: None,
+            kept_until,
+            is_log_unreadable: false,
+        }
+    }
+
+    /// Runs until the member has durably stored everything up to the target, or has a higher vote.
+    pub async fn run(mut self) -> Result<Reply, SendError> {
+        loop {
+            match self.step().await {
+                Ok(Some(reply)) => {
+                    if reply.vote == self.vote {
+                        self.client
+                            .peers
+                            .node()
+                            .snapshot_sources
+                            .retain(|id| id != self.client.target);
+                    }
+                    return Ok(reply);
+                }
+                Ok(None) => {}
+                Err(error) if is_transient(&error) && Instant::now() < self.kept_until => {}
+                Err(error) => return Err(error.into()),
+            }
+            match &mut self.own_source {
+                None => sleep(POLL_INTERVAL).await,
+                Some(results) => match timeout(POLL_INTERVAL, results.recv()).await {
+                    Ok(Some(result)) => result?,
+                    Ok(None) => self.own_source = None,
+                    Err(_) => {}
+                },
+            }
+        }
+    }
+
+    /// Asks the member what it has, and does what that allows. Returns `None` while a transfer is in progress.
+    async fn step(&mut self) -> Result<Option<Reply>, PeerError> {
+        let Response::ReceiverState(ReceiverState { applied, pending }) =
+            self.ask(&Request::ReceiverState).await?
+        else {
+            return Err(PeerError::Mismatch);
+        };
+        if let Some(applied) = applied.filter(|id| self.can_continue(*id)) {
+            self.keep_log_after(applied);
+            return self.append_after(applied).await;
+        }
+        match pending.filter(|it| self.can_continue(it.offer.last)) {
+            Some(pending) if pending.is_complete || self.is_worth_waiting_for(&pending).await => {
+                if self.own_snapshot.take().is_some() {
+                    knobs::probe("snapshot_taken_over");
+                }
+                self.keep_log_after(pending.offer.last);
+                self.kept_until = Instant::now() + keep_time(pending.received_bytes);
+                if pending.is_complete { self.install(pending.offer).await } else { Ok(None) }
+            }
+            _ => self.offer_own_snapshot().await.map(|()| None),
+        }
+    }
+
+    /// Returns whether this node can lead a member from the committed entry `id` to the target, and beyond.
+    fn can_continue(&self, id: LogId) -> bool {
+        id == self.target || !self.is_log_unreadable && self.log.contains(id)
+    }
+
+    fn keep_log_after(&self, id: LogId) {
+        self.client.catch_ups.keep_after(self.client.target, id.index);
+    }
+
+    async fn is_worth_waiting_for(&self, pending: &PendingSnapshot) -> bool {
+        let (peers, SnapshotOffer { transfer, source, .. }) = (&self.client.peers, &pending.offer);
+        if *source == self.client.own_id {
+            return peers.node().snapshot_sources.has(*transfer);
+        }
+        let idle = Duration::from_millis(pending.idle_ms);
+        if idle < QUIET_TIME {
+            return true;
+        }
+        let Some(link) = peers.member_link(*source, Lane::Snapshot) else { return false };
+        let request = Request::SnapshotSource { transfer: *transfer };
+        let wait =
+            Duration::from_secs(pending.received_bytes / WAIT_BYTES_PER_SECOND).min(MAX_WAIT);
+        match super::ask_with(
+            &link,
+            &request,
+            Timeout::Stall(QUIET_TIME + 4 * peers.lasting_round_trip(*source)),
+        )
+        .await
+        {
+            Ok(Response::SnapshotSource { has_it }) => {
+                has_it && idle < wait.max(MIN_WAIT_FOR_LIVE_SOURCE)
+            }
+            _ => idle < wait,
+        }
+    }
+
+    async fn offer_own_snapshot(&mut self) -> Result<(), PeerError> {
+        self.kept_until = Instant::now();
+        // After a long wait, a newer snapshot is better. openraft tries again with one.
+        let Some(openraft::Snapshot { meta, snapshot: SnapshotData::Pinned(state) }) =
+            self.own_snapshot.take()
+        else {
+            return Err(abandoned());
+        };
+        let PeerClient { own_id, target, node, peers, .. } = self.client;
+        let transfer = peers.dialer().random.next_u64();
+        let offer = SnapshotOffer {
+            transfer,
+            source: *own_id,
+            last: self.target,
+            meta: format::encode(&meta)?,
+            records: state.entry_count(),
+        };
+        let (link, request) =
+            (peers.link(*target, node, Lane::Snapshot), Request::SnapshotOffer(offer));
+        super::ask_with(&link, &request, Timeout::Stall(self.pace.timeout)).await?;
+        self.kept_until = Instant::now() + keep_time(0);
+        let (peers, node) = (peers.clone(), node.clone());
+        self.own_source = Some(
+            Source { peers, target: *target, node, transfer, state: *state, pace: self.pace }
+                .spawn(),
+        );
+        Ok(())
+    }
+
+    async fn install(&mut self, offer: SnapshotOffer) -> Result<Option<Reply>, PeerError> {
+        let meta = format::decode::<SnapshotMeta>(&offer.meta).ok();
+        let meta = meta
+            .filter(|meta| meta.last_log_id == Some(raft_log_id(offer.last)))
+            .ok_or(PeerError::Mismatch)?;
+        match self
+            .ask(&Request::SnapshotEnd { transfer: offer.transfer, vote: self.vote, meta })
+            .await?
+        {
+            Response::SnapshotEnd(reply)
+                if reply.vote == self.vote && offer.last.index < self.target.index =>
+            {
+                self.append_after(offer.last).await
+            }
+            Response::SnapshotEnd(reply) if reply.vote >= self.vote => Ok(Some(reply)),
+            _ => Err(PeerError::Mismatch),
+        }
+    }
+
+    /// Sends the entries after `from`, which the member has, up to the target. They are all committed.
+    async fn append_after(&mut self, from: LogId) -> Result<Option<Reply>, PeerError> {
+        knobs::probe("snapshot_continued_from_log");
+        let mut previous = if from.index < self.target.index { from } else { self.target };
+        let mut stored = self.log.stream(previous.index + 1..self.target.index + 1);
+        loop {
+            let (mut entries, mut last, mut bytes) = (Vec::new(), previous, 0);
+            while last != self.target && bytes < APPEND_BYTES {
+                let next = stored.next().await.and_then(Result::ok);
+                let Some(entry) = next.filter(|entry| entry.log_id.index == last.index + 1) else {
+                    self.is_log_unreadable = true;
+                    return Ok(None);
+                };
+                (last, bytes) = (log_id(&entry.log_id), bytes + expected_bytes([&entry]));
+                entries.push(entry);
+            }
+            let (prev_log_id, leader_commit) =
+                (Some(raft_log_id(previous)), Some(raft_log_id(last)));
+            let rpc = AppendEntriesRequest { vote: self.vote, prev_log_id, entries, leader_commit };
+            match self.client.append_within(rpc, self.pace.timeout).await {
+                Ok(Ok(_)) if last == self.target => return Ok(Some(Reply::new(self.vote))),
+                Ok(Ok(_)) => previous = last,
+                Ok(Err(AppendError::HigherVote(vote))) => return Ok(Some(Reply::new(vote))),
+                Ok(Err(_)) => return Err(PeerError::Mismatch),
+                Err(error) => {
+                    return Err(PeerError::Failed(RequestError::NotReady {
+                        reason: error.to_string(),
+                    }));
+                }
+            }
+        }
+    }
+
+    /// Sends a request over the connection for entries, which is idle while the chunks fill their own.
+    async fn ask(&self, request: &Request) -> Result<Response, PeerError> {
+        let PeerClient { peers, target, node, .. } = self.client;
+        peers
+            .ask_over(
+                *target,
+                node,
+                Channel::Lane(Lane::Raft),
+                request,
+                Timeout::Stall(self.pace.timeout),
+            )
+            .await
+    }
+}

@@ -1,0 +1,128 @@
+//! The source of a resumable snapshot: a task that pins one state, and sends it until the receiver has installed or abandoned it.
+//!
+//! The task does not depend on Raft, so it goes on when its node loses the leadership. A committed state is valid whoever leads.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep};
+
+use super::window::Window;
+use super::{Pace, SendError, abandoned, is_transient, send_chunks};
+use crate::actors::messages::snapshot::keep_time;
+use crate::actors::peer::link::Link;
+use crate::actors::raft::replication::peers::{Lane, PeerError, Peers, Timeout, ask_with};
+use crate::actors::raft::rpc::{Request, Response};
+use crate::actors::raft::types::PeerNode;
+use crate::knobs;
+use crate::storage::backup::{Export, StreamPosition};
+use crate::storage::kv::KvSnapshot;
+use crate::sync::Mutex;
+use crate::types::NodeId;
+
+/// The delay before the receiver is asked for its position.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// The transfers of which this node is the source, at most one to each member. Removing one stops its task.
+#[derive(Default)]
+pub(crate) struct Sources(Mutex<BTreeMap<NodeId, (u64, oneshot::Sender<()>)>>);
+
+/// The task of one transfer.
+pub(super) struct Source {
+    pub peers: Peers,
+    pub target: NodeId,
+    pub node: PeerNode,
+    pub transfer: u64,
+    pub state: KvSnapshot,
+    pub pace: Pace,
+}
+
+/// The results of a source: `Ok` when the receiver has all chunks, and the error with which it has ended.
+pub(super) type Results = mpsc::Receiver<Result<(), SendError>>;
+
+impl Sources {
+    /// Returns whether this node can still continue a transfer.
+    pub fn has(&self, transfer: u64) -> bool {
+        self.0.lock().values().any(|(number, stop)| *number == transfer && !stop.is_closed())
+    }
+
+    pub fn retain(&self, mut keep: impl FnMut(NodeId) -> bool) {
+        self.0.lock().retain(|target, _| keep(*target));
+    }
+}
+
+impl Source {
+    /// Starts sending a snapshot that the receiver has accepted, in place of any other to the same member.
+    pub fn spawn(self) -> Results {
+        let ((stop, stopped), (sender, results)) = (oneshot::channel(), mpsc::channel(2));
+        self.peers.node().snapshot_sources.0.lock().insert(self.target, (self.transfer, stop));
+        self.peers.dialer().spawner.clone().spawn(async move {
+            tokio::select! {
+                biased;
+                _ = stopped => {}
+                result = self.run(&sender) => drop(sender.try_send(result)),
+            }
+        });
+        results
+    }
+
+    async fn run(&self, results: &mpsc::Sender<Result<(), SendError>>) -> Result<(), SendError> {
+        let (mut position, mut last_error) = (Some(StreamPosition::default()), None);
+        let (mut sent_bytes, mut moved_at) = (0, Instant::now());
+        loop {
+            if let Some(position) = position.take() {
+                let max_bytes = self.peers.node().memory.transfer_buffer_bytes();
+                let mut window =
+                    Window::new(self.link(), self.transfer, self.pace.timeout, max_bytes)
+                        .starting_at(position.chunks);
+                let (export, metrics) =
+                    (Export::resume(self.state.clone(), &position), &self.peers.dialer().metrics);
+                let sent =
+                    send_chunks(export, self.state.may_block(), &mut window, self.pace, metrics)
+                        .await;
+                if window.acknowledged_bytes() > 0 {
+                    (sent_bytes, moved_at) =
+                        (position.bytes + window.acknowledged_bytes(), Instant::now());
+                }
+                match sent {
+                    Ok(chunks) => {
+                        log::info!("sent a snapshot of {chunks} chunks to {}", self.node.name);
+                        let _ = results.try_send(Ok(()));
+                    }
+                    Err(SendError::Peer(error)) => last_error = Some(error),
+                    Err(error) => return Err(error),
+                }
+            }
+            // A receiver that restarts before it has installed the snapshot needs its end again.
+            sleep(RETRY_DELAY).await;
+            match self.ask_position().await {
+                Ok(next) => (position, last_error) = (next, None),
+                Err(error) if is_transient(&error) => {}
+                Err(error) => return Err(last_error.unwrap_or(error).into()),
+            }
+            if let Some(position) = &position {
+                knobs::probe("snapshot_resumed");
+                log::info!(
+                    "resuming the snapshot for {} after {} MiB",
+                    self.node.name,
+                    position.bytes >> 20
+                );
+            } else if moved_at.elapsed() >= keep_time(sent_bytes) {
+                return Err(abandoned().into());
+            }
+        }
+    }
+
+    fn link(&self) -> Link {
+        self.peers.link(self.target, &self.node, Lane::Snapshot)
+    }
+
+    async fn ask_position(&self) -> Result<Option<StreamPosition>, PeerError> {
+        let request = Request::SnapshotResume { transfer: self.transfer };
+        match ask_with(&self.link(), &request, Timeout::Stall(self.pace.timeout)).await? {
+            Response::SnapshotPosition(position) => Ok(position),
+            _ => Err(PeerError::Mismatch),
+        }
+    }
+}
