@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use conure_simulation::client::{
-    join_request, leader, members, remove, send_join, status, wait_for_voters,
+    join_request, leader, members, remove, send_join, status, transfer, wait_for, wait_for_voters,
 };
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
@@ -139,5 +139,24 @@ fn removal_that_would_cost_the_quorum_is_refused() {
             assert!(refused.to_string().contains("cannot store entries (n3)"), "{refused}");
         }
         remove(&world, "n1", "n3").await.unwrap();
+    });
+}
+
+#[test]
+fn member_that_has_missed_a_claim_follows_the_claimant() {
+    World::run(4, |world| async move {
+        start_three_nodes(&world).await;
+        add(&world, "n1", "n4", true).await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        world.kill("n3");
+        start_waiting(&world, "n4").await;
+        wait_for(&world, "the promotion of n4", async |world| {
+            member_at(world, "n1", "n4").await.voter.then_some(())
+        })
+        .await;
+        wait_for(&world, "n4 to lead", async |world| transfer(world, "n1", "n4").await.ok()).await;
+        world.start("n3", &[]).await;
+        wait_for_voters(&world, &FIVE_NAMES[..4], 4).await;
+        assert_eq!(leader(&world, &["n3"]).await, "n4");
     });
 }

@@ -10,7 +10,7 @@
 
 use openraft::async_runtime::WatchReceiver;
 
-use crate::actors::messages::RequestError;
+use crate::actors::messages::{RequestError, Reservation};
 use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::rpc::Request;
@@ -49,6 +49,10 @@ pub fn check(context: &Context, caller: &PeerInfo, request: &Request) -> Result<
         // Check the committed membership too: an uncommitted removal may never commit.
         let memberships = [&metrics.membership_config, &metrics.committed_membership_config];
         let node = memberships.into_iter().find_map(|it| it.get_node(&caller.node_id));
+        // A reservation has no name yet. A node that has missed its claim must still accept that member as its leader.
+        let node = node.filter(|node| {
+            Reservation::from_name(&node.name).is_none_or(|it| it.node_id != caller.node_id)
+        });
         node.map(|node| node.name == caller.name)
     };
     let was_removed = || context.reader.snapshot().was_removed(caller.node_id).unwrap_or(false);
