@@ -16,6 +16,7 @@ mod single_child;
 #[path = "../../../crates/harness/src/size.rs"]
 mod size;
 mod space;
+mod sparse;
 mod syncs;
 mod tree_sizes;
 mod trees;
