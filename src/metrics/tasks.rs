@@ -20,6 +20,8 @@ pub(crate) enum TaskKind {
     EtcdSnapshotSort,
     EtcdSnapshot,
     Hash,
+    BackupUpload,
+    BackupVerification,
     OrphanSearch,
     ReplicaComparison,
 }

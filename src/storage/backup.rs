@@ -127,6 +127,12 @@ impl Export {
         }
     }
 
+    /// Returns the number of records so far, and that of the whole stream.
+    #[doc(hidden)]
+    pub fn progress(&self) -> (u64, u64) {
+        (self.records, self.state.entry_count())
+    }
+
     /// Returns the next chunk, or `None` after the last.
     pub fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, StorageError> {
         let mut chunk = Vec::with_capacity(CHUNK_BYTES + 4096);

@@ -10,6 +10,7 @@ use super::names::{Name, Point, SnapshotEnd, SnapshotId, TimelineId};
 use super::session::Session;
 use super::uploader::Activity;
 use crate::actors::storage::ClockOffset;
+use crate::metrics::TaskKind;
 use crate::storage::backup::Export;
 
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -122,6 +123,8 @@ impl Session<'_> {
         mut export: Export,
         end: &mut SnapshotEnd,
     ) -> Result<(), ArchiveError> {
+        let task =
+            self.context.metrics.begin_task(TaskKind::BackupUpload, 0, Instant::now().into_std());
         loop {
             let mut body = Vec::new();
             while body.len() < self.options.object_bytes
@@ -142,6 +145,8 @@ impl Session<'_> {
                 sleep(PART_RETRY_DELAY).await;
             }
             end.parts += 1;
+            let (done, total) = export.progress();
+            task.set(done, total);
         }
     }
 }

@@ -11,6 +11,7 @@ use super::names::Point;
 use super::session::Session;
 use super::snapshots::CHECK_INTERVAL;
 use super::uploader::Activity;
+use crate::metrics::TaskKind;
 use crate::storage::backup::StreamValidator;
 
 const RETENTION_INTERVAL: Duration = Duration::from_secs(3_600);
@@ -88,7 +89,15 @@ impl Session<'_> {
         let rate = self.options.settings.verify_bytes_per_second;
         let mut parts = self.archive.download(snapshot.parts.clone()).paced(Some(rate));
         let (mut validator, mut is_complete) = (StreamValidator::default(), false);
+        let task = self.context.metrics.begin_task(
+            TaskKind::BackupVerification,
+            0,
+            Instant::now().into_std(),
+        );
+        let mut parts_read = 0;
         while let Some(part) = parts.next().await? {
+            parts_read += 1;
+            task.set(parts_read, snapshot.parts.len() as u64);
             for chunk in part.frames(&self.archive.keys)?.1 {
                 is_complete = validator.check(&chunk).map_err(|error| part.corrupt(error))?;
             }

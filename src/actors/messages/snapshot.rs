@@ -30,6 +30,8 @@ pub struct SnapshotOffer {
     pub transfer: u64,
     /// The member that has pinned the state.
     pub source: NodeId,
+    /// The term in which it leads. A deposed leader must not replace the transfer of its successor.
+    pub term: u64,
     /// The last entry that the state has applied.
     pub last: LogId,
     /// Raft's description of the snapshot, encoded.

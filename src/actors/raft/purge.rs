@@ -209,7 +209,8 @@ pub(super) fn purge_index(
         purge_bound(checkpoint, size, after_snapshot.map(|index| index.saturating_sub(1)))?;
     let end = metrics.last_log_index.map_or(0, |index| index + 1);
     let is_kept = |first: &u64| {
-        log.bytes_from(*first).is_some_and(|bytes| size.is_worth_keeping(bytes, end - first))
+        log.bytes_from(*first)
+            .is_some_and(|bytes| size.is_worth_keeping(bytes, end.saturating_sub(*first)))
     };
     if let Some(first_kept) =
         needs.members.iter().copied().filter(|first| *first <= upto).filter(is_kept).min()

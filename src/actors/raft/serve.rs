@@ -152,7 +152,11 @@ impl PeerService {
                 result.inspect_err(|error| log_snapshot_failure(info, error))
             }
             Request::SnapshotOffer(offer) => {
-                self.context.raft()?;
+                if offer.term < self.context.raft()?.metrics().borrow_watched().current_term {
+                    return Err(RequestError::Refused {
+                        detail: "the sender of the snapshot no longer leads".into(),
+                    });
+                }
                 let result = transfer::accept_offer(&self.context.storage, offer).await;
                 result.inspect_err(|error| log_snapshot_failure(info, error))
             }

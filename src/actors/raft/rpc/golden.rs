@@ -59,7 +59,14 @@ fn entries() -> Vec<Entry> {
 
 fn offer() -> snapshot::SnapshotOffer {
     let last = LogId { term: 3, index: 200 };
-    snapshot::SnapshotOffer { transfer: 300, source: NODE, last, meta: "abc".into(), records: 5 }
+    snapshot::SnapshotOffer {
+        transfer: 300,
+        source: NODE,
+        term: 4,
+        last,
+        meta: "abc".into(),
+        records: 5,
+    }
 }
 
 fn requests() -> Vec<(&'static str, Request)> {

@@ -184,6 +184,7 @@ impl<'a> CatchUp<'a> {
         let offer = SnapshotOffer {
             transfer,
             source: *own_id,
+            term: self.vote.leader_id.term,
             last: self.target,
             meta: format::encode(&meta)?,
             records: state.entry_count(),
@@ -205,10 +206,10 @@ impl<'a> CatchUp<'a> {
         let meta = meta
             .filter(|meta| meta.last_log_id == Some(raft_log_id(offer.last)))
             .ok_or(PeerError::Mismatch)?;
-        match self
-            .ask(&Request::SnapshotEnd { transfer: offer.transfer, vote: self.vote, meta })
-            .await?
-        {
+        let end = Request::SnapshotEnd { transfer: offer.transfer, vote: self.vote, meta };
+        // The end of the source is no longer a failure.
+        self.own_source = None;
+        match self.ask(&end).await? {
             Response::SnapshotEnd(reply)
                 if reply.vote == self.vote && offer.last.index < self.target.index =>
             {
