@@ -42,7 +42,7 @@ struct TaskState {
 pub(super) struct Tasks(Mutex<Vec<Weak<TaskState>>>);
 
 impl Task {
-    /// Records the progress, in any unit. The total may be an estimate.
+    /// Records the progress, in any unit. The total may be an estimate, or `u64::MAX` if it is unknown.
     pub fn set(&self, done: u64, total: u64) {
         self.0.done.store(done, Ordering::Relaxed);
         self.0.total.store(total, Ordering::Relaxed);
@@ -56,10 +56,11 @@ impl TaskState {
         let [done, total] = [&self.done, &self.total].map(|it| it.load(Ordering::Relaxed));
         // A task that runs is not complete, whatever the estimate of its total says.
         let percent = (done.saturating_mul(100) / total.max(1)).min(99) as u8;
-        let seconds_left = (done > self.resumed_at && done < total).then(|| {
-            let pace = elapsed.as_secs_f64() / (done - self.resumed_at) as f64;
-            (pace * (total - done) as f64).ceil() as u64
-        });
+        let seconds_left =
+            (done > self.resumed_at && done < total && total != u64::MAX).then(|| {
+                let pace = elapsed.as_secs_f64() / (done - self.resumed_at) as f64;
+                (pace * (total - done) as f64).ceil() as u64
+            });
         Some(RunningTask::new(self.kind.into(), percent, seconds_left))
     }
 }

@@ -50,6 +50,9 @@ use crate::types::{FIRST_LEVEL, NEWEST_LEVEL};
 /// Approximate size of a chunk.
 const CHUNK_BYTES: usize = 256 * 1024;
 
+/// The typical length of a record beyond the client's key and value.
+const ENTRY_OVERHEAD_BYTES: u64 = 32;
+
 const MAGIC: [u8; 8] = *b"CONURESN";
 
 /// Stream version for a state at the first protocol level. Each higher level adds one.
@@ -127,10 +130,11 @@ impl Export {
         }
     }
 
-    /// Returns the number of records so far, and that of the whole stream.
+    /// Estimates the length of the stream of `state`, for showing progress. Returns `u64::MAX` if that is unknown.
     #[doc(hidden)]
-    pub fn progress(&self) -> (u64, u64) {
-        (self.records, self.state.entry_count())
+    pub fn expected_bytes(state: &KvSnapshot) -> u64 {
+        let size = state.data_size().ok().flatten();
+        size.map_or(u64::MAX, |size| size.stored_bytes + state.entry_count() * ENTRY_OVERHEAD_BYTES)
     }
 
     /// Returns the next chunk, or `None` after the last.

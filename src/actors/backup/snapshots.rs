@@ -97,9 +97,9 @@ impl Session<'_> {
         let clock_ms = now_ms.max(state.clock_ms());
         let point = Point::new(state.revision(), ClockOffset::of(&state)?.wall_ms(clock_ms));
         let mut end = SnapshotEnd { id, parts: 0, point, clock_ms, level: state.level().into() };
-        let export = Export::new(state.clone());
+        let (export, expected_bytes) = (Export::new(state.clone()), Export::expected_bytes(&state));
         drop(state);
-        if let Err(error) = self.upload_parts(export, &mut end).await {
+        if let Err(error) = self.upload_parts(export, expected_bytes, &mut end).await {
             // If this fails too, the retention deletes them.
             let _ = self
                 .delete((0..end.parts).map(|part| self.id.path(Name::Part(id, part))).collect())
@@ -121,10 +121,12 @@ impl Session<'_> {
     async fn upload_parts(
         &self,
         mut export: Export,
+        expected_bytes: u64,
         end: &mut SnapshotEnd,
     ) -> Result<(), ArchiveError> {
         let task =
             self.context.metrics.begin_task(TaskKind::BackupUpload, 0, Instant::now().into_std());
+        let mut done_bytes = 0;
         loop {
             let mut body = Vec::new();
             while body.len() < self.options.object_bytes
@@ -145,8 +147,8 @@ impl Session<'_> {
                 sleep(PART_RETRY_DELAY).await;
             }
             end.parts += 1;
-            let (done, total) = export.progress();
-            task.set(done, total);
+            done_bytes += body.len() as u64;
+            task.set(done_bytes, expected_bytes);
         }
     }
 }

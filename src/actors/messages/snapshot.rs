@@ -36,7 +36,8 @@ pub struct SnapshotOffer {
     pub last: LogId,
     /// Raft's description of the snapshot, encoded.
     pub meta: Bytes,
-    pub records: u64,
+    /// An estimate of the length of the stream.
+    pub expected_bytes: u64,
 }
 
 /// To the storage actor: the source is about to continue. Returns where, or `None` if all chunks have arrived.

@@ -79,10 +79,10 @@ struct Resumable {
 }
 
 impl Resumable {
-    fn new(offer: SnapshotOffer, records: u64, metrics: &Metrics) -> Resumable {
+    fn new(offer: SnapshotOffer, bytes: u64, metrics: &Metrics) -> Resumable {
         let now = Instant::now();
-        let task = metrics.begin_task(TaskKind::SnapshotTransfer, records, now.into_std());
-        task.set(records, offer.records);
+        let task = metrics.begin_task(TaskKind::SnapshotTransfer, bytes, now.into_std());
+        task.set(bytes, offer.expected_bytes);
         Resumable { offer, saved_at: now, awaits_source: false, task }
     }
 }
@@ -119,7 +119,7 @@ impl Receiving {
             metrics.snapshot_received_bytes.inc_by(chunk_bytes);
         }
         if let Some(Resumable { offer, saved_at, task, .. }) = &mut self.resumable {
-            task.set(self.import.position().map_or(0, |it| it.records), offer.records);
+            task.set(self.bytes, offer.expected_bytes);
             if saved_at.elapsed() >= SAVE_INTERVAL / (1 << knobs::snapshot_chunk_shift()) {
                 self.import.save_position()?;
                 *saved_at = Instant::now();
@@ -143,9 +143,9 @@ impl StorageActor {
     pub(super) fn find_interrupted_transfer(&mut self) {
         let Some((import, label)) = Import::find_interrupted(&self.kv) else { return };
         let Ok(offer) = codec::decode::<SnapshotOffer>(&label) else { return import.discard() };
-        let (transfer, records) = (offer.transfer, import.position().map_or(0, |it| it.records));
+        let (transfer, bytes) = (offer.transfer, import.position().map_or(0, |it| it.bytes));
         let resumable =
-            Resumable { awaits_source: true, ..Resumable::new(offer, records, &self.metrics) };
+            Resumable { awaits_source: true, ..Resumable::new(offer, bytes, &self.metrics) };
         let receiving = self.receiving.insert(Receiving::new(transfer, import, Some(resumable)));
         log::info!(
             "found {} MiB of a snapshot; its transfer continues if its source still runs",

@@ -206,8 +206,7 @@ impl KvSnapshot {
     }
 
     /// Returns the number of entries in all trees.
-    #[doc(hidden)]
-    pub fn entry_count(&self) -> u64 {
+    pub(in crate::storage) fn entry_count(&self) -> u64 {
         TreeId::all().map(|tree| self.snapshot.len(tree)).sum()
     }
 

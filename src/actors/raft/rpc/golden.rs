@@ -65,7 +65,7 @@ fn offer() -> snapshot::SnapshotOffer {
         term: 4,
         last,
         meta: "abc".into(),
-        records: 5,
+        expected_bytes: 5,
     }
 }
 

@@ -26,6 +26,7 @@ use crate::actors::raft::types::{
     SnapshotMeta, TypeConfig, Vote, expected_bytes, log_id, raft_log_id,
 };
 use crate::knobs;
+use crate::storage::backup::Export;
 use crate::types::LogId;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -187,7 +188,7 @@ impl<'a> CatchUp<'a> {
             term: self.vote.leader_id.term,
             last: self.target,
             meta: format::encode(&meta)?,
-            records: state.entry_count(),
+            expected_bytes: Export::expected_bytes(&state),
         };
         let (link, request) =
             (peers.link(*target, node, Lane::Snapshot), Request::SnapshotOffer(offer));
