@@ -117,6 +117,7 @@ impl SortedEntries {
 
     /// Starts again from the first entry.
     pub fn rewind(&mut self) -> Result<(), StorageError> {
+        // Free the chunks of the old merge first, so that only one set is in memory.
         self.merge = Merge::default();
         self.merge = Merge::new(&self.file, &self.runs)?;
         Ok(())

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::parts::{JoinFailure, ObservedReplicas, ReplicaParts, UsersFileStatus};
 use super::RequestError;
 use super::diagnostics::Depth;
-use crate::api::health::{HealthProblem, Severity};
+use crate::api::health::{HealthProblem, RunningTask, Severity};
 #[doc(hidden)]
 pub use crate::compat::names::actors_messages_replica::*;
 pub(crate) use crate::eventual::NodeState;
@@ -85,7 +85,7 @@ pub(crate) struct ReplicaReport {
     pub may_lack_keys: bool,
     /// Releases before 0.8 do not report them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub tasks: Vec<crate::api::health::RunningTask>,
+    pub tasks: Vec<RunningTask>,
 }
 
 /// Requests the reports of the other members, by name.

@@ -15,8 +15,8 @@ const MIN_KEEP_TIME: Duration = Duration::from_secs(20);
 const KEEP_BYTES_PER_SECOND: u64 = 8 << 20;
 const MAX_KEEP_TIME: Duration = Duration::from_secs(3_600);
 
-/// Returns the time for which both ends keep a transfer that stands still after `bytes`. Keeping it costs disk space at both, which is
-/// worth more the more work would be repeated.
+/// Returns how long the source and the receiver keep a transfer that has stalled after `bytes`. Keeping it costs disk space on both
+/// nodes, so the time grows with the work that would otherwise be repeated.
 pub(crate) fn keep_time(bytes: u64) -> Duration {
     (MIN_KEEP_TIME + Duration::from_secs(bytes / KEEP_BYTES_PER_SECOND)).min(MAX_KEEP_TIME)
 }
@@ -47,12 +47,12 @@ pub(crate) struct ResumeReceive {
     pub transfer: u64,
 }
 
-/// To the storage actor: describe what this node has.
+/// To the storage actor: return the [`ReceiverState`] of this node.
 #[derive(Message)]
 #[rtype(result = "ReceiverState")]
 pub(crate) struct GetReceiverState;
 
-/// What a node has that a leader can build on.
+/// A node's applied state and incomplete snapshot, from which a leader can continue.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ReceiverState {

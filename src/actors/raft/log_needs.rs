@@ -27,7 +27,7 @@ pub(super) struct LogNeeds {
     pub after_snapshot: Option<u64>,
 }
 
-/// What this node knows of the needs.
+/// This node's view of the members' [`LogNeeds`].
 #[derive(Default)]
 pub(crate) struct KnownNeeds(Mutex<Knowledge>);
 

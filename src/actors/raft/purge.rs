@@ -19,6 +19,7 @@ use tokio::sync::oneshot;
 
 use super::log_needs::LogNeeds;
 use super::types::{Metrics, RaftLogId};
+use crate::knobs;
 use crate::storage::log::Log;
 use crate::sync::Mutex;
 use crate::types::NodeId;
@@ -215,7 +216,7 @@ pub(super) fn purge_index(
     if let Some(first_kept) =
         needs.members.iter().copied().filter(|first| *first <= upto).filter(is_kept).min()
     {
-        crate::knobs::probe("log_kept_for_member");
+        knobs::probe("log_kept_for_member");
         upto = first_kept.checked_sub(1)?;
     }
     assert!(upto <= checkpoint, "an entry is purged only after a checkpoint includes it");

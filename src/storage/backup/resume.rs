@@ -47,7 +47,7 @@ pub struct StreamPosition {
     last_chunk_bytes: u64,
 }
 
-/// What a resumable import stores beside its data.
+/// The label and the position that a resumable import stores with its data.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Resumption {
     /// The caller's description of the snapshot.

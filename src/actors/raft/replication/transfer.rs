@@ -29,7 +29,7 @@ use self::catch_up::CatchUp;
 pub(crate) use self::source::Sources;
 use self::window::Window;
 use super::network::PeerClient;
-use super::peers::{Lane, PeerError, ask, ask_with};
+use super::peers::{Lane, PeerError, ask};
 use crate::actors::messages::RequestError;
 use crate::actors::messages::internal::{
     BeginReceive, DropReceived, FinishReceive, Install, Receive,

@@ -19,7 +19,7 @@ use crate::actors::messages::snapshot::{PendingSnapshot, ReceiverState, Snapshot
 use crate::actors::raft::format;
 use crate::actors::raft::log_store::LogStore;
 use crate::actors::raft::replication::network::PeerClient;
-use crate::actors::raft::replication::peers::{Channel, Lane, PeerError, Timeout};
+use crate::actors::raft::replication::peers::{Channel, Lane, PeerError, Timeout, ask_with};
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::state_machine::SnapshotData;
 use crate::actors::raft::types::{
@@ -158,7 +158,7 @@ impl<'a> CatchUp<'a> {
         let request = Request::SnapshotSource { transfer: *transfer };
         let wait =
             Duration::from_secs(pending.received_bytes / WAIT_BYTES_PER_SECOND).min(MAX_WAIT);
-        match super::ask_with(
+        match ask_with(
             &link,
             &request,
             Timeout::Stall(QUIET_TIME + 4 * peers.lasting_round_trip(*source)),
@@ -192,7 +192,7 @@ impl<'a> CatchUp<'a> {
         };
         let (link, request) =
             (peers.link(*target, node, Lane::Snapshot), Request::SnapshotOffer(offer));
-        super::ask_with(&link, &request, Timeout::Stall(self.pace.timeout)).await?;
+        ask_with(&link, &request, Timeout::Stall(self.pace.timeout)).await?;
         self.kept_until = Instant::now() + keep_time(0);
         let (peers, node) = (peers.clone(), node.clone());
         self.own_source = Some(

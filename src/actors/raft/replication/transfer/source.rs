@@ -1,6 +1,6 @@
 //! The source of a resumable snapshot: a task that pins one state, and sends it until the receiver has installed or abandoned it.
 //!
-//! The task does not depend on Raft, so it goes on when its node loses the leadership. A committed state is valid whoever leads.
+//! The task does not depend on Raft, so it continues when its node loses the leadership. A committed state stays valid under any leader.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
