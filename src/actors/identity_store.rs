@@ -4,6 +4,7 @@
 //! keep acknowledging writes, and have none of them at its next start. The log actor therefore checks every second, and
 //! the node stops if its files are no longer at their paths.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
@@ -77,7 +78,8 @@ impl IdentityStore {
         let own = self.identity();
         let problem = match self.disk.list() {
             Ok(names) => {
-                let exists = |name: &str| names.iter().any(|listed| listed == name);
+                let names = BTreeSet::from_iter(names);
+                let exists = |name: &str| names.contains(name);
                 // The store and the log must exist only while the node participates in Raft. During a reset, which
                 // removes and creates files, and on a node that does not participate, only the identity file is
                 // required.

@@ -32,6 +32,7 @@
 //!
 //! Start with `record.rs` (record format), `segment.rs` (segment files) and `spares.rs` (preallocation and recycling).
 //! `view.rs` is the in-memory log, `writer.rs` persists it, and `reader.rs` reads entries that are not cached.
+//! `closed.rs` keeps a long log cheap.
 //! `recovery.rs` opens a log after a crash and distinguishes a torn tail from corruption; `inspect.rs` does the same
 //! read-only. `scrub.rs` verifies records that are otherwise never read. `commit.rs` saves the commit index.
 //!
@@ -51,10 +52,13 @@
 //! * Recovered entries are not cached: the state machine replays them once, in order, from the OS page cache. Caching
 //!   them would need a fresh allocation for each, which costs more than reading and verifying the records again.
 
+mod closed;
 mod commit;
 mod error;
 pub mod inspect;
+mod loaded;
 mod lost_tail;
+mod options;
 mod reader;
 mod record;
 mod recovery;
@@ -75,6 +79,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 
 pub use self::error::LogError;
+pub use self::options::LogOptions;
 #[doc(hidden)]
 pub use self::reader::ColdEntries;
 pub use self::recovery::{Recovery, TornTail};
@@ -82,8 +87,10 @@ pub(super) use self::segment::VERSION as LOG_VERSION;
 pub use self::state::LogState;
 pub use self::writer::LogWriter;
 
+use self::closed::{ListedSegment, ScannedSegment};
 use self::record::{Record, record_bytes};
-use self::segment::{SEGMENT_HEADER_BYTES, Segment};
+use self::recovery::OldSegments;
+use self::segment::SEGMENT_HEADER_BYTES;
 use self::view::{EntryLocation, View};
 use super::disk::Disk;
 use super::error::LastCorruption;
@@ -93,8 +100,11 @@ use crate::types::LogId;
 /// into a segment header.
 pub const MAX_VOTE_BYTES: usize = 1024;
 
-/// Upper limit of the configurable payload size, so that offsets in a segment dedicated to one record fit in 32 bits.
-const MAX_PAYLOAD_BYTES: usize = 1 << 30;
+/// The closed segments, or parts of them with one term, that a purge should remove at once.
+const PURGED_RUNS: usize = 8;
+
+/// The size of a read that only verifies entries.
+const VERIFIED_BATCH_BYTES: u64 = 1 << 20;
 
 /// An entry of the Raft log. The payload is opaque to the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -115,60 +125,6 @@ impl Lsn {
     }
 }
 
-/// The size limits of a log.
-#[derive(Debug, Clone)]
-pub struct LogOptions {
-    /// Length of new segment files, except one created for an oversized record. Existing segments keep their length.
-    pub segment_bytes: u64,
-    /// Memory budget for recent entries. Entries that are not yet durable are cached regardless, and the last three may take
-    /// this much each.
-    pub cache_bytes: usize,
-    /// Maximum payload size of an entry.
-    pub max_payload_bytes: usize,
-    /// Limit on unflushed bytes, beyond which appends fail with [`LogError::Backlog`]. One append of any size is
-    /// accepted when nothing is staged.
-    pub max_staged_bytes: usize,
-    /// A random value that is stored in a new log to make its checksums unpredictable. Ignored if the log exists.
-    pub nonce: u64,
-}
-
-impl Default for LogOptions {
-    fn default() -> LogOptions {
-        LogOptions {
-            // Large enough that a new segment, with its two syncs, is rare; small enough that one
-            // fits into memory while it is recovered.
-            segment_bytes: 16 << 20,
-            // Replication and the state machine read entries from the last few milliseconds.
-            cache_bytes: 4 << 20,
-            // An entry with a value of 8 MiB, its key and the encoding overhead.
-            max_payload_bytes: 9 << 20,
-            max_staged_bytes: 256 << 20,
-            nonce: 0,
-        }
-    }
-}
-
-impl LogOptions {
-    fn validate(&self) -> Result<(), LogError> {
-        let capacity_bytes = self.segment_bytes.saturating_sub(SEGMENT_HEADER_BYTES as u64);
-        if self.segment_bytes > u64::from(u32::MAX) {
-            return Err(LogError::Options("the segment size must be less than 4 GiB"));
-        }
-        if !self.segment_bytes.is_multiple_of(SEGMENT_HEADER_BYTES as u64) {
-            return Err(LogError::Options("the segment size must be a multiple of 4,096 bytes"));
-        }
-        if record_bytes(MAX_VOTE_BYTES) as u64 > capacity_bytes {
-            return Err(LogError::Options(
-                "the segment size is too small for a vote of maximum size",
-            ));
-        }
-        if self.max_payload_bytes > MAX_PAYLOAD_BYTES {
-            return Err(LogError::Options("the maximum payload size must not exceed 1 GiB"));
-        }
-        Ok(())
-    }
-}
-
 /// A handle on the log; clones share it.
 #[derive(Clone)]
 pub struct Log {
@@ -177,6 +133,7 @@ pub struct Log {
 
 /// State shared by the handles and the writer.
 struct Shared {
+    disk: Arc<dyn Disk>,
     options: LogOptions,
     inner: Mutex<Inner>,
     last_corruption: LastCorruption,
@@ -200,7 +157,9 @@ struct Inner {
     committed: Option<LogId>,
     is_committed_saved: bool,
     /// The segments that may hold entries of the view, in order and without gaps.
-    segments: VecDeque<Arc<Segment>>,
+    segments: VecDeque<ListedSegment>,
+    /// The closed segments that were read last, newest first.
+    scans: VecDeque<Arc<ScannedSegment>>,
     /// The error that poisoned the writer.
     failure: Option<LogError>,
 }
@@ -212,7 +171,27 @@ impl Log {
         disk: Arc<dyn Disk>,
         options: LogOptions,
     ) -> Result<(Log, LogWriter, Recovery), LogError> {
-        recovery::open(disk, options)
+        recovery::open(disk, options, OldSegments::Verify)
+    }
+
+    /// Like [`Log::open`], but reads only the headers of the old segments of a long log. The log must have Raft's log matching
+    /// property: an id determines its entry and all earlier ones.
+    #[doc(hidden)]
+    pub fn open_lazily(
+        disk: Arc<dyn Disk>,
+        options: LogOptions,
+    ) -> Result<(Log, LogWriter, Recovery), LogError> {
+        recovery::open(disk, options, OldSegments::Skip)
+    }
+
+    /// Verifies those entries from `index` on that [`Log::open_lazily`] may have skipped.
+    #[doc(hidden)]
+    pub fn verify_from(&self, mut index: u64) -> Result<(), LogError> {
+        let end = self.shared.lock().view.first_located_index();
+        while let Some(last) = self.read(index..end, VERIFIED_BATCH_BYTES)?.pop() {
+            index = last.id.index + 1;
+        }
+        Ok(())
     }
 
     /// Returns whether a directory with these files has a log.
@@ -242,14 +221,18 @@ impl Log {
         if index < inner.view.first_index() {
             return None;
         }
-        // The position in the concatenation of all segments. Entries that are not written yet count as nothing.
-        let position = |index| match inner.view.location(index)? {
-            EntryLocation::Staged(_) => None,
-            EntryLocation::Written { sequence, offset, payload_bytes } => {
-                let earlier = inner.segments.iter().take_while(|it| it.sequence < sequence);
-                let start = earlier.map(|it| it.len_bytes).sum::<u64>() + u64::from(offset);
-                Some(start..start + u64::from(payload_bytes))
-            }
+        // The position in the concatenation of all segments. Entries that are not written yet count as nothing, and those in a
+        // closed segment as all of it.
+        let position = |index| {
+            let sequence = inner.view.sequence_of(index)?;
+            let earlier = inner.segments.iter().take_while(|it| it.sequence < sequence);
+            let start: u64 = earlier.map(|it| it.len_bytes).sum();
+            Some(match inner.view.location(index) {
+                Some(EntryLocation::Written { offset, payload_bytes, .. }) => {
+                    start + u64::from(offset)..start + u64::from(offset) + u64::from(payload_bytes)
+                }
+                _ => start..start + inner.segment(sequence)?.len_bytes,
+            })
         };
         let last = (index..inner.view.end_index()).rev().find_map(position);
         Some(
@@ -257,6 +240,12 @@ impl Log {
                 .zip(last)
                 .map_or(0, |(first, last)| last.end.saturating_sub(first.start)),
         )
+    }
+
+    /// Returns the index up to which one purge should go, if the log is so long that removing all its files would delay a flush.
+    #[doc(hidden)]
+    pub fn max_purge_step(&self) -> Option<u64> {
+        self.shared.lock().view.end_of_closed_run(PURGED_RUNS).map(|end| end - 1)
     }
 
     /// Returns the total size of the records staged since the log was opened.
@@ -424,7 +413,7 @@ impl Inner {
         self.staged.push(batch);
     }
 
-    fn segment(&self, sequence: u32) -> Option<&Arc<Segment>> {
+    fn segment(&self, sequence: u32) -> Option<&ListedSegment> {
         let first = self.segments.front()?.sequence;
         self.segments.get(sequence.checked_sub(first)? as usize)
     }

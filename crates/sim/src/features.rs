@@ -51,10 +51,11 @@ pub(crate) enum Feature {
     DelayedTasks,
     BadNetwork,
     InterruptedSnapshots,
+    ClosedLogSegments,
 }
 
 /// Each feature, its name, and the percentage of the seeds that have it.
-const FEATURES: [(Feature, &str, u64); 36] = [
+const FEATURES: [(Feature, &str, u64); 37] = [
     (Feature::Http, "http", 60),
     (Feature::Etcd, "etcd", 50),
     (Feature::Users, "users", 35),
@@ -91,6 +92,7 @@ const FEATURES: [(Feature, &str, u64); 36] = [
     (Feature::DelayedTasks, "delayed_tasks", 25),
     (Feature::BadNetwork, "bad_network", 20),
     (Feature::InterruptedSnapshots, "interrupted_snapshots", 30),
+    (Feature::ClosedLogSegments, "closed_log_segments", 40),
 ];
 
 impl Feature {

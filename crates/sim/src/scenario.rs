@@ -105,6 +105,9 @@ async fn scenario(operator: &Operator, seed: u64, plan: Plan) -> Result<(), Stri
     if features.has(Feature::InterruptedSnapshots) {
         knobs::set_snapshot_chunk_shift(faults::snapshots::CHUNK_SHIFT);
     }
+    if features.has(Feature::ClosedLogSegments) {
+        knobs::set_open_log_segments(1);
+    }
     let settings = Settings::choose(*features, &*random);
     let load = random_load(*features, &plan, &settings, &*random);
     world.trace(format_args!("{load:?}, {knobs:?}, {:?}", backup.options.settings));

@@ -38,9 +38,8 @@ const CATCH_UP_STATE_FACTOR: u64 = 8;
 /// A member's missed entries are retained up to the size of the state divided by this. Applying them costs more than importing.
 const MISSED_STATE_DIVISOR: u64 = 2;
 
-/// Further limits on those entries. A start reads them all, and each takes 24 bytes of memory.
-const MAX_MISSED_BYTES: u64 = 1 << 30;
-const MAX_MISSED_ENTRIES: u64 = 500_000;
+/// A further limit on those entries, because a start reads the header of every segment.
+const MAX_MISSED_BYTES: u64 = 128 << 30;
 
 /// The lag, in entries, at which a follower counts as caught up. Under load it is never zero.
 const CAUGHT_UP_ENTRIES: u64 = 128;
@@ -182,9 +181,8 @@ impl LogSize {
     }
 
     /// Returns whether entries that a member has missed are cheaper than a snapshot, and fit.
-    fn is_worth_keeping(&self, bytes: u64, entries: u64) -> bool {
+    fn is_worth_keeping(&self, bytes: u64) -> bool {
         bytes <= (self.state_bytes / MISSED_STATE_DIVISOR).min(MAX_MISSED_BYTES)
-            && entries <= MAX_MISSED_ENTRIES
             && self.on_disk_bytes <= self.free_bytes
     }
 
@@ -208,17 +206,15 @@ pub(super) fn purge_index(
     let after_snapshot = needs.after_snapshot.filter(|index| *index >= first_index);
     let mut upto =
         purge_bound(checkpoint, size, after_snapshot.map(|index| index.saturating_sub(1)))?;
-    let end = metrics.last_log_index.map_or(0, |index| index + 1);
-    let is_kept = |first: &u64| {
-        log.bytes_from(*first)
-            .is_some_and(|bytes| size.is_worth_keeping(bytes, end.saturating_sub(*first)))
-    };
+    let is_kept =
+        |first: &u64| log.bytes_from(*first).is_some_and(|bytes| size.is_worth_keeping(bytes));
     if let Some(first_kept) =
         needs.members.iter().copied().filter(|first| *first <= upto).filter(is_kept).min()
     {
         knobs::probe("log_kept_for_member");
         upto = first_kept.checked_sub(1)?;
     }
+    let upto = log.max_purge_step().map_or(upto, |limit| upto.min(limit));
     assert!(upto <= checkpoint, "an entry is purged only after a checkpoint includes it");
     let purged = metrics.purged.as_ref().map(|id| id.index);
     purged.is_none_or(|purged| upto > purged).then_some(upto)
@@ -268,12 +264,11 @@ mod tests {
 
     #[test]
     fn missed_entries_are_retained_while_they_are_cheaper_than_a_snapshot_and_fit() {
-        assert!(size(900).is_worth_keeping(50, 10) && !size(900).is_worth_keeping(51, 10));
-        assert!(!LogSize { free_bytes: 899, ..size(900) }.is_worth_keeping(50, 10));
+        assert!(size(900).is_worth_keeping(50) && !size(900).is_worth_keeping(51));
+        assert!(!LogSize { free_bytes: 899, ..size(900) }.is_worth_keeping(50));
         let huge = LogSize { state_bytes: 1 << 40, ..size(900) };
         assert!(
-            !huge.is_worth_keeping(MAX_MISSED_BYTES + 1, 10)
-                && !huge.is_worth_keeping(50, MAX_MISSED_ENTRIES + 1)
+            huge.is_worth_keeping(MAX_MISSED_BYTES) && !huge.is_worth_keeping(MAX_MISSED_BYTES + 1)
         );
     }
 

@@ -27,6 +27,7 @@ thread_local! {
     static EXTRA_SLACK_PAGES: Cell<u64> = const { Cell::new(0) };
     static COMPACTION_SHIFT: Cell<u32> = const { Cell::new(0) };
     static SNAPSHOT_CHUNK_SHIFT: Cell<u32> = const { Cell::new(0) };
+    static OPEN_LOG_SEGMENTS: Cell<Option<usize>> = const { Cell::new(None) };
     static PROBES: RefCell<BTreeMap<&'static str, u64>> = RefCell::default();
 }
 
@@ -37,6 +38,7 @@ pub fn set(knobs: Knobs) {
     EXTRA_SLACK_PAGES.set(0);
     COMPACTION_SHIFT.set(0);
     SNAPSHOT_CHUNK_SHIFT.set(0);
+    OPEN_LOG_SEGMENTS.set(None);
     PROBES.take();
 }
 
@@ -92,6 +94,17 @@ pub fn set_snapshot_chunk_shift(shift: u32) {
 #[inline]
 pub fn snapshot_chunk_shift() -> u32 {
     SNAPSHOT_CHUNK_SHIFT.get()
+}
+
+/// Keeps only this many segments of a log open, until the next [`set`].
+#[doc(hidden)]
+pub fn set_open_log_segments(count: usize) {
+    OPEN_LOG_SEGMENTS.set(Some(count));
+}
+
+#[inline]
+pub(crate) fn open_log_segments() -> Option<usize> {
+    OPEN_LOG_SEGMENTS.get()
 }
 
 /// Returns how often this thread has passed each probe since [`set`].

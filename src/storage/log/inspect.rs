@@ -5,8 +5,9 @@
 //! not reported.
 
 use super::commit::Recorded;
+use super::loaded::load;
 use super::record::Record;
-use super::recovery::{Replay, load, newest_chain};
+use super::recovery::{Replay, newest_chain};
 use super::segment::{SegmentHeader, find_files};
 use super::{LogError, LogState, Lsn, TornTail};
 use crate::storage::disk::Disk;

@@ -4,8 +4,8 @@
 use std::io;
 
 use super::commit::{self, Recorded};
+use super::loaded::LoadedSegment;
 use super::record::{HEADER_BYTES, decode_header};
-use super::recovery::LoadedSegment;
 use super::segment::{find_files, segment_name};
 use super::{Log, LogError, LogOptions, Lsn, SEGMENT_HEADER_BYTES};
 use crate::storage::disk::Disk;

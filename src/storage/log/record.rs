@@ -218,6 +218,11 @@ impl Header {
         }
     }
 
+    /// Returns the id of the entry, if the record is one.
+    pub fn entry(&self) -> Option<LogId> {
+        (self.kind == 1).then_some(self.id)
+    }
+
     fn is_in_range(&self) -> bool {
         self.lsn.0.max(self.synced.0).max(self.id.index) < MAX_LSN_OR_INDEX
     }

@@ -1,6 +1,6 @@
 //! Crash recovery: opens a log and distinguishes a torn tail from corruption.
 //!
-//! All segments are read in order and every record is verified. A record that fails verification is classified as
+//! The segments are read in order and every record is verified, except in those that [`OldSegments::Skip`] leaves to the scrub. A record that fails verification is classified as
 //! follows:
 //!
 //! * In any segment but the last, it is corrupt. A segment is synced to its end before the next one exists, and the
@@ -27,13 +27,16 @@
 //!
 //! A crash may interrupt any step, which is then simply repeated: nothing is acknowledged before the mark.
 
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
+use super::closed::{ListedSegment, max_open_segments};
 use super::commit::{CommitFile, Recorded};
-use super::record::{ALIGNMENT, HEADER_BYTES, Header, Record, decode, decode_header};
-use super::segment::{Segment, SegmentHeader, VERSION, find_files};
+use super::loaded::{LoadedSegment, load};
+use super::record::{Header, Record};
+use super::segment::{Segment, SegmentHeader, find_files};
 use super::spares::Spares;
 use super::view::{EntryLocation, View};
 use super::writer::Pending;
@@ -41,6 +44,7 @@ use super::{
     Inner, Log, LogError, LogOptions, LogState, LogWriter, Lsn, MAX_VOTE_BYTES,
     SEGMENT_HEADER_BYTES, Shared, lost_tail,
 };
+use crate::knobs;
 use crate::storage::disk::Disk;
 use crate::storage::error::LastCorruption;
 
@@ -65,9 +69,18 @@ pub struct TornTail {
     pub offset: u64,
 }
 
+/// The treatment of the segments of a long log that will be closed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OldSegments {
+    Verify,
+    /// Reads only their headers, where these show which entries a segment has.
+    Skip,
+}
+
 pub(super) fn open(
     disk: Arc<dyn Disk>,
     options: LogOptions,
+    old_segments: OldSegments,
 ) -> Result<(Log, LogWriter, Recovery), LogError> {
     options.validate()?;
     // Records will depend on the directory entries seen now, so these must survive the next power cut.
@@ -83,7 +96,14 @@ pub(super) fn open(
     let (leftover, chain) = newest_chain(&sequences);
 
     let mut replay = Replay::default();
-    for &sequence in chain {
+    let (old, new) = chain.split_at(chain.len().saturating_sub(max_open_segments()));
+    for &sequence in old {
+        if !(old_segments == OldSegments::Skip && replay.skip_segment(&*disk, sequence)?) {
+            replay.read_segment(&*disk, sequence)?;
+        }
+        replay.close_segments();
+    }
+    for &sequence in new {
         replay.read_segment(&*disk, sequence)?;
     }
     let (parts, recovery) = replay.finish(&commit_file.recorded)?;
@@ -93,7 +113,7 @@ pub(super) fn open(
         Ok((sequence, len_bytes))
     });
     spares.recycle(&leftover.collect::<Result<Vec<_>, LogError>>()?)?;
-    let (log, mut writer) = parts.assemble(options, spares, commit_file);
+    let (log, mut writer) = parts.assemble(disk, options, spares, commit_file);
     // The second mark may be missing, after a crash or if the log was in plaintext before.
     writer.is_marked &= writer.marks_needed() == 1;
     match writer.maintain() {
@@ -135,19 +155,11 @@ pub(super) struct Replay {
     /// The index that follows the last entry written before the oldest segment. Entries below it were in segments that
     /// no longer exist, so they must have been purged or truncated.
     pub missing_below: Option<u64>,
+    /// The segments before `segments`, each with its highest index.
+    closed: Vec<(ListedSegment, Option<u64>)>,
+    /// The location of the first of them, for messages.
+    first_location: Option<String>,
     pub segments: Vec<LoadedSegment>,
-}
-
-/// A segment whose valid records were applied.
-pub(super) struct LoadedSegment {
-    pub segment: Arc<Segment>,
-    pub nonce: u64,
-    pub content: Bytes,
-    /// Offset just past the last valid record.
-    pub end: usize,
-    max_index: Option<u64>,
-    /// Whether the segment ends with a mark, which proves that all earlier records are durable, or has no records.
-    is_marked: bool,
 }
 
 impl Replay {
@@ -155,6 +167,39 @@ impl Replay {
         let (loaded, header) = load(disk, sequence)?;
         self.begin_segment(&loaded.segment, &header)?;
         self.read_records(loaded)
+    }
+
+    /// Applies a full segment without reading its records, if it begins and ends in the same term. By log matching, the log after it
+    /// is then the log before it, plus entries of that term. Returns whether that is so.
+    fn skip_segment(&mut self, disk: &dyn Disk, sequence: u32) -> Result<bool, LogError> {
+        let ((segment, header), (_, next)) =
+            (Segment::open(disk, sequence)?, Segment::open(disk, sequence + 1)?);
+        let Some((before, after)) = header.state.last.zip(next.state.last) else {
+            return Ok(false);
+        };
+        if before.term != after.term || before.index > after.index {
+            return Ok(false);
+        }
+        self.begin_segment(&segment, &header)?;
+        self.view.skip_segment(sequence, next.state);
+        self.last_lsn = Lsn(next.first_lsn.0 - 1);
+        let skipped = LoadedSegment::new(segment, header.nonce);
+        self.segments.push(LoadedSegment { max_index: Some(after.index), ..skipped });
+        knobs::probe("log_segment_skipped");
+        Ok(true)
+    }
+
+    /// Closes the segments so far. The last one stays in `segments`, because its successor is compared with it.
+    fn close_segments(&mut self) {
+        let last = self.segments.pop().expect("a segment was applied");
+        self.view.close_segment(last.segment.sequence);
+        for LoadedSegment { segment, max_index, .. } in
+            std::mem::replace(&mut self.segments, vec![last])
+        {
+            self.first_location.get_or_insert_with(|| segment.location.clone());
+            self.closed
+                .push((ListedSegment { open: None, ..ListedSegment::new(segment) }, max_index));
+        }
     }
 
     /// Applies the records of a segment. Must follow `begin_segment` for that segment.
@@ -259,7 +304,9 @@ impl Replay {
             && purged.is_none_or(|purged| purged.index + 1 < below)
         {
             let index = purged.map(|purged| purged.index + 1);
-            return Err(first.corrupt(0, index, "earlier segments are missing"));
+            let segment = self.first_location.as_ref().unwrap_or(&first.location).clone();
+            let problem = "earlier segments are missing";
+            return Err(LogError::Corrupt { segment, offset: 0, index, problem });
         }
         let newest = self.segments.last().expect("a log has a segment");
         let torn = newest.classify_tail(self.last_lsn)?;
@@ -270,117 +317,25 @@ impl Replay {
     fn finish(self, recorded: &Recorded) -> Result<(LogParts, Recovery), LogError> {
         let torn = self.verify(recorded)?;
         self.segments.last().expect("a log has a segment").repair()?;
+        let Replay { view, last_lsn, closed, segments, .. } = self;
         let recovery =
-            Recovery { entries: self.view.entries(), segments: self.segments.len(), torn };
-        Ok((
-            LogParts { view: self.view, last_lsn: self.last_lsn, segments: self.segments },
-            recovery,
-        ))
+            Recovery { entries: view.entries(), segments: closed.len() + segments.len(), torn };
+        Ok((LogParts { view, last_lsn, closed, segments }, recovery))
     }
-}
-
-impl LoadedSegment {
-    /// Returns the record at `end`, if it is valid and its LSN directly follows `last_lsn`.
-    pub fn next_record(&self, last_lsn: Lsn) -> Option<(Header, Record)> {
-        let (header, record, _) = decode(&self.segment.seed, 0, &self.content, self.end)?;
-        (header.lsn == last_lsn.next()).then_some((header, record))
-    }
-
-    /// Returns the torn tail if a flush was interrupted after the last valid record. Fails if the unreadable record
-    /// there had been acknowledged.
-    pub fn classify_tail(&self, last_lsn: Lsn) -> Result<Option<TornTail>, LogError> {
-        let unreadable = last_lsn.next();
-        let mut torn = false;
-        let mut at = self.end;
-        // A record header is never all zeros.
-        let zeros_start = self.zeros_start();
-        while at < zeros_start {
-            let Some(header) = decode_header(&self.segment.seed, at as u64, &self.content[at..])
-            else {
-                at += ALIGNMENT;
-                continue;
-            };
-            if header.synced >= unreadable {
-                let problem = "an acknowledged record is corrupt";
-                return Err(self.segment.corrupt(self.end as u64, None, problem));
-            }
-            torn = true;
-            at += header.len_bytes();
-        }
-        let tail = || TornTail { segment: self.segment.location.clone(), offset: self.end as u64 };
-        Ok(torn.then(tail))
-    }
-
-    /// Returns an offset from which the segment contains only zeros. It is `end` if nothing follows the last record.
-    fn zeros_start(&self) -> usize {
-        // Most of a preallocated segment is zeros, and comparing blocks is much faster than comparing bytes.
-        static ZEROS: [u8; 4_096] = [0; 4_096];
-        let mut blocks = self.content[self.end..].chunks(ZEROS.len());
-        let last_written = blocks.rposition(|block| block != &ZEROS[..block.len()]);
-        let written_bytes = last_written.map_or(0, |index| (index + 1) * ZEROS.len());
-        self.content.len().min(self.end + written_bytes)
-    }
-
-    /// Makes the segment durable as it was read, with only zeros after its last record.
-    fn repair(&self) -> Result<(), LogError> {
-        let (records, rest) =
-            self.content[SEGMENT_HEADER_BYTES..].split_at(self.end - SEGMENT_HEADER_BYTES);
-        let is_clean = self.is_marked && self.zeros_start() == self.end;
-        // A segment without records has no mark to rewrite. Its header already proves that all earlier records are
-        // durable.
-        let skipped = if is_clean { records.len().saturating_sub(HEADER_BYTES) } else { 0 };
-        let mut bytes = records[skipped..].to_vec();
-        if !is_clean {
-            bytes.resize(bytes.len() + rest.len(), 0);
-        }
-        let (file, offset) = (&self.segment.file, (SEGMENT_HEADER_BYTES + skipped) as u64);
-        let written = file.write_at(offset, &bytes);
-        written.map_err(|error| self.segment.io("repair", offset, error))?;
-        file.sync_data().map_err(|error| self.segment.io("sync", offset, error))
-    }
-}
-
-/// Reads a whole segment and validates its header, but not yet its records.
-pub(super) fn load(
-    disk: &dyn Disk,
-    sequence: u32,
-) -> Result<(LoadedSegment, SegmentHeader), LogError> {
-    let (file, location) = Segment::open_file(disk, sequence)?;
-    let io = |error| LogError::io("read", location.clone(), 0, error);
-    let mut content = vec![0; file.len().map_err(io)? as usize];
-    file.read_at(0, &mut content).map_err(io)?;
-    let corrupt =
-        |problem| LogError::Corrupt { segment: location.clone(), offset: 0, index: None, problem };
-    if let Some(found) = SegmentHeader::other_version(&content) {
-        let segment = location.clone();
-        return Err(LogError::OtherVersion { segment, found, supported: VERSION });
-    }
-    let header = SegmentHeader::decode(&content).map_err(corrupt)?;
-    if header.sequence != sequence {
-        return Err(corrupt("the header belongs to another segment"));
-    }
-    let segment = Segment::new(file, location, content.len() as u64, &header);
-    let loaded = LoadedSegment {
-        segment: Arc::new(segment),
-        nonce: header.nonce,
-        content: content.into(),
-        end: SEGMENT_HEADER_BYTES,
-        max_index: None,
-        is_marked: true,
-    };
-    Ok((loaded, header))
 }
 
 /// A log that was read, verified and repaired.
 struct LogParts {
     view: View,
     last_lsn: Lsn,
+    closed: Vec<(ListedSegment, Option<u64>)>,
     segments: Vec<LoadedSegment>,
 }
 
 impl LogParts {
     fn assemble(
         self,
+        disk: Arc<dyn Disk>,
         options: LogOptions,
         spares: Spares,
         commit_file: CommitFile,
@@ -388,11 +343,13 @@ impl LogParts {
         let tail = self.segments.last().expect("a log has a segment");
         let (active, nonce, is_marked) = (tail.segment.clone(), tail.nonce, tail.is_marked);
         let (position, active_max_index) = (tail.end as u64, tail.max_index);
-        let full_segment_max_indexes = self.segments[..self.segments.len() - 1].iter();
-        let full_segment_max_indexes =
-            full_segment_max_indexes.map(|loaded| loaded.max_index).collect();
+        let open =
+            self.segments.into_iter().map(|it| (ListedSegment::new(it.segment), it.max_index));
+        let (segments, mut full_segment_max_indexes): (_, VecDeque<_>) =
+            self.closed.into_iter().chain(open).unzip();
+        full_segment_max_indexes.pop_back();
         let written_state = self.view.state().clone();
-        let inner = Inner {
+        let mut inner = Inner {
             view: self.view,
             staged: Vec::new(),
             spare_buffer: Vec::new(),
@@ -402,11 +359,13 @@ impl LogParts {
             durable_lsn: self.last_lsn,
             committed: commit_file.recorded.committed(nonce),
             is_committed_saved: true,
-            segments: self.segments.into_iter().map(|loaded| loaded.segment).collect(),
+            segments,
+            scans: VecDeque::new(),
             failure: None,
         };
+        inner.close_old_segments();
         let (inner, last_corruption) = (Mutex::new(inner), LastCorruption::default());
-        let shared = Arc::new(Shared { options, inner, last_corruption });
+        let shared = Arc::new(Shared { disk, options, inner, last_corruption });
         let writer = LogWriter {
             shared: shared.clone(),
             nonce,

@@ -28,6 +28,7 @@ pub struct LogScrub {
 /// The position within the segment being scrubbed.
 #[derive(Debug)]
 struct SegmentCursor {
+    segment: Arc<Segment>,
     offset: u64,
     next_lsn: Lsn,
     /// LSN of the next segment's first record.
@@ -59,21 +60,19 @@ impl LogScrub {
     pub fn step(&mut self, log: &Log, budget_bytes: u64) -> LogScrubReport {
         let mut report = LogScrubReport::default();
         while report.read_bytes < budget_bytes {
-            let Some([segment, following]) = log.full_segment(self.sequence) else {
+            let Some(sequence) = log.full_segment(self.sequence) else {
                 *self = LogScrub::default();
                 report.is_pass_done = true;
                 return report;
             };
-            if segment.sequence != self.sequence {
-                *self = LogScrub { sequence: segment.sequence, cursor: None };
+            if sequence != self.sequence {
+                *self = LogScrub::at(sequence);
             }
-            let is_finished = match self.verify_chunk(&segment, &following, &mut report.read_bytes)
-            {
+            let is_finished = match self.verify_chunk(log, &mut report.read_bytes) {
                 Ok(is_finished) => is_finished,
                 Err(error) => {
                     // Ignore the error if the segment was recycled during the read.
-                    let current = log.full_segment(segment.sequence);
-                    if current.is_some_and(|[first, _]| first.sequence == segment.sequence) {
+                    if log.needs_segment(sequence) {
                         log.record_corruption(&error);
                         report.damages.push(error);
                     }
@@ -88,25 +87,19 @@ impl LogScrub {
     }
 
     /// Verifies one chunk of a segment. Returns whether it was the last.
-    fn verify_chunk(
-        &mut self,
-        segment: &Segment,
-        following: &Segment,
-        read_bytes: &mut u64,
-    ) -> Result<bool, LogError> {
+    fn verify_chunk(&mut self, log: &Log, read_bytes: &mut u64) -> Result<bool, LogError> {
         let cursor = match &mut self.cursor {
             Some(cursor) => cursor,
             None => {
-                let (own, next) =
-                    (read_header(segment, read_bytes)?, read_header(following, read_bytes)?);
+                let Some((segment, end_lsn)) = log.shared.open_full_segment(self.sequence)? else {
+                    return Ok(true);
+                };
+                let next_lsn = read_header(&segment, read_bytes)?.first_lsn;
                 let offset = SEGMENT_HEADER_BYTES as u64;
-                self.cursor.insert(SegmentCursor {
-                    offset,
-                    next_lsn: own.first_lsn,
-                    end_lsn: next.first_lsn,
-                })
+                self.cursor.insert(SegmentCursor { segment, offset, next_lsn, end_lsn })
             }
         };
+        let segment = &cursor.segment.clone();
         let remaining_bytes = segment.len_bytes - cursor.offset;
         let mut len_bytes = remaining_bytes.min(CHUNK_BYTES);
         loop {
@@ -177,10 +170,18 @@ fn load(
 }
 
 impl Log {
-    /// Returns the first full segment whose sequence number is at least `from`, and its successor.
-    fn full_segment(&self, from: u32) -> Option<[Arc<Segment>; 2]> {
+    /// Returns the first full segment whose sequence number is at least `from`.
+    fn full_segment(&self, from: u32) -> Option<u32> {
         let inner = self.shared.lock();
         let at = inner.segments.partition_point(|segment| segment.sequence < from);
-        Some([inner.segments.get(at)?.clone(), inner.segments.get(at + 1)?.clone()])
+        inner.segments.get(at + 1).map(|_| inner.segments[at].sequence)
+    }
+
+    /// Returns whether a full segment is certainly not being recycled. Its file goes before it leaves the list.
+    fn needs_segment(&self, sequence: u32) -> bool {
+        let inner = self.shared.lock();
+        inner.segment(sequence).is_some_and(|listed| {
+            listed.open.is_some() || inner.view.closed_indexes(sequence).is_some()
+        })
     }
 }

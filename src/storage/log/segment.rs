@@ -27,8 +27,8 @@
 //! `purged`, `last` and `vote` are the state of the log before the first record, so older segments can be removed
 //! without losing that state.
 
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use bytes::Bytes;
 
@@ -52,6 +52,7 @@ pub(super) struct Segment {
     /// Length of the file, which bounds its records.
     pub len_bytes: u64,
     pub seed: ChecksumSeed,
+    pub first_lsn: Lsn,
     /// The location of the file, for messages.
     pub location: String,
 }
@@ -67,6 +68,29 @@ pub(super) struct SegmentHeader {
 }
 
 impl Segment {
+    /// Opens an existing segment, and validates its header.
+    pub fn open(disk: &dyn Disk, sequence: u32) -> Result<(Segment, SegmentHeader), LogError> {
+        let (file, location) = Segment::open_file(disk, sequence)?;
+        let io = |error| LogError::io("read", location.clone(), 0, error);
+        let len_bytes = file.len().map_err(io)?;
+        let mut bytes = vec![0; len_bytes.min(SEGMENT_HEADER_BYTES as u64) as usize];
+        file.read_at(0, &mut bytes).map_err(io)?;
+        let corrupt = |problem| LogError::Corrupt {
+            segment: location.clone(),
+            offset: 0,
+            index: None,
+            problem,
+        };
+        if let Some(found) = SegmentHeader::other_version(&bytes) {
+            return Err(LogError::OtherVersion { segment: location, found, supported: VERSION });
+        }
+        let header = SegmentHeader::decode(&bytes).map_err(corrupt)?;
+        if header.sequence != sequence {
+            return Err(corrupt("the header belongs to another segment"));
+        }
+        Ok((Segment::new(file, location, len_bytes, &header), header))
+    }
+
     /// Opens the file of an existing segment. Also returns its location, for messages.
     pub fn open_file(
         disk: &dyn Disk,
@@ -86,8 +110,9 @@ impl Segment {
         len_bytes: u64,
         header: &SegmentHeader,
     ) -> Segment {
-        let SegmentHeader { sequence, nonce, .. } = *header;
-        Segment { sequence, file, len_bytes, seed: ChecksumSeed::new(nonce, sequence), location }
+        let SegmentHeader { sequence, nonce, first_lsn, .. } = *header;
+        let seed = ChecksumSeed::new(nonce, sequence);
+        Segment { sequence, file, len_bytes, seed, first_lsn, location }
     }
 
     pub fn corrupt(&self, offset: u64, index: Option<u64>, problem: &'static str) -> LogError {
@@ -96,6 +121,12 @@ impl Segment {
 
     pub fn io(&self, action: &'static str, offset: u64, error: io::Error) -> LogError {
         LogError::io(action, self.location.clone(), offset, error)
+    }
+}
+
+impl fmt::Debug for Segment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.location)
     }
 }
 

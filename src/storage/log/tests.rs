@@ -1,6 +1,7 @@
 //! Tests of the log: a small harness, a model, and injected disk faults.
 
 mod basics;
+mod closed;
 mod corruption;
 mod crash;
 mod faults;

@@ -1,10 +1,11 @@
 //! The in-memory view of the log: its state, the location of each entry, and a cache of recent entries.
 //!
 //! The view reflects staged records immediately, so it is never behind the disk. The index has a 24-byte slot for every
-//! entry of the log. The cache holds a suffix of the entries. When over budget it evicts its oldest entry, but only if
+//! entry of the open segments, and only the ranges of those in closed ones (`closed.rs`). The cache holds a suffix of the entries. When over budget it evicts its oldest entry, but only if
 //! that entry is durable, so an entry that is not yet on the disk is always cached.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -39,9 +40,18 @@ struct Slot {
 
 const _: () = assert!(size_of::<Slot>() == 24);
 
+/// Consecutive entries of one term in a closed segment.
+struct ClosedRun {
+    sequence: u32,
+    term: u64,
+    indexes: Range<u64>,
+}
+
 #[derive(Default)]
 pub(super) struct View {
     state: LogState,
+    /// The entries before the first slot. No run is empty.
+    closed: VecDeque<ClosedRun>,
     /// Index of the first slot. If there are no slots, the index of the next entry, if known.
     first_index: u64,
     slots: VecDeque<Slot>,
@@ -62,6 +72,11 @@ impl View {
 
     /// Returns the index of the first entry, or the next index if there are no entries.
     pub fn first_index(&self) -> u64 {
+        self.closed.front().map_or(self.first_index, |run| run.indexes.start)
+    }
+
+    /// Returns the index after the entries of the closed segments.
+    pub fn first_located_index(&self) -> u64 {
         self.first_index
     }
 
@@ -70,16 +85,78 @@ impl View {
     }
 
     pub fn entries(&self) -> u64 {
-        self.slots.len() as u64
+        self.end_index() - self.first_index()
+    }
+
+    /// Returns the number of entries that have a [location](View::location).
+    pub fn located_entries(&self) -> usize {
+        self.slots.len()
     }
 
     pub fn term_at(&self, index: u64) -> Option<u64> {
         match self.state.purged {
             Some(purged) if purged.index == index => Some(purged.term),
-            _ => self.slot(index).map(|slot| slot.term),
+            _ => self
+                .slot(index)
+                .map(|slot| slot.term)
+                .or_else(|| Some(self.closed_run(index)?.term)),
         }
     }
 
+    /// Returns the segment of an entry that has been written.
+    pub fn sequence_of(&self, index: u64) -> Option<u32> {
+        match self.location(index) {
+            Some(EntryLocation::Written { sequence, .. }) => Some(sequence),
+            _ => self.closed_run(index).map(|run| run.sequence),
+        }
+    }
+
+    /// Returns the entries that the log has in a closed segment, if there are any.
+    pub fn closed_indexes(&self, sequence: u32) -> Option<Range<u64>> {
+        let first = self.closed.partition_point(|run| run.sequence < sequence);
+        let runs = self.closed.range(first..).take_while(|run| run.sequence == sequence);
+        runs.map(|run| run.indexes.clone()).reduce(|earlier, later| earlier.start..later.end)
+    }
+
+    /// Returns the index after the first `count` runs of closed entries, if there are more.
+    pub fn end_of_closed_run(&self, count: usize) -> Option<u64> {
+        self.closed.get(count).map(|run| run.indexes.start)
+    }
+
+    /// Forgets the locations of the entries in the oldest open segment.
+    pub fn close_segment(&mut self, closed: u32) {
+        while let Some(&Slot { term, location: EntryLocation::Written { sequence, .. } }) =
+            self.slots.front()
+            && sequence <= closed
+        {
+            let index = self.first_index;
+            match self.closed.back_mut().filter(|run| (run.sequence, run.term) == (sequence, term))
+            {
+                Some(run) => run.indexes.end = index + 1,
+                None => {
+                    self.closed.push_back(ClosedRun { sequence, term, indexes: index..index + 1 })
+                }
+            }
+            self.pop_slot();
+        }
+    }
+
+    /// Applies a closed segment without reading it. It only appends entries of the last one's term, and leads to the state `after`.
+    pub fn skip_segment(&mut self, sequence: u32, after: LogState) {
+        assert!(self.slots.is_empty(), "the closed segments precede the open ones");
+        let last = after.last.expect("a log with a term has a last entry");
+        let indexes = self.first_index..last.index + 1;
+        self.first_index = indexes.end;
+        if !indexes.is_empty() {
+            self.closed.push_back(ClosedRun { sequence, term: last.term, indexes });
+        }
+        if let Some(purged) = after.purged {
+            self.purge_up_to(purged.index);
+        }
+        self.state = after;
+    }
+
+    /// Returns the location of an entry, unless its segment is closed.
     pub fn location(&self, index: u64) -> Option<EntryLocation> {
         self.slot(index).map(|slot| slot.location)
     }
@@ -128,7 +205,7 @@ impl View {
         match record {
             Record::Entry(_) => unreachable!("entries are added by `push`, with their location"),
             Record::Truncate(last) => self.truncate_from(last.index + 1),
-            Record::Clear => self.truncate_from(self.first_index),
+            Record::Clear => self.truncate_from(self.first_index()),
             Record::Purge(upto) => self.purge_up_to(upto.index),
             Record::Vote(_) | Record::Mark => {}
         }
@@ -166,12 +243,17 @@ impl View {
         self.slots.get(index.checked_sub(self.first_index)? as usize)
     }
 
+    fn closed_run(&self, index: u64) -> Option<&ClosedRun> {
+        let run = self.closed.get(self.closed.partition_point(|run| run.indexes.end <= index))?;
+        run.indexes.contains(&index).then_some(run)
+    }
+
     fn first_cached_index(&self) -> u64 {
         self.end_index() - self.cache.len() as u64
     }
 
     fn truncate_from(&mut self, from: u64) {
-        // `from` is below the first index only during recovery of a log whose older segments are gone (`recovery.rs`).
+        // `from` is below the first slot if it is in a closed segment, or during recovery of a log whose older segments are gone.
         let keep = from.saturating_sub(self.first_index) as usize;
         while self.slots.len() > keep {
             self.slots.pop_back();
@@ -180,17 +262,29 @@ impl View {
             }
         }
         self.first_index = self.first_index.min(from);
+        self.closed.truncate(self.closed.partition_point(|run| run.indexes.start < from));
+        if let Some(run) = self.closed.back_mut() {
+            run.indexes.end = run.indexes.end.min(from);
+        }
     }
 
     fn purge_up_to(&mut self, index: u64) {
+        self.closed.drain(..self.closed.partition_point(|run| run.indexes.end <= index + 1));
+        if let Some(run) = self.closed.front_mut() {
+            run.indexes.start = run.indexes.start.max(index + 1);
+        }
         while self.first_index <= index && !self.slots.is_empty() {
-            if self.cache.len() == self.slots.len() {
-                self.evict_oldest();
-            }
-            self.slots.pop_front();
-            self.first_index += 1;
+            self.pop_slot();
         }
         self.first_index = self.first_index.max(index + 1);
+    }
+
+    fn pop_slot(&mut self) {
+        if self.cache.len() == self.slots.len() {
+            self.evict_oldest();
+        }
+        self.slots.pop_front();
+        self.first_index += 1;
     }
 
     fn evict_oldest(&mut self) {

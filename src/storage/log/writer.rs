@@ -22,6 +22,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::closed::ListedSegment;
 use super::commit::CommitFile;
 use super::record::{HEADER_BYTES, Record, seal, staged_record};
 use super::segment::{SEGMENT_HEADER_BYTES, Segment, SegmentHeader, segment_name};
@@ -265,6 +266,7 @@ impl LogWriter {
             inner.view.mark_written(entry.index, entry.lsn, entry.location);
         }
         inner.view.evict(self.shared.options.cache_bytes);
+        inner.close_old_segments();
     }
 
     /// Starts the next segment, large enough for the first pending record.
@@ -287,7 +289,7 @@ impl LogWriter {
             .map_err(|error| self.poison_unless_disk_full(error))?;
         self.spares.sync_dir().map_err(|error| self.poison(error))?;
         let next = Arc::new(next);
-        self.shared.lock().segments.push_back(next.clone());
+        self.shared.lock().segments.push_back(ListedSegment::new(next.clone()));
         let max_index = self.active_max_index.take();
         self.full_segment_max_indexes.push_back(max_index);
         self.active = next;
@@ -326,7 +328,7 @@ impl LogWriter {
         };
         let recycled = self.spares.recycle(&purged_segments).map_err(|error| self.poison(error))?;
         self.full_segment_max_indexes.drain(..recycled);
-        self.shared.lock().segments.drain(..recycled);
+        self.shared.lock().remove_segments(recycled);
         Ok(())
     }
 

@@ -109,6 +109,7 @@ impl Directory {
         if exists(kv::FILE) {
             this.contents.store = this.open_store(store_options)?;
         }
+        this.verify_unapplied_entries()?;
         if let Some(identity) = identity {
             this.check_owner(identity)
                 .and_then(|()| this.check_end_of_log(identity))
@@ -137,14 +138,30 @@ impl Directory {
     }
 
     fn open_log(&mut self, options: &LogOptions) -> Result<Part<LogState>, LogError> {
-        match Log::open(self.disk.clone(), options.clone()) {
+        match Log::open_lazily(self.disk.clone(), options.clone()) {
             Ok(opened) => Ok(Part::Intact(self.log.insert(opened).0.state())),
-            Err(error) if error.is_corrupt() => {
-                self.corruption = Some(error.into());
-                Ok(Part::Corrupt)
-            }
-            Err(error) => Err(error),
+            Err(error) => self.reject_log(error),
         }
+    }
+
+    /// Verifies the entries that the store lacks. Older ones are kept for other members, and left to the scrub.
+    fn verify_unapplied_entries(&mut self) -> Result<(), LogError> {
+        let applied = self.kv.as_ref().and_then(|kv| kv.reader().snapshot().applied());
+        if let Some((log, ..)) = &self.log
+            && let Err(error) = log.verify_from(applied.map_or(0, |id| id.index + 1))
+        {
+            self.contents.log = self.reject_log(error)?;
+        }
+        Ok(())
+    }
+
+    /// Sets aside a corrupt log. Returns any other error.
+    fn reject_log(&mut self, error: LogError) -> Result<Part<LogState>, LogError> {
+        if !error.is_corrupt() {
+            return Err(error);
+        }
+        (self.log, self.corruption) = (None, Some(error.into()));
+        Ok(Part::Corrupt)
     }
 
     fn open_store(&mut self, options: &StoreOptions) -> Result<Part<Option<LogId>>, StorageError> {

@@ -4,12 +4,23 @@
 //! implies the others: durable entries, votes and purges survive, only a suffix is lost, nothing is reordered, and no
 //! gap appears.
 
+use std::cell::Cell;
+
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use super::*;
+use crate::knobs;
 use crate::storage::disk::PowerCut;
 use crate::storage::log::{LogState, Lsn};
+
+thread_local! {
+    static IS_LAZY: Cell<bool> = const { Cell::new(false) };
+}
+
+fn open_for_model(disk: &MemDisk) -> Result<(Log, LogWriter, Recovery), LogError> {
+    if IS_LAZY.get() { Log::open_lazily(Arc::new(disk.clone()), options()) } else { open(disk) }
+}
 
 /// The observable state of a log.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -74,8 +85,8 @@ impl StateHistory {
 
 impl Driver {
     pub fn open(disk: &MemDisk, history: StateHistory) -> Result<Driver, (StateHistory, LogError)> {
-        let opened =
-            open(disk).and_then(|(log, writer, _)| Ok((ModelState::read(&log)?, log, writer)));
+        let opened = open_for_model(disk)
+            .and_then(|(log, writer, _)| Ok((ModelState::read(&log)?, log, writer)));
         match opened {
             Ok((recovered, log, writer)) => {
                 let durable = log.durable();
@@ -195,7 +206,11 @@ impl Driver {
                 self.append(*term, rng.random_range(0..6), rng.random_range(0..largest))
             }
             8..10 => self.save_vote(rng.random()),
-            10..12 => self.truncate(rng.random_range(entries / 2..=entries)),
+            10..12 => {
+                // Log matching forbids another entry with the same id.
+                *term += u64::from(IS_LAZY.get());
+                self.truncate(rng.random_range(entries / 2..=entries))
+            }
             12..14 => self.purge_entries(rng.random_range(0..=entries)),
             14 if rng.random_ratio(1, 10) => {
                 let last = self.history.current().state.last.map_or(0, |last| last.index);
@@ -279,4 +294,18 @@ fn durable_records_survive_random_operations_and_crashes() {
         seeds.split_once("..").expect("CONURE_LOG_SEEDS must be a range such as 0..150");
     let (start, end): (u64, u64) = (start.parse().unwrap(), end.parse().unwrap());
     (start..end).for_each(run_seed);
+}
+
+#[test]
+fn closed_segments_keep_their_entries_through_random_operations_and_crashes() {
+    knobs::set_open_log_segments(1);
+    for is_lazy in [false, true] {
+        IS_LAZY.set(is_lazy);
+        (0..150).for_each(run_seed);
+    }
+    let probes = knobs::probes();
+    assert!(
+        probes["closed_log_segment_read"] > 500 && probes["log_segment_skipped"] > 50,
+        "{probes:?}"
+    );
 }
