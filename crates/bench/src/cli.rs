@@ -13,6 +13,7 @@ use crate::engines::EngineKind;
 use crate::kubernetes::args::KubernetesArgs;
 use crate::kvs::KvsArgs;
 use crate::neighbors::args::NeighborsArgs;
+use crate::procedures::ProceduresArgs;
 use crate::rights::RightsArgs;
 use crate::storage::workloads::Workload;
 
@@ -36,6 +37,8 @@ pub enum Command {
     Neighbors(NeighborsArgs),
     /// Measure load, a restart, a snapshot and a replacement on disks that limit requests and bandwidth
     Cloud(CloudArgs),
+    /// Count what an operator's procedures cost per gigabyte, in stores of several sizes
+    Procedures(ProceduresArgs),
     /// Run a Kubernetes workload through the etcd API: conditional updates, watches and lists
     Kubernetes(KubernetesArgs),
     /// Measure the convergence time and overhead of an eventually consistent store

@@ -14,6 +14,7 @@
 //! beside      benchmark of how background workloads slow down clients
 //! neighbors   benchmark of what a quiet user sees beside a noisy one
 //! cloud       benchmark of load and recovery on volumes that limit requests and bandwidth
+//! procedures  benchmark of an operator's procedures on large stores
 //! kubernetes  benchmark with the workload of Kubernetes API servers
 //! kvs         benchmark of the convergence of eventually consistent nodes
 //! bulk        benchmark of import, export and backup
@@ -51,6 +52,7 @@ mod kubernetes;
 mod kvs;
 mod memory;
 mod neighbors;
+mod procedures;
 mod results;
 mod rights;
 mod stats;
@@ -81,6 +83,7 @@ fn main() -> ExitCode {
         Command::Beside(args) => beside::run(&args).map_err(BenchError::Cluster),
         Command::Neighbors(args) => neighbors::run(&args).map_err(BenchError::Cluster),
         Command::Cloud(args) => cloud::run(&args).map_err(BenchError::Cluster),
+        Command::Procedures(args) => procedures::run(&args).map_err(BenchError::Cluster),
         Command::Kubernetes(args) => kubernetes::run(&args).map_err(BenchError::Cluster),
         Command::Kvs(args) => kvs::run(&args).map_err(BenchError::Cluster),
         Command::Bulk(args) => bulk::run(&args).map_err(BenchError::Cluster),

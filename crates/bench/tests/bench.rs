@@ -410,3 +410,20 @@ fn invalid_runs_fail_with_a_reason() {
         assert!(stderr.contains(reason), "{arguments:?}: {stderr}");
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
+fn procedures_complete_and_count_their_work() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_conure-bench"));
+    let output = command.args(["procedures", "--sizes=0.01", "--json"]).output().unwrap();
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    let report: Value = serde_json::from_str(text(&output.stdout).lines().last().unwrap()).unwrap();
+    let rows = report["results"].as_array().unwrap();
+    assert_eq!(rows.len(), 7);
+    let row = |name: &str| rows.iter().find(|row| row["procedure"] == name).unwrap();
+    for name in ["etcd_snapshot", "check", "restore"] {
+        assert!(row(name)["read_gb_per_gb"].as_f64().unwrap() > 0.0, "{name}: {report}");
+    }
+    assert!(row("join")["sent_gb_per_gb"].as_f64().unwrap() >= 0.9, "{report}");
+    assert!(row("backup_upload")["work_ratio"].as_f64().unwrap() >= 1.0, "{report}");
+}

@@ -265,6 +265,12 @@ impl<A: Message + Default> Stream<A> {
             .map_err(|error| self.connection.http2_error(error))
     }
 
+    /// Half-closes the stream.
+    pub fn end_requests(&mut self) -> Result<(), ClientError> {
+        let sent = self.requests.send_data(Bytes::new(), true);
+        sent.map_err(|error| self.connection.http2_error(error))
+    }
+
     /// Waits for the next response. The end of the stream is an error.
     pub async fn next(&mut self) -> Result<A, ClientError> {
         loop {

@@ -78,6 +78,14 @@ impl Process {
         }
     }
 
+    /// Returns whether the process has exited with status 0. Fails if it has exited otherwise.
+    pub fn has_succeeded(&mut self) -> Result<bool, ClusterError> {
+        match self.child.try_wait().map_err(ClusterError::io("check whether a tool is running"))? {
+            Some(status) if !status.success() => self.ensure_running().map(|()| false),
+            status => Ok(status.is_some()),
+        }
+    }
+
     /// Returns the tail of its log.
     pub fn log_tail(&self) -> String {
         let log = fs::read_to_string(&self.log).unwrap_or_default();
@@ -113,6 +121,11 @@ impl Process {
             }
         }
         times
+    }
+
+    /// Returns the bytes that it has read from files, including cached ones.
+    pub fn read_bytes(&self) -> Result<u64, ClusterError> {
+        Ok(parse_read_bytes(&self.read_proc("io")?))
     }
 
     /// Returns its resident set size.
@@ -154,6 +167,16 @@ pub fn own_cpu() -> Duration {
     clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default()
 }
 
+/// Returns the bytes that this process, and its children that have ended, have read from files.
+pub fn own_read_bytes() -> Result<u64, ClusterError> {
+    let text = fs::read_to_string("/proc/self/io");
+    Ok(parse_read_bytes(&text.map_err(ClusterError::io("read /proc/self/io"))?))
+}
+
+fn parse_read_bytes(io: &str) -> u64 {
+    io.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok()).unwrap_or(0)
+}
+
 /// The CPU time of every observed thread of a process, including threads that have exited.
 ///
 /// `/proc/<pid>/stat` has the total, but in 10 ms ticks, which is too coarse for a short round.
@@ -193,11 +216,29 @@ pub fn mean_resident_bytes(processes: &[Process]) -> Result<u64, ClusterError> {
 /// device. The per-process counter in `/proc` is not used, because it counts large page cache folios in full although
 /// only their changed blocks are written.
 pub fn disk_written_bytes(processes: &[Process]) -> Option<u64> {
-    let device = stat(&processes.first()?.log).ok()?.st_dev;
-    let stat = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
-    let text = fs::read_to_string(stat).ok()?;
-    let sectors: u64 = text.split_whitespace().nth(6)?.parse().ok()?;
-    Some(sectors * SECTOR_BYTES)
+    Some(DiskStatistics::of(&processes.first()?.log)?.written_bytes)
+}
+
+/// The counters of a block device since boot.
+pub struct DiskStatistics {
+    /// The reads and writes that it has completed.
+    pub requests: u64,
+    pub written_bytes: u64,
+}
+
+impl DiskStatistics {
+    /// Returns those of the device that holds `path`, if there is one.
+    pub fn of(path: &Path) -> Option<DiskStatistics> {
+        let device = stat(path).ok()?.st_dev;
+        let stat = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
+        let text = fs::read_to_string(stat).ok()?;
+        let field = |number| text.split_whitespace().nth(number)?.parse::<u64>().ok();
+        let (reads, writes, written_sectors) = (field(0)?, field(4)?, field(6)?);
+        Some(DiskStatistics {
+            requests: reads + writes,
+            written_bytes: written_sectors * SECTOR_BYTES,
+        })
+    }
 }
 
 /// Returns the total CPU time of the processes.
