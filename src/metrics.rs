@@ -226,6 +226,8 @@ metrics! {
     backup_verified_revision: gauge("backup_verified_revision", "Last revision that was read back, on the leader"),
     backup_verified_timestamp: gauge("backup_verified_timestamp_seconds", "Start of that verification, in Unix seconds; 0 before the first"),
     backup_verifications: counter("backup_verifications", "Successful verifications"),
+    backup_resumed_verifications: counter("backup_resumed_verifications", "Those of them that an earlier leader had begun"),
+    backup_verified_bytes: counter_bytes("backup_verified", "Bytes read back from the location"),
     backup_uploaded_bytes: counter_bytes("backup_uploaded", "Bytes uploaded to the location"),
     backup_snapshots: counter("backup_snapshots", "Snapshots uploaded to the location"),
     backup_errors: counter("backup_errors", "Failed attempts to use the location"),

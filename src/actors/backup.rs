@@ -23,9 +23,11 @@
 //! log_match      tells the cluster's timelines from those of a copy
 //! shipping       uploads and merges log entries
 //! borrowing      reads purged entries from other members
-//! snapshots      uploads snapshots
+//! snapshots      decides when a snapshot is due
+//! upload         uploads one snapshot, also after a change of leader
 //! audit          notices lost objects and other writers, and starts repairs
-//! verification   reads back the newest snapshot and the log after it
+//! verification   checks the newest snapshot and the log after it
+//! read_back      reads them, and saves its position for a successor
 //! retention      deletes what is no longer needed
 //! restorer       the actor that restores in a running node: for `undo`, and in place of a bootstrap
 //! ```
@@ -44,6 +46,7 @@ mod names;
 mod ownership;
 mod plan;
 mod probe;
+mod read_back;
 mod report;
 mod restore;
 mod restorer;
@@ -53,6 +56,7 @@ mod shipping;
 mod snapshots;
 mod spans;
 mod standby;
+mod upload;
 mod uploader;
 mod verification;
 

@@ -322,6 +322,10 @@ pub(super) struct Download {
 }
 
 impl Download {
+    pub fn len_bytes(&self) -> u64 {
+        self.bytes.as_ref().map_or(0, |bytes| bytes.len() as u64)
+    }
+
     pub fn corrupt(&self, problem: impl fmt::Display) -> ArchiveError {
         ArchiveError::Corrupt(format!("{} is corrupt: {problem}", self.name))
     }

@@ -45,6 +45,10 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
+    pub fn folder(&self) -> String {
+        format!("{}/{}", self.timeline, self.end.id)
+    }
+
     pub fn bytes(&self) -> u64 {
         self.parts.iter().map(|part| part.bytes).sum()
     }

@@ -4,6 +4,7 @@
 //! NUMBER-TERM-CLUSTER-RANDOM/
 //!   begin
 //!   log/LAST-COUNT-REVISION-TIME
+//!   position/NUMBER
 //!   snapshot/INDEX-RANDOM/PART
 //!   snapshot/INDEX-RANDOM/end-PARTS-REVISION-TIME-CLOCK-LEVEL
 //! ```
@@ -109,6 +110,7 @@ pub(super) struct SnapshotEnd {
 pub(super) enum Name {
     Begin,
     Log(LogRange),
+    Position(u64),
     Part(SnapshotId, u64),
     End(SnapshotEnd),
 }
@@ -127,6 +129,7 @@ impl fmt::Display for Name {
                 let Point { revision, time: Reading { ms: time_ms, .. } } = end.unwrap_or_default();
                 write!(f, "log/{last:015}-{:07}-{revision}-{time_ms}", last - first + 1)
             }
+            Name::Position(number) => write!(f, "position/{number:09}"),
             Name::Part(id, number) => write!(f, "{id}/{number:07}"),
             Name::End(SnapshotEnd { id, parts, point, clock_ms, level }) => {
                 write!(
@@ -145,7 +148,7 @@ impl Name {
         match self {
             Name::Log(range) => Some(range.last),
             Name::End(end) => Some(end.id.index),
-            Name::Begin | Name::Part(..) => None,
+            Name::Begin | Name::Position(_) | Name::Part(..) => None,
         }
     }
 
@@ -159,6 +162,7 @@ impl Name {
                 let end = (revision > 0).then_some(Point::new(revision, time_ms));
                 Name::Log(LogRange { first: last.checked_sub(count.checked_sub(1)?)?, last, end })
             }
+            Some(("position", number)) => Name::Position(number.parse().ok()?),
             Some((_, rest)) => {
                 let (id, part) = rest.split_once('/')?;
                 let id = SnapshotId::parse(id)?;

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use super::archive::ArchiveError;
 use super::catalog::{Catalog, Snapshot};
 use super::names::{Name, SnapshotId};
+use super::read_back::Purpose;
 use super::session::Session;
 use crate::knobs;
 use crate::planted_bugs::{PlantedBug, planted};
@@ -57,14 +58,19 @@ impl Session<'_> {
         let is_usable = |it: &&Snapshot| {
             it.end.id.index < self.next_index.get() && !corrupt.contains(&it.end.id)
         };
-        let Some(kept) = self.older_than_retention(&snapshots).iter().rfind(is_usable) else {
+        let mut candidates = self.older_than_retention(&snapshots).iter().filter(is_usable);
+        // A read that has begun is finished first. Otherwise a newer snapshot could replace it after every interruption.
+        let begun = self.position.borrow().retention.as_ref().map(|it| it.snapshot.clone());
+        let begun = candidates.clone().find(|snapshot| Some(snapshot.folder()) == begun);
+        let Some(kept) = begun.or(candidates.next_back()) else {
             return Ok(());
         };
         let stages = expired(&catalog, kept);
         if stages.iter().all(Vec::is_empty) {
+            self.position.borrow_mut().retention = None;
             return Ok(());
         }
-        match self.read_back_snapshot(kept).await {
+        match self.read_back(Purpose::Retention, kept, &[]).await {
             _ if planted(PlantedBug::DeleteBeforeReadBack) => {}
             Err(error) if !matches!(error, ArchiveError::Unavailable(_)) => {
                 corrupt.push(kept.end.id);
@@ -75,13 +81,16 @@ impl Session<'_> {
                 }
                 return Ok(());
             }
-            result => result?,
+            result => drop(result?),
         }
         if self.rival(&self.archive.timelines().await?).await?.is_none() && !self.is_damaged() {
             for names in stages {
                 self.delete(names).await?;
             }
             knobs::probe("backup_expired");
+        }
+        if self.is_long_read(kept, &[]) {
+            self.save_position().await;
         }
         Ok(())
     }
@@ -115,6 +124,7 @@ fn expired(catalog: &Catalog, kept: &Snapshot) -> [Vec<String>; 3] {
                 Name::End(end) => (&mut ends, end.id.index),
                 Name::Part(snapshot, _) => (&mut data, snapshot.index),
                 Name::Log(range) => (&mut data, range.last),
+                Name::Position(_) => (&mut data, u64::MAX),
                 Name::Begin => (&mut begins, u64::MAX),
             };
             if *id < kept.timeline || index < kept.end.id.index {

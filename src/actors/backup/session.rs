@@ -13,6 +13,7 @@ use super::archive::ArchiveError;
 use super::catalog::Timeline;
 use super::log_match::{COMPARED_OBJECTS, LogMatch};
 use super::names::{Begin, DataLabel, Name, SnapshotEnd, TimelineId};
+use super::read_back::Position;
 use super::shipping::last_command;
 use super::uploader::{Activity, Shared};
 use crate::actors::raft::archive::Leadership;
@@ -29,7 +30,7 @@ const SHARED_CHECKS: u32 = 80;
 pub(super) struct Session<'a> {
     #[deref(forward)]
     shared: &'a Shared,
-    leadership: Leadership,
+    pub leadership: Leadership,
     pub id: TimelineId,
     pub begin: Begin,
     pub log: Arc<Log>,
@@ -37,6 +38,8 @@ pub(super) struct Session<'a> {
     pub next_index: Cell<u64>,
     /// The newest snapshot of the line, and its timeline.
     pub base: Cell<Option<(TimelineId, SnapshotEnd)>>,
+    /// The log up to this entry is uploaded at once, even if it has only ticks.
+    pub urgent_index: Cell<Option<u64>>,
     /// The size of the entries since that snapshot.
     pub log_bytes: Cell<u64>,
     /// The number of objects that hold them.
@@ -46,7 +49,13 @@ pub(super) struct Session<'a> {
     /// The newest timeline of another cluster when this one began.
     pub other: Option<TimelineId>,
     /// The [`DataLabel`] of the state that was pinned last.
-    label: RefCell<String>,
+    pub label: RefCell<String>,
+    /// The progress of the verification and of the retention's read.
+    pub position: RefCell<Position>,
+    /// The number of attempts to save it.
+    pub positions: Cell<u64>,
+    /// The last of them that succeeded.
+    pub saved_position: Cell<Option<u64>>,
     pub audit_due: Notify,
     pub damaged: Notify,
     /// An object that could not be deleted.
@@ -79,11 +88,15 @@ impl<'a> Session<'a> {
             log: context.log.load_full().ok_or_else(deposed)?,
             next_index: Cell::new(0),
             base: Cell::new(None),
+            urgent_index: Cell::new(None),
             log_bytes: Cell::new(0),
             log_objects: Cell::new(0),
             objects: Cell::new(0),
             other: ids.iter().copied().rfind(|other| other.cluster != id.cluster),
             label: RefCell::default(),
+            position: RefCell::default(),
+            positions: Cell::new(0),
+            saved_position: Cell::new(None),
             audit_due: Notify::new(),
             damaged: Notify::new(),
             undeleted: Cell::new(None),
@@ -190,11 +203,13 @@ impl<'a> Session<'a> {
             progress.errors.clear();
             progress.delete_error = None;
         }
-        tokio::select! {
+        let overtaken = tokio::select! {
             biased;
             () = self.until_repair_is_due() => None,
             has_rival = self.work() => has_rival.then_some(self.id),
-        }
+        };
+        self.upload.cancel_in(self.id);
+        overtaken
     }
 
     async fn work(&self) -> bool {
@@ -215,20 +230,18 @@ impl<'a> Session<'a> {
         let label = match name {
             Name::Begin => serde_json::json!(self.begin).to_string(),
             Name::Log(_) | Name::End(_) => self.label.borrow().clone(),
-            Name::Part(..) => String::new(),
+            Name::Position(_) | Name::Part(..) => String::new(),
         };
-        let bytes =
-            self.archive.put(&self.id.path(name), &label, body).await.inspect_err(|error| {
-                // A directory refuses the objects of a timeline that has disappeared.
-                if error.is_damage() {
-                    self.report_damage(error)
-                } else {
-                    self.audit_due.notify_one()
-                }
-            })?;
+        let stored = self.archive.put(&self.id.path(name), &label, body).await;
+        let bytes = stored.inspect_err(|error| self.note_failed_upload(error))?;
         self.objects.update(|count| count + 1);
         self.context.metrics.backup_uploaded_bytes.inc_by(bytes);
         Ok(())
+    }
+
+    pub fn note_failed_upload(&self, error: &ArchiveError) {
+        // A directory refuses the objects of a timeline that has disappeared.
+        if error.is_damage() { self.report_damage(error) } else { self.audit_due.notify_one() }
     }
 
     pub async fn confirm_leadership(&self) -> Result<(), ArchiveError> {

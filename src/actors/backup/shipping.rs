@@ -75,6 +75,7 @@ impl Session<'_> {
             planted(PlantedBug::UncommittedUploaded).then(|| self.log.state().last).flatten();
         let end = uncommitted.map_or(index, |last| last.index) + 1;
         let can_wait = shipment.uploaded_at.is_some_and(|at| at.elapsed() < IDLE_INTERVAL)
+            && self.urgent_index.get() < Some(self.next_index.get())
             && self.is_idle(point, end)?;
         if !can_wait && self.upload_until(end, point, shipment).await?.is_break() {
             return Ok(ControlFlow::Break(()));

@@ -22,6 +22,7 @@ use super::ownership::{Ownership, Predecessor};
 use super::probe::ProbedLocation;
 use super::restorer::Restorer;
 use super::session::Session;
+use super::upload::RunningUpload;
 use super::{BackupOptions, shipping};
 use crate::actors::messages::internal::Close;
 use crate::actors::raft::archive::Leadership;
@@ -55,6 +56,7 @@ pub(super) struct Shared {
     pub writer: u32,
     /// The time at which the retention first listed each snapshot.
     pub snapshots_seen_at: RefCell<BTreeMap<SnapshotId, Instant>>,
+    pub upload: RunningUpload,
     is_closing: watch::Sender<bool>,
 }
 
@@ -113,6 +115,7 @@ impl Uploader {
             last_number,
             writer,
             snapshots_seen_at,
+            upload: RunningUpload::default(),
             is_closing,
         }))
     }
@@ -148,8 +151,16 @@ impl Shared {
             tokio::select! {
                 biased;
                 () = until_role_changes => {}
-                () = self.work(leadership) => {}
+                _ = join(self.finish_earlier_upload(), self.work(leadership)) => {}
             }
+            self.upload.cancel_if_short();
+        }
+    }
+
+    /// Finishes the snapshot that this node began in an earlier leadership. After a failure, the retention deletes its parts.
+    async fn finish_earlier_upload(&self) {
+        if let Some(Err(abandoned)) = self.upload.finish().await {
+            self.warn(&abandoned.error);
         }
     }
 

@@ -1,38 +1,45 @@
-//! Reads back what a restore of the newest state needs: at a leader's start, after each snapshot, and on a schedule.
+//! Checks what a restore of the newest state needs: at a leader's start, after each snapshot, and on a schedule.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::archive::ArchiveError;
-use super::catalog::Snapshot;
-use super::log_reader::LogReader;
 use super::names::Point;
+use super::read_back::{Purpose, Verified};
 use super::session::Session;
 use super::snapshots::CHECK_INTERVAL;
 use super::uploader::Activity;
-use crate::metrics::TaskKind;
-use crate::storage::backup::StreamValidator;
 
 const RETENTION_INTERVAL: Duration = Duration::from_secs(3_600);
 
 impl Session<'_> {
-    /// Alternates with the retention, which thus follows a verification and deletes nothing that one is reading.
+    /// Alternates with the retention, which thus deletes nothing that a verification is reading.
     pub async fn verify_and_expire(&self) {
-        let (mut verified_base, mut corrupt) = (None, Vec::new());
-        let (mut next_verification, mut next_retention) = (Instant::now(), Instant::now());
-        let mut next_delete = Instant::now();
+        let interval = self.within_retention(self.options.settings.verify_interval);
+        let (mut corrupt, mut next_retention, mut next_delete) =
+            (Vec::new(), Instant::now(), Instant::now());
+        let (mut verified_base, mut next_verification) = (None, Instant::now());
+        let mut is_first_turn = true;
         loop {
             self.context.next_tick(CHECK_INTERVAL).await;
-            let base = self.base.get();
-            if base.is_none() || self.is_damaged() {
+            let Some((timeline, end)) = self.base.get().filter(|_| !self.is_damaged()) else {
                 continue;
+            };
+            let base = format!("{timeline}/{}", end.id);
+            let mut is_retention_first = false;
+            if std::mem::take(&mut is_first_turn) {
+                is_retention_first = self.is_turn_of_retention(&base);
+                if let Some(age) = self.adopt_verification(&base) {
+                    verified_base = Some(base.clone());
+                    next_verification = Instant::now() + interval.saturating_sub(age);
+                }
             }
-            if base != verified_base || Instant::now() >= next_verification {
+            let is_due =
+                verified_base.as_ref() != Some(&base) || Instant::now() >= next_verification;
+            if is_due && !is_retention_first {
                 self.retry(Activity::Verification, async || self.verify().await).await;
-                verified_base = base;
-                next_verification =
-                    Instant::now() + self.within_retention(self.options.settings.verify_interval);
+                (verified_base, next_verification) = (Some(base), Instant::now() + interval);
             }
             if Instant::now() >= next_delete {
                 if self.retry_delete().await {
@@ -49,65 +56,58 @@ impl Session<'_> {
         }
     }
 
+    /// Returns whether a predecessor has had its turn at verifying, so that frequent changes of leader cannot starve the retention.
+    fn is_turn_of_retention(&self, base: &str) -> bool {
+        let position = self.position.borrow();
+        position.retention.is_some()
+            || position.verification.as_ref().is_some_and(|cursor| cursor.snapshot != base)
+    }
+
+    /// Reports the verification that a predecessor has completed, if it was of this snapshot. Returns its age.
+    fn adopt_verification(&self, base: &str) -> Option<Duration> {
+        let position = self.position.borrow();
+        let verified = position.verified.as_ref().filter(|verified| verified.snapshot == base)?;
+        self.progress.borrow_mut().verified =
+            Some(Point::new(verified.revision, verified.started_ms));
+        let age_ms = self.context.log_ms().abs_diff(verified.finished_clock_ms);
+        Some(Duration::from_millis(age_ms)).filter(|_| position.verification.is_none())
+    }
+
     /// Records a success or reports damage. Fails only if the location is unavailable.
     async fn verify(&self) -> Result<(), ArchiveError> {
-        match self.read_back().await {
+        match self.read_newest_state().await {
             Err(error @ ArchiveError::Unavailable(_)) => return Err(error),
             Err(error) => self.report_damage(&error),
-            Ok(Some(verified)) if !self.is_damaged() => {
-                self.progress.borrow_mut().verified = Some(verified);
-                if self.progress.borrow_mut().damage.take().is_some() {
-                    log::info!(
-                        "repaired the backup in {}, and verified revision {}",
-                        self.archive.location,
-                        verified.revision
-                    );
-                }
-                self.context.metrics.backup_verifications.inc();
-            }
-            Ok(_) => {}
+            Ok(()) => {}
         }
         Ok(())
     }
 
-    /// Returns the last revision that was read, and the time at which the reading began.
-    async fn read_back(&self) -> Result<Option<Point>, ArchiveError> {
-        let started_ms = self.context.clock.unix_ms();
-        let Some(span) = self.restorable_span().await? else { return Ok(None) };
-        let (snapshot, rate) =
-            (span.newest_snapshot(), self.options.settings.verify_bytes_per_second);
-        self.read_back_snapshot(snapshot).await?;
-        let logs = span.logs_after(snapshot).to_vec().into();
-        let mut logs = LogReader::new(&self.archive, snapshot.end.id.index, logs, Some(rate));
-        while let Some(log) = logs.next().await? {
-            log.decode(&log.download.frames(&self.archive.keys)?.1, |_| Ok(()))?;
+    async fn read_newest_state(&self) -> Result<(), ArchiveError> {
+        let Some(span) = self.restorable_span().await? else { return Ok(()) };
+        let snapshot = span.newest_snapshot();
+        let logs = span.logs_after(snapshot);
+        let read = self.read_back(Purpose::Verification, snapshot, logs).await?;
+        if self.is_damaged() {
+            return Ok(());
         }
-        Ok(Some(Point::new(span.end.revision, started_ms)))
-    }
-
-    pub async fn read_back_snapshot(&self, snapshot: &Snapshot) -> Result<(), ArchiveError> {
-        let rate = self.options.settings.verify_bytes_per_second;
-        let mut parts = self.archive.download(snapshot.parts.clone()).paced(Some(rate));
-        let (mut validator, mut is_complete) = (StreamValidator::default(), false);
-        let task = self.context.metrics.begin_task(
-            TaskKind::BackupVerification,
-            0,
-            Instant::now().into_std(),
-        );
-        let mut parts_read = 0;
-        while let Some(part) = parts.next().await? {
-            parts_read += 1;
-            task.set(parts_read, snapshot.parts.len() as u64);
-            for chunk in part.frames(&self.archive.keys)?.1 {
-                is_complete = validator.check(&chunk).map_err(|error| part.corrupt(error))?;
-            }
+        let (revision, started_ms) = (span.end.revision, read.started_ms);
+        self.progress.borrow_mut().verified = Some(Point::new(revision, started_ms));
+        if self.progress.borrow_mut().damage.take().is_some() {
+            log::info!(
+                "repaired the backup in {}, and verified revision {revision}",
+                self.archive.location
+            );
         }
-        let incomplete = || {
-            ArchiveError::Corrupt(format!(
-                "{}/{} is incomplete",
-                snapshot.timeline, snapshot.end.id
-            ))
-        };
-        is_complete.then_some(()).ok_or_else(incomplete)
+        let metrics = &self.context.metrics;
+        metrics.backup_verifications.inc();
+        metrics.backup_resumed_verifications.inc_by(read.is_inherited.into());
+        let finished_clock_ms = self.context.log_ms();
+        self.position.borrow_mut().verified =
+            Some(Verified { snapshot: read.snapshot, revision, started_ms, finished_clock_ms });
+        if self.is_long_read(snapshot, logs) {
+            self.save_position().await;
+        }
+        Ok(())
     }
 }

@@ -21,7 +21,7 @@ use crate::storage::backup::Import;
 use crate::storage::identity::Standing;
 use crate::storage::kv;
 use crate::storage::log::LogEntry;
-use crate::types::{ClusterId, NodeId, Operation};
+use crate::types::{ClusterId, NodeId, Operation, since};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Leadership {
@@ -45,6 +45,15 @@ impl Context {
         let deadline = Instant::now() + self.timing.no_leader_timeout();
         let Ok(Ok(index)) = timeout_at(deadline, self.rounds.next()).await else { return false };
         wait_applied(self, index, deadline).await.is_ok() && self.leadership() == Some(leadership)
+    }
+
+    /// Tries to commit a command that changes nothing.
+    pub(crate) async fn commit_tick(&self) {
+        if let Ok(raft) = self.raft()
+            && self.level() >= since::LEASE_CLOCK
+        {
+            self.submit(&raft, Operation::Tick, self.timing.no_leader_timeout()).await;
+        }
     }
 }
 

@@ -70,15 +70,39 @@ impl Resumption {
         chunk_bytes: u64,
     ) -> Result<(), StorageError> {
         let position = &mut self.position;
-        (position.chunks, position.records) = (validator.sequence, validator.records);
-        (position.crc, position.version) = (validator.crc.clone().finalize(), validator.version);
-        (position.bytes, position.last_chunk_bytes) = (position.bytes + chunk_bytes, chunk_bytes);
+        *position = StreamPosition {
+            bytes: position.bytes + chunk_bytes,
+            last_record: position.last_record.take(),
+            last_chunk_bytes: chunk_bytes,
+            ..validator.position()
+        };
         if validator.metadata.is_some() {
             return txn.delete(SYSTEM, KEY).map(drop);
         }
         let what = "the position of a snapshot cannot be encoded";
         let encoded = codec::encode(&*self).map_err(|_| StorageError::BadValue { what })?;
         txn.put(SYSTEM, KEY, &encoded).map(drop)
+    }
+}
+
+impl StreamValidator {
+    /// Continues the validation of a stream at a position before its last chunk.
+    pub fn at(position: &StreamPosition) -> StreamValidator {
+        let StreamPosition { chunks, records, crc, version, .. } = *position;
+        let crc = crc32fast::Hasher::new_with_initial(crc);
+        StreamValidator { version, sequence: chunks, records, crc, metadata: None }
+    }
+
+    /// Returns the fields of the position that [`StreamValidator::at`] needs.
+    pub fn position(&self) -> StreamPosition {
+        let (crc, version) = (self.crc.clone().finalize(), self.version);
+        StreamPosition {
+            chunks: self.sequence,
+            records: self.records,
+            crc,
+            version,
+            ..Default::default()
+        }
     }
 }
 
@@ -136,9 +160,7 @@ fn reopen(disk: &Arc<dyn Disk>, options: &StoreOptions, name: String) -> Option<
     let mut import = Import::of_store(StagingStore::open(disk, options.clone(), name).ok()?);
     let stored = import.staging.store.snapshot().get(SYSTEM, KEY).ok()??;
     let resumption: Resumption = codec::decode(&stored).ok()?;
-    let StreamPosition { chunks, records, crc, version, .. } = resumption.position;
-    let crc = crc32fast::Hasher::new_with_initial(crc);
-    import.validator = StreamValidator { version, sequence: chunks, records, crc, metadata: None };
+    import.validator = StreamValidator::at(&resumption.position);
     import.resumption = Some(resumption);
     Some(import)
 }

@@ -9,6 +9,7 @@ use conuredb::actors::backup::BackupOptions;
 use conuredb::actors::messages::archive::{Inventory, RestorableRange, Target};
 use conuredb::config::BackupSettings;
 use conuredb::env::Random;
+use conuredb::metrics::Metrics;
 use conuredb::types::{Revision, since};
 use tokio::time::{Duration, Instant, sleep, timeout};
 
@@ -161,7 +162,7 @@ impl Backup {
         self.damages.note(object.as_deref());
         for name in operator.names() {
             // The next verification to end may have read the object already.
-            let count = operator.world.metrics(&name).map_or(0, |it| it.backup_verifications.get());
+            let count = operator.world.metrics(&name).map_or(0, |it| own_verifications(&it));
             let start_count = operator.world.start_count(&name);
             self.trusted_from.borrow_mut().insert((name, start_count), count + 2);
         }
@@ -181,7 +182,7 @@ impl Backup {
         let (metrics, start) = (world.metrics(name)?, (name.to_owned(), world.start_count(name)));
         let needed = self.trusted_from.borrow().get(&start).copied().unwrap_or(1);
         let is_verified = metrics.backup_state.get() == OK
-            && metrics.backup_verifications.get() >= needed
+            && own_verifications(&metrics) >= needed
             && metrics.backup_verified_timestamp.get() > 0;
         is_verified.then(|| metrics.backup_revision.get())
     }
@@ -387,4 +388,9 @@ impl Backup {
         }
         Ok(())
     }
+}
+
+/// Returns the number of verifications that a node has made from start to end. Another may have begun before a damage.
+fn own_verifications(metrics: &Metrics) -> u64 {
+    metrics.backup_verifications.get() - metrics.backup_resumed_verifications.get()
 }

@@ -2,6 +2,7 @@
 
 mod outages;
 mod repairs;
+mod resumption;
 mod sharing;
 
 use std::collections::BTreeMap;
