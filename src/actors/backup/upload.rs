@@ -20,7 +20,7 @@ use crate::actors::raft::archive::Leadership;
 use crate::actors::raft::context::Context;
 use crate::knobs;
 use crate::metrics::TaskKind;
-use crate::storage::backup::Export;
+use crate::storage::backup::{Export, StreamPosition};
 use crate::storage::kv::KvSnapshot;
 
 /// Work on fewer full objects than this is repeated after an interruption, which costs less than resuming it.
@@ -119,7 +119,9 @@ impl Upload {
 
     /// Uploads the state, and returns the length of its stream.
     async fn put_parts(&self, state: KvSnapshot, parts: &Cell<u64>) -> Result<u64, ArchiveError> {
-        let (expected_bytes, mut export) = (Export::expected_bytes(&state), Export::new(state));
+        let expected_bytes = Export::expected_bytes(&state);
+        // Unlike `Export::new`, this has small chunks in simulations.
+        let mut export = Export::resume(state, &StreamPosition::default());
         let task =
             self.context.metrics.begin_task(TaskKind::BackupUpload, 0, Instant::now().into_std());
         let mut done_bytes = 0;

@@ -35,6 +35,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
 /// The interval at which a resumable transfer saves its position. A restart repeats at most that much of it.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A fast transfer also saves it after this fraction of the snapshot, if that is at least `MIN_SAVED_BYTES`.
+const SAVED_DIVISOR: u64 = 25;
+const MIN_SAVED_BYTES: u64 = 32 << 20;
+
 /// The limits of the backoff between transfers to a disk whose free space has not grown.
 const MIN_SHORTAGE_BACKOFF: Duration = Duration::from_secs(60);
 const MAX_SHORTAGE_BACKOFF: Duration = Duration::from_secs(3_600);
@@ -73,6 +77,7 @@ pub struct Receiving {
 struct Resumable {
     offer: SnapshotOffer,
     saved_at: Instant,
+    saved_bytes: u64,
     /// Whether the process has restarted, so that the source must ask for the position before it sends more.
     awaits_source: bool,
     task: Task,
@@ -83,7 +88,7 @@ impl Resumable {
         let now = Instant::now();
         let task = metrics.begin_task(TaskKind::SnapshotTransfer, bytes, now.into_std());
         task.set(bytes, offer.expected_bytes);
-        Resumable { offer, saved_at: now, awaits_source: false, task }
+        Resumable { offer, saved_at: now, saved_bytes: bytes, awaits_source: false, task }
     }
 }
 
@@ -118,11 +123,14 @@ impl Receiving {
             self.bytes += chunk_bytes;
             metrics.snapshot_received_bytes.inc_by(chunk_bytes);
         }
-        if let Some(Resumable { offer, saved_at, task, .. }) = &mut self.resumable {
+        if let Some(Resumable { offer, saved_at, saved_bytes, task, .. }) = &mut self.resumable {
             task.set(self.bytes, offer.expected_bytes);
-            if saved_at.elapsed() >= SAVE_INTERVAL / (1 << knobs::snapshot_chunk_shift()) {
+            if saved_at.elapsed() >= SAVE_INTERVAL / (1 << knobs::snapshot_chunk_shift())
+                || self.bytes - *saved_bytes
+                    >= MIN_SAVED_BYTES.max(offer.expected_bytes / SAVED_DIVISOR)
+            {
                 self.import.save_position()?;
-                *saved_at = Instant::now();
+                (*saved_at, *saved_bytes) = (Instant::now(), self.bytes);
             }
         }
         Ok(())
