@@ -87,6 +87,7 @@ use crate::eventual::step::{Conflict, Coverage, ReplicatedRecord, Step, StepResu
 use crate::eventual::{Members, Origin, StoreIds, SyncState};
 use crate::metrics::Metrics;
 use crate::planted_bugs::{PlantedBug, planted};
+use crate::storage::disk::Disk;
 use crate::storage::kv::replica::Replica;
 use crate::storage::kv::{KvReader, KvSnapshot};
 use crate::types::{LogId, Operation, Outcome};
@@ -149,6 +150,8 @@ pub struct ReplicaEnvironment {
 pub(crate) struct LocalNode {
     pub diagnostics: Option<Arc<dyn Diagnostics>>,
     pub relay_handler: HandlerSlot,
+    /// The disk on which the periodic checks keep their position.
+    pub disk: Option<Arc<dyn Disk>>,
 }
 
 /// The actor that replicates an eventually consistent store between its members.

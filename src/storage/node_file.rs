@@ -7,6 +7,7 @@ use super::{identity, kv, reserve};
 pub(super) const LOCK: &str = "LOCK";
 pub(super) const COMMIT: &str = "commit";
 pub(super) const SCRUB: &str = "scrub";
+pub(super) const REPLICA_CHECKS: &str = "replica-checks";
 /// The file that is being prepared as a spare segment.
 pub(super) const PARTIAL_SPARE: &str = "log.part";
 /// The file of a log directory that has the path of the data directory. It is not a symbolic link, because two directories
@@ -36,7 +37,7 @@ pub enum NodeFile {
     Marker,
     Lock,
     LogOwner,
-    /// The position of an unfinished scrub, which includes a key.
+    /// The position of an unfinished scrub or of the checks of a KVS node, which includes a key.
     Scrub,
 }
 
@@ -62,7 +63,7 @@ impl NodeFile {
             PARTIAL_SPARE => NodeFile::Spare,
             COMMIT => NodeFile::Commit,
             reserve::FILE => NodeFile::Reserve,
-            SCRUB => NodeFile::Scrub,
+            SCRUB | REPLICA_CHECKS => NodeFile::Scrub,
             LOCK => NodeFile::Lock,
             LOG_OWNER => NodeFile::LogOwner,
             _ if log_suffix == Some("seg") => NodeFile::Segment,

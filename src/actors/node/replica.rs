@@ -82,7 +82,9 @@ impl Node {
             metrics: self.context.metrics.clone(),
             mode: mode.clone(),
         };
-        let local = LocalNode { diagnostics: self.gateway.diagnostics(), ..LocalNode::default() };
+        let (diagnostics, disk) =
+            (self.gateway.diagnostics(), Some(self.context.space.disk.clone()));
+        let local = LocalNode { diagnostics, disk, ..LocalNode::default() };
         let relay_handler = local.relay_handler.clone();
         start_with_mailbox(&self.threads, &mut self.arbiters, c"replica", mailbox, move || {
             ReplicaActor::in_node(options, env, local)

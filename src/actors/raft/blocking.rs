@@ -5,7 +5,7 @@ use std::panic::resume_unwind;
 use tokio::task::{spawn_blocking, yield_now};
 
 /// Runs `read` on another thread if it `may_block`. A simulated disk does not, and a simulation has no other threads.
-pub(super) async fn read_from_disk<T: Send + 'static>(
+pub(crate) async fn read_from_disk<T: Send + 'static>(
     may_block: bool,
     read: impl FnOnce() -> T + Send + 'static,
 ) -> T {

@@ -35,7 +35,7 @@ pub mod actor;
 mod applied_log;
 pub(super) mod archive;
 pub mod batching;
-mod blocking;
+pub(crate) mod blocking;
 mod check_in;
 mod conditions;
 #[cfg(test)]

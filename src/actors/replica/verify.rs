@@ -4,7 +4,7 @@
 //! to find and repair divergence caused by a bug or disk corruption.
 //!
 //! Both checks read the whole store. They do so at a limited rate, from a new state for each chunk, and a large store is checked
-//! less often. A comparison that a write or an outage interrupts continues in the next round.
+//! less often. A check that a write, an outage or a restart interrupts continues in the next round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -16,11 +16,13 @@ use super::chunk_size::small_chunk_bytes;
 use super::outgoing::{Destination, SendOptions};
 use super::wire::{SyncReply, SyncReplyBody, SyncRequestBody};
 use super::{Core, VERSIONS_PER_YIELD};
+use crate::actors::raft::blocking::read_from_disk;
 use crate::eventual::step::{Coverage, MAX_REISSUED, ReplicatedRecord, Step};
 use crate::eventual::{Dot, Stamp, Vector};
-use crate::metrics::{Task, TaskKind};
+use crate::metrics::TaskKind;
 use crate::storage::kv::KvSnapshot;
 use crate::storage::kv::replica::{KEYS_PER_CHECKSUM, Limits, RangeChecksum, Replica, ScanChunk};
+use crate::storage::verify::position::{KeyCursor, ReplicaChecks};
 use crate::types::Key;
 
 /// The delay before a differing range is checked again, since a write may have been in flight.
@@ -33,6 +35,9 @@ const MAX_CHECKSUMS: usize = 32;
 /// The rate at which the checks read the store, which is the default of the scrub.
 const BYTES_PER_SECOND: f64 = (4 << 20) as f64;
 
+/// The fewest keys in a chunk of the search, which does not read large values.
+const MIN_CHUNK_KEYS: usize = 1_000;
+
 /// The size of a record in a store that has no totals yet.
 const GUESSED_RECORD_BYTES: u64 = 1_000;
 
@@ -40,25 +45,37 @@ const GUESSED_RECORD_BYTES: u64 = 1_000;
 const REST_FACTOR: u32 = 9;
 const MAX_REST: Duration = Duration::from_secs(24 * 3_600);
 
-/// The position of an unfinished comparison: the last key that was compared, and the number of keys up to it.
-#[derive(Default)]
-struct Cursor {
-    after: Option<Key>,
-    keys: u64,
+/// The progress is saved this many times during a check, but within these intervals.
+const SAVES_PER_CHECK: u32 = 20;
+const MIN_SAVE_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_SAVE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The progress of the checks, and its copy on the disk.
+struct Progress {
+    current: ReplicaChecks,
+    saved: ReplicaChecks,
+    saved_at: Instant,
 }
 
 impl Core {
     pub async fn run_verification(self: Rc<Self>) {
-        let (mut orphans, mut cursor, mut rest) =
-            (BTreeSet::new(), Cursor::default(), Duration::ZERO);
+        let saved = self.local.disk.as_deref().and_then(ReplicaChecks::load).unwrap_or_default();
+        let mut progress = Progress { current: saved.clone(), saved, saved_at: Instant::now() };
+        let (mut orphans, mut rest) = (BTreeSet::new(), Duration::ZERO);
         loop {
             sleep(self.options.proof_pause.max(rest)).await;
-            if let Err(reason) = self.reissue_orphans(&mut orphans).await {
+            progress.saved_at = Instant::now();
+            if !progress.current.is_comparing
+                && let Err(reason) = self.reissue_orphans(&mut orphans, &mut progress).await
+            {
                 log::debug!("skipped the search for orphaned versions: {reason}");
             }
-            if let Err(reason) = self.compare_with_random_peer(&mut cursor).await {
+            progress.current.is_comparing = true;
+            if let Err(reason) = self.compare_with_random_peer(&mut progress).await {
                 log::debug!("skipped the checksum comparison: {reason}");
             }
+            progress.current.is_comparing = false;
+            self.save(&mut progress).await;
             rest = match orphans.is_empty() {
                 true => (2 * REST_FACTOR * self.reading_time(1.0)).min(MAX_REST),
                 false => Duration::ZERO,
@@ -75,11 +92,35 @@ impl Core {
         Duration::from_secs_f64(fraction.min(1.0) * store_bytes / BYTES_PER_SECOND)
     }
 
-    /// Records that a check has read `keys` more of the `total` keys, and waits as long as the rate demands.
-    async fn pace(&self, task: &Task, done: &mut u64, keys: usize, total: u64) {
-        *done += keys as u64;
-        task.set(*done, total);
+    /// Returns the number of keys that the checks read in a second, and thus in one chunk.
+    fn keys_per_second(&self) -> usize {
+        let keys = self.env.reader.snapshot().records_and_tombstones().max(1);
+        (keys as f64 / self.reading_time(1.0).as_secs_f64()) as usize
+    }
+
+    /// Waits as long as the rate demands after `keys` of the `total` keys, and saves the progress if that is due.
+    async fn pace(&self, progress: &mut Progress, keys: usize, total: u64) {
+        let interval = self.reading_time(1.0) / SAVES_PER_CHECK;
+        if progress.saved_at.elapsed() >= interval.clamp(MIN_SAVE_INTERVAL, MAX_SAVE_INTERVAL) {
+            self.save(progress).await;
+        }
         sleep(self.reading_time(keys as f64 / total.max(1) as f64)).await;
+    }
+
+    async fn save(&self, progress: &mut Progress) {
+        let Some(disk) = self.local.disk.clone().filter(|_| progress.current != progress.saved)
+        else {
+            return;
+        };
+        let (checks, may_block) =
+            (progress.current.clone(), self.env.reader.snapshot().may_block());
+        match read_from_disk(may_block, move || checks.save(&*disk)).await {
+            Ok(()) => progress.saved = progress.current.clone(),
+            Err(error) => {
+                log::debug!("failed to save the position of the periodic checks: {error}")
+            }
+        }
+        progress.saved_at = Instant::now();
     }
 
     /// Reissues orphaned versions: stored versions that are covered by no member's version vector, not even this
@@ -88,26 +129,34 @@ impl Core {
     async fn reissue_orphans(
         &self,
         previous_orphans: &mut BTreeSet<(Key, Dot)>,
+        progress: &mut Progress,
     ) -> Result<(), String> {
-        let task =
-            self.env.metrics.begin_task(TaskKind::OrphanSearch, 0, Instant::now().into_std());
-        let limits = Limits { looked_at: VERSIONS_PER_YIELD, ..self.chunk_limits() };
-        let (mut found, mut after, mut done) = (BTreeSet::new(), None, 0);
+        let (done, now) = (progress.current.search.keys, Instant::now().into_std());
+        let task = self.env.metrics.begin_task(TaskKind::OrphanSearch, done, now);
+        let chunk_keys = self.keys_per_second().clamp(MIN_CHUNK_KEYS, VERSIONS_PER_YIELD);
+        let limits = Limits { looked_at: chunk_keys, ..self.chunk_limits() };
+        let mut found = BTreeSet::new();
         loop {
+            let cursor = &mut progress.current.search;
             let (state, replica) = self.state()?;
             let vector = self.joined_vector(&replica)?;
-            let chunk = state
-                .uncached()
-                .uncovered_versions_without_values(&replica, &after, &vector, limits);
+            let chunk = state.uncached().uncovered_versions_without_values(
+                &replica,
+                &cursor.after,
+                &vector,
+                limits,
+            );
             let ScanChunk { records, to } = chunk.map_err(|error| error.to_string())?;
             found.extend(records.into_iter().map(|it| (it.key, it.stamp.dot())));
-            after = to;
-            if after.is_none() || found.len() >= MAX_REISSUED {
+            if to.is_none() || found.len() >= MAX_REISSUED {
+                *cursor = KeyCursor::default();
                 break;
             }
             let total = state.records_and_tombstones();
             drop(state);
-            self.pace(&task, &mut done, VERSIONS_PER_YIELD, total).await;
+            (cursor.after, cursor.keys) = (to, cursor.keys + chunk_keys as u64);
+            task.set(cursor.keys, total);
+            self.pace(progress, chunk_keys, total).await;
         }
         let versions = found.intersection(previous_orphans).take(MAX_REISSUED).cloned();
         let versions: Vec<(Key, Dot)> = versions.collect();
@@ -131,8 +180,8 @@ impl Core {
         Ok(joined)
     }
 
-    /// Compares range checksums with a random member in the same sync state, from `cursor` on, and repairs differences.
-    async fn compare_with_random_peer(&self, cursor: &mut Cursor) -> Result<(), String> {
+    /// Compares range checksums with a random member in the same sync state, from its cursor on, and repairs differences.
+    async fn compare_with_random_peer(&self, progress: &mut Progress) -> Result<(), String> {
         let (_, replica) = self.state()?;
         let Some(peer) = self.random_peer(&replica, |peer_state| *peer_state == replica.standing)
         else {
@@ -140,13 +189,14 @@ impl Core {
         };
         let task = self.env.metrics.begin_task(
             TaskKind::ReplicaComparison,
-            cursor.keys,
+            progress.current.comparison.keys,
             Instant::now().into_std(),
         );
         loop {
+            let cursor = &mut progress.current.comparison;
             let (state, replica) = self.state()?;
-            let checksums =
-                state.uncached().range_checksums(&replica, &cursor.after, MAX_CHECKSUMS);
+            let count = (self.keys_per_second() / KEYS_PER_CHECKSUM).clamp(1, MAX_CHECKSUMS);
+            let checksums = state.uncached().range_checksums(&replica, &cursor.after, count);
             let checksums = checksums.map_err(|error| error.to_string())?;
             let total = state.records_and_tombstones();
             drop(state);
@@ -162,7 +212,10 @@ impl Core {
                 cursor.keys = 0;
                 return Ok(());
             }
-            self.pace(&task, &mut cursor.keys, checksums.len() * KEYS_PER_CHECKSUM, total).await;
+            let keys = checksums.len() * KEYS_PER_CHECKSUM;
+            cursor.keys += keys as u64;
+            task.set(cursor.keys, total);
+            self.pace(progress, keys, total).await;
         }
     }
 

@@ -218,3 +218,44 @@ fn full_node_takes_deletes_and_then_catches_up() {
         put(&world, "n2", "own").await;
     });
 }
+
+#[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
+fn periodic_checks_are_paced_and_continue_after_a_restart() {
+    World::run(1, |world| async move {
+        let options =
+            || ReplicaOptions { piece_bytes: 1 << 20, ..options("n1", &[], LONG_EVICTION_TIMEOUT) };
+        world.start_replica("n1", options()).await;
+        // The search reads these 40 MB in about ten seconds.
+        let value = Bytes::from(incompressible(1, 4_000));
+        let puts = (0..10_000).map(|number| Operation::Put {
+            key: Key::new(format!("k{number}")).unwrap(),
+            value: value.clone(),
+            condition: Condition::None,
+            lifetime: Lifetime::Unbounded,
+        });
+        for put in puts {
+            write(&world, "n1", put).await;
+        }
+        let until_file = async |exists: bool| {
+            let started = tokio::time::Instant::now();
+            while world.disk("n1").unwrap().file_names().contains(&"replica-checks".into())
+                != exists
+            {
+                assert!(started.elapsed() < 60 * MINUTE);
+                sleep(POLL_INTERVAL).await;
+            }
+            started.elapsed()
+        };
+        until_file(false).await;
+        until_file(true).await;
+        let whole = until_file(false).await;
+        assert!(whole > Duration::from_secs(6), "{whole:?}");
+        until_file(true).await;
+        sleep(whole * 3 / 4).await;
+        world.crash("n1");
+        world.start_replica("n1", options()).await;
+        let rest = until_file(false).await;
+        assert!(rest < options().proof_pause + whole * 2 / 3, "{rest:?} of {whole:?}");
+    });
+}
