@@ -24,6 +24,9 @@ const CHUNK_BYTES: usize = 64 << 10;
 const HEADER_BYTES: usize = 4;
 const MAX_ENTRY_BYTES: usize = 8 << 10;
 
+/// The limit of a key and its value together.
+pub(super) const MAX_PAIR_BYTES: usize = MAX_ENTRY_BYTES - HEADER_BYTES;
+
 /// The bytes after which the free space is checked again, and the kernel is made to write what it has buffered.
 const WRITE_BACK_BYTES: u64 = 4 << 20;
 
@@ -34,6 +37,19 @@ pub(super) struct SortSpace {
     pub memory_bytes: usize,
     /// The sort fails as on a full disk rather than leave less than this.
     pub min_free_bytes: u64,
+}
+
+impl SortSpace {
+    /// Returns the most disk space that sorting entries of this size takes.
+    pub fn peak_bytes(&self, bytes: u64) -> u64 {
+        let runs = bytes.div_ceil(self.memory_bytes as u64);
+        if runs > self.max_runs() as u64 { 2 * bytes } else { bytes }
+    }
+
+    /// Returns the number of runs that one merge reads.
+    fn max_runs(&self) -> usize {
+        (self.memory_bytes / CHUNK_BYTES).max(2)
+    }
 }
 
 /// The input side of the sort, which collects entries into runs.
@@ -59,7 +75,7 @@ impl ExternalSorter {
     /// # Panics
     /// If the entry is longer than 8 KiB.
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
-        assert!(HEADER_BYTES + key.len() + value.len() <= MAX_ENTRY_BYTES, "the entry is too long");
+        assert!(key.len() + value.len() <= MAX_PAIR_BYTES, "the entry is too long");
         self.offsets.push(self.entries.len() as u32);
         encode(&mut self.entries, key, value);
         let used_bytes = self.entries.len() + size_of_val(&self.offsets[..]);
@@ -71,7 +87,7 @@ impl ExternalSorter {
         self.write_run()?;
         let ExternalSorter { mut file, mut runs, entries, offsets } = self;
         drop((entries, offsets));
-        let max_runs = (file.space.memory_bytes / CHUNK_BYTES).max(2);
+        let max_runs = file.space.max_runs();
         while runs.len() > max_runs {
             let mut merged_file = ScratchFile::create(file.space.clone())?;
             let merge_group = |group| {

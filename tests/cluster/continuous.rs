@@ -384,3 +384,21 @@ async fn rehearsal_that_the_cluster_has_not_noticed_yet_is_not_restored_unasked(
     nodes[0].kill();
     assert!(!nodes[0].log().contains("also backs up"));
 }
+
+#[tokio::test]
+#[cfg_attr(feature = "rocksdb", ignore = "this engine has its own files")]
+async fn restore_stores_the_replayed_values_as_the_flag_says() {
+    let bucket = Bucket::directory();
+    let node = bucket.node("node1", &[]).await;
+    wait_for_state(&node, "ok").await;
+    let value = "compressible ".repeat(1_000);
+    node.put_with_retries("/kv/long", value.clone()).await;
+    write_backed_up(std::slice::from_ref(&node), "last").await;
+    for (flags, is_plain) in [(&[][..], false), (&["--compression", "off"][..], true)] {
+        let scratch = tempfile::tempdir().unwrap();
+        let into = scratch.path().join("data");
+        let restore = ["restore", "--from", &bucket.url, "--data-dir", into.to_str().unwrap()];
+        assert_exit(tool(&[&restore, flags].concat()).await, 0, "");
+        assert_eq!(contains(into.join("conure.db"), &value[..260]), is_plain, "{flags:?}");
+    }
+}

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use zerocopy::IntoBytes;
 
-use self::order::ChangeOrder;
+use self::order::{ChangeOrder, OrderedRecord};
 use self::tree::{Pages, Tree};
 use super::KeyValue;
 use super::page::{Bucket, FREE_LIST, IS_BUCKET, MAGIC, META, Meta, VERSION};
@@ -204,12 +204,12 @@ impl TreeBuilder {
         let pages = &mut self.pages;
         match entries {
             Entries::Records => {
-                if let Some(measured) = self.records.next()? {
+                if let Some(OrderedRecord { measured, inline }) = self.records.next()? {
                     let MeasuredRecord { change, key, len_bytes } = measured;
                     let change_key = revision_key(change.revision, change.ordinal);
                     let value = tree.put(pages, 0, &change_key, len_bytes);
                     if is_writing {
-                        let record = self.state.get(&key)?;
+                        let record = self.state.record_from(&key, inline)?;
                         let what = "a record is missing from its expected location";
                         let record = record.ok_or(StorageError::BadValue { what })?;
                         KeyValue::of(key.into_bytes(), record).write(value);

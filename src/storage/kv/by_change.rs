@@ -16,6 +16,7 @@ use super::{KV, bad_value};
 #[doc(hidden)]
 pub use crate::compat::names::storage_kv_by_change::*;
 use crate::storage::error::StorageError;
+use crate::storage::pages::pager::StoredValue;
 use crate::storage::record_head;
 use crate::types::{Key, Record};
 
@@ -91,11 +92,23 @@ impl KvSnapshot {
         (self.cache_bytes() / 4).clamp(MIN_ROUND_BYTES, ROUND_BYTES)
     }
 
-    /// Calls `visit` with the last change, the key and the measured size of each record, in key order. Reads no large values.
+    /// Returns the record of `key`, from the stored form that [`KvSnapshot::measure_records`] gave, or else from the tree.
+    pub(in crate::storage) fn record_from(
+        &self,
+        key: &Key,
+        inline: Option<Bytes>,
+    ) -> Result<Option<Record>, StorageError> {
+        let Some(head) = inline else { return self.get(key) };
+        let stored = StoredValue { head, body: Bytes::new() };
+        Ok(self.decode_record(key.as_bytes(), stored)?.0.live())
+    }
+
+    /// Calls `visit` with the last change, the key and the measured size of each record, in key order, and with its stored form if
+    /// that is in the leaf. Reads no large values.
     pub(in crate::storage) fn measure_records(
         &self,
         measure: Measure,
-        mut visit: impl FnMut(ChangeId, &[u8], usize) -> Result<(), StorageError>,
+        mut visit: impl FnMut(ChangeId, &[u8], usize, Option<&[u8]>) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         let failure = self.entries(KV).visit(|entry| {
             let visited = layout::decode_record_head(&mut entry.head())
@@ -110,6 +123,7 @@ impl KvSnapshot {
                         ChangeId::of(&stored),
                         entry.key,
                         measure(entry.key, &stored.record, value_bytes),
+                        Some(entry.head()).filter(|head| head.len() == entry.value_len()),
                     )
                 });
             visited.map_or_else(ControlFlow::Break, ControlFlow::Continue)
@@ -122,7 +136,7 @@ impl ByChange {
     /// Runs one round: collects and sorts the earliest records at or after `from`.
     fn sort_round(&mut self, from: ChangeId) -> Result<(), StorageError> {
         self.keys.clear();
-        self.state.clone().measure_records(self.measure, |change, key, len_bytes| {
+        self.state.clone().measure_records(self.measure, |change, key, len_bytes, _| {
             if change < from || self.next_round.is_some_and(|next| change >= next) {
                 return Ok(());
             }

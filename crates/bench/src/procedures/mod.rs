@@ -24,7 +24,7 @@ use crate::table::{format_number, render};
 
 #[derive(Args)]
 pub struct ProceduresArgs {
-    /// Sizes of the stores in gigabytes; the disk needs 3.5 times the largest
+    /// Sizes of the stores in gigabytes; the disk needs 4.5 times the largest
     #[arg(long, value_name = "GB", value_delimiter = ',', default_value = "1,4,16", value_parser = parse_size)]
     pub sizes: Vec<f64>,
     #[command(flatten)]

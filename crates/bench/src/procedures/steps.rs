@@ -30,9 +30,9 @@ const MISSED_DIVISOR: u64 = 10;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Procedure {
+    EtcdSnapshot,
     Join,
     CatchUp,
-    EtcdSnapshot,
     BackupUpload,
     BackupVerification,
     Check,
@@ -41,9 +41,9 @@ pub enum Procedure {
 
 /// Each leaves the site as the next one needs it.
 pub const PROCEDURES: [Procedure; 7] = [
+    Procedure::EtcdSnapshot,
     Procedure::Join,
     Procedure::CatchUp,
-    Procedure::EtcdSnapshot,
     Procedure::BackupUpload,
     Procedure::BackupVerification,
     Procedure::Check,

@@ -193,3 +193,44 @@ fn keys_are_read_once_for_the_sort_which_leaves_the_disk_some_space() {
     scratch.set_capacity(Some(100 << 20));
     assert!(sort().is_err_and(|error| error.is_disk_full()) && scratch.contents().is_empty());
 }
+
+#[test]
+#[cfg(not(feature = "rocksdb"))]
+fn values_pass_through_the_sort_if_the_disk_has_room() {
+    let mut kv = Kv::open(Arc::new(MemDisk::new()), StoreOptions { cache_bytes: 1 << 20 }).unwrap();
+    let mut rng = <rand::rngs::StdRng as rand::SeedableRng>::seed_from_u64(1);
+    let entries = (1..=3_000).map(|index| {
+        let mut random = |len| Vec::from_iter((0..len).map(|_| rand::Rng::random::<u8>(&mut rng)));
+        let value = match index % 100 {
+            0 => random(20_000),
+            1..50 => random(1_000),
+            _ => vec![b'v'; 1_000],
+        };
+        let operation = Operation::Put {
+            key: Key::new(format!("{:04}", index * 7 % 3_001)).unwrap(),
+            value: value.into(),
+            condition: Condition::None,
+            lifetime: Lifetime::Unbounded,
+        };
+        let payload = Payload::Command(Command { time_ms: 0, request_id: None, operation });
+        Entry { id: LogId { term: 1, index }, payload }
+    });
+    let raise = Operation::Raise { level: crate::types::NEWEST_LEVEL };
+    let payload = Payload::Command(Command { time_ms: 0, request_id: None, operation: raise });
+    kv.apply(vec![Entry { id: LogId { term: 1, index: 0 }, payload }]).unwrap();
+    kv.apply(entries.collect()).unwrap();
+    while kv.add_totals(1_000).unwrap() {}
+    let state = kv.reader().snapshot();
+    assert!(state.data_size().unwrap().is_some());
+    let contents = |mut file: File| {
+        std::iter::from_fn(|| file.next_chunk().unwrap()).collect::<Vec<_>>().concat()
+    };
+    for (capacity_bytes, has_values) in [(1 << 30, true), (130 << 20, false)] {
+        let scratch = MemDisk::new();
+        scratch.set_capacity(Some(capacity_bytes));
+        let file = File::sorted_on(&state, Arc::new(scratch.clone()), &|_, _| {}).unwrap();
+        let sorted_bytes: usize = scratch.contents().values().map(Vec::len).sum();
+        assert_eq!(sorted_bytes > 1_400_000, has_values, "{sorted_bytes}");
+        assert!(contents(file) == contents(File::new(&state).unwrap()));
+    }
+}
