@@ -387,18 +387,24 @@ async fn rehearsal_that_the_cluster_has_not_noticed_yet_is_not_restored_unasked(
 
 #[tokio::test]
 #[cfg_attr(feature = "rocksdb", ignore = "this engine has its own files")]
-async fn restore_stores_the_replayed_values_as_the_flag_says() {
+async fn restore_and_recover_store_the_replayed_values_as_the_flag_says() {
     let bucket = Bucket::directory();
-    let node = bucket.node("node1", &[]).await;
+    let mut node = bucket.node("node1", &[]).await;
     wait_for_state(&node, "ok").await;
     let value = "compressible ".repeat(1_000);
     node.put_with_retries("/kv/long", value.clone()).await;
     write_backed_up(std::slice::from_ref(&node), "last").await;
-    for (flags, is_plain) in [(&[][..], false), (&["--compression", "off"][..], true)] {
-        let scratch = tempfile::tempdir().unwrap();
-        let into = scratch.path().join("data");
-        let restore = ["restore", "--from", &bucket.url, "--data-dir", into.to_str().unwrap()];
-        assert_exit(tool(&[&restore, flags].concat()).await, 0, "");
-        assert_eq!(contains(into.join("conure.db"), &value[..260]), is_plain, "{flags:?}");
+    node.kill();
+    let survivor = node.data_dir().display().to_string();
+    let restore = ["restore", "--from", &bucket.url, "--data-dir"];
+    let recover = ["recover", "--quorum-is-lost", "--data-dir", &survivor, "--into"];
+    for command in [&restore[..], &recover] {
+        for (flags, is_plain) in [(&[][..], false), (&["--compression", "off"][..], true)] {
+            let scratch = tempfile::tempdir().unwrap();
+            let into = scratch.path().join("data");
+            assert_exit(tool(&[command, &[into.to_str().unwrap()], flags].concat()).await, 0, "");
+            let store = into.join("conure.db");
+            assert_eq!(contains(store, &value[..260]), is_plain, "{command:?} {flags:?}");
+        }
     }
 }

@@ -1,4 +1,5 @@
-//! Checks what a restore of the newest state needs: at a leader's start, after each snapshot, and on a schedule.
+//! Checks what a restore of the newest state needs: after each snapshot, on a schedule, and at a leader's start unless it can
+//! take over an earlier verification.
 
 use std::time::Duration;
 

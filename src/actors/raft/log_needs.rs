@@ -12,11 +12,15 @@ use super::types::Metrics;
 use crate::sync::Mutex;
 use crate::types::NodeId;
 
-/// The time for which a node keeps what it was last told. It covers an election, and the restart of a machine.
+/// The time for which a node keeps what it was last told. Only time in which its log grows counts: without a quorum it does not, and
+/// the log may be what restores the quorum.
 const LIFETIME: Duration = Duration::from_secs(600);
 
 /// The time for which a node that has just started, and was told nothing, assumes that a snapshot needs its whole log.
 const START_GRACE: Duration = Duration::from_secs(30);
+
+/// The longest pause between two appends that counts in full.
+const MAX_COUNTED_PAUSE: Duration = Duration::from_secs(1);
 
 /// The first log indexes that members need.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,8 +37,10 @@ pub(crate) struct KnownNeeds(Mutex<Knowledge>);
 
 #[derive(Default)]
 struct Knowledge {
-    /// The needs according to an earlier or another leader, and their expiry.
-    inherited: Option<(LogNeeds, Instant)>,
+    /// The needs according to an earlier or another leader, and their remaining lifetime.
+    inherited: Option<(LogNeeds, Duration)>,
+    /// The end of the log, and the time at which it was first seen.
+    last_growth: Option<(Option<u64>, Instant)>,
     leadership: Option<Leadership>,
 }
 
@@ -48,8 +54,7 @@ struct Leadership {
 impl KnownNeeds {
     /// Records the leader's response to a check-in.
     pub(super) fn note_told(&self, needs: LogNeeds) {
-        *self.0.lock() =
-            Knowledge { inherited: Some((needs, Instant::now() + LIFETIME)), leadership: None };
+        *self.0.lock() = Knowledge { inherited: Some((needs, LIFETIME)), ..Knowledge::default() };
     }
 
     /// Returns the needs for a response to a check-in.
@@ -75,15 +80,27 @@ impl KnownNeeds {
         let mut knowledge = self.0.lock();
         let at_start =
             LogNeeds { members: Vec::new(), after_snapshot: is_shared.then_some(first_index) };
-        knowledge.inherited.get_or_insert((at_start, Instant::now() + START_GRACE));
+        knowledge.inherited.get_or_insert((at_start, START_GRACE));
+        knowledge.age(metrics.last_log_index);
         knowledge.update(metrics.current_term, next_indexes, first_index, after_snapshot)
     }
 }
 
 impl Knowledge {
     fn inherited(&self) -> LogNeeds {
-        let valid = self.inherited.as_ref().filter(|(_, expiry)| Instant::now() < *expiry);
+        let valid = self.inherited.as_ref().filter(|(_, lifetime)| !lifetime.is_zero());
         valid.map(|(needs, _)| needs.clone()).unwrap_or_default()
+    }
+
+    /// Shortens the lifetime of the inherited needs, if the log has grown.
+    fn age(&mut self, last_index: Option<u64>) {
+        let (seen, grown_at) = *self.last_growth.get_or_insert((last_index, Instant::now()));
+        if seen != last_index
+            && let Some((_, lifetime)) = &mut self.inherited
+        {
+            *lifetime = lifetime.saturating_sub(grown_at.elapsed().min(MAX_COUNTED_PAUSE));
+            self.last_growth = Some((last_index, Instant::now()));
+        }
     }
 
     /// `next_indexes` is `None` unless this node leads.
@@ -96,7 +113,7 @@ impl Knowledge {
     ) -> LogNeeds {
         if let Some(ended) = self.leadership.take_if(|it| it.term != term || next_indexes.is_none())
         {
-            self.inherited = Some((ended.needs, Instant::now() + LIFETIME));
+            self.inherited = Some((ended.needs, LIFETIME));
         }
         let Some(next_indexes) = next_indexes else { return self.inherited() };
         let mut assumed = self.leadership.take().map(|it| it.assumed).unwrap_or_default();
@@ -107,7 +124,7 @@ impl Knowledge {
         let members = members.collect();
         // A member that has not answered yet may be the one that receives a snapshot from an earlier leader.
         if assumed.is_empty() {
-            self.inherited = Some((LogNeeds::default(), Instant::now()));
+            self.inherited = Some((LogNeeds::default(), Duration::ZERO));
         }
         let earlier = self.inherited().after_snapshot.filter(|index| *index >= first_index);
         let needs =
@@ -140,7 +157,11 @@ mod tests {
         assert_eq!(lead(Some(80), 10), caught_up);
 
         assert_eq!(known.0.lock().update(3, None, 10, None), caught_up);
-        tokio::time::advance(LIFETIME).await;
+        for index in 0..=LIFETIME.as_secs() {
+            assert_eq!(known.current(), caught_up, "time without appends does not count");
+            known.0.lock().age(Some(index));
+            tokio::time::advance(LIFETIME).await;
+        }
         assert_eq!(known.current(), LogNeeds::default());
     }
 }

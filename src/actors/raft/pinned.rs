@@ -85,6 +85,9 @@ fn open_etcd_file(
     let sorting = begin(TaskKind::EtcdSnapshotSort);
     let sorted = write::File::sorted_on(state, disk, &|done, total| sorting.set(done, total));
     let mut file = sorted.or_else(|error| {
+        if error.is_corrupt() {
+            return Err(error);
+        }
         log::warn!("sorting the etcd snapshot without a temporary file, which is slow for many keys: {error}");
         write::File::new(state)
     })?;

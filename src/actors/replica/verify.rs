@@ -61,26 +61,37 @@ impl Core {
     pub async fn run_verification(self: Rc<Self>) {
         let saved = self.local.disk.as_deref().and_then(ReplicaChecks::load).unwrap_or_default();
         let mut progress = Progress { current: saved.clone(), saved, saved_at: Instant::now() };
-        let (mut orphans, mut rest) = (BTreeSet::new(), Duration::ZERO);
+        let (mut orphans, mut next_search) = (BTreeSet::new(), Instant::now());
+        let mut is_comparison_due = progress.current.is_comparing;
         loop {
-            sleep(self.options.proof_pause.max(rest)).await;
+            sleep(self.options.proof_pause).await;
             progress.saved_at = Instant::now();
-            if !progress.current.is_comparing
-                && let Err(reason) = self.reissue_orphans(&mut orphans, &mut progress).await
-            {
-                log::debug!("skipped the search for orphaned versions: {reason}");
+            if !progress.current.is_comparing && Instant::now() >= next_search {
+                match self.reissue_orphans(&mut orphans, &mut progress).await {
+                    Ok(()) if orphans.is_empty() => next_search = Instant::now() + self.rest(),
+                    Ok(()) => {}
+                    Err(reason) => {
+                        log::debug!("skipped the search for orphaned versions: {reason}")
+                    }
+                }
+                is_comparison_due = true;
             }
-            progress.current.is_comparing = true;
-            if let Err(reason) = self.compare_with_random_peer(&mut progress).await {
-                log::debug!("skipped the checksum comparison: {reason}");
+            if is_comparison_due {
+                progress.current.is_comparing = true;
+                match self.compare_with_random_peer(&mut progress).await {
+                    Ok(()) => is_comparison_due = false,
+                    Err(reason) => log::debug!("skipped the checksum comparison: {reason}"),
+                }
+                progress.current.is_comparing = false;
             }
-            progress.current.is_comparing = false;
             self.save(&mut progress).await;
-            rest = match orphans.is_empty() {
-                true => (2 * REST_FACTOR * self.reading_time(1.0)).min(MAX_REST),
-                false => Duration::ZERO,
-            };
         }
+    }
+
+    /// Returns the time from the end of a search that has found nothing to the next: that of the comparison, and the pause.
+    fn rest(&self) -> Duration {
+        let reading = self.reading_time(1.0);
+        reading + (2 * REST_FACTOR * reading).min(MAX_REST)
     }
 
     /// Returns the time that the checks take to read a fraction of the store.
@@ -185,7 +196,7 @@ impl Core {
         let (_, replica) = self.state()?;
         let Some(peer) = self.random_peer(&replica, |peer_state| *peer_state == replica.standing)
         else {
-            return Ok(());
+            return Err("no member is in the same sync state".into());
         };
         let task = self.env.metrics.begin_task(
             TaskKind::ReplicaComparison,

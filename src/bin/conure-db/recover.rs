@@ -6,12 +6,14 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use conuredb::actors::raft::members::recover::{REMEDY, RecoverError, Survivor};
+use conuredb::config;
 use conuredb::storage::backup::restore::{NewDirectory, NewNode, Restored};
 use conuredb::storage::disk::{Disk, FileDisk, OverlayDisk};
 use conuredb::storage::encryption::{Keyring, Rekey};
 use conuredb::storage::error::StorageError;
 use conuredb::storage::identity::{IdentityError, Standing};
 use conuredb::storage::log::LogError;
+use conuredb::types::Compression;
 
 use crate::backup::{
     describe_cluster, new_node, next_revision_line, node_name, start_instructions,
@@ -51,6 +53,9 @@ pub struct Args {
     /// Name of the new node, if the survivor's identity is lost; by default that of the first member
     #[arg(long, value_name = "NAME", requires = "salvage", value_parser = node_name)]
     node_id: Option<String>,
+    /// Compression of the values in the log: value or off [default: CONURE_STORAGE__COMPRESSION, or value]
+    #[arg(long, value_name = "HOW")]
+    compression: Option<String>,
     #[command(flatten)]
     keys: KeySource,
 }
@@ -58,9 +63,11 @@ pub struct Args {
 pub fn run(args: &Args) -> ExitCode {
     run_tool(|out| {
         let keys = args.keys.load()?;
-        let (survivor, losses) = open(&args.data_dir, &keys, args.salvage)
+        let compression =
+            config::compression(args.compression.as_deref()).map_err(Failure::CannotOpen)?;
+        let (survivor, losses) = open(&args.data_dir, &keys, args.salvage, compression)
             .map_err(|error| Failure::CannotOpen(explain(&error)))?;
-        let (eventual, eventual_losses) = open_eventual_store(args, &keys)?.unzip();
+        let (eventual, eventual_losses) = open_eventual_store(args, &keys, compression)?.unzip();
         out.write_all(describe(&survivor).as_bytes())?;
         if survivor.identity.standing == Standing::Removed {
             writeln!(
@@ -113,7 +120,12 @@ type Opened = (Survivor, Vec<&'static str>);
 
 /// Reads a directory behind an in-memory overlay, which receives the writes of the crash recovery. It may hold the only
 /// remaining copy of the cluster's data.
-fn open(directory: &Path, keys: &Keyring, salvages: bool) -> Result<Opened, RecoverError> {
+fn open(
+    directory: &Path,
+    keys: &Keyring,
+    salvages: bool,
+    compression: Compression,
+) -> Result<Opened, RecoverError> {
     let open_disk = || match open_stopped(directory, keys) {
         // The separate directory of the log is gone.
         Err(error) if salvages && error.kind() == io::ErrorKind::NotFound => {
@@ -125,7 +137,11 @@ fn open(directory: &Path, keys: &Keyring, salvages: bool) -> Result<Opened, Reco
     let file = directory.display().to_string();
     let disk: Arc<dyn Disk> =
         Arc::new(overlay.map_err(|source| IdentityError::Io { file, source })?);
-    if salvages { Survivor::salvage(&disk) } else { Ok((Survivor::open(&disk)?, Vec::new())) }
+    if salvages {
+        Survivor::salvage_with(&disk, compression)
+    } else {
+        Ok((Survivor::open_with(&disk, compression)?, Vec::new()))
+    }
 }
 
 /// Describes an error. Those about corruption advise a node to discard its files, which a survivor must not do.
@@ -146,11 +162,15 @@ fn explain(error: &RecoverError) -> String {
 }
 
 /// Reads the eventually consistent store that ran alongside the survivor, if there is one.
-fn open_eventual_store(args: &Args, keys: &Keyring) -> Result<Option<Opened>, Failure> {
+fn open_eventual_store(
+    args: &Args,
+    keys: &Keyring,
+    compression: Compression,
+) -> Result<Option<Opened>, Failure> {
     let Some(directory) = eventual_store_in(&args.data_dir).map_err(Failure::cannot_open)? else {
         return Ok(None);
     };
-    open(&directory, keys, args.salvage).map(Some).map_err(|error| {
+    open(&directory, keys, args.salvage, compression).map(Some).map_err(|error| {
         let (path, error) = (directory.display(), explain(&error));
         Failure::CannotOpen(format!(
             "cannot read the eventual store; to recover without it, move {path} away: {error}"

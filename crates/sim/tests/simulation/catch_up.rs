@@ -137,6 +137,26 @@ fn snapshot_continues_after_a_long_outage_of_the_network() {
 }
 
 #[test]
+fn snapshot_continues_after_a_change_of_leader_and_then_an_outage() {
+    let sent = join_despite(async |world, round| {
+        if round == 0 {
+            let old = leader(world, &FOUNDERS).await;
+            transfer(world, &old, other_nodes(&old)[0]).await.expect("the transfer failed");
+            sleep(Duration::from_secs(1)).await;
+            super::isolate(world, "n4", &FOUNDERS);
+            FOUNDERS.iter().for_each(|name| world.network.reset(name, "n4"));
+            sleep(Duration::from_secs(15)).await;
+            // The new leader reaches the member before the source does.
+            world.network.heal();
+            super::isolate(world, "n4", &[&old]);
+            sleep(Duration::from_secs(3)).await;
+            world.network.heal();
+        }
+    });
+    assert!((MIN_SENT_BYTES..STORE_BYTES * 21 / 20).contains(&sent), "{sent}");
+}
+
+#[test]
 fn snapshot_starts_again_if_its_source_is_gone() {
     let sent = join_despite(async |world, round| {
         if round == 0 {
@@ -155,8 +175,7 @@ fn every_node_keeps_the_log_for_an_absent_member_while_that_is_cheaper_than_a_sn
             let [absent, successor] = other_nodes(&old_leader)[..] else {
                 panic!("there are three nodes")
             };
-            let (applied, sent_before) =
-                (status(&world, absent).await.expect("it runs").applied_index, sent_bytes(&world));
+            let applied = status(&world, absent).await.expect("it runs").applied_index;
             world.kill(absent);
             for number in 0..missed_values {
                 put_eventually(
@@ -180,9 +199,13 @@ fn every_node_keeps_the_log_for_an_absent_member_while_that_is_cheaper_than_a_sn
                 return;
             }
             world.kill(&old_leader);
+            // The survivor has no quorum, and after its restart no leader tells it what the others need.
+            world.kill(successor);
+            start(&world, successor).await;
+            sleep(Duration::from_secs(60)).await;
             start(&world, absent).await;
             put_eventually(&world, absent, "back", b"").await;
-            assert!(sent_bytes(&world) <= sent_before);
+            assert_eq!(sent_bytes(&world), 0);
         });
     }
 }

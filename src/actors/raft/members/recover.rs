@@ -122,6 +122,15 @@ pub struct Survivor {
 impl Survivor {
     /// Reads a data directory. No node may be running on it.
     pub fn open(disk: &Arc<dyn Disk>) -> Result<Survivor, RecoverError> {
+        Survivor::open_with(disk, Compression::default())
+    }
+
+    /// Like [`Survivor::open`], with the compression of the values in the log.
+    #[doc(hidden)]
+    pub fn open_with(
+        disk: &Arc<dyn Disk>,
+        compression: Compression,
+    ) -> Result<Survivor, RecoverError> {
         let identity = Identity::load(disk)?;
         let identity =
             identity.ok_or_else(|| RecoverError::NoNode { directory: disk.locate("") })?;
@@ -139,13 +148,22 @@ impl Survivor {
         if let Decision::Refuse(fault) = decide(&directory.contents, || false) {
             return Err(directory.error(fault, REMEDY).into());
         }
-        Survivor::from_parts(disk, identity, directory)
+        Survivor::from_parts(disk, identity, directory, compression)
     }
 
     /// Like [`Survivor::open`], but uses whatever is intact in a damaged directory, and also returns a description of each loss.
     /// Without an identity, the cluster is unknown, and the node takes the name of the first member.
     pub fn salvage(disk: &Arc<dyn Disk>) -> Result<(Survivor, Vec<&'static str>), RecoverError> {
-        let refusal = match Survivor::open(disk) {
+        Survivor::salvage_with(disk, Compression::default())
+    }
+
+    /// Like [`Survivor::salvage`], with the compression of the values in the log.
+    #[doc(hidden)]
+    pub fn salvage_with(
+        disk: &Arc<dyn Disk>,
+        compression: Compression,
+    ) -> Result<(Survivor, Vec<&'static str>), RecoverError> {
+        let refusal = match Survivor::open_with(disk, compression) {
             Err(error @ RecoverError::Outside { .. }) => return Err(error),
             Err(error) => error,
             Ok(survivor) => return Ok((survivor, Vec::new())),
@@ -180,8 +198,12 @@ impl Survivor {
             standing: Standing::Damaged,
             is_eventual: false,
         };
-        let mut survivor =
-            Survivor::from_parts(&disk, identity.clone().unwrap_or(unknown), directory)?;
+        let mut survivor = Survivor::from_parts(
+            &disk,
+            identity.clone().unwrap_or(unknown),
+            directory,
+            compression,
+        )?;
         // Such a checkpoint would become an empty store without users.
         if survivor.state.is_unwritten() {
             return Err(RecoverError::Empty { directory: disk.locate("") });
@@ -197,10 +219,11 @@ impl Survivor {
         disk: &Arc<dyn Disk>,
         identity: Identity,
         directory: Directory,
+        compression: Compression,
     ) -> Result<Survivor, RecoverError> {
         let mut kv =
             directory.kv.map_or_else(|| Kv::open(disk.clone(), StoreOptions::default()), Ok)?;
-        kv.set_replay_compression(Compression::default());
+        kv.set_replay_compression(compression);
         let checkpoint = kv.reader().snapshot().applied();
         let replayed = directory.log.map_or(Ok(0), |(log, ..)| replay(&log, &mut kv))?;
         let state = kv.reader().snapshot();

@@ -57,6 +57,8 @@ pub(super) struct CatchUp<'a> {
     own_source: Option<Results>,
     /// The time until which the member may be away without losing what it has received.
     kept_until: Instant,
+    /// The time since which this leader has reached the member without interruption.
+    reachable_since: Option<Instant>,
     is_log_unreadable: bool,
 }
 
@@ -79,6 +81,7 @@ impl<'a> CatchUp<'a> {
             own_snapshot,
             own_source: None,
             kept_until,
+            reachable_since: None,
             is_log_unreadable: false,
         }
     }
@@ -98,7 +101,9 @@ impl<'a> CatchUp<'a> {
                     return Ok(reply);
                 }
                 Ok(None) => {}
-                Err(error) if is_transient(&error) && Instant::now() < self.kept_until => {}
+                Err(error) if is_transient(&error) && Instant::now() < self.kept_until => {
+                    self.reachable_since = None;
+                }
                 Err(error) => return Err(error.into()),
             }
             match &mut self.own_source {
@@ -119,6 +124,7 @@ impl<'a> CatchUp<'a> {
         else {
             return Err(PeerError::Mismatch);
         };
+        self.reachable_since.get_or_insert_with(Instant::now);
         if let Some(applied) = applied.filter(|id| self.can_continue(*id)) {
             self.keep_log_after(applied);
             return self.append_after(applied).await;
@@ -166,7 +172,10 @@ impl<'a> CatchUp<'a> {
         .await
         {
             Ok(Response::SnapshotSource { has_it }) => {
-                has_it && idle < wait.max(MIN_WAIT_FOR_LIVE_SOURCE)
+                // While the member was cut off, the source had no chance to send.
+                let reachable =
+                    self.reachable_since.map_or(Duration::ZERO, |since| since.elapsed());
+                has_it && idle.min(reachable) < wait.max(MIN_WAIT_FOR_LIVE_SOURCE)
             }
             _ => idle < wait,
         }
