@@ -25,7 +25,7 @@ const MAX_COUNTED_PAUSE: Duration = Duration::from_secs(1);
 /// The first log indexes that members need.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct LogNeeds {
-    /// For each member, the first entry that it may lack.
+    /// For each member, the first entry that it may lack. For the leader, the first after its checkpoint.
     pub members: Vec<u64>,
     /// The first entry after the oldest snapshot from which a member is catching up.
     pub after_snapshot: Option<u64>,
@@ -73,8 +73,10 @@ impl KnownNeeds {
     ) -> LogNeeds {
         let others =
             metrics.replication.as_ref().map(|all| all.iter().filter(|(id, _)| **id != metrics.id));
+        // The next snapshot will be the leader's checkpoint, which a successor can finish only if it has the log after it.
+        let own = (metrics.id, Some(metrics.snapshot.map_or(0, |id| id.index + 1)));
         let next_indexes = others.map(|others| {
-            others.map(|(id, matched)| (*id, matched.map(|it| it.index + 1))).collect()
+            others.map(|(id, matched)| (*id, matched.map(|it| it.index + 1))).chain([own]).collect()
         });
         let first_index = metrics.purged.map_or(0, |id| id.index + 1);
         let mut knowledge = self.0.lock();

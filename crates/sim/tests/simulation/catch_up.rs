@@ -209,3 +209,27 @@ fn every_node_keeps_the_log_for_an_absent_member_while_that_is_cheaper_than_a_sn
         });
     }
 }
+
+#[test]
+fn followers_keep_the_log_after_the_checkpoint_that_the_leader_would_send() {
+    World::run(1, |world| async move {
+        let defaults = options("n1", &[]);
+        let timing = RaftTiming { checkpoint_entries: 10_000, ..defaults.timing };
+        world
+            .try_start("n1", NodeOptions { timing, ..defaults })
+            .await
+            .expect("node failed to start");
+        start(&world, "n2").await;
+        wait_for_voters(&world, &["n1", "n2"], 2).await;
+        for number in 0..VALUES {
+            let value = incompressible(number, VALUE_BYTES);
+            put_eventually(&world, "n1", &format!("k{number}"), &value).await;
+        }
+        sleep(Duration::from_secs(2)).await;
+        write_past_checkpoints(&world, "n1").await;
+        let checkpoint = |name| world.metrics(name).expect("it runs").snapshot_index.get();
+        assert!(checkpoint("n2") > checkpoint("n1") + 20);
+        let first_index = status(&world, "n2").await.expect("it runs").first_log_index;
+        assert!((2..=checkpoint("n1") + 1).contains(&first_index), "{first_index}");
+    });
+}

@@ -147,11 +147,15 @@ impl Kv {
         Ok(Some(job))
     }
 
-    /// Gives new values and a rewrite the same dictionary. Unlike the opening of a store, it fails if that is unreadable.
+    /// Gives new values and a rewrite the same dictionary. Unlike the opening of a store, it fails if that cannot be read. A
+    /// corrupt one is left out, so that the rewrite can replace it.
     fn load_rewriter(&mut self) -> Result<Rewriter, StorageError> {
         let (state, setting) = (self.reader.snapshot(), self.compression());
         let dictionary =
-            if setting == Compression::Dictionary { state.newest_dictionary()? } else { None };
+            match (setting == Compression::Dictionary).then(|| state.newest_dictionary()) {
+                Some(Err(error)) if error.is_corrupt() => None,
+                loaded => loaded.transpose()?.flatten(),
+            };
         self.encoder = ValueEncoder::with_dictionary(setting, dictionary.as_deref());
         let encoder = ValueEncoder::with_dictionary(setting, dictionary.as_deref());
         Ok(Rewriter {

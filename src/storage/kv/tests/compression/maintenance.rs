@@ -33,6 +33,12 @@ fn compaction_skips_the_values_that_an_earlier_one_could_not_compress() {
 
 #[test]
 fn corrupt_dictionary_is_noticed_at_the_start_and_its_values_are_counted() {
+    [Compression::Value, Compression::Dictionary]
+        .into_iter()
+        .for_each(recover_from_corrupt_dictionary);
+}
+
+fn recover_from_corrupt_dictionary(setting: Compression) {
     let disk = MemDisk::new();
     let mut driver = Driver::with_compression(&disk, Compression::Dictionary, NEWEST_LEVEL);
     driver.put_sessions(0..2_000, 2_000);
@@ -58,7 +64,7 @@ fn corrupt_dictionary_is_noticed_at_the_start_and_its_values_are_counted() {
     let findings = survey(&(Arc::new(disk.clone()) as Arc<dyn Disk>)).unwrap().findings;
     assert!(matches!(&findings[..], [it] if it.problem.contains("so 2000 values")), "{findings:?}");
     let mut driver = Driver { kv: open(&disk), next_index: driver.next_index };
-    driver.kv.set_compression(Compression::Value);
+    driver.kv.set_compression(setting);
     assert!(driver.kv.reader().has_corrupt_dictionary());
 
     driver.apply(Operation::Retain(Retention { changes: 1, bytes: 1 << 20, age_ms: None }));
@@ -66,6 +72,6 @@ fn corrupt_dictionary_is_noticed_at_the_start_and_its_values_are_counted() {
     while driver.snapshot().kept_changes().0 > 1 {
         driver.put_bytes("other", "1".into());
     }
-    driver.recompress(Compression::Value);
+    driver.recompress(setting);
     assert!(!driver.kv.reader().has_corrupt_dictionary());
 }
