@@ -74,6 +74,7 @@ mod tests;
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
@@ -133,7 +134,8 @@ pub struct Log {
 
 /// State shared by the handles and the writer.
 struct Shared {
-    disk: Arc<dyn Disk>,
+    /// The wrapper keeps [`Log`] unwind safe, as released.
+    disk: AssertUnwindSafe<Arc<dyn Disk>>,
     options: LogOptions,
     inner: Mutex<Inner>,
     last_corruption: LastCorruption,

@@ -135,7 +135,7 @@ impl Shared {
         drop(inner);
         let segment = match open {
             Some(segment) => segment,
-            None => Arc::new(Segment::open(&*self.disk, sequence)?.0),
+            None => Arc::new(Segment::open(&**self.disk, sequence)?.0),
         };
         Ok(Some((segment, end_lsn)))
     }
