@@ -157,7 +157,7 @@ impl Shared {
         }
     }
 
-    /// Finishes the snapshot that this node began in an earlier leadership. After a failure, the retention deletes its parts.
+    /// Finishes an upload whose leadership has ended. After a failure, the retention deletes its parts.
     async fn finish_earlier_upload(&self) {
         if let Some(Err(abandoned)) = self.upload.finish().await {
             self.warn(&abandoned.error);

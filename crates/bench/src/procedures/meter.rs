@@ -8,7 +8,7 @@ use super::site::Site;
 use crate::cluster::error::ClusterError;
 use crate::cluster::process::{DiskStatistics, own_read_bytes};
 
-/// What a procedure has used.
+/// The resource usage of a procedure.
 pub struct Usage {
     pub elapsed: Duration,
     /// The bytes that all processes have read from files, including cached ones.
