@@ -84,7 +84,7 @@ pub struct RestoreArgs {
     /// With --from-etcd, leave out users and roles, so that authentication is off
     #[arg(long, conflicts_with = "from")]
     pub no_users: bool,
-    /// Compression of the values from etcd or from the log of a continuous backup: value or off [default: CONURE_STORAGE__COMPRESSION, or value]
+    /// Compression of the values from etcd or from the log of a continuous backup: value, dictionary (continuous backup only) or off [default: CONURE_STORAGE__COMPRESSION, or value]
     #[arg(long, value_name = "HOW")]
     pub compression: Option<String>,
     /// Restore this revision of a continuous backup, instead of the newest

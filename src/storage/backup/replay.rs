@@ -14,15 +14,22 @@ use crate::storage::kv::clock_steps::MIN_STEP_MS;
 use crate::storage::kv::layout::KvMetadata;
 use crate::storage::kv::{Entry, Kv, KvSnapshot, Payload};
 use crate::storage::store::StoreOptions;
+use crate::storage::store::compact::CompactProgress;
 use crate::types::{ClusterId, Compression, LogId, Operation, Revision};
 
 /// The number of the temporary file, which no snapshot transfer reaches.
 const FILE_NUMBER: u64 = u64::MAX;
 
+/// The snapshot's dictionary is kept if the log makes the data grow by at most its size divided by this.
+const MAX_GROWTH_DIVISOR: u64 = 16;
+
 /// A state in a temporary file. Dropping it removes the file.
 pub struct Replay {
     kv: Kv,
     file: TempFile,
+    compression: Compression,
+    /// The stored size of the snapshot's data.
+    snapshot_bytes: u64,
     last_time_ms: u64,
     /// The log entries whose times are compared with `last_time_ms`.
     era: Range<u64>,
@@ -49,8 +56,10 @@ impl Replay {
         let mut kv = Kv::from_store(file.disk.clone(), store, options, false)?;
         kv.set_replay_compression(Compression::default());
         Ok(Replay {
+            snapshot_bytes: stored_bytes(&kv.reader().snapshot())?,
             kv,
             file,
+            compression: Compression::default(),
             last_time_ms: u64::MAX,
             era: 0..u64::MAX,
             has_passed_time: false,
@@ -58,8 +67,10 @@ impl Replay {
         })
     }
 
-    /// Sets how the values of the log are stored. By default they are compressed.
+    /// Sets how the values of the log are stored. By default they are compressed. With a dictionary, [`Replay::finish`] may also
+    /// convert those of the snapshot.
     pub fn set_compression(&mut self, setting: Compression) {
+        self.compression = setting;
         self.kv.set_replay_compression(setting);
     }
 
@@ -120,22 +131,21 @@ impl Replay {
         let mut rest = &entries[..];
         while !rest.is_empty() {
             rest = &rest[self.kv.apply_some(rest)?.len()..];
-            if self.kv.dirty_bytes() >= checkpoint_bytes(self.kv.pool_bytes())
-                && let Some(checkpoint) = self.kv.begin_checkpoint()?
-            {
-                self.kv.finish_checkpoint(checkpoint.write())?;
-            }
+            self.checkpoint_if_needed()?;
         }
         Ok(())
     }
 
     /// Turns the state of the cluster `origin` into the durable first state of a new cluster.
     pub fn finish(
-        self,
+        mut self,
         origin: ClusterId,
         membership: &[u8],
         now_ms: u64,
     ) -> Result<(Import, Restored), StorageError> {
+        if self.needs_dictionary()? {
+            self.compact()?;
+        }
         let checkpoint_bytes = checkpoint_bytes(self.kv.pool_bytes());
         let state = self.state();
         let about = BackupHeader {
@@ -156,4 +166,45 @@ impl Replay {
         let is_eventual = import.is_eventual()?;
         Ok((import, Restored { about, revision, is_eventual }))
     }
+
+    /// Returns whether the state may be much larger than in its source. The log does not carry the dictionaries that the source has
+    /// trained since the snapshot.
+    fn needs_dictionary(&self) -> Result<bool, StorageError> {
+        let state = self.state();
+        let max_bytes = self.snapshot_bytes + self.snapshot_bytes / MAX_GROWTH_DIVISOR;
+        Ok(self.compression == Compression::Dictionary
+            && (state.dictionary_count()? == 0 || stored_bytes(&state)? > max_bytes))
+    }
+
+    /// Trains a dictionary, converts the values and shrinks the file, as a requested compaction does.
+    fn compact(&mut self) -> Result<(), StorageError> {
+        let mut job = self.kv.begin_recompression()?;
+        while let Some(mut step) = job {
+            step.prepare()?;
+            job = self.kv.commit_recompression(step)?;
+            self.checkpoint_if_needed()?;
+        }
+        self.kv.restart_compaction();
+        loop {
+            match self.kv.compact_step()? {
+                CompactProgress::Stepped => self.checkpoint_if_needed()?,
+                CompactProgress::NeedsCheckpoint => self.checkpoint()?,
+                CompactProgress::Done => return Ok(()),
+            }
+        }
+    }
+
+    fn checkpoint_if_needed(&mut self) -> Result<(), StorageError> {
+        let is_needed = self.kv.dirty_bytes() >= checkpoint_bytes(self.kv.pool_bytes());
+        if is_needed { self.checkpoint() } else { Ok(()) }
+    }
+
+    fn checkpoint(&mut self) -> Result<(), StorageError> {
+        let Some(checkpoint) = self.kv.begin_checkpoint()? else { return Ok(()) };
+        self.kv.finish_checkpoint(checkpoint.write())
+    }
+}
+
+fn stored_bytes(state: &KvSnapshot) -> Result<u64, StorageError> {
+    Ok(state.data_size()?.map_or(0, |size| size.stored_bytes))
 }

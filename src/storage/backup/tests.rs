@@ -1,6 +1,8 @@
 //! Tests of backups: their contents, the detection of corruption, and crashes during a restore.
 
 #[cfg(not(feature = "rocksdb"))]
+mod compression;
+#[cfg(not(feature = "rocksdb"))]
 mod resume;
 
 use std::sync::Arc;
@@ -358,35 +360,4 @@ fn import_does_not_build_on_a_file_that_was_left_behind() {
 
     let second = Replay::import(&disk, OPTIONS).unwrap();
     assert_eq!(KvSnapshot::new(second.staging.store.snapshot()).applied(), None);
-}
-
-#[test]
-#[cfg_attr(feature = "rocksdb", ignore = "RocksDB compresses by itself")]
-fn replay_compresses_although_its_snapshot_has_no_compressed_value() {
-    let stored_bytes = |setting: Option<Compression>| {
-        let entry = |index, operation| {
-            let payload = Payload::Command(Command { time_ms: 0, request_id: None, operation });
-            Entry { id: LogId { term: 1, index }, payload }
-        };
-        let mut kv = open(&MemDisk::new());
-        kv.apply(vec![entry(1, Operation::Raise { level: NEWEST_LEVEL })]).unwrap();
-        let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
-        let mut import = Replay::import(&disk, OPTIONS).unwrap();
-        let mut export = Export::new(kv.reader().snapshot());
-        for (sequence, chunk) in (0..).zip(std::iter::from_fn(|| export.next_chunk().unwrap())) {
-            import.apply_chunk(sequence, chunk.into()).unwrap();
-        }
-        let mut replay = Replay::new(import, OPTIONS).unwrap();
-        setting.into_iter().for_each(|setting| replay.set_compression(setting));
-        let (key, value) = (Key::new("key").unwrap(), vec![b'v'; 100_000].into());
-        let put = Operation::Put {
-            key,
-            value,
-            condition: Condition::None,
-            lifetime: Lifetime::Unbounded,
-        };
-        replay.apply(vec![entry(2, put)]).unwrap();
-        replay.state().data_size().unwrap().unwrap().stored_bytes
-    };
-    assert!(stored_bytes(None) < 10_000 && stored_bytes(Some(Compression::Off)) > 100_000);
 }
