@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Buf, BufMut};
 
+use super::cancellation;
 use super::disk::{Disk, DiskFile};
 use super::error::StorageError;
 use super::node_file::temp_file_name;
@@ -205,6 +206,7 @@ impl RunReader {
             if self.unread.is_empty() {
                 return Ok(None);
             }
+            cancellation::check()?;
             self.unread.start = file.read_chunk(self.unread.start, &mut self.chunk)?;
             self.consumed = 0;
         }

@@ -63,6 +63,7 @@
 //! backup          snapshot streams and backup files
 //! encryption      encryption of data files and backups
 //! external_sort   sorts more keys than fit into memory, for etcd's file format
+//! cancellation    ends such a sort when its client has left
 //! bolt            etcd's database file format
 //! node_file       the table of the kinds of files
 //! identity        the file that names the node and its cluster
@@ -77,6 +78,8 @@ pub mod backup;
 #[doc(hidden)]
 pub mod bolt;
 mod btree;
+#[doc(hidden)]
+pub mod cancellation;
 pub(crate) mod compat;
 mod compression;
 pub mod disk;

@@ -17,6 +17,7 @@ use crate::actors::storage::PinnedView;
 use crate::metrics::{Metrics, TaskKind};
 use crate::storage::backup::file;
 use crate::storage::bolt::write;
+use crate::storage::cancellation;
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
 use crate::storage::kv::KvSnapshot;
@@ -84,12 +85,14 @@ fn open_etcd_file(
     let begin = |kind| metrics.begin_task(kind, 0, Instant::now().into_std());
     let sorting = begin(TaskKind::EtcdSnapshotSort);
     let sorted = write::File::sorted_on(state, disk, &|done, total| sorting.set(done, total));
+    drop(sorting);
     let mut file = sorted.or_else(|error| {
-        if error.is_corrupt() {
+        if error.is_corrupt() || cancellation::check().is_err() {
             return Err(error);
         }
         log::warn!("sorting the etcd snapshot without a temporary file, which is slow for many keys: {error}");
-        write::File::new(state)
+        let sorting = begin(TaskKind::EtcdSnapshotSort);
+        write::File::sorted_in_rounds(state, &|done, total| sorting.set(done, total))
     })?;
     let (sending, len_bytes, mut sent_bytes) = (begin(TaskKind::EtcdSnapshot), file.len_bytes(), 0);
     let next = move || {

@@ -20,6 +20,7 @@ use crate::etcd::proto::snapshot::SnapshotResponse;
 use crate::etcd::rpc::call::Call;
 use crate::etcd::rpc::stream::{RequestStream, ResponseSender};
 use crate::frontend::{access_control, node};
+use crate::storage::cancellation;
 
 /// The bytes of the file per message.
 const CHUNK_BYTES: usize = 32 * 1024;
@@ -78,7 +79,12 @@ fn read_chunks(file: EtcdFile, sender: &mpsc::Sender<SnapshotResponse>) -> Resul
         from_node_error(error)
     };
     // `file` is a function that scans the store for the file's length, and returns that length and the chunks.
-    let (mut remaining_bytes, chunks) = file().map_err(log_error)?;
+    let client = sender.clone();
+    let Some(opened) = cancellation::unless(move || client.is_closed(), file) else {
+        log::info!("etcd snapshot cancelled by its client");
+        return Ok(());
+    };
+    let (mut remaining_bytes, chunks) = opened.map_err(log_error)?;
     // Without the SHA extensions of the CPU, ring is twice as fast as the sha2 crate.
     let mut hasher = Context::new(&SHA256);
     let response = |remaining_bytes, blob| SnapshotResponse {

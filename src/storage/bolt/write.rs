@@ -91,8 +91,16 @@ enum Part {
 impl File {
     /// Counts the pages without a temporary file. The time grows with the square of the number of keys.
     pub fn new(state: &KvSnapshot) -> Result<File, StorageError> {
-        let state = state.uncached();
-        File::count(ChangeOrder::in_rounds(&state), state)
+        File::sorted_in_rounds(state, &|_, _| {})
+    }
+
+    /// Like [`File::new`]. `progress` receives the number of keys that were sorted, and their total.
+    pub fn sorted_in_rounds(
+        state: &KvSnapshot,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<File, StorageError> {
+        let (state, total) = (state.uncached(), state.records_and_tombstones());
+        File::count(ChangeOrder::in_rounds(&state), state, &|done| progress(done.min(total), total))
     }
 
     /// Sorts the keys in a temporary file on `disk` and counts the pages, which takes about as long as reading all keys. `progress`
@@ -103,12 +111,19 @@ impl File {
         progress: &dyn Fn(u64, u64),
     ) -> Result<File, StorageError> {
         let state = state.uncached();
-        File::count(ChangeOrder::on_disk(&state, disk, progress)?, state)
+        File::count(ChangeOrder::on_disk(&state, disk, progress)?, state, &|_| {})
     }
 
-    fn count(records: ChangeOrder, state: KvSnapshot) -> Result<File, StorageError> {
-        let mut counting = TreeBuilder::new(state, records, None);
-        while counting.step()? {}
+    fn count(
+        records: ChangeOrder,
+        state: KvSnapshot,
+        progress: &dyn Fn(u64),
+    ) -> Result<File, StorageError> {
+        let (mut counting, mut entries) = (TreeBuilder::new(state, records, None), 0);
+        while counting.step()? {
+            entries += 1;
+            progress(entries);
+        }
         let TreeBuilder { state, mut records, pages, .. } = counting;
         records.rewind(&state)?;
         let builder = TreeBuilder::new(state, records, Some(Vec::new()));

@@ -17,7 +17,7 @@ use super::{KV, bad_value};
 pub use crate::compat::names::storage_kv_by_change::*;
 use crate::storage::error::StorageError;
 use crate::storage::pages::pager::StoredValue;
-use crate::storage::record_head;
+use crate::storage::{cancellation, record_head};
 use crate::types::{Key, Record};
 
 /// The memory limit of a round, which holds keys and a [`SortEntry`] for each. It is a quarter of the cache, within these bounds.
@@ -114,6 +114,7 @@ impl KvSnapshot {
             let visited = layout::decode_record_head(&mut entry.head())
                 .map_err(bad_value)
                 .and_then(|stored| {
+                    cancellation::check()?;
                     if stored.is_deleted {
                         return Ok(());
                     }

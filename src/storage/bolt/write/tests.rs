@@ -8,6 +8,7 @@ use zerocopy::FromBytes;
 
 use super::*;
 use crate::storage::bolt::page::{BRANCH, BranchElement, Header, LEAF, LeafElement};
+use crate::storage::cancellation;
 use crate::storage::disk::MemDisk;
 use crate::storage::kv::{Entry, Kv, Payload};
 use crate::storage::store::StoreOptions;
@@ -189,6 +190,21 @@ fn keys_are_read_once_for_the_sort_which_leaves_the_disk_some_space() {
     };
     assert!(contents(sort().unwrap()) == contents(File::new(&state).unwrap()));
     assert_eq!(reads.get(), 3_000);
+
+    // A cancellation ends the scan, the merge after it, and the rounds.
+    for (last_read, is_on_disk) in [(100, true), (3_000, true), (100, false)] {
+        let reads = std::rc::Rc::new(std::cell::Cell::new(0));
+        let (seen, progress) = (reads.clone(), |done, _| reads.set(done));
+        let sort = || {
+            let sorted = match is_on_disk {
+                true => File::sorted_on(&state, Arc::new(scratch.clone()), &progress),
+                false => File::sorted_in_rounds(&state, &progress),
+            };
+            assert!(sorted.is_err() && scratch.contents().is_empty());
+        };
+        assert!(cancellation::unless(move || seen.get() >= last_read, sort).is_none());
+        assert!(reads.get() == last_read || !is_on_disk && reads.get() < 3_000);
+    }
 
     scratch.set_capacity(Some(100 << 20));
     assert!(sort().is_err_and(|error| error.is_disk_full()) && scratch.contents().is_empty());
