@@ -10,6 +10,7 @@ mod members;
 mod plan;
 pub(crate) mod snapshots;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -58,6 +59,8 @@ pub struct Faults<'a> {
     repairs: Vec<(Instant, Repair)>,
     /// Membership changes, leadership transfers and slow disks in progress.
     admin_requests: FuturesUnordered<LocalBoxFuture<'static, ()>>,
+    /// The folders of the snapshots in the backup that `interrupt_uploads` has seen.
+    long_uploads: BTreeSet<String>,
 }
 
 impl<'a> Faults<'a> {
@@ -70,6 +73,7 @@ impl<'a> Faults<'a> {
             deadline,
             repairs: Vec::new(),
             admin_requests: FuturesUnordered::new(),
+            long_uploads: BTreeSet::new(),
         }
     }
 
@@ -141,6 +145,7 @@ impl<'a> Faults<'a> {
                 next_fault_at = next_time();
             }
             self.interrupt_snapshots();
+            self.interrupt_uploads();
             self.operator.supervise().await;
         }
         self.operator.repair_faults();

@@ -63,12 +63,11 @@ pub fn run_with(seed: u64, overrides: &Overrides, listener: TraceListener) -> Se
     let (report, trace) = World::run_with_listener(listener, seed, |world| async move {
         world.trace(overrides.describe(seed));
         let (findings, features) = (Findings::default(), Features::choose(seed, overrides));
-        let operator = Operator::new(
-            &world,
-            &findings,
-            features,
-            Backup::choose(random_for(seed, "backup settings")),
-        );
+        let mut backup = Backup::choose(random_for(seed, "backup settings"));
+        if features.has(Feature::InterruptedSnapshots) && !features.has(Feature::BackupScript) {
+            backup.options.object_bytes = faults::snapshots::OBJECT_BYTES;
+        }
+        let operator = Operator::new(&world, &findings, features, backup);
         let result = if features.has(Feature::BackupScript) {
             Box::pin(scripts::run(&operator)).await
         } else {

@@ -1,4 +1,4 @@
-//! Interruptions of snapshot transfers, which chance would rarely produce: a transfer of a simulated store is short.
+//! Interruptions of the transfers and uploads of snapshots, which chance would rarely produce: a transfer of a simulated store is short.
 
 use super::Faults;
 use crate::features::Feature;
@@ -7,6 +7,12 @@ use crate::operator::changes;
 /// Chunks have 4 KiB, and take a few milliseconds each.
 pub(crate) const CHUNK_SHIFT: u32 = 6;
 pub(crate) const BYTES_PER_SECOND: u64 = 512 << 10;
+
+/// An object of the continuous backup holds one chunk.
+pub(crate) const OBJECT_BYTES: usize = 1_000;
+
+/// The name of the part from which a new leader waits for an upload.
+const RESUMED_PART: &str = "/0000007";
 
 /// A transfer that is in progress is interrupted at one of this many checks.
 const CHECKS_PER_INTERRUPTION: u64 = 3;
@@ -42,5 +48,26 @@ impl Faults<'_> {
         };
         self.world().trace(format_args!("FAULT {label} ({receiver})"));
         self.operator.findings.record_fault(label);
+    }
+
+    /// Changes the leader once during each long upload of a snapshot.
+    pub(super) fn interrupt_uploads(&mut self) {
+        if !self.operator.features.has(Feature::InterruptedSnapshots) {
+            return;
+        }
+        let names = Vec::from_iter(self.operator.backup.bucket.state().objects.keys().cloned());
+        let mut folders = names.iter().filter_map(|name| name.strip_suffix(RESUMED_PART));
+        let Some(folder) = folders.find(|it| self.long_uploads.insert((*it).into())) else {
+            return;
+        };
+        let end = format!("{folder}/end-");
+        let leader = self.operator.names().into_iter().find(|name| self.world().is_leader(name));
+        if !names.iter().any(|name| name.starts_with(&end))
+            && let Some((via, to)) = self.random_pair(leader.as_ref())
+        {
+            self.spawn_request(changes::transfer(self.operator.clone(), via, to));
+            self.world().trace(format_args!("FAULT upload_leader_changed ({folder})"));
+            self.operator.findings.record_fault("upload_leader_changed");
+        }
     }
 }

@@ -227,9 +227,11 @@ fn followers_keep_the_log_after_the_checkpoint_that_the_leader_would_send() {
         }
         sleep(Duration::from_secs(2)).await;
         write_past_checkpoints(&world, "n1").await;
+        // A purge removes only a few segments at a time.
+        sleep(Duration::from_secs(30)).await;
         let checkpoint = |name| world.metrics(name).expect("it runs").snapshot_index.get();
         assert!(checkpoint("n2") > checkpoint("n1") + 20);
         let first_index = status(&world, "n2").await.expect("it runs").first_log_index;
-        assert!((2..=checkpoint("n1") + 1).contains(&first_index), "{first_index}");
+        assert_eq!(first_index, checkpoint("n1") + 1);
     });
 }
