@@ -49,3 +49,8 @@ fn first_index(object: &str) -> Option<u64> {
     let index = numbers.next()?;
     Some(if folder == "log" { index + 1 - numbers.next()? } else { index })
 }
+
+/// Returns the last log index of a log object.
+pub fn last_index(object: &str) -> Option<u64> {
+    object.split_once("/log/")?.1.split('-').next()?.parse().ok()
+}

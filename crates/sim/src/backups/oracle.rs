@@ -14,7 +14,7 @@ use conuredb::types::{Revision, since};
 use tokio::time::{Duration, Instant, sleep, timeout};
 
 use super::bucket::Bucket;
-use super::damages::Damages;
+use super::damages::{Damages, last_index};
 use super::restores::{Restores, Truth};
 use super::times::{CLOCK_TOLERANCE_MS, check_random_time};
 use super::{OK, SHARED};
@@ -55,6 +55,8 @@ struct ObservedLog {
     last: Option<u64>,
     /// The revision of the cluster when a snapshot last replaced the log.
     replaced_at: Option<Revision>,
+    /// The last index of that snapshot.
+    replaced_up_to: Option<u64>,
 }
 
 impl Backup {
@@ -131,6 +133,7 @@ impl Backup {
         let log = logs.entry(name.to_owned()).or_default();
         if state.purged.map(|id| id.index) > log.last {
             log.replaced_at = Some(self.revision.get());
+            log.replaced_up_to = state.purged.map(|id| id.index);
         }
         log.last = state.last.map(|id| id.index);
     }
@@ -138,8 +141,14 @@ impl Backup {
     /// Returns whether a node leads, and neither it nor a member that it reaches has the log that the location lacks.
     fn leads_without_log(&self, operator: &Operator, leader: &str) -> bool {
         let (world, reported) = (&operator.world, self.reported.borrow().last().copied());
-        let lacks_log =
-            |name: &str| self.logs.borrow().get(name).is_none_or(|log| log.replaced_at >= reported);
+        // The reported revision may be that of a snapshot which is ahead of the uploaded log.
+        let uploaded = self.bucket.newest_log_object().and_then(|name| last_index(&name));
+        let lacks_log = |name: &str| {
+            self.logs.borrow().get(name).is_none_or(|log| {
+                log.replaced_at >= reported
+                    || log.replaced_up_to.is_some_and(|index| Some(index) >= uploaded)
+            })
+        };
         let can_provide = |name: &String| {
             let level = operator.settings(name).level.min(operator.settings(leader).level);
             let state = world.state(name).zip(world.state(leader));
@@ -350,11 +359,14 @@ impl Backup {
         if !inventory.problems.is_empty() && !is_damaged(0..=Revision::MAX) {
             return Err(format!("the location is incomplete: {:?}", inventory.problems));
         }
-        for (position, pair) in inventory.ranges.windows(2).enumerate() {
+        // A snapshot that no later timeline continues is listed with its own timeline, which may be out of order.
+        let mut ranges = Vec::from_iter(&inventory.ranges);
+        ranges.sort_by_key(|range| range.first_revision);
+        for (position, pair) in ranges.windows(2).enumerate() {
             let (from, to) = (pair[0].last_revision, pair[1].first_revision);
             // Snapshots that were ahead of the log split a gap, whose cause may thus lie on either side of them.
-            let (earlier, later) = inventory.ranges.split_at(position + 1);
-            let has_log = |range: &&RestorableRange| range.first_revision < range.last_revision;
+            let (earlier, later) = ranges.split_at(position + 1);
+            let has_log = |range: &&&RestorableRange| range.first_revision < range.last_revision;
             let ended = earlier.iter().rfind(has_log).map_or(0, |range| range.last_revision);
             let resumed = later.iter().find(has_log).map_or(Revision::MAX, |it| it.first_revision);
             let overlaps = |cause: &RangeInclusive<Revision>| {
