@@ -186,6 +186,9 @@ timeouts:
   # How long a node waits for requests in flight when it shuts down.
   #shutdown: 10s
 
+  # How long a node behind a load balancer waits at most for its clients to leave, before it stops or is removed.
+  #drain: 8s
+
 # ── Raft and storage ────────────────────────────────────────────────────────────────────────────────────────────────
 
 raft:

@@ -205,6 +205,8 @@ pub struct Timeouts {
     pub request: Duration,
     /// The time that a node waits for in-flight requests at shutdown.
     pub shutdown: Duration,
+    /// The longest time that a node behind a load balancer waits for its clients to leave, before it stops or is removed.
+    pub drain: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -288,6 +290,7 @@ impl Default for Timeouts {
             write: Duration::from_secs(5),
             request: Duration::from_secs(30),
             shutdown: Duration::from_secs(10),
+            drain: Duration::from_secs(8),
         }
     }
 }

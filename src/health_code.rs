@@ -49,6 +49,7 @@ pub enum HealthCode {
     ReadOnly,
     RecoveryProvisional,
     ReleaseMismatch,
+    RestartNeeded,
     RootPasswordUnused,
     SeedUnreachable,
     SplitCluster,

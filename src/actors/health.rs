@@ -24,6 +24,7 @@ use tokio::time::Instant;
 
 use self::prediction::Prediction;
 use super::messages::diagnostics::{Backlog, Depth, Diagnostics, StorageState};
+use super::messages::drain::Drain;
 use super::messages::replica::{ReplicaParts, ReplicaReport, Replicas, SurveyReplicas};
 use super::raft::context::Context;
 use super::raft::members::admin::Admin;
@@ -128,6 +129,14 @@ impl Diagnostics for NodeDiagnostics {
 
     fn write_queue(&self) -> Arc<WriteQueue> {
         self.context.node().write_queue.clone()
+    }
+
+    fn drain(&self) -> Arc<Drain> {
+        self.context.node().drain.clone()
+    }
+
+    fn set_changed_files(&self, settings: &[&'static str]) {
+        *self.context.node().restart.changed_files.lock() = settings.to_vec();
     }
 
     fn election_timeout(&self) -> Duration {

@@ -10,6 +10,7 @@ pub mod archive;
 mod backup;
 pub(crate) mod diagnostics;
 #[doc(hidden)]
+pub(crate) mod drain;
 pub mod entry;
 #[doc(hidden)]
 pub mod internal;

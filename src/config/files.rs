@@ -1,6 +1,6 @@
 //! Loading of the configuration from the settings file, the secret files and the environment.
 //!
-//! The I/O for the configuration is concentrated here. The binary calls it once, at startup.
+//! The I/O for the configuration is concentrated here. The binary calls it at startup, and when it checks the files again.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -55,22 +55,45 @@ impl Config {
         if let Some(secret) = read_secret("former_cluster_secret", file, &mut config.origins)? {
             config.former_cluster_secret = Some(secret);
         }
-        if let Some(path) = &config.admin_token_file {
-            let origin = config.origin("admin_token_file");
-            let text = read(&path.to_string_lossy(), &format!("admin_token_file ({origin})"), "")?;
-            let token = Secret::new(text);
-            if token.expose().len() < MIN_TOKEN_BYTES {
-                return Err(ConfigErrors(vec![ConfigError::BadValue {
-                    key: "admin_token_file",
-                    origin,
-                    problem: format!("refers to {}, whose token is too short", path.display()),
-                    good: "a file with a token of at least 16 characters, such as the output of `openssl rand -hex 32`",
-                }]));
-            }
+        if let Some(token) = config.read_admin_token()? {
             config.admin_token = Some(token);
         }
         config.read_root_password()?;
         Ok(config)
+    }
+
+    /// Reads `admin_token_file` as it is now.
+    #[doc(hidden)]
+    pub fn read_admin_token(&self) -> Result<Option<Secret>, ConfigError> {
+        let Some(path) = &self.admin_token_file else { return Ok(None) };
+        let origin = self.origin("admin_token_file");
+        let text = read(&path.to_string_lossy(), &format!("admin_token_file ({origin})"), "")?;
+        let token = Secret::new(text);
+        if token.expose().len() < MIN_TOKEN_BYTES {
+            return Err(ConfigError::BadValue {
+                key: "admin_token_file",
+                origin,
+                problem: format!("refers to {}, whose token is too short", path.display()),
+                good: "a file with a token of at least 16 characters, such as the output of `openssl rand -hex 32`",
+            });
+        }
+        Ok(Some(token))
+    }
+
+    /// Returns the settings and the paths of the secret files whose changes need a restart.
+    #[doc(hidden)]
+    pub fn files_read_at_start(&self) -> Vec<(&'static str, PathBuf)> {
+        // `read_secret` leaves the path only in the origin.
+        let source = |key, file_key: &'static str| {
+            let path = self.origins.get(key)?.strip_prefix(file_key)?.strip_prefix(' ')?;
+            Some((file_key, path.into()))
+        };
+        let files = [
+            source("cluster_secret", "cluster_secret_file"),
+            source("former_cluster_secret", "former_cluster_secret_file"),
+            self.encryption_key_file.clone().map(|path| ("encryption_key_file", path)),
+        ];
+        files.into_iter().flatten().collect()
     }
 
     /// Builds the configuration from a file (its path and text), environment variables and flags.

@@ -44,12 +44,14 @@ mod write_summary;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
+use crate::actors::messages::drain::Drain;
 use crate::actors::messages::relay::Relay;
 use crate::actors::messages::{Gateway, Security, WriteQueue};
 #[doc(hidden)]
 pub use crate::compat::names::frontend::*;
 use crate::logs::RejectionLog;
 use crate::metrics::Metrics;
+use crate::types::{TokenHash, hash_of};
 pub use access_control::Permissions;
 use access_control::extensions::ExtensionQueue;
 #[doc(hidden)]
@@ -64,6 +66,7 @@ use admission::Admission;
 use connections::DescriptorBudget;
 use options::Options;
 use reads::{ReadDelay, Reads};
+use tokio::sync::watch;
 use top::Sampler;
 use trace::RequestIds;
 
@@ -74,6 +77,9 @@ pub struct Frontend {
     pub(crate) options: Options,
     pub(crate) admission: Admission,
     write_queue: Arc<WriteQueue>,
+    pub(crate) drain: Arc<Drain>,
+    /// The hash of the current admin token. `options` has only the first.
+    admin_token: watch::Sender<Option<TokenHash>>,
     descriptors: DescriptorBudget,
     pub(crate) reads: Reads,
     pub(crate) request_ids: RequestIds,
@@ -111,6 +117,8 @@ impl Frontend {
             has_users_file: false,
             has_caught_up: AtomicBool::new(false),
             write_queue: gateway.write_queue(),
+            drain: gateway.drain(),
+            admin_token: watch::Sender::new(options.admin_token),
             descriptors: DescriptorBudget::new(usize::MAX, false),
             reads: Reads::for_frontend(&options, &admission, None),
             admission,
@@ -131,8 +139,26 @@ impl Frontend {
     pub fn sharing_users_with(mut self, cluster: &Frontend) -> Frontend {
         // Both stores are served on the same connections.
         self.admission.clients = cluster.admission.clients.clone();
+        (self.drain, self.admin_token) = (cluster.drain.clone(), cluster.admin_token.clone());
         let (security, rates) = (cluster.security.clone(), cluster.rate_limiter.clone());
         Frontend { security, rate_limiter: rates, cluster: Some(cluster.gateway.clone()), ..self }
+    }
+
+    /// Replaces the admin token of a node that has one, and ends the streams of the old one. Returns whether it has changed.
+    #[doc(hidden)]
+    pub fn replace_admin_token(&self, hash: TokenHash) -> bool {
+        let replace = |old: &mut TokenHash| std::mem::replace(old, hash) != hash;
+        self.admin_token.send_if_modified(|token| token.as_mut().is_some_and(replace))
+    }
+
+    /// Makes the node's health ask for a restart, because the files of these settings have changed.
+    #[doc(hidden)]
+    pub fn report_changed_files(&self, settings: &[&'static str]) {
+        self.gateway.diagnostics().inspect(|node| node.set_changed_files(settings));
+    }
+
+    fn is_admin_token(&self, token: &str) -> bool {
+        *self.admin_token.borrow() == Some(hash_of(token))
     }
 
     /// Limits the client connections of all servers together to `descriptors`.

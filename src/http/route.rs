@@ -171,6 +171,10 @@ pub async fn serve(
     {
         response.head_mut().set_connection_type(ConnectionType::Close);
     }
+    // The load balancer gives the client's next connection to another node.
+    if state.drain.note_request(required == RequiredPermission::Keys) {
+        response.head_mut().set_connection_type(ConnectionType::Close);
+    }
     // A watcher that was refused must not keep the memory that is left for new connections.
     if route == "watch" && response.status() == StatusCode::TOO_MANY_REQUESTS {
         response.head_mut().set_connection_type(ConnectionType::Close);

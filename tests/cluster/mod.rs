@@ -59,6 +59,7 @@ mod clocks;
 #[cfg(not(feature = "rocksdb"))]
 mod continuous;
 mod corruption;
+mod draining;
 mod edge_cases;
 #[cfg(not(feature = "rocksdb"))]
 mod encryption;
@@ -89,6 +90,7 @@ mod real_input;
 mod recover;
 mod restarts;
 mod retention;
+mod secret_files;
 mod stream;
 mod tls;
 #[cfg_attr(feature = "rocksdb", expect(dead_code))]

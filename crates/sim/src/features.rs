@@ -51,11 +51,13 @@ pub(crate) enum Feature {
     DelayedTasks,
     BadNetwork,
     InterruptedSnapshots,
+    /// A load balancer probes the nodes, so that they drain before a removal.
+    LoadBalancer,
     ClosedLogSegments,
 }
 
 /// Each feature, its name, and the percentage of the seeds that have it.
-const FEATURES: [(Feature, &str, u64); 37] = [
+const FEATURES: [(Feature, &str, u64); 38] = [
     (Feature::Http, "http", 60),
     (Feature::Etcd, "etcd", 50),
     (Feature::Users, "users", 35),
@@ -92,6 +94,7 @@ const FEATURES: [(Feature, &str, u64); 37] = [
     (Feature::DelayedTasks, "delayed_tasks", 25),
     (Feature::BadNetwork, "bad_network", 20),
     (Feature::InterruptedSnapshots, "interrupted_snapshots", 30),
+    (Feature::LoadBalancer, "load_balancer", 30),
     (Feature::ClosedLogSegments, "closed_log_segments", 40),
 ];
 

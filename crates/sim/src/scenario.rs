@@ -166,6 +166,10 @@ async fn observe_until_violation(operator: &Operator) {
     while !findings.has_violations() {
         conditions::observe(operator);
         operator.backup.observe(operator);
+        if operator.features.has(Feature::LoadBalancer) {
+            let gateways = operator.names().into_iter().filter_map(|name| world.gateway(&name));
+            gateways.for_each(|gateway| gateway.note_readiness_probe());
+        }
         sleep(OBSERVATION_INTERVAL).await;
         world.take_overdue_calls().iter().for_each(|call| findings.violation(world, call));
     }

@@ -122,6 +122,13 @@ impl Problems {
             );
         }
         let mut add = self.of(name);
+        for setting in &report.changed_files {
+            let detail =
+                format!("The {setting} of {name} has changed, and is read only at a start");
+            let remedy =
+                "Restart the members one at a time, after `conuresh spare` has approved it.";
+            add(Code::RestartNeeded, Notice, detail, remedy);
+        }
         for ReachedLimit { description, remedy, seconds_ago, is_blocking } in &report.reached_limits
         {
             let detail = format!("{name} reached its limit on {description} {seconds_ago} s ago");

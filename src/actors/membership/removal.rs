@@ -72,14 +72,7 @@ impl Shared {
                 ),
             });
         }
-        let change = MemberChange::Remove(member.node_id);
-        self.check_quorum(&change, None, deadline).await.map_err(|missed| RequestError::Refused {
-            detail: format!(
-                "cannot remove {}: the cluster would lose its quorum; first restart or remove the members that are \
-                 unreachable, full or cannot store entries ({missed})",
-                member.name
-            ),
-        })?;
+        self.check_removal(&member, deadline).await?;
         if member.node_id == self.admin.own_id() {
             drop(guard);
             self.admin.transfer_to_best_voter(deadline).await?;
@@ -92,6 +85,12 @@ impl Shared {
                 }
             }
         }
+        // The caller's time must also suffice for the removal.
+        let drain_time = deadline.saturating_duration_since(Instant::now()) / 2;
+        if self.admin.drain(&member, Instant::now() + drain_time).await {
+            self.admin.confirm_leadership().await?;
+            self.check_removal(&member, deadline).await?;
+        }
         self.remove_permanently(&member, deadline).await?;
         log::info!(
             "removed member {} request_id={}",
@@ -102,6 +101,17 @@ impl Shared {
             self.admin.notify_removed(&member).await;
         }
         Ok(())
+    }
+
+    async fn check_removal(&self, member: &Member, deadline: Instant) -> Result<(), RequestError> {
+        let change = MemberChange::Remove(member.node_id);
+        self.check_quorum(&change, None, deadline).await.map_err(|missed| RequestError::Refused {
+            detail: format!(
+                "cannot remove {}: the cluster would lose its quorum; first restart or remove the members that are \
+                 unreachable, full or cannot store entries ({missed})",
+                member.name
+            ),
+        })
     }
 
     /// Removes a member, which only an operator can add again.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
+use super::drain::Drain;
 use super::replica::{ReplicaParts, ReplicaReport, Replicas};
 use super::{Gateway, RequestError, WriteQueue};
 use crate::api::cluster::CompressionStatus;
@@ -61,6 +62,9 @@ pub(crate) trait Diagnostics: Send + Sync {
     fn storage(&self) -> StorageState;
     fn election_timeout(&self) -> Duration;
     fn write_queue(&self) -> Arc<WriteQueue>;
+    fn drain(&self) -> Arc<Drain>;
+    /// Records the settings whose files have changed since the start, and are not reread.
+    fn set_changed_files(&self, settings: &[&'static str]);
     /// Returns this node's Raft address, if the membership has another one.
     fn moved_to(&self) -> Option<String>;
     fn member_attributes(&self)
@@ -126,6 +130,17 @@ impl Gateway {
     /// Returns the node's write queue, or a new one if this is not the gateway of a node.
     pub(crate) fn write_queue(&self) -> Arc<WriteQueue> {
         self.read.diagnostics.as_ref().map(|node| node.write_queue()).unwrap_or_default()
+    }
+
+    /// Returns the node's drain, or a new one if this is not the gateway of a node.
+    pub(crate) fn drain(&self) -> Arc<Drain> {
+        self.read.diagnostics.as_ref().map(|node| node.drain()).unwrap_or_default()
+    }
+
+    /// Records that a probe has found the node ready, as `/readyz` does.
+    #[doc(hidden)]
+    pub fn note_readiness_probe(&self) {
+        self.drain().note_probe();
     }
 
     pub(crate) fn diagnostics(&self) -> Option<Arc<dyn Diagnostics>> {

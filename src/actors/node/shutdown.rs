@@ -5,17 +5,45 @@
 //! staged or awaiting a response is lost without notification. A disk call in progress completes, as it would in the
 //! kernel.
 
+use std::time::Duration;
+
 use actix::prelude::*;
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
 
 use super::Node;
+use crate::actors::messages::drain::{DrainCause, POLL_INTERVAL};
 use crate::actors::messages::internal::Close;
+use crate::actors::raft::members::admin::Admin;
 use crate::storage::identity::Identity;
 
 impl Node {
     /// Subscribes to this node's identity, which changes when the node is removed from its cluster or joins one.
     pub fn identity(&self) -> watch::Receiver<Identity> {
         self.context.identity.clone()
+    }
+
+    /// Sets the longest time for which this node drains before it stops or is removed.
+    #[doc(hidden)]
+    pub fn set_drain_timeout(&self, timeout: Duration) {
+        self.context.node().drain.set_limit(timeout);
+    }
+
+    /// If a load balancer can send the clients to another node, reports not ready and waits until they have left.
+    #[doc(hidden)]
+    pub async fn drain(&self) {
+        let (context, admin) = (&self.context, Admin::new(self.context.clone()));
+        let is_complete = || context.node().drain.poll(DrainCause::Shutdown);
+        if !context.is_eventual() && context.members().members.len() < 2 || is_complete() {
+            return;
+        }
+        if !context.is_eventual() && admin.leads() {
+            // The process may be killed before the drain ends. If this fails, `close` tries again.
+            let _ = admin.transfer_to_best_voter(Instant::now() + admin.response_timeout()).await;
+        }
+        while !is_complete() {
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Ends every watch. This must precede draining HTTP, because a watch keeps its request open.

@@ -27,6 +27,7 @@ use super::replication::transfer::Sources;
 use super::timing::pauses::Pauses;
 use crate::actors::admission::WriteQueue;
 use crate::actors::fatal_cause::FatalCause;
+use crate::actors::messages::drain::Drain;
 use crate::actors::messages::relay::HandlerSlot;
 use crate::actors::peer::handshake::PeerInfo;
 use crate::memory::MemoryPlan;
@@ -48,6 +49,7 @@ pub(crate) struct NodeParts {
     pub backup: Backup,
     pub recovery: Recovery,
     pub restart: Restart,
+    pub drain: Arc<Drain>,
     pub elections: Elections,
     pub write_queue: Arc<WriteQueue>,
     pub memory: MemoryPlan,
@@ -75,6 +77,8 @@ pub(crate) struct Restart {
     pub check: Mutex<Option<StartCheck>>,
     /// The last outlook, and the time of its completion.
     pub outlook: tokio::sync::Mutex<Option<(Instant, Outlook)>>,
+    /// The settings whose files have changed since the start, and are not reread.
+    pub changed_files: Mutex<Vec<&'static str>>,
 }
 
 /// The elections that this process has seen.

@@ -75,6 +75,9 @@ pub(crate) struct Report {
     /// Releases before 0.8 do not report them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<RunningTask>,
+    /// The settings whose changed files it would read at a restart.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub changed_files: Vec<String>,
     /// Its wall clock when it sent the report. Releases before 0.7 do not report it.
     pub unix_ms: Option<u64>,
 }
@@ -193,6 +196,13 @@ impl Context {
                 && node.root_password.as_ref().is_some_and(|it| it.access.borrow().is_open()),
             reached_limits: self.metrics.reached_limits(Instant::now().into_std()),
             tasks: self.metrics.running_tasks(Instant::now().into_std()),
+            changed_files: node
+                .restart
+                .changed_files
+                .lock()
+                .iter()
+                .map(|it| (*it).into())
+                .collect(),
             unix_ms: Some(self.clock.unix_ms()),
             renewal_seconds: seconds_until(self.metrics.tls_renew_by_seconds.get()),
         }

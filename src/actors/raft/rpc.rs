@@ -190,6 +190,8 @@ pub enum Request {
     SnapshotSource {
         transfer: u64,
     },
+    /// Makes the node drain for its removal, and asks how far it is. From protocol level 13 on.
+    Drain,
 }
 
 /// The response to the corresponding [`Request`].
@@ -274,6 +276,9 @@ pub enum Response {
         full_members: Vec<NodeId>,
         needed_by_members: Vec<u64>,
         needed_after_snapshot: Option<u64>,
+    },
+    Drain {
+        is_complete: bool,
     },
 }
 

@@ -23,6 +23,7 @@ use super::replication::transfer;
 use super::rpc::{MemberStanding, Request, Response};
 use super::tracker::ProposalTag;
 use super::{applied_log, check_in, link_test, outlook, relay, write};
+use crate::actors::messages::drain::DrainCause;
 use crate::actors::messages::entry::ProposalId;
 use crate::actors::messages::{ConnectionId, Join, Remove, RequestError, Transfer, Write};
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
@@ -261,6 +262,9 @@ impl PeerService {
                 let is_self_query = info.node_id == node_id;
                 Ok(Response::Standing(self.membership_status(node_id, is_self_query).await))
             }
+            Request::Drain => Ok(Response::Drain {
+                is_complete: self.context.node().drain.poll(DrainCause::Removal),
+            }),
             Request::Removed { node_id } => {
                 self.removal
                     .send(NoteRemoval { node_id })

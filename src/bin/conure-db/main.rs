@@ -62,6 +62,7 @@ mod preparation;
 mod recover;
 mod replica_restore;
 mod running;
+mod secret_files;
 mod serve;
 mod start_check;
 mod workers;

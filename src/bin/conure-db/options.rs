@@ -30,10 +30,7 @@ pub fn http_options(config: &Config, log: LogSwitch) -> http::HttpOptions {
         origins: config.http_origins.clone(),
         hosts: config.http_hosts.clone(),
         is_reachable: config.reachable_http().or(config.reachable_etcd()).is_some(),
-        admin_token: config
-            .admin_token
-            .as_ref()
-            .map(|token| hash_of(&String::from_utf8_lossy(token.expose()))),
+        admin_token: config.admin_token.as_ref().map(admin_token_hash),
         client_cert_auth: config.client_cert_auth,
         console: config.console,
         node_secrets: [&config.cluster_secret, &config.former_cluster_secret]
@@ -128,6 +125,10 @@ pub fn root_password_hash(config: &Config) -> Result<Option<String>, String> {
     let password =
         config.root_password.as_ref().map(|it| String::from_utf8_lossy(it.expose_literal()));
     password.map(|password| hash_password(&password, OsRandom.next_u128())).transpose()
+}
+
+pub fn admin_token_hash(token: &conuredb::config::Secret) -> conuredb::types::TokenHash {
+    hash_of(&String::from_utf8_lossy(token.expose()))
 }
 
 pub fn peer_secret(config: &Config) -> Secret {

@@ -35,6 +35,7 @@ use crate::kvs::protections;
 use crate::listen::Listeners;
 use crate::options::{http_options, node_options, root_password_hash, start_options};
 use crate::preparation::ReplayProbes;
+use crate::secret_files::SecretFiles;
 use crate::{preparation, replica_restore, workers};
 
 /// The resources of a node on this machine, and its handler for fatal errors.
@@ -87,6 +88,7 @@ impl RunningNode {
     /// Starts a node in the actix system of this thread. The caller must have chosen `config.workers`.
     pub async fn start(config: &Config, mut setup: NodeSetup) -> Result<RunningNode, String> {
         let to_message = |error: &dyn std::fmt::Display| error.to_string();
+        let secret_files = SecretFiles::read(config);
         setup.rekey().await.map_err(|error| to_message(&error))?;
         let disk = setup.disk.clone();
         let metrics = Arc::new(Metrics::new(env!("CARGO_PKG_VERSION")));
@@ -137,6 +139,7 @@ impl RunningNode {
         }
         let started = Node::start_with(options, env.clone(), start).await;
         let node = started.map_err(|error| to_message(&error))?;
+        node.set_drain_timeout(config.timeouts.drain);
         let companion = match setup.companion_disk {
             Some(disk) => Some(
                 CompanionStore::start(
@@ -165,6 +168,7 @@ impl RunningNode {
             .with_descriptor_budget(descriptors, serves_both_apis);
         users_file.map(|file| file.install(&mut frontend)).transpose()?;
         let frontend = Arc::new(frontend);
+        actix::spawn(secret_files.follow(Arc::downgrade(&frontend)));
         let etcd = setup.listeners.etcd.map(|(sockets, api)| {
             let (config, frontend) = (config.clone(), frontend.clone());
             EtcdPort::open(sockets, node.identity(), move |sockets| {

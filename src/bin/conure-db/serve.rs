@@ -300,16 +300,25 @@ fn signal_error(error: io::Error) -> String {
 pub async fn serve_until_shutdown(
     running: RunningNode,
     config: &Config,
-    hangup: Signal,
+    mut hangup: Signal,
     released: impl Future<Output = ()>,
 ) -> Result<(), String> {
+    let mut is_terminated = false;
     tokio::select! {
         // The signal handlers are installed before a parent learns that the node runs.
         biased;
-        signal = wait_for_shutdown_signal(hangup) => signal.map_err(signal_error)?,
+        signal = wait_for_shutdown_signal(&mut hangup) => {
+            is_terminated = signal.map_err(signal_error)? == SignalKind::terminate();
+        }
         () = released => {}
         () = running.node.until_removed(), if config.exit_when_removed => {
             log::info!("this node was removed from its cluster; exiting because exit_when_removed is set");
+        }
+    }
+    if is_terminated {
+        tokio::select! {
+            () = running.node.drain() => {}
+            _ = wait_for_shutdown_signal(&mut hangup) => {}
         }
     }
     log::info!("shutting down: completing requests in flight, then persisting the state");
@@ -321,22 +330,23 @@ pub async fn serve_until_shutdown(
 /// Waits for a shutdown signal. If the node runs on a terminal, SIGHUP means that the terminal is gone, and shuts the
 /// node down. For a service, SIGHUP conventionally means to reopen the log or reload the settings; a node does neither,
 /// and ignores the signal.
-async fn wait_for_shutdown_signal(mut hangup: Signal) -> io::Result<()> {
+async fn wait_for_shutdown_signal(hangup: &mut Signal) -> io::Result<SignalKind> {
     let is_service = !io::stdin().is_terminal() && !io::stderr().is_terminal();
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     loop {
-        tokio::select! {
-            _ = terminate.recv() => log::info!("received SIGTERM"),
-            _ = interrupt.recv() => log::info!("received SIGINT (Ctrl-C)"),
-            _ = hangup.recv() => {
-                if is_service {
-                    log::info!("ignoring SIGHUP: settings are read only at startup, and the log goes to standard error");
-                    continue;
-                }
-                log::info!("received SIGHUP: the terminal was closed");
-            }
+        let (kind, name) = tokio::select! {
+            _ = terminate.recv() => (SignalKind::terminate(), "SIGTERM"),
+            _ = interrupt.recv() => (SignalKind::interrupt(), "SIGINT (Ctrl-C)"),
+            _ = hangup.recv() => (SignalKind::hangup(), "SIGHUP: the terminal was closed"),
+        };
+        if is_service && kind == SignalKind::hangup() {
+            log::info!(
+                "ignoring SIGHUP: settings are read only at startup, and the log goes to standard error"
+            );
+            continue;
         }
-        return Ok(());
+        log::info!("received {name}");
+        return Ok(kind);
     }
 }

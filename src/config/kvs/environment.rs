@@ -59,6 +59,7 @@ fn effect_of(key: &str) -> Option<Effect> {
         "memory_bytes" => Applies,
         "log_level" | "log_format" | "log_slow_request" | "audit" => Applies,
         "barrier_timeout" | "timeouts.write" | "timeouts.request" | "timeouts.shutdown" => Applies,
+        "timeouts.drain" => Applies,
         "limits.max_value_bytes" | "limits.max_header_bytes" | "limits.max_connections" => Applies,
         "limits.max_inflight_writes" | "limits.max_inflight_reads" => Applies,
         "limits.max_scan_results" | "limits.max_pinned_scans" | "limits.max_watchers" => Applies,

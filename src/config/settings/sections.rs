@@ -91,6 +91,12 @@ pub static SETTINGS: &[Setting] = &[
         "a duration, such as 10s"
     ),
     setting!(
+        "timeouts.drain",
+        timeouts.drain,
+        |raw| value::duration(raw, Duration::ZERO..=HOUR),
+        "a duration, such as 8s"
+    ),
+    setting!(
         "raft.heartbeat_interval",
         raft.heartbeat_interval,
         |raw| value::duration(raw, MILLI..=MINUTE),

@@ -2,8 +2,8 @@
 //!
 //! Expiry is checked only when a request starts: ending a watch on expiry would break most clients, which do not
 //! restart a watch that the server has canceled. Revocation is checked for as long as the request runs. A credential is
-//! revoked when its user is removed or gets a new password, when its token is removed, or when its certificate is no
-//! longer trusted.
+//! revoked when its user is removed or gets a new password, when its token is removed or, as the admin token,
+//! replaced, or when its certificate is no longer trusted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::tokens::PresentedToken;
 use super::{ClientCertificate, Permissions, Principal};
 use crate::actors::messages::RequestError;
 use crate::frontend::refusal::Refusal;
-use crate::types::{Access, KeyRange};
+use crate::types::{Access, KeyRange, TokenHash};
 
 /// The interval at which a stream checks whether its client certificate was revoked.
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -66,8 +66,10 @@ pub struct StreamAuth {
     access: watch::Receiver<Arc<Access>>,
     caller: Arc<AuthenticatedCaller>,
     certificate: Option<Arc<ClientCertificate>>,
-    /// Whether this node has an admin token, in which case authentication is required even without users.
-    has_admin_token: bool,
+    /// This node's admin token. With one, authentication is required even without users.
+    admin_token: watch::Receiver<Option<TokenHash>>,
+    /// That token when the request began.
+    first_admin_token: Option<TokenHash>,
     checked_at: Instant,
 }
 
@@ -78,7 +80,8 @@ impl StreamAuth {
             access: state.security.access.clone(),
             caller: trace::caller(),
             certificate: trace::with_certificate(Arc::clone),
-            has_admin_token: state.options.admin_token.is_some(),
+            admin_token: state.admin_token.subscribe(),
+            first_admin_token: *state.admin_token.borrow(),
             checked_at: Instant::now(),
         }
     }
@@ -105,8 +108,14 @@ impl StreamAuth {
         if let Some(certificate) = &self.certificate {
             certificate.check_not_revoked()?;
         }
+        if self.caller.who == Principal::AdminToken
+            && *self.admin_token.borrow() != self.first_admin_token
+        {
+            let detail = "the admin token has been replaced; use the new one".into();
+            return Err(RequestError::Forbidden { detail });
+        }
         let access = self.access.borrow().clone();
-        if !self.has_admin_token && access.is_open() {
+        if self.first_admin_token.is_none() && access.is_open() {
             return Ok(None);
         }
         let permissions = Permissions::new(access, self.caller.clone());
@@ -133,6 +142,7 @@ impl StreamAuth {
             changed = self.access.changed() => if changed.is_err() {
                 std::future::pending().await
             },
+            Ok(()) = self.admin_token.changed(), if self.caller.who == Principal::AdminToken => {}
             () = sleep_until(next_check), if self.certificate.is_some() => {}
         }
         self.checked_at = Instant::now();

@@ -18,7 +18,7 @@ use super::passwords::attempt_keys;
 use super::{ClientCertificate, Permissions, Principal, RequiredPermission};
 use crate::metrics::Limit;
 use crate::proof;
-use crate::types::{ANONYMOUS, Access, MAX_ACCOUNT_NAME_BYTES, hash_of};
+use crate::types::{ANONYMOUS, Access, MAX_ACCOUNT_NAME_BYTES};
 
 const WRONG_PASSWORD: &str = "invalid user name or password";
 
@@ -45,7 +45,7 @@ impl Credentials<'_> {
     ) -> bool {
         let header = self.authorization.and_then(|header| std::str::from_utf8(header).ok());
         match header.and_then(|header| header.split_once(' ')) {
-            Some(("Bearer", token)) => state.options.admin_token == Some(hash_of(token)),
+            Some(("Bearer", token)) => state.is_admin_token(token),
             Some((proof::SCHEME, proof)) => {
                 matches!(required, RequiredPermission::Monitor | RequiredPermission::Join)
                     && is_node(proof, state)
@@ -141,7 +141,7 @@ async fn authenticate_token(token: &str, state: &Frontend) -> Result<Permissions
     if let Some(permissions) = lookup().or_else(|| permissions_while_pending(token, state)) {
         return Ok(permissions);
     }
-    if state.options.admin_token == Some(hash_of(token)) {
+    if state.is_admin_token(token) {
         return Ok(resolve_permissions(Principal::AdminToken.into(), state));
     }
     // Another node may have just created the token.

@@ -41,6 +41,7 @@ pub async fn readyz(params: Params, request: &HttpRequest, state: &State) -> Han
         }
         return Err(problem);
     }
+    state.drain.note_probe();
     if !verbose {
         return Ok(Reply::ok());
     }

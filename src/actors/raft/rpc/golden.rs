@@ -148,6 +148,7 @@ fn requests() -> Vec<(&'static str, Request)> {
         SnapshotResume { transfer: 300 },
         ReceiverState,
         SnapshotSource { transfer: 300 },
+        Drain,
     }
 }
 
@@ -197,6 +198,7 @@ fn responses() -> Vec<(&'static str, Response)> {
         ReceiverState(snapshot::ReceiverState { applied: last, pending: Some(pending) }),
         SnapshotSource { has_it: true },
         CheckInWithLog { index: 300, full_members: vec![2], needed_by_members: vec![10, 11], needed_after_snapshot: Some(9) },
+        Drain { is_complete: true },
     }
 }
 

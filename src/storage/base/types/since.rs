@@ -140,3 +140,6 @@ pub const RESUMABLE_SNAPSHOTS: Level = 13;
 
 /// `Response::CheckInWithLog`.
 pub const LOG_NEEDS: Level = 13;
+
+/// `Request::Drain`.
+pub const DRAIN: Level = 13;

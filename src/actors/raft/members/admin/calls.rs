@@ -4,15 +4,16 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Admin, peer_node};
-use crate::actors::messages::{Join, Member, RequestError};
+use super::{Admin, Peer, peer_node};
+use crate::actors::messages::{Join, Member, RequestError, drain};
 use crate::actors::peer::dial::DialError;
 use crate::actors::peer::handshake::{HandshakeError, PeerInfo, Purpose, Reject};
 use crate::actors::peer::link::Link;
 use crate::actors::raft::leadership::unless_replaced;
 use crate::actors::raft::replication::peers::{Lane, PeerError, ask};
 use crate::actors::raft::rpc::{MemberStanding, Request, Response};
-use crate::types::{ClusterId, Level, NodeId};
+use crate::knobs;
+use crate::types::{ClusterId, Level, NodeId, since};
 
 /// The timeout for fetching a node's identity, and for a short membership RPC.
 const RPC_TIMEOUT: Duration = Duration::from_secs(3);
@@ -183,6 +184,28 @@ impl Admin {
             }
         }
         Err(refusal)
+    }
+
+    /// Has a member drain, and waits until its clients have left. Returns whether that took any time. A member that does not
+    /// respond cannot serve them either.
+    pub(crate) async fn drain(&self, member: &Member, deadline: Instant) -> bool {
+        let responds = |peer: &Peer| {
+            peer.member.node_id == member.node_id && peer.silent_for <= self.response_timeout()
+        };
+        if self.context.level() < since::DRAIN || !self.peers().iter().any(responds) {
+            return false;
+        }
+        let mut has_waited = false;
+        while let Ok(Response::Drain { is_complete: false }) = self
+            .send_to_member(member, &Request::Drain, self.response_timeout().min(RPC_TIMEOUT))
+            .await
+            && Instant::now() < deadline
+        {
+            knobs::probe("member_drained");
+            sleep(drain::POLL_INTERVAL).await;
+            has_waited = true;
+        }
+        has_waited
     }
 
     /// Notifies a node of its removal. If it is down, it finds out later through `query_own_membership`.
