@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use reqwest::Method;
-use reqwest::header::CONTENT_TYPE;
+use reqwest::header::{CONTENT_TYPE, HeaderName};
 use serde_json::json;
 
 use super::Client;
@@ -113,7 +113,8 @@ impl Client {
         self.post("/join", json!(join), Retry::Always).await
     }
 
-    /// Removes the node `id` from the cluster permanently.
+    /// Removes the node `id` from the cluster permanently. A node behind a load balancer first drains, for at most 5 s or a sixth of
+    /// the client's timeout, whichever is longer.
     ///
     /// The request is not retried once its outcome is unknown.
     ///
@@ -121,7 +122,16 @@ impl Client {
     ///
     /// Refused with `unknown_node` if there is no such member, and with `refused` if it is the last voter.
     pub async fn remove(&self, id: &str) -> Result<(), ClientError> {
-        self.post("/remove", json!(MemberName { id: id.to_owned() }), Retry::IfNotApplied).await
+        let call = Call {
+            method: Method::POST,
+            body: json!(MemberName { id: id.to_owned() }).to_string().into(),
+            retry: Retry::IfNotApplied,
+            attempt_timeout: Some(self.timeout()),
+            ..Call::get("/remove")
+        };
+        let wait = format!("wait={}", self.timeout().as_secs());
+        let call = call.header(CONTENT_TYPE, "application/json");
+        self.call(&call.header(HeaderName::from_static("prefer"), wait)).await.map(drop)
     }
 
     /// Transfers leadership to the node `id`.

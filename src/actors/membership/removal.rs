@@ -10,6 +10,9 @@ use crate::actors::raft::rpc::Request;
 use crate::actors::raft::write::write;
 use crate::types::{Operation, since};
 
+/// The drain may take a removal's time divided by this. That is 5 s by default, because released clients give up after 7 s.
+const DRAIN_DIVISOR: u32 = 6;
+
 impl Shared {
     /// Handles `POST /remove`.
     pub(super) async fn remove(self, remove: Remove) -> Result<(), RequestError> {
@@ -85,8 +88,7 @@ impl Shared {
                 }
             }
         }
-        // The caller's time must also suffice for the removal.
-        let drain_time = deadline.saturating_duration_since(Instant::now()) / 2;
+        let drain_time = deadline.saturating_duration_since(Instant::now()) / DRAIN_DIVISOR;
         if self.admin.drain(&member, Instant::now() + drain_time).await {
             self.admin.confirm_leadership().await?;
             self.check_removal(&member, deadline).await?;

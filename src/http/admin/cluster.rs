@@ -5,6 +5,8 @@
 //!
 //! Clients and deployment charts rely on the field names of the JSON responses, which [`crate::api::cluster`] defines.
 
+use std::time::Duration;
+
 use actix::prelude::{Message, Recipient};
 use actix_web::HttpRequest;
 use bytes::Bytes;
@@ -23,6 +25,9 @@ use crate::http::protocol::body::{RequestBody, SizeLimit};
 use crate::http::protocol::reply::Reply;
 use crate::http::{State, access_control, trace};
 use crate::text;
+
+/// The longest time that a client may give a removal.
+const MAX_REMOVAL_TIME: Duration = Duration::from_secs(3_600);
 
 /// The maximum body size of a cluster request, ample for a name and two addresses.
 pub const MAX_BODY_BYTES: usize = 64 * 1024;
@@ -162,14 +167,23 @@ pub async fn join(request: &HttpRequest, body: &mut RequestBody, state: &State) 
         timeout: state.options.join_timeout,
         trace: trace::id(),
     };
-    submit_change(&state.gateway.join, message, request, state).await
+    submit_change(&state.gateway.join, message, state.options.join_timeout, request, state).await
 }
 
 /// `POST /remove`
 pub async fn remove(request: &HttpRequest, body: &mut RequestBody, state: &State) -> HandlerResult {
     let name = read_member_name(body, state).await?;
-    let message = Remove { name, timeout: state.options.join_timeout, trace: trace::id() };
-    submit_change(&state.gateway.remove, message, request, state).await
+    let timeout = preferred_wait(request).min(MAX_REMOVAL_TIME).max(state.options.join_timeout);
+    let message = Remove { name, timeout, trace: trace::id() };
+    submit_change(&state.gateway.remove, message, timeout, request, state).await
+}
+
+/// Returns the time in `Prefer: wait=SECONDS` (RFC 7240), or zero. A preference that is not understood is ignored.
+fn preferred_wait(request: &HttpRequest) -> Duration {
+    let headers = request.headers().get_all("prefer").filter_map(|it| it.to_str().ok());
+    let mut preferences = headers.flat_map(|header| header.split(','));
+    let seconds = preferences.find_map(|it| it.trim().strip_prefix("wait=")?.parse().ok());
+    Duration::from_secs(seconds.unwrap_or(0))
 }
 
 /// `POST /transfer`
@@ -180,13 +194,15 @@ pub async fn transfer(
 ) -> HandlerResult {
     let name = read_member_name(body, state).await?;
     let message = Transfer { name, timeout: state.options.join_timeout, trace: trace::id() };
-    submit_change(&state.gateway.transfer, message, request, state).await
+    submit_change(&state.gateway.transfer, message, state.options.join_timeout, request, state)
+        .await
 }
 
 /// Sends a membership or leadership change to the node and waits for the result.
 async fn submit_change<M>(
     recipient: &Recipient<M>,
     message: M,
+    timeout: Duration,
     request: &HttpRequest,
     state: &State,
 ) -> HandlerResult
@@ -194,8 +210,7 @@ where
     M: Message<Result = Result<(), RequestError>> + Send + 'static,
 {
     let permit = state.admission.admin()?;
-    let changed =
-        node::call(recipient, message, state.options.join_timeout, permit, outcome_unknown);
+    let changed = node::call(recipient, message, timeout, permit, outcome_unknown);
     match changed.await {
         Ok(_) => Ok(Reply::ok()),
         Err(error) => Err(Problem::from_node(error, request)),
