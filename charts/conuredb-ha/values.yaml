@@ -119,11 +119,14 @@ encryption:
 backup:
   schedule: ""
   keep: 7
-  # The backup file to restore. If empty, the latest.
+  # The file that restore.sh restores unless it is given one. If empty, the latest.
   restore: ""
   pvc:
     size: 10Gi
     storageClassName: ""
+
+# The cluster's DNS domain, for the names in the certificate of tls.issuerRef.
+clusterDomain: cluster.local
 
 # The base name of all objects. If empty, it is derived from the release name.
 fullnameOverride: ""

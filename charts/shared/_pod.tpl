@@ -53,6 +53,24 @@ resources:
   requests: { cpu: 10m, memory: 32Mi }
 {{- end }}
 
+{{- /* The shell function `check_login`, which ends a tool with advice if the nodes reject its credentials. */}}
+{{- define "conuredb.checkLogin" -}}
+check_login() {
+  case $(conuresh status 2>&1 >/dev/null) in *'login USER'*)
+    echo "error: the nodes reject the credentials of this pod (401)."
+    {{- if .Values.auth.adminTokenSecret }} \
+      "They accept a new token in the Secret {{ .Values.auth.adminTokenSecret }} within two minutes, so try again then. Before release 0.8," \
+      "restart them. Before you name another Secret, put its token into the old one."
+    {{- else if .Values.auth.rootPasswordSecret }} \
+      "Put the current password of root into the Secret {{ .Values.auth.rootPasswordSecret }}: changing the Secret does not change the password."
+    {{- else }} \
+      "The cluster has users, so set auth.adminTokenSecret, in one upgrade with update.check=false."
+    {{- end }} >&2
+    exit 1
+  esac
+}
+{{- end }}
+
 {{- /* The resources of a node. Its memory follows docs/SIZING.md unless the values name some, or a setting that
 decides how much it needs. A default in values.yaml would be
 merged with the user's, and a limit could then lie below the request. */}}
@@ -73,13 +91,13 @@ merged with the user's, and a limit could then lie below the request. */}}
 {{- /* The CA certificate with which tools verify nodes. Its volume is optional, because the Secret may not exist yet at
 the first pre-update check. */}}
 {{- define "conuredb.toolMounts" -}}
-{{- if eq (include "conuredb.scheme" .) "https" -}}
+{{- if include "conuredb.tlsSecret" . -}}
 - { name: tls, mountPath: /etc/conuredb/tls, readOnly: true }
 {{- end }}
 {{- end }}
 
 {{- define "conuredb.toolVolumes" -}}
-{{- if eq (include "conuredb.scheme" .) "https" -}}
+{{- if include "conuredb.tlsSecret" . -}}
 - name: tls
   secret: { secretName: {{ include "conuredb.tlsSecret" . }}, defaultMode: 0440, optional: true, items: [{ key: ca.crt, path: ca.crt }] }
 {{- end }}

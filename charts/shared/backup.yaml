@@ -16,6 +16,33 @@ spec:
   resources:
     requests: { storage: {{ .Values.backup.pvc.size }} }
 ---
+{{- $pod := printf "%s\n%s" (include "conuredb.podSecurity" .) (include "conuredb.container" .) }}
+# Most storage classes bind a claim only when a pod uses it, and `helm --wait` waits for that. The name follows the pod's
+# settings, because those of a Job cannot change.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ include "conuredb.fullname" . }}-bind-{{ printf "%s\n%s" $pod (include "conuredb.labels" .) | sha256sum | trunc 8 }}
+  labels: {{ include "conuredb.toolLabels" . | nindent 4 }}
+spec:
+  template:
+    metadata:
+      labels: {{ include "conuredb.toolLabels" . | nindent 8 }}
+    spec:
+      {{- include "conuredb.podSecurity" . | nindent 6 }}
+      restartPolicy: Never
+      containers:
+        - name: bind
+          {{- include "conuredb.container" . | nindent 10 }}
+          command: [test, -w, /backups]
+          resources:
+            requests: { cpu: 10m, memory: 32Mi }
+          volumeMounts:
+            - { name: backups, mountPath: /backups }
+      volumes:
+        - name: backups
+          persistentVolumeClaim: { claimName: {{ $name }} }
+---
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -40,6 +67,8 @@ spec:
               args:
                 # A backup gets its final name only after full verification, and only then is the oldest deleted.
                 - |
+                  {{- include "conuredb.checkLogin" . | nindent 18 }}
+                  check_login
                   rm -f /backups/*.part
                   file=/backups/$(date -u +%Y%m%dT%H%M%SZ).backup
                   conuresh --timeout 1h backup "$file.part"

@@ -1,6 +1,7 @@
 {{- if and .Values.tls.issuerRef (not .Values.tls.existingSecret) }}
 {{- $name := include "conuredb.fullname" . }}
 {{- $domain := include "conuredb.domain" . }}
+{{- $cluster := .Values.clusterDomain | default "cluster.local" }}
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
@@ -13,9 +14,12 @@ spec:
   usages: [digital signature, server auth, client auth]
   dnsNames:
     - "*.{{ $domain }}"
+    - "*.{{ $domain }}.{{ $cluster }}"
     - {{ $domain }}
+    - {{ $domain }}.{{ $cluster }}
     - {{ $name }}
     - {{ $name }}.{{ .Release.Namespace }}
     - {{ $name }}.{{ .Release.Namespace }}.svc
+    - {{ $name }}.{{ .Release.Namespace }}.svc.{{ $cluster }}
     - localhost
 {{- end }}

@@ -25,7 +25,7 @@ spec:
       {{- end }}
     spec:
       {{- include "conuredb.podSecurity" . | nindent 6 }}
-      # Covers preStop (5 s), draining requests (10 s), the leadership transfer and a checkpoint.
+      # Covers preStop (5 s), the drain (8 s), the requests in flight (10 s) and a checkpoint.
       terminationGracePeriodSeconds: 60
       {{- with .Values.affinity }}
       affinity: {{ toYaml . | nindent 8 }}
@@ -58,7 +58,7 @@ spec:
           resources: {{ include "conuredb.nodeResources" (dict "resources" $nodes.resources "config" .Values.config) | nindent 12 }}
           lifecycle:
             preStop:
-              # Wait until the pod is removed from the Service. SIGTERM then transfers leadership.
+              # Wait until the pod is removed from the Service. After SIGTERM, the node closes the open connections one by one.
               exec: { command: [sleep, "5"] }
           # Allows ten minutes for log replay.
           startupProbe:
@@ -72,12 +72,12 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Frequent, because a rolling update waits for each pod. The threshold tolerates an election.
+          # The threshold tolerates an election, and still takes a member that drains out of the Service before its removal.
           readinessProbe:
             httpGet: {{ merge (dict "path" "/readyz") $probe | toJson }}
-            periodSeconds: 2
+            periodSeconds: 1
             timeoutSeconds: 2
-            failureThreshold: 5
+            failureThreshold: 4
           {{- with (.Values.continuousBackup).credentialsSecret }}
           envFrom:
             - secretRef: { name: {{ . }} }

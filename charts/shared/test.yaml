@@ -16,6 +16,8 @@ spec:
       command: [sh, -euc]
       args:
         - |
+          {{- include "conuredb.checkLogin" . | nindent 10 }}
+          check_login
           key=helm-test/$(hostname)
           conuresh put --ttl 1m "$key" 'written by helm test'
           test "$(conuresh get "$key")" = 'written by helm test'

@@ -1,12 +1,9 @@
 {{- if .Values.update.check }}
 {{- $name := include "conuredb.fullname" . }}
-{{- $scheme := include "conuredb.scheme" . }}
-{{- $suffix := printf "%s:%s" (include "conuredb.domain" .) (include "conuredb.port" .) }}
+{{- $links := printf "%s_SERVICE" ($name | upper | replace "-" "_") }}
 {{- $pods := list }}
-{{- $urls := list }}
 {{- range until (int .Values.voters.replicas) }}
 {{- $pods = append $pods (printf "%s-%d" $name .) }}
-{{- $urls = append $urls (printf "%s://%s-%d.%s" $scheme $name . $suffix) }}
 {{- end }}
 # Runs before any pod changes: removes the members whose pods will be deleted, and rejects an update that would lose
 # quorum. A node cannot remove itself when it stops, because it cannot distinguish scaling down from a restart.
@@ -26,24 +23,44 @@ spec:
     metadata:
       labels: {{ include "conuredb.toolLabels" . | nindent 8 }}
     spec:
-      {{- include "conuredb.podSecurity" . | nindent 6 }}
+      {{- /* The links have the address and the ports of the Service before the update. */}}
+      {{- include "conuredb.podSecurity" . | replace "enableServiceLinks: false" "enableServiceLinks: true" | nindent 6 }}
       restartPolicy: Never
       containers:
         - name: update
           {{- include "conuredb.tool" . | nindent 10 }}
-          command: [sh, -euc]
+          command: [bash, -euc]
           args:
-            # Exit status 3 means that no server is reachable. A stopped cluster has no quorum to lose.
             - |
-              unless_stopped() { conuresh "$@" || [ $? = 3 ]; }
-              # Use the remaining pods directly: for a few seconds, the Service still routes to a removed node.
-              export CONURE_SERVER={{ join "," $urls }}
+              {{- include "conuredb.checkLogin" . | nindent 14 }}
+              # Tries the remaining pods with a scheme, at its new and its old port. Status 3 means that none is reachable.
+              reach() {
+                for port in $(printf '%s\n' "${@:2}" | uniq); do
+                  CONURE_SERVER=$(printf "$1://%s.{{ include "conuredb.domain" . }}:$port\n" {{ join " " $pods }} | paste -sd,)
+                  conuresh --timeout 10s status &>/dev/null || [ $? != 3 ] && return
+                done
+                return 1
+              }
+              reach_http() { reach http {{ .Values.service.httpPort }} {{ printf "${%s_PORT_HTTP:-}" $links }}; }
+              reach_https() {
+                export CONURE_CA=/etc/conuredb/tls/ca.crt
+                [ -f $CONURE_CA ] && reach https {{ .Values.service.httpsPort }} {{ printf "${%s_PORT_HTTPS:-}" $links }}
+              }
+              if ! { reach_{{ include "conuredb.scheme" . }}{{ if .Values.tls.mixed }} || reach_https{{ end }}; }; then
+                # A Service without ready pods refuses connections. A stopped cluster has no quorum to lose.
+                timeout 10 bash -c "</dev/tcp/{{ printf "${%s_HOST:-}/${%s_PORT:-}" $links $links }}" 2>/dev/null || [ $? = 124 ] || exit 0
+                echo "error: the nodes are running, but cannot be reached with the new values, so this update would cut off their" \
+                  "clients and each other. To turn TLS on or off, first upgrade with the certificates and tls.mixed=true. A new" \
+                  "Secret must trust the old CA. To update anyway, set update.check=false." >&2
+                exit 1
+              fi
               {{- if .Values.auth.adminTokenSecret }}
               # Nodes that do not have the admin token yet reject it as unknown.
-              conuresh status >/dev/null 2>&1 || export CONURE_TOKEN=
+              conuresh status &>/dev/null || export CONURE_TOKEN=
               {{- end }}
-              unless_stopped remove --match '{{ $name }}-[0-9]*' --except {{ join "," $pods }}
-              unless_stopped --timeout 5s spare --order {{ reverse $pods | join "," }}
+              check_login
+              conuresh --timeout 90s remove --match '{{ $name }}-[0-9]*' --except {{ join "," $pods }}
+              conuresh --timeout 5s spare --order {{ reverse $pods | join "," }}
           {{- with include "conuredb.toolMounts" . }}
           volumeMounts: {{ . | nindent 12 }}
           {{- end }}
