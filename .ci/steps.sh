@@ -80,7 +80,7 @@ step_format() { cargo fmt --all --check; }
 
 step_scripts() {
     needs shellcheck
-    find .ci deploy tests -type f \( -name '*.sh' -o -path '.ci/*' ! -name '*.toml' \) -exec shellcheck --external-sources {} +
+    find .ci charts deploy tests -type f \( -name '*.sh' -o -path '.ci/*' ! -name '*.toml' \) -exec shellcheck --external-sources {} +
 }
 
 step_workflows() {
@@ -439,8 +439,8 @@ step_installers() {
 }
 
 step_charts() {
-    needs_namespaces
-    needs_kubernetes
-    build_release
-    tests/deployment/charts.sh "$RELEASE" rehearsal.py
+    local reason
+    reason=$(tests/deployment/charts.sh --check 2>&1) || skip "$reason"
+    build_debug
+    tests/deployment/charts.sh "$DEBUG"
 }

@@ -1,61 +1,52 @@
-"""Fixtures: a Kubernetes cluster shared by all scenarios, and one Helm release per scenario."""
+"""The fixture of the scenarios: a Helm release in a namespace of its own, in the cluster of `python -m kube`."""
 
-import itertools
 import json
 import logging
 import os
-import shlex
-import shutil
+import re
+import socket
 import ssl
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+import uuid
+from collections.abc import Iterator
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
-from kube.agent import Agent
-from kube.names import addresses
-from kube.network import create_bridge
-from kube.plane import Plane
+from kube.processes import until
+from kube.volumes import WITHHELD
 from writer import PREFIX, Writer
 
 CHARTS = Path(__file__).parents[3] / "charts"
 NAME = "mydb-conuredb"
-# The maximum time without an acknowledged write while nodes are replaced. A node without a leader rejects a write after
-# 2.4 s.
-GAP_S = 3.0
-T = TypeVar("T")
-# At level INFO, this logger records every request to the API server.
-logging.getLogger("httpx2").setLevel(logging.WARNING)
-_numbers = itertools.count(1)
-
-
-def until(what: str, poll: Callable[[], T | None], timeout_s: float = 60) -> T:
-    """Polls until the result is truthy and returns it. On timeout, fails with a message that names `what`."""
-    deadline = time.monotonic() + timeout_s
-    while not (found := poll()):
-        assert time.monotonic() < deadline, f"timed out after {timeout_s} s waiting for: {what}"
-        time.sleep(0.1)
-    return found
 
 
 class Release:
-    """The release `mydb` in its own namespace, with operator actions and fault injection."""
+    """The release `mydb`, with operator actions and fault injection. Commands run in `folder`, which has `charts`."""
 
-    def __init__(self, plane: Plane, agent: Agent, namespace: str) -> None:
-        self.agent = agent
-        self.namespace = namespace
-        self._environment = {
-            **os.environ,
-            "KUBECONFIG": str(plane.kubeconfig),
-            "HELM_CACHE_HOME": str(plane.folder),
-            "HELM_NAMESPACE": namespace,
-        }
+    def __init__(self, folder: Path) -> None:
+        self.folder, self.namespace = folder, f"test-{uuid.uuid4().hex[:8]}"
+        self._writers: list[Writer] = []
+        (folder / "charts").symlink_to(CHARTS)
+        kubeconfig = json.loads(Path(os.environ["KUBECONFIG"]).read_text())
+        kubeconfig["contexts"][0]["context"]["namespace"] = self.namespace
+        (folder / "kubeconfig").write_text(json.dumps(kubeconfig))
+        (folder / "kubeconfig").chmod(0o600)
+        self._environment = os.environ | {"KUBECONFIG": str(folder / "kubeconfig")}
+        self.run(f"kubectl create namespace {self.namespace}")
+
+    def close(self) -> None:
+        for writer in self._writers:
+            writer.stop()
+        # pytest shows this only after a failure.
+        print(self._run("kubectl get pods -o wide; kubectl get events | tail -n 30").stdout)
+        print(self._run("kubectl logs -l app.kubernetes.io/name=conuredb --prefix --tail=40").stdout)
+        self.run("kubectl delete statefulset,job,cronjob --all --wait=false")
+        self.run("kubectl delete pod --all --grace-period=1 --wait=false")
 
     def run(self, command: str) -> str:
-        """Runs a shell command, usually `helm` or `kubectl`, in the charts directory and returns its output."""
+        """Runs a shell command, usually `helm` or `kubectl`, and returns its output."""
         done = self._run(command)
         assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
         return done.stdout
@@ -68,17 +59,26 @@ class Release:
         return done.stdout + done.stderr
 
     def _run(self, command: str) -> subprocess.CompletedProcess[str]:
-        if command.startswith("kubectl "):
-            command = command.replace("kubectl", f"kubectl --namespace={self.namespace}", 1)
         began = time.monotonic()
         done = subprocess.run(
-            command, shell=True, capture_output=True, text=True, env=self._environment, cwd=CHARTS, timeout=300
+            ["bash", "-c", command], capture_output=True, text=True, env=self._environment, cwd=self.folder, timeout=400
         )
         logging.info("%5.1f s  %s", time.monotonic() - began, command)
         return done
 
+    def follow_readme(self, heading: str, block: int) -> None:
+        """Runs the commands of one of the blocks under a heading of the charts' README, in this namespace."""
+        section = (CHARTS / "README.md").read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+        text = re.findall(r"```console\n(.*?)```", section, re.DOTALL)[block]
+        for command in re.findall(r"^\$ ((?:.*\\\n)*.*)", text, re.MULTILINE):
+            self.run(command.replace(".default", f".{self.namespace}"))
+
+    def install(self, flags: str = "", voters: int = 3) -> None:
+        self.run(f"helm install mydb charts/conuredb-ha {flags} --wait")
+        self.await_voters(voters)
+
     def log(self, pod: int) -> str:
-        """Returns the pod's log, or an empty string if the pod does not exist yet."""
+        """Returns the pod's log, or an empty string if the pod has not started."""
         return self._run(f"kubectl logs {NAME}-{pod}").stdout
 
     def cluster_id(self, pod: int = 0) -> str:
@@ -87,83 +87,73 @@ class Release:
 
     def ready(self) -> int:
         """Returns the number of ready endpoints of the Service."""
-        return len(list(addresses(self.agent.client, NAME, self.namespace)))
+        conditions = "jsonpath={.items[*].endpoints[*].conditions.ready}"
+        return self.run(f"kubectl get endpointslices -l kubernetes.io/service-name={NAME} -o {conditions}").count(
+            "true"
+        )
 
     def shell(self, pod: int, command: str) -> str:
         """Runs a conuresh command in a running pod. Returns its output, or an empty string if it fails."""
-        container = self.agent.worker_of(self.namespace, f"{NAME}-{pod}").container
-        done = container.run_inside(["conuresh", "-o", "plain", *shlex.split(command)]) if container else None
-        return done.stdout if done and done.returncode == 0 else ""
+        done = self._run(f"kubectl exec {NAME}-{pod} -- conuresh -o plain {command}")
+        return done.stdout if done.returncode == 0 else ""
 
     def voters(self, pod: int = 0) -> list[str]:
         """Returns the names of the voters, as reported by one pod."""
-        lines = [line.split() for line in self.shell(pod, "members").splitlines()]
-        return sorted(words[0] for words in lines if "voter" in words)
+        credentials = "$(test ! -f /etc/conuredb/admin/token || echo --token-file /etc/conuredb/admin/token)"
+        members = self._run(f"kubectl exec {NAME}-{pod} -- sh -c 'conuresh {credentials} -o plain members'").stdout
+        return sorted(words[0] for words in map(str.split, members.splitlines()) if "voter" in words)
 
     def await_voters(self, count: int, pod: int = 0) -> None:
         """Waits for `count` ready voters. A node that has just started lists the members before it is ready."""
         names = [f"{NAME}-{number}" for number in range(count)]
-        until(f"cluster of {names}", lambda: self.voters(pod) == names and self.ready() >= count)
+        until(f"cluster of {names}", lambda: self.ready() == count and self.voters(pod) == names, timeout_s=180)
 
-    def stop_pod(self, pod: int) -> str:
-        """Kills the container, blocks restarts of this pod and returns its UID. A replacement pod can still start."""
-        worker = self.agent.worker_of(self.namespace, f"{NAME}-{pod}")
-        self.agent.blocked.add(worker.uid)
-        assert worker.container
-        worker.container.kill()
-        ready = f"kubectl get pod {worker.pod_name} -o jsonpath={{.status.containerStatuses[0].ready}}"
-        until(f"{worker.pod_name} to become unready", lambda: self.run(ready) == "false")
-        return worker.uid
+    def withhold_volumes(self, *pods: int) -> None:
+        """Keeps these pods, and no others, from getting their first volume and thus from starting."""
+        claims = " ".join(f"data-{NAME}-{pod}" for pod in pods)
+        self.run(f"kubectl annotate --overwrite namespace {self.namespace} {WITHHELD}='{claims}'")
 
-    def start_writer(self, tls: ssl.SSLContext | None = None) -> Writer:
-        """Starts a background writer, and waits for its first acknowledged write."""
-        writer = Writer(self.agent.client, NAME, self.namespace, tls)
-        writer.start()
-        until("write", lambda: writer.acknowledged)
+    def break_pods(self, *pods: int) -> None:
+        """Makes the containers crash until `repair_pods`. A replacement of such a pod can start."""
+        names = " ".join(f"pod/{NAME}-{pod}" for pod in pods)
+        self.run(f"kubectl set image {names} conuredb=conuredb/conuredb:broken")
+        last_status = "jsonpath={.status.containerStatuses[0].lastState.terminated.exitCode}=1"
+        self.run(f"kubectl wait --timeout=90s --for='{last_status}' {names}")
+
+    def repair_pods(self, *pods: int) -> None:
+        names = " ".join(f"pod/{NAME}-{pod}" for pod in pods)
+        self.run(f"kubectl set image {names} conuredb=conuredb/conuredb:next")
+
+    def start_writer(self, tls: ssl.SSLContext | None = None, service: str = NAME) -> Writer:
+        """Starts a background writer once the Service works, and waits for its first acknowledged write."""
+        host = f"{service}.{self.namespace}.svc.cluster.local"
+        until("the Service", lambda: _accepts(host, 8443 if tls else 8081))
+        writer = Writer(host, tls)
+        self._writers.append(writer)
+        until("a write", lambda: writer.acknowledged or writer.failures)
         return writer
 
-    def check(self, writer: Writer, longest_gap_s: float) -> None:
-        """Stops the writer, and checks that no acknowledged write is lost and no gap exceeds the limit."""
+    def check(self, writer: Writer, may_fail: bool = False) -> None:
+        """Stops the writer, and checks that it still works, that no write is lost, and that no request failed."""
+        count = len(writer.acknowledged)
+        until(f"more writes after {writer.failures[-3:]}", lambda: len(writer.acknowledged) > count)
         writer.stop()
         stored = set(self.shell(0, f"scan {PREFIX} --keys-only --limit all").split())
         missing = [key for key in writer.acknowledged if key not in stored]
         assert not missing, f"{len(missing)} of {len(writer.acknowledged)} acknowledged writes are lost: {missing[:5]}"
-        gap_s, end = writer.longest_gap
-        assert gap_s <= longest_gap_s, f"{gap_s:.1f} s without a write, until {end}: {writer.failures}"
+        assert may_fail or not writer.failures, "\n".join(writer.failures)
 
 
-def _broken(folder: Path, programs: Path) -> Path:
-    """Creates an image directory whose conure-db fails to start."""
-    folder.mkdir()
-    shutil.copy(programs / "conuresh", folder)
-    (folder / "conure-db").symlink_to("/usr/bin/false")
-    return folder
-
-
-@pytest.fixture(scope="session")
-def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Plane, Agent]]:
-    programs = Path(os.environ["CONURE_PROGRAMS"])
-    folder = tmp_path_factory.mktemp("kube")
-    create_bridge()
-    plane = Plane(folder / "plane", programs / "conure-db")
+def _accepts(host: str, port: int) -> bool:
     try:
-        plane.start()
-        images = {tag: programs for tag in ["0.8.0", "next", "v1.0.0"]}
-        images["broken"] = _broken(folder / "broken", programs)
-        agent = Agent(plane, folder / "machines", images)
-        agent.start()
-        yield plane, agent
-        agent.stop()
-    finally:
-        plane.stop()
+        socket.create_connection((host, port), timeout=1).close()
+    except OSError:
+        return False
+    return True
 
 
 @pytest.fixture
-def release(machines: tuple[Plane, Agent]) -> Iterator[Release]:
-    plane, agent = machines
-    namespace = f"scenario-{next(_numbers)}"
-    release = Release(plane, agent, namespace)
-    release.run(f"kubectl create namespace {namespace}")
+def release(tmp_path: Path) -> Iterator[Release]:
+    release = Release(tmp_path)
     yield release
-    release.run("kubectl delete statefulset,job,cronjob --all")
-    release.run("kubectl delete pod --all --force")
+    release.close()

@@ -81,7 +81,7 @@ def pods(manifests: list[Manifest]) -> Iterator[Manifest]:
                 yield spec
             case {"kind": "CronJob", "spec": {"jobTemplate": {"spec": {"template": {"spec": spec}}}}}:
                 yield spec
-            case {"spec": {"template": {"spec": spec}}}:
+            case {"spec": {"template": {"spec": spec}}} | {"template": {"spec": spec}}:
                 yield spec
 
 
@@ -234,7 +234,7 @@ def test_update_hook_removes_members_and_checks_quorum_in_rollout_order() -> Non
 @pytest.mark.parametrize("chart", [HA, SINGLE])
 def test_pods_meet_the_restricted_pod_security_standard(chart: str) -> None:
     specs = list(pods(render(chart, *ALL_FEATURES)))
-    assert len(specs) == (5 if chart == HA else 4)
+    assert len(specs) == (7 if chart == HA else 6)
     for spec in specs:
         assert spec["automountServiceAccountToken"] is False
         assert spec["securityContext"]["runAsNonRoot"] is True
@@ -342,14 +342,21 @@ def test_etcd_api_may_advertise_another_url() -> None:
 
 
 @pytest.mark.parametrize("chart", [HA, SINGLE])
-def test_only_nodes_and_the_restore_job_get_the_encryption_key(chart: str) -> None:
+def test_only_nodes_and_the_restore_get_the_encryption_key(chart: str) -> None:
     manifests = render(chart, *ALL_FEATURES)
     settings = environment(manifests)
     assert settings["CONURE_BACKUP_TO"] == "s3://acme/prod"
     assert settings["CONURE_BACKUP__RESTORE_IF_EMPTY"] == "true"
     node, restore = [spec for spec in pods(manifests) if "my-key" in json.dumps(spec.get("volumes"))]
-    assert node["containers"][0]["envFrom"] == [{"secretRef": {"name": "aws"}}]
-    assert f"-0 --encryption-key-file {settings['CONURE_ENCRYPTION_KEY_FILE']}\n" in script(restore)
+    for [container] in [node["containers"], restore["containers"]]:
+        assert container["envFrom"] == [{"secretRef": {"name": "aws"}}]
+        assert {"name": "CONURE_ENCRYPTION_KEY_FILE", "value": "/etc/conuredb/encryption/key"} in container["env"]
+
+
+def test_certificate_has_the_short_and_the_full_names() -> None:
+    names = one(render(HA, *ALL_FEATURES, "--set=clusterDomain=k8s.example"), "Certificate")["spec"]["dnsNames"]
+    for name in ["mydb-conuredb.shop.svc", "*.mydb-conuredb-peers.shop.svc"]:
+        assert {name, f"{name}.k8s.example"} <= set(names)
 
 
 @pytest.mark.parametrize("chart", [HA, SINGLE])

@@ -1,69 +1,60 @@
-"""A client that writes keys sequentially through the Service and records the acknowledged ones."""
+"""Clients that use the Service, never retry, and record what was acknowledged and what failed."""
 
 import http.client
 import ssl
 import threading
 import time
-
-from lightkube import Client
-
-from kube.names import addresses
+import uuid
 
 PREFIX = "written/"
 # Longer than the node's write timeout, so that the node can report the outcome.
 RESPONSE_TIMEOUT_S = 7.0
-# A few dozen writes per second reveal every gap and leave the CPU to the cluster.
-WRITE_INTERVAL_S = 0.02
+# A few dozen requests per second reveal every gap and leave the CPU to the cluster.
+WRITE_INTERVAL_S = 0.05
 
 
-class Writer(threading.Thread):
-    def __init__(self, client: Client, service: str, namespace: str, tls: ssl.SSLContext | None = None) -> None:
-        super().__init__(daemon=True)
+class Writer:
+    """Two clients that write and read keys. One opens a connection for each key, and the other keeps its connection."""
+
+    def __init__(self, host: str, tls: ssl.SSLContext | None = None) -> None:
         self.acknowledged: list[str] = []
-        # The longest interval between two acknowledgements, in seconds, and the time at which it ended.
-        self.longest_gap = (0.0, "")
-        # One line per failed write: time, key, pod address and error.
+        # One line per failed request: time, key and error.
         self.failures: list[str] = []
-        self._tls = tls
-        self._client, self._service, self._namespace = client, service, namespace
+        self._host, self._tls = host, tls
         self._stopped = threading.Event()
-
-    def run(self) -> None:
-        connection: http.client.HTTPConnection | None = None
-        number, last = 0, time.monotonic()
-        while not self._stopped.wait(WRITE_INTERVAL_S):
-            key = f"{PREFIX}{number:08}"
-            try:
-                connection = connection or self._connect(number)
-                connection.request("PUT", f"/kv/{key}", body=b"x")
-                response = connection.getresponse()
-                reason = response.read().decode()
-                if response.status != 200:
-                    raise OSError(response.status, reason)
-            except (OSError, http.client.HTTPException) as error:
-                to = connection.host if connection else "no pod"
-                self.failures.append(f"{time.strftime('%H:%M:%S')} {key} to {to}: {error!r}")
-                connection = None
-            else:
-                self.acknowledged.append(key)
-                last = self._note_gap(last)
-            number += 1
-        self._note_gap(last)
+        self._threads = [threading.Thread(target=self._run, args=[keeps], daemon=True) for keeps in [False, True]]
+        for thread in self._threads:
+            thread.start()
 
     def stop(self) -> None:
         self._stopped.set()
-        self.join()
+        for thread in self._threads:
+            thread.join()
 
-    def _note_gap(self, since: float) -> float:
-        now = time.monotonic()
-        self.longest_gap = max(self.longest_gap, (now - since, time.strftime("%H:%M:%S")))
-        return now
+    def _run(self, keeps_connection: bool) -> None:
+        connection = self._connect()
+        while not self._stopped.wait(WRITE_INTERVAL_S):
+            key = f"{PREFIX}{'kept' if keeps_connection else 'new'}/{uuid.uuid4().hex}"
+            try:
+                _send(connection, "PUT", key, b"x")
+                self.acknowledged.append(key)
+                _send(connection, "GET", key, None)
+            except (OSError, http.client.HTTPException) as error:
+                self.failures.append(f"{time.strftime('%H:%M:%S')} {key}: {error!r}")
+                connection.close()
+            if not keeps_connection:
+                connection.close()
 
-    def _connect(self, number: int) -> http.client.HTTPConnection:
-        ready = list(addresses(self._client, self._service, self._namespace))
-        if not ready:
-            raise OSError("no pod is ready")
-        address = ready[number % len(ready)]
+    def _connect(self) -> http.client.HTTPConnection:
+        """Returns a connection that opens whenever a request finds it closed."""
         if self._tls:
-            return http.client.HTTPSConnection(address, 8443, timeout=RESPONSE_TIMEOUT_S, context=self._tls)
-        return http.client.HTTPConnection(address, 8081, timeout=RESPONSE_TIMEOUT_S)
+            return http.client.HTTPSConnection(self._host, 8443, timeout=RESPONSE_TIMEOUT_S, context=self._tls)
+        return http.client.HTTPConnection(self._host, 8081, timeout=RESPONSE_TIMEOUT_S)
+
+
+def _send(connection: http.client.HTTPConnection, method: str, key: str, body: bytes | None) -> None:
+    connection.request(method, f"/kv/{key}", body=body)
+    response = connection.getresponse()
+    text = response.read().decode()
+    if response.status != 200:
+        raise OSError(response.status, f"{method}: {text}")

@@ -1,21 +1,15 @@
-"""A Kubernetes cluster without a container engine, for testing the charts.
+"""A Kubernetes cluster from packages, for testing the charts. It needs no container engine and no registry.
 
-The control plane is real: unmodified kube-apiserver, kube-controller-manager, kube-scheduler, Helm and kubectl
-(`plane.py`), with their state stored in ConureDB through the etcd API. Kubernetes itself therefore decides the order in
-which pods are replaced, enforces disruption budgets, handles failed Jobs and rejects changes to immutable fields. This
-package simulates the kubelet and the container engine, as far as the charts need them:
+The API server, the controllers, the scheduler, CoreDNS, and on each machine the kubelet, kube-proxy and containerd are
+the real programs. ConureDB stores their state through etcd's API.
 
-    agent.py      watches for scheduled pods and starts a worker for each
-    pod.py        the pod lifecycle: containers, probes, restarts and termination
-    container.py  a container: a process in its own namespaces, with a read-only root
-    volumes.py    volume claims as directories, Secrets as files
-    network.py    an IP address for each pod, on one bridge
-    names.py      DNS for Services and pods
-    logs.py       the log endpoint that `kubectl logs` and Helm read
+    __main__.py   starts the cluster, and runs a command in it
+    plane.py      the control plane and DNS
+    machine.py    a machine: its namespaces, its container runtime and its kubelet
+    images.py     container images, built from a Debian root file system and binaries
+    volumes.py    a provisioner of volumes that bind late and belong to a zone
+    processes.py  running programs, and waiting for conditions
 
-Everything runs in network, mount and PID namespaces that `tests/deployment/charts.sh` creates, and is destroyed
-when that script exits. Nothing is reachable from outside, so fixed ports are safe.
-
-Not simulated: images (a tag maps to a directory of binaries), memory and CPU limits, network policies, and the virtual
-IPs of Services, whose names resolve directly to the ready pods.
+Everything runs in the namespaces and cgroups that `tests/deployment/charts.sh` creates, and ends with that script. The
+host's settings do not change, and nothing is reachable from outside, so fixed ports are safe.
 """
