@@ -47,7 +47,7 @@ pub use self::view::{
     ChangeId, ChangeKind, History, KeyValue, LeaseKeys, Leases, NotKept, Scan, Version, View,
 };
 pub(crate) use self::view::{
-    LengthScan, Measurement, Usage, without_blocking, without_large_values,
+    LengthScan, Measurement, Usage, unless_cancelled, without_blocking, without_large_values,
 };
 pub use self::watch::{Batch, Event, Feed, Watch, WatchStream, Watching};
 pub(crate) use super::admission::{

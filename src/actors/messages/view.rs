@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::RequestError;
 use crate::eventual::Stamp;
 pub use crate::storage::bolt::KeyValue;
+pub(crate) use crate::storage::cancellation::unless as unless_cancelled;
 pub use crate::storage::kv::{ChangeId, ChangeKind, Version};
 pub(crate) use crate::storage::kv::{Measurement, Usage};
 pub(crate) use crate::storage::{without_blocking, without_large_values};

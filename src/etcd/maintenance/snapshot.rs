@@ -12,7 +12,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::actors::messages::{Consistency, EtcdFile, Read};
+use crate::actors::messages::{Consistency, EtcdFile, Read, unless_cancelled};
 use crate::etcd::cluster::members::CLUSTER_VERSION;
 use crate::etcd::error::{self, EtcdError, from_node_error};
 use crate::etcd::proto::SnapshotRequest;
@@ -20,7 +20,6 @@ use crate::etcd::proto::snapshot::SnapshotResponse;
 use crate::etcd::rpc::call::Call;
 use crate::etcd::rpc::stream::{RequestStream, ResponseSender};
 use crate::frontend::{access_control, node};
-use crate::storage::cancellation;
 
 /// The bytes of the file per message.
 const CHUNK_BYTES: usize = 32 * 1024;
@@ -80,7 +79,7 @@ fn read_chunks(file: EtcdFile, sender: &mpsc::Sender<SnapshotResponse>) -> Resul
     };
     // `file` is a function that scans the store for the file's length, and returns that length and the chunks.
     let client = sender.clone();
-    let Some(opened) = cancellation::unless(move || client.is_closed(), file) else {
+    let Some(opened) = unless_cancelled(move || client.is_closed(), file) else {
         log::info!("etcd snapshot cancelled by its client");
         return Ok(());
     };
