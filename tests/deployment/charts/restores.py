@@ -62,8 +62,10 @@ def test_readme_backs_up_and_restores(release: Release) -> None:
 def test_continuous_backup_is_restored_and_a_failure_changes_nothing(release: Release) -> None:
     (release.folder / "buckets/acme").mkdir(parents=True)
     log = release.folder / "bucket.log"
-    server = start(log, "rclone", "serve", "s3", "buckets", f"--addr={GATEWAY}:9000", "--auth-key=id,secret")
-    release.run("kubectl create secret generic aws --from-literal={AWS_ACCESS_KEY_ID=id,AWS_SECRET_ACCESS_KEY=secret}")
+    key, secret = "test-access-key", "test-secret-key"
+    server = start(log, "rclone", "serve", "s3", "buckets", f"--addr={GATEWAY}:9000", f"--auth-key={key},{secret}")
+    variables = f"--from-literal=AWS_ACCESS_KEY_ID={key} --from-literal=AWS_SECRET_ACCESS_KEY={secret}"
+    release.run(f"kubectl create secret generic aws {variables}")
     values = f"--set 'continuousBackup.location=s3://acme/prod?endpoint=http://{GATEWAY}:9000'"
     values += " --set continuousBackup.credentialsSecret=aws,continuousBackup.restoreIfEmpty=true"
     try:
