@@ -290,6 +290,7 @@ impl Default for Timeouts {
             write: Duration::from_secs(5),
             request: Duration::from_secs(30),
             shutdown: Duration::from_secs(10),
+            // Docker expects a container to stop within 10 s.
             drain: Duration::from_secs(8),
         }
     }

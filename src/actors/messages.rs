@@ -9,8 +9,8 @@
 pub mod archive;
 mod backup;
 pub(crate) mod diagnostics;
-#[doc(hidden)]
 pub(crate) mod drain;
+#[doc(hidden)]
 pub mod entry;
 #[doc(hidden)]
 pub mod internal;

@@ -1,27 +1,32 @@
 //! A member behind a load balancer becomes unready, and serves, before it is removed or stops.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
+use tokio::net::TcpStream;
 use tokio::time::sleep;
 
 use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS};
-use crate::harness::process::{Node, until};
+use crate::harness::process::{Node, conuresh, new_process, run, until};
 
-/// Probes `node` as a load balancer does, and starts `leave` once it has been noticed. Checks that the node then serves as unready.
-async fn assert_drains(node: &Node, reason: &str, leave: impl Future<Output = ()>) {
-    let probe = async || {
-        sleep(Duration::from_millis(900)).await;
-        node.get("/readyz").await
-    };
+/// Probes `node` until it assumes a load balancer.
+async fn probe(node: &Node) {
     for _ in 0..3 {
-        probe().await.assert_ok();
+        sleep(Duration::from_millis(900)).await;
+        node.get("/readyz").await.assert_ok();
     }
-    let clients = async {
-        until("the drain", async || {
-            node.get("/readyz").await.text().contains(reason).then_some(())
-        })
+}
+
+async fn wait_for_drain(node: &Node, reason: &str) {
+    until("the drain", async || node.get("/readyz").await.text().contains(reason).then_some(()))
         .await;
+}
+
+/// Starts `leave` behind a load balancer, and checks that the node then serves as unready.
+async fn assert_drains(node: &Node, reason: &str, leave: impl Future<Output = ()>) {
+    probe(node).await;
+    let clients = async {
+        wait_for_drain(node, reason).await;
         node.put_with_retries("/kv/late", reason.to_owned()).await;
         let reply = node.get_until(200, "/kv/late").await;
         assert_eq!((&*reply.text(), reply.header("connection")), (reason, "close"));
@@ -50,4 +55,53 @@ async fn leader_drains_after_sigterm() {
     let node = &mut cluster.nodes[leader];
     assert_drains(node, "is stopping", async { node.signal(Signal::TERM) }).await;
     assert_eq!(node.wait_for_exit().await.code(), Some(0));
+}
+
+/// Starts a cluster of two, whose follower serves etcd's API and drains for up to a minute.
+async fn start_pair() -> (Node, Node) {
+    let first = Node::start("node1", &[]).await;
+    let flags =
+        ["--bootstrap=false", &format!("--seeds={}", first.url()), "--set=timeouts.drain=60s"];
+    let second = Node::start_process(new_process("node2", &flags).with_etcd().unwrap()).await;
+    second.wait_for_voters(2).await;
+    second.wait_until_ready().await;
+    (first, second)
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
+async fn etcd_client_is_served_and_asked_to_reconnect() {
+    let (_first, node) = start_pair().await;
+    let address = node.etcd_addr().unwrap();
+    let socket = TcpStream::connect(&address).await.unwrap();
+    let (mut sender, connection) = h2::client::handshake(socket).await.unwrap();
+    let connection = tokio::spawn(connection);
+    probe(&node).await;
+    node.signal(Signal::TERM);
+    wait_for_drain(&node, "is stopping").await;
+
+    let request = http::Request::post(format!("http://{address}/v3/kv/range")).body(()).unwrap();
+    let (response, mut body) = sender.send_request(request, false).unwrap();
+    body.send_data(r#"{"key":"YQ=="}"#.into(), true).unwrap();
+    assert_eq!(response.await.unwrap().status(), 200);
+    drop(body);
+    // These requests prolong the drain, so the node's exit cannot be what ends the connection.
+    until("the connection's end", async || {
+        node.get("/kv/a").await;
+        connection.is_finished().then_some(())
+    })
+    .await;
+    assert!(!node.log().contains("shutting down"));
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
+async fn removal_with_a_longer_timeout_drains_for_longer() {
+    let (first, second) = start_pair().await;
+    probe(&second).await;
+    let began = Instant::now();
+    let output = run(conuresh(&first, &["--timeout=90s", "remove", "node2"])).await;
+    assert!(output.status.success(), "{output:?}");
+    // Five intervals of the probes and 2 s. The default timeout would have ended the drain after 5 s.
+    assert!(began.elapsed() > Duration::from_secs(6));
 }

@@ -2,19 +2,25 @@
 
 use std::fs;
 
+use tempfile::NamedTempFile;
+
 use crate::harness::process::{Node, conuresh, run, until};
 
 const OLD: &str = "the-first-secret-of-this-test";
 const NEW: &str = "the-second-secret-of-this-test";
 
+async fn start_with_file(flag: &str) -> (Node, NamedTempFile) {
+    let file = NamedTempFile::new().unwrap();
+    fs::write(&file, OLD).unwrap();
+    let node = Node::start("node1", &[&format!("{flag}={}", file.path().display())]).await;
+    node.wait_until_ready().await;
+    (node, file)
+}
+
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn new_admin_token_replaces_the_old_one_and_ends_its_watches() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("token");
-    fs::write(&file, OLD).unwrap();
-    let node = Node::start("node1", &[&format!("--admin-token-file={}", file.display())]).await;
-    node.wait_until_ready().await;
+    let (node, file) = start_with_file("--admin-token-file").await;
     let client = conure_harness::http().build().unwrap();
     let get = async |target: &str, token: &str| {
         client.get(format!("{}{target}", node.url())).bearer_auth(token).send().await.unwrap()
@@ -39,11 +45,7 @@ async fn new_admin_token_replaces_the_old_one_and_ends_its_watches() {
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn health_asks_for_a_restart_while_the_cluster_secret_differs_from_its_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("secret");
-    fs::write(&file, OLD).unwrap();
-    let node = Node::start("node1", &[&format!("--cluster-secret-file={}", file.display())]).await;
-    node.wait_until_ready().await;
+    let (node, file) = start_with_file("--cluster-secret-file").await;
     for (secret, is_needed) in [(NEW, true), (OLD, false)] {
         fs::write(&file, secret).unwrap();
         until("the change of the health", async || {

@@ -8,10 +8,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::config::Timeouts;
 use crate::sync::Mutex;
-
-/// The default of `timeouts.drain`. It is below the 10 s in which Docker expects a container to stop.
-pub(crate) const DEFAULT_LIMIT: Duration = Duration::from_secs(8);
 
 /// The interval at which the end of a drain is checked.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -61,7 +59,8 @@ struct Progress {
 
 impl Default for Drain {
     fn default() -> Drain {
-        let state = State { limit: DEFAULT_LIMIT, probes: VecDeque::new(), current: None };
+        let state =
+            State { limit: Timeouts::default().drain, probes: VecDeque::new(), current: None };
         Drain { has_begun: AtomicBool::new(false), state: Mutex::new(state) }
     }
 }

@@ -14,7 +14,7 @@ use conuredb::http;
 use conuredb::logs::LogSwitch;
 use conuredb::os::OsRandom;
 use conuredb::storage::backup::etcd::EtcdImportOptions;
-use conuredb::types::{Compression, NEWEST_LEVEL, Retention, hash_of};
+use conuredb::types::{Compression, NEWEST_LEVEL, Retention, TokenHash, hash_of};
 
 use crate::capacity::memory_plan;
 
@@ -127,7 +127,7 @@ pub fn root_password_hash(config: &Config) -> Result<Option<String>, String> {
     password.map(|password| hash_password(&password, OsRandom.next_u128())).transpose()
 }
 
-pub fn admin_token_hash(token: &conuredb::config::Secret) -> conuredb::types::TokenHash {
+pub fn admin_token_hash(token: &config::Secret) -> TokenHash {
     hash_of(&String::from_utf8_lossy(token.expose()))
 }
 

@@ -5,11 +5,12 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use conuredb::config::Config;
 use conuredb::frontend::Frontend;
+use conuredb::types::TokenHash;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -33,7 +34,7 @@ impl SecretFiles {
     }
 
     /// Runs until the front end is dropped.
-    pub async fn follow(self: Arc<Self>, frontend: std::sync::Weak<Frontend>) {
+    pub async fn follow(self: Arc<Self>, frontend: Weak<Frontend>) {
         let (mut last_error, mut last_changed) = (None, Vec::new());
         while !self.fixed.is_empty() || self.config.admin_token_file.is_some() {
             sleep(INTERVAL).await;
@@ -58,7 +59,7 @@ impl SecretFiles {
         }
     }
 
-    fn admin_token(&self) -> Result<Option<conuredb::types::TokenHash>, String> {
+    fn admin_token(&self) -> Result<Option<TokenHash>, String> {
         // A pipe cannot be read twice.
         if self.config.admin_token_file.as_ref().is_some_and(|it| it.exists() && !it.is_file()) {
             return Ok(None);

@@ -28,7 +28,9 @@ use crate::etcd::lease::{self, keep_alive};
 use crate::etcd::maintenance::{defragment, hash, http_endpoints, probes, snapshot};
 use crate::etcd::transport::body::RequestBody;
 use crate::etcd::{Etcd, concurrency, watch};
-use crate::frontend::access_control::{self, CertificateRefusal, ClientCertificate, Credentials};
+use crate::frontend::access_control::{
+    self, CertificateRefusal, ClientCertificate, Credentials, RequiredPermission,
+};
 use crate::frontend::access_log::{RequestInfo, RequestTracker};
 use crate::frontend::eventual::Obstacle;
 use crate::frontend::refusal::Refusal;
@@ -47,6 +49,8 @@ pub struct Client {
     pub is_for_monitoring: bool,
     /// A signal that closes the connection.
     pub disconnect: Notify,
+    /// A signal that makes the client open another connection for its new calls.
+    pub reconnect: Notify,
     /// The share of the reserve of calls that the connection may still use.
     pub reserved_calls: Arc<Semaphore>,
 }
@@ -66,6 +70,11 @@ pub async fn serve(
         RequestContext::new(Some(client.address), client_request_id, &frontend.request_ids),
         client_request_id.is_some(),
     );
+    let required = endpoint.required_permission(&etcd.policy);
+    // The load balancer gives the client's next connection to another node.
+    if frontend.drain.note_request(required == RequiredPermission::Keys) {
+        client.reconnect.notify_one();
+    }
     let max_timeout = endpoint.max_timeout(&frontend.options);
     let call = Call::new(etcd, client.clone(), request.headers(), started, max_timeout);
     let observation = call
@@ -81,7 +90,7 @@ pub async fn serve(
             method: if *request.method() == Method::GET { "GET" } else { "POST" },
             route: endpoint.label(),
             key_field: "key",
-            required: endpoint.required_permission(&call.etcd.policy),
+            required,
             is_access_control: endpoint.is_auth_call(),
             waits_for_other_clients: endpoint.waits_for_other_clients(),
         },

@@ -120,6 +120,7 @@ impl Etcd {
             lacks_required_tls: false,
             is_for_monitoring: false,
             disconnect: Notify::new(),
+            reconnect: Notify::new(),
             reserved_calls: Arc::new(Semaphore::new(RESERVED_CALLS_PER_CONNECTION)),
         };
         let shutdown = GracefulShutdown::new();
@@ -219,6 +220,7 @@ async fn serve(
             lacks_required_tls,
             is_for_monitoring: policy.is_for_monitoring,
             disconnect: Notify::new(),
+            reconnect: Notify::new(),
             reserved_calls: Arc::new(Semaphore::new(RESERVED_CALLS_PER_CONNECTION)),
         })
     };
@@ -304,8 +306,8 @@ async fn serve_requests(
     drop(shutdown_watcher);
 }
 
-/// Resolves when a connection should accept no new calls: the server is stopping, or the client certificate is no
-/// longer valid. Running streams continue, and the client opens another connection for new calls.
+/// Resolves when a connection should accept no new calls: the node drains, the server is stopping, or the client
+/// certificate is no longer valid. Running streams continue, and the client opens another connection for new calls.
 async fn drain_requested(client: &Client, etcd: &Etcd) {
     let mut closing = etcd.closing.subscribe();
     let invalidated = async {
@@ -316,6 +318,7 @@ async fn drain_requested(client: &Client, etcd: &Etcd) {
     };
     tokio::select! {
         _ = closing.wait_for(|is_closing| *is_closing) => {}
+        () = client.reconnect.notified() => {}
         () = invalidated => {}
     }
 }

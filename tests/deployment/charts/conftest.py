@@ -124,11 +124,11 @@ class Release:
         names = " ".join(f"pod/{NAME}-{pod}" for pod in pods)
         self.run(f"kubectl set image {names} conuredb=conuredb/conuredb:next")
 
-    def start_writer(self, tls: ssl.SSLContext | None = None, service: str = NAME) -> Writer:
+    def start_writer(self, tls: ssl.SSLContext | None = None, service: str = NAME, uses_etcd: bool = False) -> Writer:
         """Starts a background writer once the Service works, and waits for its first acknowledged write."""
         host = f"{service}.{self.namespace}.svc.cluster.local"
         until("the Service", lambda: _accepts(host, 8443 if tls else 8081))
-        writer = Writer(host, tls)
+        writer = Writer(host, tls, uses_etcd)
         self._writers.append(writer)
         until("a write", lambda: writer.acknowledged or writer.failures)
         return writer

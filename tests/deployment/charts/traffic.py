@@ -7,13 +7,14 @@ import pytest
 
 from conftest import NAME, Release
 
-UPGRADE = "helm upgrade mydb charts/conuredb-ha"
+ETCD = "--set etcd.enabled=true"
+UPGRADE = f"helm upgrade mydb charts/conuredb-ha {ETCD}"
 pytestmark = pytest.mark.parametrize("run", range(int(os.environ.get("CHARTS_RUNS", "1"))))
 
 
 def test_update_and_rollback_replace_one_node_at_a_time(release: Release, run: int) -> None:
-    release.install()
-    writer = release.start_writer()
+    release.install(ETCD)
+    writer = release.start_writer(uses_etcd=True)
     for command in [f"{UPGRADE} --set image.tag=next --wait", "helm rollback mydb 1 --wait"]:
         fewest = 3
         with futures.ThreadPoolExecutor() as executor:
@@ -28,8 +29,8 @@ def test_update_and_rollback_replace_one_node_at_a_time(release: Release, run: i
 
 
 def test_scaling(release: Release, run: int) -> None:
-    release.install()
-    writer = release.start_writer()
+    release.install(ETCD)
+    writer = release.start_writer(uses_etcd=True)
     # The second time, the nodes rejoin with their old volumes, and one of them leads when it is removed.
     for moves_leader in [False, True]:
         release.run(f"{UPGRADE} --set voters.replicas=5 --wait")
@@ -42,8 +43,8 @@ def test_scaling(release: Release, run: int) -> None:
 
 
 def test_deletion_of_each_pod(release: Release, run: int) -> None:
-    release.install()
-    writer = release.start_writer()
+    release.install(ETCD)
+    writer = release.start_writer(uses_etcd=True)
     for pod in range(3):
         release.run(f"kubectl delete pod {NAME}-{(pod + run) % 3}")
         release.await_voters(3)

@@ -1,10 +1,13 @@
 """Clients that use the Service, never retry, and record what was acknowledged and what failed."""
 
 import http.client
+import socket
 import ssl
 import threading
 import time
 import uuid
+
+import grpc
 
 PREFIX = "written/"
 # Longer than the node's write timeout, so that the node can report the outcome.
@@ -14,15 +17,20 @@ WRITE_INTERVAL_S = 0.05
 
 
 class Writer:
-    """Two clients that write and read keys. One opens a connection for each key, and the other keeps its connection."""
+    """Two clients that write and read keys. One opens a connection for each key, and the other keeps its connection.
 
-    def __init__(self, host: str, tls: ssl.SSLContext | None = None) -> None:
+    With `uses_etcd`, a third one writes through etcd's API.
+    """
+
+    def __init__(self, host: str, tls: ssl.SSLContext | None = None, uses_etcd: bool = False) -> None:
         self.acknowledged: list[str] = []
         # One line per failed request: time, key and error.
         self.failures: list[str] = []
         self._host, self._tls = host, tls
         self._stopped = threading.Event()
         self._threads = [threading.Thread(target=self._run, args=[keeps], daemon=True) for keeps in [False, True]]
+        if uses_etcd:
+            self._threads.append(threading.Thread(target=self._run_etcd, daemon=True))
         for thread in self._threads:
             thread.start()
 
@@ -44,6 +52,19 @@ class Writer:
                 connection.close()
             if not keeps_connection:
                 connection.close()
+
+    def _run_etcd(self) -> None:
+        # The Service has one address, and the system's resolver knows it.
+        with grpc.insecure_channel(f"{socket.gethostbyname(self._host)}:2379") as channel:
+            put: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary("/etcdserverpb.KV/Put")
+            while not self._stopped.wait(WRITE_INTERVAL_S):
+                key = f"{PREFIX}etcd/{uuid.uuid4().hex}"
+                try:
+                    # A `PutRequest` whose only field is the key.
+                    put(bytes([0x0A, len(key)]) + key.encode(), timeout=RESPONSE_TIMEOUT_S)
+                    self.acknowledged.append(key)
+                except grpc.RpcError as error:
+                    self.failures.append(f"{time.strftime('%H:%M:%S')} {key}: {error!r}")
 
     def _connect(self) -> http.client.HTTPConnection:
         """Returns a connection that opens whenever a request finds it closed."""

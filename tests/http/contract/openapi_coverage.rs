@@ -152,7 +152,7 @@ async fn every_documented_parameter_and_header_is_read() {
                 }
                 // These headers accept any value, so an invalid one cannot show that they are read. The documented
                 // response to `If-None-Match` is provoked below.
-                _ => !["If-None-Match", "X-Request-Id"].contains(&name),
+                _ => !["If-None-Match", "X-Request-Id", "Prefer"].contains(&name),
             };
             assert!(!is_unsupported, "{id} does not read {name}");
         }

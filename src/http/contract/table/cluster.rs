@@ -113,12 +113,15 @@ pub static RESOURCES: &[Resource] = &[
     Resource {
         path: Path::Exact("/remove"),
         label: "remove",
-        operations: &[change(
-            Endpoint::Remove,
-            "remove",
-            "Remove a member from the cluster",
-            &[(JSON, "MemberName")],
-        )],
+        operations: &[Operation {
+            headers: &[parameters::PREFER_WAIT],
+            ..change(
+                Endpoint::Remove,
+                "remove",
+                "Remove a member from the cluster",
+                &[(JSON, "MemberName")],
+            )
+        }],
     },
     Resource {
         path: Path::Exact("/transfer"),
