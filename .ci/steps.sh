@@ -391,6 +391,12 @@ step_applications() {
     tests/conformance/run.sh applications "$DEBUG"
 }
 
+step_jetcd() {
+    needs javac mvn
+    build_debug
+    tests/conformance/jetcd/run.sh "$DEBUG/conure-db" etcd
+}
+
 test_clients() {
     needs python3 node npm go etcdctl chromium tmux curl nginx
     build_debug

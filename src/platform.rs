@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods)] // this module is part of the outermost layer
 
 mod process_table;
+pub mod signals;
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod linux;

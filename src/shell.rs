@@ -38,8 +38,9 @@ use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 
 use tokio::runtime::Runtime;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 
+use self::signals::signal;
 use crate::client::Client;
 
 mod access;
@@ -75,6 +76,8 @@ mod reads;
 mod rollout;
 mod run;
 mod script;
+#[doc(hidden)]
+pub mod signals;
 mod spec;
 pub mod tokens;
 mod top;

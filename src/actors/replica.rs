@@ -13,6 +13,7 @@
 //! | `serve` | Handling messages from this node's client APIs |
 //! | `legacy` | Compatibility with nodes of release 0.2 |
 //! | `identity` | Admitting or refusing a node by its store ID |
+//! | `call_back` | Checking that a node can be reached before its store is merged |
 //! | `address` | Detecting this node's own address |
 //! | `seeds` | Discovering members through seed nodes |
 //! | `peers` | The last known state of each member |
@@ -21,6 +22,7 @@
 //! | `leave` | Leaving after a handover, and removing other members |
 //! | `queries` | Health reports and relayed requests |
 //! | `lifecycle` | The changes of this node's state |
+//! | `waiting` | Publishing whom this node waits for |
 //! | `sync` | The rule that ends the initial sync |
 //! | `stream` | Streaming local writes to the members |
 //! | `anti_entropy` | Anti-entropy scans and full resync |
@@ -35,6 +37,7 @@
 
 mod address;
 mod anti_entropy;
+mod call_back;
 mod chunk_size;
 mod full_disk;
 mod gc;
@@ -55,6 +58,7 @@ mod stream;
 mod sync;
 pub mod transport;
 mod verify;
+mod waiting;
 mod warnings;
 pub mod wire;
 

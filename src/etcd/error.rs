@@ -299,6 +299,13 @@ pub fn from_stream_refusal(refusal: Refusal) -> Status {
     )
 }
 
+/// Returns whether a refusal says that the caller has no token, or one that is not valid.
+pub(crate) fn asks_for_login(refusal: &Status) -> bool {
+    [EtcdError::UserEmpty, EtcdError::InvalidAuthToken]
+        .into_iter()
+        .any(|error| Status::from(error).message() == refusal.message())
+}
+
 /// Converts an authentication failure. The error depends on whether `authorization` is absent, a password or a token.
 /// Clients recognize the texts of these errors and authenticate again.
 pub fn from_auth_failure(refusal: Refusal, authorization: Option<&[u8]>) -> Status {

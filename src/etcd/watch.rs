@@ -26,9 +26,10 @@ use std::task::Poll;
 use futures_util::StreamExt;
 use prost::Message;
 use tokio::sync::mpsc::PermitIterator;
+use tokio::time::timeout;
 use tonic::Status;
 
-use self::watches::Watches;
+use self::watches::{NO_ID, Watches, refusal_reason};
 use super::proto::{WatchRequest, WatchResponse};
 use super::rpc::call::Call;
 use super::rpc::stream::{RequestStream, ResponseSender};
@@ -73,6 +74,33 @@ pub async fn watch(
             return Err(error);
         }
     }
+}
+
+/// Serves the stream of a client that is not logged in. As in etcd, each of its watches is refused by a response, on which
+/// the Java client logs in again. The stream ends once it is idle.
+pub async fn refuse_all(
+    mut requests: RequestStream<WatchRequest>,
+    responses: ResponseSender<WatchResponse>,
+    call: Arc<Call>,
+    refusal: Status,
+) -> Result<(), Status> {
+    let idle_time = call.frontend().options.timeouts.request;
+    while let Some(request) =
+        timeout(idle_time, requests.next()).await.map_err(|_| refusal.clone())?
+    {
+        let response = WatchResponse {
+            header: call.current_header(),
+            watch_id: NO_ID,
+            created: true,
+            canceled: true,
+            cancel_reason: refusal_reason(&refusal),
+            ..WatchResponse::default()
+        };
+        if request?.create_request.is_some() && responses.send(Ok(response)).await.is_err() {
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// Queues `first` and the responses that are ready after it, until they reach `max_bytes`. They then share one write to the socket.

@@ -63,7 +63,11 @@ impl Need {
 pub(crate) fn check(claim: Claim, state: &Frontend) -> Result<(), Obstacle> {
     let Some(replicas) = &state.gateway.replica else { return Ok(()) };
     if claim == Claim::Write && state.options.is_read_only {
-        return Err(Obstacle::ReadOnly);
+        // A client that has other servers moves on only from a node that is not ready.
+        return Err(match trace::requires_member() {
+            true => Obstacle::NotReady("is read-only (`read_only` is set in its configuration)"),
+            false => Obstacle::ReadOnly,
+        });
     }
     let Some(restriction) = Restriction::of(replicas.parts().state()) else { return Ok(()) };
     // The store alongside a Raft cluster takes writes only on the members of that cluster.

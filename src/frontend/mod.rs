@@ -41,6 +41,7 @@ pub(crate) mod top;
 pub(crate) mod trace;
 mod write_summary;
 
+use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
@@ -80,6 +81,7 @@ pub struct Frontend {
     pub(crate) drain: Arc<Drain>,
     /// The hash of the current admin token. `options` has only the first.
     admin_token: watch::Sender<Option<TokenHash>>,
+    bare_addrs: Vec<SocketAddr>,
     descriptors: DescriptorBudget,
     pub(crate) reads: Reads,
     pub(crate) request_ids: RequestIds,
@@ -119,6 +121,7 @@ impl Frontend {
             write_queue: gateway.write_queue(),
             drain: gateway.drain(),
             admin_token: watch::Sender::new(options.admin_token),
+            bare_addrs: Vec::new(),
             descriptors: DescriptorBudget::new(usize::MAX, false),
             reads: Reads::for_frontend(&options, &admission, None),
             admission,
@@ -159,6 +162,16 @@ impl Frontend {
 
     fn is_admin_token(&self, token: &str) -> bool {
         *self.admin_token.borrow() == Some(hash_of(token))
+    }
+
+    /// Serves the bare-key API on these addresses too, which belong to the same host name as `Options::bare_addr`.
+    #[doc(hidden)]
+    pub fn with_bare_addrs(self, addresses: Vec<SocketAddr>) -> Frontend {
+        Frontend { bare_addrs: addresses, ..self }
+    }
+
+    pub(crate) fn serves_bare_api_on(&self, address: SocketAddr) -> bool {
+        self.options.bare_addr == Some(address) || self.bare_addrs.contains(&address)
     }
 
     /// Limits the client connections of all servers together to `descriptors`.

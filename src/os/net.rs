@@ -6,7 +6,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, select_all};
 use futures_util::stream::FuturesUnordered;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
@@ -24,20 +24,37 @@ const BACKLOG: i32 = 4_096;
 /// Listens on the first address of `host:port` that can be bound. `[::]` also accepts IPv4 connections, regardless of
 /// `net.ipv6.bindv6only`.
 pub fn bind(address: &str) -> io::Result<std::net::TcpListener> {
-    bind_first(address.to_socket_addrs()?)
+    Ok(bind_all(address)?.swap_remove(0))
 }
 
-fn bind_first(addresses: impl Iterator<Item = SocketAddr>) -> io::Result<std::net::TcpListener> {
+/// Listens on all addresses of `host:port` that this machine has. They share the port, also if the system chooses it.
+#[doc(hidden)]
+pub fn bind_all(address: &str) -> io::Result<Vec<std::net::TcpListener>> {
+    bind_each(address.to_socket_addrs()?)
+}
+
+fn bind_each(
+    addresses: impl Iterator<Item = SocketAddr>,
+) -> io::Result<Vec<std::net::TcpListener>> {
     let mut last_error =
         io::Error::new(io::ErrorKind::NotFound, "the host name resolves to no address");
-    for address in addresses {
+    let (mut listeners, mut seen) = (Vec::<std::net::TcpListener>::new(), BTreeSet::new());
+    for mut address in addresses.filter(|it| seen.insert(*it)).take(MAX_ADDRESSES) {
+        let is_any_port = address.port() == 0;
+        if let Some(first) = listeners.first() {
+            address.set_port(first.local_addr()?.port());
+        }
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP));
         match socket.and_then(|socket| listen(socket, address)) {
-            Ok(listener) => return Ok(listener),
+            Ok(listener) => listeners.push(listener),
+            // Some clients of this name would reach another program.
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && !is_any_port => {
+                return Err(error);
+            }
             Err(error) => last_error = error,
         }
     }
-    Err(last_error)
+    if listeners.is_empty() { Err(last_error) } else { Ok(listeners) }
 }
 
 fn listen(socket: Socket, address: SocketAddr) -> io::Result<std::net::TcpListener> {
@@ -95,15 +112,38 @@ pub(super) async fn resolve(address: String) -> Vec<SocketAddr> {
 
 /// Listens on `host:port`. An empty host means all interfaces: dual-stack IPv6 if available, and otherwise IPv4.
 pub async fn listen_at(address: &str) -> io::Result<TcpListener> {
-    let socket = match address.strip_prefix(':') {
-        Some(port) => match bind(&format!("[::]:{port}")) {
-            Ok(socket) => socket,
-            Err(_) => bind(&format!("0.0.0.0:{port}"))?,
-        },
-        None => bind_first(lookup_host(address).await?)?,
-    };
-    socket.set_nonblocking(true)?;
-    TcpListener::from_std(socket)
+    Ok(Sockets::bind(address).await?.0.swap_remove(0))
+}
+
+/// The listening sockets of one address, which has several if it is a name.
+pub(super) struct Sockets(Vec<TcpListener>);
+
+impl Sockets {
+    /// Like [`listen_at`], for all addresses of the host.
+    pub async fn bind(address: &str) -> io::Result<Sockets> {
+        Sockets::from_std(match address.strip_prefix(':') {
+            Some(port) => bind_all(&format!("[::]:{port}"))
+                .or_else(|_| bind_all(&format!("0.0.0.0:{port}")))?,
+            None => bind_each(lookup_host(address).await?)?,
+        })
+    }
+
+    pub fn from_std(sockets: Vec<std::net::TcpListener>) -> io::Result<Sockets> {
+        let register = |socket: std::net::TcpListener| {
+            socket.set_nonblocking(true)?;
+            TcpListener::from_std(socket)
+        };
+        sockets.into_iter().map(register).collect::<io::Result<_>>().map(Sockets)
+    }
+
+    pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        let accepting = self.0.iter().map(|socket| Box::pin(socket.accept()));
+        select_all(accepting).await.0
+    }
+
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.0[0].local_addr()
+    }
 }
 
 /// The network over real, unencrypted TCP sockets.
@@ -150,19 +190,18 @@ impl Network for TcpNetwork {
     fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
         let address = address.to_string();
         Box::pin(async move {
-            Ok(Box::new(OsListener { socket: listen_at(&address).await? }) as Box<dyn Listener>)
+            Ok(Box::new(OsListener { socket: Sockets::bind(&address).await? }) as Box<dyn Listener>)
         })
     }
 }
 
 /// Wraps an already bound socket, for callers that need to know the port before the node starts.
 pub fn listen_on(socket: std::net::TcpListener) -> io::Result<Box<dyn Listener>> {
-    socket.set_nonblocking(true)?;
-    Ok(Box::new(OsListener { socket: TcpListener::from_std(socket)? }))
+    Ok(Box::new(OsListener { socket: Sockets::from_std(vec![socket])? }))
 }
 
 struct OsListener {
-    socket: TcpListener,
+    socket: Sockets,
 }
 
 impl Listener for OsListener {
@@ -194,6 +233,18 @@ mod tests {
         let listener = listen(socket, "[::]:0".parse().unwrap()).unwrap();
         let port = listener.local_addr().unwrap().port();
         std::net::TcpStream::connect(("127.0.0.1", port)).unwrap();
+    }
+
+    #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
+    fn all_local_addresses_of_a_name_share_one_port() {
+        let addresses = ["192.0.2.1:0", "127.0.0.1:0", "127.0.0.2:0", "127.0.0.1:0"];
+        let listeners = bind_each(addresses.into_iter().map(|it| it.parse().unwrap())).unwrap();
+        let bound = Vec::from_iter(listeners.iter().map(|it| it.local_addr().unwrap()));
+        let on = |last| SocketAddr::from(([127, 0, 0, last], bound[0].port()));
+        assert_eq!(bound, [on(1), on(2)]);
+        let refused = bind_each([on(3), on(2)].into_iter()).unwrap_err();
+        assert_eq!(refused.kind(), io::ErrorKind::AddrInUse);
     }
 
     #[tokio::test]

@@ -1,5 +1,6 @@
 //! The resources of this process and of its machine.
 
+use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -25,6 +26,30 @@ pub fn hostname() -> String {
 /// Returns the memory that this process may use: that of the machine, or the lowest limit of its cgroups.
 pub fn memory_bytes() -> Option<u64> {
     platform::memory_bytes()
+}
+
+/// Makes the process exit with a remedy if a thread or a file descriptor is refused. Several libraries panic then.
+pub fn explain_exhausted_limits(program: &'static str) {
+    let report_panic = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        let Some(remedy) = panic.payload_as_str().and_then(remedy_for) else {
+            return report_panic(panic);
+        };
+        super::log_output::flush();
+        let _ = writeln!(io::stderr(), "{program}: {remedy}");
+        std::process::exit(1);
+    }));
+}
+
+fn remedy_for(panic: &str) -> Option<&'static str> {
+    if panic.contains("Too many open files") || panic.contains("No file descriptors available") {
+        return Some(
+            "too many open files; raise the limit (ulimit -n, or LimitNOFILE= in systemd)",
+        );
+    }
+    (panic.contains("Resource temporarily unavailable") && !panic.starts_with("failed printing")).then_some(
+        "cannot start a thread; raise the limit on processes (ulimit -u, TasksMax= in systemd, or the container's limit on PIDs)",
+    )
 }
 
 #[cfg(test)]

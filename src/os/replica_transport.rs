@@ -1,7 +1,7 @@
 //! The HTTP transport between the nodes of an eventually consistent store.
 
 use std::io::ErrorKind;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -86,6 +86,16 @@ impl ReplicaTransport for HttpTransport {
 
     fn resolve(&self, address: &str) -> BoxFuture<'static, Vec<SocketAddr>> {
         Box::pin(net::resolve(address.to_owned()))
+    }
+
+    fn source_ip(&self, address: &str) -> BoxFuture<'static, Option<IpAddr>> {
+        // Connecting a UDP socket chooses a route, and sends nothing.
+        let source = |to: SocketAddr| {
+            let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+            socket.connect(to).and_then(|()| socket.local_addr()).ok().map(|it| it.ip())
+        };
+        let found = net::resolve(address.to_owned());
+        Box::pin(async move { found.await.into_iter().find_map(source) })
     }
 
     fn is_down(&self, address: &str) -> BoxFuture<'static, bool> {

@@ -17,6 +17,9 @@ use std::time::Duration;
 use rustix::{fs, mm};
 use socket2::SockRef;
 
+/// The signals that only this system has, and that do not concern a program: SIGPWR and the real-time signals.
+pub(super) const EXTRA_SIGNALS: [std::ops::RangeInclusive<i32>; 2] = [30..=30, 34..=64];
+
 pub(crate) use self::descendants::{adopt_descendants, descendants};
 pub(crate) use self::resources::{memory_bytes, process_sample};
 

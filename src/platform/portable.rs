@@ -17,6 +17,9 @@ use sysinfo::{Pid, Process, ProcessRefreshKind, ProcessesToUpdate, System};
 pub(crate) use self::descendants::{adopt_descendants, descendants};
 use crate::metrics::Sample;
 
+/// The signals that only this system has, and that do not concern a program.
+pub(super) const EXTRA_SIGNALS: [std::ops::RangeInclusive<i32>; 0] = [];
+
 /// The kernel answers a connection on loopback at once.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 

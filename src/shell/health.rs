@@ -73,6 +73,7 @@ impl Session {
             || {
                 print::status(&status)
                     + &print::compression(compression.as_ref())
+                    + &print::state(print::state_of(&status.node_id, health.as_ref()))
                     + &print::full_disks(&full_members)
                     + &rows(health.as_ref())
             },
@@ -94,7 +95,8 @@ impl Session {
             None => self.probe_members(&members).await,
         };
         let note = |(member, error): (&Member, &Option<String>)| {
-            let mut notes = Vec::from_iter(error.clone());
+            let mut notes = Vec::from_iter(print::state_of(&member.id, health.as_ref()));
+            notes.extend(error.clone());
             notes.extend(full_members.contains(&member.id).then(|| print::DISK_FULL.to_owned()));
             let problems =
                 health.iter().filter(|_| error.is_none()).flat_map(|it| it.problems_of(&member.id));

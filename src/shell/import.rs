@@ -31,6 +31,7 @@ use super::output::for_terminal_or_script;
 use super::print;
 use super::progress::Progress;
 use super::run::{Mode, Session};
+use super::signals;
 use crate::api::item::Entry;
 use crate::client::ClientError;
 use crate::types::{Condition, Key, Lifetime, Txn, TxnOp};
@@ -118,7 +119,7 @@ impl Session {
     fn exit_import_on_ctrl_c(&self) {
         let (resume_line, output) = (self.import_resume_line.clone(), self.output);
         tokio::spawn(async move {
-            if tokio::signal::ctrl_c().await.is_ok() {
+            if signals::ctrl_c().await.is_ok() {
                 let line = resume_line.load(Ordering::Relaxed);
                 let failure = Box::new(Failure::Interrupted { writes: false });
                 let stopped = Failure::ImportStopped { line, failure };

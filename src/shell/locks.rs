@@ -17,13 +17,14 @@ use std::task::Poll;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use tokio::signal::unix::{self, SignalKind, signal};
+use tokio::signal::unix::{self, SignalKind};
 
 use super::exit::Failure;
 use super::lexer::escape;
 use super::print;
 use super::process_tree::ProcessTree;
 use super::run::{Mode, Session};
+use super::signals::signal;
 use crate::client::{Lock, RecipeError};
 
 /// The client reports a lock as lost shortly before its lease expires: when `ttl / TTL_MARGIN_DIVISOR` remains. That

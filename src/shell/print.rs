@@ -11,6 +11,7 @@ use super::membership::are_replicas;
 use super::output::Output;
 use super::{columns, json};
 use crate::api::cluster::{CompressionStatus, REPLICA_ROLE};
+use crate::api::health::ClusterHealth;
 use crate::client::{Event, Item, LeaseInfo, Member, Members, Status, Version};
 
 /// Maximum bytes of a value that `get` shows on a terminal.
@@ -187,6 +188,21 @@ pub(super) fn compression(status: Option<&CompressionStatus>) -> String {
         line += &format!("; the last compaction left some values as they were: {error}");
     }
     format!("{:<13}  {}\n", "compression", escape(line.as_bytes()))
+}
+
+/// Describes the state of a KVS node, if it reports one.
+pub(super) fn state_of(name: &str, health: Option<&ClusterHealth>) -> Option<String> {
+    let member = health?.members.iter().find(|member| member.id == name)?;
+    let state = member.state.as_ref()?;
+    Some(match &member.waiting_for[..] {
+        [] => state.clone(),
+        awaited => format!("{state} for {}", awaited.join(", ")),
+    })
+}
+
+/// Formats the line of `status` with the result of [`state_of`].
+pub(super) fn state(state: Option<String>) -> String {
+    state.map(|it| format!("{:<13}  {}\n", "state", escape(it.as_bytes()))).unwrap_or_default()
 }
 
 /// The note on a member whose disk is full.

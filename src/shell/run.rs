@@ -14,6 +14,7 @@ use super::exit::Failure;
 use super::extra::{Action, Invocation, Vocabulary};
 use super::files::FileArg;
 use super::output::Output;
+use super::signals;
 use super::{editor, files, help, json, print, spec};
 use crate::client::{Client, Status};
 use crate::types::Lifetime;
@@ -140,7 +141,7 @@ impl Session {
         };
         tokio::select! {
             result = self.execute(invocation) => result,
-            _ = tokio::signal::ctrl_c() => {
+            _ = signals::ctrl_c() => {
                 // Echo is disabled, so print what the terminal would have shown.
                 print::note("^C");
                 if runs_until_interrupted {

@@ -5,6 +5,7 @@ mod directories;
 mod identity;
 mod monitoring;
 mod refusals;
+mod remedies;
 mod requests;
 mod settings;
 mod states;

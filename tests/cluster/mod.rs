@@ -23,6 +23,7 @@
 //! users.rs        authentication and authorization on every node
 //! bootstrap.rs    bootstrap from a member list, and a bootstrap node that lost its disk
 //! lifecycle.rs    signals, restarts, directory locks, configuration, connection floods
+//! host.rs         limits of the process, process 1, and the files of other programs
 //! membership.rs   removed, wiped and foreign nodes
 //! leadership.rs   leadership transfer, and a node partitioned from its leader
 //! txn.rs          transactions through followers, and their retries
@@ -70,6 +71,7 @@ mod formats;
 mod full_disk;
 mod health;
 mod history;
+mod host;
 mod kills;
 mod kvs;
 mod latency;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http2::handshake;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use reqwest::{Client as Http, StatusCode};
+use reqwest::{Client as Http, Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tonic::Code;
@@ -228,11 +228,11 @@ async fn invalid_json_is_refused_with_position() {
 }
 
 #[tokio::test]
-async fn unknown_json_route_is_unimplemented() {
+async fn unknown_json_route_is_not_found() {
     let node = start_node("node1", &[]).await;
     let gateway = Gateway::new(&node.etcd_addr().unwrap());
     let (status, text) = gateway.post_text("/v3/kv/nothing", "{}").await;
-    assert_eq!(status, 501, "{text}");
+    assert_eq!(status, 404, "{text}");
     assert!(text.contains("/v3/kv/nothing") && text.contains("docs/ETCD.md"), "{text}");
     let reply = gateway.http.get(format!("{}/v3/kv/range", gateway.url)).send().await;
     assert_eq!(reply.unwrap().status(), 501);
@@ -270,4 +270,56 @@ async fn status_reports_version_and_is_in_access_log() {
         node.log_lines(line).pop()
     });
     logged.await.unwrap_or_else(|error| panic!("{error}: {}", node.log()));
+}
+
+#[tokio::test]
+async fn options_succeeds_on_every_path_as_etcd() {
+    let server = Server::start().await;
+    let http = conure_harness::http().build().unwrap();
+    for path in ["/", "/health", "/v3/kv/range"] {
+        let request = http.request(Method::OPTIONS, format!("http://{}{path}", server.address()));
+        assert_eq!(request.header("host", "proxy.example").send().await.unwrap().status(), 200);
+    }
+}
+
+#[tokio::test]
+async fn metadata_headers_apply_and_a_watch_without_a_login_is_refused_in_a_response() {
+    let node = start_node("node1", &[]).await;
+    let mut gateway = Gateway::new(&node.etcd_addr().unwrap());
+    let root = json!({ "name": "root", "password": "long enough", "user": "root", "role": "root" });
+    for call in ["user/add", "user/grant", "enable"] {
+        gateway.post_json(&format!("/v3/auth/{call}"), root.clone()).await;
+    }
+    let login = gateway.post_json("/v3/auth/authenticate", root).await;
+    gateway.headers = vec![("grpc-metadata-token", login["token"].as_str().unwrap().to_owned())];
+    gateway.post_json("//v3/kv/range", json!({ "key": "YQ==" })).await;
+
+    gateway.headers[0].1 = "expired".to_owned();
+    let refusal =
+        gateway.post_json("/v3/watch", json!({ "create_request": { "key": "YQ==" } })).await;
+    let reason = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token";
+    let fields =
+        ["created", "canceled", "cancel_reason"].map(|name| refusal["result"][name].clone());
+    assert_eq!(fields, [json!(true), json!(true), json!(reason)]);
+}
+
+#[tokio::test]
+async fn nested_transactions_may_put_and_then_delete_a_key_as_etcd() {
+    let server = Server::start().await;
+    let gateway = Gateway::new(&server.address());
+    let put = json!({ "request_put": { "key": "dHdpY2U=", "value": "dg==" } });
+    let delete = json!({ "request_delete_range": { "key": "dHdpY2U=", "prev_kv": true } });
+    let nested = |op| json!({ "request_txn": { "success": [op] } });
+    let reply = gateway
+        .post_json("/v3/kv/txn", json!({ "success": [nested(&put), nested(&delete)] }))
+        .await;
+    let deleted = &reply["responses"][1]["response_txn"]["responses"][0]["response_delete_range"];
+    assert_eq!(deleted["prev_kvs"][0]["value"], "dg==");
+    assert_eq!(server.client().await.get("twice").await, None);
+    let duplicate = "etcdserver: duplicate key given in txn request";
+    for ops in [[nested(&delete), nested(&put)], [put.clone(), delete.clone()]] {
+        gateway
+            .assert_fails("/v3/kv/txn", &json!({ "success": ops }).to_string(), 400, 3, duplicate)
+            .await;
+    }
 }

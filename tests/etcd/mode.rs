@@ -233,6 +233,7 @@ async fn flags_choose_ports_and_limits() {
 async fn bad_input_is_explained_and_changes_no_file() {
     let mut process = Process::new("a");
     fs::create_dir_all(process.home.path().join("old/member/wal")).unwrap();
+    fs::write(process.home.path().join("old/member/wal/0-0.wal"), "").unwrap();
     let https = format!("--listen-client-urls=https://{}", process.client);
     for (flags, expected) in [
         ("--initial-cluster=b=http://127.0.0.1:1", "has no member named a, only b"),

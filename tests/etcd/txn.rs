@@ -312,15 +312,20 @@ async fn invalid_txn_is_refused_as_etcd() {
     }
 }
 
-/// A revision may change a key only once, so a node refuses this transaction. etcd does not detect the conflict.
 #[tokio::test]
-async fn put_and_delete_in_sibling_txns_are_refused() {
+async fn put_and_delete_in_sibling_txns_are_both_watched_as_etcd() {
     let server = Server::start().await;
     let mut client = server.client().await;
     let ops = [write(put("w/a", "1")), remove(delete("w/a"))];
     let ops = ops.map(|op| nested_txn(txn_of(vec![op])));
-    let duplicate_key = invalid_argument("duplicate key given in txn request");
-    assert_eq!(code_and_message(client.try_txn(txn_of(ops.to_vec())).await), duplicate_key);
+    let start_revision = revision(&client.txn(txn_of(ops.to_vec())).await.header);
+    let create = WatchCreateRequest { key: "w/a".into(), start_revision, ..Default::default() };
+    let request = WatchRequest { create_request: Some(create), ..Default::default() };
+    let watch = client.open_stream::<_, WatchResponse>("/etcdserverpb.Watch/Watch", request);
+    let mut watch = watch.await.unwrap();
+    assert!(watch.next().await.created);
+    let events = watch.next().await.events.into_iter().map(|it| (it.r#type, it.kv.unwrap().value));
+    assert_eq!(Vec::from_iter(events), [(0, "1".into()), (1, "".into())]);
 }
 
 async fn raft_index(client: &mut Client) -> u64 {

@@ -13,6 +13,8 @@ import { count } from "./format.js";
  * @property {number} db_bytes_live
  * @property {number} protocol_level
  * @property {boolean} compacting
+ * @property {string} [state] of a KVS node
+ * @property {string[]} [waiting_for]
  * @property {{setting: string, ratio: number | null}} [compression]
  * @property {{key_id: string}} [encryption]
  * @property {{state: string, error: string | null, verified_revision: number | null, verified_at_ms: number | null}} [backup]
@@ -55,8 +57,14 @@ export function leaderOf({ isKvs, members }) {
 /** @param {Cluster} cluster @param {Member} member */
 export function roleOf(cluster, member) {
   if (member.error) return "Unreachable";
-  if (cluster.isKvs) return "Replica";
+  if (cluster.isKvs) return stateOf(member.status);
   return member === leaderOf(cluster) ? "Leader" : member.isVoter ? "Voter" : "Learner";
+}
+
+/** Describes the state of a KVS node. Releases before 0.8 report none. @param {Status | undefined} status */
+function stateOf(status) {
+  if (status?.state === "waiting") return `Waiting for ${status.waiting_for?.join(", ") || "its store"}`;
+  return status?.state === "serving" ? "Serving" : status?.state === "removed" ? "Removed" : "Replica";
 }
 
 /** @param {Health} health @returns {[tone: Tone, headline: string, explanation: string]} */

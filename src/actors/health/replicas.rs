@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use super::problems::{LAG_REMEDY, Problems, Writes, absence_remedy, count};
 use crate::actors::messages::replica::service::{Claim, Restriction};
 use crate::actors::messages::replica::{
-    JoinFailure, NodeState, ReplicaParts, ReplicaReport, SurveyedReplica,
+    JoinFailure, NodeState, ReplicaParts, ReplicaReport, SurveyedReplica, Wait,
 };
 use crate::actors::raft::report::Report;
 use crate::api::health::Severity::{Critical, Notice, Warning};
@@ -37,6 +37,7 @@ pub fn report(name: &str, storage: &Report, parts: &ReplicaParts) -> ReplicaRepo
     }
     let (state, obstacle) =
         (parts.state(), storage.not_ready.first().or(storage.store_error.as_ref()));
+    let (visible_state, waiting_for) = parts.visible_state();
     let restriction = Restriction::of(state).filter(|it| it.refuses(Claim::Readiness, false));
     if let Some(reason) = obstacle {
         problems.add_not_ready(name, Critical, reason);
@@ -47,8 +48,13 @@ pub fn report(name: &str, storage: &Report, parts: &ReplicaParts) -> ReplicaRepo
             Code::MemberNotReady
         };
         let severity = if restriction.refuses(Claim::Write, false) { Critical } else { Warning };
-        let detail = format!("{name} {}", restriction.cause);
-        problems.of(name)(code, severity, detail, restriction.remedy);
+        let detail = match &waiting_for[..] {
+            [] => format!("{name} {}", restriction.cause),
+            awaited => {
+                format!("{name} is waiting for {}: it {}", awaited.join(", "), restriction.cause)
+            }
+        };
+        problems.of(name)(code, severity, detail, &remedy(state, name, &parts.wait.load()));
     }
     add_replication_problems(name, parts, &mut problems);
     let users = parts.users_file.load();
@@ -79,7 +85,36 @@ pub fn report(name: &str, storage: &Report, parts: &ReplicaParts) -> ReplicaRepo
         is_in_service: obstacle.is_none() && restriction.is_none(),
         is_corrupt: storage.is_corrupt,
         tasks: storage.tasks.clone(),
+        state: Some(visible_state.to_owned()),
+        waiting_for,
         ..ReplicaReport::default()
+    }
+}
+
+/// Returns the ways out of a state in which a node does not have its store. `MEMBER` is the only word to fill in.
+fn remedy(state: NodeState, name: &str, wait: &Wait) -> String {
+    let Wait { address, silent_members, .. } = wait;
+    let standalone = format!("`conuresh --server {address} standalone {name}`");
+    let join =
+        format!("`conuresh --server MEMBER join {name} {address}`, with the address of a member");
+    match state {
+        NodeState::Left => format!("Stop it, or add it again with {join}. To keep it as a store of its own, run {standalone}."),
+        NodeState::Unlinked => format!(
+            "If it has lost its disk, give it `seed_nodes` and restart it, or run {join}. If it is meant to be a new store, run {standalone}."
+        ),
+        _ if !silent_members.is_empty() => {
+            let remove = |member| format!("`conuresh --server {address} remove --force {member}`");
+            format!(
+                "Start {}, and check the network. To give up the keys that only a lost member has, run {}.",
+                silent_members.join(" and "),
+                Vec::from_iter(silent_members.iter().map(remove)).join(" or ")
+            )
+        }
+        _ if wait.is_only_for_seeds() => format!(
+            "Start the seed, and check the network, the cluster secret and the certificates, or correct `seed_nodes`. If no seed \
+             has keys, run {standalone}."
+        ),
+        _ => "Wait until it has copied the keys. If this lasts, check its log, its disk and its network.".to_owned(),
     }
 }
 
@@ -98,15 +133,19 @@ fn add_replication_problems(name: &str, parts: &ReplicaParts, problems: &mut Pro
     for JoinFailure { address, reason, was_removed } in parts.join_failures.load().iter() {
         let detail = format!("{name} cannot join the store of its seed {address}: {reason}");
         let (severity, remedy) = if *was_removed {
-            (Notice, "That node was removed; replace it in `seed_nodes`.")
-        } else if let Some(seeking) =
-            Restriction::of(parts.state()).filter(|_| parts.state() == NodeState::Seeking)
-        {
-            (Warning, seeking.remedy)
+            (Notice, "That node was removed; replace it in `seed_nodes`.".to_owned())
+        } else if parts.state() == NodeState::Seeking {
+            let remedy = remedy(NodeState::Seeking, name, &parts.wait.load());
+            (
+                Warning,
+                format!(
+                    "This node is waiting for that seed, and refuses conditions and ranges. {remedy}"
+                ),
+            )
         } else {
-            (Warning, SEED_REMEDY)
+            (Warning, SEED_REMEDY.to_owned())
         };
-        add(Code::SeedUnreachable, severity, detail, remedy);
+        add(Code::SeedUnreachable, severity, detail, &remedy);
     }
 }
 
@@ -118,7 +157,7 @@ pub fn judge(
     let mut problems = Problems::default();
     problems.add_reported(&own.problems, Critical);
     let mut members = vec![MemberHealth::new(name.into(), false, true, Some(own.is_in_service))];
-    members[0].tasks.clone_from(&own.tasks);
+    describe(&mut members[0], own);
     for (peer, SurveyedReplica { address, report }) in peers {
         let is_in_service = match report {
             Ok(report) => {
@@ -139,7 +178,7 @@ pub fn judge(
         };
         let mut member =
             MemberHealth::new(peer.clone(), false, report.is_ok(), Some(is_in_service));
-        member.tasks.extend(report.iter().flatten().flat_map(|report| report.tasks.clone()));
+        report.iter().flatten().for_each(|report| describe(&mut member, report));
         members.push(member);
     }
     members.sort_by(|one, other| one.id.cmp(&other.id));
@@ -164,6 +203,12 @@ pub fn judge(
     let refusing = reports().filter(|report| !takes_writes(report)).count();
     let failures_tolerated = reached().count().saturating_sub(refusing + 1);
     problems.conclude(name, Writes::Commit { failures_tolerated, reason }, members)
+}
+
+fn describe(member: &mut MemberHealth, report: &ReplicaReport) {
+    member.tasks.clone_from(&report.tasks);
+    member.state.clone_from(&report.state);
+    member.waiting_for.clone_from(&report.waiting_for);
 }
 
 fn add_differences(

@@ -14,7 +14,7 @@ use actix::prelude::*;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::parts::{JoinFailure, ObservedReplicas, ReplicaParts, UsersFileStatus};
+pub(crate) use self::parts::{JoinFailure, ObservedReplicas, ReplicaParts, UsersFileStatus, Wait};
 use super::RequestError;
 use super::diagnostics::Depth;
 use crate::api::health::{HealthProblem, RunningTask, Severity};
@@ -86,6 +86,9 @@ pub(crate) struct ReplicaReport {
     /// Releases before 0.8 do not report them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<RunningTask>,
+    /// See [`MemberHealth`](crate::api::health::MemberHealth). Releases before 0.8 do not report them either.
+    pub state: Option<String>,
+    pub waiting_for: Vec<String>,
 }
 
 /// Requests the reports of the other members, by name.

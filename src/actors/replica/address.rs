@@ -1,8 +1,8 @@
 //! This node's address in the member list.
 //!
 //! A node that listens on one specific address, or is configured to advertise one, lists that address. A node that
-//! listens on every interface learns its IP address from responses, which report where the request came from. It
-//! replaces a listed address only if it cannot reach itself there, so that a host with several interfaces does not
+//! listens on every interface learns its IP address from responses, which report where the request came from. If a proxy
+//! hides that, it uses the address of its own interface. It replaces a listed address only if it cannot reach itself there, so that a host with several interfaces does not
 //! alternate between them.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -71,6 +71,20 @@ impl Core {
         }
     }
 
+    /// Returns the address from which this machine sends to another one, or `None` if `to` is on this machine.
+    pub async fn source_ip(&self, to: &Destination) -> Option<IpAddr> {
+        let address = to.via.map_or(to.address.clone(), |via| via.to_string());
+        self.env.courier.source_ip(&address).await.filter(|ip| !ip.is_loopback())
+    }
+
+    /// Lists this node at the address from which it sends to `to`, if it learns its address.
+    pub async fn adopt_source_address(&self, to: &Destination) -> Result<(), String> {
+        match self.source_ip(to).await.and_then(|ip| with_ip(&self.options.address, ip)) {
+            Some(source) => self.check_address(source).await.map(drop),
+            None => Ok(()),
+        }
+    }
+
     /// Keeps the listed address of this node up to date.
     pub async fn run_address_updates(self: Rc<Self>) {
         let mut observations = self.wakeups.observed_address.subscribe();
@@ -95,9 +109,8 @@ impl Core {
             is_routable(*listed) || listed.ip().is_loopback() && !is_routable(observed)
         };
         if let Some(listed) = listed.filter(is_worth_keeping) {
-            let response = self
-                .send_request(&Destination::at(&listed.to_string()), SyncRequestBody::Hello)
-                .await;
+            let to = Destination::at(&listed.to_string());
+            let response = Box::pin(self.send_request(&to, SyncRequestBody::Hello)).await;
             if response.is_ok_and(|response| response.head.origin == replica.origin) {
                 return Ok(true);
             }

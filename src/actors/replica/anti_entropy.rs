@@ -206,6 +206,9 @@ impl Core {
             let SyncReplyBody::Piece { mut records, to: end } = reply.told else {
                 return Err("the peer cannot serve a scan now".into());
             };
+            if end.is_some() && !scan.has_skipped_values {
+                self.lifecycle.note_fetch_progress();
+            }
             let peer_state = reply.head.standing;
             let min_vector = scan
                 .min_vector

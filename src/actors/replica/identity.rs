@@ -48,6 +48,9 @@ impl Core {
                 return Ok(true);
             }
         } else if is_same_store || self.permits_merge(envelope) {
+            if !is_same_store && ours.current().is_some() {
+                self.call_back(envelope, header, from).await?;
+            }
             self.merge_store_ids(&envelope.ids, header, envelope.merge).await?;
             return Ok(true);
         }
@@ -56,8 +59,9 @@ impl Core {
         }
         // Do not warn if this node is still waiting for its seeds or for its Raft cluster: it is about to join the
         // sender's store.
-        let awaits_cluster =
-            matches!(envelope.merge, Merge::Cluster(_)) && self.raft_cluster_id.get().is_none();
+        let awaits_cluster = matches!(envelope.merge, Merge::Cluster(_))
+            && self.raft_cluster_id.get().is_none()
+            || envelope.merge == Merge::PROBE;
         if let Some(own) = ours.current().filter(|_| !awaits_cluster) {
             let from = from.map(|ip| format!(" at {}", ip.to_canonical())).unwrap_or_default();
             self.warnings.log(format!(

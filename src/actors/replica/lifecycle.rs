@@ -19,7 +19,7 @@ use crate::actors::messages::RequestError;
 use crate::actors::messages::diagnostics::Depth;
 use crate::actors::messages::replica::JoinFailure;
 use crate::eventual::NodeState::{
-    self, Alone, Fetching, Founding, Left, Member, Seeking, Standalone, Syncing, Unlinked,
+    self, Alone, Fetching, Founding, Left, Member, Merging, Seeking, Standalone, Syncing, Unlinked,
 };
 use crate::eventual::step::Step;
 use crate::eventual::{Members, Origin, StoreIds, Vector};
@@ -31,6 +31,9 @@ const SEED_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The time within which a reachable store calls a member that has restarted. It exceeds the idle heartbeat interval.
 const FOUNDING_TIME: Duration = Duration::from_secs(5);
+
+/// The time without progress after which a node that had a store stops waiting for the keys of a merged one.
+const MERGE_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The age up to which a directory is taken for the replacement of a lost one if an older store lists its node.
 const REPLACEMENT_AGE_MS: u64 = 3_600_000;
@@ -50,11 +53,18 @@ pub(super) struct Lifecycle {
     started_empty: Cell<bool>,
     /// Whether the operator has said, since the start, that no other store is meant for this node.
     is_declared_standalone: Cell<bool>,
+    /// The last progress of a merge, while this node has not caught up since. `None` if it did not have a store before.
+    merge_progress_at: Cell<Option<Instant>>,
 }
 
 impl Lifecycle {
     pub fn has_started(&self) -> bool {
         *self.has_started.borrow()
+    }
+
+    /// Notes that a scan has received a chunk, and has more to fetch.
+    pub fn note_fetch_progress(&self) {
+        self.merge_progress_at.update(|last| last.map(|_| Instant::now()));
     }
 
     pub fn set_started_empty(&self, is_empty: bool) {
@@ -88,6 +98,10 @@ impl Core {
                     Alone
                 }
             }
+            Some(Merging) => {
+                self.lifecycle.merge_progress_at.set(Some(Instant::now()));
+                Fetching
+            }
             stored => stored.unwrap_or(Syncing),
         };
         if has_seeds {
@@ -107,12 +121,16 @@ impl Core {
         if state != Syncing {
             self.ensure_store_id().await;
         }
+        if !matches!(state, Fetching | Alone) {
+            self.lifecycle.merge_progress_at.take();
+        }
         self.store_state(state).await;
         if self.lifecycle.node_state.replace(state) != state && self.lifecycle.has_started() {
             log::info!("the state of this node is now {}", format!("{state:?}").to_lowercase());
         }
         if let Ok((_, replica)) = self.state() {
             self.publish_state(&replica);
+            self.publish_wait(&replica);
         }
     }
 
@@ -122,6 +140,8 @@ impl Core {
             let snapshot = self.env.reader.snapshot();
             (snapshot.level(), snapshot.node_state().ok().flatten())
         };
+        let is_merging = state == Fetching && self.lifecycle.merge_progress_at.get().is_some();
+        let state = if is_merging && level >= since::MERGING { Merging } else { state };
         if level >= since::NODE_STATE && stored != Some(state) {
             self.try_commit_step(Step::SetState(state)).await;
         }
@@ -190,6 +210,11 @@ impl Core {
             }
             state => state,
         };
+        let had_store = matches!(state, Member | Standalone)
+            || self.parts.state() == Alone && replica.standing != Default::default();
+        if had_store && next != state {
+            self.lifecycle.merge_progress_at.set(Some(Instant::now()));
+        }
         if has_more && next != Member {
             self.lifecycle.initial_sync.borrow_mut().expect(header);
         }
@@ -231,6 +256,7 @@ impl Core {
     pub async fn note_leave(&self) {
         let _transition = self.lifecycle.transition.lock().await;
         self.lifecycle.initial_sync.borrow_mut().restart([].iter());
+        self.lifecycle.merge_progress_at.take();
         match self.lifecycle.node_state.get() {
             Syncing => self.enter(Fetching).await,
             Standalone => self.enter(Member).await,
@@ -246,7 +272,9 @@ impl Core {
         }
         let (name, (_, replica)) = (&self.options.name, self.state().map_err(not_ready)?);
         let has_members = self.other_names(&replica).next().is_some();
-        if has_members && !matches!(self.lifecycle.node_state.get(), Unlinked | Seeking) {
+        let state = self.lifecycle.node_state.get();
+        let awaits_only_seeds = state == Fetching && self.parts.wait.load().is_only_for_seeds();
+        if has_members && !matches!(state, Unlinked | Seeking) && !awaits_only_seeds {
             let detail = format!(
                 "{name} shares its store with other members; run `conuresh remove {name}` first"
             );
@@ -297,6 +325,7 @@ impl Core {
         let awaits_operator = state == Unlinked && self.raft_cluster_id.get().is_none();
         if replica.is_apart || matches!(state, Member | Standalone) || awaits_operator {
             self.store_state(state).await;
+            self.publish_wait(&replica);
             return false;
         }
         let members = Vec::from_iter(self.other_names(&replica));
@@ -309,8 +338,17 @@ impl Core {
         let waits_for_seeds = state == Syncing && self.started.elapsed() < SEED_TIMEOUT;
         let has_peer = self.peers.borrow().ready().next().is_some();
         let is_new = state != Alone || self.lifecycle.started_empty.get();
+        let last_progress = self.lifecycle.merge_progress_at.get();
+        let has_stalled = last_progress.is_some_and(|at| at.elapsed() >= MERGE_STALL_TIMEOUT);
         let next = match (progress, seeds) {
             (Progress::Confirmed, _) => Member,
+            _ if state == Fetching && has_stalled => {
+                log::warn!(
+                    "fetching the keys of the merged store has made no progress for {MERGE_STALL_TIMEOUT:?}; serving without them \
+                     until one of its nodes responds"
+                );
+                Member
+            }
             (Progress::Behind, _) if has_peer => state,
             (Progress::Behind | Progress::MemberSilent, _) => {
                 if state == Syncing && !waits_for_seeds { Fetching } else { state }

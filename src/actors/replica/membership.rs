@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use super::call_back::SEEN_AS_LOCAL;
 use super::outgoing::{CallError, Destination, SendOptions};
 use super::wire::{Merge, SyncRequestBody};
 use super::{Core, not_ready};
 use crate::actors::messages::RequestError;
+use crate::actors::messages::replica::service::{Claim, Restriction};
 use crate::actors::messages::replica::{FollowCluster, JoinFailure, ReplicaMember};
 use crate::eventual::step::Step;
 
@@ -79,22 +81,40 @@ impl Core {
         address: &str,
         merge: Merge,
     ) -> Result<(), RequestError> {
+        let call = async || {
+            let (_, replica) = self.state()?;
+            let list = Some(replica.members.clone());
+            let options = SendOptions { list, merge, expected_name: name.clone() };
+            self.send_with_state(
+                &replica,
+                &Destination::at(address),
+                SyncRequestBody::Hello,
+                &options,
+            )
+            .await
+        };
         let (_, replica) = self.state().map_err(not_ready)?;
-        let options =
-            SendOptions { list: Some(replica.members.clone()), merge, expected_name: name };
-        let response = self
-            .send_with_state(&replica, &Destination::at(address), SyncRequestBody::Hello, &options)
-            .await;
+        let response = match call().await {
+            // This node has now listed its address.
+            Err(CallError::Failed(reason)) if reason.contains(SEEN_AS_LOCAL) => call().await,
+            response => response,
+        };
         let (found, origin) = match response {
             Ok(response) => (response.head.from, Some(response.head.origin)),
             Err(CallError::Refused { name, .. }) => (name, None),
             Err(error) => return Err(not_ready(format!("no response from {address}: {error}"))),
         };
-        let detail = if let Some(name) = options.expected_name.filter(|name| *name != found) {
+        let detail = if let Some(name) = name.filter(|name| *name != found) {
             format!("the node at {address} is {found}, not {name}; correct the id or the address")
         } else if found == self.options.name && origin != Some(replica.origin) {
             format!(
                 "duplicate node name: the node at {address} is named {found} as well; give each node a unique node_id"
+            )
+        } else if found == self.options.name
+            && Restriction::of(self.parts.state()).is_some_and(|it| it.refuses(Claim::Store, true))
+        {
+            format!(
+                "{found} cannot add itself to a store; send this request to a member of that store"
             )
         } else if origin.is_none() {
             format!(

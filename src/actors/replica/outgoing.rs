@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Core;
+use super::call_back::SEEN_AS_LOCAL;
 use super::wire::{
     self, Envelope, Merge, Response, SyncReply, SyncRequest, SyncRequestBody, WireError,
 };
@@ -17,6 +18,9 @@ use crate::storage::kv::replica::Replica;
 /// The time for which a request that carries or fetches data may make no progress.
 pub const DATA_TIMEOUT: Duration = Duration::from_secs(30);
 pub const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The timeout of a hello whose receiver first calls back.
+const MERGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The timeout of a query about a member, which may test its disk.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -116,6 +120,7 @@ impl Core {
         options: &SendOptions,
     ) -> Result<SyncReply, CallError> {
         let limit = match &body {
+            SyncRequestBody::Hello if self.may_be_called_back(options.merge) => MERGE_TIMEOUT,
             SyncRequestBody::Hello => HELLO_TIMEOUT,
             SyncRequestBody::Report(_) => QUERY_TIMEOUT,
             SyncRequestBody::Relayed(request) => QUERY_TIMEOUT + request.duration(),
@@ -134,6 +139,11 @@ impl Core {
             }
             reply => reply,
         }
+    }
+
+    fn may_be_called_back(&self, merge: Merge) -> bool {
+        matches!(merge, Merge::Seed | Merge::Join)
+            && self.store_ids().is_ok_and(|it| it.current().is_some())
     }
 
     /// Encodes a request in the message version of its destination.
@@ -206,7 +216,11 @@ impl Core {
                 Err(reason) if wire::is_refusal_of_newest_version(&reason) => {
                     return Err(CallError::TooOld);
                 }
-                bytes => self.accept_response(&bytes?, options.merge).await?,
+                Err(reason) if reason.contains(SEEN_AS_LOCAL) => {
+                    self.adopt_source_address(to).await?;
+                    return Err(CallError::Failed(reason));
+                }
+                bytes => self.accept_response(to, &bytes?, options.merge).await?,
             }
         };
         self.process_header(&reply.head, None).await?;
@@ -216,7 +230,12 @@ impl Core {
         Ok(reply)
     }
 
-    async fn accept_response(&self, bytes: &Bytes, merge: Merge) -> Result<SyncReply, CallError> {
+    async fn accept_response(
+        &self,
+        to: &Destination,
+        bytes: &Bytes,
+        merge: Merge,
+    ) -> Result<SyncReply, CallError> {
         let (ids, caller_ip, reply) = match wire::open_current(&self.options.secret, bytes)?.0 {
             Response::Refused { name, store } => return Err(CallError::Refused { name, store }),
             Response::Accepted { ids, caller_ip, reply } => (ids, caller_ip, *reply),
@@ -229,8 +248,13 @@ impl Core {
             return Err(CallError::Failed("this node has left the store".into()));
         }
         self.merge_store_ids(&ids, &reply.head, merge).await?;
-        if caller_ip.is_some() {
-            self.note_own_address(caller_ip);
+        match caller_ip {
+            // A sidecar proxy of the other node hands its connections on from such an address.
+            Some(ip) if ip.to_canonical().is_loopback() && self.learns_address() => {
+                self.note_own_address(self.source_ip(to).await.or(caller_ip));
+            }
+            Some(_) => self.note_own_address(caller_ip),
+            None => {}
         }
         Ok(reply)
     }

@@ -1,7 +1,7 @@
 //! The transport between the nodes of an eventually consistent store.
 
 use std::future::ready;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -44,6 +44,12 @@ pub trait ReplicaTransport: Send + Sync + 'static {
     /// Returns whether it is certain that no process listens at `address`, as opposed to one that hangs or is cut off.
     fn is_down(&self, _address: &str) -> BoxFuture<'static, bool> {
         Box::pin(ready(false))
+    }
+
+    /// Returns the IP address from which this machine sends to `address`, if that is known.
+    #[doc(hidden)]
+    fn source_ip(&self, _address: &str) -> BoxFuture<'static, Option<IpAddr>> {
+        Box::pin(ready(None))
     }
 
     /// Sends the request over a new connection to `via`, which [`ReplicaTransport::resolve`] has returned

@@ -163,6 +163,10 @@ pub(super) enum Merge {
 }
 
 impl Merge {
+    /// Only asks who is at an address. No Raft cluster has this ID, so a node of any release refuses it with its name and store, even
+    /// if it has left a store, and without a warning.
+    pub const PROBE: Merge = Merge::Cluster(0);
+
     /// Returns whether the request also applies to a node that has left its store.
     pub fn is_invitation(self) -> bool {
         matches!(self, Merge::Join | Merge::Cluster(_))

@@ -28,10 +28,11 @@ use std::time::Duration;
 
 use conuredb::client::ClientOptions;
 use conuredb::os::net;
+use conuredb::shell::signals::signal;
 use conuredb::shell::{self, Shell, Vocabulary};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 
 use cluster::Cluster;
 use commands::Commands;

@@ -14,15 +14,13 @@ use conuredb::types::Access;
 use crate::backup::{
     RestoreArgs, format_finding, new_node, read_error, report_bad_input, shell_quote,
 };
+use crate::foreign_files::holds_raft_files;
 use crate::offline::{Failure, Verdict, format_count, open_target};
 use crate::options::import_options;
 
 /// The path of etcd's database file relative to each directory that the user may give: etcd's data directory, `member`,
 /// or `member/snap`.
 const DATABASE_PATHS: [&str; 3] = ["member/snap/db", "snap/db", "db"];
-
-/// Relative paths whose existence identifies etcd's data directory, or its `member` subdirectory.
-const MARKERS: [&str; 3] = ["member/snap", "member/wal", "snap/db"];
 
 pub fn run(args: &RestoreArgs, source: &Path, out: &mut dyn Write) -> Result<Verdict, Failure> {
     let compression =
@@ -56,7 +54,9 @@ pub fn run(args: &RestoreArgs, source: &Path, out: &mut dyn Write) -> Result<Ver
 
 /// Returns whether `directory` holds etcd's files.
 pub fn is_etcd_directory(directory: &Path) -> bool {
-    MARKERS.iter().any(|marker| directory.join(marker).exists())
+    // Empty folders may have been prepared, and this node's own log may be in one.
+    ["member/snap/db", "snap/db"].iter().any(|database| directory.join(database).exists())
+        || ["member/snap", "member/wal"].iter().any(|it| holds_raft_files(&directory.join(it)))
 }
 
 /// Fails if `directory` holds etcd's files and no ConureDB data: a node would serve an empty store there.

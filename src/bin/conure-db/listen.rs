@@ -12,13 +12,15 @@ use conuredb::frontend::tls::ClientTls;
 use conuredb::http::Socket;
 use conuredb::os::net;
 use conuredb::os::tls::{NodeCertificates, Tls};
+use futures_util::future::join_all;
+use tokio::net::lookup_host;
 
 /// The sockets on which a node serves clients.
 pub struct Listeners {
     /// The sockets of the HTTP server, including those for HTTPS and the bare-key API.
     pub http: Vec<Socket>,
-    /// The address of the bare-key API.
-    pub bare_addr: Option<SocketAddr>,
+    /// The addresses of the bare-key API.
+    pub bare_addrs: Vec<SocketAddr>,
     /// Whether other nodes learn an HTTP address of this one. If not, it joins its cluster over the peer port.
     pub advertises_http: bool,
     pub etcd: Option<(EtcdSockets, EtcdApi)>,
@@ -51,7 +53,7 @@ impl Listeners {
     pub fn only(listener: TcpListener, tls: Option<&Arc<Tls>>) -> Listeners {
         Listeners {
             http: vec![Socket { listener, tls: tls.map(client_tls) }],
-            bare_addr: None,
+            bare_addrs: Vec::new(),
             advertises_http: true,
             etcd: None,
         }
@@ -126,6 +128,32 @@ pub fn warn_about_exposure(config: &Config, is_eventual: bool, has_users: bool) 
     }
 }
 
+/// Warns if the name on which this node listens for its peers stands only for loopback addresses, unless the peers are here too.
+/// Debian's `/etc/hosts` maps the host name to 127.0.1.1.
+pub async fn warn_about_loopback_name(own: HostPort, peers: Vec<HostPort>) {
+    let resolve = async |at: &HostPort| {
+        Vec::from_iter(lookup_host(at.to_string()).await.into_iter().flatten())
+    };
+    let is_local =
+        |found: &[SocketAddr]| !found.is_empty() && found.iter().all(|it| it.ip().is_loopback());
+    if own.is_loopback() || own.is_wildcard() {
+        return;
+    }
+    let found = resolve(&own).await;
+    if !is_local(&found) {
+        return;
+    }
+    let others = join_all(peers.iter().filter(|it| **it != own).map(resolve)).await;
+    if others.is_empty() || !others.iter().all(|it| is_local(it)) {
+        log::warn!(
+            "{} resolves to {} on this machine, so nodes on other machines cannot connect to {own}; correct /etc/hosts, or listen \
+             on 0.0.0.0 and advertise the name",
+            own.host,
+            found[0].ip()
+        );
+    }
+}
+
 /// Warns about each HTTP listener, and names the setting that restricts it in the node's mode.
 fn warn_about_open_http(config: &Config, is_eventual: bool, has_users: bool) {
     let full_api = Some(&config.http_addr).filter(|_| !config.serves_only_bare());
@@ -180,47 +208,49 @@ pub fn listen(
     let setting = |usual, of_kvs_node| if is_eventual { of_kvs_node } else { usual };
     let mut http = Vec::new();
     if !serves_only_bare {
-        http.push(Socket {
-            listener: bind_and_resolve(
-                setting("http_addr", "bind_address and port"),
-                &mut config.http_addr,
-            )?,
-            tls: required_tls.clone().filter(|_| is_eventual),
-        });
+        let key = setting("http_addr", "bind_address and port");
+        let listeners = bind_and_resolve(key, &mut config.http_addr)?;
+        http.extend(http_sockets(listeners, required_tls.clone().filter(|_| is_eventual)));
     }
     if let (Some(addr), Some(tls)) = (&mut config.https_addr, tls) {
-        let listener = bind_and_resolve(
+        let listeners = bind_and_resolve(
             setting(
                 "https_addr",
                 "CONURE_HTTPS_ADDR or https_addr, the port that CONURE_TLS_DIR opens",
             ),
             addr,
         )?;
-        http.push(Socket { listener, tls: Some(client_tls(tls)) });
+        http.extend(http_sockets(listeners, Some(client_tls(tls))));
     }
-    let mut bare_addr = None;
+    let mut bare_addrs = Vec::new();
     if let Some(bare) = &mut config.bare_http_addr {
-        let listener = bind_and_resolve(setting("bare_http_addr", "CONURE_BARE_HTTP_ADDR"), bare)?;
-        bare_addr = Some(listener.local_addr().map_err(|error| error.to_string())?);
-        http.push(Socket { listener, tls: required_tls });
+        let listeners = bind_and_resolve(setting("bare_http_addr", "CONURE_BARE_HTTP_ADDR"), bare)?;
+        let bound: io::Result<_> = listeners.iter().map(TcpListener::local_addr).collect();
+        bare_addrs = bound.map_err(|error| error.to_string())?;
+        http.extend(http_sockets(listeners, required_tls));
         if serves_only_bare {
             config.http_addr = bare.clone();
         }
     }
-    let etcd_socket = listen_for_etcd(setting("etcd_addr", "CONURE_ETCD_ADDR"), config)?;
+    let etcd_sockets = listen_for_etcd(setting("etcd_addr", "CONURE_ETCD_ADDR"), config)?;
     let api = EtcdApi {
         urls: config.etcd_advertise().map(|url| url.to_string()).unwrap_or_default(),
         tls: tls.map(client_tls),
         peers_have_tls: tls.is_some(),
         policy: Policy::default(),
     };
-    let etcd = etcd_socket.map(|socket| (vec![(socket, PortPolicy::default())], api));
-    Ok(Listeners { http, bare_addr, advertises_http: true, etcd })
+    let with_policy = |socket| (socket, PortPolicy::default());
+    let etcd = etcd_sockets.map(|sockets| (sockets.into_iter().map(with_policy).collect(), api));
+    Ok(Listeners { http, bare_addrs, advertises_http: true, etcd })
+}
+
+pub fn http_sockets(listeners: Vec<TcpListener>, tls: Option<ClientTls>) -> Vec<Socket> {
+    listeners.into_iter().map(|listener| Socket { listener, tls: tls.clone() }).collect()
 }
 
 /// Binds the socket for etcd's API. If that fails and the API was not explicitly requested, the node continues without
 /// it.
-fn listen_for_etcd(setting: &str, config: &mut Config) -> Result<Option<TcpListener>, String> {
+fn listen_for_etcd(setting: &str, config: &mut Config) -> Result<Option<Vec<TcpListener>>, String> {
     let (is_taken, is_required) = (config.is_etcd_port_taken(), config.requires_etcd());
     let Some(addr) = &mut config.etcd_addr else { return Ok(None) };
     let bound = if is_taken {
@@ -230,7 +260,7 @@ fn listen_for_etcd(setting: &str, config: &mut Config) -> Result<Option<TcpListe
         bind_and_resolve(setting, addr)
     };
     match bound {
-        Ok(listener) => Ok(Some(listener)),
+        Ok(listeners) => Ok(Some(listeners)),
         Err(why) if is_required => Err(why),
         Err(why) => {
             log::warn!(
@@ -270,18 +300,18 @@ impl EtcdApi {
 }
 
 /// Binds an address, and replaces its port 0 by the one that the system has chosen.
-fn bind_and_resolve(key: &str, addr: &mut HostPort) -> Result<TcpListener, String> {
-    let listener = bind(key, addr)?;
-    addr.port = listener.local_addr().map_err(|error| format!("{key}: {error}"))?.port();
-    Ok(listener)
+fn bind_and_resolve(key: &str, addr: &mut HostPort) -> Result<Vec<TcpListener>, String> {
+    let listeners = bind(key, addr)?;
+    addr.port = listeners[0].local_addr().map_err(|error| format!("{key}: {error}"))?.port();
+    Ok(listeners)
 }
 
-/// Binds the first usable address that a setting expands to.
-pub fn bind(key: &str, addr: &HostPort) -> Result<TcpListener, String> {
+/// Binds the addresses of a setting, and returns at least one socket.
+pub fn bind(key: &str, addr: &HostPort) -> Result<Vec<TcpListener>, String> {
     let mut last_error = None;
     for address in addr.listen_on() {
-        match net::bind(&address) {
-            Ok(listener) => return Ok(listener),
+        match net::bind_all(&address) {
+            Ok(listeners) => return Ok(listeners),
             Err(error) => {
                 last_error = Some(format!(
                     "{key}: cannot listen on {address}: {error}; choose a free address of this machine"

@@ -12,6 +12,7 @@
 //! parent            reports the addresses to a parent process, and sets up a temporary node
 //! etcd_port         keeps the etcd port open only while the node is a cluster member
 //! directory_checks  refuses to start a node on the wrong kind of data directory
+//! foreign_files     recognizes the data files of the programs that this one replaces
 //! options           derives the node's options from the settings and the machine's memory
 //! check             verifies a data directory and reports corruption
 //! inspect           dumps the pages and log records of a data directory
@@ -47,6 +48,7 @@ mod directory_checks;
 mod etcd;
 mod etcd_port;
 mod eventual;
+mod foreign_files;
 mod from_etcd;
 mod help;
 mod inspect;
@@ -74,6 +76,8 @@ use conuredb::config::Cli;
 use conuredb::os::flags::ignore_empty_variables;
 use conuredb::os::heap::{self, NodeAllocator};
 use conuredb::os::manpages::{Completions, Man};
+use conuredb::os::process;
+use conuredb::platform::signals;
 use conuredb::storage::engine;
 
 #[global_allocator]
@@ -113,16 +117,18 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    process::explain_exhausted_limits("conure-db");
     // The demo and the offline tools need this as much as a node.
     conuredb::os::files::raise();
     heap::begin_with_small_pages(workers::thread_count(workers::MIN_DEFAULT));
     heap::keep_freed_memory();
-    conuredb::storage::disk::set_memory_bytes(conuredb::os::process::memory_bytes().unwrap_or(0));
+    conuredb::storage::disk::set_memory_bytes(process::memory_bytes().unwrap_or(0));
     // The demo's shell supports `lock`, which starts this binary again as the guard process that supervises the
     // program under the lock.
     if let Some(code) = conuredb::shell::guard() {
         return code;
     }
+    signals::install();
     let code = run(parse());
     engine::before_exit();
     code

@@ -15,8 +15,8 @@ use conuredb::storage::encryption::{EncryptedDisk, Keyring, Rekey};
 use conuredb::storage::inspect::KeySpan;
 use conuredb::storage::kv;
 
-use crate::from_etcd;
 use crate::keys::KeySource;
+use crate::{foreign_files, from_etcd};
 
 /// The data directory argument of the tools for a stopped node.
 #[derive(Args)]
@@ -44,6 +44,7 @@ impl DataDir {
 /// Opens a data directory for reading. Fails if it does not exist, or a node is running on it.
 pub fn open_stopped(directory: &Path, keys: &Keyring) -> io::Result<Arc<dyn Disk>> {
     from_etcd::reject_etcd_directory(directory)?;
+    foreign_files::reject(directory)?;
     let disk = disk::open_node_read_only(directory).map_err(|error| match error.kind() {
         // The original error is meant for a starting node, and advises it to use another directory.
         io::ErrorKind::ResourceBusy => {

@@ -32,7 +32,7 @@ use tokio::task::JoinHandle;
 use crate::etcd_port::EtcdPort;
 use crate::eventual::{CompanionStore, EventualSettings, SYNC_PATH, single_node_options};
 use crate::kvs::protections;
-use crate::listen::Listeners;
+use crate::listen::{Listeners, warn_about_loopback_name};
 use crate::options::{http_options, node_options, root_password_hash, start_options};
 use crate::preparation::ReplayProbes;
 use crate::secret_files::SecretFiles;
@@ -89,6 +89,11 @@ impl RunningNode {
     pub async fn start(config: &Config, mut setup: NodeSetup) -> Result<RunningNode, String> {
         let to_message = |error: &dyn std::fmt::Display| error.to_string();
         let secret_files = SecretFiles::read(config);
+        let replicas = setup.eventual.iter().flat_map(|it| &it.replica.seeds);
+        let seeds = replicas.filter_map(|it| it.parse().ok()).chain(config.seeds.clone());
+        let peers = seeds.map(|it| it.at).chain(config.cluster.clone()).collect();
+        let own = if setup.eventual.is_some() { &config.http_addr } else { &config.raft_addr };
+        actix::spawn(warn_about_loopback_name(own.clone(), peers));
         setup.rekey().await.map_err(|error| to_message(&error))?;
         let disk = setup.disk.clone();
         let metrics = Arc::new(Metrics::new(env!("CARGO_PKG_VERSION")));
@@ -159,13 +164,14 @@ impl RunningNode {
         if let Some(tls) = &setup.tls {
             actix::spawn(tls.clone().follow(metrics.clone()));
         }
-        let bare_addr = setup.listeners.bare_addr;
+        let bare_addr = setup.listeners.bare_addrs.first().copied();
         let options =
             http::HttpOptions { bare_addr, is_read_only, ..http_options(config, setup.log) };
         let serves_both_apis = setup.listeners.etcd.is_some() && !setup.listeners.http.is_empty();
         let descriptors = workers::connections(config.workers, files::raise());
         let mut frontend = Frontend::new(node.gateway(), metrics.clone(), options.clone())
-            .with_descriptor_budget(descriptors, serves_both_apis);
+            .with_descriptor_budget(descriptors, serves_both_apis)
+            .with_bare_addrs(setup.listeners.bare_addrs);
         users_file.map(|file| file.install(&mut frontend)).transpose()?;
         let frontend = Arc::new(frontend);
         actix::spawn(secret_files.follow(Arc::downgrade(&frontend)));

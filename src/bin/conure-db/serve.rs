@@ -13,21 +13,22 @@ use conuredb::logs::LogSwitch;
 use conuredb::os::net::TcpNetwork;
 use conuredb::os::tls::{Tls, TlsNetwork};
 use conuredb::os::{files, heap, log_output};
+use conuredb::shell::signals::signal;
 use conuredb::storage::disk::{self, Disk};
 use conuredb::storage::engine::IS_ROCKSDB;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind};
 
 use crate::bound_network::BoundNetwork;
 use crate::directory_checks::{check_not_etcd, check_not_other_kind};
 use crate::eventual::EventualSettings;
-use crate::from_etcd::is_etcd_directory;
+use crate::from_etcd::{holds_node, is_etcd_directory};
 use crate::keys::{KeyError, KeySource};
 use crate::listen::{listen, open_tls, warn_about_exposure};
 use crate::options::{backup_options, peer_secret};
 use crate::parent::{self, ParentFlags};
 use crate::running::{NodeSetup, RunningNode};
 use crate::start_check::{self, Settings};
-use crate::{capacity, workers};
+use crate::{capacity, foreign_files, workers};
 
 /// The subdirectory of a data directory that holds the eventually consistent store.
 pub const EVENTUAL_DIR: &str = "eventual";
@@ -173,6 +174,13 @@ impl Directories {
         Ok(Directories { data, log })
     }
 
+    /// etcd mode omits this check, because it keeps etcd's log in its log directory.
+    fn check_not_foreign(&self) -> io::Result<()> {
+        foreign_files::reject(&self.data)?;
+        let log = self.log.as_deref().filter(|_| !holds_node(&self.data));
+        log.map_or(Ok(()), foreign_files::reject)
+    }
+
     pub fn open(&self) -> Result<Arc<dyn Disk>, String> {
         disk::open_node(&self.data, self.log.as_deref()).map_err(|error| error.to_string())
     }
@@ -192,6 +200,7 @@ async fn serve(
         protection.backup = backup_options(&config, &config.node_id)?;
     }
     let directories = Directories::check(&config, is_eventual)?;
+    directories.check_not_foreign().map_err(|error| error.to_string())?;
     if is_etcd_directory(&directories.data) {
         log::warn!(
             "ignoring etcd's files in {}; `conure-db restore --from-etcd` imports them into a new directory",

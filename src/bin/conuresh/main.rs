@@ -179,10 +179,12 @@ fn password_from_env() -> Option<Credentials> {
 }
 
 fn main() -> ExitCode {
+    conuredb::os::process::explain_exhausted_limits("conuresh");
     heap::begin_with_small_pages(THREADS);
     if let Some(code) = shell::guard() {
         return code;
     }
+    conuredb::platform::signals::install();
     let mut command = ignore_empty_variables(Cli::command());
     if std::env::args_os().any(|argument| argument == "-h") {
         command = command.override_help(short_help());

@@ -193,7 +193,7 @@ pub async fn alarm(request: AlarmRequest, call: Arc<Call>) -> Result<AlarmRespon
             AlarmKind::Corrupt => CORRUPT,
         },
     });
-    Ok(AlarmResponse { header: call.header(0), alarms: entries.collect() })
+    Ok(AlarmResponse { header: call.current_header(), alarms: entries.collect() })
 }
 
 /// Sets or clears an alarm. Returns `false` if there are too many alarms to set another, or if the one to clear does

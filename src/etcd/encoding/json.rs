@@ -9,7 +9,7 @@
 mod value;
 mod visitors;
 
-use serde::de::{DeserializeSeed, MapAccess};
+use serde::de::{DeserializeSeed, IgnoredAny, MapAccess};
 
 pub use self::value::Json;
 use self::visitors::FieldVisitor;
@@ -106,7 +106,12 @@ pub fn parse<M: Json + Default>(body: &[u8]) -> Result<M, serde_json::Error> {
     }
     let mut deserializer = serde_json::Deserializer::from_slice(body);
     let message = FieldVisitor::new("the request").deserialize(&mut deserializer)?;
-    deserializer.end()?;
+    // etcd ignores whatever follows, such as a stray brace in a script. Ignoring a second message could lose a write.
+    let mut first = serde_json::Deserializer::from_slice(body).into_iter::<IgnoredAny>();
+    deserializer.end().or_else(|error| {
+        first.next();
+        if body[first.byte_offset()..].contains(&b'{') { Err(error) } else { Ok(()) }
+    })?;
     Ok(message.unwrap_or_default())
 }
 

@@ -76,7 +76,7 @@ pub fn from_txn(request: &TxnRequest, call: &Call) -> Result<TxnPart, Status> {
     if total_items(request) > MAX_TOTAL_ITEMS {
         return Err(too_many_in_total());
     }
-    if txn.writes_twice() {
+    if txn.has_duplicate_key() {
         return Err(EtcdError::DuplicateKey.into());
     }
     Ok(txn)

@@ -31,6 +31,10 @@ const COMMON_HEADERS: [(HeaderName, &str); 4] = [
 
 pub async fn serve(request: &Parts, call: Arc<Call>) -> Response<Body> {
     let (method, path, query) = (&request.method, request.uri.path(), request.uri.query());
+    // As in etcd, this is no health check. It is the default method of HAProxy's checks.
+    if method == Method::OPTIONS {
+        return Response::new(Body::empty());
+    }
     let (checks, query) = (probes::checks_for_path(path), query.unwrap_or_default());
     let is_known_path =
         matches!(path, "/version" | "/health" | "/metrics" | "/cluster/health" | "/debug/vars")
@@ -41,8 +45,9 @@ pub async fn serve(request: &Parts, call: Arc<Call>) -> Response<Body> {
     match path {
         "/version" => {
             // The fields are in etcd's order, because scripts extract them by position.
-            let version =
-                format!(r#"{{"etcdserver":"{VERSION}","etcdcluster":"{CLUSTER_VERSION}"}}"#);
+            let version = format!(
+                r#"{{"etcdserver":"{VERSION}","etcdcluster":"{CLUSTER_VERSION}","storage":"{CLUSTER_VERSION}"}}"#
+            );
             reply(StatusCode::OK, JSON, full_body(version))
         }
         "/health" => {

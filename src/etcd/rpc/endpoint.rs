@@ -92,15 +92,23 @@ calls! {
 
 /// Returns the path and the kind of every gRPC method.
 pub fn grpc_methods() -> impl Iterator<Item = (&'static str, MethodKind)> {
-    use Endpoint::*;
-    CALLS.iter().map(|&(endpoint, path, ..)| match endpoint {
-        Watch | LeaseKeepAlive => (path, MethodKind::BidiStream),
-        RangeStream | Observe | Snapshot | HealthWatch => (path, MethodKind::ServerStream),
-        _ => (path, MethodKind::Unary),
-    })
+    CALLS.iter().map(|&(endpoint, path, ..)| (path, endpoint.kind()))
 }
 
 impl Endpoint {
+    fn kind(self) -> MethodKind {
+        use Endpoint::*;
+        match self {
+            Watch | LeaseKeepAlive => MethodKind::BidiStream,
+            RangeStream | Observe | Snapshot | HealthWatch => MethodKind::ServerStream,
+            _ => MethodKind::Unary,
+        }
+    }
+
+    pub(crate) fn is_streaming(self) -> bool {
+        !matches!(self.kind(), MethodKind::Unary)
+    }
+
     /// Returns what the call needs of a KVS node. The match has no `_` arm, so that a new endpoint must be decided.
     pub(crate) fn need(self) -> Need {
         use Endpoint::*;

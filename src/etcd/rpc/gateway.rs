@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use http::header::UPGRADE;
-use http::{Method, Request, Response, StatusCode};
+use http::{Method, Request, Response, StatusCode, Uri};
 use http_body_util::{Full, StreamBody};
 use hyper::body::Frame;
 use serde_json::Value;
@@ -28,6 +28,33 @@ pub fn strip_path_prefix(path: &str) -> Option<&str> {
 
 pub fn is_gateway_request<B>(request: &Request<B>) -> bool {
     strip_path_prefix(request.uri().path()).is_some()
+}
+
+/// The headers with which a JSON client sets gRPC metadata, for the metadata that a node reads.
+const METADATA: [(&str, &str); 4] = [
+    ("grpc-metadata-authorization", "authorization"),
+    ("grpc-metadata-token", "token"),
+    ("grpc-metadata-hasleader", "hasleader"),
+    ("grpc-metadata-x-request-id", "x-request-id"),
+];
+
+/// Merges repeated slashes in the path, which etcd redirects, and gives a request for the gateway its metadata.
+pub fn normalize<B>(request: &mut Request<B>) {
+    if request.uri().path().contains("//") {
+        let segments = request.uri().path().split('/').filter(|it| !it.is_empty());
+        let path = Vec::from_iter(segments).join("/");
+        let mut parts = request.uri().clone().into_parts();
+        let query = request.uri().query().unwrap_or_default();
+        parts.path_and_query = format!("/{path}?{query}").parse().ok();
+        *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
+    }
+    if is_gateway_request(request) {
+        for (header, name) in METADATA {
+            if let Some(value) = request.headers_mut().remove(header) {
+                request.headers_mut().insert(name, value);
+            }
+        }
+    }
 }
 
 /// Refuses every method but `POST`.
@@ -63,19 +90,24 @@ pub async fn streaming_response(
 }
 
 fn error_line(status: &Status) -> Bytes {
+    format!("{{\"error\":{}}}\n", stream_error(status)).into()
+}
+
+/// Returns the error of a streaming call, with the fields of etcd 3.5 and those of later releases.
+fn stream_error(status: &Status) -> String {
     let (http, text) = (http_code(status), Value::from(status.message()));
     let (code, name) = (status.code() as i32, http.canonical_reason().unwrap_or_default());
     let number = http.as_u16();
-    let error = format!(
-        r#"{{"grpc_code":{code},"http_code":{number},"message":{text},"http_status":"{name}"}}"#
-    );
-    format!("{{\"error\":{error}}}\n").into()
+    format!(
+        r#"{{"code":{code},"grpc_code":{code},"http_code":{number},"message":{text},"http_status":"{name}"}}"#
+    )
 }
 
 /// Creates the response to a failed call.
-pub fn error_response(status: Status) -> Response<Body> {
+pub fn error_response(status: Status, is_streaming: bool) -> Response<Body> {
     let (code, text) = (status.code() as i32, Value::from(status.message()));
-    let document = format!(r#"{{"error":{text},"message":{text},"code":{code}}}"#);
+    let error = if is_streaming { stream_error(&status) } else { text.to_string() };
+    let document = format!(r#"{{"error":{error},"message":{text},"code":{code}}}"#);
     let mut reply = reply(http_code(&status), document);
     reply.extensions_mut().insert(status);
     reply
@@ -109,8 +141,8 @@ mod tests {
         assert_eq!(response_body(vec![]).await.expect("an empty stream succeeds"), "");
         let refused =
             response_body(vec![no_leader()]).await.expect_err("an immediate error fails the call");
-        assert_eq!(error_response(refused).status(), 503);
-        let error = r#"{"error":{"grpc_code":14,"http_code":503,"message":"etcdserver: no leader","http_status":"Service Unavailable"}}"#;
+        assert_eq!(error_response(refused, true).status(), 503);
+        let error = r#"{"error":{"code":14,"grpc_code":14,"http_code":503,"message":"etcdserver: no leader","http_status":"Service Unavailable"}}"#;
         let body = response_body(vec![renewed(), renewed(), no_leader()])
             .await
             .expect("a later error is part of the body");

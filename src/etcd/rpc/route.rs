@@ -11,8 +11,8 @@ use http::uri::Authority;
 use http::{Method, Request, Response};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until};
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 
 use super::call::Call;
 use super::endpoint::Endpoint;
@@ -57,12 +57,13 @@ pub struct Client {
 
 /// Serves a request whose headers were read at `started`.
 pub async fn serve(
-    request: Request<RequestBody>,
+    mut request: Request<RequestBody>,
     started: Instant,
     client: Arc<Client>,
     etcd: Arc<Etcd>,
 ) -> Response<Body> {
     let frontend = etcd.frontend.clone();
+    gateway::normalize(&mut request);
     let endpoint = select_endpoint(&request, &client, &etcd);
     let is_grpc = is_grpc(&request, endpoint);
     let client_request_id = request.headers().get(&REQUEST_ID).and_then(|id| id.to_str().ok());
@@ -109,7 +110,7 @@ pub async fn serve(
     failure.inspect(|status| error::report_limit(status, &frontend.metrics));
     let error_code = failure.map(|status| status.code() as usize);
     if !is_grpc && let Some(status) = response.extensions().get::<Status>().cloned() {
-        response = gateway::error_response(status);
+        response = gateway::error_response(status, endpoint.is_streaming());
     }
     // gRPC clients show a server-generated id only with errors, so it is omitted from successful responses: each
     // header costs time on both sides.
@@ -139,6 +140,9 @@ pub async fn serve(
 
 /// Returns the endpoint of a request. A call that this port does not serve is treated like any unknown path.
 fn select_endpoint(request: &Request<RequestBody>, client: &Client, etcd: &Etcd) -> Endpoint {
+    if request.method() == Method::OPTIONS {
+        return Endpoint::Plain;
+    }
     let is_disabled = client.is_for_monitoring
         || !etcd.policy.has_json_gateway && gateway::is_gateway_request(request);
     match Endpoint::from_path(request.version(), request.uri().path()) {
@@ -174,6 +178,12 @@ async fn handle(
         return match endpoint {
             Endpoint::Metrics | Endpoint::ClusterHealth | Endpoint::ClusterTop => {
                 http_endpoints::error_response(&refusal)
+            }
+            Endpoint::Watch if error::asks_for_login(&refusal) => {
+                streaming(request, call, move |requests, responses, call| {
+                    watch::refuse_all(requests, responses, call, refusal)
+                })
+                .await
             }
             _ => refusal.into_http(),
         };
@@ -257,7 +267,11 @@ fn dispatch(
             let path = request.uri().path();
             let message =
                 format!("{path} is not implemented; see docs/ETCD.md for the supported calls");
-            Box::pin(ready(Status::unimplemented(message).into_http()))
+            // etcd's gateway has this route, and answers others with 404.
+            let is_unknown =
+                gateway::strip_path_prefix(path).is_some_and(|it| it != "maintenance/downgrade");
+            let code = if is_unknown { Code::NotFound } else { Code::Unimplemented };
+            Box::pin(ready(Status::new(code, message).into_http()))
         }
     }
 }
@@ -360,7 +374,8 @@ fn may_be_rebinding(request: &Request<RequestBody>, endpoint: Endpoint) -> bool 
         return false;
     }
     let first_segment = request.uri().path().split('/').nth(1);
-    let is_public = matches!(first_segment, Some("version" | "health" | "livez" | "readyz"));
+    let is_public = matches!(first_segment, Some("version" | "health" | "livez" | "readyz"))
+        || request.method() == Method::OPTIONS;
     // A browser sends `Origin` with every POST, but not with a GET to the page's own origin.
     request.headers().contains_key(ORIGIN) || request.method() != Method::POST && !is_public
 }
@@ -368,7 +383,7 @@ fn may_be_rebinding(request: &Request<RequestBody>, endpoint: Endpoint) -> bool 
 /// Returns the credentials in the form of an `Authorization` header. etcd clients send a bare token, which gets the
 /// `Bearer` scheme.
 fn authorization(headers: &HeaderMap) -> Option<Vec<u8>> {
-    let credential = headers.get(AUTHORIZATION).or_else(|| headers.get("token"))?.as_bytes();
+    let credential = headers.get("token").or_else(|| headers.get(AUTHORIZATION))?.as_bytes();
     Some(match credential.contains(&b' ') {
         true => credential.to_vec(),
         false => [b"Bearer ", credential].concat(),

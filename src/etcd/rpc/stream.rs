@@ -69,7 +69,7 @@ pub type ResponseSender<A> = mpsc::Sender<Result<A, Status>>;
 pub fn streaming<Q, A, F>(
     request: Request<RequestBody>,
     call: Arc<Call>,
-    handler: fn(RequestStream<Q>, ResponseSender<A>, Arc<Call>) -> F,
+    handler: impl FnOnce(RequestStream<Q>, ResponseSender<A>, Arc<Call>) -> F + Send + 'static,
 ) -> BoxFuture<'static, Response<Body>>
 where
     Q: Message + Json + Default + 'static,
@@ -93,10 +93,10 @@ where
         let decoder = Decoder::for_stream(&request, MAX_REQUEST_BYTES, frontend.admission.hold());
         let max_wait = frontend.options.timeouts.request;
         let requests = Reader::new(request.into_body(), decoder, max_wait).into_stream();
-        let streaming_call =
-            StreamingCall { call: call.clone(), requires_leader, is_watch, handler };
-        let responses =
-            load::counted(requests, &call, |requests| streaming_call.spawn(requests, memory));
+        let streaming_call = StreamingCall { call: call.clone(), requires_leader, is_watch };
+        let responses = load::counted(requests, &call, |requests| {
+            streaming_call.spawn(handler, requests, memory)
+        });
         if is_json {
             let lines = encode::messages(responses, Format::JsonLine, call);
             return gateway::streaming_response(lines).await.unwrap_or_else(Status::into_http);
@@ -162,20 +162,24 @@ pub async fn monitor_leader(etcd: &Etcd) {
     }
 }
 
-struct StreamingCall<Q, A, F> {
+struct StreamingCall {
     call: Arc<Call>,
     requires_leader: bool,
     is_watch: bool,
-    handler: fn(RequestStream<Q>, ResponseSender<A>, Arc<Call>) -> F,
 }
 
-impl<Q, A, F> StreamingCall<Q, A, F>
-where
-    A: Send + 'static,
-    F: Future<Output = Result<(), Status>> + Send + 'static,
-{
+impl StreamingCall {
     /// Starts the handler. `memory` stays charged as long as its responses are being sent.
-    fn spawn(&self, requests: RequestStream<Q>, memory: Charge) -> ResponseStream<A> {
+    fn spawn<Q, A, F>(
+        &self,
+        handler: impl FnOnce(RequestStream<Q>, ResponseSender<A>, Arc<Call>) -> F,
+        requests: RequestStream<Q>,
+        memory: Charge,
+    ) -> ResponseStream<A>
+    where
+        A: Send + 'static,
+        F: Future<Output = Result<(), Status>> + Send + 'static,
+    {
         let capacity = if self.is_watch { WATCH_QUEUE_CAPACITY } else { RESPONSE_QUEUE_CAPACITY };
         let (sender, mut receiver) = mpsc::channel(capacity);
         let mut closing = self.call.etcd.closing.subscribe();
@@ -187,7 +191,7 @@ where
                 sleep(WATCH_SHUTDOWN_GRACE).await;
             }
         };
-        let handling = (self.handler)(requests, sender.clone(), self.call.clone());
+        let handling = handler(requests, sender.clone(), self.call.clone());
         let call = self.call.clone();
         tokio::spawn(trace::with_current_context(async move {
             let result = tokio::select! {

@@ -17,6 +17,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, Semaphore, oneshot};
@@ -38,6 +39,9 @@ use crate::platform;
 
 /// The first byte of a TLS connection. An HTTP connection begins with a letter.
 const TLS_HANDSHAKE: u8 = 0x16;
+
+/// The interval of TCP's keep-alive probes, as in etcd. A NAT forgets a quiet connection, such as that of a JSON watch.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The backoff after a failed `accept`, typically because the process is out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -213,6 +217,9 @@ async fn serve(
     let _in_flight = InFlight::new(&etcd.frontend.metrics.http_connections);
     // Responses are small and latency-sensitive. If the connection is already closed, that is detected below.
     let _ = stream.set_nodelay(true);
+    let keepalive =
+        TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_INTERVAL);
+    let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
     let client = |certificate, lacks_required_tls| {
         Arc::new(Client {
             address,

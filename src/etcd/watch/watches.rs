@@ -32,7 +32,7 @@ use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{KeyRange, MAX_KEY_BYTES, Revision};
 
 /// The watch ID of a response that belongs to no watch, or to all.
-const NO_ID: i64 = -1;
+pub const NO_ID: i64 = -1;
 
 /// The maximum number of queued replies, at which the stream stops reading requests.
 const MAX_QUEUED_REPLIES: usize = 256;
@@ -364,10 +364,9 @@ impl Watches {
         }
         let from = Revision::try_from(request.start_revision);
         let from = from.map_err(|_| text(EtcdError::Compacted.into()))?;
-        // etcd reports this refusal as Go prints a status, and its clients compare the whole text.
-        let with_code =
-            |it: Status| format!("rpc error: code = {:?} desc = {}", it.code(), it.message());
-        auth.check_read(&range).map_err(|error| with_code(from_node_error(error)))?;
+        auth.check_read(&range).map_err(|error| {
+            refusal_reason(&auth.lapse().map_or_else(|| from_node_error(error), from_refusal))
+        })?;
         extensions::record_stream_use(self.call.frontend());
         let admission = &self.call.frontend().admission;
         let permit =
@@ -408,6 +407,11 @@ impl Watches {
         self.next_id += 1;
         self.next_id - 1
     }
+}
+
+/// Formats a refusal as Go prints a status. etcd's clients compare the whole text.
+pub fn refusal_reason(status: &Status) -> String {
+    format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 
 fn created(revision: Revision) -> Response {

@@ -77,6 +77,11 @@ pub async fn status(
     if !full_members.is_empty() {
         document["full_members"] = json!(full_members);
     }
+    if let Some(replicas) = &state.gateway.replica {
+        let (name, waiting_for) = replicas.parts().visible_state();
+        document["state"] = json!(name);
+        document["waiting_for"] = json!(waiting_for);
+    }
     if let Some(backup) = storage.backup {
         document["backup"] = json!(backup);
     }

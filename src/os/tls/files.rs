@@ -196,6 +196,14 @@ pub(super) fn parse_key_pair(
         CertifiedKey::new(vec![certificate.clone()], key.clone()).keys_match().is_ok()
     };
     let Some(first) = chain.iter().position(matches_key) else {
+        // Whether the key matches a certificate that cannot be used is unknown.
+        let unusable = chain.first().and_then(|it| webpki::EndEntityCert::try_from(it).err());
+        if let Some(error) = unusable {
+            return Err(bad(
+                chain_path,
+                format!("contains a certificate that {}", Refusal::from(error)),
+            ));
+        }
         let name = chain_path.file_name().unwrap_or_default().display();
         return Err(bad(key_path, format!("does not match any certificate in {name}")));
     };

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use rustls::pki_types::{CertificateDer, ServerName};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -49,11 +49,10 @@ impl TlsNetwork {
 
     /// Listens on an already bound socket. Must be called within a runtime.
     pub fn listen_on(&self, socket: std::net::TcpListener) -> io::Result<Box<dyn Listener>> {
-        socket.set_nonblocking(true)?;
-        Ok(self.listener(TcpListener::from_std(socket)?))
+        Ok(self.listener(net::Sockets::from_std(vec![socket])?))
     }
 
-    fn listener(&self, socket: TcpListener) -> Box<dyn Listener> {
+    fn listener(&self, socket: net::Sockets) -> Box<dyn Listener> {
         Box::new(TlsListener { socket, tls: self.tls.clone(), is_mixed: self.is_mixed })
     }
 }
@@ -115,7 +114,7 @@ impl Network for TlsNetwork {
 
     fn listen(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
         let (network, address) = (self.clone(), address.to_owned());
-        Box::pin(async move { Ok(network.listener(net::listen_at(&address).await?)) })
+        Box::pin(async move { Ok(network.listener(net::Sockets::bind(&address).await?)) })
     }
 
     fn renewals(&self) -> watch::Receiver<u64> {
@@ -124,7 +123,7 @@ impl Network for TlsNetwork {
 }
 
 struct TlsListener {
-    socket: TcpListener,
+    socket: net::Sockets,
     tls: Arc<Tls>,
     is_mixed: bool,
 }

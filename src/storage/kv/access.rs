@@ -41,7 +41,8 @@ fn owner_key(id: LeaseId) -> Vec<u8> {
 }
 
 impl KvSnapshot {
-    pub(in crate::storage) fn access(&self) -> Result<Arc<Access>, StorageError> {
+    #[doc(hidden)]
+    pub fn access(&self) -> Result<Arc<Access>, StorageError> {
         load(&self.snapshot)
     }
 }

@@ -345,7 +345,7 @@ impl<'a> Batch<'a> {
         let DeletedKey { id, key } = deleted;
         let found = self.get_head(key)?;
         let is_from_this_delete =
-            |stored: StoredRecord| stored.is_deleted && stored.record.mod_revision == id.revision;
+            |stored: StoredRecord| stored.is_deleted && ChangeId::of(&stored) == *id;
         if found.is_some_and(is_from_this_delete) {
             self.txn.delete(KV, key)?;
             self.tombstones_added -= 1;

@@ -330,7 +330,7 @@ impl Changes {
         for (key, index) in std::mem::take(unresolved) {
             let pending = &mut self.window[index];
             let current = self.state.get_head(&key)?;
-            if current.is_some_and(|stored| stored.record.mod_revision == pending.id.revision) {
+            if current.is_some_and(|stored| ChangeId::of(&stored) == pending.id) {
                 pending.location = Some(RecordLocation::Current);
             } else {
                 unresolved.insert(key, index);
@@ -370,8 +370,7 @@ impl Changes {
                 Some(current) => self.state.walk_back(&key, current, pending.id.next())?,
                 None => None,
             };
-            let is_this_version =
-                |stored: &StoredRecord| stored.record.mod_revision == pending.id.revision;
+            let is_this_version = |stored: &StoredRecord| ChangeId::of(stored) == pending.id;
             let Some((location, _)) = found.filter(|(_, stored)| is_this_version(stored)) else {
                 return Err(bad_value(BadBytes("the record that a put wrote is missing")));
             };

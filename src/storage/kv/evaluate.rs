@@ -4,8 +4,8 @@
 //!    condition and its effect both use that record.
 //! 2. **Validate.** If any step cannot be executed, nothing is written. The order of the refusals is part of the
 //!    replicated behaviour.
-//! 3. **Write.** The steps run in order, in one revision. No path puts a key and writes it again, so the records that
-//!    the puts have looked up stay current.
+//! 3. **Write.** The steps run in order, in one revision. No step writes a key whose record a later put depends on,
+//!    so the records that the puts have looked up stay current.
 
 use bytes::Bytes;
 

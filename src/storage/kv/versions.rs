@@ -58,7 +58,14 @@ impl Versions {
         if id.revision > self.state.metadata.oldest() {
             let (change_kind, replaced) = self.state.read_change_head(self.key.as_bytes(), id)?;
             kind = change_kind;
-            self.next = replaced.map(|replaced| (RecordLocation::ReplacedBy(id), replaced));
+            // Of several changes in one revision, only the last leaves a version.
+            let start = ChangeId { ordinal: 0, ..id };
+            self.next = match replaced {
+                Some(it) if ChangeId::of(&it) >= start => {
+                    self.state.walk_back(self.key.as_bytes(), it, start)?
+                }
+                replaced => replaced.map(|it| (RecordLocation::ReplacedBy(id), it)),
+            };
             // A put that replaced nothing is the key's first version, unless an earlier tombstone was trimmed.
             self.is_truncated = self.next.is_none() && self.state.metadata.oldest() > 0;
         } else {

@@ -1,40 +1,19 @@
 //! The differences from etcd 3.7 that the comparison accepts, each with its reason.
 
+use std::collections::BTreeSet;
+
 use conuredb::etcd::proto::*;
 
-use super::request::{Reply, Request, Response, Span, overlap, spans_of};
+use super::request::{Reply, Request, Response, spans_of};
 
-/// Returns whether a request must not be sent, because the stores would diverge.
+/// Returns whether a request must not be sent. etcd panics if a put keeps the value or the lease of a key that the same transaction has
+/// deleted, which only a range without an end can do.
 pub fn is_excluded(request: &Request) -> bool {
-    match request {
-        Request::Txn(txn) => puts_and_deletes_same_key(txn),
-        _ => false,
-    }
-}
-
-/// Returns whether a transaction puts and deletes the same key in a way that ConureDB refuses and etcd accepts. etcd's
-/// check for duplicate keys overlooks two cases: the deleted range has no upper bound, or the put and the delete are in
-/// two nested transactions, of which the one with the put comes first.
-fn puts_and_deletes_same_key(txn: &TxnRequest) -> bool {
-    [&txn.success, &txn.failure].into_iter().any(|ops| {
-        let spans = |predicate: fn(&RequestOp) -> bool| {
-            let indexed_spans =
-                |(index, op)| spans_of(op, predicate).into_iter().map(move |span| (index, span));
-            ops.iter().enumerate().flat_map(indexed_spans).collect::<Vec<(usize, Span)>>()
-        };
-        let puts = spans(|op| op.request_put.is_some());
-        let deletes = spans(|op| op.request_delete_range.is_some());
-        let is_txn = |index: usize| ops[index].request_txn.is_some();
-        let is_deleted = |(put, key): &(usize, Span)| {
-            deletes.iter().any(|(delete, range)| {
-                let etcd_overlooks =
-                    range.1 == "\0" || put < delete && is_txn(*put) && is_txn(*delete);
-                put != delete && etcd_overlooks && overlap(key, range)
-            })
-        };
-        puts.iter().any(is_deleted)
-            || ops.iter().filter_map(|op| op.request_txn.as_ref()).any(puts_and_deletes_same_key)
-    })
+    let Request::Txn(txn) = request else { return false };
+    let whole = RequestOp { request_txn: Some(txn.clone()), ..RequestOp::default() };
+    let deletes = spans_of(&whole, |op| op.request_delete_range.is_some());
+    deletes.iter().any(|(_, end)| end == "\0")
+        && any_put(txn, |put| put.ignore_value || put.ignore_lease)
 }
 
 /// Returns whether two different replies are both correct.
@@ -56,6 +35,17 @@ fn without_first_deleted_values(start: i64, mut response: WatchResponse) -> Watc
         }
     }
     response
+}
+
+/// Clears `prev_kv` where a revision changes a key again. etcd reports the key as it was before the revision, and ConureDB what the
+/// event has replaced, as both do in the response to the transaction.
+pub fn clear_repeated_previous(events: &mut [Event]) {
+    let mut seen = BTreeSet::new();
+    for event in events {
+        if !seen.insert(event.kv.as_ref().map(|kv| (kv.mod_revision, kv.key.clone()))) {
+            event.prev_kv = None;
+        }
+    }
 }
 
 /// Returns whether both systems refused a request, for different reasons that both apply.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use conuredb::etcd::proto::*;
 use tokio::time::timeout;
 
+use super::differences;
 use crate::etcd::client::{BidiStream, Client, get, revision};
 
 /// The maximum delay between a change and the delivery of its event.
@@ -48,6 +49,7 @@ impl Events {
             self.delivered_revision = last.map_or(self.delivered_revision, |kv| kv.mod_revision);
             merged = WatchResponse { header: None, events, ..next };
         }
+        differences::clear_repeated_previous(&mut merged.events);
         merged
     }
 }

@@ -8,6 +8,7 @@
 //! differences   the differences that are accepted, each with its reason
 //! report        describes a difference and the writes that led to it
 //! etcd          starts an etcd process
+//! http          a separate test of the JSON gateway and the plain HTTP endpoints
 //! snapshot      a separate test, in which etcd restores a node's snapshot
 //! ```
 //!
@@ -23,6 +24,7 @@ mod differences;
 mod etcd;
 mod events;
 mod generator;
+mod http;
 mod report;
 mod request;
 mod side;

@@ -12,7 +12,7 @@ use tokio::process::Command;
 use tokio::time::sleep;
 
 use super::{Process, free_address, initial_cluster, wait_for_voters};
-use crate::etcd::etcdctl::text;
+use crate::etcd::etcdctl::{Etcdctl, text};
 
 const PASSWORD: &str = "first: pass word";
 
@@ -231,4 +231,38 @@ async fn token_in_use_survives_the_loss_of_the_quorum_and_a_restart() {
         }
     })
     .await;
+}
+
+#[tokio::test]
+async fn member_add_leaves_a_cluster_with_users_or_leases_alone() {
+    let mut inviter = Process::new("a");
+    inviter.spawn("");
+    inviter.ready().await;
+    for (flags, command) in [
+        ("", "user add app:secret"),
+        ("", "lease grant 600"),
+        ("--root-password-file password", ""),
+    ] {
+        let mut other = Process::new("b");
+        fs::write(other.home.path().join("password"), "long enough").unwrap();
+        other.spawn(flags);
+        other.wait_for_log("ready to serve client requests").await;
+        if !command.is_empty() {
+            other.ctl(command).await;
+        }
+        let line = format!("member add b --learner --peer-urls {}", other.peer);
+        let output = Etcdctl { endpoint: inviter.client.clone() }.run(&line).await;
+        assert!(
+            text(&output.stderr).contains("already belongs to cluster"),
+            "{command}: {output:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn prepared_log_folder_is_not_taken_for_data_of_etcd() {
+    let mut process = Process::new("a");
+    fs::create_dir_all(process.home.path().join("data/member/wal")).unwrap();
+    process.spawn("--data-dir data --wal-dir data/member/wal");
+    process.ready().await;
 }

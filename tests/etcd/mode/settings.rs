@@ -162,7 +162,7 @@ async fn refused_gateway_request_may_finish_its_body() {
     let request =
         || http::Request::post(format!("http://{}/v3/unknown", process.client)).body(()).unwrap();
     let (response, mut body) = sender.send_request(request(), false).unwrap();
-    assert_eq!(response.await.unwrap().status(), 501);
+    assert_eq!(response.await.unwrap().status(), 404);
     // A reset of the first stream would arrive before this response.
     sender.send_request(request(), true).unwrap().0.await.unwrap();
     body.send_data("{}".into(), true).unwrap();

@@ -27,6 +27,13 @@ const CLIENTS: u64 = 2;
 /// The time limit of a leave, of a join, and of the recovery after the last fault.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A node with an older store of its own, which gets a member as its seed and cannot be called.
+const INTRUDER: &str = "intruder";
+
+/// A little less than the time for which a member waits for the keys of a merged store, and the time after which all members serve again.
+const MERGE_WAIT: Duration = Duration::from_secs(25);
+const MERGE_DEADLINE: Duration = Duration::from_secs(50);
+
 struct Phase<'a> {
     world: &'a World,
     findings: &'a Findings,
@@ -39,6 +46,9 @@ struct Phase<'a> {
     /// The nodes whose join has failed. Its request may still arrive, even after a later leave.
     invited: RefCell<BTreeSet<String>>,
     writes: Cell<u64>,
+    /// The beginning of the cuts that are in force, and whether earlier ones have outlasted the wait after a merge.
+    cut_at: Cell<Option<Instant>>,
+    had_long_cut: Cell<bool>,
 }
 
 /// A request of a client.
@@ -60,7 +70,13 @@ pub(super) async fn run(world: &World, findings: &Findings) {
         left: RefCell::default(),
         invited: RefCell::default(),
         writes: Cell::new(0),
+        cut_at: Cell::new(None),
+        had_long_cut: Cell::new(false),
     };
+    let has_intruder = world.random.below(3) == 0;
+    if has_intruder {
+        phase.create_intruder().await;
+    }
     phase.recover(0).await;
     for number in 0..PERMANENT_KEYS {
         phase.send(phase.keeper(), &Call::Put(permanent_key(number)).request()).await;
@@ -80,6 +96,9 @@ pub(super) async fn run(world: &World, findings: &Findings) {
         biased;
         () = faults => {}
         _ = join_all((0..CLIENTS).map(|_| phase.client())) => {}
+    }
+    if has_intruder {
+        phase.meet_intruder().await;
     }
 }
 
@@ -171,7 +190,8 @@ impl Phase<'_> {
         let knows_of_store = self.replica(node).is_some_and(|Replica { members, .. }| {
             let has_met_nobody = members.present().count() == 1 && members.removed().count() == 0;
             self.has_mutual_seeds
-                || members.has(self.keeper())
+                // Such nodes may have formed a store, whose members do not wait for a node that they cannot reach.
+                || members.has(self.keeper()) && !self.has_had_long_cut()
                 || has_met_nobody && !self.seeds_of(node).is_empty()
         });
         let request = call.request();
@@ -214,6 +234,7 @@ impl Phase<'_> {
                 self.start(any).await;
             }
             5 => {
+                self.cut_at.update(|at| at.or(Some(Instant::now())));
                 for other in self.names.iter().filter(|other| *other != any) {
                     world.network.cut(any, other);
                     world.network.cut(other, any);
@@ -221,7 +242,59 @@ impl Phase<'_> {
             }
             6 => self.remove(victim).await,
             7 => self.add(victim).await,
-            _ => world.network.heal(),
+            _ => self.heal(),
+        }
+    }
+
+    fn has_had_long_cut(&self) -> bool {
+        self.had_long_cut.get() || self.cut_at.get().is_some_and(|at| at.elapsed() > MERGE_WAIT)
+    }
+
+    fn heal(&self) {
+        self.had_long_cut.set(self.has_had_long_cut());
+        self.cut_at.take();
+        self.world.network.heal();
+    }
+
+    async fn create_intruder(&self) {
+        self.world.start_replica(INTRUDER, options(INTRUDER, &[], LONG_EVICTION_TIMEOUT)).await;
+        sleep(Duration::from_secs(1)).await;
+        for number in 0..PERMANENT_KEYS {
+            self.send(INTRUDER, &Call::Put(format!("intruder/{number:0100}")).request()).await;
+        }
+        self.world.crash(INTRUDER);
+    }
+
+    /// Checks that no member stays unready because of a node that has a wrong address, or fails during the merge.
+    async fn meet_intruder(&self) {
+        let seed = &self.names[self.below(self.names.len())];
+        let mut options = options(INTRUDER, std::slice::from_ref(seed), LONG_EVICTION_TIMEOUT);
+        let has_wrong_address = self.below(3) == 0;
+        if has_wrong_address {
+            options.address = format!("nowhere:{PORT}");
+        }
+        self.findings.record_fault("intruder");
+        self.world.network.set_round_trip(INTRUDER, seed, Duration::from_millis(200));
+        self.world.start_replica(INTRUDER, options).await;
+        if has_wrong_address {
+            sleep(MERGE_WAIT / 2).await;
+        } else {
+            sleep(Duration::from_millis(self.world.random.below(1_500))).await;
+            self.world.crash(INTRUDER);
+            if self.below(2) == 0 {
+                self.world.crash(seed);
+                self.start(seed).await;
+            }
+            sleep(MERGE_DEADLINE).await;
+        }
+        for name in &self.names {
+            let reply = self.send(name, &Call::Count.request()).await;
+            if reply.as_ref().is_none_or(|it| it.status != 200) {
+                self.findings.violation(
+                    self.world,
+                    format_args!("{name} waits for a node that it cannot reach: {reply:?}"),
+                );
+            }
         }
     }
 
@@ -251,7 +324,7 @@ impl Phase<'_> {
 
     /// Ends all faults, and waits until every node is ready, lists all others, and has the first `keys` permanent keys.
     async fn recover(&self, keys: u64) {
-        self.world.network.heal();
+        self.heal();
         join_all(self.names.iter().map(|name| self.start(name))).await;
         let deadline = Instant::now() + TIMEOUT;
         while let Some(name) = self.find_incomplete_node(keys).await {

@@ -96,6 +96,12 @@ pub struct MemberHealth {
     /// Its long background work.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<RunningTask>,
+    /// The state of a KVS node that has responded: `serving`, `waiting` or `removed`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state: Option<String>,
+    /// The members and seeds for which such a node is waiting.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub waiting_for: Vec<String>,
 }
 
 /// The progress of long background work on a member.

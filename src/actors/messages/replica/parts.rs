@@ -24,6 +24,7 @@ pub(crate) struct ReplicaParts {
     pub is_behind: AtomicBool,
     /// Each write of a client holds this lock shared. A leaving node takes it exclusively.
     pub write_gate: Arc<RwLock<()>>,
+    pub wait: ArcSwap<Wait>,
     pub join_failures: ArcSwap<Vec<JoinFailure>>,
     pub users_file: ArcSwap<UsersFileStatus>,
     /// The problems of the settings with which the node has started.
@@ -38,6 +39,24 @@ pub(crate) struct ObservedReplicas {
     pub lag_seconds: BTreeMap<String, u64>,
     /// The offset of this node's clock from the members' median, if it is large and lasting.
     pub clock_skew_ms: Option<i64>,
+}
+
+/// The nodes that this one waits for before it has its store.
+#[derive(Debug, Default)]
+pub(crate) struct Wait {
+    /// This node's own address.
+    pub address: String,
+    /// The members from which it fetches.
+    pub sources: Vec<String>,
+    pub silent_members: Vec<String>,
+    /// The addresses of the seeds that it has not joined.
+    pub seeds: Vec<String>,
+}
+
+impl Wait {
+    pub fn is_only_for_seeds(&self) -> bool {
+        self.sources.is_empty() && self.silent_members.is_empty() && !self.seeds.is_empty()
+    }
 }
 
 /// A seed, or a member of the Raft cluster, with which this node does not share a store.
@@ -62,6 +81,21 @@ pub(crate) struct UsersFileStatus {
 impl ReplicaParts {
     pub fn state(&self) -> NodeState {
         *self.state.borrow()
+    }
+
+    /// Returns the state that users see, and the members and seeds that a waiting node waits for.
+    pub fn visible_state(&self) -> (&'static str, Vec<String>) {
+        match self.state() {
+            NodeState::Member | NodeState::Alone | NodeState::Founding | NodeState::Standalone => {
+                ("serving", Vec::new())
+            }
+            NodeState::Left => ("removed", Vec::new()),
+            NodeState::Unlinked => ("waiting", vec!["an operator".to_owned()]),
+            _ => {
+                let wait = self.wait.load();
+                ("waiting", [&wait.sources[..], &wait.silent_members, &wait.seeds].concat())
+            }
+        }
     }
 
     pub fn set_state(&self, state: NodeState) {

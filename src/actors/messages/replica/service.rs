@@ -29,7 +29,6 @@ pub(crate) struct Restriction {
     pub status: &'static str,
     /// The cause, as a predicate of the node.
     pub cause: &'static str,
-    pub remedy: &'static str,
     refused: &'static [Claim],
     /// The claims that are also refused to a client that requires a member.
     refused_on_request: &'static [Claim],
@@ -46,39 +45,30 @@ impl Restriction {
             NodeState::Fetching => &Restriction {
                 status: "fetching",
                 cause: "has not fetched the keys of its store yet",
-                remedy: "If this lasts, start its unreachable seeds and members. If they are gone, put a live member \
-                    in `seed_nodes`, and use `conuresh remove --force`.",
                 refused: &[Absence, Condition, AllKeys, Readiness],
                 refused_on_request: &[],
             },
             NodeState::Unlinked => &Restriction {
                 status: "unlinked",
                 cause: "is new, but an existing store lists it as a member",
-                remedy: "If it has lost its disk, give it `seed_nodes`, or add it with `conuresh join` on a member. If it \
-                    is meant to be a new store, run `conuresh standalone` on it.",
                 refused: &[Condition, AllKeys, Readiness],
                 refused_on_request: &[Store, Value, Write, Absence],
             },
             NodeState::Seeking => &Restriction {
                 status: "ok",
                 cause: "is new, and a seed that it has not reached may have keys that it lacks",
-                remedy: "This node is seeking: it refuses conditions and ranges until that seed responds. Start the seed, and \
-                    check the network, the cluster secret and the certificates. If it has no data, run `conuresh standalone`.",
                 refused: &[Condition, AllKeys],
                 refused_on_request: &[Absence],
             },
             NodeState::Founding => &Restriction {
                 status: "ok",
                 cause: "has just started empty, and waits a few seconds for the call of an existing store",
-                remedy: "Retry.",
                 refused: &[],
                 refused_on_request: &[Absence, Condition, AllKeys],
             },
             NodeState::Left => &Restriction {
                 status: "left",
                 cause: "was removed and has left its store, so its data is frozen and its writes reach no other node",
-                remedy: "Stop it, add it again with `conuresh join`, or keep it as a store of its own with \
-                    `conuresh standalone`.",
                 refused: &[Readiness],
                 refused_on_request: &[Store, Value, Write, Absence, Condition, AllKeys],
             },
@@ -86,7 +76,6 @@ impl Restriction {
             _ => &Restriction {
                 status: "ok",
                 cause: "is starting or syncing data from the other members",
-                remedy: "If this lasts, check its log and its network.",
                 refused: &[Write, Absence, Condition, AllKeys, Readiness],
                 refused_on_request: &[Value],
             },

@@ -118,7 +118,12 @@ impl Shared {
         let _ = timeout(APPLY_TIMEOUT, applied.wait_for(covers_whole_log)).await;
         // Evaluate the state only now, so that writes made during the wait are included.
         let status = self.context.status();
-        if self.context.reader.snapshot().is_unwritten() && status.member_count <= 1 {
+        // A cluster that was created closed is in use, unless it refuses all requests or shares a secret with the inviter.
+        let is_closed = self.context.node().root_password.is_some()
+            && self.context.hindrance.get(identity.cluster_id).is_none()
+            && self.context.peers.dialer().secret.present().is_empty();
+        if !Admin::new(self.context.clone()).holds_data() && !is_closed && status.member_count <= 1
+        {
             if self.context.raft.load().is_some()
                 && covers_whole_log(&self.context.applied.borrow())
             {
@@ -133,7 +138,7 @@ impl Shared {
         }
         Err(RequestError::NodeConflict {
             detail: format!(
-                "{} already belongs to cluster {}, with {} member(s) and data up to revision {}; to discard \
+                "{} already belongs to cluster {}, with {} member(s) and data up to revision {}, users and leases included; to discard \
                  that data, stop the node, move its data directory away and restart it",
                 identity.name, identity.cluster_id, status.member_count, status.revision
             ),

@@ -14,6 +14,7 @@ use std::time::Instant;
 use actix::System;
 use conuredb::actors::space::is_near_quota;
 use conuredb::config::Config;
+use conuredb::shell::signals::signal;
 use conuredb::storage::backup::etcd::{EtcdError, import_etcd_with, read_accounts, read_members};
 use conuredb::storage::backup::restore::RestoreError;
 use conuredb::storage::disk::Disk;
@@ -23,7 +24,7 @@ use conuredb::types::KeyRange;
 use futures_util::future::select_all;
 use rustix::fs::{Access, access};
 use tempfile::TempDir;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 use tokio::sync::oneshot;
 
 use self::members::{Mismatch, SavedMembers};

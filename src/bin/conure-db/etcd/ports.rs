@@ -6,12 +6,11 @@ use conuredb::actors::peer::net::Network;
 use conuredb::config::{HostPort, HttpAddr};
 use conuredb::etcd::{Policy, PortPolicy};
 use conuredb::frontend::tls::ClientTls;
-use conuredb::http::Socket;
 
 use super::security::Certificates;
 use super::topology::Topology;
 use crate::bound_network::BoundNetwork;
-use crate::listen::{EtcdApi, Listeners, bind, client_tls};
+use crate::listen::{EtcdApi, Listeners, bind, client_tls, http_sockets};
 use crate::serve::peer_network;
 
 /// Binds the ports for clients and for monitoring. An advertised port 0 becomes the bound one.
@@ -36,8 +35,9 @@ pub fn for_clients(
             (port.is_tls, port.allows_remote_plaintext) =
                 ((!has_both).then_some(url.is_https), has_both);
             port.is_for_monitoring = is_for_monitoring;
-            let socket = bind(flag, &listen_address(url))?;
-            let bound = socket.local_addr().map_err(|error| format!("{flag}: {error}"))?.port();
+            let listeners = bind(flag, &listen_address(url))?;
+            let bound =
+                listeners[0].local_addr().map_err(|error| format!("{flag}: {error}"))?.port();
             if let Some(advertised) = topology
                 .client_urls
                 .iter_mut()
@@ -45,7 +45,7 @@ pub fn for_clients(
             {
                 advertised.at.port = bound;
             }
-            sockets.push((socket, port));
+            sockets.extend(listeners.into_iter().map(|socket| (socket, port)));
         }
     }
     let tls = certificates
@@ -53,10 +53,15 @@ pub fn for_clients(
         .as_ref()
         .map(|tls| ClientTls { config: tls.strict_https(), ..client_tls(tls) });
     let http = topology.http_listener.as_ref().map(|at| bind("--http-addr", at)).transpose()?;
-    let http = Vec::from_iter(http.map(|listener| Socket { listener, tls: tls.clone() }));
+    let http = http_sockets(http.unwrap_or_default(), tls.clone());
     let urls = Vec::from_iter(topology.client_urls.iter().map(HttpAddr::to_string)).join(",");
     let api = EtcdApi { urls, tls, peers_have_tls: certificates.peer.is_some(), policy };
-    Ok(Listeners { http, bare_addr: None, advertises_http: false, etcd: Some((sockets, api)) })
+    Ok(Listeners {
+        http,
+        bare_addrs: Vec::new(),
+        advertises_http: false,
+        etcd: Some((sockets, api)),
+    })
 }
 
 /// Returns all addresses to listen on, each with its flag.

@@ -14,23 +14,34 @@ use crate::from_etcd::holds_node;
 
 const MAX_CONFIGURATION_BYTES: u64 = 1 << 20;
 
-/// Checks a node whose configuration file is `file`. `is_named` says whether the operator has set its name.
-pub fn check(config: &KvsConfig, file: &Path, is_named: bool) -> Result<(), String> {
+/// Checks a node whose configuration file is `file`. `is_named` says whether the operator has set its name. Returns a warning if
+/// that name may be new for existing data.
+pub fn check(config: &KvsConfig, file: &Path, is_named: bool) -> Result<Option<String>, String> {
     let directory = config.node_dir();
     // If the directory is unreadable, the start fails next and says why.
     if directory.try_exists().unwrap_or(true) {
-        return Ok(());
+        return Ok(None);
     }
     let cause = other_configuration(file)
         .or_else(|| misplaced_data(config, file))
         .or_else(|| other_node(config, is_named));
-    cause.map_or(Ok(()), |cause| {
-        Err(format!(
+    if let Some(cause) = cause {
+        return Err(format!(
             "refusing to start the new, empty node {}: {cause}. If you do want a new node, create the directory {} first",
             config.node_id,
             directory.display()
-        ))
-    })
+        ));
+    }
+    let was_renamed = |it: &PathBuf| {
+        read_identity(it).is_some_and(|it| it.is_eventual && it.name != config.node_id)
+    };
+    Ok(stopped_nodes(config, was_renamed).map(|found| {
+        format!(
+            "{} is a new node and starts empty: it does not have the keys of the stopped node in {found}. To continue as that node, \
+             set node_id to its name",
+            config.node_id
+        )
+    }))
 }
 
 /// Looks for the configuration file that was meant instead of a missing one.
@@ -95,11 +106,8 @@ fn misplaced_data(config: &KvsConfig, file: &Path) -> Option<String> {
     })
 }
 
-/// Looks for a stopped node in `data_dir` that this one may have been. A node with seeds gets the data from those.
+/// Looks for a stopped node in `data_dir` that this one may have been.
 fn other_node(config: &KvsConfig, is_named: bool) -> Option<String> {
-    if !config.seed_nodes.is_empty() {
-        return None;
-    }
     let is_meant = |directory: &PathBuf| {
         let (name, identity) =
             (directory.file_name().unwrap_or_default().to_string_lossy(), read_identity(directory));
@@ -112,17 +120,24 @@ fn other_node(config: &KvsConfig, is_named: bool) -> Option<String> {
             _ => !is_named || name.eq_ignore_ascii_case(&config.node_id),
         }
     };
-    let stopped = entries(Path::new(&config.data_dir))
-        .filter(|it| holds_node(it) && is_meant(it) && FileDisk::open_read_only(it).is_ok());
-    let mut found = Vec::from_iter(stopped.map(|it| it.display().to_string()));
-    found.sort();
-    (!found.is_empty()).then(|| {
+    stopped_nodes(config, is_meant).map(|found| {
         format!(
-            "it has no seeds, and there is data of a stopped node in {}. To continue as that node, set node_id to its \
-             name, which its directory must have too",
-            found.join(" and ")
+            "it has no seeds, and there is data of a stopped node in {found}. To continue as that node, set node_id to its \
+             name, which its directory must have too"
         )
     })
+}
+
+/// Lists the matching directories of stopped nodes, unless this node has seeds, from which it gets the data.
+fn stopped_nodes(config: &KvsConfig, matches: impl Fn(&PathBuf) -> bool) -> Option<String> {
+    if !config.seed_nodes.is_empty() {
+        return None;
+    }
+    let stopped = entries(Path::new(&config.data_dir))
+        .filter(|it| holds_node(it) && matches(it) && FileDisk::open_read_only(it).is_ok());
+    let mut found = Vec::from_iter(stopped.map(|it| it.display().to_string()));
+    found.sort();
+    (!found.is_empty()).then(|| found.join(" and "))
 }
 
 fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {

@@ -242,8 +242,10 @@ impl Json for Bytes {
         let Scalar::Text(text) = Scalar::deserialize(deserializer)? else {
             return Err(D::Error::custom(format!("{field} must be a base64 string")));
         };
-        let decoded = ALPHABETS.iter().find_map(|alphabet| alphabet.decode(&*text).ok());
-        decoded
+        let decode = |text: &str| ALPHABETS.iter().find_map(|alphabet| alphabet.decode(text).ok());
+        // `base64` and MIME encoders break lines.
+        decode(&text)
+            .or_else(|| decode(&text.replace(['\r', '\n'], "")))
             .map(Bytes::from)
             .ok_or_else(|| D::Error::custom(format!("{field} is not valid base64")))
     }

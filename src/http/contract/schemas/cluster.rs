@@ -15,7 +15,7 @@ pub fn add_to(schemas: &mut Map<String, Value>) {
         role: role(), term: number(), commit_index: number(), applied_index: number(), revision: number(),
         cluster_id: text(), version: text(), db_bytes: number(), db_bytes_live: number(),
         compacting: flag(), compactions: number(), oldest_revision: number(), protocol_level: number(),
-        open: flag(), full_members?: list(text()),
+        open: flag(), full_members?: list(text()), state?: text(), waiting_for?: list(text()),
         compression?: object(fields! {
             setting: one_of(&["value", "dictionary", "off"]), ratio: or_null(json!({ "type": "number" })),
             plain_bytes: number(), stored_bytes: number(), dictionaries: number(), error: or_null(text()),
@@ -65,7 +65,7 @@ pub fn add_to(schemas: &mut Map<String, Value>) {
         fields! { kind: example("scrub"), percent: number(), seconds_left: or_null(number()) };
     let member = fields! {
         id: text(), voter: flag(), reachable: flag(), in_service: or_null(flag()), dependable: or_null(flag()),
-        cannot_reach: list(text()), tasks?: list(object(task)),
+        cannot_reach: list(text()), tasks?: list(object(task)), state?: text(), waiting_for?: list(text()),
     };
     let cluster_health = fields! {
         node_id: text(), verdict: one_of(&["healthy", "degraded", "unavailable", "unknown"]), summary: text(),

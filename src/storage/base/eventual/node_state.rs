@@ -27,4 +27,6 @@ pub enum NodeState {
     /// The node is alone, but has started empty so recently that a store which lists it may not have called yet. It is
     /// stored as `Alone`.
     Founding,
+    /// The stored form of `Fetching` for a node that had a store before a merge. It waits only while its fetch makes progress.
+    Merging,
 }

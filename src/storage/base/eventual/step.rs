@@ -112,6 +112,7 @@ impl Step {
     pub(crate) fn level(&self) -> Level {
         match self {
             Step::MergeStoreIds(_) | Step::Leave { .. } => since::STORE_IDS,
+            Step::SetState(NodeState::Merging) => since::MERGING,
             Step::SetState(_) => since::NODE_STATE,
             _ => FIRST_LEVEL,
         }

@@ -28,8 +28,15 @@ impl Operation {
         self.properties().class != Class::Internal
     }
 
-    /// Returns the protocol level that this operation requires. Members at a lower level cannot decode it.
+    /// Returns the protocol level that this operation requires. Members at a lower level cannot decode or apply it.
     pub fn level(&self) -> Level {
+        let is_delete = |part: &TxnPart| matches!(part, TxnPart::Delete { .. });
+        if let Operation::Nested(part) = self.unwrapped()
+            && part.has(is_delete)
+            && part.writes_twice()
+        {
+            return since::PUT_AND_DELETE;
+        }
         self.properties().level
     }
 
@@ -115,7 +122,9 @@ impl Operation {
             Operation::Access(change) => ("change_access", change.level(), OtherRequest),
             Operation::Compact { .. } => ("compact", since::ETCD_API, OtherRequest),
             Operation::SetAlarm { .. } => ("set_alarm", since::ETCD_API, OtherRequest),
-            Operation::Judged(it) => (it.operation.action(), it.operation.level(), OtherRequest),
+            Operation::Judged(it) => {
+                (it.operation.action(), it.operation.properties().level, OtherRequest)
+            }
             Operation::Expire => ("expire", FIRST_LEVEL, Internal),
             Operation::ExpireWithGrace { .. } => ("expire", since::OUTAGE_GRACE, Internal),
             Operation::Tick => ("tick", since::LEASE_CLOCK, Internal),

@@ -143,3 +143,9 @@ pub const LOG_NEEDS: Level = 13;
 
 /// `Request::Drain`.
 pub const DRAIN: Level = 13;
+
+/// A nested transaction that puts a key and deletes it.
+pub const PUT_AND_DELETE: Level = 13;
+
+/// `NodeState::Merging`.
+pub const MERGING: Level = 13;

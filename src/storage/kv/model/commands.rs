@@ -101,7 +101,7 @@ impl Generator<'_> {
                     Err(_) => continue,
                 },
                 12..15 => match self.part(&target, 2) {
-                    part if part.writes_twice() => continue,
+                    part if part.has_duplicate_key() => continue,
                     part => Operation::Nested(Box::new(part)),
                 },
                 15..18 => self.lease_operation(target.lease),

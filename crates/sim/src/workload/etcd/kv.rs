@@ -146,11 +146,13 @@ impl Workload {
         }
     }
 
-    /// Gives each operation its own part of `slots`, because a branch must not write a key twice.
+    /// Gives each operation its own part of `slots`, because a branch must not put a key twice. A second inner
+    /// transaction may delete what the first has put.
     fn random_branch(&self, mut slots: Range<usize>, depth: u32, writes: bool) -> Vec<RequestOp> {
         let mut ops = Vec::new();
         while !slots.is_empty() {
-            let assigned = slots.start..slots.start + 1 + self.below(slots.len());
+            let first = slots.start;
+            let assigned = first..first + 1 + self.below(slots.len());
             slots.start = assigned.end;
             let (mut op, prev_kv) = (RequestOp::default(), self.below(2) == 0);
             match self.below(8) {
@@ -167,7 +169,15 @@ impl Workload {
                 }
                 _ => op.request_range = Some(self.random_range()),
             }
+            let deletes_again = op.request_txn.is_some() && writes && self.below(4) == 0;
             ops.push(op);
+            if deletes_again {
+                let (key, range_end) = (key(first).into(), key(slots.start).into());
+                let request_delete_range = Some(DeleteRangeRequest { key, range_end, prev_kv });
+                let success = vec![RequestOp { request_delete_range, ..Default::default() }];
+                let request_txn = Some(TxnRequest { success, ..Default::default() });
+                ops.push(RequestOp { request_txn, ..Default::default() });
+            }
             if writes && self.below(4) == 0 {
                 let request_range = Some(self.random_range());
                 ops.push(RequestOp { request_range, ..Default::default() });

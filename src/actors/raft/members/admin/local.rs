@@ -1,11 +1,12 @@
 //! The state of this node that the membership actor reads and sets. Nothing here contacts another node.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::Admin;
 use crate::actors::messages::Member;
 use crate::storage::identity::Standing;
-use crate::types::{ClusterId, NodeId};
+use crate::types::{Access, ClusterId, NodeId, ROOT};
 
 impl Admin {
     /// Returns the id of this node's current incarnation.
@@ -38,9 +39,16 @@ impl Admin {
         (identity.standing == Standing::Removed).then_some(identity.node_id)
     }
 
-    /// Returns whether this node's store has ever been written to.
+    /// Returns whether this node's store has ever had a key, or has a lease, or has accounts that its settings have not created.
     pub(crate) fn holds_data(&self) -> bool {
-        !self.context.reader.snapshot().is_unwritten()
+        let state = self.context.reader.snapshot();
+        let initial = usize::from(self.context.node().root_password.is_some());
+        let has_accounts = |access: Arc<Access>| {
+            access.users.len() > initial || access.roles.keys().any(|name| name != ROOT)
+        };
+        !state.is_unwritten()
+            || state.lease_count() > 0
+            || state.access().map_or(true, has_accounts)
     }
 
     pub(crate) fn uptime(&self) -> Duration {

@@ -13,8 +13,23 @@ use super::TxnPart;
 impl TxnPart {
     /// Returns whether any path puts a key and writes it again. Deletes may overlap.
     pub fn writes_twice(&self) -> bool {
-        WriteSet::from_part(self).is_none()
+        WriteSet::from_part(self, Rule::OncePerKey).is_none()
     }
+
+    /// Returns whether the transaction must be refused for a duplicate key.
+    ///
+    /// As in etcd, a key that is put may also be deleted by a range without an end, or by an inner transaction that follows the one
+    /// with the put. A put that keeps the key's value or lifetime must not follow its delete.
+    #[doc(hidden)]
+    pub fn has_duplicate_key(&self) -> bool {
+        WriteSet::from_part(self, Rule::Etcd).is_none()
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rule {
+    OncePerKey,
+    Etcd,
 }
 
 /// The write set of some parts.
@@ -22,43 +37,64 @@ impl TxnPart {
 struct WriteSet<'a> {
     puts: BTreeSet<&'a [u8]>,
     deletes: Ranges<'a>,
+    /// The lowest start of the deletes that have no end, if `deletes` omits them.
+    deleted_from: Option<&'a [u8]>,
+    /// The highest key whose put needs its record.
+    last_kept: Option<&'a [u8]>,
 }
 
 /// Disjoint, non-adjacent ranges, keyed by start. An end of `None` is unbounded.
 type Ranges<'a> = BTreeMap<&'a [u8], Option<&'a [u8]>>;
 
 impl<'a> WriteSet<'a> {
-    /// Returns the write set of `part`, or `None` if it writes a key twice.
-    fn from_part(part: &'a TxnPart) -> Option<WriteSet<'a>> {
+    /// Returns the write set of `part`, or `None` if it breaks the rule.
+    fn from_part(part: &'a TxnPart, rule: Rule) -> Option<WriteSet<'a>> {
         let mut writes = WriteSet::default();
         match part {
-            TxnPart::Put { key, .. } => {
+            TxnPart::Put { key, value, lifetime, .. } => {
                 writes.puts.insert(key.as_bytes());
+                writes.last_kept = (value.is_none() || lifetime.is_none()).then(|| key.as_bytes());
+            }
+            TxnPart::Delete { range, .. } if range.end.is_none() && rule == Rule::Etcd => {
+                writes.deleted_from = Some(&range.start);
             }
             TxnPart::Delete { range, .. } if !range.is_empty() => {
                 writes.deletes.insert(&range.start, range.end.as_deref());
             }
             TxnPart::Delete { .. } | TxnPart::Read { .. } => {}
             TxnPart::Txn(txn) => {
-                let failure = WriteSet::from_branch(&txn.failure)?;
-                writes = WriteSet::from_branch(&txn.success)?.merge(failure);
+                let failure = WriteSet::from_branch(&txn.failure, rule)?;
+                writes = WriteSet::from_branch(&txn.success, rule)?.merge(failure);
             }
         }
         Some(writes)
     }
 
-    fn from_branch(parts: &'a [TxnPart]) -> Option<WriteSet<'a>> {
-        parts.iter().try_fold(WriteSet::default(), |others, part| {
-            let writes = WriteSet::from_part(part)?;
-            (!writes.conflicts_with(&others)).then(|| others.merge(writes))
-        })
+    fn from_branch(parts: &'a [TxnPart], rule: Rule) -> Option<WriteSet<'a>> {
+        // The writes of the earlier inner transactions, and those of the other earlier parts.
+        let (mut inner, mut direct) = (WriteSet::default(), WriteSet::default());
+        for part in parts {
+            let writes = WriteSet::from_part(part, rule)?;
+            let is_inner = matches!(part, TxnPart::Txn(_));
+            if writes.conflicts_with(&direct, false)
+                || writes.conflicts_with(&inner, is_inner && rule == Rule::Etcd)
+            {
+                return None;
+            }
+            match is_inner {
+                true => inner = inner.merge(writes),
+                false => direct = direct.merge(writes),
+            }
+        }
+        Some(inner.merge(direct))
     }
 
-    fn conflicts_with(&self, others: &WriteSet<'_>) -> bool {
-        let (smaller, larger) = by_size(&self.puts, &others.puts, |puts| puts.len());
+    fn conflicts_with(&self, earlier: &WriteSet<'_>, may_delete_puts: bool) -> bool {
+        let (smaller, larger) = by_size(&self.puts, &earlier.puts, |puts| puts.len());
         smaller.iter().any(|key| larger.contains(key))
-            || puts_overlap_deletes(&self.puts, &others.deletes)
-            || puts_overlap_deletes(&others.puts, &self.deletes)
+            || puts_overlap_deletes(&self.puts, &earlier.deletes)
+            || !may_delete_puts && puts_overlap_deletes(&earlier.puts, &self.deletes)
+            || earlier.deleted_from.is_some_and(|start| self.last_kept >= Some(start))
     }
 
     fn merge(self, others: WriteSet<'a>) -> WriteSet<'a> {
@@ -66,7 +102,8 @@ impl<'a> WriteSet<'a> {
         puts.extend(smaller);
         let (smaller, mut deletes) = by_size(self.deletes, others.deletes, BTreeMap::len);
         smaller.into_iter().for_each(|(start, end)| insert_range(&mut deletes, start, end));
-        WriteSet { puts, deletes }
+        let deleted_from = self.deleted_from.into_iter().chain(others.deleted_from).min();
+        WriteSet { puts, deletes, deleted_from, last_kept: self.last_kept.max(others.last_kept) }
     }
 }
 
@@ -180,6 +217,20 @@ mod tests {
         fn writes_twice_matches_brute_force_over_paths(part in parts()) {
             let expected = paths(&part).iter().any(|path| puts_and_writes_again(path));
             prop_assert_eq!(part.writes_twice(), expected);
+        }
+
+        #[test]
+        fn accepted_path_never_puts_twice_or_keeps_what_it_has_deleted(part in parts()) {
+            let is_invalid = |path: &Vec<&TxnPart>| path.iter().enumerate().any(|(index, later)| {
+                let TxnPart::Put { key, lifetime, .. } = later else { return false };
+                path[..index].iter().any(|earlier| match earlier {
+                    TxnPart::Put { key: other, .. } => other == key,
+                    TxnPart::Delete { range, .. } => lifetime.is_none() && range.contains(key.as_bytes()),
+                    _ => false,
+                })
+            });
+            prop_assert!(part.has_duplicate_key() || !paths(&part).iter().any(is_invalid));
+            prop_assert!(part.writes_twice() || !part.has_duplicate_key());
         }
     }
 }

@@ -1,0 +1,33 @@
+//! Whom a node waits for, as its status, its health and their remedies name them.
+
+use std::sync::Arc;
+
+use super::Core;
+use crate::actors::messages::replica::{NodeState, Wait};
+use crate::storage::kv::replica::Replica;
+
+impl Core {
+    pub fn publish_wait(&self, replica: &Replica) {
+        let listed = replica.members.get(&self.options.name).filter(|it| it.is_present);
+        let mut wait = Wait {
+            address: listed.map_or(&self.options.address, |it| &it.address).clone(),
+            ..Wait::default()
+        };
+        let state = self.parts.state();
+        if matches!(state, NodeState::Syncing | NodeState::Fetching) {
+            let peers = self.peers.borrow();
+            let is_silent = |name: &&String| {
+                peers.ready().all(|(ready, _)| ready != *name) || !self.is_reachable(replica, name)
+            };
+            wait.silent_members = self.other_names(replica).filter(is_silent).cloned().collect();
+            let ahead = peers.ahead_of(&replica.standing.vector).map(|(name, _)| name);
+            wait.sources = ahead.filter(|name| !is_silent(name)).cloned().collect();
+        }
+        if matches!(state, NodeState::Syncing | NodeState::Fetching | NodeState::Seeking) {
+            let failures = self.parts.join_failures.load();
+            wait.seeds =
+                failures.iter().filter(|it| !it.was_removed).map(|it| it.address.clone()).collect();
+        }
+        self.parts.wait.store(Arc::new(wait));
+    }
+}

@@ -1,0 +1,129 @@
+//! The three states that users see, and the commands with which `doctor` says to leave them.
+
+use std::fs;
+
+use reqwest::Method;
+use serde_json::json;
+
+use super::tools::{shell_at, until_shell_prints};
+use crate::harness::kvs::KvsNodes;
+use crate::harness::process::until;
+
+/// Waits until `status` shows a state for the node.
+async fn wait_for_state(nodes: &KvsNodes, id: usize, state: &str) {
+    let line = format!("state          {state}\n");
+    until_shell_prints(nodes.work_dir.path(), &nodes.address(id), "status", &line).await;
+}
+
+/// Runs the command of a remedy at the node `id`, with `member` for the word `MEMBER`.
+async fn follow_remedy(nodes: &KvsNodes, id: usize, verb: &str, member: usize) -> String {
+    let dir = nodes.work_dir.path();
+    let command = until(&format!("a remedy with {verb}"), async || {
+        let report = shell_at(dir, &nodes.address(id), "doctor").await;
+        let report = Vec::from_iter(report.split_whitespace()).join(" ");
+        let mut commands = report.split('`').filter_map(|it| it.strip_prefix("conuresh --server "));
+        commands.find(|it| it.contains(verb)).map(str::to_owned)
+    })
+    .await;
+    let (server, line) = command.split_once(' ').unwrap();
+    shell_at(dir, &server.replace("MEMBER", &nodes.address(member)), line).await
+}
+
+async fn start_pair() -> KvsNodes {
+    let nodes = KvsNodes::start_all(2);
+    nodes.put(2, "k", &json!(7)).await;
+    nodes.wait_until_equal(&[1, 2]).await;
+    nodes
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
+async fn removed_node_rejoins_or_stands_alone() {
+    let nodes = start_pair().await;
+    for verb in ["join", "standalone"] {
+        assert_eq!(
+            shell_at(nodes.work_dir.path(), &nodes.address(1), "remove node2").await,
+            "OK\n"
+        );
+        wait_for_state(&nodes, 2, "removed").await;
+        assert!(follow_remedy(&nodes, 2, "join", 2).await.contains("cannot add itself"));
+        assert_eq!(follow_remedy(&nodes, 2, verb, 1).await, "OK\n");
+        wait_for_state(&nodes, 2, "serving").await;
+    }
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
+async fn wiped_node_rejoins_or_stands_alone() {
+    let mut nodes = start_pair().await;
+    for (verb, status) in [("join", 200), ("standalone", 404)] {
+        nodes.kill(2);
+        nodes.configure(2, 0, &format!("data_dir: {verb}"));
+        nodes.start(2);
+        wait_for_state(&nodes, 2, "waiting for an operator").await;
+        assert!(follow_remedy(&nodes, 2, "join", 2).await.contains("cannot add itself"));
+        assert_eq!(follow_remedy(&nodes, 2, verb, 1).await, "OK\n");
+        wait_for_state(&nodes, 2, "serving").await;
+        assert_eq!(nodes.request(2, Method::GET, "/kv/k", "").await.0, status);
+    }
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
+async fn node_without_its_seed_stands_alone() {
+    // The first is among its own seeds.
+    for (id, awaited) in [(1, 2), (2, 1)] {
+        let mut nodes = KvsNodes::new(2);
+        nodes.configure(id, awaited, "");
+        nodes.start(id);
+        wait_for_state(&nodes, id, &format!("waiting for {}", nodes.address(awaited))).await;
+        assert_eq!(follow_remedy(&nodes, id, "standalone", id).await, "OK\n");
+        wait_for_state(&nodes, id, "serving").await;
+    }
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
+async fn node_gives_up_a_lost_member() {
+    let mut nodes = KvsNodes::new(2);
+    nodes.configure(1, 0, "");
+    nodes.start(1);
+    for number in 0..8 {
+        nodes.put(1, &format!("a/{number}"), &json!("x".repeat(1_000_000))).await;
+    }
+    nodes.configure(2, 1, "fetch_delay_ms: 60000");
+    nodes.start(2);
+    wait_for_state(&nodes, 2, "waiting for node1").await;
+    let members = shell_at(nodes.work_dir.path(), &nodes.address(2), "members").await;
+    assert!(members.contains("serving") && members.contains("waiting for node1"), "{members}");
+    nodes.kill(1);
+    assert_eq!(follow_remedy(&nodes, 2, "remove", 2).await, "OK\n");
+    wait_for_state(&nodes, 2, "serving").await;
+}
+
+#[tokio::test]
+async fn client_with_other_servers_passes_over_a_read_only_member() {
+    let mut nodes = KvsNodes::new(2);
+    for (id, settings) in [(1, ""), (2, "read_only: true")] {
+        nodes.configure(id, id - 1, settings);
+        nodes.start(id);
+        wait_for_state(&nodes, id, "serving").await;
+    }
+    let both = format!("{},{}", nodes.address(2), nodes.address(1));
+    assert!(shell_at(nodes.work_dir.path(), &both, "put k 1").await.starts_with("OK"));
+    assert_eq!(nodes.request(2, Method::PUT, "/kv/k", "2").await.0, 403);
+}
+
+#[tokio::test]
+async fn newly_named_node_says_which_node_has_the_keys() {
+    let mut nodes = KvsNodes::start_all(1);
+    nodes.put(1, "k", &json!(7)).await;
+    nodes.kill(1);
+    let file = nodes.work_dir.path().join("node1.yaml");
+    let renamed = fs::read_to_string(&file).unwrap().replace("\"node1\"", "\"standalone\"");
+    let seedless = renamed.lines().filter(|line| !line.starts_with("seed_nodes"));
+    fs::write(&file, Vec::from_iter(seedless).join("\n")).unwrap();
+    nodes.start(1);
+    wait_for_state(&nodes, 1, "serving").await;
+    assert!(nodes.log(1).contains("keys of the stopped node in ./data/node1"), "{}", nodes.log(1));
+}
