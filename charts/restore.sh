@@ -39,6 +39,7 @@ start_helper() {
         kube create --filename - >/dev/null
     kube wait --for=condition=Ready --timeout="$TIMEOUT" "pod/$1" >/dev/null && return
     kube get events --field-selector "involvedObject.name=$1" >&2
+    [[ $1 == "$TARGET" ]] || fail "the pod $1 has not started, so the backups cannot be read"
     fail "the pod $1 has not started. If its data volume is lost, delete the claim data-$NAME-0 and try again"
 }
 
@@ -56,7 +57,11 @@ stop_nodes() {
     if [[ -z $(kube get pvc "data-$NAME-0" --ignore-not-found --output name) ]]; then
         # Only the StatefulSet creates the claim.
         scale "$REPLICAS"
-        until kube get pvc "data-$NAME-0" &>/dev/null; do sleep 1; done
+        for _ in {1..60}; do
+            kube get pvc "data-$NAME-0" &>/dev/null && break
+            sleep 1
+        done
+        kube get pvc "data-$NAME-0" >/dev/null
     fi
     printf 'Stopping the nodes\n'
     scale 0
@@ -69,9 +74,13 @@ clean_up() {
     set +e
     [[ $stage != restoring ]] || kube exec "$TARGET" -- rm -rf /data/restored 2>/dev/null
     delete_helpers
+    if [[ $previous_replicas == 0 && $stage =~ checking|restoring ]]; then
+        printf 'This attempt changed nothing, and the nodes are still stopped. Run this command again.\n' >&2
+        return
+    fi
     case $stage in
         checking) printf 'Nothing was changed.\n' >&2 ;;
-        restoring) scale "$previous_replicas" && printf 'The nodes keep their data, and run as before.\n' >&2 ;;
+        restoring) scale "$previous_replicas" && printf 'The nodes keep their data, and are starting again.\n' >&2 ;;
         replacing) printf 'The restore is incomplete, and the nodes are stopped. Run this command again.\n' >&2 ;;
     esac
 }
@@ -83,8 +92,9 @@ LOCATION=$(field "podtemplate/$TARGET" '.metadata.annotations.conuredb/location'
 readonly REPLICAS NODES LOCATION
 previous_replicas=$(field "statefulset/$NAME" .spec.replicas)
 stage=checking file=''
+[[ -z $(kube get pod "$SOURCE" "$TARGET" --ignore-not-found --output name) ]] ||
+    fail "another restore is running. If it was killed, first run: kubectl ${scope[*]+${scope[*]} }delete pod $SOURCE $TARGET --ignore-not-found"
 trap clean_up EXIT
-delete_helpers
 if [[ ${1:-} == --continuous ]]; then
     [[ $LOCATION ]] || fail 'the release has no continuousBackup.location'
     shift
@@ -120,4 +130,4 @@ scale "$REPLICAS"
 
 stage=starting
 kube rollout status "statefulset/$NAME" --timeout="$TIMEOUT"
-printf 'Restored. The previous data stays in %s of %s-0 until you delete it.\n' "$previous" "$NAME"
+printf 'Restored. What each attempt has replaced stays in /data/before-* of %s-0 until you delete it.\n' "$NAME"

@@ -59,8 +59,8 @@ check_login() {
   case $(conuresh status 2>&1 >/dev/null) in *'login USER'*)
     echo "error: the nodes reject the credentials of this pod (401)."
     {{- if .Values.auth.adminTokenSecret }} \
-      "They accept a new token in the Secret {{ .Values.auth.adminTokenSecret }} within two minutes, so try again then. Before release 0.8," \
-      "restart them. Before you name another Secret, put its token into the old one."
+      "They accept a new token in the Secret {{ .Values.auth.adminTokenSecret }} within two minutes, so try again then. Nodes older than 0.8" \
+      "need a restart. To switch to another Secret, first put its token into the old one."
     {{- else if .Values.auth.rootPasswordSecret }} \
       "Put the current password of root into the Secret {{ .Values.auth.rootPasswordSecret }}: changing the Secret does not change the password."
     {{- else }} \

@@ -46,6 +46,14 @@
 {{- if (.Values.encryption).keySecret }}
   {{- $env = append $env (dict "name" "CONURE_ENCRYPTION_KEY_FILE" "value" "/etc/conuredb/encryption/key") }}
 {{- end }}
+{{- range .Values.joinExisting }}
+  {{- $old := regexFind "[^/:.]+" (regexReplaceAll "^[a-z]+://" . "") }}
+  {{- range (dig "spec" "template" "spec" "volumes" list (lookup "apps/v1" "StatefulSet" $.Release.Namespace $old)) }}
+    {{- if and (eq .name "admin") (not $.Values.auth.adminTokenSecret) }}
+      {{- fail (printf "%s has an admin token, without which the new nodes may be open to everyone; set auth.adminTokenSecret=%s" $old .secret.secretName) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
 {{- if .Values.joinExisting }}
   {{- $env = append $env (dict "name" "CONURE_SEEDS" "value" (join "," .Values.joinExisting)) }}
 {{- else }}

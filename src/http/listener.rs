@@ -69,11 +69,18 @@ macro_rules! http_service {
         let (metrics, shutdown, on_connect) = ($state.metrics.clone(), $shutdown.clone(), $on_connect);
         let app = App::new().configure(configure($state.clone())).into_factory();
         let (memory, clients) = ($state.options.memory, $state.admission.clients.clone());
+        let drain = $state.drain.clone();
         let service = HttpService::build()
             .h1_write_buffer_size(memory.buffer_bytes())
             .graceful_shutdown_signal(move || {
-                let shutdown = shutdown.clone();
-                async move { shutdown.notified().await }
+                let (shutdown, drain) = (shutdown.clone(), drain.clone());
+                async move {
+                    tokio::select! {
+                        biased;
+                        () = shutdown.notified() => {}
+                        () = drain.until_idle_connections_end() => {}
+                    }
+                }
             })
             .keep_alive($state.options.keep_alive)
             .client_request_timeout($state.options.timeouts.request)

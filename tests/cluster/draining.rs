@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
@@ -96,12 +97,44 @@ async fn etcd_client_is_served_and_asked_to_reconnect() {
 
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
-async fn removal_with_a_longer_timeout_drains_for_longer() {
+async fn removal_drains_for_half_of_its_timeout_and_closes_idle_connections() {
     let (first, second) = start_pair().await;
     probe(&second).await;
+    let mut idle = TcpStream::connect(second.url().trim_start_matches("http://")).await.unwrap();
+    idle.write_all(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
+    assert!(idle.read(&mut [0; 4_096]).await.unwrap() > 0);
     let began = Instant::now();
-    let output = run(conuresh(&first, &["--timeout=90s", "remove", "node2"])).await;
+    let output = run(conuresh(&first, &["remove", "node2"])).await;
     assert!(output.status.success(), "{output:?}");
-    // Five intervals of the probes and 2 s. The default timeout would have ended the drain after 5 s.
+    // Five intervals of the probes and 2 s. Without `Prefer`, the drain would have ended after 5 s.
     assert!(began.elapsed() > Duration::from_secs(6));
+    assert_eq!(idle.try_read(&mut [0; 1]).unwrap(), 0);
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
+async fn stopping_member_counts_for_no_quorum_and_does_not_become_the_leader() {
+    let cluster = Cluster::start(3, &["--set=timeouts.drain=60s"]).await;
+    let [first, second, third] = &cluster.nodes[..] else { unreachable!() };
+    probe(third).await;
+    third.signal(Signal::TERM);
+    wait_for_drain(third, "is stopping").await;
+    let checks = async {
+        assert!(first.remove("node2").await.text().contains("would lose its quorum"));
+        assert!(!run(conuresh(first, &["--timeout=2s", "spare", "node2"])).await.status.success());
+        assert!(first.transfer("node3").await.text().contains("is stopping"));
+        probe(first).await;
+        first.signal(Signal::TERM);
+        until("the successor", async || second.status().await?.is_leader.then_some(())).await;
+    };
+    let prolong_drain = async {
+        loop {
+            third.get("/kv/a?stale=true").await;
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::select! {
+        () = checks => {}
+        () = prolong_drain => {}
+    }
 }

@@ -94,6 +94,7 @@ impl<'a> Prediction<'a> {
 
     fn is_dependable(&self, node_id: NodeId) -> bool {
         self.survey.has_space(node_id)
+            && !self.survey.is_stopping(node_id)
             && self
                 .survey
                 .report(node_id)

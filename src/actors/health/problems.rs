@@ -125,8 +125,12 @@ impl Problems {
         for setting in &report.changed_files {
             let detail =
                 format!("The {setting} of {name} has changed, and is read only at a start");
-            let remedy =
-                "Restart the members one at a time, after `conuresh spare` has approved it.";
+            let remedy = if setting == "cluster_secret_file" {
+                "Set `former_cluster_secret_file` to a file with the previous secret, and restart the members one at a time. Without \
+                 it, a restarted member is cut off."
+            } else {
+                "Restart the members one at a time."
+            };
             add(Code::RestartNeeded, Notice, detail, remedy);
         }
         for ReachedLimit { description, remedy, seconds_ago, is_blocking } in &report.reached_limits

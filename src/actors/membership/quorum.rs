@@ -96,7 +96,7 @@ impl<'a> Tally<'a> {
             Ability::StoresPuts => self.survey.has_space(id),
         };
         assert!(!is_able || self.survey.has_responded(id), "a silent member never counts");
-        is_able && Some(id) != self.excluded
+        is_able && Some(id) != self.excluded && !self.survey.is_stopping(id)
     }
 
     fn has_quorum(&self, ability: Ability) -> bool {

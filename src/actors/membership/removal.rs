@@ -110,7 +110,7 @@ impl Shared {
         self.check_quorum(&change, None, deadline).await.map_err(|missed| RequestError::Refused {
             detail: format!(
                 "cannot remove {}: the cluster would lose its quorum; first restart or remove the members that are \
-                 unreachable, full or cannot store entries ({missed})",
+                 unreachable, stopping, full or cannot store entries ({missed})",
                 member.name
             ),
         })

@@ -6,7 +6,8 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
 
 use crate::config::Timeouts;
 use crate::sync::Mutex;
@@ -26,6 +27,9 @@ const ROUTING_DELAY: Duration = Duration::from_secs(2);
 /// The clients have left if none has sent a request for this long.
 const QUIET_TIME: Duration = Duration::from_secs(1);
 
+/// The time that an open connection gets for its last request. Closing it earlier would more often cross a request.
+const IDLE_CONNECTION_TIME: Duration = Duration::from_secs(3);
+
 /// The drain for a removal ends if the leader has not asked about it for this long.
 const REMOVAL_LEASE: Duration = Duration::from_secs(5);
 
@@ -40,6 +44,7 @@ pub(crate) enum DrainCause {
 pub(crate) struct Drain {
     /// Whether there is a `State::current`. It spares the requests the lock.
     has_begun: AtomicBool,
+    beginnings: Notify,
     state: Mutex<State>,
 }
 
@@ -61,7 +66,11 @@ impl Default for Drain {
     fn default() -> Drain {
         let state =
             State { limit: Timeouts::default().drain, probes: VecDeque::new(), current: None };
-        Drain { has_begun: AtomicBool::new(false), state: Mutex::new(state) }
+        Drain {
+            has_begun: AtomicBool::new(false),
+            beginnings: Notify::new(),
+            state: Mutex::new(state),
+        }
     }
 }
 
@@ -102,6 +111,17 @@ impl Drain {
         })
     }
 
+    pub fn is_stopping(&self) -> bool {
+        self.with_current(|progress| progress.cause) == Some(DrainCause::Shutdown)
+    }
+
+    /// Resolves some time after the next drain has begun. A connection that is still open then is idle, and should be closed.
+    pub async fn until_idle_connections_end(&self) {
+        self.beginnings.notified().await;
+        // Boxed, because every connection holds this future.
+        Box::pin(sleep(IDLE_CONNECTION_TIME)).await;
+    }
+
     /// Begins a drain unless there is one. Returns whether it is complete, or needless.
     pub fn poll(&self, cause: DrainCause) -> bool {
         let (mut state, now) = (self.state.lock(), Instant::now());
@@ -115,7 +135,9 @@ impl Drain {
             Some(Progress { cause, asked_at: now, earliest_end, latest_end: now + state.limit })
         });
         let Some(progress) = &mut state.current else { return true };
-        self.has_begun.store(true, Ordering::Relaxed);
+        if !self.has_begun.swap(true, Ordering::Relaxed) {
+            self.beginnings.notify_waiters();
+        }
         (progress.cause, progress.asked_at) = (progress.cause.max(cause), now);
         now >= progress.earliest_end.min(progress.latest_end)
     }
@@ -150,8 +172,6 @@ impl Progress {
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::sleep;
-
     use super::*;
 
     async fn probed(count: usize, interval_ms: u64) -> Drain {

@@ -32,6 +32,8 @@ pub(crate) struct Report {
     pub leader: Option<NodeId>,
     pub leadership: Option<Leadership>,
     pub not_ready: Vec<String>,
+    /// Whether it drains, and then exits.
+    pub is_stopping: bool,
     /// Whether it has not applied everything that it knows to be committed.
     pub is_behind: bool,
     /// The bytes that have arrived of a snapshot that it is receiving.
@@ -169,6 +171,7 @@ impl Context {
             is_behind: status.applied_index < status.commit_index,
             snapshot_bytes: self.space.store_usage.get().received_bytes,
             not_ready: status.not_ready,
+            is_stopping: node.drain.is_stopping(),
             fsync_ms: probe.as_ref().map_or(0, |usual| usual.as_millis() as u64),
             is_stalled: probe.is_ok() && stall.is_some(),
             store_error: probe.err().or(stall.map(String::from)),

@@ -129,6 +129,11 @@ impl Survey {
         (!self.report(node_id).is_some_and(has_fault)).then_some(lateness)
     }
 
+    /// Returns whether a member is about to exit. It still votes and stores entries, but nothing may count on it.
+    pub fn is_stopping(&self, node_id: NodeId) -> bool {
+        self.report(node_id).is_some_and(|report| report.is_stopping)
+    }
+
     /// Returns whether a member can store a put.
     pub fn has_space(&self, node_id: NodeId) -> bool {
         self.can_store(node_id) && self.report(node_id).is_none_or(|report| !report.is_full)

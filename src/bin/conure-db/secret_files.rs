@@ -76,5 +76,8 @@ impl SecretFiles {
 }
 
 fn digest(path: &Path) -> Option<blake3::Hash> {
-    path.is_file().then(|| fs::read(path).ok()).flatten().map(|bytes| blake3::hash(&bytes))
+    path.is_file()
+        .then(|| fs::read(path).ok())
+        .flatten()
+        .map(|bytes| blake3::hash(bytes.trim_ascii()))
 }

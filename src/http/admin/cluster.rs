@@ -178,17 +178,20 @@ pub async fn join(request: &HttpRequest, body: &mut RequestBody, state: &State) 
 /// `POST /remove`
 pub async fn remove(request: &HttpRequest, body: &mut RequestBody, state: &State) -> HandlerResult {
     let name = read_member_name(body, state).await?;
-    let timeout = preferred_wait(request).min(MAX_REMOVAL_TIME).max(state.options.join_timeout);
+    // The drain takes a sixth of this, and so half of the client's time. The rest of the removal may outlast the client.
+    let timeout = preferred_wait(request).map_or(state.options.join_timeout, |wait| {
+        3 * wait.clamp(Duration::from_secs(1), MAX_REMOVAL_TIME)
+    });
     let message = Remove { name, timeout, trace: trace::id() };
     submit_change(&state.gateway.remove, message, timeout, request, state).await
 }
 
-/// Returns the time in `Prefer: wait=SECONDS` (RFC 7240), or zero. A preference that is not understood is ignored.
-fn preferred_wait(request: &HttpRequest) -> Duration {
+/// Returns the time in `Prefer: wait=SECONDS` (RFC 7240). A preference that is not understood is ignored.
+fn preferred_wait(request: &HttpRequest) -> Option<Duration> {
     let headers = request.headers().get_all("prefer").filter_map(|it| it.to_str().ok());
     let mut preferences = headers.flat_map(|header| header.split(','));
     let seconds = preferences.find_map(|it| it.trim().strip_prefix("wait=")?.parse().ok());
-    Duration::from_secs(seconds.unwrap_or(0))
+    seconds.map(Duration::from_secs)
 }
 
 /// `POST /transfer`

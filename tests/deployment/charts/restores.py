@@ -50,6 +50,12 @@ def test_scheduled_backup_is_restored_twice_from_another_zone(release: Release) 
     assert "Nothing was changed" in release.refused(RESTORE)
     assert (release.ready(), release.run(CLAIMS), release.cluster_id()) == (3, claims, cluster)
 
+    # These are what an interrupted restore and a running one leave.
+    release.run(f"kubectl scale statefulset {NAME} --replicas=0")
+    assert "the nodes are still stopped" in release.refused(RESTORE)
+    release.run(f"kubectl run {NAME}-restore --image=conuredb/conuredb:broken")
+    assert "another restore is running" in release.refused(RESTORE)
+
 
 def test_readme_backs_up_and_restores(release: Release) -> None:
     release.follow_readme("Backups", 0)

@@ -39,8 +39,10 @@ def test_tls_is_enabled_without_a_failed_request_and_renewed_without_restart(rel
     assert release.run(uids) == pods
     release.check(writer)
 
-    # The check lets the cluster take the step back.
-    release.run(f"{UPGRADE} --set tls.existingSecret=mydb-tls,tls.mixed=true")
+    release.run(f"{UPGRADE} --set tls.existingSecret=mydb-tls,tls.mixed=true --wait")
+    writer = release.start_writer()
+    release.run(f"{UPGRADE} --reset-values --wait")
+    release.check(writer)
 
 
 def test_admin_token_requires_authentication_and_can_be_replaced(release: Release) -> None:
@@ -83,3 +85,11 @@ def test_upgrade_enables_authentication(release: Release) -> None:
     release.run(f"{UPGRADE} --set auth.adminTokenSecret=admin --wait")
     release.run("helm test mydb")
     assert not release.shell(0, "get greeting"), "an unauthenticated read must fail"
+
+
+def test_migration_must_keep_the_admin_token(release: Release) -> None:
+    release.run("helm install old charts/conuredb-single --set auth.adminTokenSecret=admin")
+    install = "helm install mydb charts/conuredb-ha --set 'joinExisting={http://old-conuredb:8081}' --dry-run=server"
+    install += " --set clusterSecret.existingSecret=old-conuredb-cluster-secret"
+    assert "set auth.adminTokenSecret=admin" in release.refused(install)
+    release.run(f"{install} --set auth.adminTokenSecret=admin")

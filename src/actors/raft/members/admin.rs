@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::actors::messages::{Member, RequestError};
 use crate::actors::raft::context::Context;
-use crate::actors::raft::leadership::transfer_leadership;
+use crate::actors::raft::leadership::{step_aside_avoiding, transfer_leadership};
 use crate::actors::raft::read::rounds::confirm;
 use crate::actors::raft::read::wait_applied;
 use crate::actors::raft::replay::unapplied_members;
@@ -327,13 +327,31 @@ impl Admin {
             );
             return Err(RequestError::Refused { detail });
         }
+        if self.stopping_members().await.contains(&to.node_id) {
+            let detail = format!(
+                "{} is stopping, so leadership was not transferred; choose another node",
+                to.name
+            );
+            return Err(RequestError::Refused { detail });
+        }
         transfer_leadership(&self.context, &raft, to, deadline).await
+    }
+
+    /// Asks the members that respond whether they are about to exit.
+    async fn stopping_members(&self) -> Vec<NodeId> {
+        let limit = self.context.timing.transfer_target_timeout();
+        let responsive = self.peers().into_iter().filter(|peer| peer.silent_for <= limit);
+        let mut ids = Vec::from_iter(responsive.map(|peer| peer.member.node_id));
+        let survey = self.survey(|survey| ids.iter().all(|id| survey.answers.contains_key(id)));
+        let Ok(survey) = tokio::time::timeout(limit, survey).await else { return Vec::new() };
+        ids.retain(|id| survey.is_stopping(*id));
+        ids
     }
 
     /// Transfers leadership to the most up-to-date other voter, if this node is the leader.
     pub async fn transfer_to_best_voter(&self, deadline: Instant) -> Result<(), RequestError> {
         let raft = self.context.raft()?;
-        step_aside(&self.context, &raft, deadline).await;
+        step_aside_avoiding(&self.context, &raft, &self.stopping_members().await, deadline).await;
         match self.leads() {
             true => Err(RequestError::NotReady {
                 reason: "no other voter could take over leadership".into(),

@@ -66,7 +66,7 @@ pub const IDEMPOTENCY_KEY: Header = header(
 pub const PREFER_WAIT: Header = header(
     "Prefer",
     HeaderFormat::Text,
-    "`wait=SECONDS` gives the removal more time, of which the member may spend a sixth on its drain.",
+    "`wait=SECONDS` is the time for which the client waits. The member may spend half of it on its drain, instead of 5 s.",
 );
 pub const LAST_PAGE: Header = header(
     "X-Conure-Last-Page",
