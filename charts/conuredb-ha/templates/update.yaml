@@ -60,7 +60,8 @@ spec:
               {{- end }}
               check_login
               conuresh --timeout 90s remove --match '{{ $name }}-[0-9]*' --except {{ join "," $pods }}
-              conuresh --timeout 5s spare --order {{ reverse $pods | join "," }}
+              # Name servers may give a new pod's address only after 30 s.
+              conuresh --timeout 45s spare --order {{ reverse $pods | join "," }}
           {{- with include "conuredb.toolMounts" . }}
           volumeMounts: {{ . | nindent 12 }}
           {{- end }}

@@ -227,7 +227,7 @@ def test_update_hook_removes_members_and_checks_quorum_in_rollout_order() -> Non
     assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-upgrade,pre-rollback"
     commands = script(job["spec"]["template"]["spec"])
     assert "--match 'mydb-conuredb-[0-9]*' --except mydb-conuredb-0,mydb-conuredb-1,mydb-conuredb-2\n" in commands
-    assert "--timeout 5s spare --order mydb-conuredb-2,mydb-conuredb-1,mydb-conuredb-0\n" in commands
+    assert "--timeout 45s spare --order mydb-conuredb-2,mydb-conuredb-1,mydb-conuredb-0\n" in commands
     assert not [each for each in render(HA, "--set=update.check=false") if each["kind"] == "Job"]
 
 

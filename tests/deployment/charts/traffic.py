@@ -6,6 +6,7 @@ from concurrent import futures
 import pytest
 
 from conftest import NAME, Release
+from kube.processes import until
 
 ETCD = "--set etcd.enabled=true"
 UPGRADE = f"helm upgrade mydb charts/conuredb-ha {ETCD}"
@@ -35,6 +36,8 @@ def test_scaling(release: Release, run: int) -> None:
     for moves_leader in [False, True]:
         release.run(f"{UPGRADE} --set voters.replicas=5 --wait")
         release.await_voters(5)
+        # Until the name servers have the new pods' addresses, some members could not reach such a leader.
+        until("all links", lambda: "survives 2 failures" in release.shell(0, "doctor"))
         assert not moves_leader or "OK" in release.shell(0, f"transfer {NAME}-{3 + run % 2}")
         release.run(f"{UPGRADE} --set voters.replicas=3 --wait")
         release.await_voters(3)
