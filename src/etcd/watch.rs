@@ -26,7 +26,7 @@ use std::task::Poll;
 use futures_util::StreamExt;
 use prost::Message;
 use tokio::sync::mpsc::PermitIterator;
-use tokio::time::timeout;
+use tokio::time::timeout_at;
 use tonic::Status;
 
 use self::watches::{NO_ID, Watches, refusal_reason};
@@ -77,16 +77,16 @@ pub async fn watch(
 }
 
 /// Serves the stream of a client that is not logged in. As in etcd, each of its watches is refused by a response, on which
-/// the Java client logs in again. The stream ends once it is idle.
+/// the Java client logs in again. The stream ends after the timeout of a request.
 pub async fn refuse_all(
     mut requests: RequestStream<WatchRequest>,
     responses: ResponseSender<WatchResponse>,
     call: Arc<Call>,
     refusal: Status,
 ) -> Result<(), Status> {
-    let idle_time = call.frontend().options.timeouts.request;
+    let deadline = call.arrived + call.frontend().options.timeouts.request;
     while let Some(request) =
-        timeout(idle_time, requests.next()).await.map_err(|_| refusal.clone())?
+        timeout_at(deadline, requests.next()).await.map_err(|_| refusal.clone())?
     {
         let response = WatchResponse {
             header: call.current_header(),

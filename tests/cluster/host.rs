@@ -10,7 +10,9 @@ use crate::harness::process::{Node, conure_db, run, until};
 #[tokio::test]
 async fn node_survives_the_signals_that_etcd_survives() {
     let mut node = Node::start("node1", &[]).await;
-    for signal in [Signal::USR1, Signal::USR2, Signal::ALARM, Signal::XFSZ, Signal::XCPU] {
+    for signal in
+        [Signal::USR1, Signal::USR2, Signal::ALARM, Signal::XFSZ, Signal::XCPU, Signal::PROF]
+    {
         node.signal(signal);
     }
     node.wait_until_ready().await;

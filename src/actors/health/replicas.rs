@@ -91,9 +91,10 @@ pub fn report(name: &str, storage: &Report, parts: &ReplicaParts) -> ReplicaRepo
     }
 }
 
-/// Returns the ways out of a state in which a node does not have its store. `MEMBER` is the only word to fill in.
+/// Returns the ways out of a state in which a node does not have its store. The operator fills in the words in capitals.
 fn remedy(state: NodeState, name: &str, wait: &Wait) -> String {
     let Wait { address, silent_members, .. } = wait;
+    let address = address.clone().unwrap_or_else(|| format!("ADDRESS_OF_{name}"));
     let standalone = format!("`conuresh --server {address} standalone {name}`");
     let join =
         format!("`conuresh --server MEMBER join {name} {address}`, with the address of a member");
@@ -105,7 +106,7 @@ fn remedy(state: NodeState, name: &str, wait: &Wait) -> String {
         _ if !silent_members.is_empty() => {
             let remove = |member| format!("`conuresh --server {address} remove --force {member}`");
             format!(
-                "Start {}, and check the network. To give up the keys that only a lost member has, run {}.",
+                "Start {}, and check the network and the address in `members`. To give up the keys that only a member that has stopped for good has, run {}.",
                 silent_members.join(" and "),
                 Vec::from_iter(silent_members.iter().map(remove)).join(" or ")
             )

@@ -21,7 +21,7 @@ use crate::eventual::step::Step;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns the port of a wildcard address, which stands for every interface, or `None` for any other address.
-fn wildcard_port(address: &str) -> Option<u16> {
+pub fn wildcard_port(address: &str) -> Option<u16> {
     match address.rsplit_once(':')? {
         ("0.0.0.0" | "[::]" | "", port) => port.parse().ok(),
         _ => None,

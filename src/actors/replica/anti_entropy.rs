@@ -207,7 +207,7 @@ impl Core {
                 return Err("the peer cannot serve a scan now".into());
             };
             if end.is_some() && !scan.has_skipped_values {
-                self.lifecycle.note_fetch_progress();
+                self.note_fetch_progress(&reply.head.standing.vector);
             }
             let peer_state = reply.head.standing;
             let min_vector = scan

@@ -162,7 +162,7 @@ impl Core {
         left?;
         // Reading the state publishes it, while the write gate is still closed.
         self.state()?;
-        log::info!("this node has left the store; stop it, or keep it with `conuresh standalone`");
+        log::info!("this node has left the store; stop it, or see `conuresh doctor` to keep it");
         Ok(())
     }
 

@@ -35,6 +35,9 @@ const FOUNDING_TIME: Duration = Duration::from_secs(5);
 /// The time without progress after which a node that had a store stops waiting for the keys of a merged one.
 const MERGE_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The same if it reaches no node that has those keys.
+const MERGE_UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The age up to which a directory is taken for the replacement of a lost one if an older store lists its node.
 const REPLACEMENT_AGE_MS: u64 = 3_600_000;
 
@@ -60,11 +63,6 @@ pub(super) struct Lifecycle {
 impl Lifecycle {
     pub fn has_started(&self) -> bool {
         *self.has_started.borrow()
-    }
-
-    /// Notes that a scan has received a chunk, and has more to fetch.
-    pub fn note_fetch_progress(&self) {
-        self.merge_progress_at.update(|last| last.map(|_| Instant::now()));
     }
 
     pub fn set_started_empty(&self, is_empty: bool) {
@@ -164,6 +162,24 @@ impl Core {
     /// Returns whether this node is fetching its first copy of the store.
     pub fn is_fetching(&self) -> bool {
         matches!(self.parts.state(), Syncing | Fetching)
+    }
+
+    /// Notes that a scan has received a chunk from a node with this version vector, and has more to fetch.
+    pub fn note_fetch_progress(&self, source: &Vector) {
+        if self.state().is_ok_and(|(_, replica)| replica.standing.vector.lacks_origin_of(source)) {
+            self.lifecycle.merge_progress_at.update(|last| last.map(|_| Instant::now()));
+        }
+    }
+
+    /// Returns whether the fetch after a merge has stopped. Scans between the earlier members, whose origins are known, do not count.
+    fn has_merge_stalled(&self, replica: &Replica) -> bool {
+        let Some(progress_at) = self.lifecycle.merge_progress_at.get() else { return false };
+        let has_source = self.peers.borrow().ready().any(|(name, peer)| {
+            self.is_reachable(replica, name)
+                && replica.standing.vector.lacks_origin_of(&peer.sync_state.vector)
+        });
+        progress_at.elapsed()
+            >= if has_source { MERGE_STALL_TIMEOUT } else { MERGE_UNREACHABLE_TIMEOUT }
     }
 
     /// Returns whether streamed writes must be ignored, because the first scan fetches them at the configured pace.
@@ -338,13 +354,11 @@ impl Core {
         let waits_for_seeds = state == Syncing && self.started.elapsed() < SEED_TIMEOUT;
         let has_peer = self.peers.borrow().ready().next().is_some();
         let is_new = state != Alone || self.lifecycle.started_empty.get();
-        let last_progress = self.lifecycle.merge_progress_at.get();
-        let has_stalled = last_progress.is_some_and(|at| at.elapsed() >= MERGE_STALL_TIMEOUT);
         let next = match (progress, seeds) {
             (Progress::Confirmed, _) => Member,
-            _ if state == Fetching && has_stalled => {
+            _ if state == Fetching && self.has_merge_stalled(&replica) => {
                 log::warn!(
-                    "fetching the keys of the merged store has made no progress for {MERGE_STALL_TIMEOUT:?}; serving without them \
+                    "fetching the keys of the merged store makes no progress; serving without them \
                      until one of its nodes responds"
                 );
                 Member

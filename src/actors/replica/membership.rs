@@ -113,9 +113,10 @@ impl Core {
         } else if found == self.options.name
             && Restriction::of(self.parts.state()).is_some_and(|it| it.refuses(Claim::Store, true))
         {
-            format!(
+            let detail = format!(
                 "{found} cannot add itself to a store; send this request to a member of that store"
-            )
+            );
+            return Err(RequestError::Refused { detail });
         } else if origin.is_none() {
             format!(
                 "{found} at {address} belongs to another store; to merge the two, use POST /members/join"

@@ -3,14 +3,16 @@
 use std::sync::Arc;
 
 use super::Core;
+use super::address::wildcard_port;
 use crate::actors::messages::replica::{NodeState, Wait};
 use crate::storage::kv::replica::Replica;
 
 impl Core {
     pub fn publish_wait(&self, replica: &Replica) {
         let listed = replica.members.get(&self.options.name).filter(|it| it.is_present);
+        let address = listed.map_or(&self.options.address, |it| &it.address);
         let mut wait = Wait {
-            address: listed.map_or(&self.options.address, |it| &it.address).clone(),
+            address: Some(address.clone()).filter(|it| wildcard_port(it).is_none()),
             ..Wait::default()
         };
         let state = self.parts.state();

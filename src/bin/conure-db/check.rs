@@ -50,6 +50,16 @@ pub fn run(args: &Args) -> ExitCode {
 
 /// Surveys the node's store, and adds the findings in its eventual store.
 fn survey_node(dir: &DataDir) -> Result<Survey, Box<dyn Error>> {
+    if let Ok(owner) = std::fs::read_to_string(dir.data_dir.join("data-dir"))
+        && !dir.data_dir.join("conure.db").exists()
+    {
+        let owner = dir.data_dir.join(owner);
+        let (log, owner) = (dir.data_dir.display(), owner.display());
+        return Err(format!(
+            "{log} holds only a node's log; give its data directory, {owner}, to check both"
+        )
+        .into());
+    }
     let keys = dir.keys.load().map_err(io::Error::other)?;
     let survey_at = |directory: &Path| -> Result<Survey, Box<dyn Error>> {
         let disk = open_stopped(directory, &keys)?;

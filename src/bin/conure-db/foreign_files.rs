@@ -45,9 +45,18 @@ pub fn holds_raft_files(folder: &Path) -> bool {
 
 fn list_raft_files(folder: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(folder)? {
-        if entry?.path().extension().is_some_and(|it| it == "wal" || it == "snap") {
+        if is_raft_file(&entry?.file_name().to_string_lossy()) {
             return Ok(true);
         }
     }
     Ok(false)
+}
+
+/// Such a file is named by two hexadecimal numbers.
+fn is_raft_file(name: &str) -> bool {
+    let stem = name.strip_suffix(".wal").or(name.strip_suffix(".snap"));
+    let numbers = stem.and_then(|stem| stem.split_once('-'));
+    numbers.is_some_and(|(first, second)| {
+        [first, second].iter().all(|it| u64::from_str_radix(it, 16).is_ok())
+    })
 }

@@ -170,13 +170,13 @@ impl Directories {
         let (data, log) =
             (absolute(&config.data_dir), config.storage.log_dir.as_deref().map(absolute));
         check_not_etcd(&data, log.as_deref(), is_eventual).map_err(|error| error.to_string())?;
+        foreign_files::reject(&data).map_err(|error| error.to_string())?;
         check_not_other_kind(&data, is_eventual).map_err(|error| error.to_string())?;
         Ok(Directories { data, log })
     }
 
     /// etcd mode omits this check, because it keeps etcd's log in its log directory.
-    fn check_not_foreign(&self) -> io::Result<()> {
-        foreign_files::reject(&self.data)?;
+    fn check_log_not_foreign(&self) -> io::Result<()> {
         let log = self.log.as_deref().filter(|_| !holds_node(&self.data));
         log.map_or(Ok(()), foreign_files::reject)
     }
@@ -200,7 +200,7 @@ async fn serve(
         protection.backup = backup_options(&config, &config.node_id)?;
     }
     let directories = Directories::check(&config, is_eventual)?;
-    directories.check_not_foreign().map_err(|error| error.to_string())?;
+    directories.check_log_not_foreign().map_err(|error| error.to_string())?;
     if is_etcd_directory(&directories.data) {
         log::warn!(
             "ignoring etcd's files in {}; `conure-db restore --from-etcd` imports them into a new directory",

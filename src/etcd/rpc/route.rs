@@ -55,6 +55,10 @@ pub struct Client {
     pub reserved_calls: Arc<Semaphore>,
 }
 
+/// The status that the logs show for a stream whose responses are refusals.
+#[derive(Clone)]
+struct DeniedInResponses(u16);
+
 /// Serves a request whose headers were read at `started`.
 pub async fn serve(
     mut request: Request<RequestBody>,
@@ -124,7 +128,10 @@ pub async fn serve(
 
     let status = match response.extensions().get::<Status>() {
         Some(status) => http_status(status),
-        None => response.status().as_u16(),
+        None => response
+            .extensions()
+            .get()
+            .map_or(response.status().as_u16(), |DeniedInResponses(status)| *status),
     };
     let elapsed = match endpoint.waits_for_other_clients() {
         // Waiting for other clients does not count as latency.
@@ -180,10 +187,13 @@ async fn handle(
                 http_endpoints::error_response(&refusal)
             }
             Endpoint::Watch if error::asks_for_login(&refusal) => {
-                streaming(request, call, move |requests, responses, call| {
+                let denial = DeniedInResponses(http_status(&refusal));
+                let mut response = streaming(request, call, move |requests, responses, call| {
                     watch::refuse_all(requests, responses, call, refusal)
                 })
-                .await
+                .await;
+                response.extensions_mut().insert(denial);
+                response
             }
             _ => refusal.into_http(),
         };

@@ -1,7 +1,7 @@
 //! The rule for overdue keys: those whose TTL has run out, but which the leader has not expired yet.
 //!
-//! A command first expires the overdue keys that it depends on, in a revision of their own, because a revision changes a
-//! key at most once. Its guards and effects then all find them missing. docs/design/time.md gives the reasons.
+//! A command first expires the overdue keys that it depends on, in a revision of their own, so that clients can tell
+//! the expiry from the write. Its guards and effects then all find them missing. docs/design/time.md gives the reasons.
 
 use std::collections::BTreeSet;
 

@@ -31,8 +31,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const INTRUDER: &str = "intruder";
 
 /// A little less than the time for which a member waits for the keys of a merged store, and the time after which all members serve again.
-const MERGE_WAIT: Duration = Duration::from_secs(25);
-const MERGE_DEADLINE: Duration = Duration::from_secs(50);
+const MERGE_WAIT: Duration = Duration::from_secs(3);
+const MERGE_DEADLINE: Duration = Duration::from_secs(20);
 
 struct Phase<'a> {
     world: &'a World,
@@ -98,7 +98,11 @@ pub(super) async fn run(world: &World, findings: &Findings) {
         _ = join_all((0..CLIENTS).map(|_| phase.client())) => {}
     }
     if has_intruder {
-        phase.meet_intruder().await;
+        tokio::select! {
+            biased;
+            () = phase.meet_intruder() => {}
+            _ = join_all(phase.names.iter().map(|name| phase.write_large_values(name))) => {}
+        }
     }
 }
 
@@ -256,6 +260,14 @@ impl Phase<'_> {
         self.world.network.heal();
     }
 
+    /// Keeps the members behind each other by several chunks.
+    async fn write_large_values(&self, name: &str) {
+        for number in (0..8).cycle() {
+            self.send(name, &Call::Put(format!("{name}/{number:0400}")).request()).await;
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+
     async fn create_intruder(&self) {
         self.world.start_replica(INTRUDER, options(INTRUDER, &[], LONG_EVICTION_TIMEOUT)).await;
         sleep(Duration::from_secs(1)).await;
@@ -277,7 +289,7 @@ impl Phase<'_> {
         self.world.network.set_round_trip(INTRUDER, seed, Duration::from_millis(200));
         self.world.start_replica(INTRUDER, options).await;
         if has_wrong_address {
-            sleep(MERGE_WAIT / 2).await;
+            sleep(MERGE_WAIT).await;
         } else {
             sleep(Duration::from_millis(self.world.random.below(1_500))).await;
             self.world.crash(INTRUDER);

@@ -44,8 +44,8 @@ pub(crate) struct ObservedReplicas {
 /// The nodes that this one waits for before it has its store.
 #[derive(Debug, Default)]
 pub(crate) struct Wait {
-    /// This node's own address.
-    pub address: String,
+    /// This node's own address, unless it has yet to learn it.
+    pub address: Option<String>,
     /// The members from which it fetches.
     pub sources: Vec<String>,
     pub silent_members: Vec<String>,

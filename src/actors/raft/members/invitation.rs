@@ -122,8 +122,17 @@ impl Shared {
         let is_closed = self.context.node().root_password.is_some()
             && self.context.hindrance.get(identity.cluster_id).is_none()
             && self.context.peers.dialer().secret.present().is_empty();
-        if !Admin::new(self.context.clone()).holds_data() && !is_closed && status.member_count <= 1
-        {
+        let is_empty = !Admin::new(self.context.clone()).holds_data() && status.member_count <= 1;
+        if is_empty && is_closed {
+            return Err(RequestError::NodeConflict {
+                detail: format!(
+                    "{} already belongs to cluster {}, which it has created with a root password; move its data directory away \
+                     and restart it with --join, or with --initial-cluster-state=existing in etcd mode",
+                    identity.name, identity.cluster_id
+                ),
+            });
+        }
+        if is_empty {
             if self.context.raft.load().is_some()
                 && covers_whole_log(&self.context.applied.borrow())
             {

@@ -29,6 +29,12 @@ impl Vector {
         self.of(dot.origin) >= dot.revision
     }
 
+    /// Returns whether `other` covers writes of an origin of which this vector covers none.
+    #[doc(hidden)]
+    pub fn lacks_origin_of(&self, other: &Vector) -> bool {
+        other.beyond(self).any(|origin| self.of(origin) == 0)
+    }
+
     /// Returns whether this vector covers everything that `other` covers.
     pub fn covers_all(&self, other: &Vector) -> bool {
         other.0.iter().all(|(origin, revision)| self.of(*origin) >= *revision)
