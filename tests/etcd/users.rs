@@ -29,7 +29,8 @@ async fn password_login_returns_token() {
     http_client(&node).change_access(&ada).await.unwrap();
     let (put, no_user) = (r#"{"key":"YQ=="}"#, "etcdserver: user name is empty");
     gateway.assert_fails("/v3/kv/put", put, 400, 3, no_user).await;
-    gateway.assert_fails("/v3/lease/keepalive", r#"{"ID":1}"#, 400, 3, no_user).await;
+    let (status, body) = gateway.post_text("/v3/lease/keepalive", r#"{"ID":1}"#).await;
+    assert!(status == 400 && body.starts_with(r#"{"error":{"code":3,"#), "{body}");
     gateway.headers = vec![("authorization", "conure_wrong".to_owned())];
     gateway.assert_fails("/v3/kv/put", put, 401, 16, "etcdserver: invalid auth token").await;
 

@@ -164,8 +164,9 @@ impl Timeline {
             if change.previous != before {
                 return invalid(&format!("the previous record was {before:?}"));
             }
-            if before.is_some_and(|before| before.revision == change.revision) {
-                return invalid("the key changed twice in one revision");
+            let was_put = before.is_some_and(|before| before.revision == change.revision);
+            if was_put && change.kind != ChangeKind::Delete {
+                return invalid("the key was put, and changed again in the same revision");
             }
             match (change.kind, change.record) {
                 (ChangeKind::Put, Some(record)) => {

@@ -262,7 +262,9 @@ impl Model {
 
     /// Makes the writes so far a revision, if there are any. Returns the current revision.
     fn end_revision(&mut self) -> Revision {
-        if self.states.last() != Some(&self.records) {
+        // A key that is put and deleted leaves the records as they were.
+        let has_changes = self.retained.back().is_some_and(|it| it.revision > self.revision());
+        if has_changes || self.states.last() != Some(&self.records) {
             self.states.push(self.records.clone());
         }
         self.revision()

@@ -234,6 +234,7 @@ async fn token_in_use_survives_the_loss_of_the_quorum_and_a_restart() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcdctl"]
 async fn member_add_leaves_a_cluster_with_users_or_leases_alone() {
     let mut inviter = Process::new("a");
     inviter.spawn("");
