@@ -1,10 +1,11 @@
-//! What a node's host may do to it: signals, low limits, and the files of other programs.
+//! Conditions on a node's host: signals, low resource limits, name resolution, and the files of other programs.
 
 use std::fs;
 use std::process::Stdio;
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::cluster::tools::{Scratch, assert_exit, tool};
 use crate::harness::process::{Node, conure_db, run, until};
 
 #[tokio::test]
@@ -71,6 +72,7 @@ async fn files_of_the_replaced_programs_are_refused_by_their_name() {
         ("metaStore-1-snap/0000000000000002-0000000000002711.snap", "metastore", "metaStore"),
         ("data/0000000000000002-0000000000002711.snap", "check", "metaStore"),
         ("data/conure.db", "--data-dir data", "the Go ConureDB"),
+        ("data/conure.db", "etcd --data-dir data", "the Go ConureDB"),
         ("data/conure.db", "check", "the Go ConureDB"),
     ] {
         let home = tempfile::tempdir().unwrap();
@@ -87,4 +89,26 @@ async fn files_of_the_replaced_programs_are_refused_by_their_name() {
         );
         assert_eq!(fs::read_dir(path.parent().unwrap()).unwrap().count(), 1);
     }
+}
+
+#[tokio::test]
+async fn check_of_a_log_directory_names_the_data_directory() {
+    let scratch = Scratch::new();
+    let log = scratch.path("log");
+    let mut node = Node::start("node1", &[&format!("--set=storage.log_dir={log}")]).await;
+    node.terminate().await;
+    assert_exit(tool(&["check", "--data-dir", &log]).await, 2, "holds only a node's log");
+}
+
+#[tokio::test]
+async fn own_name_on_loopback_gives_a_warning() {
+    let scratch = Scratch::new();
+    let mut command = tokio::process::Command::from(conure_db());
+    // The resolver expands the name 127.1 without a name server.
+    let name = format!("--raft-addr=127.1:{}", conure_harness::free_port().unwrap());
+    command.args([&name, "--http-addr=127.0.0.1:0", "--etcd-addr=none", "--data-dir"]);
+    command.arg(scratch.path("data")).stderr(fs::File::create(scratch.path("log")).unwrap());
+    let _node = command.kill_on_drop(true).spawn().unwrap();
+    let log = || fs::read_to_string(scratch.path("log")).unwrap();
+    until("the warning", async || log().find("127.1 resolves to 127.0.0.1")).await;
 }

@@ -1,6 +1,7 @@
 //! The JSON gateway: etcd's calls as JSON over HTTP.
 
 use bytes::Bytes;
+use conure_harness::{DEFAULT_TIMEOUT, until};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http2::handshake;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -266,9 +267,7 @@ async fn status_reports_version_and_is_in_access_log() {
     let gateway = Gateway::new(&node.etcd_addr().unwrap());
     assert_eq!(gateway.post_json("/v3/maintenance/status", json!({})).await["version"], "3.7.5");
     let line = "route=/etcdserverpb.Maintenance/Status";
-    let logged = conure_harness::until(line, conure_harness::DEFAULT_TIMEOUT, async || {
-        node.log_lines(line).pop()
-    });
+    let logged = until(line, DEFAULT_TIMEOUT, async || node.log_lines(line).pop());
     logged.await.unwrap_or_else(|error| panic!("{error}: {}", node.log()));
 }
 
@@ -301,6 +300,11 @@ async fn metadata_headers_apply_and_a_watch_without_a_login_is_refused_in_a_resp
     let fields =
         ["created", "canceled", "cancel_reason"].map(|name| refusal["result"][name].clone());
     assert_eq!(fields, [json!(true), json!(true), json!(reason)]);
+    let is_denial = |line: &String| line.contains("Watch/Watch") && line.contains("status=401");
+    let audited = until("the audit line", DEFAULT_TIMEOUT, async || {
+        node.log_lines("conuredb::audit").into_iter().find(is_denial)
+    });
+    audited.await.unwrap_or_else(|error| panic!("{error}: {}", node.log()));
 }
 
 #[tokio::test]

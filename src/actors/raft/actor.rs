@@ -44,7 +44,7 @@ pub use crate::actors::identity_store::IdentityStore;
 use crate::actors::log::LogActor;
 use crate::actors::messages::diagnostics::Backlog;
 use crate::actors::messages::internal::{Close, WipeLog, WipeStore};
-use crate::actors::messages::{GetMembers, GetStatus, RequestError};
+use crate::actors::messages::{GetMembers, GetStatus, Members, RequestError};
 use crate::actors::peer::Spawner;
 #[doc(hidden)]
 pub use crate::compat::names::actors_raft_actor::*;
@@ -190,6 +190,8 @@ impl Shared {
         let created = self.spawner.runtime().spawn(seeded).await;
         let raft =
             created.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        // Raft has published the members in its log by the time that it handles a request.
+        raft.with_raft_state(|_| ()).await.map_err(|error| error.to_string())?;
         let write_queue = self.context.node().write_queue.clone();
         let raft = Arc::new(RaftHandle::with_observers(
             raft,
@@ -306,10 +308,17 @@ impl Handler<GetStatus> for RaftActor {
 }
 
 impl Handler<GetMembers> for RaftActor {
-    type Result = MessageResult<GetMembers>;
+    type Result = ResponseFuture<Members>;
 
     fn handle(&mut self, _: GetMembers, _: &mut Self::Context) -> Self::Result {
-        MessageResult(self.context.members())
+        let shared = self.shared();
+        Box::pin(async move {
+            // The list is empty while Raft starts, which a client would take for a cluster without members.
+            if shared.context.raft.load().is_none() {
+                drop(shared.lifecycle_lock.lock().await);
+            }
+            shared.context.members()
+        })
     }
 }
 

@@ -163,8 +163,15 @@ impl Core {
             return None;
         }
         let horizon = &replica.standing.settled;
-        let found = self.random_peer(replica, |peer_state| {
-            peer_state.vector.covers_all(wanted) && peer_state.settled == *horizon
+        // After a merge, clients wait for the keys of the other store, and not for those of the earlier members.
+        let has_merged_keys = |peer_state: &SyncState| {
+            vector.lacks_origin_of(&peer_state.vector) && peer_state.settled == *horizon
+        };
+        let source = self.is_merging().then(|| self.random_peer(replica, has_merged_keys));
+        let found = source.flatten().or_else(|| {
+            self.random_peer(replica, |peer_state| {
+                peer_state.vector.covers_all(wanted) && peer_state.settled == *horizon
+            })
         });
         found.or_else(|| {
             self.random_peer(replica, |peer_state| !vector.covers_all(&peer_state.vector))

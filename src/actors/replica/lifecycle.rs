@@ -164,6 +164,11 @@ impl Core {
         matches!(self.parts.state(), Syncing | Fetching)
     }
 
+    /// Returns whether this node had a store, and is fetching the keys of one that was merged with it.
+    pub fn is_merging(&self) -> bool {
+        self.is_fetching() && self.lifecycle.merge_progress_at.get().is_some()
+    }
+
     /// Notes that a scan has received a chunk from a node with this version vector, and has more to fetch.
     pub fn note_fetch_progress(&self, source: &Vector) {
         if self.state().is_ok_and(|(_, replica)| replica.standing.vector.lacks_origin_of(source)) {

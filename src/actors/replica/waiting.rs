@@ -1,4 +1,4 @@
-//! Whom a node waits for, as its status, its health and their remedies name them.
+//! The members and seeds that a node waits for. Its status and its health report name them.
 
 use std::sync::Arc;
 

@@ -187,6 +187,15 @@ fn expired_certificate_of_an_open_connection_is_trusted_until_it_is_revoked() {
     assert!(!tls.still_trusts_client(&user));
 }
 
+/// Changes the version field of a certificate, since rcgen only creates version 3.
+fn as_version_1(pem: &str) -> String {
+    let mut der = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap().to_vec();
+    let field = der.windows(5).position(|bytes| bytes == [0xa0, 3, 2, 1, 2]).unwrap();
+    der[field + 4] = 0;
+    let text = base64::Engine::encode(&base64::engine::general_purpose::STANDARD, der);
+    format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n")
+}
+
 #[test]
 fn invalid_files_report_path_and_cause() {
     let (root, other) = (ca("root", None), ca("other", None));
@@ -195,7 +204,9 @@ fn invalid_files_report_path_and_cause() {
     let expired = root.sign(&Leaf { has_expired: true, ..NODE });
     let elsewhere = root.sign(&Leaf { hosts: &["node2.example"], ..NODE });
     let user_leaf = root.sign(&Leaf { usage: ExtendedKeyUsagePurpose::ClientAuth, ..NODE });
-    let cases: [(&str, &str, &str, &str); 9] = [
+    let version_1 = as_version_1(&certificate);
+    let cases: [(&str, &str, &str, &str); 10] = [
+        (&root.pem, &version_1, &key, "tls.crt contains a certificate that is not X.509 version 3"),
         (&root.pem, &certificate, &other_key, "tls.key does not match any certificate in tls.crt"),
         (&other.pem, &certificate, &key, "tls.crt is not signed by any CA in ca.crt"),
         (&root.pem, &expired.0, &expired.1, "tls.crt has expired"),

@@ -209,3 +209,25 @@ async fn aws_ca_bundle_is_trusted() {
         assert_exit(outcome(command).await, 2, expected);
     }
 }
+
+#[tokio::test]
+async fn proxy_variables_are_honoured() {
+    let (open, closed) = (start(None).1, conure_harness::free_port().unwrap());
+    for (variable, proxy, endpoint, exceptions) in [
+        ("HTTP_PROXY", open, closed, ""),
+        ("all_proxy", open, closed, ""),
+        ("HTTP_PROXY", closed, open, "127.0.0.1"),
+    ] {
+        let mut command = conure_db();
+        command
+            .args(["backups", &format!("s3://bucket/a?endpoint=http://127.0.0.1:{endpoint}")])
+            .envs(CREDENTIALS)
+            .env_remove("http_proxy")
+            .env_remove("HTTP_PROXY")
+            .env_remove("ALL_PROXY")
+            .env_remove("no_proxy")
+            .env(variable, format!("http://127.0.0.1:{proxy}"))
+            .env("NO_PROXY", exceptions);
+        assert_exit(outcome(command).await, 2, "holds no backup");
+    }
+}

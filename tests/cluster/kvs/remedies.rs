@@ -127,3 +127,12 @@ async fn newly_named_node_says_which_node_has_the_keys() {
     wait_for_state(&nodes, 1, "serving").await;
     assert!(nodes.log(1).contains("keys of the stopped node in ./data/node1"), "{}", nodes.log(1));
 }
+
+#[tokio::test]
+async fn remedy_names_no_wildcard_address() {
+    let mut nodes = KvsNodes::new(2);
+    nodes.configure(2, 1, "bind_address: 0.0.0.0");
+    nodes.start(2);
+    let (dir, address) = (nodes.work_dir.path(), nodes.address(2));
+    until_shell_prints(dir, &address, "doctor", "ADDRESS_OF_node2").await;
+}

@@ -69,6 +69,14 @@ impl Bucket {
             Default::default();
     }
 
+    /// Returns whether the newest timeline lacks its first object.
+    pub(crate) fn has_timeline_without_begin(&self) -> bool {
+        let state = self.state();
+        let newest = state.objects.keys().rev().find_map(|name| name.split_once('/'));
+        newest
+            .is_some_and(|(timeline, _)| !state.objects.contains_key(&format!("{timeline}/begin")))
+    }
+
     /// Damages any object, one of the newest, or all. Returns the kind of the damage, and the name of a single object.
     pub(crate) fn damage(&self) -> (&'static str, Option<String>) {
         let mut state = self.state();

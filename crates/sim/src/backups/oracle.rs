@@ -263,6 +263,10 @@ impl Backup {
         self.settle(operator).await?;
         // A snapshot may be ahead of the log, which then looks like a gap.
         sleep(2 * self.options.settings.interval).await;
+        // Only the next audit finds the late upload of a former leader to a location that was emptied.
+        if self.bucket.has_timeline_without_begin() {
+            sleep(2 * self.options.rival_interval).await;
+        }
         let leader = self.settle(operator).await?;
         let (world, newest) = (&operator.world, reference.model().revision());
         let (restores, inventory) = self.complete_inventory(operator, reference).await?;

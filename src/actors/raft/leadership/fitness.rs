@@ -76,10 +76,7 @@ impl Fitness {
 
 /// Applies the policy until this Raft instance stops.
 pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    // Raft has published the members in its log by the time that it handles a request. Those in the store may be older.
-    if raft.with_raft_state(|_| ()).await.is_err()
-        || context.find_successor(context.members().members).await
-    {
+    if context.find_successor(context.members().members).await {
         return;
     }
     if raft.voter_ids().eq([context.own_id()]) && raft.trigger().elect(false).await.is_err() {

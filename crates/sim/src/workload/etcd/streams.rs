@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::model::key_value;
 use super::{WATCH, admin, kv, prefix_bounds};
+use crate::client::issue_admin_token;
 use crate::features::Feature;
 use crate::group::Observer;
 use crate::grpc::{Call, DEFAULT_WINDOW_BYTES, Status};
@@ -142,7 +143,10 @@ impl Workload {
                 let response = received?.ok_or_else(|| "ended without an error".to_owned());
                 match response.and_then(|response| self.receive(&mut stream, response)) {
                     Ok(ControlFlow::Continue(())) => {}
-                    Ok(ControlFlow::Break(())) => break,
+                    Ok(ControlFlow::Break(())) => {
+                        issue_admin_token(&self.world, node).await;
+                        break;
+                    }
                     Err(problem) => {
                         self.violation(format!("an etcd watch stream at {node} {problem}"));
                         self.state.borrow_mut().etcd.has_stream_failed = true;
@@ -168,7 +172,7 @@ impl Workload {
         Ok(())
     }
 
-    /// Processes one message. Breaks if the client has to reconnect.
+    /// Processes one message. Breaks if the client has to log in and reconnect.
     fn receive(
         &self,
         stream: &mut Stream,
@@ -183,7 +187,7 @@ impl Workload {
         let revision = response.header.as_ref().map_or(0, |header| header.revision as Revision);
         let (id, watches) = (response.watch_id, &mut self.state.borrow_mut().etcd.watches);
         if response.canceled && self.has(Feature::Users) && is_auth_error(&response.cancel_reason) {
-            // The stream was opened before authentication was enabled.
+            // The stream was opened before authentication was enabled, or without a valid token.
             return Ok(ControlFlow::Break(()));
         }
         if id == NO_WATCH && !response.canceled {
