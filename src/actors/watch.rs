@@ -146,24 +146,24 @@ impl WatchActor {
             if changed.is_err() {
                 actor.end_all(shutdown_error());
             } else if !actor.fanout.is_empty() {
-                let deliveries = actor.run_round();
+                let cost = actor.run_round();
                 actor.release_pinned_states();
                 actor.schedule_stall_check(ctx);
-                let pause = actor.pacer.pause_after(deliveries, tokio::time::Instant::now());
+                let pause = actor.pacer.pause_after(cost, tokio::time::Instant::now());
                 actor.schedule_round(pause, ctx);
             }
         }));
     }
 
-    /// Delivers what was applied since the last round, and returns the number of deliveries.
-    fn run_round(&mut self) -> u32 {
+    /// Delivers what was applied since the last round, and returns the cost of sending it.
+    fn run_round(&mut self) -> Duration {
         self.applied.borrow_and_update();
         let (generation, newest) = self.reader.snapshot_with_generation();
         if generation != self.generation {
             self.generation = generation;
             self.fanout.end_all(&store_reset_error());
             self.position.advance(newest.revision());
-            return 0;
+            return Duration::ZERO;
         }
         // Fetch the backlog after `newest`, so that it includes every state with changes that were trimmed from
         // `newest`. An entry that only trims history creates no revision, so a state in the backlog may have the
@@ -174,15 +174,15 @@ impl WatchActor {
         states.iter().map(|state| self.deliver(state)).sum()
     }
 
-    /// Delivers the new changes of one pinned state, and returns the number of deliveries.
-    fn deliver(&mut self, state: &KvSnapshot) -> u32 {
-        let (position, mut deliveries) = (self.position.get(), 0);
+    /// Delivers the new changes of one pinned state, and returns the cost of sending them.
+    fn deliver(&mut self, state: &KvSnapshot) -> Duration {
+        let (position, mut cost) = (self.position.get(), Duration::ZERO);
         if state.revision() > position {
             let missed = u64::from(planted(PlantedBug::WatchMissesBatchBoundary));
             match self.fanout.deliver(state, position + 1 + missed) {
                 Ok(stats) => {
                     report_disconnected(&self.metrics, stats.disconnected);
-                    deliveries = stats.deliveries;
+                    cost = stats.cost.total();
                 }
                 // An installed snapshot moved the node far ahead, or the backlog reached its limit. Each watcher learns
                 // on resuming whether the history that it needs is still retained.
@@ -193,7 +193,7 @@ impl WatchActor {
             }
         }
         self.position.advance(state.revision());
-        deliveries
+        cost
     }
 
     /// Moves the position to the newest revision if no watcher is attached, since no rounds ran meanwhile.

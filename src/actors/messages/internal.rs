@@ -27,6 +27,11 @@ pub struct Persist {
     pub done: Persisted,
 }
 
+/// To the log actor: like [`Persist`], for entries that only advance the lease clock.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct PersistTicks(pub Persist);
+
 /// To the log actor: write the commit index soon, without an fsync.
 #[derive(Message)]
 #[rtype(result = "()")]

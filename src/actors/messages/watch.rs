@@ -57,6 +57,10 @@ pub trait WatchStream: Stream<Item = Result<Arc<Batch>, RequestError>> + Send {
     fn oldest_revision(&self) -> Revision {
         0
     }
+
+    /// Names the connection that the watch shares with others, which makes its events cheaper to send.
+    #[doc(hidden)]
+    fn set_connection(&self, _id: u64) {}
 }
 
 /// A change, as delivered to watchers.

@@ -55,12 +55,12 @@ impl Follower<'_> {
     }
 
     pub async fn vote(&self, rpc: VoteRequest) -> Result<Response, RequestError> {
-        self.refuse_vote_after_restart(rpc.leadership_transfer)?;
+        self.refuse_vote_after_restart(&rpc)?;
         Ok(self.respond_to_vote(self.raft.vote(self.candidacy(rpc)?).await.map_err(raft_stopped)?))
     }
 
     pub async fn pre_vote(&self, rpc: VoteRequest) -> Result<Response, RequestError> {
-        self.refuse_vote_after_restart(rpc.leadership_transfer)?;
+        self.refuse_vote_after_restart(&rpc)?;
         Ok(Response::Vote(self.raft.pre_vote(self.candidacy(rpc)?).await.map_err(raft_stopped)?))
     }
 
@@ -203,13 +203,15 @@ impl Follower<'_> {
         Response::Vote(response)
     }
 
-    /// Refuses to vote shortly after a restart, except in a leadership transfer. This node no longer knows when it last
-    /// acknowledged a leader, and that leader's read lease relies on it not voting for another.
-    fn refuse_vote_after_restart(&self, is_transfer: bool) -> Result<(), RequestError> {
+    /// Refuses to vote shortly after a restart. This node no longer knows when it last acknowledged its leader, whose read lease
+    /// relies on it not voting for another. That leader has no lease once it campaigns again or transfers its leadership.
+    fn refuse_vote_after_restart(&self, rpc: &VoteRequest) -> Result<(), RequestError> {
         let has_just_started = !self.context.remaining_restart_promise().is_zero();
-        let may_have_acknowledged =
-            || self.context.log.load_full().is_some_and(|log| log.state().vote.is_some());
-        if has_just_started && !is_transfer && may_have_acknowledged() {
+        let is_other = |leader| leader != rpc.vote.leader_id.voted_for;
+        if has_just_started
+            && !rpc.leadership_transfer
+            && self.context.promised_leader().is_some_and(is_other)
+        {
             let reason = "this node has just started and does not vote yet".into();
             return Err(RequestError::NotReady { reason });
         }

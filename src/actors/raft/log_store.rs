@@ -22,10 +22,10 @@ use super::context::Context;
 use super::format;
 use super::freshness::ApplyLag;
 use super::read_ahead::ReadAheadSender;
-use super::types::{Entry, TypeConfig, Vote, log_id, raft_log_id};
+use super::types::{Entry, TypeConfig, Vote, is_tick, log_id, raft_log_id};
 use crate::actors::fatal_cause::FatalCause;
 use crate::actors::log::{LogActor, persist};
-use crate::actors::messages::internal::{Persist, SaveCommitted};
+use crate::actors::messages::internal::{Persist, PersistTicks, SaveCommitted};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::log::{Log, LogEntry};
 use crate::sync::Mutex;
@@ -295,7 +295,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        let mut has_only_ticks = true;
         let announce = |entry: &Entry| {
+            has_only_ticks &= is_tick(entry);
             self.read_ahead.iter().for_each(|it| it.announce(entry));
             if self.is_for_node && matches!(entry.payload, EntryPayload::Membership(_)) {
                 self.membership_indexes.lock().insert(entry.log_id.index);
@@ -318,7 +320,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             batch_sequence.flushed(batch_number);
             callback.io_completed(result);
         };
-        self.actor.do_send(Persist { done: Box::new(done) });
+        let request = Persist { done: Box::new(done) };
+        if has_only_ticks {
+            self.actor.do_send(PersistTicks(request));
+        } else {
+            self.actor.do_send(request);
+        }
         Ok(())
     }
 

@@ -13,7 +13,7 @@ use crate::actors::messages::Member;
 pub use crate::actors::messages::entry::EncodedBatch;
 #[doc(hidden)]
 pub use crate::compat::names::actors_raft_types::*;
-use crate::types::{LogId, NodeId, Outcome};
+use crate::types::{LogId, NodeId, Operation, Outcome};
 
 /// A node's record in the replicated membership.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,6 +114,13 @@ pub fn has_one_voter(membership: &StoredMembership) -> bool {
 /// Returns whether the voters other than `excluded` form a quorum.
 pub fn has_quorum_without(members: &[Member], excluded: NodeId) -> bool {
     Voters::among(members).has_quorum(|id| id != excluded)
+}
+
+/// Returns whether an entry only advances the lease clock. Entries that are longer than one tick are not decoded.
+pub(super) fn is_tick(entry: &Entry) -> bool {
+    let openraft::EntryPayload::Normal(batch) = &entry.payload else { return false };
+    batch.len_bytes() <= ENVELOPE_BYTES
+        && batch.open().is_ok_and(|all| all.iter().all(|it| it.operation == Operation::Tick))
 }
 
 /// Returns the approximate encoded size of `entries`.

@@ -14,6 +14,7 @@ use super::WatcherId;
 use super::budget::EventBudget;
 use super::index::RangeIndex;
 use super::mailbox::{Mailbox, Span};
+use super::pacing::RoundCost;
 use crate::actors::messages::{Batch, Event, RequestError};
 use crate::actors::storage::ClockOffset;
 use crate::storage::kv::{Change, ChangeId, ChangeStep, HistoryError, KvSnapshot};
@@ -66,8 +67,7 @@ pub struct Fanout {
 /// The result of a round.
 #[derive(Debug, Default)]
 pub struct DeliveryStats {
-    /// Deliveries to mailboxes.
-    pub deliveries: u32,
+    pub cost: RoundCost,
     /// Watchers that were disconnected for being slow.
     pub disconnected: u64,
 }
@@ -257,7 +257,7 @@ impl Fanout {
                 || round.is_large
                     && !events.is_empty()
                     && (is_nearly_full || !member.mailbox.has_spare_capacity(batch));
-            round.stats.deliveries += 1;
+            round.stats.cost.add_delivery(member.mailbox.connection());
             if needs_span && member.mailbox.push_span(span(), max_spans).is_ok() {
                 member.span_end = state.revision();
                 self.members_with_spans.insert(*id, group_id);

@@ -318,6 +318,10 @@ impl WatchStream for WatcherFeed {
     fn oldest_revision(&self) -> Revision {
         self.params.oldest
     }
+
+    fn set_connection(&self, id: u64) {
+        self.params.mailbox.set_connection(id);
+    }
 }
 
 impl Drop for WatcherFeed {

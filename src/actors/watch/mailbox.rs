@@ -5,6 +5,8 @@
 //! queued as a [`Span`], from which the feed reads the events itself, at the pace of its client.
 
 use std::collections::VecDeque;
+use std::num::NonZeroU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -64,6 +66,8 @@ enum Queued {
 /// The queue of one watcher.
 pub struct Mailbox {
     position: Arc<Position>,
+    /// The ID of the connection that the watcher shares with others, or 0.
+    connection: AtomicU64,
     inner: Mutex<Inner>,
 }
 
@@ -92,7 +96,15 @@ pub struct Overflow;
 
 impl Mailbox {
     pub fn new(position: Arc<Position>) -> Mailbox {
-        Mailbox { position, inner: Mutex::default() }
+        Mailbox { position, connection: AtomicU64::new(0), inner: Mutex::default() }
+    }
+
+    pub fn connection(&self) -> Option<NonZeroU64> {
+        NonZeroU64::new(self.connection.load(Ordering::Relaxed))
+    }
+
+    pub fn set_connection(&self, id: u64) {
+        self.connection.store(id, Ordering::Relaxed);
     }
 
     /// Returns whether the mailbox is empty, or at most half full with `batch`. The other half is reserved for small writes.

@@ -5,14 +5,19 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::time::sleep;
 
 use crate::threads;
 
 /// The stack size of a worker. Transactions are decoded, evaluated and encoded recursively, up to 128 levels deep.
 /// Unused stack takes no memory.
 const STACK_BYTES: usize = 8 << 20;
+
+/// The period of a timer that each worker always has. It is shorter than the usual timeout of a request.
+const STANDING_TIMER_PERIOD: Duration = Duration::from_secs(1);
 
 /// The worker threads. Dropping them cancels all their tasks at once.
 pub struct Workers(Vec<Runtime>);
@@ -27,7 +32,9 @@ impl Workers {
             let mut builder = Builder::new_multi_thread();
             builder.worker_threads(1).thread_stack_size(STACK_BYTES);
             builder.on_thread_start(|| threads::name(c"etcd"));
-            workers.0.push(builder.enable_all().build()?);
+            let runtime = builder.enable_all().build()?;
+            runtime.spawn(keep_standing_timer());
+            workers.0.push(runtime);
         }
         Ok(workers)
     }
@@ -58,6 +65,14 @@ impl Dispatcher {
             task.await;
             drop(load_guard);
         });
+    }
+}
+
+/// Saves a system call for each timeout of a request. Tokio wakes its driver whenever a new timer is the earliest, even from the
+/// driver's own thread.
+async fn keep_standing_timer() {
+    loop {
+        sleep(STANDING_TIMER_PERIOD).await;
     }
 }
 

@@ -9,6 +9,7 @@
 //! memory.
 
 use std::collections::VecDeque;
+use std::mem::take;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
@@ -17,7 +18,9 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::events::{DELETE, PUT, encode, framed_len, revision_of};
-use crate::actors::messages::{Batch, ChangeKind, Feed, RequestError, Watch, Watching};
+use crate::actors::messages::{
+    Batch, ChangeKind, ConnectionId, Feed, RequestError, Watch, Watching,
+};
 use crate::etcd::error::{EtcdError, from_node_error};
 use crate::etcd::proto::{self, WatchCreateRequest, WatchResponse};
 use crate::etcd::rpc::call::Call;
@@ -193,7 +196,7 @@ impl Watcher {
     /// Fails if the node cannot serve watches. The error ends the stream.
     pub fn poll_created(&mut self, call: &Call) -> Poll<Result<Revision, Status>> {
         if self.created_revision.is_none() {
-            ready!(self.poll_subscription())?;
+            ready!(self.poll_subscription(call))?;
         }
         Poll::Ready(Ok(*self.created_revision.get_or_insert_with(|| call.state().revision)))
     }
@@ -208,10 +211,11 @@ impl Watcher {
         window: Window,
         hold: &mut MemoryHold,
     ) -> Poll<Result<Response, Status>> {
-        let waker = self.waker.clone();
+        // Small batches are collected until the feed is empty. A watch that has fallen behind thus sends them in one response.
+        let mut is_collecting = false;
         for polled_batches in 0.. {
-            if let Some(response) = self.take_events(window, hold) {
-                (self.sent_at, self.is_progress_due) = (Instant::now(), false);
+            let was_collecting = take(&mut is_collecting) && polled_batches < BATCHES_PER_POLL;
+            if !was_collecting && let Some(response) = self.take_events(window, hold) {
                 self.wake();
                 return Poll::Ready(Ok(response));
             }
@@ -219,7 +223,7 @@ impl Watcher {
             if !self.buffer.is_empty() && !self.is_buffering(window) {
                 return Poll::Pending;
             }
-            if polled_batches == BATCHES_PER_POLL {
+            if polled_batches >= BATCHES_PER_POLL {
                 break;
             }
             let feed = match &mut self.source {
@@ -228,16 +232,27 @@ impl Watcher {
                     return last.take().map_or(Poll::Pending, |last| Poll::Ready(Ok(*last)));
                 }
                 Source::Subscribing(_) => {
-                    ready!(self.poll_subscription())?;
+                    ready!(self.poll_subscription(call))?;
                     continue;
                 }
             };
-            match feed.as_mut().poll_next(&mut Context::from_waker(&waker)) {
-                Poll::Pending => return self.poll_progress(call, window).map(Ok),
+            match feed.as_mut().poll_next(&mut Context::from_waker(&self.waker)) {
+                Poll::Pending => {
+                    let collected = was_collecting.then(|| self.take_events(window, hold));
+                    let Some(response) = collected.flatten() else {
+                        return self.poll_progress(call, window).map(Ok);
+                    };
+                    // The feed wakes the watch for its next batch.
+                    if !self.buffer.is_empty() || self.is_fragmenting() {
+                        self.wake();
+                    }
+                    return Poll::Ready(Ok(response));
+                }
                 Poll::Ready(Some(Ok(batch))) => {
                     self.buffer_events(&batch);
                     let small_bytes = call.frontend().options.memory.small_batch_bytes();
                     self.batch = Some(batch).filter(|batch| batch.len_bytes() > small_bytes);
+                    is_collecting = self.batch.is_none() && self.buffer_bytes < small_bytes / 2;
                 }
                 Poll::Ready(
                     Some(Err(RequestError::SlowWatcher | RequestError::NotReady { .. })) | None,
@@ -258,7 +273,7 @@ impl Watcher {
         Poll::Pending
     }
 
-    fn poll_subscription(&mut self) -> Poll<Result<(), Status>> {
+    fn poll_subscription(&mut self, call: &Call) -> Poll<Result<(), Status>> {
         let Source::Subscribing(subscription) = &mut self.source else {
             return Poll::Ready(Ok(()));
         };
@@ -271,6 +286,7 @@ impl Watcher {
                     self.resumes_after = next - 1;
                 }
                 self.received_through = next - 1;
+                feed.set_connection(ConnectionId::from(call.client.address).0);
                 self.source = Source::Feed(feed);
                 Ok(())
             }
@@ -358,7 +374,7 @@ impl Watcher {
         if (batch.is_some() || hold.is_some())
             && let Some(last) = events.last_mut().and_then(|event| event.kv.as_mut())
         {
-            last.key = memory::keeping(std::mem::take(&mut last.key), (batch, hold));
+            last.key = memory::keeping(take(&mut last.key), (batch, hold));
         }
         if self.buffer.is_empty() {
             // Thousands of idle watches must not each keep an allocation.
@@ -367,6 +383,9 @@ impl Watcher {
             self.buffer_bytes -= events.iter().map(framed_len).sum::<usize>();
         }
         self.fragmenting_through = fragment.then_some(through);
+        if self.request.progress_every.is_some() {
+            (self.sent_at, self.is_progress_due) = (Instant::now(), false);
+        }
         self.resumes_after = events.last().map_or(self.resumes_after, revision_of);
         let message = WatchResponse { events, fragment, ..WatchResponse::default() };
         Some(Response { revision: through, message })

@@ -21,10 +21,11 @@ use bytes::Bytes;
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
 
+use super::events::revision_of;
 use super::ready_set::ReadySet;
 use super::watcher::{Response, Watcher, Window};
 use crate::etcd::error::{EtcdError, from_node_error, from_refusal};
-use crate::etcd::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
+use crate::etcd::proto::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::etcd::rpc::call::Call;
 use crate::frontend::access_control::{StreamAuth, extensions};
 use crate::frontend::admission::MemoryHold;
@@ -71,6 +72,8 @@ pub struct Watches {
     ready: Arc<ReadySet>,
     /// The ready watches of the current round-robin pass. Each is polled once before any is polled again.
     round: BTreeSet<i64>,
+    /// The header that the responses of that pass share, apart from its revision.
+    header: Option<ResponseHeader>,
     /// The watch that is buffering a revision or sending fragments. No other watch is polled meanwhile.
     current: Option<i64>,
     /// The memory charged for the buffer of `current`.
@@ -99,6 +102,7 @@ impl Watches {
             next_id: 0,
             ready: Arc::default(),
             round: BTreeSet::new(),
+            header: None,
             current: None,
             highest_sent: 0,
             progress: Progress::NotRequested,
@@ -155,7 +159,8 @@ impl Watches {
         self.progress_delay.take_if(|delay| delay.as_mut().poll(cx).is_ready());
         // The task must not spin on other ready watches while it waits for the current one.
         if self.current.is_some() || self.round.is_empty() {
-            self.round.extend(self.ready.take());
+            self.round.append(&mut self.ready.take());
+            self.header = None;
         }
         let Poll::Ready(polled) = self.poll_response(auth) else {
             self.ready.wait(cx);
@@ -166,7 +171,10 @@ impl Watches {
         let newest = if message.canceled { self.call.state().revision } else { revision };
         let revision = revision.min(newest);
         self.highest_sent = self.highest_sent.max(revision);
-        Poll::Ready(Ok(WatchResponse { header: self.call.header(revision), watch_id, ..message }))
+        self.header = self.header.take().or_else(|| self.call.header(0));
+        let header =
+            self.header.clone().map(|it| ResponseHeader { revision: revision as i64, ..it });
+        Poll::Ready(Ok(WatchResponse { header, watch_id, ..message }))
     }
 
     /// Returns the progress notifications to send before the stream ends with an error. Only watches that could not
@@ -236,7 +244,7 @@ impl Watches {
         if self.unconfirmed.contains(&id) {
             return Poll::Pending;
         }
-        let (was_fragmenting, position) = (watcher.is_fragmenting(), watcher.position());
+        let was_fragmenting = watcher.is_fragmenting();
         let Poll::Ready(response) = watcher.poll_next(&self.call, window, &mut self.hold) else {
             if watcher.is_buffering(window) {
                 self.current = Some(id);
@@ -252,6 +260,8 @@ impl Watches {
             && !response.message.canceled
             && let Err(refusal) = auth.check_read(watcher.range())
         {
+            let withheld = response.message.events.first();
+            let position = withheld.map_or(response.revision, |first| revision_of(first) - 1);
             response = Response::canceled(position, from_node_error(refusal));
         }
         if response.message.canceled {

@@ -112,11 +112,46 @@ fn restarted_cluster_has_a_leader_after_one_election_timeout() {
         kill_all_when_idle(&world).await;
         let started = world.elapsed();
         for name in ["n2", "n3"] {
-            let mut options = options(name, &NAMES);
-            options.timing = with_default_timeouts(options.timing);
-            world.try_start(name, options).await.unwrap();
+            restart(&world, name).await;
         }
         clients::leader(&world, &["n2", "n3"]).await;
         assert!(world.elapsed() - started < Duration::from_millis(2_500));
+    });
+}
+
+async fn restart(world: &World, name: &str) {
+    let mut options = options(name, &NAMES);
+    options.timing = with_default_timeouts(options.timing);
+    world.try_start(name, options).await.unwrap();
+}
+
+#[test]
+fn last_leader_is_elected_again_without_any_timeout() {
+    World::run(1, |world| async move {
+        start_with_default_timeouts(&world, &NAMES).await;
+        for order in [["n1", "n2", "n3"], ["n3", "n2", "n1"]] {
+            kill_all_when_idle(&world).await;
+            let started = world.elapsed();
+            for name in order {
+                restart(&world, name).await;
+                sleep(Duration::from_millis(50)).await;
+            }
+            clients::put(&world, "n2", "k", b"v", None).await.expect("write failed");
+            assert!(world.elapsed() - started < Duration::from_millis(600), "{order:?}");
+        }
+    });
+}
+
+#[test]
+fn restarted_leader_does_not_disturb_its_successor() {
+    World::run(1, |world| async move {
+        start_with_default_timeouts(&world, &NAMES).await;
+        world.crash("n1");
+        sleep(Duration::from_secs(5)).await;
+        let term = async || clients::status(&world, "n2").await.map(|status| status.term);
+        let before = term().await;
+        restart(&world, "n1").await;
+        sleep(Duration::from_secs(5)).await;
+        assert!(before > Some(1) && term().await == before && !world.is_leader("n1"));
     });
 }

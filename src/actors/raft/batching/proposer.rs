@@ -139,11 +139,11 @@ impl Proposer {
                 continue;
             }
             let now = Instant::now();
-            let has_waited = now >= *waiting_since.get_or_insert(now) + window.max_wait();
+            let waited = now - *waiting_since.get_or_insert(now);
             let target_size = uncommitted.max(window.target_size());
-            if is_full || next_batch.is_large_enough(target_size) || has_waited {
+            if is_full || next_batch.is_large_enough(target_size) || waited >= window.max_wait() {
                 waiting_since = None;
-                window.proposed(next_batch.len(), has_waited);
+                window.proposed_after(next_batch.len(), waited);
                 let batch = next_batch.take();
                 let is_sample = uncommitted == 0 && !batch.is_large();
                 uncommitted += batch.len();

@@ -10,6 +10,9 @@
 //! window must therefore tell the two kinds apart. If an entry has many commands and few more arrive while it is in
 //! flight, the clients are known to be in step. For small entries a *trial* decides: a few entries wait, and if the
 //! expected commands do not arrive, entries are proposed immediately again and the next trial is postponed.
+//!
+//! A steady stream whose gaps are longer than a commit has no late arrivals either, and any wait for it succeeds. Clients in step
+//! differ from it in that they arrive together. The wait of a small entry therefore fails if it takes more than half a commit.
 
 use std::time::Duration;
 
@@ -119,6 +122,15 @@ impl BatchWindow {
             _ => WaitResult::None,
         };
         self.last_target_size = std::mem::take(&mut self.target_size);
+    }
+
+    /// Like [`BatchWindow::proposed`], for an entry whose first command has waited for `waited`.
+    pub(super) fn proposed_after(&mut self, commands: usize, waited: Duration) {
+        let is_slow = commands < MIN_CONCLUSIVE_COMMANDS && waited > self.commit_latency / 2;
+        self.proposed(commands, waited >= self.max_wait());
+        if is_slow && self.wait == WaitResult::TargetReached {
+            self.wait = WaitResult::TimedOut;
+        }
     }
 
     /// Records that an entry with `commands` commands committed `commit_latency` after it was proposed. Of the commands that

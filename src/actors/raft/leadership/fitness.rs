@@ -7,7 +7,7 @@
 //! * A stalled node campaigns only if no other member wins an election, since it may have entries that they lack.
 //! * A node that has just started campaigns only when it has looked for a successor of its cluster, and when any promise from
 //!   before its restart has expired. Two old members that are close to each other could otherwise elect a leader before a distant
-//!   successor has answered.
+//!   successor has answered. The last leader has promised nothing, so it campaigns right after that search.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,11 +23,15 @@ use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::conditions::Obstacle;
 use crate::actors::raft::context::{Context, peer_progress};
 use crate::actors::raft::link_test::{self, MIN_TEST_BYTES};
+use crate::actors::raft::read::quorum::stored_vote;
 use crate::actors::raft::voters::Voters;
 use crate::knobs;
 use crate::types::{NodeId, since};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The first pause between the pre-votes of a restarted leader, whose voters may still be starting. Each is half as long again.
+const FIRST_CAMPAIGN_PAUSE: Duration = Duration::from_millis(20);
 
 /// The pause after a search for a successor with better links. A slow leader waits longer, because its tests are large.
 const BLOCKED_TEST_INTERVAL: Duration = Duration::from_secs(2);
@@ -79,10 +83,13 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     if context.find_successor(context.members().members).await {
         return;
     }
-    if raft.voter_ids().eq([context.own_id()]) && raft.trigger().elect(false).await.is_err() {
+    let spawner = &context.peers.dialer().spawner;
+    if !raft.voter_ids().eq([context.own_id()]) {
+        spawner.spawn(campaign_as_last_leader(context.clone(), raft.clone()));
+    } else if raft.trigger().elect(false).await.is_err() {
         log::warn!("failed to start an election: Raft has stopped");
     }
-    context.peers.dialer().spawner.spawn(takeover::run(context.clone(), raft.clone()));
+    spawner.spawn(takeover::run(context.clone(), raft.clone()));
     sleep(context.remaining_restart_promise()).await;
     let (mut leader_seen_at, mut is_enabled) = (Instant::now(), false);
     let mut next_link_test = Instant::now();
@@ -114,6 +121,24 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
                 + if is_blocked { BLOCKED_TEST_INTERVAL } else { SLOW_TEST_INTERVAL };
         }
         context.next_tick(CHECK_INTERVAL).await;
+    }
+}
+
+/// Campaigns without waiting for the election timer if this node led or campaigned until its restart. The voters of another leader
+/// refuse the pre-vote, so that leader is not disturbed.
+async fn campaign_as_last_leader(context: Arc<Context>, raft: Arc<RaftHandle>) {
+    let own_vote =
+        stored_vote(&context).filter(|vote| vote.leader_id.voted_for == context.own_id());
+    let mut pause = FIRST_CAMPAIGN_PAUSE;
+    while pause < context.timing.election_timeout_min / 2
+        && own_vote.is_some()
+        && stored_vote(&context) == own_vote
+        && Fitness::own(&context) == Fitness::Fit
+        && raft.trigger().elect(true).await.is_ok()
+    {
+        knobs::probe("last_leader_campaigned_at_start");
+        sleep(pause).await;
+        pause += pause / 2;
     }
 }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
+use super::quorum::stored_vote;
 use super::read_log_id_if_acknowledged;
 use crate::actors::raft::context::{Context, MAX_VOTE_PROMISE};
 use crate::actors::raft::observer::{self, Event};
@@ -38,6 +39,15 @@ impl Context {
     pub(crate) fn remaining_restart_promise(&self) -> Duration {
         let longest = self.timing.election_timeout_min.max(MAX_VOTE_PROMISE);
         longest.saturating_sub(self.started.elapsed())
+    }
+
+    /// Returns the only leader whose lease can depend on a promise that this node made before it restarted.
+    ///
+    /// A promise is made only under a stored vote for an elected leader, whose election has ended the leases of all earlier terms.
+    /// That vote gives way to an undecided one only when no lease depends on the promise any more.
+    pub(crate) fn promised_leader(&self) -> Option<NodeId> {
+        let vote = stored_vote(self).filter(|vote| vote.committed)?;
+        Some(vote.leader_id.voted_for).filter(|leader| *leader != self.own_id())
     }
 }
 

@@ -184,8 +184,17 @@ pub(crate) fn stored_term(context: &Context) -> Option<u64> {
     term_of(&context.log.load().as_ref()?.state())
 }
 
+/// Returns the vote in the log.
+pub(crate) fn stored_vote(context: &Context) -> Option<Vote> {
+    vote_of(&context.log.load().as_ref()?.state())
+}
+
 fn term_of(log: &LogState) -> Option<u64> {
-    format::decode::<Vote>(log.vote.as_ref()?).ok().map(|vote| vote.leader_id.term)
+    vote_of(log).map(|vote| vote.leader_id.term)
+}
+
+fn vote_of(log: &LogState) -> Option<Vote> {
+    format::decode(log.vote.as_ref()?).ok()
 }
 
 #[cfg(test)]

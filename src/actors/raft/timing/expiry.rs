@@ -36,6 +36,10 @@ use crate::types::{LEASE_TICK_MS, Operation, Outcome, since};
 /// The deadline polling interval. On an idle cluster a record expires at most this late, plus the time of a write.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The time without a write after which the leader proposes a tick. Each costs every node an fsync. With the delay of a poll, it stays
+/// well below the longest step that the lease clock counts, which is twice [`LEASE_TICK_MS`].
+const IDLE_TICK_MS: u64 = LEASE_TICK_MS + 80;
+
 /// The polling interval of a KVS node while nothing is written and nothing is about to expire.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -113,7 +117,7 @@ impl Expiry<'_> {
     /// clock advances even during short terms.
     fn needs_tick(&self, is_new_leader: bool) -> bool {
         let state = self.context.reader.snapshot();
-        let is_idle = || self.context.log_ms().saturating_sub(state.clock_ms()) >= LEASE_TICK_MS;
+        let is_idle = || self.context.log_ms().saturating_sub(state.clock_ms()) >= IDLE_TICK_MS;
         state.level() >= since::LEASE_CLOCK
             && state.lease_count() > 0
             && (is_new_leader || is_idle())

@@ -206,3 +206,22 @@ fn entry_proposed_early_for_its_size_keeps_the_state() {
     window.commit_entry(60, false, 0);
     assert_eq!(window.state, state);
 }
+
+/// Returns how many of 10,000 entries waited, if the commands of an entry are `gap` apart, and none arrives while it is in flight.
+fn waits_with_gap(gap: Duration) -> usize {
+    let mut window = BatchWindow::default();
+    (0..20).for_each(|_| window.commit_entry(4, false, 0));
+    let has_waited = |_: &u32| {
+        let commands = window.target_size().max(1);
+        window.proposed_after(commands, gap * (commands as u32 - 1));
+        window.committed(commands, COMMIT_LATENCY, 0, 0);
+        commands > 1
+    };
+    (0..10_000).filter(has_waited).count()
+}
+
+#[test]
+fn steady_stream_is_not_taken_for_clients_in_step() {
+    assert_eq!(waits_with_gap(COMMIT_LATENCY / 10), 10_000);
+    assert!(waits_with_gap(COMMIT_LATENCY * 11 / 10) < 5);
+}
