@@ -12,6 +12,7 @@ CLUSTER = "conure-bench cluster --json --seconds 2"
 VS_ETCD = f"{CLUSTER} --via grpc --vs etcd"
 MEMORY = "conure-bench cluster --json --via grpc --vs etcd --rounds 1"
 LOOPBACK = f"{VS_ETCD} --keys 20000 --rounds 5"
+MANY_LEASES = f"{VS_ETCD} --rounds 3 --warmup 2 --op keep-alive --clients 4 --leases 1600"
 CAPACITY = f"{VS_ETCD} --keys 20000 --rounds 3 --warmup 0 --clients 256 --max-p99-ms 10"
 DISTANT = f"{VS_ETCD} --keys 2000 --rounds 3 --warmup 0 --sync-ms {SYNC_MS}"
 COLD = (
@@ -55,6 +56,8 @@ MEASUREMENTS = {
     "loopback/put to 1,000 watchers, 1 client": f"{VS_ETCD} --rounds 3 --op watch --clients 1",
     "loopback/keep-alive, 1 client": f"{VS_ETCD} --rounds 3 --warmup 0 --op keep-alive --clients 1",
     "loopback/keep-alive, 64 clients": f"{VS_ETCD} --rounds 3 --warmup 0 --op keep-alive",
+    "loopback/keep-alive, 6,400 leases on 4 streams": MANY_LEASES,
+    "loopback/keep-alive, 6,400 leases through a follower": f"{MANY_LEASES} --spread follower",
     "loopback/put of 100 KB, 16 clients": f"{VS_ETCD} --keys 500 --rounds 3 --clients 16 --value-bytes 100000",
     "open/1,000 puts per second": f"{LOOPBACK} --warmup 0 --rate 1000",
     "capacity/put": f"{CAPACITY} --op put",

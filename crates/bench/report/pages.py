@@ -238,8 +238,8 @@ def threads(results: Results) -> str:
     single_threads = ["consensus", "log", "storage", "checkpoint"]
     rows: list[list[str | float]] = []
     for label, result in group(results, "loopback").items():
-        # One client does not fill batches, and stale gets are sent to a follower.
-        if label.endswith("1 client") or label.startswith("stale"):
+        # One client does not fill batches, and stale gets are sent to a follower too.
+        if label.endswith(("1 client", "follower")) or label.startswith("stale"):
             continue
         times = result["results"][0]["leader_us_per_op"]
         single = [times.get(name, 0) for name in single_threads]

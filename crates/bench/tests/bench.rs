@@ -301,7 +301,7 @@ fn cluster_is_measured_through_etcd_api() {
         let dir = tempfile::tempdir().unwrap();
         let [ops, clients] =
             if op == "watch" { ["--ops=3", "--clients=1"] } else { ["--ops=300", "--clients=20"] };
-        let load = ["--via=grpc", "--op", op, ops, "--keys=200", clients];
+        let load = ["--via=grpc", "--op", op, ops, "--keys=200", "--leases=7", clients];
         let output = cluster(dir.path(), &load).output().expect("the binary should start");
         assert!(output.status.success(), "{op}: {}", text(&output.stderr));
         assert!(text(&output.stdout).contains("throughput"), "{op}: {}", text(&output.stdout));

@@ -82,6 +82,7 @@ impl BesideArgs {
             nodes: self.nodes,
             op: Op::Put,
             batch: 1,
+            leases: 1,
             clients: self.clients,
             value_bytes: self.value_bytes,
             values: None,

@@ -25,6 +25,9 @@ pub struct ClusterArgs {
     /// Number of puts per transaction
     #[arg(long, value_name = "KEYS", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=128))]
     pub batch: u16,
+    /// Number of leases that each client of --op keep-alive renews on its stream, all at once
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=10_000))]
+    pub leases: u16,
     /// Size of each value in bytes
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=1_048_576))]
     pub value_bytes: u32,
@@ -178,7 +181,7 @@ pub enum Op {
     Count,
     /// Puts that end when 1,000 watchers on ten streams have the event; needs --via grpc
     Watch,
-    /// Renewals of one lease per client; needs --via grpc
+    /// Renewals of --leases leases per client; needs --via grpc
     KeepAlive,
     /// Increments of one key by all clients: adds over HTTP, and compare-and-swap over gRPC
     Add,

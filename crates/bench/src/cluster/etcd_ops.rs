@@ -5,6 +5,7 @@ use conuredb::etcd::proto::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     RangeRequest, WatchCreateRequest, WatchRequest,
 };
+use futures_util::future::try_join_all;
 use tokio::sync::mpsc;
 
 use super::args::Op;
@@ -26,11 +27,12 @@ pub async fn run(
     connection: &Connection,
     keys: &Keys,
     number: usize,
+    leases: u16,
     window: &Window,
 ) -> Result<(), ClientError> {
     match op {
         Op::Watch => watch(connection, keys, number, window).await,
-        Op::KeepAlive => keep_alive(connection, window).await,
+        Op::KeepAlive => keep_alive(connection, leases, window).await,
         _ => count(connection, keys, window).await,
     }
 }
@@ -104,20 +106,39 @@ async fn create_watches(connection: &Connection, key: &str) -> Result<Watcher, C
     Ok(stream)
 }
 
-async fn keep_alive(connection: &Connection, window: &Window) -> Result<(), ClientError> {
-    let grant = LeaseGrantRequest { ttl: LEASE_TTL_S, ..Default::default() };
-    let lease: LeaseGrantResponse =
-        connection.call("/etcdserverpb.Lease/LeaseGrant", &grant).await?;
-    let request = LeaseKeepAliveRequest { id: lease.id };
+/// Renews `leases` leases on one stream. Like etcd's own client, it sends all renewals that are due without waiting
+/// for a response.
+async fn keep_alive(
+    connection: &Connection,
+    leases: u16,
+    window: &Window,
+) -> Result<(), ClientError> {
+    let grant = async |_| {
+        let request = LeaseGrantRequest { ttl: LEASE_TTL_S, ..Default::default() };
+        let lease: LeaseGrantResponse =
+            connection.call("/etcdserverpb.Lease/LeaseGrant", &request).await?;
+        Ok::<_, ClientError>(LeaseKeepAliveRequest { id: lease.id })
+    };
+    let requests = try_join_all((0..leases).map(grant)).await?;
     let mut stream: Stream<LeaseKeepAliveResponse> =
-        connection.stream("/etcdserverpb.Lease/LeaseKeepAlive", &request).await?;
+        connection.stream("/etcdserverpb.Lease/LeaseKeepAlive", &requests[0]).await?;
     stream.next().await?;
-    while let Some(started) = window.next_arrival().await {
-        stream.send(&request)?;
-        if stream.next().await?.ttl != LEASE_TTL_S {
-            return Err(connection.protocol_error("the lease was not renewed"));
+    let mut sent = Vec::with_capacity(requests.len());
+    loop {
+        for request in &requests {
+            let Some(started) = window.next_arrival().await else { break };
+            stream.send(request)?;
+            sent.push((request.id, started));
         }
-        window.end(started);
+        if sent.is_empty() {
+            return Ok(());
+        }
+        for (id, started) in sent.drain(..) {
+            let response = stream.next().await?;
+            if (response.id, response.ttl) != (id, LEASE_TTL_S) {
+                return Err(connection.protocol_error(format!("lease {id} was not renewed")));
+            }
+            window.end(started);
+        }
     }
-    Ok(())
 }

@@ -35,6 +35,7 @@ struct Shared {
     keys: Rc<Keys>,
     op: Op,
     batch: u16,
+    leases: u16,
     window: Window,
     /// The clients that have finished.
     finished: RefCell<Vec<Client>>,
@@ -71,6 +72,7 @@ pub async fn run_with(
         keys: keys.clone(),
         op: args.op,
         batch: args.batch,
+        leases: args.leases,
         window: window?.with_rate(rate),
         finished: RefCell::default(),
         sums: RefCell::default(),
@@ -112,8 +114,8 @@ async fn run_client(
     if let Client::Grpc(connection) = &client
         && shared.op.needs_grpc()
     {
-        let result =
-            etcd_ops::run(shared.op, connection, &shared.keys, picker.next(), &shared.window).await;
+        let Shared { op, keys, leases, window, .. } = &*shared;
+        let result = etcd_ops::run(*op, connection, keys, picker.next(), *leases, window).await;
         let (system, operation) = (shared.system, shared.op.name());
         shared.finished.borrow_mut().push(client);
         return result.map_err(|source| ClusterError::Request {
