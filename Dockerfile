@@ -11,7 +11,7 @@
 # PREBUILT is tested inside one stage instead of selecting a stage, because the classic builder runs every stage before
 # the last, even unused ones.
 
-ARG BUILD_IMAGE=rust:1.95-slim-bookworm
+ARG BUILD_IMAGE=rust:1.100-slim-bookworm
 ARG RUNTIME_IMAGE=debian:bookworm-slim
 
 FROM ${BUILD_IMAGE} AS binaries

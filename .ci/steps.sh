@@ -208,7 +208,7 @@ step_s3() {
     fi
     if ! command -v azurite-blob >/dev/null; then
         command -v npm >/dev/null || skip 'neither Azurite nor npm, which fetches it, is installed'
-        npm install --silent --prefix "$CACHE/azurite" azurite@3.37.0
+        npm install --silent --prefix "$CACHE/azurite" azurite@3.38.0
     fi
     cargo_test --test integration -- --ignored continuous::disasters
 }
@@ -247,11 +247,11 @@ step_portable_tests() {
 
 # Type-checks the binaries and all tests for macOS. Zig compiles the C code of the dependencies.
 step_macos_check() {
-    needs python3
-    conda_packages macos rustc rust=1.96.0 rust-std-aarch64-apple-darwin=1.96.0
+    needs python3 rustup
+    rustup target add aarch64-apple-darwin || skip "Rust's standard library for macOS cannot be fetched"
     python3 -m venv "$CACHE/zig"
     PATH=$CACHE/zig/bin:$PATH
-    pip install --quiet --disable-pip-version-check cargo-zigbuild==0.24.1 ziglang==0.16.0
+    pip install --quiet --disable-pip-version-check cargo-zigbuild==0.25.1 ziglang==0.17.1
     cargo-zigbuild check --workspace --all-targets --locked --quiet --keep-going --target aarch64-apple-darwin
 }
 

@@ -6,7 +6,7 @@
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
-readonly TARGET=${CARGO_TARGET_DIR:-target} TYPEDOC=typedoc@0.28.20 TYPESCRIPT=typescript@5.9.3
+readonly TARGET=${CARGO_TARGET_DIR:-target} TYPEDOC=typedoc@0.28.20 TYPESCRIPT=typescript@6.0.3
 
 for program in mdbook python3 npx go cargo; do
     if ! command -v "$program" >/dev/null; then

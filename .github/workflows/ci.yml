@@ -20,7 +20,7 @@ jobs:
     timeout-minutes: 120
     # GitHub sets CI, so the gate calls .ci/setup, which installs Debian packages and needs root.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Reaps the orphans of the processes that tests kill.
       options: --init
     steps:
@@ -35,9 +35,12 @@ jobs:
         with:
           go-version-file: tests/conformance/go.mod
           cache-dependency-path: tests/conformance/go.sum
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.15"
       - uses: actions/setup-node@v4
         with:
-          node-version: 20
+          node-version: 26
       - run: rustup component add clippy rustfmt
       - run: .ci/run
 
@@ -46,7 +49,7 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 90
     env:
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
       # Debug information would not fit on the runner's disk.
       CARGO_PROFILE_DEV_DEBUG: "0"
       CARGO_INCREMENTAL: "0"

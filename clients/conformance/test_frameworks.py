@@ -238,7 +238,7 @@ test("fake timers", async () => {
   db.close();
 }, 60000);
 """
-    run("timers.test.js", program, "npx", "--yes", "jest@29.7.0")
+    run("timers.test.js", program, "npx", "--yes", "jest@30.5.2")
 
 
 @pytest.mark.long
@@ -256,7 +256,7 @@ test("real timers", async () => {
   db.close();
 }, 60000);
 """
-    run("restored.test.js", program, "npx", "--yes", "jest@29.7.0")
+    run("restored.test.js", program, "npx", "--yes", "jest@30.5.2")
 
 
 @pytest.mark.long
@@ -297,7 +297,7 @@ def test_next_build_makes_a_page_that_reads_dynamic(conure_node, tmp_path):
         const db = new Client(process.env.SERVER);
         export default async function Page() { return <p>{(await db.get("color"))?.text}</p>; }""")
     place = {"cwd": tmp_path, "env": {**os.environ, "SERVER": conure_node.url, "NEXT_TELEMETRY_DISABLED": "1"}}
-    packages = [*INSTALLED.glob("conuredb-*.tgz"), "next@15.5.31", "react@19.3.1", "react-dom@19.3.1"]
+    packages = [*INSTALLED.glob("conuredb-*.tgz"), "next@16.5.3", "react@19.3.1", "react-dom@19.3.1"]
     subprocess.run(["npm", "install", "--ignore-scripts", *packages], check=True, **place)
     program, (host, port) = tmp_path / "node_modules/.bin/next", free_address().split(":")
     subprocess.run([program, "build"], check=True, **place)

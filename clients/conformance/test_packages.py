@@ -73,7 +73,7 @@ globalThis.test ? test("client", main, 60000) : main();
 
 
 @pytest.mark.direct
-@pytest.mark.parametrize("runner", ["node", pytest.param("npx --yes jest@29.7.0", marks=pytest.mark.long)])
+@pytest.mark.parametrize("runner", ["node", pytest.param("npx --yes jest@30.5.2", marks=pytest.mark.long)])
 def test_common_js_program_exits_after_close(runner, cluster):
     (INSTALLED / "client.test.js").write_text(COMMON_JS)
     (INSTALLED / "types.cts").write_text(COMMON_JS_TYPES)

@@ -1,3 +1,3 @@
 module conuredb
 
-go 1.23
+go 1.27

@@ -43,15 +43,13 @@ func (c *Client) GetMany(ctx context.Context, keys []string, options ...Option) 
 		var gets sync.WaitGroup
 		failures := make([]error, min(concurrentGets, len(keys)-start))
 		for i := range failures {
-			gets.Add(1)
-			go func() {
-				defer gets.Done()
+			gets.Go(func() {
 				if item, err := c.Get(ctx, keys[start+i], options...); err == nil {
 					items[start+i] = &item
 				} else if !errors.Is(err, ErrNotFound) {
 					failures[i] = err
 				}
-			}()
+			})
 		}
 		gets.Wait()
 		if err := cmp.Or(failures...); err != nil {

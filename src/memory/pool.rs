@@ -74,7 +74,7 @@ impl Pool {
     /// Takes `len_bytes` ahead of any waiters if the pool then holds at most `max_bytes`.
     pub fn take_within(self: &Arc<Self>, len_bytes: usize, max_bytes: usize) -> Option<Charge> {
         let add = |used: usize| used.checked_add(len_bytes).filter(|sum| *sum <= max_bytes);
-        self.used_bytes.fetch_update(SeqCst, SeqCst, add).ok()?;
+        self.used_bytes.try_update(SeqCst, SeqCst, add).ok()?;
         Some(Charge { pool: self.clone(), len_bytes })
     }
 

@@ -63,7 +63,7 @@ impl<R: BufRead> Script<R> {
                 .map_err(|failure| (line, failure))?;
             let Some(mut read) = read else {
                 let typed = RawCommand { line, words: lexer.finish() };
-                return Ok(Some(typed).filter(|_| self.lines >= first_line));
+                return Ok((self.lines >= first_line).then_some(typed));
             };
             if self.lines == 0
                 && let Err(why @ (NotText::Utf16 | NotText::Gzip)) = text::decode(&read)

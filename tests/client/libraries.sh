@@ -33,7 +33,7 @@ mypy --strict --no-error-summary "$CLIENTS/python/src" "$SHOP/shop.py"
 
 (cd "$CLIENTS/typescript" && npm ci --ignore-scripts && npm run --silent lint)
 echo '{}' >package.json
-npm install "./$(npm pack --silent "$CLIENTS/typescript")" undici@6.21.3
+npm install "./$(npm pack --silent "$CLIENTS/typescript")" undici@8.14.1
 cp "$CLIENTS/conformance/drivers/typescript.mjs" .
 
 diff /dev/null <(gofmt -l "$CLIENTS"/{go,conformance})

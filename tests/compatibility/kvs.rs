@@ -62,7 +62,7 @@ async fn wait_for_common_store_id(nodes: &KvsNodes, ids: &[usize]) {
 
 /// Writes new keys to one node until the future is dropped, and records the paths of the acknowledged writes.
 async fn write_forever(http: reqwest::Client, address: String, written: &RefCell<Vec<String>>) {
-    for number in 0.. {
+    for number in 0..u64::MAX {
         let path = format!("/kv/load/{}/{number}", address.replace(':', "-"));
         let reply = http.put(format!("http://{address}{path}")).body("true").send().await;
         if reply.is_ok_and(|reply| reply.status() == StatusCode::OK) {

@@ -2,7 +2,7 @@
 # Go settings shared by etcd.sh and run.sh, so that both use the same entries of the build cache.
 
 if ! command -v go >/dev/null; then
-    echo "The conformance tests need Go 1.26 or later on the PATH. Install it from https://go.dev/dl." >&2
+    echo "The conformance tests need Go 1.27 or later on the PATH. Install it from https://go.dev/dl." >&2
     exit 1
 fi
 

@@ -107,7 +107,7 @@ class Testbed:
                 try:
                     with urlopen(f"http://{address_of('http', node)}/status", timeout=5) as response:
                         leader = json.load(response)["leader_id"]
-                except (URLError, OSError):
+                except URLError, OSError:
                     continue
                 if leader:
                     return int(leader.removeprefix("node"))

@@ -6,7 +6,7 @@
 #   tests/deployment/charts.sh DIR COMMAND…         a command in the cluster, such as `bash` or `pytest restores.py`
 #   tests/deployment/charts.sh --check              only says why the tests cannot run here
 #
-# Needs root, Debian, cgroup v1, Python 3.11, iproute2, openssl and micromamba. Kubernetes, Helm, the container runtime and the
+# Needs root, Debian, cgroup v1, Python 3.15, iproute2, openssl and micromamba. Kubernetes, Helm, the container runtime and the
 # images' root file system are downloaded into ~/.cache/conuredb/charts; nothing is installed. Exits with 77 if it cannot run here.
 set -euo pipefail
 

@@ -4,7 +4,7 @@
 #
 #   tests/deployment/installers.sh DIR [ARGUMENT…]     DIR contains conure-db. Arguments go to pytest, such as `-k kubeadm`.
 #
-# Needs root for namespaces, Python 3.11, Go, iproute2, curl and etcdctl. Uses kubeadm, kube-apiserver and prometheus on
+# Needs root for namespaces, Python 3.15, Go, iproute2, curl and etcdctl. Uses kubeadm, kube-apiserver and prometheus on
 # the PATH if all are there, and otherwise installs them from conda-forge, which needs `micromamba`.
 set -euo pipefail
 

@@ -305,7 +305,7 @@ fn handle_scan(keys: &Keys, revision: u64, request: &Request, page_items: usize)
         .iter()
         .skip(skip)
         .take(limit)
-        .map(|(key, (value, revision))| record(key, Some(value).filter(|_| !keys_only), *revision))
+        .map(|(key, (value, revision))| record(key, (!keys_only).then_some(value), *revision))
         .collect();
     let next = skip + items.len();
     let next = (next < listed.len()).then(|| next.to_string());

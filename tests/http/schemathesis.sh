@@ -5,7 +5,7 @@
 #   tests/http/schemathesis.sh DIR [OPTION…]
 #
 # DIR contains a built conure-db (for example target/debug). Options go to `schemathesis run`, such as --seed 7 or
-# --max-examples 200. Needs Python 3.10 or later. A pinned version of Schemathesis is installed once into a virtual
+# --max-examples 200. Needs Python 3.15 or later. A pinned version of Schemathesis is installed once into a virtual
 # environment in DIR. Watches are excluded, because they stay open until the client disconnects.
 set -euo pipefail
 

@@ -265,7 +265,7 @@ impl<'a> Disaster<'a> {
 
     async fn keep_writing(&self, is_new: impl Fn(ClusterId) -> bool) {
         let operator = self.operator;
-        for number in 0.. {
+        for number in 0..u64::MAX {
             sleep(Duration::from_millis(100)).await;
             let node = operator.world.random.pick(&operator.names());
             if !self.cluster_of(&node).is_some_and(&is_new) {

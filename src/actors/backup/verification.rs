@@ -71,7 +71,7 @@ impl Session<'_> {
         self.progress.borrow_mut().verified =
             Some(Point::new(verified.revision, verified.started_ms));
         let age_ms = self.context.log_ms().abs_diff(verified.finished_clock_ms);
-        Some(Duration::from_millis(age_ms)).filter(|_| position.verification.is_none())
+        position.verification.is_none().then(|| Duration::from_millis(age_ms))
     }
 
     /// Records a success or reports damage. Fails only if the location is unavailable.

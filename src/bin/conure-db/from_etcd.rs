@@ -146,7 +146,7 @@ fn describe_restore(
 
 fn describe_accounts(Accounts { access, notes, .. }: &Accounts) -> String {
     let summary = format!("with {}", summarize_accounts(access));
-    let summary = Some(summary).filter(|_| access.users.len() + access.roles.len() > 0);
+    let summary = (access.users.len() + access.roles.len() > 0).then_some(summary);
     let warnings = notes.iter().map(|note| format!("WARNING: {note}"));
     summary.into_iter().chain(warnings).map(|line| format!("          {line}\n")).collect()
 }

@@ -156,7 +156,7 @@ pub async fn warn_about_loopback_name(own: HostPort, peers: Vec<HostPort>) {
 
 /// Warns about each HTTP listener, and names the setting that restricts it in the node's mode.
 fn warn_about_open_http(config: &Config, is_eventual: bool, has_users: bool) {
-    let full_api = Some(&config.http_addr).filter(|_| !config.serves_only_bare());
+    let full_api = (!config.serves_only_bare()).then_some(&config.http_addr);
     let listeners = [
         ("--http-addr", full_api),
         ("--https-addr", config.https_addr.as_ref()),

@@ -95,7 +95,7 @@ pub fn addresses(config: &Config, serves_etcd: bool) -> Value {
     };
     let etcd_has_tls = config.etcd_advertise().is_some_and(|url| url.is_https);
     json!({
-        "http": url(Some(&config.http_addr).filter(|_| !config.serves_only_bare()), false),
+        "http": url((!config.serves_only_bare()).then_some(&config.http_addr), false),
         "https": url(config.https_addr.as_ref(), true),
         "bare_http": url(config.bare_http_addr.as_ref(), config.client_cert_auth),
         "etcd": url(config.etcd_addr.as_ref().filter(|_| serves_etcd), etcd_has_tls && config.tls_dir.is_some()),

@@ -6,7 +6,7 @@ import operator
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Callable, Generator, Iterable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
 
@@ -32,8 +32,7 @@ from ._model import (
 )
 from .txn import Compare, Op, OpResult, Result
 
-T = TypeVar("T")
-Plan = Generator[Call, httpx.Response, T]
+type Plan[T] = Generator[Call, httpx.Response, T]
 
 # The largest sum of the old and the new value that an update sends. Proxies commonly accept bodies of 1 MiB.
 _MAX_COMPARED_BYTES = 512 << 10

@@ -61,7 +61,7 @@ class Scope:
     def time_left(self) -> float:
         return self.deadline - now()
 
-    def within(self, timeout: float) -> "Scope":
+    def within(self, timeout: float) -> Scope:
         return Scope(min(self.deadline, now() + timeout), self.check, self.outlives_client)
 
 
@@ -164,7 +164,7 @@ class Attempts:
         self._error: Error | None = None
         self._failures, self._slowest_refusal, self._sent = 0, 0.0, 0.0
 
-    def __enter__(self) -> "Attempts":
+    def __enter__(self) -> Attempts:
         # A KVS node that has left its store refuses such a request, and the next server gets it.
         if len(self._cluster.process.servers) > 1:
             self._call.headers["X-Conure-Require"] = "member"
@@ -185,7 +185,7 @@ class Attempts:
         if isinstance(error, Error) and not isinstance(error, ConditionFailed):
             error.applied = self._applied if self._call.is_write else "no"
 
-    def begin(self) -> "Exchange":
+    def begin(self) -> Exchange:
         self._cluster.check(self._scope)
         if (time_left := self._scope.time_left) <= 0:
             raise self._error or _unsent()

@@ -65,7 +65,7 @@ def from_response(server: str, status: int, body: bytes) -> Error:
         problem = json.loads(body)
         code, detail, applied = problem["code"], problem["detail"], problem["applied"]
         status = problem["status"]
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         code, detail = "bad_response", f"status {status} is not from ConureDB's HTTP API: {_summary(body)!r}"
         applied = "no" if 300 <= status < 500 else "unknown"
     if code == "out_of_bounds":

@@ -43,7 +43,7 @@ class Snapshot(Mapping[bytes, Item]):
     def __len__(self) -> int:
         return len(self._items)
 
-    def changed_since(self, earlier: "Snapshot") -> list[bytes]:
+    def changed_since(self, earlier: Snapshot) -> list[bytes]:
         """Returns the keys that were written or deleted since an earlier snapshot."""
         old, new = earlier._items, self._items
         return sorted(key for key in old.keys() | new.keys() if old.get(key) != new.get(key))

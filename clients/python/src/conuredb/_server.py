@@ -58,7 +58,7 @@ class Server:
             health = "not ready" if response.status_code == 503 else "ready"
         except httpx.TimeoutException:
             health = "silent"
-        except (httpx.HTTPError, OSError):
+        except httpx.HTTPError, OSError:
             pass  # A server that refuses connections may be completing its last requests.
         finally:
             self._verdict, self._is_probing = (now(), health), False

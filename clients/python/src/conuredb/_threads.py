@@ -12,11 +12,9 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import TypeAlias, TypeVar
 
-T = TypeVar("T")
 # A job returns the function that reports its result.
-_Inbox: TypeAlias = "queue.SimpleQueue[Callable[[], Callable[[], None]]]"
+type _Inbox = queue.SimpleQueue[Callable[[], Callable[[], None]]]
 
 _IDLE_TIMEOUT = 2.0
 
@@ -24,7 +22,7 @@ _IDLE_TIMEOUT = 2.0
 _idle: dict[int, list[_Inbox]] = {}
 
 
-def submit(work: Callable[[], T]) -> Future[T]:
+def submit[T](work: Callable[[], T]) -> Future[T]:
     future: Future[T] = Future()
     context = contextvars.copy_context()
 
@@ -53,7 +51,7 @@ def start_thread(name: str, work: Callable[[], None]) -> None:
     threading.Thread(target=run, name=name, daemon=True).start()
 
 
-def _free_thread() -> "_Inbox | None":
+def _free_thread() -> _Inbox | None:
     """Returns None if no thread can run, as during the shutdown of the interpreter."""
     if sys.is_finalizing():
         return None

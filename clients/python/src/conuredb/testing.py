@@ -61,7 +61,7 @@ class TemporaryNode:
         self.client.close()
         self._stop()
 
-    def __enter__(self) -> "TemporaryNode":
+    def __enter__(self) -> TemporaryNode:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 use redb::{
-    Database, Durability as RedbDurability, ReadOnlyTable, ReadableDatabase, TableDefinition,
-    WriteTransaction,
+    CompactionMode, Database, Durability as RedbDurability, ReadOnlyTable, ReadableDatabase,
+    ReadableTable, TableDefinition, WriteTransaction,
 };
 
 use super::{
@@ -87,7 +87,7 @@ impl View for RedbView {
         limit: usize,
         visit: &mut dyn FnMut(&[u8], &[u8]),
     ) -> Result<(), EngineError> {
-        for pair in self.table.range::<&[u8]>(start..)?.take(limit) {
+        for pair in self.table.range(start..)?.take(limit) {
             let (key, value) = pair?;
             visit(key.value(), value.value());
         }
@@ -116,7 +116,7 @@ impl StateMachine for Redb {
     }
 
     fn compact(mut self: Box<Self>, _: CompactionHook<'_>) -> Result<(), EngineError> {
-        while self.db.compact()? {}
+        while self.db.compact(CompactionMode::Balanced)? {}
         Ok(())
     }
 

@@ -51,12 +51,11 @@ impl World {
             }
             950..965 => {
                 let (side, kind) = (self.below(1 << MAX_NODES), self.below(4));
-                for from in 0..MAX_NODES {
-                    for to in 0..MAX_NODES {
+                for (from, links) in self.is_link_cut.iter_mut().enumerate() {
+                    for (to, is_cut) in links.iter_mut().enumerate() {
                         let are_separated = (side >> from ^ side >> to) & 1 == 1;
                         // Three of the four kinds partition the network, in one direction or both.
-                        self.is_link_cut[from][to] =
-                            kind > 0 && are_separated && (kind > 1 || from < to);
+                        *is_cut = kind > 0 && are_separated && (kind > 1 || from < to);
                     }
                 }
             }

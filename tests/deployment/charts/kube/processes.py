@@ -33,7 +33,7 @@ def start(log: Path, *command: str | Path) -> subprocess.Popen[bytes]:
         return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, cwd=log.parent)
 
 
-def until(what: str, poll: Callable[[], T | None], timeout_s: float = 90) -> T:
+def until[T](what: str, poll: Callable[[], T | None], timeout_s: float = 90) -> T:
     """Polls until the result is truthy and returns it. On timeout, fails with a message that names `what`."""
     deadline = time.monotonic() + timeout_s
     while not (found := poll()):

@@ -172,7 +172,7 @@ class AsyncClient:
         revision: int | None = None,
         stale: bool = False,
         max_stale: Duration | None = None,
-    ) -> AsyncGenerator[Item, None]:
+    ) -> AsyncGenerator[Item]:
         """Yields keys in order, all as of one revision, and at most `limit` of them.
 
         `end` is exclusive, and `contains` is a part of the key.
@@ -232,14 +232,14 @@ class AsyncClient:
         revision: int | None = None,
         stale: bool = False,
         max_stale: Duration | None = None,
-    ) -> AsyncGenerator[Usage, None]:
+    ) -> AsyncGenerator[Usage]:
         """Yields the usage of each folder in order. A folder ends with the first `delimiter` after the prefix."""
         pages = _calls.Folders(prefix, delimiter, _calls.reading(revision, stale, max_stale))
         while pages.has_more:
             for folder in await self._transport.run(pages.page()):
                 yield folder
 
-    async def history(self, key: Data) -> AsyncGenerator[Event, None]:
+    async def history(self, key: Data) -> AsyncGenerator[Event]:
         """Yields the retained versions of a key, newest first."""
         pages = _calls.History(key)
         while pages.has_more:
@@ -296,7 +296,7 @@ class AsyncClient:
         queue, _ = await self._transport.run(read_queue(election_prefix(name)))
         return queue[0] if queue else None
 
-    def observe(self, name: Data) -> AsyncGenerator[Item | None, None]:
+    def observe(self, name: Data) -> AsyncGenerator[Item | None]:
         """Yields the current leader or None, and again after each change. A brief leadership may be skipped."""
         return observe(self._transport, Election(name))
 
@@ -304,7 +304,7 @@ class AsyncClient:
         """Finishes releases and closes the connections. Calls and watches fail, and other leases expire."""
         await self._transport.close(self._transport.cluster.timeout)
 
-    async def __aenter__(self) -> "AsyncClient":
+    async def __aenter__(self) -> AsyncClient:
         return self
 
     async def __aexit__(self, error_class: object = None, *_: object) -> None:

@@ -6,7 +6,7 @@ import math
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from typing import Any, Generic, ParamSpec, TypeVar
+from typing import Any
 
 from .._clock import Duration, seconds
 from .._cluster import RELEASE, UNBOUNDED
@@ -15,10 +15,6 @@ from .._lease import LEAVE_TIMEOUT, LeaseState, LockState, Wait
 from .._model import Data
 from .transport import Transport
 from .watch import wait_for_change
-
-L = TypeVar("L", bound="AsyncLease", covariant=True)
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class AsyncLease(LeaseState):
@@ -33,7 +29,7 @@ class AsyncLease(LeaseState):
         """Waits until the lease is released or may be lost. Returns False if `timeout` passes first."""
         scope = UNBOUNDED.within(seconds(timeout))
         while self.held and scope.time_left > 0:
-            with suppress(asyncio.TimeoutError):
+            with suppress(TimeoutError):
                 await asyncio.wait_for(self._ended.wait(), min(scope.time_left, self._validity.time_left))
         return not self.held
 
@@ -83,7 +79,7 @@ class AsyncLease(LeaseState):
 class AsyncLock(AsyncLease, LockState):
     """One acquisition of a lock or a leadership. Its `fencing_token` is greater than those of all earlier holders."""
 
-    async def __aenter__(self) -> "AsyncLock":
+    async def __aenter__(self) -> AsyncLock:
         self._enter()
         return self
 
@@ -94,7 +90,7 @@ class AsyncLock(AsyncLease, LockState):
         """Replaces the value that the observers of an election see."""
         await self._transport.run(self._proclaim(value))
 
-    async def _acquire(self, prefix: bytes, value: Data, timeout: Duration | None) -> "AsyncLock":
+    async def _acquire(self, prefix: bytes, value: Data, timeout: Duration | None) -> AsyncLock:
         wait = Wait(timeout, self._transport.cluster.timeout)
         with wait.limiting():
             await self._transport.run(wait.begin(self, prefix), wait.requests)
@@ -109,7 +105,7 @@ class AsyncLock(AsyncLease, LockState):
         return self
 
 
-class Holding(Generic[L]):
+class Holding[L: AsyncLease]:
     """Holds a lease or a lock for one `async with` block at a time, or for each call of a decorated function."""
 
     def __init__(self, acquire: Callable[[], Awaitable[L]]) -> None:
@@ -132,7 +128,7 @@ class Holding(Generic[L]):
         self._entry.release()
         await held._exit(error)
 
-    def __call__(self, function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+    def __call__[**P, T](self, function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
         @functools.wraps(function)
         async def holding(*args: P.args, **kwargs: P.kwargs) -> T:
             async with Holding(self._acquire):

@@ -24,12 +24,12 @@ class AsyncMirror(Reads):
     async def wait_for(self, revision: int, timeout: Duration | None = None) -> None:
         """Waits until the mirror includes a revision. Raises `Unavailable` after `timeout`, or that of the client."""
         timeout = self._transport.cluster.timeout if timeout is None else seconds(timeout)
-        with suppress(asyncio.TimeoutError):
+        with suppress(TimeoutError):
             await asyncio.wait_for(self._wait(lambda: self.revision >= revision), timeout)
         if self.revision < revision:
             raise self._behind(revision)
 
-    async def changes(self) -> AsyncGenerator[Snapshot, None]:
+    async def changes(self) -> AsyncGenerator[Snapshot]:
         """Yields the current state, and again after each change until `close`. A slow reader skips states."""
         replica, seen = self._live(), 0
 
@@ -51,10 +51,10 @@ class AsyncMirror(Reads):
             if self._task:
                 self._task.get_loop().call_soon_threadsafe(self._task.cancel)
 
-    def __await__(self) -> Generator[Any, None, "AsyncMirror"]:
+    def __await__(self) -> Generator[Any, None, AsyncMirror]:
         return self.__aenter__().__await__()
 
-    async def __aenter__(self) -> "AsyncMirror":
+    async def __aenter__(self) -> AsyncMirror:
         self._replica.check_open()
         if not self._task:
             self._task, self._pid = _start(self._transport, self._replica, self._updated), os.getpid()

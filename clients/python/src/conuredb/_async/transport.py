@@ -6,7 +6,7 @@ import weakref
 from collections.abc import Callable, Coroutine
 from contextlib import nullcontext
 from dataclasses import dataclass, field
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import httpx
 
@@ -28,8 +28,6 @@ from .._errors import Error, Unavailable
 from .._lane import Lane
 from .._names import async_transport
 from .._server import Server
-
-T = TypeVar("T")
 
 _REQUEST_POLL_INTERVAL = 0.2
 _IDLE_POLL_INTERVAL = 1.0
@@ -54,7 +52,7 @@ class Transport:
         self.unopened: list[weakref.WeakMethod[Callable[[], None]]] = []
         self._loops: dict[tuple[int, asyncio.AbstractEventLoop], _Resources] = {}
 
-    async def run(self, plan: Plan[T], scope: Scope = UNBOUNDED) -> T:
+    async def run[T](self, plan: Plan[T], scope: Scope = UNBOUNDED) -> T:
         """Sends the calls of `plan`, all within one timeout."""
         scope = scope.within(self.cluster.timeout)
         try:
@@ -90,7 +88,7 @@ class Transport:
                         pause = attempts.pause_after(error)
                     await asyncio.sleep(pause)
 
-    async def wait(
+    async def wait[T](
         self, future: asyncio.Future[T], scope: Scope, server: Server | None = None, is_stream: bool = False
     ) -> T:
         """Waits for `future`, and cancels it if the wait ends first."""
@@ -107,7 +105,7 @@ class Transport:
             raise Unavailable("the request was canceled", "unreachable", "unknown")
         return future.result()
 
-    def spawn(self, work: Coroutine[Any, Any, T], is_cleanup: bool = False) -> asyncio.Task[T]:
+    def spawn[T](self, work: Coroutine[Any, Any, T], is_cleanup: bool = False) -> asyncio.Task[T]:
         task, tasks = asyncio.create_task(work), self._resources.tasks
         tasks[task] = is_cleanup
 
@@ -178,7 +176,7 @@ class Transport:
             try:
                 if exchange.needs_body(await http.handle_async_request(exchange.request)):
                     await exchange.response.aread()
-            except (Exception, asyncio.CancelledError):
+            except Exception, asyncio.CancelledError:
                 await http.aclose()
                 raise
             idle.append(http)

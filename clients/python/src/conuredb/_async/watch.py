@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing, suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
 
@@ -17,8 +17,7 @@ from .._model import Event, Item
 from .._watch import RESUMABLE, Cursor
 from .transport import Transport
 
-T = TypeVar("T")
-Steps = AsyncGenerator[None, None]
+Steps = AsyncGenerator[None]
 
 
 class _Pump:
@@ -64,7 +63,7 @@ class _Pump:
             self._error = error
 
 
-class Feed(AsyncGenerator[T, None]):
+class Feed[T](AsyncGenerator[T]):
     """A generator that any task may close, and that neither a canceled wait nor an error exhausts."""
 
     def __init__(self, transport: Transport, ready: deque[T], fill: Callable[[], Steps]) -> None:
@@ -117,7 +116,7 @@ class AsyncWatch(Feed[Event]):
         """The first revision that has not been fully delivered. A new watch resumes with it as `from_revision`."""
         return self._cursor.position
 
-    async def __aenter__(self) -> "AsyncWatch":
+    async def __aenter__(self) -> AsyncWatch:
         while not (self._cursor.has_begun or self._is_closed):
             await asyncio.wait([self._pump.step()])
         return self

@@ -175,7 +175,7 @@ class Client:
         revision: int | None = None,
         stale: bool = False,
         max_stale: Duration | None = None,
-    ) -> Generator[Item, None, None]:
+    ) -> Generator[Item]:
         """Yields keys in order, all as of one revision, and at most `limit` of them.
 
         `end` is exclusive, and `contains` is a part of the key.
@@ -234,13 +234,13 @@ class Client:
         revision: int | None = None,
         stale: bool = False,
         max_stale: Duration | None = None,
-    ) -> Generator[Usage, None, None]:
+    ) -> Generator[Usage]:
         """Yields the usage of each folder in order. A folder ends with the first `delimiter` after the prefix."""
         pages = _calls.Folders(prefix, delimiter, _calls.reading(revision, stale, max_stale))
         while pages.has_more:
             yield from self._transport.run(pages.page())
 
-    def history(self, key: Data) -> Generator[Event, None, None]:
+    def history(self, key: Data) -> Generator[Event]:
         """Yields the retained versions of a key, newest first."""
         pages = _calls.History(key)
         while pages.has_more:
@@ -287,7 +287,7 @@ class Client:
         queue, _ = self._transport.run(read_queue(election_prefix(name)))
         return queue[0] if queue else None
 
-    def observe(self, name: Data) -> Generator[Item | None, None, None]:
+    def observe(self, name: Data) -> Generator[Item | None]:
         """Yields the current leader or None, and again after each change. A brief leadership may be skipped."""
         return observe(self._transport, Election(name))
 
@@ -295,7 +295,7 @@ class Client:
         """Closes the connections. Calls and watches fail, and leases that were not released expire."""
         self._transport.close()
 
-    def __enter__(self) -> "Client":
+    def __enter__(self) -> Client:
         return self
 
     def __exit__(self, *_: object) -> None:

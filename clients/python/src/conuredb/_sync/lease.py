@@ -4,7 +4,7 @@ import math
 import threading
 from concurrent import futures
 from contextlib import suppress
-from typing import TypeVar
+from typing import Self
 
 from .._clock import Duration, seconds
 from .._cluster import RELEASE, UNBOUNDED
@@ -14,8 +14,6 @@ from .._model import Data
 from .._threads import start_thread, submit
 from .transport import Transport
 from .watch import wait_for_change
-
-L = TypeVar("L", bound="Lease")
 
 
 class Lease(LeaseState):
@@ -27,7 +25,7 @@ class Lease(LeaseState):
         self._ended, self._releasing = threading.Event(), threading.RLock()
         self._revocation: futures.Future[Error | None] | None = None
 
-    def __enter__(self: L) -> L:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, error_class: object, error: BaseException | None = None, *_: object) -> None:
@@ -87,7 +85,7 @@ class Lease(LeaseState):
 class Lock(Lease, LockState):
     """One acquisition of a lock or a leadership. Its `fencing_token` is greater than those of all earlier holders."""
 
-    def __enter__(self) -> "Lock":
+    def __enter__(self) -> Lock:
         self._enter()
         return self
 
@@ -95,7 +93,7 @@ class Lock(Lease, LockState):
         """Replaces the value that the observers of an election see."""
         self._transport.run(self._proclaim(value))
 
-    def _acquire(self, prefix: bytes, value: Data, timeout: Duration | None) -> "Lock":
+    def _acquire(self, prefix: bytes, value: Data, timeout: Duration | None) -> Lock:
         wait = Wait(timeout, self._transport.cluster.timeout)
         with wait.limiting():
             self._transport.run(wait.begin(self, prefix), wait.requests)

@@ -37,7 +37,7 @@ class Mirror(Reads):
         if not self._wait(lambda: self._replica.revision >= revision, min(timeout, threading.TIMEOUT_MAX)):
             raise self._behind(revision)
 
-    def changes(self) -> Generator[Snapshot, None, None]:
+    def changes(self) -> Generator[Snapshot]:
         """Yields the current state, and again after each change until `close`. A slow reader skips states."""
         replica, seen = self._live(), 0
 
@@ -54,7 +54,7 @@ class Mirror(Reads):
             self._replica.is_closed = True
             self._updated.notify_all()
 
-    def __enter__(self) -> "Mirror":
+    def __enter__(self) -> Mirror:
         self._replica.check_open()
         return self
 

@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable
 from concurrent import futures
 from contextlib import nullcontext
-from typing import TypeVar, cast
+from typing import cast
 
 import httpx
 
@@ -17,8 +17,6 @@ from .._server import Server
 from .._threads import submit
 from . import sockets
 
-T = TypeVar("T")
-
 _POLL_INTERVAL = 0.2
 
 
@@ -29,7 +27,7 @@ class Transport:
         self.streams: set[Callable[[], None]] = set()
         self._idle: dict[int, list[httpx.HTTPTransport]] = {}
 
-    def run(self, plan: Plan[T], scope: Scope = UNBOUNDED) -> T:
+    def run[T](self, plan: Plan[T], scope: Scope = UNBOUNDED) -> T:
         """Sends the calls of `plan`, all within one timeout."""
         scope = scope.within(self.cluster.timeout)
         try:
@@ -60,7 +58,9 @@ class Transport:
                         pause = attempts.pause_after(error)
                     time.sleep(pause)
 
-    def wait(self, future: futures.Future[T], scope: Scope, server: Server | None = None, is_stream: bool = False) -> T:
+    def wait[T](
+        self, future: futures.Future[T], scope: Scope, server: Server | None = None, is_stream: bool = False
+    ) -> T:
         pauses = self.cluster.pauses(scope, _POLL_INTERVAL, server, is_stream)
         while not future.done():
             futures.wait([future], next(pauses))

@@ -9,7 +9,7 @@ from collections.abc import Callable, Generator
 from concurrent.futures import Future
 from contextlib import closing, suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx
 
@@ -21,8 +21,7 @@ from .._threads import submit
 from .._watch import RESUMABLE, Cursor
 from .transport import Transport
 
-T = TypeVar("T")
-Steps = Generator[None, None, None]
+Steps = Generator[None]
 
 
 class _Closed(Exception):
@@ -39,7 +38,7 @@ class _Flag:
             raise _Closed
 
 
-class Feed(Generator[T, None, None]):
+class Feed[T](Generator[T]):
     """A generator that any thread may close, and that neither an interrupt nor an error exhausts."""
 
     def __init__(self, ready: deque[T], fill: Callable[[Scope], Steps]) -> None:
@@ -80,7 +79,7 @@ class Feed(Generator[T, None, None]):
             self._steps = steps
         except Error as error:
             self._error = error
-        except (_Closed, StopIteration):
+        except _Closed, StopIteration:
             pass
         finally:
             self._reading.release()
@@ -102,7 +101,7 @@ class Watch(Feed[Event]):
         """The first revision that has not been fully delivered. A new watch resumes with it as `from_revision`."""
         return self._cursor.position
 
-    def __enter__(self) -> "Watch":
+    def __enter__(self) -> Watch:
         return self
 
     def __exit__(self, *_: object) -> None:

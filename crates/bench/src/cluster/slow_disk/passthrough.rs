@@ -8,12 +8,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use fuser::{
-    BsdFileFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
-    KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow,
+    FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, KernelConfig,
+    LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr,
     WriteFlags,
 };
 use rustix::fs::{self, AtFlags, Dir, FallocateFlags, Mode, OFlags};
@@ -144,26 +144,17 @@ impl Filesystem for Passthrough {
         &self,
         request: &Request,
         inode: INodeNo,
-        mode: Option<u32>,
-        _: Option<u32>,
-        _: Option<u32>,
-        size: Option<u64>,
-        _: Option<TimeOrNow>,
-        _: Option<TimeOrNow>,
-        _: Option<SystemTime>,
+        changes: SetAttr,
         _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
         _: bool,
         reply: ReplyAttr,
     ) {
         let file = self.file(inode);
-        or_reply!(reply, size.map_or(Ok(()), |size| file.set_len(size)));
+        or_reply!(reply, changes.size.map_or(Ok(()), |size| file.set_len(size)));
         or_reply!(
             reply,
-            mode.map_or(Ok(()), |it| file.set_permissions(Permissions::from_mode(it)))
+            changes.mode.map_or(Ok(()), |it| file
+                .set_permissions(Permissions::from_mode(it.bits().into())))
         );
         self.getattr(request, inode, None, reply);
     }
@@ -173,12 +164,16 @@ impl Filesystem for Passthrough {
         request: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _: u32,
+        mode: fuser::Mode,
+        _: fuser::Mode,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        or_reply!(reply, fs::mkdirat(self.file(parent), name, Mode::from_raw_mode(mode)));
+        or_reply!(
+            reply,
+            fs::mkdirat(self.file(parent), name, Mode::from_raw_mode(mode.bits().into()))
+        );
         self.lookup(request, parent, name, reply);
     }
 
@@ -187,11 +182,12 @@ impl Filesystem for Passthrough {
         _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _: u32,
-        _: u32,
-        _: i32,
+        _: fuser::Mode,
+        _: fuser::Mode,
+        _: OpenFlags,
         _: bool,
         _: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         let created = or_reply!(reply, self.open_at(parent, name, OFlags::CREATE));
@@ -274,10 +270,10 @@ impl Filesystem for Passthrough {
         _: FileHandle,
         offset: u64,
         len: u64,
-        mode: i32,
+        mode: fuser::FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        let flags = FallocateFlags::from_bits_retain(mode as u32);
+        let flags = FallocateFlags::from_bits_retain(mode.bits() as u32);
         or_reply!(reply, fs::fallocate(self.file(inode), flags, offset, len));
         reply.ok();
     }

@@ -78,7 +78,7 @@ impl Subject for Node {
     }
 
     fn write_after_recovery(disk: &MemDisk, recovered: &State) -> (State, Result<(), Failure>) {
-        let last = recovered.last.map_or(LogId { term: 1, index: 0 }, |last| last);
+        let last = recovered.last.unwrap_or(LogId { term: 1, index: 0 });
         let id = LogId { term: last.term + 1, index: last.index + 1 };
         let (key, value) = ("gone on", incompressible(7, 2_500));
         let operation = put(key.as_bytes(), value.clone());
