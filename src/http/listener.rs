@@ -30,6 +30,9 @@ use crate::{platform, threads};
 /// client that is still sending after that sees a reset.
 const LINGER: Duration = Duration::from_secs(5);
 
+/// The most by which the cached clock of actix-http is behind. The deadline for a request's headers counts from that clock.
+const MAX_CLOCK_LAG: Duration = Duration::from_millis(500);
+
 /// The workers have one slot for this many permitted connections. The binary reserves the descriptors for them.
 #[doc(hidden)]
 pub const CONNECTIONS_PER_SLOT: usize = 64;
@@ -83,7 +86,7 @@ macro_rules! http_service {
                 }
             })
             .keep_alive($state.options.keep_alive)
-            .client_request_timeout($state.options.timeouts.request)
+            .client_request_timeout($state.options.timeouts.request.saturating_add(MAX_CLOCK_LAG))
             .client_disconnect_timeout(LINGER)
             // Treat a half-closed connection as closed. Only a write could distinguish a client that has disconnected
             // from one that is still reading, so a disconnected watcher would otherwise hold its permit until the second

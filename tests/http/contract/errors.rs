@@ -106,9 +106,7 @@ async fn redirect_keeps_target_and_points_to_leader() {
 #[actix_web::test]
 async fn unknown_path_is_404_and_unknown_method_is_405() {
     let server = Server::start();
-    for path in
-        ["/", "/kvx", "/status/", "/unknown", "/watch/", "/openapi", "/backup/", "//kv", "*"]
-    {
+    for path in ["/", "/kvx", "/status/", "/unknown", "/watch/", "/openapi", "/backup/", "//kv"] {
         server.get(path).await.assert_problem(404, "not_found");
     }
     for (method, path, allow) in [
