@@ -254,7 +254,7 @@ impl StorageActor {
             usage.file_bytes = stats.file_bytes;
             usage.live_bytes = stats.live_bytes;
             usage.dirty_bytes = stats.dirty_bytes;
-            usage.cached_bytes = stats.cached_bytes;
+            usage.uncached_bytes = self.kv.uncached_bytes();
             usage.replay_time = replay_time;
         });
         self.publish_quota_use(stats.live_bytes, self.space.quota.limit_bytes());

@@ -113,6 +113,8 @@ pub struct Store {
     pub(super) dirty: DirtySet,
     pinned_pages: PinnedPages,
     history_pages: HistoryPages,
+    /// The estimated size of the records when history was last evicted.
+    record_page_bytes: Option<u64>,
     /// The pages that commits have spilled since the last checkpoint began. They are not durable until the next.
     spilled_bytes: u64,
     /// The current meta page. Its root has a hold in the free map.
@@ -158,6 +160,7 @@ impl Store {
             dirty: DirtySet::default(),
             pinned_pages: PinnedPages::default(),
             history_pages: HistoryPages::default(),
+            record_page_bytes: None,
             spilled_bytes: 0,
             durable: meta,
             in_flight: None,

@@ -24,7 +24,7 @@ impl ReadAheadSender {
     /// it saves.
     pub fn announce(&self, entry: &Entry) {
         let usage = self.space.store_usage.get();
-        let is_cold = usage.cached_bytes <= usage.live_bytes / 4 * 3;
+        let is_cold = usage.uncached_bytes >= usage.live_bytes / 4;
         if is_cold && let EntryPayload::Normal(batch) = &entry.payload {
             let entry = Committed::Commands { id: log_id(&entry.log_id), batch: batch.clone() };
             // If the mailbox is full, the storage actor is behind and reads the pages when it applies the entry.

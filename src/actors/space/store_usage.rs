@@ -9,7 +9,8 @@ pub(crate) struct StoreUsage {
     pub file_bytes: u64,
     pub live_bytes: u64,
     pub dirty_bytes: u64,
-    pub cached_bytes: u64,
+    /// The part of `live_bytes` that writes may have to read from the disk.
+    pub uncached_bytes: u64,
     /// The estimated time to apply the entries after the newest checkpoint again, with cold caches.
     pub replay_time: Duration,
     /// The steps of warm-ups for which committed entries have waited.

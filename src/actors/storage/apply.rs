@@ -18,20 +18,20 @@ use crate::memory::MemoryPlan;
 use crate::metrics::SLOW_APPLY_MS;
 use crate::types::Outcome;
 
-/// A checkpoint starts when dirty pages reach the size of the page cache divided by this, even if Raft has not
-/// requested one.
+/// A checkpoint starts when dirty pages reach one of their limits divided by this, even if Raft has not requested one. Writers
+/// then have as much room again while it runs.
 const CHECKPOINT_DIVISOR: u64 = 2;
 
 /// Frames are not given back at once, so dirty large pages can make a full cache exceed its size. It may do so by a quarter, but
 /// at most by this much. A checkpoint starts halfway.
 const MAX_EXCESS_BYTES: u64 = 256 << 20;
 
-/// Returns whether dirty pages fill more than three quarters of the page cache.
+/// Returns the limit of dirty pages in the page cache, which is three quarters of it.
 ///
-/// If so, the response to a batch waits for the checkpoint in progress. This throttles writers that are faster than the
+/// Above it, the response to a batch waits for the checkpoint in progress. This throttles writers that are faster than the
 /// disk, and bounds memory.
-fn needs_backpressure(dirty_bytes: u64, cache_limit_bytes: u64) -> bool {
-    dirty_bytes > cache_limit_bytes / 4 * 3
+fn backpressure_bytes(cache_limit_bytes: u64) -> u64 {
+    cache_limit_bytes / 4 * 3
 }
 
 /// The time for which the old access rules stay in use while a committed change of them waits for the disk.
@@ -191,7 +191,7 @@ impl StorageActor {
         ctx: &mut Context<Self>,
     ) -> Option<oneshot::Receiver<()>> {
         let (dirty_bytes, cache_limit_bytes) = (self.kv.dirty_bytes(), self.kv.pool_bytes());
-        let max_bytes = cache_limit_bytes.min(self.space.max_dirty_bytes());
+        let max_bytes = backpressure_bytes(cache_limit_bytes).min(self.space.max_dirty_bytes());
         let excess_bytes =
             self.kv.stats().cached_bytes.saturating_sub(cache_limit_bytes).min(dirty_bytes);
         let max_excess_bytes = (cache_limit_bytes / 4).min(MAX_EXCESS_BYTES);
@@ -202,7 +202,7 @@ impl StorageActor {
             self.checkpoint(ctx);
         }
         let is_full =
-            needs_backpressure(dirty_bytes, cache_limit_bytes) || excess_bytes > max_excess_bytes;
+            dirty_bytes > backpressure_bytes(cache_limit_bytes) || excess_bytes > max_excess_bytes;
         let waits = is_full && self.kv.checkpoint_in_flight();
         waits.then(|| {
             let (held, release) = oneshot::channel();

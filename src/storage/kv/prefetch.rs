@@ -24,6 +24,12 @@ impl Kv {
         self.store.has_much_cached_history()
     }
 
+    /// Estimates the bytes of the store that applying an entry may have to read from the disk.
+    #[doc(hidden)]
+    pub fn uncached_bytes(&self) -> u64 {
+        self.store.uncached_bytes()
+    }
+
     /// Starts the disk reads that applying `entries` will need. Changes nothing.
     #[doc(hidden)]
     pub fn read_ahead(&mut self, entries: &[Entry]) {

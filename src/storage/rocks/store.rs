@@ -270,6 +270,11 @@ impl Store {
         false
     }
 
+    /// Returns zero, because this engine does not read ahead.
+    pub(crate) fn uncached_bytes(&self) -> u64 {
+        0
+    }
+
     pub(crate) fn slow_misses(&self) -> u64 {
         0
     }

@@ -116,6 +116,9 @@ impl Store {
                         self.draft.cache.evict_if_clean(page);
                     }
                 }
+                if !pending.history_pages.is_empty() {
+                    self.record_page_bytes = self.snapshot().record_page_bytes();
+                }
                 history_pages::evict(
                     pending.history_pages,
                     self.pager.cache(),

@@ -35,6 +35,18 @@ impl Store {
                 >= (self.dirty.bytes() / 2).max(self.pager.cache().used_bytes() as u64 / 4)
     }
 
+    /// Estimates the bytes of live pages that a write may have to read.
+    ///
+    /// Writes do not read evicted history. So a cache that has room left, and is as large as the records, lacks nothing.
+    pub(crate) fn uncached_bytes(&self) -> u64 {
+        let cache = self.pager.cache();
+        let cached_bytes = cache.used_bytes() as u64;
+        match self.record_page_bytes {
+            Some(records) if (records..cache.optional_bytes()).contains(&cached_bytes) => 0,
+            _ => (self.freemap().live_pages() * PAGE_BYTES as u64).saturating_sub(cached_bytes),
+        }
+    }
+
     /// Returns the pages of a compaction step. Commits wait for it, so one that may read the disk is no larger than a slice.
     pub(crate) fn compaction_step_pages(&self) -> u32 {
         if !self.pager.are_misses_slow() {

@@ -106,8 +106,7 @@ impl<'a> WriteTxn<'a> {
     pub(crate) fn read_ahead(&self, tree: TreeId, keys: &[&[u8]]) {
         // A single key has nothing to overlap with, and a store that is cached needs no reads.
         if let ([_, _, ..], Ok(tree)) = (keys, self.tree(tree))
-            && let stats = self.store.stats()
-            && stats.cached_bytes < stats.live_bytes - stats.live_bytes / 256
+            && self.store.uncached_bytes() > self.store.stats().live_bytes / 256
         {
             let _ = btree::read_ahead(&self.store.draft, tree, keys);
         }

@@ -39,17 +39,22 @@ impl Snapshot {
     /// Begins a warm-up, if the records fit into the page cache.
     pub(crate) fn warm_up(&self) -> Option<WarmUp> {
         let (root, device) = (self.tree_root(RECORDS)?, self.device()?);
-        let totals = self.totals(&KeyRange::default()).ok()??;
-        // After random writes, leaves are about two thirds full, and make up half of their regions.
-        let page_bytes = (totals.bytes + totals.keys * RECORD_OVERHEAD_BYTES) / 2 * 3;
+        let page_bytes = self.record_page_bytes()?;
         let remaining_bytes = self.pager().cache().optional_bytes();
         (page_bytes <= remaining_bytes).then(|| WarmUp {
             snapshot: self.clone(),
             level: vec![root],
             next_level: Vec::new(),
             remaining_bytes,
+            // After random writes, leaves make up half of their regions.
             estimate: device.time_to_transfer(2 * page_bytes),
         })
+    }
+
+    /// Estimates the size of the records' pages, without history. After random writes, leaves are about two thirds full.
+    pub(super) fn record_page_bytes(&self) -> Option<u64> {
+        let totals = self.totals(&KeyRange::default()).ok()??;
+        Some((totals.bytes + totals.keys * RECORD_OVERHEAD_BYTES) / 2 * 3)
     }
 }
 

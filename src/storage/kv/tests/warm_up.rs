@@ -54,6 +54,31 @@ fn warm_up_replaces_a_request_per_key_by_a_few_large_ones() {
 }
 
 #[test]
+fn evicted_history_does_not_count_as_uncached_but_records_do() {
+    let volume = filled_volume(1_500);
+    let overwrite = |cache_bytes: usize, keys: u64| {
+        let kv = open_cold(&volume, cache_bytes);
+        let next_index = kv.reader().snapshot().applied().unwrap().index + 1;
+        let mut driver = Driver { kv, next_index };
+        for nth in 1..=3 * KEYS {
+            driver.apply(put(&(nth % keys).to_string(), &"w".repeat(1_500), Condition::None));
+            if nth % 1_000 == 0 {
+                checkpoint(&mut driver.kv);
+            }
+        }
+        driver.kv
+    };
+    let warm = overwrite(64 << 20, KEYS);
+    assert!(warm.stats().cached_bytes < warm.stats().live_bytes);
+    assert_eq!(warm.uncached_bytes(), 0);
+    drop(warm);
+
+    assert_ne!(open_cold(&volume, 64 << 20).uncached_bytes(), 0, "nothing has been read");
+    assert_ne!(overwrite(64 << 20, 10).uncached_bytes(), 0, "few records have been read");
+    assert_ne!(overwrite(4 << 20, KEYS).uncached_bytes(), 0, "the records do not fit");
+}
+
+#[test]
 fn keys_are_counted_without_reading_the_history() {
     let volume = filled_volume(10);
     let mut kv = open_cold(&volume, 64 << 20);
