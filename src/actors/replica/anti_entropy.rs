@@ -93,7 +93,9 @@ impl Core {
                 continue;
             };
             peer_found_at = Instant::now();
-            if Instant::now() < next_scan_at && !is_resyncing {
+            // The backoff can be longer than the time for which a merge waits for progress.
+            let is_awaited = !was_full && self.is_merging() && self.reaches_merged_keys(&replica);
+            if Instant::now() < next_scan_at && !is_resyncing && !is_awaited {
                 continue;
             }
             let started = Instant::now();

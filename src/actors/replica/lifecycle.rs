@@ -179,12 +179,17 @@ impl Core {
     /// Returns whether the fetch after a merge has stopped. Scans between the earlier members, whose origins are known, do not count.
     fn has_merge_stalled(&self, replica: &Replica) -> bool {
         let Some(progress_at) = self.lifecycle.merge_progress_at.get() else { return false };
-        let has_source = self.peers.borrow().ready().any(|(name, peer)| {
-            self.is_reachable(replica, name)
-                && replica.standing.vector.lacks_origin_of(&peer.sync_state.vector)
-        });
+        let has_source = self.reaches_merged_keys(replica);
         progress_at.elapsed()
             >= if has_source { MERGE_STALL_TIMEOUT } else { MERGE_UNREACHABLE_TIMEOUT }
+    }
+
+    /// Returns whether a reachable member has writes of an origin of which this node has none.
+    pub fn reaches_merged_keys(&self, replica: &Replica) -> bool {
+        self.peers.borrow().ready().any(|(name, peer)| {
+            self.is_reachable(replica, name)
+                && replica.standing.vector.lacks_origin_of(&peer.sync_state.vector)
+        })
     }
 
     /// Returns whether streamed writes must be ignored, because the first scan fetches them at the configured pace.

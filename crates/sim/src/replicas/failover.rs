@@ -30,8 +30,10 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// A node with an older store of its own, which gets a member as its seed and cannot be called.
 const INTRUDER: &str = "intruder";
 
-/// A little less than the time for which a member waits for the keys of a merged store, and the time after which all members serve again.
+/// A little less than the time for which a member waits for the keys of a merged store.
 const MERGE_WAIT: Duration = Duration::from_secs(3);
+
+/// The time after which all members serve again, once none can fetch the writes of a new origin from another.
 const MERGE_DEADLINE: Duration = Duration::from_secs(20);
 
 struct Phase<'a> {
@@ -297,6 +299,7 @@ impl Phase<'_> {
                 self.world.crash(seed);
                 self.start(seed).await;
             }
+            self.wait_for_shared_origins().await;
             sleep(MERGE_DEADLINE).await;
         }
         for name in &self.names {
@@ -307,6 +310,19 @@ impl Phase<'_> {
                     format_args!("{name} waits for a node that it cannot reach: {reply:?}"),
                 );
             }
+        }
+    }
+
+    /// Waits until no member has writes of an origin of which another has none. Until then, a member waits for one that it can reach.
+    async fn wait_for_shared_origins(&self) {
+        let started = Instant::now();
+        while started.elapsed() < TIMEOUT {
+            let replicas = self.names.iter().filter_map(|name| self.replica(name));
+            let vectors = Vec::from_iter(replicas.map(|replica| replica.standing.vector));
+            if !vectors.iter().any(|own| vectors.iter().any(|other| own.lacks_origin_of(other))) {
+                return;
+            }
+            sleep(Duration::from_millis(100)).await;
         }
     }
 

@@ -258,3 +258,27 @@ fn wiped_pair_notices_the_call_of_its_real_store() {
         );
     });
 }
+
+#[test]
+fn merged_keys_are_fetched_during_the_backoff_after_a_scan() {
+    World::run(1, async |world| {
+        let options = |name, seeds: &[String]| ReplicaOptions {
+            walk_pause: 2 * MINUTE,
+            ..options(name, seeds, LONG_EVICTION_TIMEOUT)
+        };
+        world.start_replica("older", options("older", &[])).await;
+        sleep(Duration::from_secs(1)).await;
+        put(&world, "older", "merged").await;
+        world.crash("older");
+
+        start_with_keys(&world).await;
+        world.start_replica("n2", options("n2", &["n1".into()])).await;
+        sleep(MINUTE).await;
+        assert!(has_key(&world, "n2", "streamed"));
+
+        world.network.set_round_trip("n1", "n2", Duration::from_millis(1));
+        world.start_replica("older", options("older", &["n1".into()])).await;
+        sleep(Duration::from_secs(10)).await;
+        assert!(has_key(&world, "n2", "merged"));
+    });
+}
