@@ -398,6 +398,7 @@ fn invalid_runs_fail_with_a_reason() {
         (&["--via=grpc", "--vs=tls"], 2, "--via grpc supports only --vs etcd"),
         (&["--vs=floor", "--op=get"], 2, "--vs floor requires --op put --clients 1"),
         (&["--vs=tls", "--twin=conure-db"], 2, "--twin requires --vs twin"),
+        (&["--leases=2", "--rate=1"], 2, "omit --rate"),
         (&["--vs=kvs", "--rtt-ms=1"], 2, "--rtt-ms does not support"),
         (&["--sync-ms=1", &dead_target], 2, "cannot slow down running nodes"),
         (&["--rate=1", "--max-p99-ms=1"], 2, "cannot be used with"),

@@ -18,6 +18,10 @@ const WATCH_STREAMS: usize = 10;
 const WATCHES_PER_STREAM: usize = 100;
 const LEASE_TTL_S: i64 = 600;
 
+/// A follower of etcd sometimes times out while it forwards a renewal, and ends the stream with this gRPC status.
+const UNAVAILABLE: &str = "14";
+const MAX_REOPENED_STREAMS: u32 = 3;
+
 /// The number of puts by which a writer may be ahead of its watchers.
 const MAX_UNDELIVERED_PUTS: usize = 32;
 
@@ -107,7 +111,7 @@ async fn create_watches(connection: &Connection, key: &str) -> Result<Watcher, C
 }
 
 /// Renews `leases` leases on one stream. Like etcd's own client, it sends all renewals that are due without waiting
-/// for a response.
+/// for a response, and opens a new stream if the server is unavailable.
 async fn keep_alive(
     connection: &Connection,
     leases: u16,
@@ -120,12 +124,31 @@ async fn keep_alive(
         Ok::<_, ClientError>(LeaseKeepAliveRequest { id: lease.id })
     };
     let requests = try_join_all((0..leases).map(grant)).await?;
+    let mut reopened_streams = 0;
+    loop {
+        match renew(connection, &requests, window).await {
+            Err(ClientError::GrpcStatus { status, .. })
+                if status == UNAVAILABLE && reopened_streams < MAX_REOPENED_STREAMS =>
+            {
+                reopened_streams += 1;
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Sends `requests` on a new stream, again and again until the window closes.
+async fn renew(
+    connection: &Connection,
+    requests: &[LeaseKeepAliveRequest],
+    window: &Window,
+) -> Result<(), ClientError> {
     let mut stream: Stream<LeaseKeepAliveResponse> =
         connection.stream("/etcdserverpb.Lease/LeaseKeepAlive", &requests[0]).await?;
     stream.next().await?;
     let mut sent = Vec::with_capacity(requests.len());
     loop {
-        for request in &requests {
+        for request in requests {
             let Some(started) = window.next_arrival().await else { break };
             stream.send(request)?;
             sent.push((request.id, started));

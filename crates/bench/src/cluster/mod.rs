@@ -91,6 +91,10 @@ pub fn run(args: &ClusterArgs) -> Result<(), ClusterError> {
             reason: "--op count, watch and keep-alive require --via grpc",
         });
     }
+    if args.leases > 1 && (args.arrivals.rate.is_some() || args.arrivals.max_p99_ms.is_some()) {
+        let reason = "--leases sends its renewals all at once; omit --rate and --max-p99-ms";
+        return Err(ClusterError::Usage { reason });
+    }
     if args.twin.is_some() && args.vs != Some(Peer::Twin) {
         return Err(ClusterError::Usage { reason: "--twin requires --vs twin" });
     }
