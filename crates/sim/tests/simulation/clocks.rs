@@ -9,6 +9,7 @@ use conuredb::env::Clock;
 use conuredb::types::{Condition, Lease, LeaseId, Lifetime, Operation, Outcome};
 use tokio::time::{Instant, sleep};
 
+use super::restarts::restart;
 use super::{
     FIVE_NAMES, NAMES, other_nodes, set_hung, start_three_nodes, start_with_default_timeouts,
 };
@@ -184,6 +185,26 @@ fn second_full_restart_does_not_shorten_a_ttl() {
         assert!(key_exists().await, "expired early");
         sleep(MAX_UNCOUNTED_TIME).await;
         assert!(!key_exists().await, "expired late");
+    });
+}
+
+#[test]
+fn outage_is_counted_if_the_voter_that_outvotes_a_wrong_clock_starts_a_little_later() {
+    World::run(0, |world| async move {
+        start_with_default_timeouts(&world, &NAMES).await;
+        world.clock("n2").expect("unknown machine").jump(-DAY_MS);
+        let ttl = Duration::from_secs(30);
+        let (key, lifetime) = (key_of("k"), Lifetime::Ttl { ms: ttl.as_millis() as u64 });
+        let put = Operation::Put { key, value: "v".into(), condition: Condition::None, lifetime };
+        clients::write(&world, "n1", put, None).await.expect("write failed");
+        NAMES.iter().for_each(|name| world.crash(name));
+        sleep(2 * ttl).await;
+        for (name, pause_ms) in [("n2", 0), ("n1", 700), ("n3", 0)] {
+            restart(&world, name).await;
+            sleep(Duration::from_millis(pause_ms)).await;
+        }
+        sleep(MAX_EXPIRY_DELAY).await;
+        assert_eq!(clients::get(&world, "n1", "k").await.expect("read failed"), None);
     });
 }
 

@@ -119,7 +119,7 @@ fn restarted_cluster_has_a_leader_after_one_election_timeout() {
     });
 }
 
-async fn restart(world: &World, name: &str) {
+pub(super) async fn restart(world: &World, name: &str) {
     let mut options = options(name, &NAMES);
     options.timing = with_default_timeouts(options.timing);
     world.try_start(name, options).await.unwrap();

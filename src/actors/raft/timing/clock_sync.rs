@@ -203,7 +203,10 @@ impl ClockSync<'_> {
         }
         let behind = samples.iter().map(|sample| sample.behind_ms).collect();
         let Some(majority) = MajorityTime::from_offsets(behind, voters) else { return };
-        if state.clock_bound_ms().is_err() {
+        // The last leader is elected as soon as a quorum has started. The voters that would decide may be about to follow.
+        let awaits_voters = !majority.is_certain()
+            && self.context.started.elapsed() < self.context.timing.election_timeout_max;
+        if awaits_voters || state.clock_bound_ms().is_err() {
             return;
         }
         let (recorded, now_ms) = (self.recorded(state), local.now_ms());

@@ -36,9 +36,9 @@ use crate::types::{LEASE_TICK_MS, Operation, Outcome, since};
 /// The deadline polling interval. On an idle cluster a record expires at most this late, plus the time of a write.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The time without a write after which the leader proposes a tick. Each costs every node an fsync. With the delay of a poll, it stays
-/// well below the longest step that the lease clock counts, which is twice [`LEASE_TICK_MS`].
-const IDLE_TICK_MS: u64 = LEASE_TICK_MS + 80;
+/// The time without a write after which the leader proposes a tick. Each costs every node an fsync. The margin exceeds the timers' jitter,
+/// so that a tick is always followed by the next at the sixth poll, and never at the fifth.
+const IDLE_TICK_MS: u64 = LEASE_TICK_MS + 10;
 
 /// The polling interval of a KVS node while nothing is written and nothing is about to expire.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);

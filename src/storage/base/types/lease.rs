@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{LeaseId, Outcome};
 
-/// The interval at which an idle leader advances the lease clock. A leader change extends a lease by at most about this
-/// much.
+/// The shortest interval at which an idle leader advances the lease clock. A leader change extends a lease by at most
+/// about this much.
 #[doc(hidden)]
 pub const LEASE_TICK_MS: u64 = 500;
 
