@@ -5,7 +5,7 @@ use conuredb::etcd::proto::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     RangeRequest, WatchCreateRequest, WatchRequest,
 };
-use futures_util::future::try_join_all;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::mpsc;
 
 use super::args::Op;
@@ -18,9 +18,8 @@ const WATCH_STREAMS: usize = 10;
 const WATCHES_PER_STREAM: usize = 100;
 const LEASE_TTL_S: i64 = 600;
 
-/// A follower of etcd sometimes times out while it forwards a renewal, and ends the stream with this gRPC status.
-const UNAVAILABLE: &str = "14";
-const MAX_REOPENED_STREAMS: u32 = 3;
+/// The grants that one client has in flight. With thousands at once, some time out at a follower of etcd.
+const MAX_CONCURRENT_GRANTS: usize = 64;
 
 /// The number of puts by which a writer may be ahead of its watchers.
 const MAX_UNDELIVERED_PUTS: usize = 32;
@@ -111,7 +110,7 @@ async fn create_watches(connection: &Connection, key: &str) -> Result<Watcher, C
 }
 
 /// Renews `leases` leases on one stream. Like etcd's own client, it sends all renewals that are due without waiting
-/// for a response, and opens a new stream if the server is unavailable.
+/// for a response.
 async fn keep_alive(
     connection: &Connection,
     leases: u16,
@@ -123,32 +122,14 @@ async fn keep_alive(
             connection.call("/etcdserverpb.Lease/LeaseGrant", &request).await?;
         Ok::<_, ClientError>(LeaseKeepAliveRequest { id: lease.id })
     };
-    let requests = try_join_all((0..leases).map(grant)).await?;
-    let mut reopened_streams = 0;
-    loop {
-        match renew(connection, &requests, window).await {
-            Err(ClientError::GrpcStatus { status, .. })
-                if status == UNAVAILABLE && reopened_streams < MAX_REOPENED_STREAMS =>
-            {
-                reopened_streams += 1;
-            }
-            result => return result,
-        }
-    }
-}
-
-/// Sends `requests` on a new stream, again and again until the window closes.
-async fn renew(
-    connection: &Connection,
-    requests: &[LeaseKeepAliveRequest],
-    window: &Window,
-) -> Result<(), ClientError> {
+    let grants = stream::iter(0..leases).map(grant).buffer_unordered(MAX_CONCURRENT_GRANTS);
+    let requests: Vec<_> = grants.try_collect().await?;
     let mut stream: Stream<LeaseKeepAliveResponse> =
         connection.stream("/etcdserverpb.Lease/LeaseKeepAlive", &requests[0]).await?;
     stream.next().await?;
     let mut sent = Vec::with_capacity(requests.len());
     loop {
-        for request in requests {
+        for request in &requests {
             let Some(started) = window.next_arrival().await else { break };
             stream.send(request)?;
             sent.push((request.id, started));
