@@ -62,6 +62,9 @@ fn evicted_history_does_not_count_as_uncached_but_records_do() {
         let mut driver = Driver { kv, next_index };
         for nth in 1..=3 * KEYS {
             driver.apply(put(&(nth % keys).to_string(), &"w".repeat(1_500), Condition::None));
+            if nth % 50 == 0 {
+                driver.kv.store.snapshot().pager().cache().wait_for_releases();
+            }
             if nth % 1_000 == 0 {
                 checkpoint(&mut driver.kv);
             }
