@@ -53,6 +53,18 @@ mod tests {
 
     #[test]
     fn peak_covers_only_the_time_since_reset() {
+        // Other tests use and release memory in this process, so this one runs again in its own.
+        const IS_ALONE: &str = "CONURE_BENCH_TEST_IS_ALONE";
+        if std::env::var_os(IS_ALONE).is_none() {
+            let output = std::process::Command::new(std::env::current_exe().unwrap())
+                .args(["--exact", "memory::tests::peak_covers_only_the_time_since_reset"])
+                .env(IS_ALONE, "1")
+                .output()
+                .unwrap();
+            let report = String::from_utf8_lossy(&output.stdout);
+            assert!(output.status.success() && report.contains("1 passed"), "{report}");
+            return;
+        }
         assert_eq!(parse("VmHWM:\t  12 kB\nVmRSS:\t   7 kB\n", "VmRSS:"), Some(7 * 1024));
         assert_eq!(parse("VmHWM:\t  12 kB\n", "VmRSS:"), None);
 
