@@ -16,6 +16,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+	"unicode"
 )
 
 const (
@@ -70,6 +71,12 @@ func New(config Config) (*Client, error) {
 		}
 		servers[i].host = u.Hostname()
 		servers[i].url, servers[i].next = strings.TrimRight(address, "/"), &servers[(i+1)%len(servers)]
+	}
+	if config.Timeout != 0 && config.Timeout < time.Microsecond {
+		return nil, fmt.Errorf("conuredb: Timeout is %v; give a duration such as 5 * time.Second", config.Timeout)
+	}
+	if strings.ContainsFunc(strings.TrimSpace(config.Token), unicode.IsControl) {
+		return nil, errors.New("conuredb: Token has control characters; copy it again")
 	}
 	config.Timeout = cmp.Or(config.Timeout, defaultTimeout)
 	c := &Client{config: config, servers: len(servers)}

@@ -1,5 +1,6 @@
 // Failover, exactly-once retries and login.
 
+import { addresses, checkOptions } from "./arguments.js";
 import { now, startTimer, stopTimer } from "./clock.js";
 import { BROWSER_LIMIT, IS_BROWSER, type Lanes, countStream, createLanes, hasRoomForStream } from "./connections.js";
 import {
@@ -73,10 +74,8 @@ export class Transport {
   #login?: Promise<void>;
 
   constructor(servers: string | readonly string[], options: ClientOptions) {
-    this.#servers = [
-      ...new Set((typeof servers === "string" ? servers.split(",") : servers).map((it) => baseUrl(it, options))),
-    ];
-    if (!this.#servers.length) throw new TypeError("no servers; give at least one URL, such as http://127.0.0.1:8081");
+    checkOptions(options);
+    this.#servers = [...new Set(addresses(servers).map((address, at) => baseUrl(address, at, options)))];
     this.#current = this.#servers[0];
     this.#options = options;
     this.#lanes = createLanes(this.#servers);
@@ -330,7 +329,7 @@ export class Transport {
   }
 }
 
-function baseUrl(address: string, options: ClientOptions): string {
+function baseUrl(address: string, position: number, options: ClientOptions): string {
   // These settings configure TLS, but have other uses too, so they cannot choose the scheme.
   const { process } = globalThis as { process?: { env?: Record<string, string> } };
   if (
@@ -343,5 +342,5 @@ function baseUrl(address: string, options: ClientOptions): string {
     );
   const url = (address.includes("://") ? "" : "http://") + address.trim();
   if (/^https?:\/\/[^@?#]+$/i.test(url) && URL.canParse(url)) return url.replace(/\/+$/, "");
-  throw new TypeError("invalid server address; give a URL such as http://node1:8081");
+  throw new TypeError(`invalid server address in servers[${position}]; give a URL such as http://node1:8081`);
 }

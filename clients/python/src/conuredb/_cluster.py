@@ -13,12 +13,11 @@ from typing import Literal
 
 import httpx
 
-from ._clock import Duration, now, seconds
+from . import _arguments
+from ._clock import Duration, now
 from ._errors import Applied, ConditionFailed, Error, Unavailable, from_response
 from ._lane import Lane
 from ._server import Server
-
-DEFAULT_SERVER = "http://127.0.0.1:8081"
 
 # Each request in flight has an httpx transport of its own. A shared one would serialize them on its lock, which the
 # garbage collector also takes when it closes a watch.
@@ -99,15 +98,14 @@ class Cluster:
         tls: ssl.SSLContext | None,
         timeout: Duration,
     ) -> None:
-        addresses = [it.strip() for it in (servers.split(",") if isinstance(servers, str) else servers)]
-        if not addresses:
-            raise ValueError(f"no servers; give at least one URL, such as {DEFAULT_SERVER}")
+        addresses = _arguments.addresses(servers)
+        _arguments.check_credentials(user, password, token, tls)
         self.token = token and token.strip()
         if self.token and not (self.token.isascii() and self.token.isprintable()):
             raise ValueError("the token has characters other than printable ASCII; copy it again")
         self.tls = tls or ssl.create_default_context()
         self.basic = user and "Basic " + b64encode(f"{user}:{password}".encode()).decode()
-        self.timeout = seconds(timeout)
+        self.timeout = _arguments.timeout_seconds(timeout)
         self.is_closed = False
         self._urls = [it if "://" in it else f"{'https' if tls else 'http'}://{it}" for it in addresses]
         self._process = _Process(self._urls, self.tls)

@@ -5,6 +5,7 @@ import json
 import math
 import operator
 from base64 import b64decode
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Literal
 from urllib.parse import quote_from_bytes
@@ -49,10 +50,16 @@ class Event(Item):
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """Consecutive keys of a prefix. `next` is the token of the following page, or None on the last one."""
+    """Consecutive keys of a prefix. `next` is the token of the following page, or None on the last one.
+
+    Iterating over a page yields its items.
+    """
 
     items: list[Item]
     next: str | None
+
+    def __iter__(self) -> Iterator[Item]:
+        return iter(self.items)
 
 
 @dataclass(frozen=True, slots=True)

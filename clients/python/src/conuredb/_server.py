@@ -29,7 +29,8 @@ class Server:
             if parsed.scheme not in ("http", "https") or not parsed.host or parsed.userinfo or parsed.query:
                 raise httpx.InvalidURL("expected only a scheme, host, port and path")
         except httpx.InvalidURL as error:
-            raise ValueError(f"invalid server address: {error}; give a URL such as http://node1:8081") from None
+            remedy = "give a URL such as http://node1:8081"
+            raise ValueError(f"invalid server address in servers[{position}]: {error}; {remedy}") from None
         self._tls = tls
         self._is_probing = False
         self._verdict: tuple[float, _Health] = (0, "ready")

@@ -7,8 +7,9 @@ from contextlib import suppress
 from typing import Any, Literal, overload
 
 from .. import _calls
+from .._arguments import DEFAULT_SERVER
 from .._clock import Duration
-from .._cluster import DEFAULT_SERVER, UNBOUNDED, Cluster
+from .._cluster import UNBOUNDED, Cluster
 from .._lease import LEAVE_TIMEOUT, Election, election_prefix, lock_prefix, read_queue
 from .._mirror import DEFAULT_MAX_BYTES, Replica
 from .._model import Data, Event, Item, Page, Ttl, Usage

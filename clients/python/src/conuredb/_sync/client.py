@@ -8,8 +8,9 @@ from functools import partial
 from typing import Any, Literal, overload
 
 from .. import _calls
+from .._arguments import DEFAULT_SERVER
 from .._clock import Duration
-from .._cluster import DEFAULT_SERVER, UNBOUNDED, Cluster
+from .._cluster import UNBOUNDED, Cluster
 from .._lease import Election, election_prefix, lock_prefix, read_queue
 from .._mirror import DEFAULT_MAX_BYTES, Replica
 from .._model import Data, Event, Item, Page, Ttl, Usage
