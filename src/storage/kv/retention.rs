@@ -41,6 +41,9 @@ use crate::types::{HistoryBounds, KeyRange, Level, Outcome, Retention, Revision,
 /// of five minutes before, and relies on everything after that.
 const RECENT_MS: u64 = 10 * 60 * 1_000;
 
+/// The revision of a store's first write.
+const FIRST_WRITE: Revision = 2;
+
 /// Maximum bytes of history while the byte limit is soft.
 const MAX_RECENT_BYTES: u64 = 2 << 30;
 
@@ -267,7 +270,9 @@ impl Batch<'_> {
         let now_ms = self.metadata.clock_ms;
         if self.metadata.level() >= since::RECENT_HISTORY {
             // Changes from before the `recent` window's first entry have no known time, and count as recent.
-            let from = if self.policy.recent.is_empty() { 0 } else { revision };
+            let is_first_write =
+                revision == FIRST_WRITE && self.metadata.level() >= since::FIRST_WRITE_MARK;
+            let from = if self.policy.recent.is_empty() && !is_first_write { 0 } else { revision };
             self.policy.recent.record(&mut self.txn, from, now_ms)?;
         }
         let Some(age_ms) = self.policy.retention.age_ms else { return Ok(()) };

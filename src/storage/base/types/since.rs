@@ -149,3 +149,6 @@ pub const PUT_AND_DELETE: Level = 13;
 
 /// `NodeState::Merging`.
 pub const MERGING: Level = 13;
+
+/// The time mark of a store's first write says that no change precedes it.
+pub const FIRST_WRITE_MARK: Level = 13;
