@@ -18,6 +18,7 @@
 //!                       leases.rs, locks.rs        leases; locks and elections
 //!                       access.rs                  users, roles, tokens (tokens.rs; password.rs reads passwords)
 //!                       process_tree.rs            the process tree of a program that runs under a lock
+//!                       waiting.rs                 notes on what a slow command waits for
 //!                       type_ahead.rs              type-ahead while a command runs
 //! ```
 //!
@@ -85,6 +86,7 @@ mod txn;
 mod type_ahead;
 mod undo;
 mod usage;
+mod waiting;
 
 #[doc(hidden)]
 pub use self::progress::Progress;

@@ -1,6 +1,6 @@
 //! Command-line parsing that both programs share.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 
 use clap::{Arg, Command};
 
@@ -12,4 +12,17 @@ pub fn ignore_empty_variables(command: Command) -> Command {
         if flag.get_env().is_some_and(is_empty) { flag.env(None::<&'static str>) } else { flag }
     };
     command.mut_args(unbind).mut_subcommands(ignore_empty_variables)
+}
+
+/// Gives a word a second dash if it is one of these flags with a single dash, which Go programs accept.
+#[doc(hidden)]
+pub fn with_two_dashes(word: OsString, names: &[&str]) -> OsString {
+    let flag = word.as_encoded_bytes().strip_prefix(b"-").unwrap_or_default();
+    let name = flag.split(|byte| *byte == b'=').next().unwrap_or_default();
+    if !names.iter().any(|known| known.as_bytes() == name) {
+        return word;
+    }
+    let mut long = OsString::from("-");
+    long.push(word);
+    long
 }

@@ -151,6 +151,7 @@ pub enum Command {
         id: String,
     },
     Undo(super::undo::UndoOptions),
+    UndoKey(super::undo::key::UndoKeyOptions),
     /// Saves a backup of the whole store.
     Backup {
         is_plain: bool,

@@ -22,6 +22,13 @@ use crate::client::Status;
 const MENU: &str = "completion";
 const HISTORY_LINES: usize = 5_000;
 
+/// The state of the connected node, as the prompt shows it.
+pub struct NodeState {
+    pub status: Status,
+    /// A node that has lost its quorum still names its last leader, but is not ready.
+    pub is_ready: bool,
+}
+
 pub struct Editor {
     reedline: Reedline,
 }
@@ -67,7 +74,7 @@ impl Editor {
     /// status, or a label that says why there is none.
     pub fn read_line(
         &mut self,
-        status: Result<Status, &'static str>,
+        status: Result<NodeState, &'static str>,
     ) -> Result<Option<String>, Failure> {
         let prompt = StatusPrompt { status };
         if let Some(line) = self.read_type_ahead(&prompt) {
@@ -128,7 +135,7 @@ pub fn prompt_line(question: &str) -> Result<String, Failure> {
 
 /// The prompt: `node1 leader> `, `node2 follower of node1> `, or the reason why there is no status.
 struct StatusPrompt {
-    status: Result<Status, &'static str>,
+    status: Result<NodeState, &'static str>,
 }
 
 impl StatusPrompt {
@@ -141,12 +148,13 @@ impl StatusPrompt {
 
 impl Prompt for StatusPrompt {
     fn render_prompt_left(&self) -> Cow<'_, str> {
-        let status = match &self.status {
-            Ok(status) => status,
+        let NodeState { status, is_ready } = match &self.status {
+            Ok(state) => state,
             Err(label) => return Cow::Borrowed(label),
         };
         let (node, role) = (&status.node_id, &status.role);
         Cow::Owned(match StatusPrompt::leader(status) {
+            Some(_) if !is_ready => format!("{node} {role}, not ready"),
             _ if status.is_leader || role == REPLICA_ROLE => format!("{node} {role}"),
             Some(leader) => format!("{node} {role} of {leader}"),
             None => format!("{node} {role}, no leader"),
@@ -175,8 +183,11 @@ impl Prompt for StatusPrompt {
 
     fn get_prompt_color(&self) -> Color {
         match &self.status {
-            Ok(status) if status.is_leader || status.role == REPLICA_ROLE => Color::Green,
-            Ok(status) if StatusPrompt::leader(status).is_some() => Color::Cyan,
+            Ok(NodeState { is_ready: false, .. }) => Color::Yellow,
+            Ok(NodeState { status, .. }) if status.is_leader || status.role == REPLICA_ROLE => {
+                Color::Green
+            }
+            Ok(NodeState { status, .. }) if StatusPrompt::leader(status).is_some() => Color::Cyan,
             Ok(_) => Color::Yellow,
             Err(_) => Color::Red,
         }
@@ -300,17 +311,22 @@ mod tests {
 
     #[test]
     fn prompt_shows_node_and_leader() {
-        let status = |role: &str, leader: &str| Status {
-            node_id: "node2".to_owned(),
-            role: role.to_owned(),
-            is_leader: role == "leader",
-            leader_id: Some(leader.to_owned()),
-            ..Status::default()
+        let status = |role: &str, leader: &str| NodeState {
+            status: Status {
+                node_id: "node2".to_owned(),
+                role: role.to_owned(),
+                is_leader: role == "leader",
+                leader_id: Some(leader.to_owned()),
+                ..Status::default()
+            },
+            is_ready: !leader.is_empty(),
         };
         let prompt = |status| StatusPrompt { status }.render_prompt_left().into_owned();
         assert_eq!(prompt(Ok(status("leader", "node2"))), "node2 leader");
         assert_eq!(prompt(Ok(status("follower", "node1"))), "node2 follower of node1");
         assert_eq!(prompt(Ok(status("candidate", ""))), "node2 candidate, no leader");
+        let orphan = NodeState { is_ready: false, ..status("follower", "node1") };
+        assert_eq!(prompt(Ok(orphan)), "node2 follower, not ready");
         assert_eq!(prompt(Err("no server")), "no server");
     }
 

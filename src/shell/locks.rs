@@ -21,10 +21,10 @@ use tokio::signal::unix::{self, SignalKind};
 
 use super::exit::Failure;
 use super::lexer::escape;
-use super::print;
 use super::process_tree::ProcessTree;
 use super::run::{Mode, Session};
 use super::signals::signal;
+use super::{print, waiting};
 use crate::client::{Lock, RecipeError};
 
 /// The client reports a lock as lost shortly before its lease expires: when `ttl / TTL_MARGIN_DIVISOR` remains. That
@@ -93,10 +93,9 @@ impl Session {
     ) -> Result<(), Failure> {
         let mut signals = Signals::listen(self.mode)?;
         let lock = if waits {
-            self.client
-                .lock_with_cancel(name, ttl, signals.wait_for_any())
-                .await?
-                .ok_or(Failure::GivenUp)?
+            let subject = format!("the lock {}, which another client holds", escape(name));
+            let locking = self.client.lock_with_cancel(name, ttl, signals.wait_for_any());
+            waiting::announce(&subject, &self.pending, locking).await?.ok_or(Failure::GivenUp)?
         } else {
             let lock = tokio::select! {
                 lock = self.client.try_lock(name, ttl) => lock?,
@@ -169,8 +168,9 @@ impl Session {
         ttl: Duration,
     ) -> Result<(), Failure> {
         let mut signals = Signals::listen(self.mode)?;
-        let leadership =
-            self.client.campaign_with_cancel(name, value, ttl, signals.wait_for_any()).await?;
+        let subject = format!("the leadership of {}, which another client has", escape(name));
+        let campaign = self.client.campaign_with_cancel(name, value, ttl, signals.wait_for_any());
+        let leadership = waiting::announce(&subject, &self.pending, campaign).await?;
         let leadership = leadership.ok_or(Failure::GivenUp)?;
         let key = escape(leadership.key().as_bytes());
         self.print_message(&format!("elected\t{}\t{key}", leadership.fencing_token()))?;

@@ -1,21 +1,27 @@
 //! The commands that read keys: `get`, `ttl`, `scan` and `watch`.
 
+use std::time::Duration;
+
 use serde_json::json;
+use tokio::time::timeout;
 
 use super::command::{GetOutput, Limit};
 use super::exit::Failure;
 use super::lexer::quote;
 use super::output::{Output, for_terminal_or_script};
 use super::run::{Mode, Session};
-use super::{files, json, print};
+use super::{files, json, print, waiting};
 use crate::api::item::Entry;
-use crate::client::{ErrorKind, Item, Keys, ReadOptions, Scan, Update, Watch};
+use crate::client::{ErrorKind, Item, Keys, ReadOptions, Scan, Update, Value, Watch};
 
 /// Page size of a scan.
 const PAGE_ITEMS: usize = 1_000;
 
 /// Default number of items that `scan` or `history` lists on a terminal: a screen or two.
 const SCREEN_ITEMS: usize = 100;
+
+/// The time for which a failed command waits to learn whether its key names a folder.
+const FOLDER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Session {
     pub(super) fn max_items(&self, limit: Limit) -> usize {
@@ -34,18 +40,50 @@ impl Session {
     ) -> Result<(), Failure> {
         let is_json = self.output == Output::Json;
         if show == GetOutput::Meta || (is_json && show == GetOutput::Value) {
-            let item = self.client.get_item(&key, read).await?;
-            let item = item.ok_or_else(|| Failure::NotFound(key.clone()))?;
+            let Some(item) = self.client.get_item(&key, read).await? else {
+                return Err(self.missing_key(&key, read, "scan").await);
+            };
             let item = Item { key: key.into(), ..item };
             return self.print_result(|| print::record(&item), || json!(item));
         }
-        let value = self.client.get(&key, read).await?.ok_or(Failure::NotFound(key))?.bytes;
+        let Some(Value { bytes: value, .. }) = self.client.get(&key, read).await? else {
+            return Err(self.missing_key(&key, read, "scan").await);
+        };
         let GetOutput::Out(path) = show else { return self.print_value(&value) };
         files::write_value(&path, &value)?;
         self.print_result(
             || format!("OK {} in {}\n", print::count(value.len() as u64, "byte"), path.display()),
             || json!({ "bytes": value.len(), "file": path.display().to_string() }),
         )
+    }
+
+    /// Returns the failure for a missing key. If the key names a folder, a note first suggests `command` for that.
+    pub(super) async fn missing_key(
+        &self,
+        key: &[u8],
+        read: ReadOptions,
+        command: &str,
+    ) -> Failure {
+        let prefix = [key.strip_suffix(b"/").unwrap_or(key), b"/"].concat();
+        let folder = quote(&prefix);
+        let scan = Scan {
+            prefix: prefix.into(),
+            limit: Some(1),
+            keys_only: true,
+            read,
+            ..Scan::default()
+        };
+        // A script that tests for keys should not pay for a second request, and JSON allows no note.
+        let is_likely_mistake = waiting::is_observed() || key.ends_with(b"/");
+        if is_likely_mistake
+            && self.output != Output::Json
+            && let Ok(Ok(page)) =
+                timeout(FOLDER_TIMEOUT, self.client.scan_page(&scan, None, true)).await
+            && !page.items.is_empty()
+        {
+            print::note(&format!("note: {folder} is a folder; did you mean `{command} {folder}`?"));
+        }
+        Failure::NotFound(key.to_vec())
     }
 
     pub(super) async fn time_to_live(&self, key: Vec<u8>) -> Result<(), Failure> {

@@ -9,14 +9,15 @@ use serde_json::{Value, json};
 
 use super::columns::Columns;
 use super::command::access::Access;
-use super::command::{Command, Lease, ValueSource};
+use super::command::{Command, Lease, Ranking, ValueSource};
+use super::editor::NodeState;
 use super::exit::Failure;
 use super::extra::{Action, Invocation, Vocabulary};
 use super::files::FileArg;
 use super::output::Output;
-use super::signals;
-use super::{editor, files, help, json, print, spec};
-use crate::client::{Client, Status};
+use super::{editor, files, help, json, print, signals, spec, waiting};
+use crate::client::Client;
+use crate::client::pending::PendingCalls;
 use crate::types::Lifetime;
 
 /// Timeout for each member's response when all members are queried.
@@ -39,6 +40,8 @@ pub enum Mode {
 /// A shell session: a client and its output settings.
 pub struct Session {
     pub(super) client: Client,
+    /// The calls of `client` that have no result yet.
+    pub(super) pending: PendingCalls,
     pub(super) mode: Mode,
     vocabulary: Vocabulary,
     /// Whether standard output is a terminal.
@@ -65,8 +68,10 @@ impl Session {
         let default_output =
             default_output.unwrap_or(if is_terminal { Output::Table } else { Output::Plain });
         let import_resume_line = Arc::default();
+        let pending = PendingCalls::default();
         Session {
-            client,
+            client: if waiting::is_observed() { client.reporting_to(&pending) } else { client },
+            pending,
             mode,
             vocabulary,
             is_terminal,
@@ -78,9 +83,9 @@ impl Session {
     }
 
     /// Returns the server's status for the prompt if it arrives quickly, or else a label for the connection state.
-    pub async fn prompt_status(&self) -> Result<Status, &'static str> {
+    pub async fn prompt_status(&self) -> Result<NodeState, &'static str> {
         let response = tokio::time::timeout(PROMPT_STATUS_TIMEOUT, self.client.status()).await;
-        response.map_err(|_| "no server")?.map_err(|error| {
+        let status = response.map_err(|_| "no server")?.map_err(|error| {
             if error.is_code("unauthorized") {
                 "not logged in"
             } else if error.is_code("forbidden") {
@@ -88,6 +93,12 @@ impl Session {
             } else {
                 "no server"
             }
+        })?;
+        let server = self.client.current_server();
+        let obstacles = self.client.obstacles_of(&server, PROMPT_STATUS_TIMEOUT).await;
+        Ok(NodeState {
+            status,
+            is_ready: obstacles.is_err() || obstacles.is_ok_and(|it| it.not_ready.is_empty()),
         })
     }
 
@@ -160,6 +171,19 @@ impl Session {
     pub async fn execute(&mut self, invocation: Invocation) -> Result<(), Failure> {
         self.output = invocation.output.unwrap_or(self.default_output);
         match invocation.action {
+            // These draw the whole screen, and show the members that do not respond.
+            Action::BuiltIn(
+                command @ (Command::Top { once: false, .. }
+                | Command::TopBy(Ranking { once: false, .. })),
+            ) => self.run(command).await,
+            Action::BuiltIn(command) if waiting::is_observed() => {
+                let (client, pending) = (self.client.clone(), self.pending.clone());
+                tokio::select! {
+                    biased;
+                    result = self.run(command) => result,
+                    never = waiting::explain_slow_calls(&client, &pending) => never,
+                }
+            }
             Action::BuiltIn(command) => self.run(command).await,
             Action::Help(spec) => {
                 self.print_result(|| help::describe(spec), || json::command(spec))
@@ -257,12 +281,17 @@ impl Session {
             Command::RemoveMatching { pattern, except, is_forced } => {
                 self.remove_matching(&pattern, &except, is_forced).await
             }
-            Command::CheckRestartOrder { order } => self.check_restart_order(&order).await,
+            Command::CheckRestartOrder { order } => {
+                let check = self.check_restart_order(&order);
+                waiting::announce("the members to be ready for a restart", &self.pending, check)
+                    .await
+            }
             Command::Transfer { id } => {
                 self.client.transfer(&id).await?;
                 self.print_message("OK")
             }
             Command::Undo(options) => self.undo(&options).await,
+            Command::UndoKey(options) => self.undo_key(&options).await,
             Command::Backup { file, read, is_plain } => self.backup(file, read, is_plain).await,
             Command::Export { prefix, file, writer, is_misnamed } => {
                 if is_misnamed {
@@ -279,7 +308,10 @@ impl Session {
             }
             Command::Import(options) => self.import(&options).await,
             Command::Standalone { id } => self.declare_standalone(&id).await,
-            Command::Compact { wait } => self.compact(wait).await,
+            Command::Compact { wait } => {
+                waiting::announce("the end of the compaction", &self.pending, self.compact(wait))
+                    .await
+            }
             Command::LogLevel(filter) => {
                 let level = match filter {
                     Some(filter) => self.client.set_log_level(&filter).await?,

@@ -62,9 +62,41 @@ pub fn find_with_parser(name: &str) -> Option<(&'static Spec, Parser)> {
     Some((&COMMANDS[index], PARSERS[index]))
 }
 
-/// Returns the command closest to a misspelled name, if one is close enough.
+/// The commands of other stores and shells, each with its counterpart.
+const COUNTERPARTS: &[(&[&str], &str)] = &[
+    (&["list", "dir", "range", "find", "search", "select", "mget", "getall"], "scan"),
+    (&["keys"], "scan --keys-only"),
+    (&["incr", "inc", "increment"], "add KEY 1"),
+    (&["decr", "dec", "decrement"], "add KEY -1"),
+    (&["incrby", "decrby"], "add KEY AMOUNT"),
+    (&["cat", "read", "show"], "get"),
+    (&["exists", "stat"], "get KEY --meta"),
+    (&["write", "insert", "update", "create"], "put"),
+    (&["setnx"], "put KEY VALUE --if-absent"),
+    (&["setex"], "put KEY VALUE --ttl DURATION"),
+    (&["unlink", "unset"], "delete"),
+    (&["flushdb", "flushall"], "delete --prefix ''"),
+    (&["expire"], "touch KEY TTL"),
+    (&["move"], "rename"),
+    (&["count", "dbsize", "size"], "du"),
+    (&["multi", "begin", "mset"], "txn"),
+    (&["subscribe"], "watch"),
+    (&["rollback", "revert", "undelete"], "undo"),
+    (&["ping"], "health"),
+    (&["info", "endpoint", "version"], "status"),
+    (&["member", "peers"], "members"),
+    (&["snapshot", "save"], "backup"),
+    (&["dump"], "export"),
+    (&["defrag"], "compact"),
+    (&["auth"], "login"),
+];
+
+/// Returns the counterpart of another store's command, or else the command closest to a misspelled name.
 pub fn suggest(name: &str) -> Option<&'static str> {
     let name = name.to_lowercase();
+    if let Some((_, command)) = COUNTERPARTS.iter().find(|(words, _)| words.contains(&&*name)) {
+        return Some(command);
+    }
     let known = COMMANDS.iter().flat_map(|spec| spec.aliases.iter().chain([&spec.name]));
     let distances = known.map(|known| (strsim::osa_distance(&name, known), *known));
     let near = distances.filter(|(distance, known)| *distance <= known.len() / 3);
@@ -105,11 +137,22 @@ mod tests {
     }
 
     #[test]
+    fn counterparts_are_commands_and_the_foreign_words_are_not() {
+        for (words, counterpart) in COUNTERPARTS {
+            assert!(counterpart.split(' ').next().and_then(find).is_some(), "{counterpart}");
+            assert!(words.iter().all(|word| find(word).is_none()), "{words:?}");
+        }
+    }
+
+    #[test]
     fn misspelled_command_gets_suggestion() {
         for (typed, known) in [
             ("putt", Some("put")),
             ("GET", Some("get")),
             ("sacn", Some("scan")),
+            ("list", Some("scan")),
+            ("KEYS", Some("scan --keys-only")),
+            ("incr", Some("add KEY 1")),
             ("fetch", None),
             ("", None),
         ] {

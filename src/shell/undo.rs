@@ -1,7 +1,9 @@
-//! `undo`: brings the keys with a prefix back to an earlier state.
+//! `undo --prefix`: brings the keys with a prefix back to an earlier state.
 //!
 //! The earlier and the current keys are merged in key order, so memory does not depend on their number. Each write is
 //! conditional, so a concurrent write wins. The command is not atomic, and can be repeated.
+
+pub mod key;
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -12,12 +14,14 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::exit::Failure;
-use super::import::unix_ms;
 use super::print;
 use super::progress::Progress;
 use super::run::Session;
 use crate::client::{Client, ClientError, Item, Moment, PastEvent, PastKeys, Scan};
 use crate::types::{Condition, Revision};
+
+/// The revision of a store that has never been written to.
+const EMPTY_STORE: Revision = 1;
 
 const MAX_CONCURRENT_WRITES: usize = 64;
 const BATCH_KEYS: usize = 1_000;
@@ -33,6 +37,13 @@ pub struct UndoOptions {
     pub is_exact: bool,
     pub is_dry_run: bool,
     pub is_confirmed: bool,
+}
+
+impl UndoOptions {
+    /// Returns whether the moment is a time that has turned out to precede all writes.
+    fn is_before_first_write(&self, revision: Revision) -> bool {
+        matches!(self.moment, Moment::At(_)) && revision <= EMPTY_STORE
+    }
 }
 
 #[derive(Clone)]
@@ -144,6 +155,11 @@ impl Session {
         if undo.counts == [0; 3] {
             print::note_wildcard(&options.prefix);
         }
+        if options.is_before_first_write(revision) {
+            print::note(
+                "note: nothing had been written at that time; `history KEY` shows the revisions of a key, and `undo KEY` reverses its last change",
+            );
+        }
         let (keys, deleted_note) =
             (print::count(restored, "key"), (deleted > 0).then(|| format!(", {deleted} deleted")));
         let effects = format!("restored{}, {skipped} skipped\n", deleted_note.unwrap_or_default());
@@ -158,7 +174,7 @@ impl Session {
 }
 
 impl Undo<'_> {
-    async fn run(&mut self, started: Instant) -> Result<Revision, ClientError> {
+    async fn run(&mut self, started: Instant) -> Result<Revision, Failure> {
         self.fill_page().await?;
         let (progress, mut failed_at) = (Progress::new("reading the backup", Some(0)), None);
         let mut past = self.open(started).await?;
@@ -173,9 +189,11 @@ impl Undo<'_> {
                 }
                 Ok(PastEvent::End { revision }) => {
                     if self.options.is_exact {
+                        self.check_deletion_of_all(revision)?;
                         self.advance_to(None).await?;
                     }
-                    return self.flush().await.map(|()| revision);
+                    self.flush().await?;
+                    return Ok(revision);
                 }
                 Ok(_) => {}
                 Err(error) => {
@@ -184,6 +202,17 @@ impl Undo<'_> {
                 }
             }
         }
+    }
+
+    /// Refuses to delete the whole prefix because of a time. That may be mistyped, or a KVS node may be younger than its store.
+    fn check_deletion_of_all(&self, revision: Revision) -> Result<(), Failure> {
+        let options = self.options;
+        if !options.is_before_first_write(revision) || options.is_confirmed || options.is_dry_run {
+            return Ok(());
+        }
+        Err(Failure::Extra(
+            "the node had no keys at that time, so --exact would delete all keys with this prefix; give a later time, or add --yes".into(),
+        ))
     }
 
     async fn open(&self, started: Instant) -> Result<PastKeys, ClientError> {
@@ -284,9 +313,7 @@ impl Write {
                 .await
                 .map(|_| Effect::Deleted),
             Write::Put(item, condition) => {
-                let ttl = item
-                    .expires_at_ms
-                    .map(|ms| Duration::from_millis(ms.saturating_sub(unix_ms())));
+                let ttl = key::time_left(&item);
                 let value = item.value.unwrap_or_default();
                 let written = match ttl {
                     _ if item.lease.is_some() || ttl == Some(Duration::ZERO) => {

@@ -3,7 +3,7 @@
 
 use conuredb::client::Members;
 
-use crate::harness::process::{Node, until};
+use crate::harness::process::{Node, run, until};
 
 /// Returns the names and addresses of the voters listed by `/raft/config`.
 fn voters(members: &Members) -> Vec<(&str, &str)> {
@@ -107,6 +107,11 @@ async fn nodes_started_with_bootstrap_false_wait_to_be_joined() {
     }
     nodes[0].wait_for_voters(1).await;
     nodes[1].get("/readyz").await.assert_problem(503, "not_ready", "");
+    let remedy = &nodes[1].get("/cluster/health").await.json()["problems"][0]["remedy"];
+    assert!(
+        remedy.to_string().contains("The first start of a cluster needs all its nodes"),
+        "{remedy}"
+    );
     nodes[0].join(&nodes[1]).await.assert_ok();
     nodes[0].join(&nodes[2]).await.assert_ok();
     assert_working_cluster(&nodes).await;
@@ -120,4 +125,13 @@ async fn nodes_with_seeds_join_automatically() {
         nodes.push(Node::start(name, &["--bootstrap=false", &seeds]).await);
     }
     assert_working_cluster(&nodes).await;
+}
+
+#[tokio::test]
+async fn flags_may_have_one_dash() {
+    let node = Node::start("node1", &["-bootstrap", "-barrier-timeout=2s"]).await;
+    node.put_with_retries("/kv/k", "v").await;
+    let mut shell = std::process::Command::new(env!("CARGO_BIN_EXE_conuresh"));
+    shell.args([&format!("-server={}", node.url()), "get", "k"]);
+    assert_eq!(run(shell).await.stdout, b"v");
 }

@@ -120,6 +120,8 @@ mod observe;
 mod page;
 mod past;
 #[doc(hidden)]
+pub mod pending;
+#[doc(hidden)]
 pub mod progress;
 mod queue;
 mod replicas;
@@ -152,6 +154,8 @@ pub use kv::{Deleted, ReadOptions, Scan, Value};
 pub use lock::{LOCK_PREFIX, Lock};
 pub use mirror::{Mirror, MirrorError, Snapshot};
 pub use modify::{AddError, Added, CopyOptions};
+#[doc(hidden)]
+pub use observe::Obstacles;
 pub use observe::{Observation, Samples};
 pub use page::KeyPage;
 pub use past::{Moment, PastEvent, PastKeys};
@@ -261,6 +265,7 @@ pub struct Client {
     authorization: Option<Arc<str>>,
     /// The deadline of an operation that consists of several steps.
     deadline: Option<tokio::time::Instant>,
+    pending: Option<pending::PendingCalls>,
 }
 
 struct Shared {
@@ -318,6 +323,7 @@ impl Client {
             is_eventual: false,
             authorization: None,
             deadline: None,
+            pending: None,
             shared: Arc::new(Shared {
                 http,
                 servers,

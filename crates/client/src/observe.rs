@@ -60,6 +60,18 @@ impl Samples {
     }
 }
 
+/// The part of `GET /health` that says why a node is not ready.
+#[doc(hidden)]
+#[derive(Debug, Default, serde::Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Obstacles {
+    /// The node's name, or else its URL.
+    pub node_id: String,
+    /// The reasons. It is empty if the node is ready.
+    pub not_ready: Vec<String>,
+}
+
 impl Client {
     /// Fetches the status, Raft statistics and metrics of `server` concurrently. Makes one attempt, which fails after
     /// `timeout`.
@@ -122,6 +134,28 @@ impl Client {
     /// `BadServer` if `server` is not a valid address. Also fails with the [common errors](ClientError#common-errors).
     pub async fn status_of(&self, server: &str, timeout: Duration) -> Result<Status, ClientError> {
         self.get_once(server, "/status", timeout).await?.json()
+    }
+
+    /// Returns the reasons why `server` is not ready. It prefers `/health`, because a request for `/readyz` counts as the probe of
+    /// a load balancer, but that needs the `monitor` permission.
+    #[doc(hidden)]
+    pub async fn obstacles_of(
+        &self,
+        server: &str,
+        timeout: Duration,
+    ) -> Result<Obstacles, ClientError> {
+        match self.get_once(server, "/health", timeout).await {
+            Err(ClientError::Refused { .. }) => {}
+            reply => return reply?.json(),
+        }
+        let not_ready =
+            match self.clone().without_credentials().get_once(server, "/readyz", timeout).await {
+                Err(ClientError::Refused { problem, .. }) if problem.code == "not_ready" => {
+                    vec![problem.detail]
+                }
+                reply => reply.map(|_| Vec::new())?,
+            };
+        Ok(Obstacles { node_id: server.to_owned(), not_ready })
     }
 
     /// Returns the verdict of one server on its cluster, without retries.

@@ -81,7 +81,9 @@ impl Client {
         let mut may_log_in_again = call.retry == Retry::Always
             && self.authorization.as_ref().is_some_and(|it| it.starts_with("Basic "));
         let mut slowest_refusal: Option<Duration> = None;
+        let mut pending = self.pending.as_ref().map(|calls| calls.add(&server));
         loop {
+            pending.iter().for_each(|entry| entry.note_attempt(&server));
             started += self.wait_for_name(&server, call, deadline).await;
             let sent = Instant::now();
             let result =
@@ -94,6 +96,7 @@ impl Client {
                 Ok(reply) => return Ok(reply),
                 Err(failure) => failure,
             };
+            pending.iter_mut().for_each(|entry| entry.note_failure(&failure.error));
             if failure.error.applied() == Applied::Unknown {
                 overall_applied = Applied::Unknown;
             }

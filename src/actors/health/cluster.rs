@@ -22,6 +22,9 @@ const MAX_CLOCK_SKEW_MS: u64 = 3_000;
 const STUCK_REMEDY: &str = "If much data is crossing a slow link, wait. Otherwise check the disks of the members that are late, and the MTU \
     between them and the leader, with `ping -M do -s 1472 HOST`.";
 
+/// A member whose disk snapshot is newer than those of a majority has committed entries that the leader lacks.
+const SNAPSHOT_REMEDY: &str = "If the members were started from disk snapshots, stop it and start it with an empty directory.";
+
 const NOT_ACKNOWLEDGING: &str = "it does not acknowledge the leader";
 
 /// Returns the verdict of the member `name`, which took the survey.
@@ -303,7 +306,7 @@ fn add_readiness_problems(
             Code::MemberLagging,
             Warning,
             format!("{name} is lagging: {amount}"),
-            LAG_REMEDY,
+            &format!("{LAG_REMEDY} {SNAPSHOT_REMEDY}"),
         );
     }
     let reason = report.not_ready.first().map_or(NOT_ACKNOWLEDGING, String::as_str);

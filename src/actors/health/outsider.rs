@@ -16,11 +16,16 @@ use crate::api::health::ClusterHealth;
 use crate::api::health::Severity::Warning;
 use crate::health_code::HealthCode as Code;
 
+const JOIN_REMEDY: &str =
+    "Ask a member of the cluster. To add this node, run `conuresh join` there.";
+const FIRST_START_REMEDY: &str = "The first start of a cluster needs all its nodes: start them with the same `cluster` list, and check \
+    the network. If the cluster exists already, name its members in this node's `cluster` or `seeds`.";
+
 pub async fn judge(name: &str, report: &Report, admin: &Admin) -> ClusterHealth {
     let mut problems = Problems::default();
     let writes = judge_old_cluster(admin, &mut problems).await.unwrap_or_else(|| {
         let reason = report.not_ready.first().map_or("it is joining", String::as_str);
-        let remedy = "Ask a member of the cluster. To add this node, run `conuresh join` there.";
+        let remedy = if admin.has_cluster() { JOIN_REMEDY } else { FIRST_START_REMEDY };
         problems.of(name)(
             Code::NotAMember,
             Warning,

@@ -159,7 +159,7 @@ pub fn judge(
     problems.add_reported(&own.problems, Critical);
     let mut members = vec![MemberHealth::new(name.into(), false, true, Some(own.is_in_service))];
     describe(&mut members[0], own);
-    for (peer, SurveyedReplica { address, report }) in peers {
+    for (peer, SurveyedReplica { address, report, is_unlinked }) in peers {
         let is_in_service = match report {
             Ok(report) => {
                 add_differences((name, own), (peer, report.as_ref()), &mut problems);
@@ -168,12 +168,15 @@ pub fn judge(
             }
             Err(reason) => {
                 let detail = format!("{peer} is unreachable: {reason}");
-                problems.of(peer)(
-                    Code::MemberUnreachable,
-                    Warning,
-                    detail,
-                    &absence_remedy(address),
-                );
+                let remedy = if *is_unlinked {
+                    format!(
+                        "If it has lost its disk, run `conuresh join {peer} {address}`, and give it `seed_nodes`. \
+                         If it is meant to be another store, run `conuresh remove --force {peer}`."
+                    )
+                } else {
+                    absence_remedy(address)
+                };
+                problems.of(peer)(Code::MemberUnreachable, Warning, detail, &remedy);
                 false
             }
         };
@@ -194,11 +197,16 @@ pub fn judge(
             problems.of(id)(Code::MemberLagging, Warning, detail, LAG_REMEDY);
         }
     }
-    let reason = format!(
-        "{} of {} in contact, and a write needs only one.",
-        reached().count(),
-        count(members.len(), "member")
-    );
+    let is_outside = own.problems.iter().any(|problem| problem.code == Code::NotAMember.as_str());
+    let reason = if is_outside {
+        format!("{name} is outside its store, so its writes reach no other node.")
+    } else {
+        format!(
+            "{} of {} in contact, and a write needs only one.",
+            reached().count(),
+            count(members.len(), "member")
+        )
+    };
     let takes_writes =
         |report: &&ReplicaReport| report.problems.iter().all(|it| it.severity != Critical);
     let refusing = reports().filter(|report| !takes_writes(report)).count();

@@ -100,6 +100,8 @@ pub(crate) struct SurveyedReplica {
     pub address: String,
     /// `None` from a release before 0.6. The error is the reason why the member did not respond.
     pub report: Result<Option<ReplicaReport>, String>,
+    /// Whether a node with the member's name has responded, but does not belong to the store.
+    pub is_unlinked: bool,
 }
 
 impl Replicas {

@@ -20,8 +20,9 @@ impl Core {
         let Ok((_, replica)) = self.state() else { return BTreeMap::new() };
         let queries = self.other_destinations(&replica).into_iter().map(async |member| {
             let answer = self.ask_for_report(&member, depth).await;
+            let is_unlinked = matches!(&answer, Err(CallError::Refused { name, .. }) if member.name.as_ref() == Some(name));
             let report = answer.map(|(_, report)| report).map_err(String::from);
-            (member.name.unwrap_or_default(), SurveyedReplica { address: member.address, report })
+            (member.name.unwrap_or_default(), SurveyedReplica { address: member.address, report, is_unlinked })
         });
         join_all(queries).await.into_iter().collect()
     }

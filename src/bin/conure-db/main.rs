@@ -69,11 +69,12 @@ mod serve;
 mod start_check;
 mod workers;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use conuredb::config::Cli;
-use conuredb::os::flags::ignore_empty_variables;
+use conuredb::os::flags::{ignore_empty_variables, with_two_dashes};
 use conuredb::os::heap::{self, NodeAllocator};
 use conuredb::os::manpages::{Completions, Man};
 use conuredb::os::process;
@@ -141,11 +142,28 @@ fn command() -> clap::Command {
 /// Parses the arguments of this process, and exits if they are invalid.
 fn parse() -> Program {
     let arguments = kvs::insert_subcommand(metastore::arguments(std::env::args_os()));
-    let arguments = etcd::insert_subcommand(arguments);
+    let arguments = accept_go_flags(etcd::insert_subcommand(arguments));
     let command = metastore::with_usage(ignore_empty_variables(command()), &arguments);
     let command = help::with_short_help(command, &arguments);
     Program::from_arg_matches(&command.get_matches_from(arguments))
         .unwrap_or_else(|error| error.exit())
+}
+
+/// Accepts the flags of the Go ConureDB with a single dash, unless a subcommand comes first.
+fn accept_go_flags(arguments: Vec<OsString>) -> Vec<OsString> {
+    const FLAGS: &[&str] = &[
+        "config",
+        "node-id",
+        "data-dir",
+        "raft-addr",
+        "http-addr",
+        "bootstrap",
+        "barrier-timeout",
+    ];
+    if !arguments.get(1).is_some_and(|first| first.as_encoded_bytes().starts_with(b"-")) {
+        return arguments;
+    }
+    Vec::from_iter(arguments.into_iter().map(|word| with_two_dashes(word, FLAGS)))
 }
 
 fn run(program: Program) -> ExitCode {

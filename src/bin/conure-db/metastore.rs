@@ -18,6 +18,7 @@ use std::process::ExitCode;
 use clap::Args as _;
 use conuredb::config::{Cli, Config};
 use conuredb::memory::{Demand, MemoryPlan};
+use conuredb::os::flags::with_two_dashes;
 use conuredb::os::process;
 use conuredb::storage::engine::IS_ROCKSDB;
 
@@ -87,13 +88,7 @@ pub fn arguments(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     }
     let known = Args::augment_args(clap::Command::new(NAME));
     let names: Vec<&str> = known.get_arguments().filter_map(|flag| flag.get_long()).collect();
-    let normalized = args.map(|word| {
-        let name = word.to_str().and_then(|text| text.strip_prefix('-')).unwrap_or_default();
-        match names.contains(&name.split('=').next().unwrap_or_default()) {
-            true => format!("--{name}").into(),
-            false => word,
-        }
-    });
+    let normalized = args.map(|word| with_two_dashes(word, &names));
     [program, "metastore".into()].into_iter().chain(normalized).collect()
 }
 

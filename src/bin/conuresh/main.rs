@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use conuredb::client::{Client, ClientOptions, Credentials, Tls};
-use conuredb::os::flags::ignore_empty_variables;
+use conuredb::os::flags::{ignore_empty_variables, with_two_dashes};
 use conuredb::os::heap::{self, Allocator};
 use conuredb::os::manpages::{Completions, Man};
 use conuredb::os::tls::{TlsError, read_ca, read_identity};
@@ -189,7 +189,12 @@ fn main() -> ExitCode {
     if std::env::args_os().any(|argument| argument == "-h") {
         command = command.override_help(short_help());
     }
-    let matches = command.get_matches();
+    let mut arguments = Vec::from_iter(std::env::args_os());
+    // The only flag of the Go ConureDB's shell. A later word may be the argument of a command.
+    if let Some(first) = arguments.get_mut(1) {
+        *first = with_two_dashes(std::mem::take(first), &["server"]);
+    }
+    let matches = command.get_matches_from(arguments);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match &cli.doc_command {
         Some(DocCommand::Completions(args)) => return args.run(describe::full_command()),

@@ -16,6 +16,7 @@ use crate::shell::import::ImportOptions;
 use crate::shell::lexer::{Word, escape};
 use crate::shell::spec;
 use crate::shell::undo::UndoOptions;
+use crate::shell::undo::key::UndoKeyOptions;
 use crate::text;
 use crate::types::{AskedBy, Increment, Revision};
 
@@ -266,21 +267,29 @@ pub fn backup(args: &mut CommandArgs) -> ParseResult {
 }
 
 pub fn undo(args: &mut CommandArgs) -> ParseResult {
-    let prefix = args.value("--prefix");
-    let prefix = prefix
-        .ok_or_else(|| args.usage_error("--prefix is required; '' selects all keys".into()))?;
     let moment = match (args.number("--revision")?, args.value("--at")) {
-        (Some(revision), None) => Moment::Revision(revision),
-        (None, Some(time)) => Moment::At(String::from_utf8_lossy(&time).into()),
-        _ => return Err(args.usage_error("give either --revision or --at".into())),
+        (Some(revision), None) => Some(Moment::Revision(revision)),
+        (None, Some(time)) => Some(Moment::At(String::from_utf8_lossy(&time).into())),
+        (None, None) => None,
+        (Some(_), Some(_)) => return Err(args.usage_error("give either --revision or --at".into())),
     };
-    Ok(Command::Undo(UndoOptions {
-        prefix,
-        moment,
-        is_exact: args.flag("--exact"),
-        is_confirmed: args.flag("--yes"),
-        is_dry_run: args.flag("--dry-run"),
-    }))
+    let (is_confirmed, is_dry_run) = (args.flag("--yes"), args.flag("--dry-run"));
+    match (args.value("--prefix"), args.arguments.is_empty()) {
+        (None, false) => {
+            let key = args.pop_key()?;
+            Ok(Command::UndoKey(UndoKeyOptions { key, moment, is_dry_run, is_confirmed }))
+        }
+        (Some(prefix), true) => {
+            let moment =
+                moment.ok_or_else(|| args.usage_error("give either --revision or --at".into()))?;
+            let is_exact = args.flag("--exact");
+            Ok(Command::Undo(UndoOptions { prefix, moment, is_exact, is_confirmed, is_dry_run }))
+        }
+        _ => {
+            Err(args
+                .usage_error("give either a key or --prefix; --prefix '' selects all keys".into()))
+        }
+    }
 }
 
 pub fn export(args: &mut CommandArgs) -> ParseResult {

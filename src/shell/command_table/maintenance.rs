@@ -17,19 +17,25 @@ pub const BACKUP: Spec = Spec {
 pub const UNDO: Spec = Spec {
     name: "undo",
     aliases: &[],
-    usage: "undo --prefix PREFIX",
-    about: "restore the keys that existed at a revision or a time and are missing now, from the history or the \
-        continuous backup. Expired keys and keys with a lease are skipped",
+    usage: "undo KEY | undo --prefix PREFIX",
+    about: "reverse the last change of a key, or restore deleted keys; with --prefix, it restores the keys that existed at \
+        a revision or a time and are missing now, from the history or the continuous backup, and skips expired keys and \
+        keys with a lease",
     options: &[
         option("--prefix", "PREFIX", "restore the keys with this prefix"),
         option("--revision", "N", "as they were at this revision"),
         option("--at", "TIME", "as they were at 2026-12-24T09:30:00Z, or '5m ago'"),
-        flag("--exact", "also reset changed keys and delete newer ones"),
-        flag("--dry-run", "count the keys, and write nothing"),
-        flag("--yes", "skip the confirmation of --exact with an empty prefix"),
+        flag("--exact", "with --prefix, also reset changed keys and delete newer ones"),
+        flag("--dry-run", "show the change or count the keys, and write nothing"),
+        flag("--yes", "skip the confirmation"),
     ],
-    arguments: 0..=0,
-    examples: &["undo --prefix app/ --at '5m ago'", "undo --prefix app/ --revision 41 --exact"],
+    arguments: 0..=1,
+    examples: &[
+        "undo color",
+        "undo color --at '1h ago'",
+        "undo --prefix app/ --at '5m ago'",
+        "undo --prefix app/ --revision 41 --exact",
+    ],
 };
 
 pub const EXPORT: Spec = Spec {

@@ -26,7 +26,66 @@ async fn undo_works_from_the_history_and_skips_leases() {
     let item = &node.get("/kv?prefix=").await.json()["items"][0];
     assert!(item["value_base64"] == "AP8=" && item["expires_at_ms"].is_u64(), "{item}");
     assert!(undo(&node, &["--at", "5 ago"]).await.1.contains("expected a time"));
-    assert!(undo(&node, &["--at", "1h ago"]).await.1.contains("needs a continuous backup"));
+}
+
+#[tokio::test]
+async fn store_was_empty_before_its_first_write() {
+    let node = Node::start("node1", &[]).await;
+    node.put_with_retries("/kv/app/k", "v").await;
+    for age in ["5m ago", "1h ago"] {
+        assert_exit(undo(&node, &["--at", age]).await, 0, "nothing had been written at that time");
+        assert_exit(undo(&node, &["--at", age, "--exact"]).await, 1, "add --yes");
+    }
+    assert_eq!(node.get("/kv/app/k").await.text(), "v");
+    assert_exit(undo(&node, &["--at", "5m ago", "--exact", "--yes"]).await, 0, "1 deleted");
+}
+
+async fn shell(node: &Node, line: &str) -> (Option<i32>, String) {
+    outcome(conuresh(node, &Vec::from_iter(line.split(' ')))).await
+}
+
+#[tokio::test]
+async fn undo_of_a_key_reverses_its_last_change() {
+    let node = Node::start("node1", &[]).await;
+    node.put_with_retries("/kv/k?ttl=1h", "blue").await;
+    node.put_with_retries("/kv/k", "red").await;
+    node.put_with_retries("/kv/k/other", "untouched").await;
+    let shown = "k goes back to revision 2:\n-k\tred\n+k\tblue\n+(expires in ";
+    assert_exit(shell(&node, "undo k --dry-run").await, 0, shown);
+    assert_eq!(node.get("/kv/k").await.text(), "red");
+    assert_exit(shell(&node, "undo k").await, 0, "OK k restored");
+    assert!(!node.get("/kv/k").await.header("x-conure-ttl").is_empty());
+    node.delete("/kv/k").await;
+    assert_exit(shell(&node, "undo k -o json").await, 0, r#""restored":1"#);
+    assert_eq!(node.get("/kv/k").await.text(), "blue");
+    assert_exit(shell(&node, "undo k").await, 0, "OK k deleted");
+    assert_exit(shell(&node, "undo k --revision 3").await, 0, "+k\tred\nOK k restored");
+    assert_exit(shell(&node, "undo k --revision 3").await, 0, "already as it was");
+    assert_eq!(node.get("/kv/k/other").await.text(), "untouched");
+
+    assert_exit(shell(&node, "undo nothing").await, 4, "not found");
+    assert_exit(shell(&node, "undo k/").await, 4, "did you mean `undo --prefix k/`?");
+    assert_exit(shell(&node, "get k/").await, 4, "did you mean `scan k/`?");
+    assert_exit(shell(&node, "undo k --prefix k").await, 2, "either a key or --prefix");
+    node.put_with_retries("/kv/brief?ttl=100ms", "v").await;
+    until("the expiry", async || {
+        shell(&node, "history brief").await.1.contains("expire").then_some(())
+    })
+    .await;
+    assert_exit(shell(&node, "undo brief").await, 1, "has expired");
+}
+
+#[tokio::test]
+async fn undo_of_a_key_does_not_take_trimmed_history_for_a_missing_key() {
+    let node = Node::start("node1", &[SHORT_HISTORY]).await;
+    for key in ["kept", "kept", "app/k"] {
+        node.put_with_retries(&format!("/kv/{key}"), "v").await;
+    }
+    let nodes = [node];
+    delete_and_trim(&nodes, 4).await;
+    assert_exit(shell(&nodes[0], "undo kept").await, 1, "needs a continuous backup");
+    assert_exit(shell(&nodes[0], "undo app/k").await, 1, "where the history begins");
+    assert_eq!(nodes[0].get("/kv/kept").await.text(), "v");
 }
 
 #[tokio::test]
@@ -96,6 +155,8 @@ async fn undo_reads_its_own_timeline_although_a_copy_wrote_last() {
     )
     .await;
     let arguments = ["--revision", &revision.to_string()];
+    let dry_run = format!("undo app/k --revision {revision} --dry-run");
+    assert_exit(shell(&nodes[0], &dry_run).await, 0, &format!("+app/k\t{SECRET}"));
     assert_exit(undo(&nodes[0], &arguments).await, 0, "OK 1 key restored");
     assert_eq!(nodes[0].get("/kv/app/k").await.text(), SECRET);
 

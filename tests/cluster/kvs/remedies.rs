@@ -46,6 +46,8 @@ async fn removed_node_rejoins_or_stands_alone() {
             "OK\n"
         );
         wait_for_state(&nodes, 2, "removed").await;
+        let verdict = "Degraded: node2 is outside its store";
+        until_shell_prints(nodes.work_dir.path(), &nodes.address(2), "doctor", verdict).await;
         assert!(follow_remedy(&nodes, 2, "join", 2).await.contains("cannot add itself"));
         assert_eq!(follow_remedy(&nodes, 2, verb, 1).await, "OK\n");
         wait_for_state(&nodes, 2, "serving").await;
@@ -61,6 +63,8 @@ async fn wiped_node_rejoins_or_stands_alone() {
         nodes.configure(2, 0, &format!("data_dir: {verb}"));
         nodes.start(2);
         wait_for_state(&nodes, 2, "waiting for an operator").await;
+        let remedy = format!("run `conuresh join node2 {}`", nodes.address(2));
+        until_shell_prints(nodes.work_dir.path(), &nodes.address(1), "doctor", &remedy).await;
         assert!(follow_remedy(&nodes, 2, "join", 2).await.contains("cannot add itself"));
         assert_eq!(follow_remedy(&nodes, 2, verb, 1).await, "OK\n");
         wait_for_state(&nodes, 2, "serving").await;

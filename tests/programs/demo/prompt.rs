@@ -19,7 +19,7 @@ fn is_at_prompt(screen: &str) -> bool {
 /// Returns whether the prompt shows no server or no leader. The shell refreshes that status with the next prompt.
 fn is_disconnected(screen: &str) -> bool {
     let last = last_line(screen);
-    last.ends_with("no server>") || last.ends_with("no leader>")
+    ["no server>", "no leader>", "not ready>"].iter().any(|label| last.ends_with(label))
 }
 
 fn last_line(screen: &str) -> &str {
@@ -268,4 +268,77 @@ fn prompt_is_coloured_unless_no_color_is_set() {
     }
     let plain = shell(&[("NO_COLOR", "1")]).colored_screen();
     assert!(!plain.contains("\x1b[3"), "{plain:?}");
+}
+
+#[test]
+#[ignore = "needs tmux"]
+fn command_without_a_quorum_says_what_it_waits_for() {
+    let dir = DemoDir::empty();
+    let terminal = demo(&dir);
+    terminal.enter("kill 2");
+    terminal.wait_for_text("killed node2");
+    wait_for_prompt(&terminal);
+    terminal.enter("kill 3");
+    terminal.wait_for_text("killed node3");
+    terminal.until("a prompt without a leader", |screen| {
+        terminal.press(&["Enter"]);
+        is_disconnected(screen)
+    });
+    terminal.enter("get color");
+    terminal.until("the cause", |screen| {
+        screen.lines().any(|line| line.starts_with("waiting for") && line.contains("leader"))
+    });
+    terminal.press(&["C-c"]);
+    terminal.until("the end of the wait", |screen| {
+        screen.contains("error:") && is_disconnected(screen)
+    });
+}
+
+#[test]
+#[ignore = "needs tmux"]
+fn undo_asks_and_does_not_replace_a_change_that_it_has_not_shown() {
+    let dir = DemoDir::empty();
+    let terminal = demo(&dir);
+    let put = |value| {
+        let url = url_of(&terminal, "node1");
+        let status = std::process::Command::new(CONURESH)
+            .args(["--server", &url, "put", "app/k", value])
+            .output();
+        assert!(status.unwrap().status.success());
+    };
+    let ask = |shown: &str| {
+        wait_for_prompt(&terminal);
+        terminal.enter("undo app/k");
+        terminal
+            .until("the question", |screen| screen.contains(shown) && screen.ends_with("[y/N]"));
+    };
+    put("blue");
+    ask("did not exist at revision 1");
+    terminal.enter("");
+    terminal.wait_for_text("cancelled; app/k is unchanged");
+    put("red");
+    ask("goes back to revision 2");
+    put("green");
+    terminal.enter("y");
+    terminal.wait_for_text("condition_failed");
+    ask("goes back to revision 3");
+    terminal.enter("y");
+    terminal.wait_for_text("OK app/k restored");
+    wait_for_prompt(&terminal);
+    terminal.enter("get app");
+    terminal.wait_for_text("did you mean `scan app/`?");
+}
+
+#[test]
+#[ignore = "needs tmux"]
+fn wait_for_a_lock_is_announced() {
+    let dir = DemoDir::empty();
+    let demo = demo(&dir);
+    let url = url_of(&demo, "node1");
+    demo.enter("lock seat sh -c 'echo held $((1+1)); read line'");
+    demo.wait_for_text("held 2");
+    let waiter = Terminal::run(&[CONURESH, "--server", &url, "lock", "seat", "true"], &[]);
+    waiter.wait_for_text("waiting for the lock seat");
+    demo.enter("done");
+    assert_eq!(waiter.wait_for_exit(), 0);
 }

@@ -146,6 +146,9 @@ impl Commands {
             // A partition may prevent the election.
             let _ = timeout(STATUS_TIMEOUT, self.wait_for_successor(name)).await;
         }
+        if !self.cluster.is_kvs {
+            let _ = timeout(STATUS_TIMEOUT, self.wait_for_readiness(has_majority)).await;
+        }
         let quorum_note = match has_majority || self.cluster.is_kvs {
             true => format!("{remaining} of {total} nodes are still running"),
             false => format!(
@@ -209,6 +212,17 @@ impl Commands {
         };
         for url in self.cluster.running().await.into_iter().map(|number| self.cluster.url(number)) {
             while client.members_of(&url, STATUS_TIMEOUT).await.is_ok_and(lacks_successor) {
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Waits until the running nodes know whether they are ready, so that the next prompt shows it.
+    async fn wait_for_readiness(&self, is_ready: bool) {
+        let client = self.client.clone().with_credentials(&self.cluster.credentials());
+        for url in self.cluster.running().await.into_iter().map(|number| self.cluster.url(number)) {
+            let obstacles = || client.obstacles_of(&url, STATUS_TIMEOUT);
+            while obstacles().await.is_ok_and(|it| it.not_ready.is_empty() != is_ready) {
                 sleep(POLL_INTERVAL).await;
             }
         }
