@@ -15,7 +15,7 @@ import pytest
 from nodes import HOST, HTTP, free_address, until
 
 GUIDES = Path(__file__).parents[2] / "docs/guides"
-PORTS = {port: free_address().partition(":")[2] for port in ("7001", "8080", "8081", "8443")}
+PORTS = {port: free_address().partition(":")[2] for port in ("7001", "7009", "8080", "8081", "8089", "8443")}
 # `HOST` is unique to this process. Its second byte is at most 65, so these are too.
 _, SECOND, REST = HOST.split(".", 2)
 HOSTS = {name: f"127.{int(SECOND) + 64 * n}.{REST}" for n, name in enumerate(["one", "two", "three"])}
@@ -37,7 +37,7 @@ class Machine:
     def localize(self, block):
         block = re.sub(r"\$(\w+)\.example", r"${!\1}", block)
         block = re.sub(r"(\w+)\.example", lambda name: HOSTS[name[1]], block)
-        block = re.sub(r"(: ?)(7001|8080|8081|8443)", lambda port: port[1] + PORTS[port[2]], block)
+        block = re.sub(r"(: ?)(7001|7009|8080|8081|8089|8443)", lambda port: port[1] + PORTS[port[2]], block)
         return block.replace("localhost", self.host).replace("s3://acme/prod", str(self.root / "bucket"))
 
     def attempt(self, block, status=0):
@@ -112,7 +112,8 @@ def test_securing_and_a_slow_cluster(machines):
 @pytest.mark.long
 def test_replacing_a_node(machines):
     operator, [one, _, three], four = machines
-    remove, check = blocks("replacing-a-node")
+    start, remove, check = blocks("replacing-a-node")
+    assert start == blocks("three-machines")[2]
     one.lose_disk()
     one.restart()
     operator.check(check)
@@ -120,6 +121,23 @@ def test_replacing_a_node(machines):
     operator.run(remove)
     four.restart()
     operator.check(check)
+
+
+def rehearse(operator, machine, member):
+    restore, start, recover, check = blocks("rehearsing")
+    member.stop()
+    shutil.copytree(member.directory / "data", machine.directory / "member")
+    member.restart()
+    for create, name in (restore, "copy"), (recover, member.name):
+        machine.run(create)
+        command = machine.localize(start.replace("copy", name)).split()
+        with subprocess.Popen(command, cwd=machine.directory, env=machine.env) as copy:
+            try:
+                machine.check(check)
+            finally:
+                copy.kill()
+        shutil.rmtree(machine.directory / "rehearsal")
+    operator.check("conuresh doctor")
 
 
 @pytest.mark.long
@@ -131,6 +149,7 @@ def test_bucket_and_a_lost_quorum(machines, tmp_path):
         node.run(configure)
         node.restart()
     operator.check(check_backup)
+    rehearse(operator, one, survivor)
     inspect, recover, check = blocks("lost-quorum")
     one.lose_disk()
     three.lose_disk()

@@ -16,7 +16,7 @@ import { watchPage } from "./pages/watch.js";
 import { dialog } from "./ui/dialog.js";
 import { byId, fill, h, patch } from "./ui/dom.js";
 import { askForLogin } from "./ui/login.js";
-import { button, empty, href, icon, load, pageHeader } from "./ui/widgets.js";
+import { button, empty, href, icon, load, pageHeader, withCode } from "./ui/widgets.js";
 
 /**
  * @typedef {(argument: string, view: string) => void} ShowView
@@ -82,7 +82,7 @@ function route() {
     if (!page)
       fill(
         root,
-        pageHeader("Not available"),
+        pageHeader("Not available", "CONSOLE.md"),
         empty("There is no such page for you on this node", "Choose another page, or ask an admin for a role."),
       );
   }
@@ -98,7 +98,7 @@ function renderFrame() {
   const lost =
     lostAt > 0 &&
     `${node || "The node"} has been unreachable since ${time(lostAt)}. Reconnecting; unsaved edits are kept.`;
-  patch(byId("banner"), (lost || warning) && h("p", lost ? "bad" : "warning", lost || warning));
+  patch(byId("banner"), (lost || warning) && h("p", lost ? "bad" : "warning", withCode(`${lost || warning}`)));
   patch(
     byId("account"),
     h("small", "clip", session.user ? `${session.user} on ${node}` : node && `Served by ${node}`),

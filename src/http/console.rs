@@ -7,9 +7,11 @@ use std::sync::LazyLock;
 use actix_web::HttpRequest;
 use actix_web::http::header::{self, HeaderValue};
 use actix_web::http::{Method, StatusCode};
+use bytes::Bytes;
 
 use super::State;
 use super::error::{Code, HandlerResult, Problem};
+use super::manual;
 use super::protocol::headers;
 use super::protocol::reply::Reply;
 use super::route::method_not_allowed;
@@ -19,6 +21,8 @@ const POLICY: HeaderValue = HeaderValue::from_static(
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; \
      base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'",
 );
+
+const HTML: &str = "text/html; charset=utf-8";
 
 macro_rules! embed {
     ($($name:literal,)*) => { &[$(($name, include_str!(concat!("../../console/src/", $name)))),*] };
@@ -46,6 +50,7 @@ static FILES: &[(&str, &str)] = embed![
     "lib/metrics.js",
     "lib/ranges.js",
     "main.js",
+    "manual.css",
     "pages.css",
     "pages/access.js",
     "pages/access/forms.js",
@@ -81,7 +86,7 @@ static FILES: &[(&str, &str)] = embed![
 /// One entity tag for all files, so that a browser never combines the modules of two releases.
 static ETAG: LazyLock<String> = LazyLock::new(|| {
     let mut hasher = blake3::Hasher::new();
-    for (_, text) in FILES {
+    for (_, text) in FILES.iter().chain(manual::PAGES) {
         hasher.update(text.as_bytes());
     }
     format!("\"{}\"", &hasher.finalize().to_hex()[..16])
@@ -112,13 +117,13 @@ pub fn serve(path: &str, request: &HttpRequest, state: &State) -> HandlerResult 
             return Ok(reply.header(header::LOCATION, HeaderValue::from_static("ui/")));
         }
     };
-    let Some((_, text)) = FILES.iter().find(|(file, _)| *file == name) else {
+    let Some((media_type, body)) = find(name) else {
         return Err(Problem::new(Code::NotFound, "the console has no such file; open /ui/"));
     };
     let reply = if headers::if_none_match_contains(request.headers(), |tag| tag == *ETAG) {
         Reply::not_modified()
     } else {
-        Reply::new(StatusCode::OK, media_type(name), *text)
+        Reply::new(StatusCode::OK, media_type, body)
     };
     // A 304 needs the policy too: its headers replace those of the cached response.
     Ok(reply
@@ -126,9 +131,18 @@ pub fn serve(path: &str, request: &HttpRequest, state: &State) -> HandlerResult 
         .header(header::CONTENT_SECURITY_POLICY, POLICY))
 }
 
+/// Returns the media type and the content of a file, or of a page of the manual.
+fn find(name: &str) -> Option<(&'static str, Bytes)> {
+    if let Some(page) = name.strip_prefix("manual/") {
+        return manual::render(page).map(|html| (HTML, html.into()));
+    }
+    let (_, text) = FILES.iter().find(|(file, _)| *file == name)?;
+    Some((media_type(name), Bytes::from_static(text.as_bytes())))
+}
+
 fn media_type(name: &str) -> &'static str {
     match name.rsplit('.').next() {
-        Some("html") => "text/html; charset=utf-8",
+        Some("html") => HTML,
         Some("css") => "text/css; charset=utf-8",
         Some("js") => "text/javascript; charset=utf-8",
         Some("svg") => "image/svg+xml",

@@ -47,6 +47,7 @@ mod kv;
 mod kvs;
 mod leases;
 mod listener;
+mod manual;
 mod metastore;
 mod node;
 mod protocol;

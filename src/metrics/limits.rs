@@ -1,5 +1,5 @@
 //! Limits that were reached. One call, [`Metrics::limit_reached`], counts the event, logs it at a bounded rate, and
-//! adds it to the node's health report. docs/HEALTH.md lists the limits.
+//! adds it to the node's health report. docs/METRICS.md lists the limits.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn every_limit_is_documented() {
-        let page = include_str!("../../docs/HEALTH.md");
+        let page = include_str!("../../docs/METRICS.md");
         for label in Limit::ALL.iter().map(|limit| limit.label()) {
             assert!(page.contains(&format!("`{label}`")), "{label}");
         }

@@ -238,3 +238,30 @@ fn table_of_contents_lists_every_page() {
         }
     }
 }
+
+/// Returns the code in a directory, with each string literal on one line.
+fn source_text(path: &Path) -> String {
+    if path.is_dir() {
+        return fs::read_dir(path)
+            .unwrap()
+            .map(|entry| source_text(&entry.unwrap().path()))
+            .collect();
+    }
+    let text = fs::read_to_string(path).unwrap_or_default().replace("\\\"", "\"");
+    text.split("\\\n").map(str::trim_start).collect()
+}
+
+#[test]
+fn troubleshooting_quotes_real_messages() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let folders = ["src", "crates/client/src", "crates/types/src", "clients/typescript/src"];
+    let mut source = String::from_iter(folders.map(|folder| source_text(&root.join(folder))));
+    // These messages are assembled from parts.
+    source += "servers must be; this leader's entries reach no quorum; this leader's entries reach a quorum too slowly";
+    let rows = rows(include_str!("../../docs/TROUBLESHOOTING.md"));
+    assert!(rows.len() > 50, "only {} rows were found", rows.len());
+    let messages = rows.iter().flat_map(|row| row[0].split('`').skip(1).step_by(2));
+    let parts = messages.flat_map(|message| message.split('…')).map(str::trim);
+    let unknown = Vec::from_iter(parts.filter(|part| !source.contains(part)));
+    assert!(unknown.is_empty(), "no message contains {unknown:#?}");
+}

@@ -74,6 +74,9 @@ export function banner({ verdict, summary }) {
   return [tone, headline, explanation.join(": ")];
 }
 
+/** @param {string} severity of a problem */
+export const toneOf = (severity) => (severity === "critical" ? "bad" : severity === "notice" ? "info" : "warning");
+
 /** @param {Cluster} cluster @param {Member} removed */
 export function consequenceOfRemoval({ isKvs, health }, removed) {
   if (isKvs && removed.error) return "It is unreachable, so the writes that only it has are lost, unless it returns.";

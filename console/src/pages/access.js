@@ -161,7 +161,7 @@ export function accessPage(root, signal) {
     );
   }
 
-  fill(root, pageHeader("Access", filter), errors, body, permissionCheck(signal), names);
+  fill(root, pageHeader("Access", "SECURITY.md#users", filter), errors, body, permissionCheck(signal), names);
   offer({ title: "List the users", path: "access", words: ["user", "list"] });
   load(errors, signal, refresh);
 }

@@ -36,7 +36,7 @@ export function backupPage(root, signal) {
   );
   fill(
     root,
-    pageHeader("Backup"),
+    pageHeader("Backup", "BACKUP.md"),
     continuousCard(signal),
     card(
       "Snapshot",
@@ -67,7 +67,13 @@ export function backupPage(root, signal) {
   });
 }
 
-const command = (/** @type {string} */ text) => h("pre", "value", text);
+/** Shows commands, whose lines do not break inside a flag. @param {string} text */
+const command = (text) =>
+  h(
+    "pre",
+    "value",
+    text.split(/(?<= )(--[\w-]+)/).map((part, at) => (at % 2 ? h("span", "flag", part) : part)),
+  );
 
 /** @param {{name: string, isEncrypted: boolean, keyId: string}} file */
 function restoreCommands({ name, isEncrypted, keyId }) {

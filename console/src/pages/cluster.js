@@ -3,17 +3,20 @@
 import { cluster, monitor, monitorHealth } from "../api/monitor.js";
 import { IS_COMPANION, session } from "../api/session.js";
 import { count, duration, latency, number, size } from "../lib/format.js";
-import { banner, leaderOf, roleOf } from "../lib/health.js";
+import { banner, leaderOf, roleOf, toneOf } from "../lib/health.js";
 import { gauge } from "../lib/metrics.js";
 import { fill, h, patch } from "../ui/dom.js";
 import { offer } from "../ui/last-action.js";
-import { badge, button, card, facts, icon, pageHeader, prose, rowButton, table } from "../ui/widgets.js";
+import { badge, button, card, facts, icon, pageHeader, prose, rowButton, table, withCode } from "../ui/widgets.js";
 import { addMember, manage } from "./cluster/actions.js";
 import { charts } from "./cluster/charts.js";
 import { diagram } from "./cluster/diagram.js";
 import { topPanel } from "./cluster/top.js";
 
 /** @import {Member} from "../lib/health.js" */
+
+const SIZE_NOTE =
+  "The store counts keys, values, history and indexes, after compression. Its file also has free pages.";
 
 /** @param {HTMLElement} root @param {AbortSignal} signal */
 export function clusterPage(root, signal) {
@@ -24,7 +27,7 @@ export function clusterPage(root, signal) {
   ];
   fill(
     root,
-    pageHeader("Cluster", session.permissions.operate && !IS_COMPANION && button("Add member", addMember)),
+    pageHeader("Cluster", "HEALTH.md", session.permissions.operate && !IS_COMPANION && button("Add member", addMember)),
     summary,
     problems,
     h("div", "stack", body, session.permissions.admin && topPanel(signal)),
@@ -37,10 +40,14 @@ export function clusterPage(root, signal) {
   monitorHealth(signal, (reason) => {
     const { health } = cluster;
     const [tone, word, explanation] = health ? banner(health) : ["warning", "State unknown", reason];
-    patch(summary, h("p", `verdict ${tone}`, icon(tone), h("span", {}, h("strong", {}, `${word}: `), explanation)));
+    patch(
+      summary,
+      h("p", `verdict ${tone}`, icon(tone), h("span", {}, h("strong", {}, `${word}: `), withCode(explanation ?? ""))),
+    );
     const items = (health?.problems ?? []).map(({ severity, detail, remedy }) => {
-      const level = severity === "notice" ? "warning" : "bad";
-      return h("li", level, icon(level), h("div", {}, h("strong", {}, detail), prose(remedy)));
+      const level = toneOf(severity);
+      const title = h("strong", {}, h("span", "unseen", `${severity}: `), withCode(detail));
+      return h("li", level, icon(level), h("div", {}, title, prose(remedy)));
     });
     problems.hidden = items.length === 0;
     patch(problems, h("ul", { class: "card problems", "aria-label": "Problems" }, items));
@@ -51,7 +58,7 @@ export function clusterPage(root, signal) {
     if (error) return;
     patch(
       body,
-      h("div", "overview", card("Replication", null, diagram(cluster), totals()), charts()),
+      h("div", "overview", card("Replication", null, diagram(cluster), totals(), h("small", {}, SIZE_NOTE)), charts()),
       card("Members", null, members()),
     );
   });
@@ -66,7 +73,7 @@ function totals() {
   const { status, metrics } = [source, ...cluster.members].find((it) => it?.status) ?? {};
   return facts({
     Keys: known(gauge(metrics, "keys"), number),
-    Data: known(status?.db_bytes_live, size),
+    "Store on disk": known(status?.db_bytes_live, size),
     Compression: known(status?.compression?.ratio ?? undefined, (ratio) => `${ratio.toFixed(1)}×`),
     Revision: known(status?.revision, String),
     Term: !cluster.isKvs && known(status?.term, String),
@@ -88,7 +95,7 @@ function members() {
       cluster.isKvs &&
       ((it) => known(it.error ? undefined : it.clockOffsetMs, (ms) => `${ms > 0 ? "+" : ""}${number(ms)} ms`)),
     Version: (it) => known(it.status?.version, String),
-    File: (it) => (it.status?.compacting ? "Compacting…" : known(it.status?.db_bytes, size)),
+    "File size": (it) => (it.status?.compacting ? "Compacting…" : known(it.status?.db_bytes, size)),
     "Free disk": (it) => known(gauge(it.metrics, "disk_free_bytes"), size),
     "Fsync p99": (it) => known(it.fsyncSeconds, latency),
     Certificate: (it) =>

@@ -30,7 +30,11 @@ export function keysPage(root, signal) {
     tree.status,
     tree.element,
   );
-  fill(root, pageHeader("Keys", session.writable.length > 0 && create), h("div", "split", browser, detail));
+  fill(
+    root,
+    pageHeader("Keys", "CONSOLE.md#editing", session.writable.length > 0 && create),
+    h("div", "split", browser, detail),
+  );
 
   return (/** @type {string} */ key, /** @type {string} */ name) => {
     const view = { pane: h("div", "stack"), tree, signal: nextScope() };

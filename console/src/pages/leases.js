@@ -1,10 +1,10 @@
 // The Leases page: leases with their keys, and the queues of locks and elections (docs/RECIPES.md).
 
 import { hasCode, read } from "../api/http.js";
-import { idempotencyKey, listKeys } from "../api/keys.js";
+import { getKey, idempotencyKey, listKeys } from "../api/keys.js";
 import { every, scopes } from "../api/schedule.js";
 import { mayWrite, session } from "../api/session.js";
-import { bytesField, escape, percentEncode } from "../lib/bytes.js";
+import { bytesField, escape, percentEncode, toByteString } from "../lib/bytes.js";
 import { count, duration, number } from "../lib/format.js";
 import { dialog } from "../ui/dialog.js";
 import { fill, h, patch } from "../ui/dom.js";
@@ -35,6 +35,7 @@ const MAX_LISTED_KEYS = 4096;
 const MAX_QUEUE_KEYS = 500;
 const MAX_QUEUE_PREFIXES = 10;
 const SHOWN_KEYS = 3;
+const SHOWN_VALUE_BYTES = 80;
 
 /** A place in a queue: the name of the lock, and the lease's id. */
 const QUEUE_KEY = /^(.*\/)(-?[\da-f]{1,16})$/s;
@@ -46,7 +47,11 @@ export function leasesPage(root, pageSignal) {
     const [id, signal, errors, body] = [percentEncode(argument), nextScope(), h("div"), h("div", "stack")];
     fill(
       root,
-      pageHeader("Leases and locks", id && button("All leases", () => go("leases"), { "aria-keyshortcuts": "Escape" })),
+      pageHeader(
+        "Leases and locks",
+        "RECIPES.md",
+        id && button("All leases", () => go("leases"), { "aria-keyshortcuts": "Escape" }),
+      ),
       errors,
       body,
     );
@@ -66,6 +71,7 @@ function overview(body, signal) {
   let cursor;
   /** The first keys of each lease, read again only when their number changes. @type {(Lease & {names: string[]})[]} */
   let leases = [];
+  const readValues = holderValues(signal);
 
   /** @param {Lease} lease */
   async function withNames(lease) {
@@ -96,13 +102,30 @@ function overview(body, signal) {
     const list = rows.length
       ? table("Leases", ["Lease", "Time left", "Keys", ""], rows)
       : empty("No leases", "Grant one with `conuresh lease grant 30s`.");
-    const locks = await locksCard(leases, signal);
+    const locks = await locksCard(leases, readValues, signal);
     if (from === cursor) patch(body, locks, card("Leases", pager, list));
   };
 }
 
-/** @param {(Lease & {names: string[]})[]} leases @param {AbortSignal} signal */
-async function locksCard(leases, signal) {
+/** Returns a function that reads the beginnings of values, each again only when it has changed. @param {AbortSignal} signal */
+function holderValues(signal) {
+  /** @type {Map<string, string>} */
+  let known = new Map();
+  const idOf = (/** @type {Entry} */ entry) => `${entry.mod_revision} ${entry.key}`;
+  /** @param {Entry} entry */
+  async function readValue({ key }) {
+    const value = (await getKey(key, signal))?.value ?? new Uint8Array();
+    return escape(toByteString(value.subarray(0, SHOWN_VALUE_BYTES))) + (value.length > SHOWN_VALUE_BYTES ? "…" : "");
+  }
+  return async (/** @type {Entry[]} */ holders) => {
+    const values = await Promise.all(holders.map((it) => known.get(idOf(it)) ?? readValue(it)));
+    known = new Map(holders.map((it, at) => [idOf(it), values[at]]));
+    return values;
+  };
+}
+
+/** @param {(Lease & {names: string[]})[]} leases @param {ReturnType<typeof holderValues>} readValues @param {AbortSignal} signal */
+async function locksCard(leases, readValues, signal) {
   // The locks of etcd's clients may have any name, so they are found through their leases.
   const others = leases
     .flatMap(({ id, names }) => names.flatMap((key) => queueOf(key, id) ?? []))
@@ -128,11 +151,13 @@ async function locksCard(leases, signal) {
         queues.set(name, [...(queues.get(name) ?? []).filter((it) => it.key !== entry.key), entry]);
     }
   }
-  const rows = [...queues].map(([name, queue]) => {
-    const [holder, ...waiters] = queue.sort((a, b) => Number(a.create_revision) - Number(b.create_revision));
+  for (const queue of queues.values()) queue.sort((a, b) => Number(a.create_revision) - Number(b.create_revision));
+  const values = await readValues([...queues.values()].map(([holder]) => holder));
+  const rows = [...queues].map(([name, [holder, ...waiters]], at) => {
     const link = h("a", { class: "mono", href: href("folder", name) }, escape(name.slice(0, -1)));
     return [
       link,
+      values[at] ? h("span", "mono", values[at]) : h("small", {}, "No value"),
       leaseLink(holder.lease),
       `${holder.create_revision}`,
       someOf(
@@ -142,7 +167,7 @@ async function locksCard(leases, signal) {
     ];
   });
   const list = rows.length
-    ? table("Locks", ["Name", "Holder", "Fencing token", "Waiters"], rows)
+    ? table("Locks", ["Name", "Holder", "Lease", "Fencing token", "Waiters"], rows)
     : !isPartial && empty("No locks are held", "Try `conuresh lock deploy sleep 60`.");
   return card(
     "Locks and elections",

@@ -90,7 +90,7 @@ export function watchPage(root, signal) {
     event.preventDefault();
     go("watch", unescape(prefix.value));
   };
-  fill(root, pageHeader("Watch", controls), messages, h("div", "card browser", form, scroller));
+  fill(root, pageHeader("Watch", "API.md#watches", controls), messages, h("div", "card browser", form, scroller));
   onViewChange(scroller, signal, render);
   every(RENDER_INTERVAL_MS, signal, () => total !== renderedTotal && render());
   const nextScope = scopes(signal);

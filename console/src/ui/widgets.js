@@ -30,7 +30,7 @@ export function button(label, handler, attributes = {}) {
     try {
       await handler();
     } catch (error) {
-      toast(messageOf(error));
+      toast(withCode(messageOf(error)));
     }
   };
   return h("button", { type: "button", onclick, ...attributes }, label);
@@ -63,9 +63,12 @@ export function segments(label, choices, current, choose) {
   return h("div", { class: "segments", role: "group", "aria-label": label }, buttons);
 }
 
-/** @param {string} title @param {Child[]} actions */
-export const pageHeader = (title, ...actions) =>
-  h("div", "heading", h("h1", {}, title), h("div", "actions", ...actions));
+/** Opens in a tab of its own, so that unsaved edits stay. @param {string} page */
+const manualLink = (page) => h("a", { class: "manual", href: `manual/${page}`, target: "_blank" }, "Manual");
+
+/** @param {string} title @param {string} manual a file in docs/, with an optional anchor @param {Child[]} actions */
+export const pageHeader = (title, manual, ...actions) =>
+  h("div", "heading", h("h1", {}, title), h("div", "actions", ...actions, manualLink(manual)));
 
 /** @param {string} title @param {Child} actions @param {Child[]} content */
 export const card = (title, actions, ...content) =>
@@ -78,15 +81,14 @@ export const badge = (text, tone = "") => h("span", `badge ${tone}`, text);
 export const notice = (tone, ...content) => h("div", { class: `notice ${tone}`, role: "alert" }, ...content);
 
 /** @param {unknown} error */
-export const failure = (error) => notice("bad", messageOf(error));
+export const failure = (error) => notice("bad", withCode(messageOf(error)));
 
-/** Renders a text of the console in which backticks enclose code. @param {string} text */
-export const prose = (text) =>
-  h(
-    "p",
-    {},
-    text.split("`").map((part, index) => (index % 2 ? h("code", {}, part) : part)),
-  );
+/** Renders a message in which pairs of backticks enclose code. It is not for keys or values. @param {string} text */
+export const withCode = (text) =>
+  text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? h("code", {}, part) : part));
+
+/** @param {string} text */
+export const prose = (text) => h("p", {}, withCode(text));
 
 /** @param {string} title @param {string} advice @param {Child} [action] */
 export const empty = (title, advice, action) => h("div", "empty", h("strong", {}, title), prose(advice), action);
@@ -115,7 +117,7 @@ export function table(label, columns, rows) {
   return h("table", { class: "data", "aria-label": label }, h("thead", {}, h("tr", {}, head)), h("tbody", {}, body));
 }
 
-/** @param {string} text @param {HTMLElement} [action] */
+/** @param {Child} text @param {HTMLElement} [action] */
 export function toast(text, action) {
   const message = h("p", {}, text, action);
   fill(byId("toast"), message);
@@ -131,7 +133,8 @@ export async function load(slot, signal, work) {
       return shown?.remove();
     } catch (error) {
       if (signal.aborted) return;
-      if (shown?.textContent !== messageOf(error)) fill(slot, (shown = failure(error)));
+      const message = failure(error);
+      if (shown?.textContent !== message.textContent) fill(slot, (shown = message));
       if (!isRetryable(error)) return;
       await sleep(RETRY_MS);
     }

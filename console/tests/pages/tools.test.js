@@ -62,16 +62,18 @@ test("revoking the holder's lease passes a lock to its waiter", async (t) => {
   const ids = [];
   for (const name of ["lock/deploy", "lock/deploy", "of-etcd"]) {
     const { id } = await node.json("POST", "/leases?ttl=1h");
-    await node.put(`${name}/${id}`, "", `&lease=${id}`);
+    await node.put(`${name}/${id}`, ["host-`7`", "x".repeat(81), ""][ids.length], `&lease=${id}`);
     ids.push(id);
   }
   const tab = await openConsole(t, node, "#/leases");
   await tab.seeAll("[aria-label=Locks] a", ["lock/deploy", ids[0], ids[1], "of-etcd", ids[2]]);
+  await tab.seeAll("[data-label=Holder]", ["host-`7`", "No value"]);
   await tab.go(`#/leases/${ids[0]}`);
   await tab.press(`Revoke ${ids[0]}`);
   await tab.see("This deletes 1 key.");
   await tab.submit("Revoke", { [`Type ${ids[0]} to confirm`]: ids[0] });
-  await tab.seeAll("[data-label=Holder]", ids.slice(1));
+  await tab.seeAll("[aria-label=Locks] [data-label=Lease]", ids.slice(1));
+  await tab.seeAll("[data-label=Holder]", [`${"x".repeat(80)}…`, "No value"]);
 });
 
 test("a downloaded backup restores with the commands on the page", async (t) => {
@@ -99,6 +101,11 @@ test("undo restores a deleted prefix from the continuous backup", async (t) => {
   const tab = await openConsole(t, node, "#/backup");
   await tab.see(bucket);
   await tab.see(/revision \d+, at 20/);
+  await tab.role("heading", "Restorable times").waitFor();
+  await tab.page.setViewportSize({ width: 360, height: 860 });
+  const lines = await tab.page.locator("time").evaluateAll((all) => all.map((it) => it.getClientRects().length));
+  assert.deepEqual(lines, [1, 1, 1]);
+  assert.ok(await tab.page.locator("html").evaluate((it) => it.scrollWidth <= it.clientWidth));
   await tab.press("Undo a delete");
   assert.deepEqual(await tab.accessibilityViolations(), []);
   await tab.submit("Restore keys", { Prefix: "app/", "Revision or time": `${revision - 1}` });
@@ -108,4 +115,43 @@ test("undo restores a deleted prefix from the continuous backup", async (t) => {
     items.map((item) => item.value),
     ["newer", ...Array(19).fill("é")],
   );
+});
+
+test("each page links to a part of the manual that the node serves", async (t) => {
+  const [node] = await startCluster(t, { secure: true });
+  const tab = await openConsole(t, node);
+  const targets = new Set();
+  for (const [view, title] of Object.entries({
+    cluster: "Cluster",
+    keys: "Keys",
+    watch: "Watch",
+    leases: "Leases and locks",
+    access: "Access",
+    backup: "Backup",
+  })) {
+    await tab.go(`#/${view}`);
+    await tab.role("heading", title).waitFor();
+    const [manual] = await Promise.all([tab.page.waitForEvent("popup"), tab.press("Manual", "link")]);
+    await manual
+      .locator(new URL(manual.url()).hash || "main h1")
+      .first()
+      .waitFor();
+    targets.add(manual.url());
+    await manual.close();
+  }
+  assert.equal(targets.size, 6);
+});
+
+test("problems look as severe as they are, and messages show code instead of backticks", async (t) => {
+  const [node] = await startCluster(t);
+  const tab = await openConsole(t, node, "#/keys");
+  const problems = ["critical", "warning", "notice"].map((severity) => ({ severity, detail: "`a`", remedy: "`b` `" }));
+  const json = { verdict: "degraded", summary: "Degraded: `c`", problems, members: [] };
+  await tab.page.route("**/cluster/health", (route) => route.fulfill({ json }));
+  await tab.page.route("**/leases?*", (route) => route.fulfill({ status: 409, json: { detail: "set `d`" } }));
+  await tab.go("#/cluster");
+  await tab.seeAll(".verdict code, .problems .bad code, .problems .warning code", ["c", "a", "b", "a", "b"]);
+  await tab.seeAll(".problems .info p", ["b `"]);
+  await tab.go("#/leases");
+  await tab.seeAll("[role=alert] code", ["d"]);
 });

@@ -19,7 +19,7 @@ macro_rules! exemptions {
 
 exemptions! {
     /// A node whose identity file is lost or damaged refuses to start, and the operator empties its directory.
-    LOST_IDENTITY = "exempt_lost_identity", "OPERATIONS.md#lost-files";
+    LOST_IDENTITY = "exempt_lost_identity", "design/operations.md#lost-files";
     /// A member whose removal was requested stays out until the operator adds it.
     REQUESTED_REMOVAL = "exempt_requested_removal", "OPERATIONS.md#membership-changes";
     /// `membership.remove_dead_after` has removed a member that had a fault for that long.
@@ -29,11 +29,11 @@ exemptions! {
     /// The protocol level rose while a node was no member, so the operator must upgrade it before it can join.
     OUTDATED_NODE = "exempt_outdated_node", "COMPATIBILITY.md#upgrades-and-downgrades";
     /// A revision between a damaged object and the next verified backup cannot be restored.
-    DAMAGED_OBJECT = "exempt_damaged_object", "BACKUP.md#gaps";
+    DAMAGED_OBJECT = "exempt_damaged_object", "design/backup.md#gaps";
     /// The backup has a gap at revisions during which one of the other causes held.
-    BACKUP_GAP = "exempt_backup_gap", "BACKUP.md#gaps";
+    BACKUP_GAP = "exempt_backup_gap", "design/backup.md#gaps";
     /// A time cannot be restored, because the cluster's clock was set or has lagged.
-    AMBIGUOUS_TIME = "exempt_ambiguous_time", "BACKUP.md#a-lost-cluster";
+    AMBIGUOUS_TIME = "exempt_ambiguous_time", "design/backup.md#times";
     /// A deadline was converted with an earlier measurement of the wall clocks.
     EARLIER_CLOCK_OFFSET = "exempt_earlier_clock_offset", "API.md#key-expiry-ttl";
     /// A write is refused for lack of space after a disk was filled.

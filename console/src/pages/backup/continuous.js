@@ -5,18 +5,18 @@ import { every } from "../../api/schedule.js";
 import { session } from "../../api/session.js";
 import { size } from "../../lib/format.js";
 import { fill, h } from "../../ui/dom.js";
-import { button, card, facts, load, notice, prose, table } from "../../ui/widgets.js";
+import { button, card, facts, load, notice, prose, table, withCode } from "../../ui/widgets.js";
 import { undoDialog } from "./undo.js";
 
 /** @typedef {{first_revision: number, last_revision: number, first_time_ms: number, last_time_ms: number}} Range */
 
 const STATUS_INTERVAL_MS = 3000;
 
-const date = (/** @type {number} */ ms) => new Date(ms).toISOString();
+const date = (/** @type {number} */ ms) => h("time", {}, new Date(ms).toISOString());
 
 /** @param {AbortSignal} signal */
 export function continuousCard(signal) {
-  const [status, ranges, result] = [h("div"), h("div"), h("div")];
+  const [status, ranges, result] = [h("div"), h("div", "stack ranges"), h("div")];
   if (session.permissions.monitor)
     every(STATUS_INTERVAL_MS, signal, () => load(status, signal, () => showStatus(status, signal)));
   load(ranges, signal, async () => {
@@ -32,9 +32,12 @@ export function continuousCard(signal) {
     fill(
       ranges,
       facts({ Location: found.location, Size: size(found.bytes) }),
-      found.shared && notice("bad", "Another cluster writes to this location."),
-      found.problems.map((problem) => notice("bad", problem)),
-      table("Restorable ranges", ["From", "To", "Revisions"], rows),
+      found.shared && notice("warning", "Another cluster writes to this location."),
+      found.problems.map((problem) => notice("bad", withCode(problem))),
+      h("h3", {}, "Restorable times"),
+      rows.length
+        ? table("Restorable times", ["From", "To", "Revisions"], rows)
+        : prose("None yet: the first snapshot is not complete."),
     );
   });
   return card(
@@ -58,9 +61,9 @@ async function showStatus(slot, signal) {
   if (!status.backup)
     return fill(
       slot,
-      isConfigured && notice("bad", `No backup runs: the leader, ${status.node_id}, has no backup_to.`),
+      isConfigured && notice("bad", withCode(`No backup runs: the leader, ${status.node_id}, has no \`backup_to\`.`)),
     );
   const { state, error, verified_revision, verified_at_ms } = status.backup;
-  const verified = verified_at_ms ? `revision ${verified_revision}, at ${date(verified_at_ms)}` : "not yet";
-  fill(slot, facts({ State: state, "Last verified": verified }), error && notice("bad", error));
+  const verified = verified_at_ms ? [`revision ${verified_revision}, at `, date(verified_at_ms)] : "not yet";
+  fill(slot, facts({ State: state, "Last verified": verified }), error && notice("bad", withCode(error)));
 }

@@ -8,7 +8,7 @@ import { bytesField, escape, fromByteString, unescape, utf8 } from "../../lib/by
 import { count, size } from "../../lib/format.js";
 import { dialog } from "../../ui/dialog.js";
 import { fill, h } from "../../ui/dom.js";
-import { button, field, go, input, prose, toast } from "../../ui/widgets.js";
+import { button, field, go, input, prose, toast, withCode } from "../../ui/widgets.js";
 
 /** @typedef {{prefix: string, isOneKey: boolean, revision: number}} Deletion `revision` is the last before it */
 
@@ -47,7 +47,7 @@ export async function undoDialog(report, deletion) {
         return await work();
       } catch (error) {
         if (!isRetryable(error)) throw error;
-        fill(progress, `${summary()} Retrying: ${messageOf(error)}`);
+        fill(progress, withCode(`${summary()} Retrying: ${messageOf(error)}`));
         await sleep(RETRY_MS);
       }
     }

@@ -4,7 +4,7 @@ import { messageOf, requestJson } from "../../api/http.js";
 import { every, scopes } from "../../api/schedule.js";
 import { approximate, latency, size } from "../../lib/format.js";
 import { fill, h, patch } from "../../ui/dom.js";
-import { card, segments, table } from "../../ui/widgets.js";
+import { card, segments, table, withCode } from "../../ui/widgets.js";
 
 /**
  * @typedef {{name: string, requests: number, bytes: number, time_us: number}} Entry
@@ -52,7 +52,7 @@ export function topPanel(signal) {
         top = await requestJson({ path: "cluster/top", query: { by: by.toLowerCase() } }, scope);
         render();
       } catch (error) {
-        if (!scope.aborted) fill(body, h("p", "notice bad", messageOf(error)));
+        if (!scope.aborted) fill(body, h("p", "notice bad", withCode(messageOf(error))));
       }
     });
   }

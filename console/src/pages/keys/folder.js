@@ -55,7 +55,7 @@ export function folderView({ pane, tree, signal }, prefix) {
       h(
         "div",
         "heading",
-        facts({ Keys: number(usage.count), Size: size(usage.bytes) }),
+        facts({ Keys: number(usage.count), "Size of keys and values": size(usage.bytes) }),
         h(
           "div",
           "actions",
@@ -64,6 +64,7 @@ export function folderView({ pane, tree, signal }, prefix) {
           hasKeys && mayDelete && remove,
         ),
       ),
+      hasKeys && h("small", {}, "Sizes are before compression, and without history or indexes."),
       usage.folders.size > 0 && usageChart(prefix, usage),
       hasKeys
         ? empty("Select a key", "Press `/` to search, or `?` for all shortcuts.")

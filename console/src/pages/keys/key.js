@@ -86,7 +86,7 @@ export function keyView(view, key) {
 /** @param {Stored} stored @param {Entry | undefined} entry */
 function describe({ value, revision, lease, expiresAt }, entry) {
   return facts({
-    Size: size(value.length),
+    "Value size": size(value.length),
     Revision: `${revision}`,
     "Created in": entry && `${entry.create_revision}`,
     Version: entry && `${entry.version}`,

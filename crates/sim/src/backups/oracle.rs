@@ -37,7 +37,7 @@ pub struct Backup {
     damages: Damages,
     /// The revision of the cluster at the last observation.
     revision: Cell<Revision>,
-    /// The revisions during which something happened for which docs/BACKUP.md allows a gap.
+    /// The revisions during which something happened for which docs/design/backup.md allows a gap.
     gap_causes: RefCell<Vec<RangeInclusive<Revision>>>,
     logs: RefCell<BTreeMap<String, ObservedLog>>,
     /// For each node and start, the number of verifications from which one has begun after the last damage.

@@ -1,5 +1,5 @@
 //! The service that a node offers in each state. Requests, readiness and health all follow from the table in
-//! [`Restriction::of`], which docs/KVS.md shows under "States of a node".
+//! [`Restriction::of`], which docs/design/eventual.md shows under "What a node serves".
 
 use super::NodeState;
 use crate::planted_bugs::{PlantedBug, planted};

@@ -1,4 +1,4 @@
-//! The decision on a data directory, as a pure function of what it holds. docs/OPERATIONS.md, "Lost files", has the table.
+//! The decision on a data directory, as a pure function of what it holds. docs/design/operations.md, "Lost files", has the table.
 
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::identity::Standing;
