@@ -223,7 +223,7 @@ pub fn is_incomplete(words: &[Word]) -> bool {
 /// An error while parsing a command.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UsageError {
-    #[error("unknown command {0:?}{hint}; run `help` to list the commands", hint = suggestion(.0))]
+    #[error("unknown command {0:?}{hint} `help` to list the commands", hint = suggestion(.0))]
     UnknownCommand(String),
     #[error("unknown option {0:?} before the command; run `conuresh --help` to list the options")]
     UnknownLeadingOption(String),
@@ -242,7 +242,8 @@ pub enum UsageError {
 }
 
 fn suggestion(name: &str) -> String {
-    spec::suggest(name).map(|known| format!(", did you mean `{known}`?")).unwrap_or_default()
+    spec::suggest(name)
+        .map_or_else(|| "; run".into(), |known| format!(", did you mean `{known}`? Run"))
 }
 
 impl UsageError {

@@ -70,7 +70,7 @@ impl Session {
         self.print_result(|| format!("OK deleted {deleted}\n"), || document)
     }
 
-    pub(super) async fn is_replica(&self) -> bool {
+    async fn is_replica(&self) -> bool {
         matches!(timeout(READ_TIMEOUT, self.client.status()).await, Ok(Ok(it)) if it.role == REPLICA_ROLE)
     }
 

@@ -11,17 +11,23 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::exit::Failure;
+use super::lexer::quote;
 use super::print;
 use super::progress::Progress;
 use super::run::Session;
-use crate::client::{Client, ClientError, Item, Moment, PastEvent, PastKeys, Scan};
+use crate::client::{
+    Client, ClientError, EventKind, Item, Keys, Moment, PastEvent, PastKeys, Scan, Watch,
+};
 use crate::types::{Condition, Revision};
 
 /// The revision of a store that has never been written to.
 const EMPTY_STORE: Revision = 1;
+
+/// The time for which the history of a young store is searched for a delete.
+const SEARCH_TIME: Duration = Duration::from_secs(1);
 
 const MAX_CONCURRENT_WRITES: usize = 64;
 const BATCH_KEYS: usize = 1_000;
@@ -37,13 +43,6 @@ pub struct UndoOptions {
     pub is_exact: bool,
     pub is_dry_run: bool,
     pub is_confirmed: bool,
-}
-
-impl UndoOptions {
-    /// Returns whether the moment is a time that has turned out to precede all writes.
-    fn is_before_first_write(&self, revision: Revision) -> bool {
-        matches!(self.moment, Moment::At(_)) && revision <= EMPTY_STORE
-    }
 }
 
 #[derive(Clone)]
@@ -123,14 +122,16 @@ impl Retries {
 
 impl Session {
     pub(super) async fn undo(&self, options: &UndoOptions) -> Result<(), Failure> {
-        let started = Instant::now();
+        let (started, mut options) = (Instant::now(), options.clone());
         if options.is_exact
             && options.prefix.is_empty()
             && !options.is_confirmed
             && !options.is_dry_run
         {
             self.confirm("This resets every key in the store, and deletes all newer ones.")?;
+            options.is_confirmed = true;
         }
+        let options = &options;
         let (prefix, keys_only) = (options.prefix.clone().into(), !options.is_exact);
         let next_page = Some(Scan { prefix, keys_only, ..Scan::default() });
         let (page, began, batch, batch_bytes, counts) = Default::default();
@@ -155,10 +156,8 @@ impl Session {
         if undo.counts == [0; 3] {
             print::note_wildcard(&options.prefix);
         }
-        if options.is_before_first_write(revision) {
-            print::note(
-                "note: nothing had been written at that time; `history KEY` shows the revisions of a key, and `undo KEY` reverses its last change",
-            );
+        if precedes_first_write(Some(&options.moment), revision) && !options.is_exact {
+            self.note_young_store(&options.prefix).await;
         }
         let (keys, deleted_note) =
             (print::count(restored, "key"), (deleted > 0).then(|| format!(", {deleted} deleted")));
@@ -170,6 +169,30 @@ impl Session {
             },
             || json!({ "restored": restored, "deleted": deleted, "skipped": skipped, "revision": revision }),
         )
+    }
+
+    /// Names the revision before the last delete, which is probably what the user is looking for.
+    async fn note_young_store(&self, prefix: &[u8]) {
+        let keys = Keys::Prefix(prefix.to_vec().into());
+        let mut watcher =
+            self.client.watch(Watch { from: Some(EMPTY_STORE + 1), ..Watch::new(keys) });
+        let (deadline, mut before_deletes, mut before) = (Instant::now() + SEARCH_TIME, None, None);
+        while let Ok(Some(Ok(event))) = timeout_at(deadline, watcher.next()).await {
+            // Consecutive deletes, as of a batch or on a KVS node, count as one.
+            before_deletes = (event.kind == EventKind::Delete)
+                .then(|| before_deletes.unwrap_or(event.item.mod_revision - 1));
+            before = before_deletes.or(before);
+        }
+        let advice = before.map(|revision| {
+            format!(
+                "; to reverse the last delete: undo --prefix {} --revision {revision}",
+                quote(prefix)
+            )
+        });
+        print::note(&format!(
+            "note: nothing had been written at that time{}",
+            advice.unwrap_or_default()
+        ));
     }
 }
 
@@ -207,7 +230,10 @@ impl Undo<'_> {
     /// Refuses to delete the whole prefix because of a time. That may be mistyped, or a KVS node may be younger than its store.
     fn check_deletion_of_all(&self, revision: Revision) -> Result<(), Failure> {
         let options = self.options;
-        if !options.is_before_first_write(revision) || options.is_confirmed || options.is_dry_run {
+        if !precedes_first_write(Some(&options.moment), revision)
+            || options.is_confirmed
+            || options.is_dry_run
+        {
             return Ok(());
         }
         Err(Failure::Extra(
@@ -330,4 +356,9 @@ impl Write {
             if error.is_code("condition_failed") { Ok(Effect::Skipped) } else { Err(error) }
         })
     }
+}
+
+/// Returns whether a moment is a time whose `revision` has turned out to precede all writes.
+fn precedes_first_write(moment: Option<&Moment>, revision: Revision) -> bool {
+    matches!(moment, Some(Moment::At(_))) && revision <= EMPTY_STORE
 }

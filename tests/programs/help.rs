@@ -1,4 +1,4 @@
-//! The short help of both programs.
+//! The short help of both programs, and the listing of the settings.
 
 use std::process::Command;
 
@@ -22,4 +22,12 @@ fn short_help_fits_one_screen_and_has_three_examples() {
         assert_eq!(short.lines().filter(|line| line.starts_with("  conure")).count(), 3, "{short}");
         assert!(!short.contains(only_in_long_help) && long.contains(only_in_long_help), "{long}");
     }
+}
+
+#[test]
+fn settings_can_be_printed_into_a_closed_pipe() {
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_conure-db"));
+    assert!(command.arg("--check-config").stdout(writer).status().unwrap().success());
 }

@@ -76,9 +76,28 @@ impl Client {
     /// Refused with `forbidden` if the user lacks the `backup` permission, and with `refused` if neither the history nor
     /// the backup has that moment. Also fails with the [common errors](ClientError#common-errors).
     pub async fn past_keys(&self, prefix: &[u8], moment: &Moment) -> Result<PastKeys, ClientError> {
+        self.open_past("prefix", prefix, moment).await
+    }
+
+    /// Like [`Client::past_keys`] for one key, so that writes to other keys do not make a time ambiguous. A server of a release
+    /// before 0.8 also returns the keys that begin with it.
+    #[doc(hidden)]
+    pub async fn past_key(&self, key: &[u8], moment: &Moment) -> Result<PastKeys, ClientError> {
+        match self.open_past("key", key, moment).await {
+            Err(error) if error.is_code("bad_parameter") => self.past_keys(key, moment).await,
+            result => result,
+        }
+    }
+
+    async fn open_past(
+        &self,
+        selector: &str,
+        keys: &[u8],
+        moment: &Moment,
+    ) -> Result<PastKeys, ClientError> {
         let started = tokio::time::Instant::now();
         let call = || {
-            let target = Target::at("/backups/keys").param("prefix", prefix);
+            let target = Target::at("/backups/keys").param(selector, keys);
             Call::get(match moment.seen_after(started.elapsed()) {
                 Moment::Revision(revision) => {
                     target.param("revision", revision.to_string().as_bytes())

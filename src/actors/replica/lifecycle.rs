@@ -299,7 +299,8 @@ impl Core {
         let (name, (_, replica)) = (&self.options.name, self.state().map_err(not_ready)?);
         let has_members = self.other_names(&replica).next().is_some();
         let state = self.lifecycle.node_state.get();
-        let awaits_only_seeds = state == Fetching && self.parts.wait.load().is_only_for_seeds();
+        let awaits_only_seeds =
+            matches!(state, Syncing | Fetching) && self.parts.wait.load().is_only_for_seeds();
         if has_members && !matches!(state, Unlinked | Seeking) && !awaits_only_seeds {
             let detail = format!(
                 "{name} shares its store with other members; run `conuresh remove {name}` first"

@@ -137,10 +137,7 @@ pub fn run(args: &Args) -> ExitCode {
         CertCommand::Revoke { name, dir } => revoke(dir, name),
     };
     match result {
-        Ok(message) => {
-            println!("{message}");
-            ExitCode::SUCCESS
-        }
+        Ok(message) => crate::offline::print_result(&message),
         Err(error) => {
             eprintln!("conure-db: {error}");
             ExitCode::from(2)

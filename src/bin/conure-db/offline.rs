@@ -136,6 +136,11 @@ pub fn run_tool(tool: impl FnOnce(&mut dyn Write) -> Result<Verdict, Failure>) -
     }
 }
 
+/// Prints the result of a command that has succeeded. Unlike `println!`, it does not panic if the pipe is closed.
+pub fn print_result(text: &str) -> ExitCode {
+    run_tool(|out| Ok(writeln!(out, "{text}").map(|()| Verdict::Intact)?))
+}
+
 /// A writer that discards its output once the reader has closed the pipe, as `head` does. The tool then runs to its
 /// end, so that the exit status still reports corruption.
 struct IgnoreClosedPipe<W>(W);

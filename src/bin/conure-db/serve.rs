@@ -94,9 +94,10 @@ pub fn print_checked(config: &Config, yaml: &str) -> ExitCode {
     if let Err(code) = load_protection(config) {
         return code;
     }
-    print!("{yaml}");
-    println!("# The memory of {}", capacity::memory_plan(config));
-    ExitCode::SUCCESS
+    crate::offline::print_result(&format!(
+        "{yaml}# The memory of {}",
+        capacity::memory_plan(config)
+    ))
 }
 
 /// Installs the logger, adapts the settings to the process's limits, and runs `serve` in an actix system.

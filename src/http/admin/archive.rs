@@ -22,7 +22,7 @@ use crate::http::protocol::headers::NDJSON;
 use crate::http::protocol::reply::Reply;
 use crate::http::protocol::target::Params;
 use crate::http::{State, access_control};
-use crate::types::KeyRange;
+use crate::types::{Key, KeyRange};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -44,7 +44,15 @@ enum Source {
 }
 
 pub async fn keys(params: Params, request: &HttpRequest, state: &State) -> HandlerResult {
-    let range = KeyRange::prefix(params.bytes("prefix").unwrap_or_default());
+    let range = match (params.bytes("key"), params.bytes("prefix")) {
+        (None, prefix) => KeyRange::prefix(prefix.unwrap_or_default()),
+        (Some(key), None) => KeyRange::only(
+            &Key::new(key).map_err(|why| Problem::parameter("key", why.to_string()))?,
+        ),
+        (Some(_), Some(_)) => {
+            return Err(Problem::parameter("key, prefix", "give only one of them"));
+        }
+    };
     let read = Read {
         consistency: Consistency::Linearizable,
         timeout: state.options.barrier_timeout,

@@ -240,6 +240,7 @@ pub const BACKUP: &[Parameter] = &[
 
 pub const PAST_KEYS: &[Parameter] = &[
     PREFIX,
+    parameter("key", Kind::Key, "Selects only this key, instead of a prefix."),
     parameter(
         "revision",
         Kind::Revision,

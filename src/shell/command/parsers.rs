@@ -275,6 +275,9 @@ pub fn undo(args: &mut CommandArgs) -> ParseResult {
     };
     let (is_confirmed, is_dry_run) = (args.flag("--yes"), args.flag("--dry-run"));
     match (args.value("--prefix"), args.arguments.is_empty()) {
+        (None, false) if args.flag("--exact") => {
+            Err(args.usage_error("--exact needs --prefix".into()))
+        }
         (None, false) => {
             let key = args.pop_key()?;
             Ok(Command::UndoKey(UndoKeyOptions { key, moment, is_dry_run, is_confirmed }))

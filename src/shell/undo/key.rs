@@ -1,11 +1,15 @@
 //! `undo KEY`: reverses the last change of one key, or brings the key back to an earlier moment.
 //!
 //! The write is conditional on the state that was shown, so it never replaces a change that the user has not seen.
+//!
+//! The history of a KVS node has only the versions that reached it. Its first copy of a key looks like the key's creation, so
+//! there an undo that deletes needs a confirmation.
 
 use std::time::Duration;
 
 use serde_json::json;
 
+use super::precedes_first_write;
 use crate::client::{ClientError, Item, Moment, PastEvent, ReadOptions, VersionKind};
 use crate::shell::exit::Failure;
 use crate::shell::import::unix_ms;
@@ -38,6 +42,7 @@ impl Session {
         let (key, name) = (&options.key[..], quote(&options.key));
         let current = self.client.get_item(key, ReadOptions::default()).await?;
         let server = self.client.current_server();
+        let is_eventual = self.is_eventual(key).await?;
         let (revision, earlier) = match &options.moment {
             Some(moment) => self.key_at(key, moment).await?,
             None => {
@@ -46,7 +51,7 @@ impl Session {
             }
         };
         // Each KVS node counts its own revisions.
-        if server != self.client.current_server() && self.is_replica().await {
+        if is_eventual && server != self.client.current_server() {
             return Err(Failure::Extra(format!("lost contact with {server}; repeat the undo")));
         }
         let reversal = Reversal { current, earlier, revision };
@@ -58,12 +63,18 @@ impl Session {
         if self.output != Output::Json {
             self.write(reversal.describe(&name, self.is_terminal).as_bytes())?;
         }
-        // A script may have a terminal too, and must not stop at a question.
-        if self.mode == Mode::Interactive && !options.is_confirmed && !options.is_dry_run {
-            let reply = editor::prompt_line("Apply this? [y/N] ")?.to_lowercase();
-            if reply != "y" && reply != "yes" {
-                return Err(Failure::Extra(format!("cancelled; {name} is unchanged")));
-            }
+        let doubt = if is_eventual {
+            Some(
+                "a KVS node knows only the versions that reached it; the node that took the write may know others",
+            )
+        } else {
+            precedes_first_write(options.moment.as_ref(), revision)
+                .then_some("nothing had been written at that time")
+        };
+        if !options.is_dry_run && !options.is_confirmed {
+            self.confirm_reversal(&name, &reversal, doubt)?;
+        } else if let Some(doubt) = doubt {
+            self.note_doubt(doubt);
         }
         let effect = if reversal.earlier.is_some() { "restored" } else { "deleted" };
         let text = if options.is_dry_run {
@@ -73,6 +84,46 @@ impl Session {
             format!("OK {name} {effect}\n")
         };
         self.print_result(|| text, || reversal.document(key))
+    }
+
+    /// Asks at the prompt. A script must not stop at a question, so it needs `--yes` for a doubtful delete.
+    fn confirm_reversal(
+        &self,
+        name: &str,
+        reversal: &Reversal,
+        doubt: Option<&str>,
+    ) -> Result<(), Failure> {
+        let may_ask = self.mode == Mode::Interactive;
+        match doubt {
+            Some(doubt) if reversal.earlier.is_none() && !may_ask => {
+                return Err(Failure::Extra(format!("{doubt}; to delete {name} anyway, add --yes")));
+            }
+            Some(doubt) => self.note_doubt(doubt),
+            None => {}
+        }
+        if may_ask
+            && !matches!(&*editor::prompt_line("Apply this? [y/N] ")?.to_lowercase(), "y" | "yes")
+        {
+            return Err(Failure::Extra(format!("cancelled; {name} is unchanged")));
+        }
+        Ok(())
+    }
+
+    fn note_doubt(&self, doubt: &str) {
+        if self.output != Output::Json {
+            print::note(&format!("note: {doubt}"));
+        }
+    }
+
+    /// Returns whether the store is eventually consistent. Only such a store refuses `max_stale`. The status would tell too, but it
+    /// needs a further permission.
+    async fn is_eventual(&self, key: &[u8]) -> Result<bool, ClientError> {
+        let read =
+            ReadOptions { max_stale: Some(Duration::from_secs(3_600)), ..ReadOptions::default() };
+        match self.client.history(key, read, 1).await {
+            Err(error) if error.is_code("bad_parameter") => Ok(true),
+            result => result.map(|_| false),
+        }
     }
 
     /// Returns the revision that gave the key its current state.
@@ -111,7 +162,7 @@ impl Session {
             }
         }
         let progress = Progress::new("reading the backup", Some(0));
-        let (mut past, mut found) = (self.client.past_keys(key, moment).await?, None);
+        let (mut past, mut found) = (self.client.past_key(key, moment).await?, None);
         loop {
             match past.next().await? {
                 PastEvent::Progress { bytes, total_bytes } => {

@@ -36,8 +36,14 @@ async fn store_was_empty_before_its_first_write() {
         assert_exit(undo(&node, &["--at", age]).await, 0, "nothing had been written at that time");
         assert_exit(undo(&node, &["--at", age, "--exact"]).await, 1, "add --yes");
     }
+    assert_exit(shell(&node, "undo app/k --at 2026-01-01T00:00:00Z").await, 1, "add --yes");
     assert_eq!(node.get("/kv/app/k").await.text(), "v");
     assert_exit(undo(&node, &["--at", "5m ago", "--exact", "--yes"]).await, 0, "1 deleted");
+    until("the revision before the delete", async || {
+        let (_, output) = undo(&node, &["--at", "5m ago"]).await;
+        output.contains("undo --prefix app/ --revision 2").then_some(())
+    })
+    .await;
 }
 
 async fn shell(node: &Node, line: &str) -> (Option<i32>, String) {
@@ -63,6 +69,8 @@ async fn undo_of_a_key_reverses_its_last_change() {
     assert_exit(shell(&node, "undo k --revision 3").await, 0, "already as it was");
     assert_eq!(node.get("/kv/k/other").await.text(), "untouched");
 
+    assert!(!node.get("/backups/keys?key=k&revision=4").await.text().contains("k/other"));
+    assert_exit(shell(&node, "undo k --exact").await, 2, "--exact needs --prefix");
     assert_exit(shell(&node, "undo nothing").await, 4, "not found");
     assert_exit(shell(&node, "undo k/").await, 4, "did you mean `undo --prefix k/`?");
     assert_exit(shell(&node, "get k/").await, 4, "did you mean `scan k/`?");

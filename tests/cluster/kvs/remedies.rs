@@ -88,6 +88,45 @@ async fn node_without_its_seed_stands_alone() {
 
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
+async fn new_nodes_that_have_met_start_without_their_missing_seed() {
+    let mut nodes = KvsNodes::new(3);
+    for id in [2, 3] {
+        nodes.configure(id, id - 1, "");
+        nodes.start(id);
+    }
+    until_shell_prints(nodes.work_dir.path(), &nodes.address(2), "members", "node3").await;
+    wait_for_state(&nodes, 2, &format!("waiting for {}", nodes.address(1))).await;
+    assert_eq!(follow_remedy(&nodes, 2, "standalone node2", 2).await, "OK\n");
+    for id in [2, 3] {
+        wait_for_state(&nodes, id, "serving").await;
+    }
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
+async fn undo_does_not_take_the_first_copy_of_a_key_for_its_creation() {
+    let mut nodes = KvsNodes::new(2);
+    for id in [1, 2] {
+        nodes.configure(id, id - 1, "");
+    }
+    nodes.start(1);
+    for color in ["blue", "red"] {
+        nodes.put(1, "color", &json!(color)).await;
+    }
+    nodes.start(2);
+    wait_for_state(&nodes, 2, "serving").await;
+    let shell = async |id, line| shell_at(nodes.work_dir.path(), &nodes.address(id), line).await;
+    for line in ["undo color", "undo color --at=2026-01-01T00:00:00Z"] {
+        let output = shell(2, line).await;
+        assert!(output.contains("add --yes"), "{output}");
+    }
+    let output = shell(1, "undo color").await;
+    assert!(output.contains("OK color restored") && output.contains("a KVS node"), "{output}");
+    assert_eq!(nodes.get(1, "/kv/color").await, "blue");
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn node_gives_up_a_lost_member() {
     let mut nodes = KvsNodes::new(2);
     nodes.configure(1, 0, "");
