@@ -5,8 +5,10 @@
 //! file of an abandoned snapshot.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use conuredb::storage::disk::MemDisk;
+use tokio::time::{Instant, sleep};
 
 use super::environment::options;
 use super::operator::Operator;
@@ -35,6 +37,11 @@ const EXTRA_SEGMENTS: u64 = 8;
 
 /// The log is purged when it reaches this multiple of `checkpoint_bytes`.
 const LOG_FACTOR: u64 = 3;
+
+/// The time within which a log must return to its bound. Every node keeps the entries that the backup lacks, and after an outage
+/// of the location, the leader may still be uploading them.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(60);
+const PURGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The bound on snapshots that are being received or waiting to be installed.
 const MAX_INCOMING_SNAPSHOTS: usize = 2;
@@ -85,25 +92,34 @@ fn check_limits(operator: &Operator, watchers: usize, max_queued: u64) {
 }
 
 /// Checks the tighter bounds of a healthy, idle cluster.
-pub fn check_idle(operator: &Operator) {
+pub async fn check_idle(operator: &Operator) {
     let peers = operator.machines().len() as u64 - 1;
     check_limits(operator, 0, MAX_QUEUED_PER_IDLE_PEER * peers.max(2));
     let world = &operator.world;
     let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
     world.trace(format_args!("{tasks} tasks are alive"));
+    let deadline = Instant::now() + PURGE_TIMEOUT;
     for name in operator.names() {
-        let options = options(&name, &[]);
-        let max_log_bytes = options.timing.checkpoint_bytes * LOG_FACTOR
-            + options.log.segment_bytes * EXTRA_SEGMENTS;
-        let files = BTreeMap::from_iter(world.disks(&name).iter().flat_map(MemDisk::contents));
-        let log_files = files.iter().filter(|(file, _)| file.starts_with("log-"));
-        let log_bytes: u64 = log_files.map(|(_, content)| content.len() as u64).sum();
-        let incoming: Vec<_> = files.keys().filter(|file| file.starts_with("incoming-")).collect();
-        if log_bytes > max_log_bytes || incoming.len() > MAX_INCOMING_SNAPSHOTS {
-            let message = format!(
-                "{name} exceeds its file limits: {log_bytes} bytes of log, incoming snapshots {incoming:?}"
-            );
-            operator.findings.violation(world, message);
+        while let Some(message) = excess_files(operator, &name) {
+            if Instant::now() >= deadline {
+                return operator.findings.violation(world, message);
+            }
+            world.trace(format_args!("{message}; waiting for a purge"));
+            sleep(PURGE_POLL_INTERVAL).await;
         }
     }
+}
+
+/// Describes the files of a node if they exceed their bounds.
+fn excess_files(operator: &Operator, name: &str) -> Option<String> {
+    let options = options(name, &[]);
+    let max_log_bytes =
+        options.timing.checkpoint_bytes * LOG_FACTOR + options.log.segment_bytes * EXTRA_SEGMENTS;
+    let files = BTreeMap::from_iter(operator.world.disks(name).iter().flat_map(MemDisk::contents));
+    let log_files = files.iter().filter(|(file, _)| file.starts_with("log-"));
+    let log_bytes: u64 = log_files.map(|(_, content)| content.len() as u64).sum();
+    let incoming: Vec<_> = files.keys().filter(|file| file.starts_with("incoming-")).collect();
+    (log_bytes > max_log_bytes || incoming.len() > MAX_INCOMING_SNAPSHOTS).then(|| {
+        format!("{name} exceeds its file limits: {log_bytes} bytes of log, incoming snapshots {incoming:?}")
+    })
 }

@@ -243,7 +243,7 @@ async fn load_under_faults(
     }
     final_state::check_etcd_urls(operator).await;
     let timeline = final_state::read_timeline(operator, &workload, reference).await?;
-    bounds::check_idle(operator);
+    bounds::check_idle(operator).await;
     workload.verify(&timeline);
     watchers.verify(&timeline);
     Ok(timeline)
