@@ -57,7 +57,7 @@ def test_python_page_yields_its_items():
         ("token must be", '"node1:8081", { token: 7 }'),
         ("fetch must be", '"node1:8081", { fetch: {} }'),
         ("timeout must be", '"node1:8081", { timeout: "5s" }'),
-        ("^accepted", '"node1:8081", { timeout: "5", token: null, user: "ada", password: 1234 }'),
+        ("^accepted", '"http://node1:8081", { timeout: "5", token: null, user: "ada", password: 1234 }'),
     ],
 )
 def test_typescript_names_the_wrong_argument(message, arguments):
