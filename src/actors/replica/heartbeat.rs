@@ -56,7 +56,8 @@ impl Core {
     pub fn is_reachable(&self, replica: &Replica, name: &str) -> bool {
         let listed = replica.members.get(name).filter(|entry| entry.is_present);
         let peers = self.peers.borrow();
-        let reached_at = peers.get(name).and_then(|peer| peer.reached_address.as_ref());
+        let peer = peers.get(name).filter(|peer| !peer.has_call_failed);
+        let reached_at = peer.and_then(|peer| peer.reached_address.as_ref());
         listed.is_some_and(|entry| Some(&entry.address) == reached_at)
     }
 

@@ -213,9 +213,14 @@ impl Core {
         member: &Destination,
         error: &CallError,
     ) -> Result<(), RequestError> {
-        let is_replaced =
-            matches!(error, CallError::Refused { .. } | CallError::OtherMember { .. });
-        let is_down = is_replaced || self.env.courier.is_down(&member.address).await;
+        let reached_at = self.peers.borrow().get(name).and_then(|it| it.reached_address.clone());
+        let is_down = match error {
+            // If the member has never responded there, the listed address may be outdated, and the member may run elsewhere.
+            CallError::Refused { name: found, .. } | CallError::OtherMember { name: found } => {
+                found == name || reached_at.as_ref() == Some(&member.address)
+            }
+            _ => self.env.courier.is_down(&member.address).await,
+        };
         let (_, replica) = self.state().map_err(not_ready)?;
         let last_known = self.peers.borrow().get(name).map(|peer| peer.sync_state.vector.clone());
         let is_missing = |vector: &Vector| {

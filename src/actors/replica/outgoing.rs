@@ -154,6 +154,11 @@ impl Core {
         body: SyncRequestBody,
         options: &SendOptions,
     ) -> Result<Bytes, CallError> {
+        // Until the log is replayed, the version vector is that of the last checkpoint. A member that saw it would conclude that
+        // this node has lost its disk, and stop waiting for its writes.
+        if !self.lifecycle.has_started() {
+            return Err(CallError::Failed("this node is starting".into()));
+        }
         // A batch names no recipient, because the same bytes are sent to several members.
         let is_shared = matches!(body, SyncRequestBody::Stream { .. });
         let request = SyncRequest {
@@ -190,7 +195,10 @@ impl Core {
         if !matches!(result, Err(CallError::Downgraded | CallError::TooOld))
             && let Some(peer) = self.peers.borrow_mut().get_mut(member)
         {
-            peer.reached_address = result.is_ok().then(|| to.address.clone());
+            peer.has_call_failed = result.is_err();
+            if result.is_ok() {
+                peer.reached_address = Some(to.address.clone());
+            }
             if result.is_err() && std::mem::replace(&mut peer.is_responsive, false) {
                 self.wakeups.peers_changed.send_replace(());
             }

@@ -22,8 +22,10 @@ pub struct Peer {
     pub last_seen_ms: u64,
     /// Whether it responded to the last request.
     pub is_responsive: bool,
-    /// The address at which it responded to the last call, unless that call failed.
+    /// The address at which it last responded to a call.
     pub reached_address: Option<String>,
+    /// Whether the last call to its listed address failed. Unlike with `is_responsive`, its own requests do not change this.
+    pub has_call_failed: bool,
     /// Whether a batch to it is in flight.
     pub is_streaming: bool,
     /// The earliest time for the next batch.
@@ -96,6 +98,7 @@ impl Peers {
             ahead_ms,
             now,
         );
+        let has_call_failed = previous.as_ref().is_some_and(|it| it.has_call_failed);
         let (is_streaming, next_batch_at, reached_address) = previous
             .map_or((false, now, None), |it| {
                 (it.is_streaming, it.next_batch_at, it.reached_address)
@@ -110,6 +113,7 @@ impl Peers {
             last_seen_ms: now_ms,
             is_responsive: true,
             reached_address,
+            has_call_failed,
             is_streaming,
             next_batch_at,
             clock_offset,

@@ -17,7 +17,9 @@ const NOT_ANSWERED: &str = "it does not take this node for a member";
 impl Core {
     /// Asks all other members for their reports.
     pub async fn survey(&self, depth: Depth) -> BTreeMap<String, SurveyedReplica> {
-        let Ok((_, replica)) = self.state() else { return BTreeMap::new() };
+        let (Ok((_, replica)), true) = (self.state(), self.lifecycle.has_started()) else {
+            return BTreeMap::new();
+        };
         let queries = self.other_destinations(&replica).into_iter().map(async |member| {
             let answer = self.ask_for_report(&member, depth).await;
             let is_unlinked = matches!(&answer, Err(CallError::Refused { name, .. }) if member.name.as_ref() == Some(name));
