@@ -116,6 +116,15 @@ fn member_that_has_moved_is_not_removed_as_dead() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
+fn founder_whose_store_falls_back_to_its_first_checkpoint_is_replaced() {
+    let without =
+        "--without=http,lease_reads,noisy_client,trial,file_compaction,closed_log_segments";
+    let output = sim(&[without, "--seed", "31001331"]);
+    assert!(output.status.success(), "{}", text(&output.stdout));
+}
+
+#[test]
 fn unavailable_planted_bug_is_a_usage_error() {
     for seeds in ["--seed=5", "--seeds=1"] {
         let output = sim(&[seeds, "--plant=unknown"]);

@@ -76,8 +76,8 @@ fn open(options: &NodeOptions, env: &Environment) -> Result<Opened, NodeError> {
         policy.can_replace(&reader, log, identity.node_id)
     }) {
         Decision::Refuse(fault) => {
-            let has_lost_members =
-                directory.contents.has_run && (log.is_none() || reader.is_placeholder());
+            let has_lost_members = directory.contents.has_run
+                && (!knows_later_members(&reader, log) || reader.is_placeholder());
             if has_lost_members
                 && stored.is_some()
                 && policy.is_enabled
@@ -239,8 +239,7 @@ impl ReplacementPolicy {
     fn can_replace(self, reader: &KvReader, log: Option<&Log>, own: NodeId) -> bool {
         let state = reader.snapshot();
         let stored = stored_members(&state).unwrap_or_default();
-        // Without the log, later members are unknown.
-        let is_known = !stored.is_empty() && log.is_some();
+        let is_known = !stored.is_empty() && knows_later_members(reader, log);
         // Either list may be outdated, so one with a quorum suffices. The leader checks again before any data is discarded.
         let logged = || log.and_then(|log| unapplied_members(&state, log));
         self.is_enabled
@@ -248,6 +247,11 @@ impl ReplacementPolicy {
                 || !is_known && self.has_seeds
                 || logged().is_some_and(|members| has_quorum_without(&members, own)))
     }
+}
+
+/// Returns whether the log continues the store. Otherwise, changes of the membership may be missing from both.
+fn knows_later_members(reader: &KvReader, log: Option<&Log>) -> bool {
+    log.is_some_and(|log| log.state().gap_after(reader.snapshot().applied()).is_none())
 }
 
 /// Wraps `on_fatal` so that a replaceable node is first marked as corrupt if corruption is the cause. The next start
