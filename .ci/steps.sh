@@ -138,7 +138,7 @@ step_docs() { RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --locke
 
 step_api() {
     needs cargo-semver-checks python3
-    tests/compatibility/rust_api/check.sh 0.2.0 0.3.0 0.4.0 0.5.0 0.6.0 0.7.0
+    tests/compatibility/rust_api/check.sh 0.8.0
 }
 
 step_dependencies() {
@@ -221,7 +221,8 @@ step_upgrade() {
     CONURE_DB_0_5=$(tests/compatibility/build-release.sh 0.5.0)
     CONURE_DB_0_6=$(tests/compatibility/build-release.sh 0.6.0)
     CONURE_DB_0_7=$(tests/compatibility/build-release.sh 0.7.0)
-    export CONURE_DB_0_1 CONURE_DB_0_2 CONURE_DB_0_3 CONURE_DB_0_4 CONURE_DB_0_5 CONURE_DB_0_6 CONURE_DB_0_7
+    CONURE_DB_0_8=$(tests/compatibility/build-release.sh 0.8.0)
+    export CONURE_DB_0_1 CONURE_DB_0_2 CONURE_DB_0_3 CONURE_DB_0_4 CONURE_DB_0_5 CONURE_DB_0_6 CONURE_DB_0_7 CONURE_DB_0_8
     cargo_test --test integration -- compatibility:: --ignored --nocapture
 }
 
@@ -302,7 +303,7 @@ step_soak() {
     may_mount || note_skipped 'full disks and power cuts need root'
     build_release
     "$RELEASE/conure-soak" --faults 60 --ops 50000 --json
-    "$RELEASE/conure-soak" --production --upgrade-from "$(tests/compatibility/build-release.sh 0.7.0 release)" --seconds 1200 --json
+    "$RELEASE/conure-soak" --production --upgrade-from "$(tests/compatibility/build-release.sh 0.8.0 release)" --seconds 1200 --json
 }
 
 step_partitions() {

@@ -43,7 +43,7 @@ race=true
 go test -C "$CLIENTS/go" .
 CGO_ENABLED=1 go build -C "$CLIENTS/conformance/drivers/go" -race="$race" -o "$PWD/go-driver"
 go mod init example 2>/dev/null
-go mod edit -require conuredb@v0.8.0 -replace conuredb="$CLIENTS/go"
+go mod edit -require conuredb@v0.9.0 -replace conuredb="$CLIENTS/go"
 
 if [[ ${1:-} == speed ]]; then
     python "$CLIENTS/conformance/speed.py"

@@ -15,6 +15,7 @@ pub const RELEASE_0_4: &str = "2728928";
 pub const RELEASE_0_5: &str = "0ce0d29";
 pub const RELEASE_0_6: &str = "decf52d";
 pub const RELEASE_0_7: &str = "d5fce0b";
+pub const RELEASE_0_8: &str = "45853ea";
 
 pub fn release_file(release: &str, file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))

@@ -9,7 +9,7 @@ use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use crate::compatibility::rolling::{
-    RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7,
+    RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8,
 };
 use crate::harness::kvs::KvsNodes;
 use crate::harness::process::until;
@@ -111,6 +111,12 @@ async fn rolling_upgrade_from_0_6_keeps_replicating() {
 #[ignore = "needs conure-db 0.7.0"]
 async fn rolling_upgrade_from_0_7_keeps_replicating() {
     upgrade_under_load(&RELEASE_0_7.program()).await;
+}
+
+#[tokio::test]
+#[ignore = "needs conure-db 0.8.0"]
+async fn rolling_upgrade_from_0_8_keeps_replicating() {
+    upgrade_under_load(&RELEASE_0_8.program()).await;
 }
 
 async fn upgrade_under_load(old_program: &Path) {

@@ -6,15 +6,17 @@
 //! stored.rs    files of released versions (tests/compatibility/released), opened by the current programs
 //! rolling.rs   three Raft nodes of a released version, replaced one by one under writes
 //! kvs.rs       the same for the nodes of an eventually consistent (KVS) store
-//! rust_api/    the check that programs for released versions still compile
+//! embedding.rs the example of release 0.8 that embeds a node, compiled against the current library
+//! rust_api/    the check that programs for the last release still compile
 //! ```
 //!
 //! `single_child.rs` opens and repairs a file with a fault of release 0.4.
 //!
-//! Rolling upgrades need the released programs, named by the variables `CONURE_DB_0_1` to `CONURE_DB_0_7`, and are ignored
+//! Rolling upgrades need the released programs, named by the variables `CONURE_DB_0_1` to `CONURE_DB_0_8`, and are ignored
 //! by default. `.ci/run upgrade` builds the programs from git history and runs these tests.
 
 mod archives;
+mod embedding;
 mod kvs;
 mod rolling;
 #[cfg(not(feature = "rocksdb"))]

@@ -9,6 +9,7 @@ declare -rA RELEASE_COMMITS=(
     [0.5.0]=0ce0d29414a4c5af126a2e7a8e55b4892e23374b
     [0.6.0]=decf52d889ca65ef642530143daa4820f8fa8a0d
     [0.7.0]=d5fce0b30d85b1a2d34e3d916573241fa4ec36d1
+    [0.8.0]=45853eadea31fc4de60337a8d444fd2262f8616d
 )
 
 # Writes the sources of release VERSION into the folder TO.

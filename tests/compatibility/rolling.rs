@@ -33,6 +33,7 @@ pub const RELEASE_0_4: Release = Release { variable: "CONURE_DB_0_4", level: 9, 
 pub const RELEASE_0_5: Release = Release { variable: "CONURE_DB_0_5", level: 10, store_format: 8 };
 pub const RELEASE_0_6: Release = Release { variable: "CONURE_DB_0_6", level: 11, store_format: 9 };
 pub const RELEASE_0_7: Release = Release { variable: "CONURE_DB_0_7", level: 12, store_format: 10 };
+pub const RELEASE_0_8: Release = Release { variable: "CONURE_DB_0_8", level: 13, store_format: 11 };
 
 impl Release {
     pub fn program(&self) -> PathBuf {
@@ -45,9 +46,13 @@ impl Release {
 
 /// Starts three nodes without timeout settings, so that each program runs with its own defaults.
 async fn bootstrap_cluster(program: &Path) -> Cluster {
-    let first = Node::start_program(program, "node1", &[]).await;
+    bootstrap_cluster_with(program, &[]).await
+}
+
+async fn bootstrap_cluster_with(program: &Path, flags: &[&str]) -> Cluster {
+    let first = Node::start_program(program, "node1", flags).await;
     let seeds = format!("--seeds={}", first.url());
-    let flags = ["--bootstrap=false", &seeds];
+    let flags = [flags, &["--bootstrap=false", &seeds]].concat();
     let mut nodes = vec![first];
     for name in ["node2", "node3"] {
         nodes.push(Node::start_program(program, name, &flags).await);
@@ -188,43 +193,55 @@ async fn opaque_idempotency_keys_are_refused_until_all_nodes_are_upgraded() {
 #[tokio::test]
 #[ignore = "needs conure-db 0.1.0"]
 async fn rolling_upgrade_from_0_1() {
-    upgrade_under_load(&RELEASE_0_1).await;
+    upgrade_under_load(&RELEASE_0_1, &[]).await;
 }
 
 #[tokio::test]
 #[ignore = "needs conure-db 0.2.0"]
 async fn rolling_upgrade_from_0_2() {
-    upgrade_under_load(&RELEASE_0_2).await;
+    upgrade_under_load(&RELEASE_0_2, &[]).await;
 }
 
 #[tokio::test]
 #[ignore = "needs conure-db 0.3.0"]
 async fn rolling_upgrade_from_0_3() {
-    upgrade_under_load(&RELEASE_0_3).await;
+    upgrade_under_load(&RELEASE_0_3, &[]).await;
 }
 
 #[tokio::test]
 #[ignore = "needs conure-db 0.4.0"]
 async fn rolling_upgrade_from_0_4() {
-    upgrade_under_load(&RELEASE_0_4).await;
+    upgrade_under_load(&RELEASE_0_4, &[]).await;
 }
 
 #[tokio::test]
 #[ignore = "needs conure-db 0.5.0"]
 async fn rolling_upgrade_from_0_5() {
-    upgrade_under_load(&RELEASE_0_5).await;
+    upgrade_under_load(&RELEASE_0_5, &[]).await;
 }
 
 #[tokio::test]
 #[ignore = "needs conure-db 0.6.0"]
 async fn rolling_upgrade_from_0_6() {
-    upgrade_under_load(&RELEASE_0_6).await;
+    upgrade_under_load(&RELEASE_0_6, &[]).await;
 }
 
 #[tokio::test]
 #[ignore = "needs conure-db 0.7.0"]
 async fn rolling_upgrade_from_0_7() {
-    upgrade_under_load(&RELEASE_0_7).await;
+    upgrade_under_load(&RELEASE_0_7, &[]).await;
+}
+
+#[tokio::test]
+#[ignore = "needs conure-db 0.8.0"]
+async fn rolling_upgrade_from_0_8() {
+    upgrade_under_load(&RELEASE_0_8, &[]).await;
+}
+
+#[tokio::test]
+#[ignore = "needs conure-db 0.8.0"]
+async fn rolling_upgrade_from_0_8_with_a_secret() {
+    upgrade_under_load(&RELEASE_0_8, &["--cluster-secret=the secret of this test"]).await;
 }
 
 /// The two releases have different versions of the Raft library.
@@ -258,11 +275,11 @@ async fn make_leader(node: &Node) {
 }
 
 /// Upgrades two nodes, rolls them back, and upgrades all three. No step may lose a write or stop the cluster.
-async fn upgrade_under_load(release: &Release) {
+async fn upgrade_under_load(release: &Release, flags: &[&str]) {
     let old_program = release.program();
     let old_program = old_program.as_path();
     let new_program = Path::new(env!("CARGO_BIN_EXE_conure-db"));
-    let mut cluster = bootstrap_cluster(old_program).await;
+    let mut cluster = bootstrap_cluster_with(old_program, flags).await;
     let load = Load::start(&cluster, CLIENTS);
     load.wait_for_writes(WRITES_PER_STEP).await;
     let leader = cluster.leader().await;
@@ -316,7 +333,7 @@ async fn upgrade_under_load(release: &Release) {
     assert!(!node.wait_for_exit().await.success());
     let readable_format = release.store_format;
     let refused =
-        node.log_lines(&format!("format version 11, this release reads version {readable_format}"));
+        node.log_lines(&format!("format version 12, this release reads version {readable_format}"));
     assert_eq!(refused.len(), 1, "{}", node.log_tail());
     // With an empty directory, the released program requests to join, and both sides log the version mismatch.
     node.wipe();

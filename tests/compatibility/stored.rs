@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::compatibility::archives::{
     RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7,
-    extract, gunzip, output_of, release_file,
+    RELEASE_0_8, extract, gunzip, output_of, release_file,
 };
 use crate::harness::cluster::RELAXED_TIMEOUTS;
 use crate::harness::process::{Node, conure_db, until};
@@ -198,7 +198,7 @@ async fn backup_of_0_2_is_restored() {
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn killed_clusters_open_at_new_addresses() {
-    for release in [RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7] {
+    for release in [RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8] {
         assert_cluster_opens(release).await;
     }
 }
@@ -227,7 +227,7 @@ async fn assert_cluster_opens(release: &str) {
     assert_users_and_lease(&apis[0], &expected).await;
     for node in &mut nodes {
         let has_totals = || {
-            [RELEASE_0_5, RELEASE_0_6, RELEASE_0_7].contains(&release)
+            [RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8].contains(&release)
                 || node.log().contains("finished adding totals")
         };
         until("the totals", async || has_totals().then_some(())).await;
@@ -238,7 +238,7 @@ async fn assert_cluster_opens(release: &str) {
 
 #[tokio::test]
 async fn backups_of_clusters_are_restored() {
-    for release in [RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7] {
+    for release in [RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8] {
         let dir = restore_backup(release, "cluster.backup.gz").await;
         let expected = expected_records(release, "cluster.ndjson.gz", 145).await;
         assert_opens(&dir.path().join("restored"), &expected, Some(ROOT)).await;
@@ -248,7 +248,9 @@ async fn backups_of_clusters_are_restored() {
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn killed_kvs_nodes_open() {
-    for release in [RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7] {
+    for release in
+        [RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8]
+    {
         assert_kvs_node_opens(release).await;
     }
 }
@@ -275,7 +277,9 @@ async fn assert_kvs_node_opens(release: &str) {
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn killed_and_moved_metastore_nodes_open() {
-    for release in [RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7] {
+    for release in
+        [RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8]
+    {
         assert_metastore_node_opens(release).await;
     }
 }
@@ -327,7 +331,7 @@ async fn encrypted_node_and_backups_of_0_4_have_the_same_records() {
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn killed_encrypted_nodes_and_locations_open_and_continue() {
-    for release in [RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7] {
+    for release in [RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8] {
         assert_encrypted_node_continues(release).await;
     }
 }
@@ -366,7 +370,7 @@ async fn assert_encrypted_node_continues(release: &str) {
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn killed_members_open_in_etcd_mode() {
-    for release in [RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7] {
+    for release in [RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8] {
         assert_etcd_member_opens(release).await;
     }
 }
@@ -387,7 +391,7 @@ async fn assert_etcd_member_opens(release: &str) {
 
 #[tokio::test]
 async fn recovered_nodes_open() {
-    for release in [RELEASE_0_6, RELEASE_0_7] {
+    for release in [RELEASE_0_6, RELEASE_0_7, RELEASE_0_8] {
         let dir = extract(release, "recovered-killed.tar.gz").await;
         let expected = expected_records(release, "recovered.ndjson.gz", 145).await;
         assert_opens(&dir.path().join("recovered"), &expected, Some(ROOT)).await;
@@ -396,7 +400,7 @@ async fn recovered_nodes_open() {
 
 #[tokio::test]
 async fn etcd_snapshots_are_restored() {
-    for release in [RELEASE_0_5, RELEASE_0_6, RELEASE_0_7] {
+    for release in [RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8] {
         assert_etcd_snapshot_is_restored(release).await;
     }
 }

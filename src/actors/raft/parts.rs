@@ -1,5 +1,5 @@
-//! The private state of a node, in one part for each subject. New state belongs here, because the fields of [`Context`] are
-//! released and cannot grow. `node::startup` builds it before any task runs, and [`Context::node`] is the only way to it.
+//! The private state of a node, in one part for each subject. `node::startup` builds it before any task runs, and
+//! [`Context::node`] is the only way to it.
 
 mod backup;
 mod disks;

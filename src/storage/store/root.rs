@@ -10,7 +10,7 @@ use crate::storage::pages::page::{PageRef, TxnId, u64_at};
 
 /// The newest version of the file's format. Versions after [`FIRST_FORMAT`] differ mainly in what the state
 /// machine stores in them at each protocol level ([`crate::types::Level`]).
-pub const NEWEST_FORMAT: u32 = 11;
+pub const NEWEST_FORMAT: u32 = 12;
 
 /// The format version from which branches of [`RECORDS`] have totals, and large values may have a remainder in their leaf.
 pub const TOTALS_FORMAT: u32 = 8;

@@ -112,12 +112,12 @@ fn foreign_newer_and_empty_files_have_specific_errors() {
     let disk = MemDisk::new();
     drop(open(&disk).unwrap());
     let mut newer = disk.contents().remove(FILE).unwrap();
-    newer[8] = 12; // the first meta page's version; the checksum is fixed below
+    newer[8] = 13; // the first meta page's version; the checksum is fixed below
     let checksummed = [&newer[..12], &newer[16..512]].concat();
     newer[12..16].copy_from_slice(&crc32fast::hash(&checksummed).to_le_bytes());
     let error = open_error(newer);
     assert!(
-        matches!(error, StorageError::OtherVersion { found: 12, supported: 11, .. }),
+        matches!(error, StorageError::OtherVersion { found: 13, supported: 12, .. }),
         "{error}"
     );
 }

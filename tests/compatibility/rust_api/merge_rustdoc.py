@@ -1,10 +1,9 @@
 #!/usr/bin/env python3
-"""Prepares rustdoc's JSON for cargo-semver-checks, which ignores hidden items and re-exports from other crates.
+"""Prepares rustdoc's JSON for cargo-semver-checks, which ignores re-exports from other crates.
 
     merge_rustdoc.py FOLDER CRATE > MERGED.json
 
-Prints FOLDER/CRATE.json as if CRATE itself defined the items of the crates in FOLDER that it depends on, and as if
-no item were `#[doc(hidden)]`.
+Prints FOLDER/CRATE.json as if CRATE itself defined the items of the crates in FOLDER that it depends on.
 """
 
 import gc
@@ -17,7 +16,6 @@ Json = dict[str, Any]
 # Identifies an item across files: its kind, and the path at which it is defined.
 Name = tuple[str, ...]
 
-HIDDEN = {"other": "#[doc(hidden)]"}
 # In an item, every integer is the id of an item, except under these keys.
 NOT_IDS = {"crate_id", "span", "attrs"}
 
@@ -59,7 +57,7 @@ def renumber(value: Any, imported: dict[int, int], offset: int) -> Any:
 
 
 def merge(crates: dict[str, Json]) -> Json:
-    """Returns the first crate with the items of all others, none of them hidden."""
+    """Returns the first crate with the items of all others."""
     outer_name, outer = next(iter(crates.items()))
     # Each file numbers its items and its external crates from zero, so each gets a range of its own.
     offsets = {crate: position * 10_000_000 for position, crate in enumerate(crates)}
@@ -89,7 +87,6 @@ def merge(crates: dict[str, Json]) -> Json:
             if int(number) in imported:
                 continue
             item = renumber(original, imported, offset)
-            item["attrs"] = [attribute for attribute in item["attrs"] if attribute != HIDDEN]
             if item["crate_id"] != 0:
                 item["crate_id"] += offset
             if "module" in item["inner"]:

@@ -14,4 +14,4 @@ pub type Level = u16;
 pub const FIRST_LEVEL: Level = 6;
 
 /// The level that this release adds.
-pub const NEWEST_LEVEL: Level = 13;
+pub const NEWEST_LEVEL: Level = 14;

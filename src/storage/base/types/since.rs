@@ -120,6 +120,8 @@ pub const CONFLICT_HINTS: Level = 12;
 /// Stored values may be compressed.
 pub const COMPRESSION: Level = 12;
 
+// ---- Release 0.8
+
 /// A node sends receipts while a large request arrives. This depends only on the version of the connection.
 pub const RECEIPTS: Level = 13;
 

@@ -15,7 +15,7 @@ const ENTRIES: u64 = 300;
 const ENTRIES_PER_COMMIT: usize = 20;
 
 /// The newest level of the logs, their number, their digest, and the digest of their results.
-const DIGESTS: [(Level, u64, &str, &str); 7] = [
+const DIGESTS: [(Level, u64, &str, &str); 8] = [
     (6, 5, "49fe4eb0", "a3dbf00d"),
     (7, 5, "bdffcfd1", "715286a5"),
     (8, 5, "814dd761", "6185fa3c"),
@@ -23,6 +23,7 @@ const DIGESTS: [(Level, u64, &str, &str); 7] = [
     (10, 30, "63a1d7b9", "e21326ed"),
     (11, 30, "05086d97", "ec63a45e"),
     (12, 30, "c12c81e2", "51f50e05"),
+    (13, 30, "7de51d53", "236c2248"),
 ];
 
 #[test]
@@ -33,11 +34,12 @@ fn released_levels_apply_as_recorded() {
 }
 
 #[test]
-#[ignore = "long: 3,000 logs"]
+#[ignore = "long: 4,000 logs"]
 fn levels_from_10_on_apply_as_recorded_in_many_logs() {
     assert_digests(10, 1_000, "5d9ddf57", "ee3be26d");
     assert_digests(11, 1_000, "14c365fd", "2c28c532");
     assert_digests(12, 1_000, "673ad8a3", "68b8eb35");
+    assert_digests(13, 1_000, "acca377f", "30b53155");
 }
 
 fn assert_digests(level: Level, count: u64, expected_logs: &str, expected_results: &str) {

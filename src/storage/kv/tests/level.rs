@@ -57,20 +57,20 @@ fn format_versions_follow_the_protocol_level_and_never_decrease() {
     assert_eq!(format_of(&disk), 4, "the format on disk changes only at a checkpoint");
     raise_level(&mut kv, 3, FIRST_LEVEL);
     checkpoint(&mut kv);
-    assert_eq!(format_of(&disk), 11);
+    assert_eq!(format_of(&disk), 12);
     drop(kv);
     let mut kv = open(&disk);
     raise_level(&mut kv, 4, FIRST_LEVEL);
     checkpoint(&mut kv);
     let state = kv.reader().snapshot();
-    assert_eq!((state.level(), format_of(&disk)), (NEWEST_LEVEL, 11));
-    assert_eq!(backup_format_versions(state.clone()), (8, 10));
+    assert_eq!((state.level(), format_of(&disk)), (NEWEST_LEVEL, 12));
+    assert_eq!(backup_format_versions(state.clone()), (9, 11));
 
     // Installing a snapshot raises the level of the receiving store.
     let other = MemDisk::new();
     let mut receiver = open(&other);
     install(state, &mut receiver);
-    assert_eq!((receiver.reader().snapshot().level(), format_of(&other)), (NEWEST_LEVEL, 11));
+    assert_eq!((receiver.reader().snapshot().level(), format_of(&other)), (NEWEST_LEVEL, 12));
     receiver.wipe().unwrap();
     assert_eq!((receiver.reader().snapshot().level(), format_of(&other)), (FIRST_LEVEL, 4));
 }
