@@ -22,15 +22,14 @@
 //! or shell syntax exists under that literal name. Settings cannot be reloaded at run time; use a rolling restart.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub use conure_client::addr::{AddrError, HostPort, HttpAddr};
+pub use conure_client::addr::{AddrError, HostPort, HttpAddr, mask_credentials};
 
 pub use crate::logs::{Audit, LogFormat};
-use crate::text;
-use crate::types::{Compression, DEFAULT_MAX_VALUE_BYTES, Retention};
+use crate::protections::ProtectionKind;
+use crate::types::{Compression, Retention};
 #[doc(hidden)]
 pub use yaml::parse_yaml;
 
@@ -46,13 +45,16 @@ mod host;
 #[doc(hidden)]
 pub mod kvs;
 mod layers;
+mod limits;
 mod origin;
 #[doc(hidden)]
 pub mod password_file;
 mod paths;
 mod print;
 mod root_password;
+mod secret;
 mod settings;
+mod tls;
 mod value;
 mod variables;
 mod yaml;
@@ -66,7 +68,10 @@ pub use cli::Cli;
 pub use error::{ConfigError, ConfigErrors};
 pub use files::{compression, data_dir, node_id};
 pub use host::HostName;
+pub use limits::{Limits, Timeouts};
 pub use origin::WebOrigin;
+pub use secret::Secret;
+pub(crate) use tls::read_tls_section;
 
 /// The settings of one node. [`Config::default`] applies when there is no file, variable or flag.
 #[derive(Clone, Debug, PartialEq)]
@@ -80,12 +85,22 @@ pub struct Config {
     pub raft_advertise_addr: Option<HostPort>,
     /// The HTTP listen address. With `tls_dir` it defaults to loopback.
     pub http_addr: HostPort,
-    /// The HTTPS listen address; always set if `tls_dir` is.
+    /// The HTTPS listen address; always set if the node [has TLS](Config::has_tls).
     pub https_addr: Option<HostPort>,
     /// The directory of this node's certificates.
     pub tls_dir: Option<PathBuf>,
     /// Whether plaintext peer connections are allowed in addition to TLS.
     pub tls_mixed: bool,
+    /// Whether a port without TLS serves other machines although the node has TLS.
+    pub plain_http: bool,
+    /// Whether other machines are served without credentials, and admitted as peers without a secret.
+    pub open: bool,
+    /// Whether the gateway of the node's container counts as this machine.
+    pub trust_gateway: bool,
+    /// Whether loopback clients may read the node's status without credentials.
+    pub local_status: bool,
+    /// The protections that the node may lack although it, or its store, has had them.
+    pub drop_protections: Vec<ProtectionKind>,
     /// Whether every client port requires a certificate signed by the CA.
     pub client_cert_auth: bool,
     /// Whether the web console is served at `/ui/`.
@@ -119,6 +134,8 @@ pub struct Config {
     pub cluster_secret: Option<Secret>,
     /// The file with the secret; [`Config::load`] reads it into `cluster_secret` and leaves `None`.
     pub cluster_secret_file: Option<PathBuf>,
+    /// Whether peers without a secret are accepted too, while a cluster gets its first.
+    pub cluster_secret_mixed: bool,
     /// The previous secret during a rotation. It is accepted for as long as it is set.
     pub former_cluster_secret: Option<Secret>,
     /// The file with the previous secret; read like `cluster_secret_file`.
@@ -126,9 +143,11 @@ pub struct Config {
     /// The file with a token that grants all permissions; [`Config::load`] reads it into `admin_token`.
     pub admin_token_file: Option<PathBuf>,
     pub admin_token: Option<Secret>,
-    /// The file with the password of `root` in a new cluster; [`Config::load`] reads it into `root_password`.
+    /// The file with the password of `root` in a store without users; [`Config::load`] reads it into `root_password`.
     pub root_password_file: Option<PathBuf>,
     pub root_password: Option<Secret>,
+    /// The hash of that password, as an alternative to the file.
+    pub root_password_hash: Option<Secret>,
     pub follower_mode: FollowerMode,
     /// The timeout of a linearizable read, which waits for the read index (the "barrier").
     pub barrier_timeout: Duration,
@@ -147,7 +166,9 @@ pub struct Config {
     pub quota_bytes: u64,
     /// The setting `storage.compression`.
     pub compression: Compression,
-    /// The file with the keys that encrypt data files and backups.
+    /// The keys that encrypt data files and backups, one per line.
+    pub encryption_key: Option<Secret>,
+    /// The file with those keys.
     pub encryption_key_file: Option<PathBuf>,
     /// The program that prints those keys, with its arguments.
     pub encryption_key_command: Option<String>,
@@ -172,41 +193,6 @@ pub enum FollowerMode {
     Forward,
     /// Responds with 307 and the leader's address.
     Redirect,
-}
-
-/// Limits on request size and concurrency for one node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Limits {
-    pub max_value_bytes: usize,
-    /// Writes beyond this wait, or are refused with 429.
-    pub max_inflight_writes: usize,
-    /// Reads beyond this are refused with 429.
-    pub max_inflight_reads: usize,
-    pub max_connections: usize,
-    /// The maximum size of a request line plus headers.
-    pub max_header_bytes: usize,
-    /// The maximum number of items in one page of a scan.
-    pub max_scan_results: usize,
-    /// The maximum number of scans that keep their revision pinned for the next page.
-    pub max_pinned_scans: usize,
-    /// The maximum number of comparisons in a transaction, and of operations in each of its branches.
-    pub max_txn_ops: usize,
-    /// The maximum size of a transaction's body.
-    pub max_txn_bytes: usize,
-    /// Watches beyond this are refused with 429.
-    pub max_watchers: usize,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Timeouts {
-    /// The time after which a write that has no outcome yet fails with 504.
-    pub write: Duration,
-    /// The time that a client may take to send a request; after it, the request fails with 408.
-    pub request: Duration,
-    /// The time that a node waits for in-flight requests at shutdown.
-    pub shutdown: Duration,
-    /// The longest time that a node behind a load balancer waits for its clients to leave, before it stops or is removed.
-    pub drain: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -267,35 +253,6 @@ pub struct MembershipSettings {
     pub rejoin: bool,
 }
 
-impl Default for Limits {
-    fn default() -> Limits {
-        Limits {
-            max_value_bytes: DEFAULT_MAX_VALUE_BYTES,
-            max_inflight_writes: 1_024,
-            max_inflight_reads: 4_096,
-            max_connections: 10_000,
-            max_header_bytes: 32 * 1024,
-            max_scan_results: 10_000,
-            max_pinned_scans: 64,
-            max_txn_ops: 128,
-            max_txn_bytes: 4 << 20,
-            max_watchers: 65_536,
-        }
-    }
-}
-
-impl Default for Timeouts {
-    fn default() -> Timeouts {
-        Timeouts {
-            write: Duration::from_secs(5),
-            request: Duration::from_secs(30),
-            shutdown: Duration::from_secs(10),
-            // Docker expects a container to stop within 10 s.
-            drain: Duration::from_secs(8),
-        }
-    }
-}
-
 impl Default for Config {
     fn default() -> Config {
         let local = |host: &str, port| HostPort { host: host.to_owned(), port };
@@ -308,6 +265,11 @@ impl Default for Config {
             https_addr: None,
             tls_dir: None,
             tls_mixed: false,
+            plain_http: true,
+            open: false,
+            trust_gateway: false,
+            local_status: false,
+            drop_protections: Vec::new(),
             client_cert_auth: false,
             console: true,
             http_advertise_addr: None,
@@ -324,12 +286,14 @@ impl Default for Config {
             eventual: false,
             cluster_secret: None,
             cluster_secret_file: None,
+            cluster_secret_mixed: false,
             former_cluster_secret: None,
             former_cluster_secret_file: None,
             admin_token_file: None,
             admin_token: None,
             root_password_file: None,
             root_password: None,
+            root_password_hash: None,
             follower_mode: FollowerMode::Forward,
             barrier_timeout: Duration::from_secs(3),
             log_level: "info".to_owned(),
@@ -340,6 +304,7 @@ impl Default for Config {
             memory_bytes: 0,
             quota_bytes: 0,
             compression: Compression::default(),
+            encryption_key: None,
             encryption_key_file: None,
             encryption_key_command: None,
             backup_to: None,
@@ -396,36 +361,5 @@ impl Config {
     /// Returns the source of `key`'s value, for messages.
     fn origin(&self, key: &str) -> String {
         self.origins.get(key).cloned().unwrap_or_else(|| "default".to_owned())
-    }
-}
-
-/// A cluster secret, a token or a password. Only [`Secret::expose`] shows it; `Debug` does not.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Secret(String);
-
-impl Secret {
-    /// Wraps the text unchanged.
-    pub fn new(text: impl Into<String>) -> Secret {
-        Secret(text.into())
-    }
-
-    /// Returns the secret without surrounding whitespace or quotes, so that it is the same from every source.
-    pub fn expose(&self) -> &[u8] {
-        match text::unquoted(&self.0) {
-            // The text has only whitespace or quotes.
-            "" => self.expose_literal(),
-            secret => secret.as_bytes(),
-        }
-    }
-
-    /// Returns the untrimmed text, which version 6 of the peer protocol uses.
-    pub fn expose_literal(&self) -> &[u8] {
-        self.0.as_bytes()
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(not shown)")
     }
 }

@@ -43,7 +43,6 @@ pub enum HealthCode {
     NotAMember,
     OldClusterRunning,
     OpenAccess,
-    ProtectionLost,
     QuotaNear,
     QuotaReached,
     ReadOnly,

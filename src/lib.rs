@@ -74,7 +74,7 @@
 //! layer 2  actors                    messages · node · storage · log · peer · raft · membership · watch · http
 //! layer 1  storage                   disk · the B-tree file · kv · log · backup · identity; synchronous
 //! layer 0  types · text · api · causes · codec · config · env · eventual · health_code · knobs · logs ·
-//!          metrics · planted_bugs · platform · proof · sync · threads
+//!          metrics · planted_bugs · platform · proof · protections · sync · threads
 //! ```
 //!
 //! Some modules are compiled as separate crates and re-exported here: `client` as `conure-client`, `storage` and the
@@ -113,6 +113,8 @@ pub mod os;
 pub mod platform;
 #[doc(hidden)]
 pub mod proof;
+#[doc(hidden)]
+pub mod protections;
 #[doc(hidden)]
 pub mod shell;
 #[doc(hidden)]

@@ -239,10 +239,17 @@ impl Log for LogSwitch {
 
     fn log(&self, record: &Record<'_>) {
         let logger = &self.0.current.load().logger;
-        if record.level() > log::Level::Warn || !logger.enabled(record.metadata()) {
-            return logger.log(record);
+        if !logger.enabled(record.metadata()) {
+            return;
         }
-        let text = record.args().to_string();
+        let message = record.args().to_string();
+        let text = crate::text::escape_controls(&message);
+        let write = |args: fmt::Arguments<'_>| {
+            logger.log(&Record::builder().metadata(record.metadata().clone()).args(args).build());
+        };
+        if record.level() > log::Level::Warn {
+            return write(format_args!("{text}"));
+        }
         #[allow(
             clippy::disallowed_methods,
             reason = "the log uses real time, as its timestamps do"
@@ -250,12 +257,8 @@ impl Log for LogSwitch {
         let now = std::time::Instant::now();
         match self.0.repeats.admit(now, &text) {
             None => {}
-            Some(0) => logger.log(record),
-            Some(count) => {
-                let args = format_args!("{text} repeated={count}");
-                logger
-                    .log(&Record::builder().metadata(record.metadata().clone()).args(args).build());
-            }
+            Some(0) => write(format_args!("{text}")),
+            Some(count) => write(format_args!("{text} repeated={count}")),
         }
     }
 

@@ -35,7 +35,7 @@ use crate::actors::admission::WriteQueue;
 use crate::actors::messages::RequestError;
 use crate::api::health::{ClusterHealth, Verdict};
 use crate::storage::identity::Standing;
-use crate::types::{MemberAttributes, NodeId, since};
+use crate::types::{Access, MemberAttributes, NodeId, since};
 
 /// The time for which the periodic checks of other replicas reuse this node's test of its disks.
 const REPORT_REUSE: Duration = Duration::from_secs(4);
@@ -43,6 +43,7 @@ const REPORT_REUSE: Duration = Duration::from_secs(4);
 /// The diagnostics of a running node.
 pub(super) struct NodeDiagnostics {
     context: Arc<Context>,
+    access: watch::Receiver<Arc<Access>>,
     is_access_delayed: watch::Receiver<bool>,
     /// The last result for each [`Depth`], and the time of its completion. Concurrent callers share one survey.
     last: [Mutex<Option<(Instant, ClusterHealth)>>; 3],
@@ -51,10 +52,15 @@ pub(super) struct NodeDiagnostics {
 }
 
 impl NodeDiagnostics {
-    pub fn new(context: Arc<Context>, is_access_delayed: watch::Receiver<bool>) -> NodeDiagnostics {
+    pub fn new(
+        context: Arc<Context>,
+        access: watch::Receiver<Arc<Access>>,
+        is_access_delayed: watch::Receiver<bool>,
+    ) -> NodeDiagnostics {
         context.metrics.cluster_health.set(Verdict::Unknown as u64);
         NodeDiagnostics {
             context,
+            access,
             is_access_delayed,
             last: Default::default(),
             last_report: Mutex::default(),
@@ -102,14 +108,17 @@ impl NodeDiagnostics {
 
 impl Diagnostics for NodeDiagnostics {
     fn backlog(&self) -> Backlog {
-        // A node without a cluster has nothing to hide, unless its operator wants it closed from the start.
-        let is_closed = || self.context.node().root_password.is_some();
+        let (has_cluster, takes_part) = {
+            let identity = self.context.identity.borrow();
+            (identity.cluster_id.is_some(), identity.standing.takes_part())
+        };
+        let awaits_root =
+            self.context.node().root_password.is_some() && self.access.borrow().users.is_empty();
         match self.context.hindrance.backlog() {
-            Backlog::Everything
-                if !self.context.identity.borrow().cluster_id.is_some() && !is_closed() =>
-            {
-                Backlog::Nothing
-            }
+            _ if awaits_root => Backlog::Everything,
+            // A node without a cluster has nothing to hide.
+            Backlog::Everything if !has_cluster => Backlog::Nothing,
+            _ if !takes_part && !self.access.borrow().is_open() => Backlog::Endless,
             Backlog::Nothing | Backlog::Entries if *self.is_access_delayed.borrow() => {
                 Backlog::AccessChange
             }

@@ -41,6 +41,7 @@ use super::raft::members::recover::describe_gap;
 use super::replica::ReplicaActor;
 use super::scrub::{CurrentLog, ScrubActor};
 use crate::memory::MemoryPlan;
+use crate::protections::Protections;
 use crate::storage::encryption::Keyring;
 use crate::storage::error::StorageError;
 use crate::storage::identity::{IdentityError, Standing};
@@ -55,6 +56,8 @@ pub use super::peer::handshake::Secret;
 pub use super::raft::context::{RaftTiming, USUAL_CHECKPOINT_ENTRIES};
 #[doc(hidden)]
 pub use super::raft::outlook::{NextStart, StartCheck};
+#[doc(hidden)]
+pub use super::raft::start_review::{NetworkReview, StoredPeer, StoredState};
 #[doc(hidden)]
 pub use crate::compat::names::actors_node::*;
 pub use crate::storage::log::LogOptions;
@@ -122,7 +125,12 @@ pub struct StartOptions {
     pub memory: MemoryPlan,
     #[doc(hidden)]
     pub protection: Protection,
-    /// The password hash of the admin `root`, which the node creates if it founds a cluster.
+    /// The protections of the node's settings. It does not start without those that it had before.
+    #[doc(hidden)]
+    pub protections: Protections,
+    #[doc(hidden)]
+    pub network_review: Option<NetworkReview>,
+    /// The password hash of the admin `root`, whom the node creates if its store has no users.
     #[doc(hidden)]
     pub root_password_hash: Option<String>,
     /// See [`Node::set_start_check`].
@@ -160,6 +168,9 @@ pub enum NodeError {
         describe_gap(.applied, .purged)
     )]
     Gap { applied: Option<LogId>, purged: LogId },
+    /// The settings do not suit the data directory.
+    #[error("refusing to start: {0}")]
+    Settings(String),
 }
 
 impl NodeError {

@@ -55,17 +55,9 @@ impl Config {
         let addr = self.etcd_addr.as_ref()?;
         Some(self.etcd_advertise_url.clone().unwrap_or_else(|| {
             // Remote clients use TLS whenever it is available.
-            let is_https = self.tls_dir.is_some() && (self.client_cert_auth || !addr.is_loopback());
+            let is_https = self.has_tls() && (self.client_cert_auth || !addr.is_loopback());
             HttpAddr { is_https, at: self.reachable_address(addr) }
         }))
-    }
-
-    /// Returns the first HTTP, HTTPS or bare-key listen address that is not loopback.
-    pub fn reachable_http(&self) -> Option<&HostPort> {
-        [Some(&self.http_addr), self.https_addr.as_ref(), self.bare_http_addr.as_ref()]
-            .into_iter()
-            .flatten()
-            .find(|addr| !addr.is_loopback())
     }
 
     /// Returns the listen address of the etcd API, unless it is loopback.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::error::{ConfigError, ConfigErrors};
-use super::{Config, HostPort, Place, paths};
+use super::{Config, HostPort, Place, paths, tls};
 
 /// The space that a log record may need in addition to its value: the key, the entry's other fields, and headers.
 const RECORD_OVERHEAD_BYTES: u64 = 1024 * 1024;
@@ -40,6 +40,7 @@ pub fn warn(config: &mut Config) {
 }
 
 pub fn check(config: &Config, errors: &mut Vec<ConfigError>) {
+    tls::check(config, errors);
     let mut conflict = |keys: &[&'static str], problem: String, remedy| {
         let keys = keys.iter().map(|&key| (key, config.origin(key))).collect();
         errors.push(ConfigError::Conflict { keys, problem, mend: remedy });
@@ -94,15 +95,45 @@ pub fn check(config: &Config, errors: &mut Vec<ConfigError>) {
         );
     }
     let has_secret = config.cluster_secret.is_some() || config.cluster_secret_file.is_some();
-    if config.root_password_file.is_some()
+    let root_password = ["root_password_file", "root_password_hash"];
+    let root_password = root_password.into_iter().find(|key| config.origins.contains_key(key));
+    if let Some(key) = root_password
         && !has_secret
         && (config.cluster.len() > 1 || !config.seeds.is_empty())
     {
         conflict(
-            &["root_password_file"],
+            &[key],
             "nodes cannot join a cluster with users unless they have a cluster secret".to_owned(),
             "set the same cluster_secret_file on all nodes",
         );
+    }
+    let has_former_secret =
+        config.former_cluster_secret.is_some() || config.former_cluster_secret_file.is_some();
+    if config.cluster_secret_mixed && (!has_secret || has_former_secret) {
+        conflict(
+            &["cluster_secret_mixed"],
+            "this setting is only for the first cluster secret".to_owned(),
+            "set cluster_secret_file and no former secret, or remove it",
+        );
+    }
+    if let Some(url) = config.http_advertise_addr.as_ref().filter(|_| config.has_tls()) {
+        let (key, listener) = match &config.https_addr {
+            Some(https) if url.is_https => ("https_addr", https),
+            _ => ("http_addr", &config.http_addr),
+        };
+        if !config.origins.contains_key(key)
+            && listener.is_loopback()
+            && listener.port == url.at.port
+            && !url.at.is_loopback()
+        {
+            conflict(
+                &["http_advertise_addr", key],
+                format!(
+                    "the node advertises {url}, but with TLS that port listens only on {listener}"
+                ),
+                "advertise the HTTPS port, and set the listen address of each port that other machines should reach",
+            );
+        }
     }
     let dead_after = config.membership.remove_dead_after;
     if !dead_after.is_zero() && dead_after < MIN_REMOVE_DEAD_AFTER {
@@ -136,7 +167,7 @@ pub fn check(config: &Config, errors: &mut Vec<ConfigError>) {
         ("tls_mixed", config.tls_mixed),
         ("client_cert_auth", config.client_cert_auth),
     ] {
-        if is_set && config.tls_dir.is_none() {
+        if is_set && !config.has_tls() {
             conflict(
                 &[key],
                 "this setting requires a TLS certificate".to_owned(),
@@ -181,6 +212,23 @@ pub fn check(config: &Config, errors: &mut Vec<ConfigError>) {
         (
             ["encryption_key_file", "encryption_key_command"],
             config.encryption_key_file.is_some() && config.encryption_key_command.is_some(),
+        ),
+        (
+            [
+                "encryption_key",
+                if config.encryption_key_file.is_some() {
+                    "encryption_key_file"
+                } else {
+                    "encryption_key_command"
+                },
+            ],
+            config.encryption_key.is_some()
+                && (config.encryption_key_file.is_some()
+                    || config.encryption_key_command.is_some()),
+        ),
+        (
+            ["root_password_hash", "root_password_file"],
+            config.root_password_hash.is_some() && config.root_password_file.is_some(),
         ),
         (
             ["cluster_secret", "cluster_secret_file"],

@@ -1,7 +1,8 @@
 //! The flags of `conure-db`.
 //!
 //! Flags are kept as raw text and parsed by the table in `settings`, so that an invalid value produces the same error
-//! from every source. Each top-level key has its own flag; nested keys use `--set`.
+//! from every source. Each top-level key has its own flag, except for the secrets that `conure-db init` writes into a file. Nested keys
+//! use `--set`.
 
 use clap::Parser;
 
@@ -40,7 +41,7 @@ pub struct Cli {
     #[arg(long, value_name = "HOST:PORT")]
     pub http_addr: Option<String>,
 
-    /// Listen address for HTTPS [default: :8443 with --tls-dir]
+    /// Listen address for HTTPS [default: with --tls-dir, port 8443 on the host of --http-addr]
     #[arg(long, value_name = "HOST:PORT")]
     pub https_addr: Option<String>,
 
@@ -52,6 +53,27 @@ pub struct Cli {
     /// Also allow unencrypted connections between nodes, while a cluster migrates to TLS
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub tls_mixed: Option<String>,
+
+    /// With TLS, let the ports without it serve other machines if they listen for them [default: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub plain_http: Option<String>,
+
+    /// Give other machines full access while the store has no users, and admit them as nodes without a cluster secret
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub open: Option<String>,
+
+    /// In a container on a bridge, serve its gateway like this machine; the image sets this
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub trust_gateway: Option<String>,
+
+    /// Let loopback clients read /status, /raft/config and /raft/stats without credentials
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub local_status: Option<String>,
+
+    /// Start or join without these protections, which the node or its store has had: login, client_cert_auth, cluster_secret, tls,
+    /// encryption
+    #[arg(long, value_name = "NAMES")]
+    pub drop_protections: Option<String>,
 
     /// Require a client certificate signed by the CA on every client port, loopback included
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -119,6 +141,10 @@ pub struct Cli {
     #[arg(long, value_name = "PATH")]
     pub cluster_secret_file: Option<String>,
 
+    /// Also accept nodes without a secret, while a cluster gets its first one
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub cluster_secret_mixed: Option<String>,
+
     /// Previous cluster secret during a rotation; accepted for as long as it is set
     #[arg(long, value_name = "TEXT")]
     pub former_cluster_secret: Option<String>,
@@ -131,7 +157,7 @@ pub struct Cli {
     #[arg(long, value_name = "PATH")]
     pub admin_token_file: Option<String>,
 
-    /// File that contains the password of the admin root, whom a new cluster creates before it serves any client
+    /// File that contains the password of the admin root, whom a store without users gets before it serves any client
     #[arg(long, value_name = "PATH")]
     pub root_password_file: Option<String>,
 
@@ -210,6 +236,11 @@ impl Cli {
             ("https_addr", &self.https_addr),
             ("tls_dir", &self.tls_dir),
             ("tls_mixed", &self.tls_mixed),
+            ("plain_http", &self.plain_http),
+            ("open", &self.open),
+            ("trust_gateway", &self.trust_gateway),
+            ("local_status", &self.local_status),
+            ("drop_protections", &self.drop_protections),
             ("client_cert_auth", &self.client_cert_auth),
             ("console", &self.console),
             ("http_advertise_addr", &self.http_advertise_addr),
@@ -226,6 +257,7 @@ impl Cli {
             ("eventual", &self.eventual),
             ("cluster_secret", &self.cluster_secret),
             ("cluster_secret_file", &self.cluster_secret_file),
+            ("cluster_secret_mixed", &self.cluster_secret_mixed),
             ("former_cluster_secret", &self.former_cluster_secret),
             ("former_cluster_secret_file", &self.former_cluster_secret_file),
             ("admin_token_file", &self.admin_token_file),

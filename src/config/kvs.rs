@@ -364,7 +364,9 @@ fn seeds(raw: &ValueKind) -> Result<Vec<String>, String> {
     };
     given
         .map(|seed| {
-            parse(seed.clone()).map_err(|why| format!("has the invalid address {seed:?}: {why}"))
+            parse(seed.clone()).map_err(|why| {
+                format!("has the invalid address {:?}: {why}", super::mask_credentials(&seed))
+            })
         })
         .collect()
 }

@@ -8,7 +8,7 @@ use config::{Map, Source, Value, ValueKind};
 
 use super::error::{ConfigError, ConfigErrors};
 use super::settings::{self, find};
-use super::{Config, HostPort, check, elections, paths, variables, yaml};
+use super::{Config, HostPort, check, elections, paths, value, variables, yaml};
 use crate::text;
 
 /// The default HTTPS port.
@@ -31,8 +31,17 @@ impl Source for Layer {
 }
 
 impl Layer {
+    pub(super) fn text(&self, key: &str) -> Option<&str> {
+        value::literal(&self.values.get(key)?.kind).ok()
+    }
+
     fn add(&mut self, key: String, origin: &str, kind: ValueKind, errors: &mut Vec<ConfigError>) {
         let Some(setting) = find(&key) else {
+            // Without the right separator, the value is part of the key, and it may be a secret.
+            let key = match key.split_once([' ', '\t', ':', '=']) {
+                Some((known, _)) if find(known).is_some() => format!("{known} …"),
+                _ => key,
+            };
             let nearest = nearest(&key);
             return errors.push(ConfigError::UnknownKey {
                 key,
@@ -154,13 +163,14 @@ pub fn merge(layers: Vec<Layer>, mut errors: Vec<ConfigError>) -> Result<Config,
             }),
         }
     }
-    if config.tls_dir.is_some() {
-        // With TLS, plain HTTP defaults to loopback, and HTTPS to all interfaces.
-        let at = |host: &str, port| HostPort { host: host.to_owned(), port };
+    if config.has_tls() {
+        // HTTPS takes the interfaces that HTTP would have had, so it opens no others. Plain HTTP then defaults to loopback.
+        config
+            .https_addr
+            .get_or_insert(HostPort { host: config.http_addr.host.clone(), port: HTTPS_PORT });
         if !config.origins.contains_key("http_addr") {
-            config.http_addr = at("127.0.0.1", config.http_addr.port);
+            config.http_addr.host = "127.0.0.1".to_owned();
         }
-        config.https_addr.get_or_insert_with(|| at("", HTTPS_PORT));
     }
     elections::derive(&mut config);
     check::warn(&mut config);

@@ -49,6 +49,12 @@ impl Config {
     fn placeholder(&self, key: &str) -> &'static str {
         match key {
             "cluster_secret" if self.cluster_secret.is_some() => "(set, not shown)",
+            "root_password_hash" | "encryption_key" | "tls.ca" | "tls.certificate" | "tls.key"
+            | "tls.crl"
+                if self.origins.contains_key(key) =>
+            {
+                "(set, not shown)"
+            }
             "former_cluster_secret" if self.former_cluster_secret.is_some() => "(set, not shown)",
             "bootstrap" if self.bootstraps() => "(not set; defaults to true)",
             "bootstrap" => "(not set; defaults to false with seeds, cluster or join)",

@@ -1,4 +1,4 @@
-//! The password with which a new cluster creates the user `root`.
+//! The password with which a store without users gets the user `root`.
 
 use super::error::ConfigError;
 use super::password_file::PasswordFile;
@@ -7,6 +7,11 @@ use super::{Config, Secret};
 const KEY: &str = "root_password_file";
 
 impl Config {
+    /// Returns whether the node creates `root` in a store without users.
+    pub fn has_root_password(&self) -> bool {
+        self.root_password.is_some() || self.root_password_hash.is_some()
+    }
+
     /// Reads `root_password_file` into `root_password`.
     pub(super) fn read_root_password(&mut self) -> Result<(), ConfigError> {
         let Some(path) = self.root_password_file.clone() else { return Ok(()) };

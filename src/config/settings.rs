@@ -137,6 +137,16 @@ static TOP_LEVEL: &[Setting] = &[
         |config| config.tls_dir.as_ref().map(Yaml::yaml)
     ),
     setting!("tls_mixed", tls_mixed, value::boolean, "true or false"),
+    setting!("plain_http", plain_http, value::boolean, "true or false"),
+    setting!("open", open, value::boolean, "true or false"),
+    setting!("trust_gateway", trust_gateway, value::boolean, "true or false"),
+    setting!("local_status", local_status, value::boolean, "true or false"),
+    setting!(
+        "drop_protections",
+        drop_protections,
+        |raw| value::list(raw).map_err(|_| format!("is {raw}")),
+        "any of login, client_cert_auth, cluster_secret, tls and encryption, separated by commas"
+    ),
     setting!("client_cert_auth", client_cert_auth, value::boolean, "true or false"),
     setting!("console", console, value::boolean, "true or false"),
     optional!(
@@ -209,6 +219,7 @@ static TOP_LEVEL: &[Setting] = &[
         "the path of a file that contains the secret, such as /run/secrets/conure",
         |config| config.cluster_secret_file.as_ref().map(Yaml::yaml)
     ),
+    setting!("cluster_secret_mixed", cluster_secret_mixed, value::boolean, "true or false"),
     optional!("former_cluster_secret", former_cluster_secret, value::secret, "quoted text", |_| {
         None
     }),
@@ -232,6 +243,13 @@ static TOP_LEVEL: &[Setting] = &[
         |raw| paths::file(value::literal(raw)?),
         "the path of a file that contains a password",
         |config| config.root_password_file.as_ref().map(Yaml::yaml)
+    ),
+    optional!(
+        "root_password_hash",
+        root_password_hash,
+        value::password_hash,
+        "an Argon2 hash, as `conure-db init` writes it",
+        |_| None
     ),
     setting!("follower_mode", follower_mode, value::follower_mode, "forward or redirect"),
     setting!(
@@ -278,6 +296,13 @@ static TOP_LEVEL: &[Setting] = &[
         |raw| value::literal(raw)?.parse(),
         "an existing directory or a bucket, such as s3://acme/prod",
         |config| config.backup_to.as_ref().map(|location| location.to_string().yaml())
+    ),
+    optional!(
+        "encryption_key",
+        encryption_key,
+        value::secret,
+        "quoted text with one key per line",
+        |_| None
     ),
     optional!(
         "encryption_key_file",

@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use config::ValueKind;
 
-use super::{Audit, Config, FollowerMode, HostPort, LogFormat, Secret};
+use super::{Audit, Config, FollowerMode, HostPort, LogFormat, Secret, mask_credentials};
 use crate::logs::{self, FilterError};
+use crate::protections::ProtectionKind;
 use crate::text::{self, DurationError, unquoted};
 use crate::types::{Compression, is_node_name};
 
@@ -41,13 +42,14 @@ pub fn literal(raw: &ValueKind) -> Result<&str, Problem> {
 /// Parses text with the `FromStr` implementation of `T`.
 pub fn parsed<T: FromStr<Err: Display>>(raw: &ValueKind) -> Result<T, Problem> {
     let text = text(raw)?;
-    text.parse().map_err(|why| format!("is {text:?}: {why}"))
+    text.parse().map_err(|why| format!("is {:?}: {why}", mask_credentials(&text)))
 }
 
 /// Parses an address to listen on, which may have port 0.
 pub fn listener(raw: &ValueKind) -> Result<HostPort, Problem> {
     let text = text(raw)?;
-    HostPort::parse_listener(&text).map_err(|why| format!("is {text:?}: {why}"))
+    HostPort::parse_listener(&text)
+        .map_err(|why| format!("is {:?}: {why}", mask_credentials(&text)))
 }
 
 /// Parses like `listener`, but returns `None` for the text `none`.
@@ -260,6 +262,14 @@ pub fn secret(raw: &ValueKind) -> Result<Secret, Problem> {
     }
 }
 
+/// Parses a password hash. A password that was put in its place is not repeated.
+pub fn password_hash(raw: &ValueKind) -> Result<Secret, Problem> {
+    let hash = secret(raw)?;
+    let is_hash =
+        str::from_utf8(hash.expose()).is_ok_and(|text| argon2::PasswordHash::new(text).is_ok());
+    if is_hash { Ok(hash) } else { Err("is not a password hash".to_owned()) }
+}
+
 /// Formatting as YAML that the parsers above read back as the same value.
 pub trait Yaml {
     fn yaml(&self) -> String;
@@ -297,6 +307,12 @@ impl Yaml for super::HttpAddr {
 impl Yaml for super::HostName {
     fn yaml(&self) -> String {
         quoted(self)
+    }
+}
+
+impl Yaml for ProtectionKind {
+    fn yaml(&self) -> String {
+        self.to_string()
     }
 }
 

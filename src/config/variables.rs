@@ -23,7 +23,9 @@ const OTHER_VARIABLES: &[&str] = &[
     "CONURE_CA",
     "CONURE_CERT",
     "CONURE_KEY",
+    "CONURE_PROFILE",
     "CONURE_TOKEN",
+    "CONURE_TOKEN_FILE",
     "CONURE_USER",
     "CONURE_PASSWORD",
 ];

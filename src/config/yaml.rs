@@ -14,7 +14,15 @@ pub fn parse_yaml(text: &str) -> Result<Map<String, Value>, Box<dyn Error + Send
     if text.lines().all(is_blank) {
         return Ok(Map::new());
     }
-    let parse = |text: &str| FileFormat::Yaml.parse(None, text);
+    // The parser quotes a document that is not a table, and that may be a secret.
+    let parse = |text: &str| {
+        FileFormat::Yaml.parse(None, text).map_err(|error| match error.downcast_ref() {
+            Some(config::ConfigError::Type { .. }) => {
+                "expected a map, in which a space follows each colon".into()
+            }
+            _ => error,
+        })
+    };
     // The parser refuses tabs between a key and its value, although YAML allows them. Lines copied from a web page may
     // have non-breaking spaces there.
     let parsed = parse(&text).or_else(|error| match text.contains(['\t', NO_BREAK_SPACE]) {

@@ -44,7 +44,7 @@ async fn log_in(request: AuthenticateRequest, call: &Call) -> Result<String, Sta
         .await
         .map_err(login_error)?;
     trace::record_subject(&user);
-    let token = tokens::generate(frontend);
+    let token = tokens::generate(frontend, None);
     let ttl_ms = call.etcd.policy.token_ttl.as_millis() as u64;
     let add_token = AccessChange::AddToken { hash: hash_of(&token), user: user.clone(), ttl_ms };
     access_control::check_change(frontend, &add_token).map_err(login_error)?;
@@ -53,7 +53,7 @@ async fn log_in(request: AuthenticateRequest, call: &Call) -> Result<String, Sta
     } else {
         Lifetime::Fixed { ttl_ms }
     };
-    match tokens::sign(frontend, &user, lifetime).await.map_err(login_error)? {
+    match tokens::sign(frontend, &user, lifetime, None).await.map_err(login_error)? {
         Ok(Some(issued)) => return Ok(issued.token),
         // Some member is too old to verify signed tokens, so fall back to a stored token.
         Ok(None) => {}

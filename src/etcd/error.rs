@@ -282,9 +282,9 @@ pub fn from_refusal(refusal: Refusal) -> Status {
     match refusal {
         Refusal::Unauthorized(_) => EtcdError::InvalidAuthToken.into(),
         Refusal::Overloaded(_) => EtcdError::TooManyRequests.into(),
-        Refusal::CrossOrigin(message) | Refusal::UnknownHost(message) => {
-            prefixed_status(Code::PermissionDenied, message)
-        }
+        Refusal::CrossOrigin(message)
+        | Refusal::UnknownHost(message)
+        | Refusal::LocalOnly(message) => prefixed_status(Code::PermissionDenied, message),
         Refusal::Internal(message) => prefixed_status(Code::Internal, message),
         Refusal::Node(error) => from_node_error(error),
     }

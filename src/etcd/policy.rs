@@ -50,10 +50,12 @@ impl Default for Policy {
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct PortPolicy {
-    /// Whether the port speaks TLS. If `None`, a server with a certificate accepts both, but plaintext only from loopback.
+    /// Whether the port speaks TLS. If `None`, a server with a certificate accepts both, but plaintext only from this machine.
     pub is_tls: Option<bool>,
     /// Whether a port that accepts both also serves plaintext to other hosts.
     pub allows_remote_plaintext: bool,
+    /// Whether other machines are served although the store has no credentials.
+    pub is_open: bool,
     /// Whether the port serves only metrics, probes and the version.
     pub is_for_monitoring: bool,
 }

@@ -15,6 +15,7 @@ mod attempts;
 mod caller;
 mod certificate;
 mod credentials;
+pub(crate) mod delegation;
 pub(crate) mod extensions;
 pub mod file_users;
 mod password_cache;
@@ -23,6 +24,7 @@ mod permissions;
 pub mod rates;
 pub(crate) mod startup;
 mod token_cache;
+mod token_origin;
 pub mod tokens;
 mod view;
 
@@ -95,6 +97,11 @@ fn is_auth_disabled_under(access: &Access, state: &Frontend) -> bool {
     state.options.admin_token.is_none() && access.is_open()
 }
 
+/// Returns whether the current request may do everything without credentials.
+fn is_unrestricted(access: &Access, state: &Frontend) -> bool {
+    is_auth_disabled_under(access, state) && !trace::requires_credentials()
+}
+
 /// Authenticates the caller and checks that it satisfies `required`.
 pub async fn authenticate<'a>(
     credentials: impl Fn() -> Credentials<'a>,
@@ -108,7 +115,7 @@ pub async fn authenticate<'a>(
     }
     let (credentials, token_permissions) = {
         let access = state.security.access.borrow();
-        if required == RequiredPermission::Nothing || is_auth_disabled_under(&access, state) {
+        if required == RequiredPermission::Nothing || is_unrestricted(&access, state) {
             return Ok(());
         }
         let credentials = credentials();

@@ -1,11 +1,13 @@
 //! Protection against DNS rebinding.
 //!
 //! A web page can point its own host name at 127.0.0.1, and then has the same origin as any server there. The page's
-//! requests come from this machine, but carry the page's host name in `Host`. Requests from loopback must therefore use
-//! a host name that a public web page cannot have. Remote clients are not affected.
+//! requests come from this machine, but carry the page's host name in `Host`. The same holds for the machine's other
+//! addresses, and for a port that a container has published. Local requests must therefore use a host name that a public web page
+//! cannot have. Remote clients are not affected.
 
 use std::net::IpAddr;
 
+use super::protected_mode::Restrictions;
 use super::refusal::Refusal;
 use super::{Frontend, access_control, node};
 use crate::config::{HostPort, HttpAddr};
@@ -26,16 +28,15 @@ const PRIVATE_DOMAINS: [&str; 9] = [
 /// Stands for a `Host` header that is not ASCII. The inner dot makes [`check`] treat it as a public name.
 pub(crate) const NON_ASCII_HOST: &str = "?.?";
 
-/// Refuses a loopback request whose host name may be controlled by an attacker. `hosts` lists the hosts in the request;
+/// Refuses a local request whose host name may be controlled by an attacker. `hosts` lists the hosts in the request;
 /// browsers always send one.
 pub async fn check(
-    peer: Option<IpAddr>,
+    restrictions: Restrictions,
     hosts: impl IntoIterator<Item = &str>,
     state: &Frontend,
 ) -> Result<(), Refusal> {
-    let is_loopback = peer.is_some_and(|peer| peer.to_canonical().is_loopback());
     // With authentication on, the check is unnecessary: a rebinding page has no token.
-    if !is_loopback || !access_control::is_auth_disabled(state) {
+    if !restrictions.checks_host || !access_control::is_auth_disabled(state) {
         return Ok(());
     }
     for host in hosts.into_iter().map(strip_port) {
@@ -48,6 +49,11 @@ pub async fn check(
         }
     }
     Ok(())
+}
+
+/// Returns whether no public web page can have this `Host` header.
+pub(crate) fn is_private(authority: &str) -> bool {
+    is_private_host(strip_port(authority))
 }
 
 /// Strips the port and the trailing dot of a fully qualified name.

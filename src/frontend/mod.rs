@@ -11,6 +11,7 @@
 //! | `responses` | the memory budget for responses that wait instead of being refused |
 //! | `json_shape` | measuring JSON before it is parsed |
 //! | `access_control` | all authentication and authorization |
+//! | `protected_mode` | the refusal of other machines by a store without credentials |
 //! | `eventual` | what a node of an eventually consistent store can serve |
 //! | `origin`, `host` | protection against cross-site requests and DNS rebinding |
 //! | `request_key`, `write_summary` | the key of a request, and the action and the keys of a write, for the logs and `top` |
@@ -31,6 +32,7 @@ pub(crate) mod json_shape;
 pub(crate) mod node;
 pub mod options;
 pub(crate) mod origin;
+pub mod protected_mode;
 pub(crate) mod reads;
 pub(crate) mod refusal;
 pub(crate) mod request_key;

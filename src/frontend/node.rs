@@ -288,25 +288,20 @@ pub async fn cluster_health(state: &Frontend) -> ClusterHealth {
 pub(crate) async fn cluster_health_at(state: &Frontend, depth: Depth) -> ClusterHealth {
     let mut health = trace::time_node_call(state.gateway.health_at(depth)).await;
     let name = &state.options.node_name;
-    let is_reported = health
-        .problems
-        .iter()
-        .any(|it| HealthCode::OpenAccess.matches(it) && it.member.as_ref() == Some(name));
     let is_kvs_node = state.gateway.replica.is_some() && state.cluster.is_none();
     let mut add_notice = |code: HealthCode, detail, remedy| {
         let mut notice = HealthProblem::new(code.as_str(), Severity::Notice, detail, remedy);
         notice.member = Some(name.clone());
         health.problems.push(notice);
     };
-    if state.options.is_reachable
-        && !(is_reported || is_kvs_node && state.options.client_cert_auth)
+    if state.options.has_open_port
         && access_control::is_auth_disabled(state)
         && state.gateway.has_access_rules()
     {
         let remedy = if is_kvs_node {
             "Set `users_file`, require client certificates, or listen on loopback."
         } else {
-            "Add a user, or listen on loopback."
+            "Add a user, remove `open`, or listen on loopback."
         };
         add_notice(
             HealthCode::OpenAccess,

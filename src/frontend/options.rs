@@ -4,12 +4,14 @@
 //! next to their use.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 pub use crate::config::FollowerMode;
 use crate::config::{HostName, Limits, Timeouts, WebOrigin};
+use crate::env::{LoopbackOnly, Machine};
 use crate::logs::{Audit, LogFormat, LogSwitch};
 use crate::memory::{Demand, MemoryPlan};
 use crate::types::TokenHash;
@@ -36,8 +38,14 @@ pub struct Options {
     /// The host names that local clients may use, in addition to those that cannot belong to a public web page. The
     /// protection against DNS rebinding refuses unknown names.
     pub hosts: Vec<HostName>,
-    /// Whether the node is reachable from other machines.
-    pub is_reachable: bool,
+    /// The machine whose clients a store without credentials serves.
+    pub machine: Arc<dyn Machine>,
+    /// Whether it serves all other machines too.
+    pub is_open: bool,
+    /// Whether other machines can reach a port on which they need no credentials. This is only reported.
+    pub has_open_port: bool,
+    /// Whether loopback clients may read the status of the node and its list of members without credentials.
+    pub has_local_status: bool,
     /// The hash of the token in `admin_token_file`, which grants every permission.
     pub admin_token: Option<TokenHash>,
     /// Whether every request except health probes needs a client certificate.
@@ -46,6 +54,8 @@ pub struct Options {
     pub console: bool,
     /// The secrets with which nodes authenticate over HTTP.
     pub node_secrets: Vec<Bytes>,
+    /// Whether nodes without a secret are accepted too, while the first one is being introduced.
+    pub is_secret_mixed: bool,
     /// The handle through which requests reconfigure the logging of this process.
     pub log: LogSwitch,
     pub audit: Audit,
@@ -79,6 +89,11 @@ pub struct Options {
 }
 
 impl Options {
+    /// Returns whether the messages of other nodes are accepted only with a cluster secret.
+    pub(crate) fn requires_secret(&self) -> bool {
+        !self.node_secrets.is_empty() && !self.is_secret_mixed
+    }
+
     /// Takes the memory limits from the plan of the process.
     #[doc(hidden)]
     pub fn with_memory(self, memory: MemoryPlan) -> Options {
@@ -103,11 +118,15 @@ impl Default for Options {
             bare_addr: None,
             origins: Vec::new(),
             hosts: Vec::new(),
-            is_reachable: false,
+            machine: Arc::new(LoopbackOnly),
+            is_open: false,
+            has_open_port: false,
+            has_local_status: false,
             admin_token: None,
             client_cert_auth: false,
             console: true,
             node_secrets: Vec::new(),
+            is_secret_mixed: false,
             log: LogSwitch::new("info", LogFormat::Text).expect("`info` is a valid filter"),
             audit: Audit::default(),
             slow_request: Duration::from_secs(1),

@@ -14,6 +14,9 @@ pub enum Refusal {
     /// The request's host name may be controlled by an attacker.
     #[error("{0}")]
     UnknownHost(String),
+    /// The client is on another machine, and the port serves only its own.
+    #[error("{0}")]
+    LocalOnly(String),
     /// The node has reached a limit on its load.
     #[error("{0}")]
     Overloaded(String),

@@ -62,6 +62,7 @@ pub struct RequestContext {
     /// The size of the request and its response, as far as it is known.
     bytes: AtomicU64,
     requires_member: AtomicBool,
+    requires_credentials: AtomicBool,
     caller: OnceLock<Permissions>,
     certificate: OnceLock<Arc<ClientCertificate>>,
     /// For the log: the member, user, role or lease that the request changes.
@@ -107,6 +108,7 @@ impl RequestContext {
             sampling: PhaseTime::default(),
             bytes: AtomicU64::new(0),
             requires_member: AtomicBool::new(false),
+            requires_credentials: AtomicBool::new(false),
             caller: OnceLock::new(),
             certificate: OnceLock::new(),
             subject: OnceLock::new(),
@@ -203,6 +205,15 @@ pub(crate) fn require_member() {
 
 pub(crate) fn requires_member() -> bool {
     CURRENT.try_with(|context| context.requires_member.load(Ordering::Relaxed)) == Ok(true)
+}
+
+/// Records that the request has only the permissions of its credentials, even while authentication is off.
+pub(super) fn require_credentials() {
+    let _ = CURRENT.try_with(|context| context.requires_credentials.store(true, Ordering::Relaxed));
+}
+
+pub(super) fn requires_credentials() -> bool {
+    CURRENT.try_with(|context| context.requires_credentials.load(Ordering::Relaxed)) == Ok(true)
 }
 
 /// Records the caller, which is authenticated once per request.

@@ -183,13 +183,13 @@ impl Operation {
     pub fn codes(&self) -> Vec<Code> {
         let auth_codes: &[Code] = match self.endpoint.required_permission() {
             RequiredPermission::Nothing => &[],
-            RequiredPermission::Login => &[Code::Unauthorized],
+            RequiredPermission::Login => &[Code::Unauthorized, Code::LocalOnly],
             RequiredPermission::Keys
             | RequiredPermission::Monitor
             | RequiredPermission::Join
             | RequiredPermission::Operate
             | RequiredPermission::Backup
-            | RequiredPermission::Admin => &[Code::Unauthorized, Code::Forbidden],
+            | RequiredPermission::Admin => &[Code::Unauthorized, Code::Forbidden, Code::LocalOnly],
         };
         [auth_codes, &self.problems.concat()].concat()
     }

@@ -317,6 +317,7 @@ impl From<Refusal> for Problem {
             }
             Refusal::Overloaded(detail) => Problem::new(Code::Overloaded, detail),
             Refusal::CrossOrigin(detail) => Problem::new(Code::CrossOrigin, detail),
+            Refusal::LocalOnly(detail) => Problem::new(Code::LocalOnly, detail),
             Refusal::UnknownHost(detail) => Problem::new(Code::UnknownHost, detail),
             Refusal::Internal(detail) => Problem::new(Code::Internal, detail),
             Refusal::Node(error) => Problem::without_request(error),

@@ -22,12 +22,12 @@ use actix_web::http::{Method, StatusCode};
 
 pub(super) use self::members::{health, mode_name};
 use self::support::Store;
-use super::State;
 use super::access_control::RequiredPermission;
 use super::error::HandlerResult;
 use super::protocol::body::RequestBody;
 use super::protocol::reply::Reply;
 use super::route::method_not_allowed;
+use super::{State, client_certificate};
 use crate::actors::messages::replica::Replicas;
 
 /// A resource that this API handles itself.
@@ -64,6 +64,14 @@ pub fn required_permission(path: &str, method: &Method) -> Option<RequiredPermis
         Resource::Health => RequiredPermission::Monitor,
         Resource::OpenApi => RequiredPermission::Nothing,
     })
+}
+
+/// Returns whether this is a message of another node, which has a node's certificate or will have to prove the cluster secret.
+pub fn is_authenticated_replication(path: &str, request: &HttpRequest, state: &State) -> bool {
+    state.gateway.replica.is_some()
+        && find(path) == Some(Resource::Members("sync"))
+        && (state.options.requires_secret()
+            || client_certificate(request).is_some_and(|it| it.is_node))
 }
 
 /// Returns the metrics label of a route that exists only in this API.

@@ -6,7 +6,7 @@
 
 use std::future::ready;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +22,7 @@ use tokio::sync::{Mutex, watch};
 use super::protocol::connection::Connection;
 use super::{State, configure, wrong_port};
 use crate::frontend::connections::ConnectionLimit;
+use crate::frontend::protected_mode::{Exposure, Restrictions};
 use crate::frontend::tls::{self, ClientTls};
 use crate::metrics::InFlight;
 use crate::{platform, threads};
@@ -33,6 +34,9 @@ const LINGER: Duration = Duration::from_secs(5);
 /// The most by which the cached clock of actix-http is behind. The deadline for a request's headers counts from that clock.
 const MAX_CLOCK_LAG: Duration = Duration::from_millis(500);
 
+/// An address that no machine has.
+const UNKNOWN_CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::BROADCAST);
+
 /// The workers have one slot for this many permitted connections. The binary reserves the descriptors for them.
 #[doc(hidden)]
 pub const CONNECTIONS_PER_SLOT: usize = 64;
@@ -42,6 +46,7 @@ pub struct Socket {
     pub listener: TcpListener,
     /// The TLS configuration, if the socket serves HTTPS.
     pub tls: Option<ClientTls>,
+    pub exposure: Exposure,
 }
 
 /// A TCP stream, with or without TLS.
@@ -67,12 +72,12 @@ struct ListenAddress(SocketAddr);
 /// Creates the service for the connections of one socket on one worker, whose streams have the type `$stream`. It is a macro
 /// because the type of that service cannot be named.
 macro_rules! http_service {
-    ($stream:ty, $state:expr, $address:expr, $shutdown:expr, $on_connect:expr) => {{
+    ($stream:ty, $state:expr, $address:expr, $exposure:expr, $shutdown:expr, $on_connect:expr) => {{
         threads::name(c"http");
         let (metrics, shutdown, on_connect) = ($state.metrics.clone(), $shutdown.clone(), $on_connect);
         let app = App::new().configure(configure($state.clone())).into_factory();
         let (memory, clients) = ($state.options.memory, $state.admission.clients.clone());
-        let drain = $state.drain.clone();
+        let (drain, shared) = ($state.drain.clone(), $state.clone());
         let service = HttpService::build()
             .h1_write_buffer_size(memory.buffer_bytes())
             .graceful_shutdown_signal(move || {
@@ -95,6 +100,9 @@ macro_rules! http_service {
             .on_connect_ext(move |connection: &Connection<$stream>, extensions| {
                 extensions.insert(InFlight::new(&metrics.http_connections));
                 extensions.insert(ListenAddress($address));
+                // A client that has already disconnected has no address, and counts as remote.
+                let client = connection.stream.tcp().peer_addr().map_or(UNKNOWN_CLIENT, |it| it.ip());
+                extensions.insert(Restrictions::of(client, $exposure, &shared.options));
                 extensions.insert(connection.control.clone());
                 on_connect(&connection.stream, extensions);
             })
@@ -125,7 +133,7 @@ pub fn server(state: State, sockets: Vec<Socket>, workers: usize) -> io::Result<
         .max_concurrent_connections(waiting_slots + sockets.len())
         .shutdown_timeout(state.options.timeouts.shutdown.as_secs().max(1))
         .disable_signals();
-    for Socket { listener, tls } in sockets {
+    for Socket { listener, tls, exposure } in sockets {
         platform::set_stall_timeout(&listener, state.options.stall_timeout)?;
         platform::limit_unsent_bytes(&listener, state.options.memory.unsent_bytes())?;
         let costs = state.admission.clients.costs;
@@ -138,7 +146,8 @@ pub fn server(state: State, sockets: Vec<Socket>, workers: usize) -> io::Result<
                 let wrong_port = wrong_port.clone();
                 let on_connect =
                     move |stream: &TcpStream, _: &mut Extensions| wrong_port.check(stream);
-                let service = http_service!(TcpStream, state, address, shutdown, on_connect);
+                let service =
+                    http_service!(TcpStream, state, address, exposure, shutdown, on_connect);
                 limited(service, limit.clone(), cost_bytes)
             }),
             Some(tls) => server.listen(address.to_string(), listener, move || {
@@ -153,8 +162,14 @@ pub fn server(state: State, sockets: Vec<Socket>, workers: usize) -> io::Result<
                 config.alpn_protocols.insert(0, b"http/1.1".to_vec());
                 let mut acceptor = Acceptor::new(config);
                 acceptor.set_handshake_timeout(tls::HANDSHAKE_TIMEOUT);
-                let service =
-                    http_service!(TlsStream<TcpStream>, state, address, shutdown, on_connect);
+                let service = http_service!(
+                    TlsStream<TcpStream>,
+                    state,
+                    address,
+                    exposure,
+                    shutdown,
+                    on_connect
+                );
                 limited(
                     acceptor.map_err(drop).and_then(service.map_err(drop)),
                     limit.clone(),
@@ -172,6 +187,15 @@ pub(super) fn listen_address(request: &HttpRequest) -> SocketAddr {
         Some(ListenAddress(address)) => *address,
         None => request.app_config().local_addr(),
     }
+}
+
+/// Returns the restrictions of a request's connection.
+pub(super) fn restrictions(request: &HttpRequest, state: &State) -> Restrictions {
+    let on_own_server = || {
+        let client = request.peer_addr()?.ip();
+        Some(Restrictions::of(client, Exposure::default(), &state.options))
+    };
+    request.conn_data().copied().or_else(on_own_server).unwrap_or_default()
 }
 
 /// Subjects the services of `factory` to the connection limit, in which each takes `cost_bytes` of memory.

@@ -33,10 +33,16 @@ use super::{
 use crate::frontend::refusal::Refusal;
 use crate::frontend::request_key::RequestKey;
 use crate::frontend::top::{self, StreamKind};
-use crate::frontend::trace;
+use crate::frontend::{protected_mode, trace};
 
 /// Health probes, which need no client certificate because a kubelet cannot present one.
 const PROBES: [&str; 2] = ["/livez", "/readyz"];
+
+/// The paths that the setting `local_status` opens to loopback clients.
+const LOCAL_STATUS: [&str; 3] = ["/status", "/raft/config", "/raft/stats"];
+
+const NEEDS_TLS: &str = "this node has TLS, so it serves plain HTTP only to its own machine; connect to its HTTPS port, or set \
+    plain_http (CONURE_PLAIN_HTTP=true) on the node";
 
 /// Handles a request. This is the server's only service.
 pub async fn serve(
@@ -81,7 +87,8 @@ pub async fn serve(
     let certificate = request.conn_data::<Arc<ClientCertificate>>();
     let handling = async {
         check_header_size(&request, state.options.limits.max_header_bytes)?;
-        check_host(&request, state).await?;
+        let restrictions = listener::restrictions(&request, state);
+        host::check(restrictions, hosts(&request), state).await?;
         if allowed_origin.is_none() {
             // The console's files are public. Behind a proxy that rewrites `Host`, its own modules look cross-origin.
             if !is_console {
@@ -91,6 +98,15 @@ pub async fn serve(
             return Ok(reply);
         }
         if required != RequiredPermission::Nothing || !PROBES.contains(&path) {
+            if restrictions.lacks_required_tls {
+                return Err(Problem::new(Code::LocalOnly, NEEDS_TLS));
+            }
+            if restrictions.needs_credentials
+                && (is_metastore || !kvs::is_authenticated_replication(path, &request, state))
+            {
+                protected_mode::check(|| extract_credentials(&request, started), required, state)
+                    .await?;
+            }
             let checked = access_control::check_certificate(certificate, required, state);
             checked.map_err(|refusal| Refusal::Unauthorized(refusal.to_string()))?;
         }
@@ -211,11 +227,11 @@ fn explain_forbidden(
     problem.replace_with(cause)
 }
 
-async fn check_host(request: &HttpRequest, state: &State) -> Result<(), Problem> {
-    let hosts = request.headers().get_all(header::HOST);
-    let hosts = hosts.map(|host| host.to_str().unwrap_or(host::NON_ASCII_HOST));
-    let peer = request.peer_addr().map(|peer| peer.ip());
-    Ok(host::check(peer, hosts, state).await?)
+fn hosts(request: &HttpRequest) -> impl Iterator<Item = &str> {
+    request
+        .headers()
+        .get_all(header::HOST)
+        .map(|host| host.to_str().unwrap_or(host::NON_ASCII_HOST))
 }
 
 fn extract_credentials(request: &HttpRequest, arrived: Instant) -> Credentials<'_> {
@@ -248,6 +264,13 @@ fn required_permission(
 ) -> RequiredPermission {
     if is_metastore {
         return metastore::required_permission(request);
+    }
+    if state.options.has_local_status
+        && LOCAL_STATUS.contains(&path)
+        && request.peer_addr().is_some_and(|peer| peer.ip().to_canonical().is_loopback())
+        && hosts(request).all(host::is_private)
+    {
+        return RequiredPermission::Nothing;
     }
     if state.gateway.replica.is_some()
         && let Some(required) = kvs::required_permission(path, request.method())

@@ -7,6 +7,8 @@
 #![allow(clippy::disallowed_methods)] // other modules must get these from here, or through a trait
 
 #[doc(hidden)]
+pub mod closed_network;
+#[doc(hidden)]
 pub mod files;
 #[doc(hidden)]
 pub mod flags;
@@ -17,10 +19,13 @@ pub mod location;
 #[doc(hidden)]
 pub mod log_output;
 #[doc(hidden)]
+pub mod machine;
+#[doc(hidden)]
 pub mod manpages;
 pub mod net;
 #[doc(hidden)]
 pub mod process;
+pub mod profile;
 #[doc(hidden)]
 pub mod replica_transport;
 pub mod seeds;

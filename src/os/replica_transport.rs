@@ -1,7 +1,7 @@
 //! The HTTP transport between the nodes of an eventually consistent store.
 
 use std::io::ErrorKind;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use reqwest::Client;
 
-use super::net;
 use super::tls::{Tls, no_tls};
+use super::{machine, net};
 use crate::actors::replica::transport::ReplicaTransport;
 use crate::client::resolver::HttpResolver;
 use crate::codec::MAX_ENCODED_BYTES;
@@ -18,6 +18,7 @@ use crate::codec::MAX_ENCODED_BYTES;
 pub use crate::compat::names::os_replica_transport::*;
 use crate::config::HttpAddr;
 use crate::progress::Progress;
+use crate::protections::{self, Protections};
 
 /// The connect timeout. A running node accepts at once.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,6 +34,8 @@ pub struct HttpTransport {
     /// The scheme for addresses that specify none.
     scheme: &'static str,
     tls: Option<Arc<Tls>>,
+    /// The value of [`protections::HEADER`], if it is sent.
+    protections: Option<String>,
 }
 
 impl HttpTransport {
@@ -40,7 +43,21 @@ impl HttpTransport {
     pub fn new(path: &'static str, tls: Option<&Arc<Tls>>) -> Result<HttpTransport, String> {
         let is_secure = tls.is_some_and(|tls| tls.must_present_certificate());
         let scheme = if is_secure { "https://" } else { "http://" };
-        Ok(HttpTransport { http: client(tls, None)?, path, scheme, tls: tls.cloned() })
+        Ok(HttpTransport {
+            http: client(tls, None)?,
+            path,
+            scheme,
+            tls: tls.cloned(),
+            protections: None,
+        })
+    }
+
+    /// Tells the other nodes about this node's protections, so that they can refuse to share a store with it.
+    pub fn announcing(self, protections: Option<&Protections>) -> HttpTransport {
+        HttpTransport {
+            protections: protections.and_then(|it| serde_json::to_string(it).ok()),
+            ..self
+        }
     }
 
     fn post(
@@ -53,7 +70,11 @@ impl HttpTransport {
         // An HTTPS address includes its scheme; any other is just `host:port`.
         let scheme = if HttpAddr::is_https(address) { "" } else { self.scheme };
         let url = format!("{scheme}{address}{}", self.path);
-        let sending = http.post(url).body(progress.upload(request)).send();
+        let mut request = http.post(url).body(progress.upload(request));
+        if let Some(protections) = &self.protections {
+            request = request.header(protections::HEADER, protections);
+        }
+        let sending = request.send();
         Box::pin(async move {
             // Omit the URL, since callers report the address together with the error.
             let describe = |error: reqwest::Error| root_cause(&error.without_url());
@@ -89,13 +110,8 @@ impl ReplicaTransport for HttpTransport {
     }
 
     fn source_ip(&self, address: &str) -> BoxFuture<'static, Option<IpAddr>> {
-        // Connecting a UDP socket chooses a route, and sends nothing.
-        let source = |to: SocketAddr| {
-            let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
-            socket.connect(to).and_then(|()| socket.local_addr()).ok().map(|it| it.ip())
-        };
         let found = net::resolve(address.to_owned());
-        Box::pin(async move { found.await.into_iter().find_map(source) })
+        Box::pin(async move { found.await.into_iter().find_map(machine::source_ip) })
     }
 
     fn is_down(&self, address: &str) -> BoxFuture<'static, bool> {

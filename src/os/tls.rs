@@ -78,18 +78,19 @@ pub struct Tls {
 impl Tls {
     /// Loads the directory. Its certificate must be valid for all `hosts`, the names by which others reach this node.
     pub fn open(dir: PathBuf, hosts: Vec<String>, node: &str) -> Result<Arc<Tls>, TlsError> {
-        Tls::open_with(dir, hosts, node, NodeCertificates::Rejected)
+        Tls::open_with(TlsSource::in_directory(&dir), hosts, node, NodeCertificates::Rejected)
     }
 
     /// Like [`Tls::open`], with a policy for node certificates on client ports.
+    #[doc(hidden)]
     pub fn open_with(
-        dir: PathBuf,
+        source: TlsSource,
         hosts: Vec<String>,
         node: &str,
         node_certificates: NodeCertificates,
     ) -> Result<Arc<Tls>, TlsError> {
         let names = Names { hosts, node: node.to_owned() };
-        Tls::load(TlsSource::in_directory(&dir), Some(names), node_certificates)
+        Tls::load(source, Some(names), node_certificates)
     }
 
     /// Loads separate files. With `peer_host`, the certificate is for the peer port, and must be trusted for that host.

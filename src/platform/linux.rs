@@ -2,6 +2,7 @@
 
 mod cgroup;
 mod descendants;
+mod gateways;
 mod resources;
 
 use std::ffi::{CStr, c_void};
@@ -21,6 +22,7 @@ use socket2::SockRef;
 pub(super) const EXTRA_SIGNALS: [std::ops::RangeInclusive<i32>; 2] = [30..=30, 34..=64];
 
 pub(crate) use self::descendants::{adopt_descendants, descendants};
+pub(crate) use self::gateways::container_gateways;
 pub(crate) use self::resources::{memory_bytes, process_sample};
 
 /// Returns the address of a Unix socket that needs no file.

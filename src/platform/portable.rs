@@ -27,6 +27,11 @@ pub fn abstract_socket(_name: &str) -> io::Result<SocketAddr> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "abstract sockets exist only on Linux"))
 }
 
+/// Containers exist only on Linux.
+pub(crate) fn container_gateways() -> io::Result<Vec<net::IpAddr>> {
+    Ok(Vec::new())
+}
+
 pub fn pid_namespace() -> Option<u64> {
     None
 }

@@ -39,16 +39,8 @@ impl Session {
             Access::AddUser { name, roles, password_file } => {
                 self.add_user(name, roles, password_file).await
             }
-            Access::SetPassword { name, password_file } => {
-                let is_own = self.client.who_am_i().await?.user.as_ref() == Some(&name);
-                let password = self.set_password(&name, None, password_file).await?;
-                // The change revoked all of the user's tokens, including the current one.
-                let logged_in = match is_own {
-                    true => self.log_in_with_password(&name, password.text.clone()).await,
-                    false => Ok(()),
-                };
-                self.print_password_result(&name, &password, None)?;
-                logged_in
+            Access::SetPassword { name, password_file, current_file } => {
+                self.change_password(name, password_file, current_file).await
             }
             Access::SetRoles { name, roles } => {
                 if !self.user_exists(&name).await? {
@@ -123,7 +115,10 @@ impl Session {
             );
             return Err(Failure::Extra(message));
         }
-        let password = self.set_password(&name, Some(roles), password_file).await?;
+        let password = self.obtain_password(&name, password_file)?;
+        let text = Some(password.text.clone());
+        self.change(Change::SetUser { name: name.clone(), roles: Some(roles), password: text })
+            .await?;
         let notice = match is_first {
             false => None,
             true => Some(match self.log_in_with_password(&name, password.text.clone()).await {
@@ -139,17 +134,43 @@ impl Session {
         self.print_password_result(&name, &password, notice)
     }
 
-    /// Sets a user's password, and the roles if given.
-    async fn set_password(
-        &self,
-        name: &str,
-        roles: Option<Vec<String>>,
+    /// Sets a user's password. Users who are not admins prove their current one.
+    async fn change_password(
+        &mut self,
+        name: String,
         password_file: Option<FileArg>,
-    ) -> Result<Password, Failure> {
-        let password = self.obtain_password(name, password_file)?;
-        let (name, text) = (name.to_owned(), Some(password.text.clone()));
-        self.change(Change::SetUser { name, roles, password: text }).await?;
-        Ok(password)
+        current_file: Option<FileArg>,
+    ) -> Result<(), Failure> {
+        let is_own = self.client.who_am_i().await?.user.as_ref() == Some(&name);
+        let password = self.obtain_password(&name, password_file)?;
+        let text = Some(password.text.clone());
+        let change = Change::SetUser { name: name.clone(), roles: None, password: text };
+        match self.client.change_access(&change).await {
+            Err(error) if is_own && error.is_code("forbidden") => {
+                let current = self.current_password(&name, current_file)?;
+                let credentials = Credentials::Password { user: name.clone(), password: current };
+                self.client.clone().with_credentials(&credentials).change_access(&change).await?;
+            }
+            result => result?,
+        }
+        // The change revoked all of the user's tokens, including the current one.
+        let logged_in = match is_own {
+            true => self.log_in_with_password(&name, password.text.clone()).await,
+            false => Ok(()),
+        };
+        self.print_password_result(&name, &password, None)?;
+        logged_in
+    }
+
+    fn current_password(&self, name: &str, file: Option<FileArg>) -> Result<String, Failure> {
+        if let Some(file) = file {
+            let password = self.read_password_file(&file)?.password();
+            return password.map_err(|error| unreadable_password(&file, error));
+        }
+        let missing = "only an admin may set a password without the current one; type it at a terminal, or use \
+                       --current-password-file";
+        password::prompt_password(&format!("Current password for {name}: "))?
+            .ok_or_else(|| Failure::Extra(missing.to_owned()))
     }
 
     async fn user_exists(&self, name: &str) -> Result<bool, Failure> {

@@ -40,6 +40,10 @@ impl Session {
             false => self.client.backup(read).await?,
         };
         let (file, mut out) = open_output(file).await?;
+        if file == FileArg::Stdio && self.is_terminal {
+            let message = "a backup is binary data, which is not written to a terminal; give a file name, or redirect the output";
+            return Err(Failure::Extra(message.to_owned()));
+        }
         let (progress, mut len_bytes) = (Progress::new("backup", None), 0);
         while let Some(chunk) = backup.chunk().await? {
             out.write_all(&chunk).map_err(|why| out.to_failure(why))?;
@@ -68,6 +72,9 @@ impl Session {
         let (progress, mut keys, mut len_bytes) = (Progress::new("export", None), 0_u64, 0);
         let (mut lines, mut leased_keys, mut lost_ttls) = (writer.start(), 0_u64, 0_u64);
         let mut write = |lines: &mut Vec<u8>| -> Result<(), Failure> {
+            if file == FileArg::Stdio && self.is_terminal {
+                *lines = print::for_terminal(lines).into_bytes();
+            }
             out.write_all(lines).map_err(|why| out.to_failure(why))?;
             len_bytes += lines.len() as u64;
             progress.set(len_bytes);

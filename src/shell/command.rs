@@ -249,7 +249,10 @@ fn suggestion(name: &str) -> String {
 impl UsageError {
     fn unknown(name: String) -> UsageError {
         match name.starts_with('-') {
-            true => UsageError::UnknownLeadingOption(name),
+            // Its value may be a password.
+            true => UsageError::UnknownLeadingOption(
+                name.split('=').next().unwrap_or_default().to_owned(),
+            ),
             false => UsageError::UnknownCommand(name),
         }
     }

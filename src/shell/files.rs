@@ -9,7 +9,7 @@ mod input;
 mod out;
 
 use std::fs::{DirBuilder, OpenOptions, Permissions};
-use std::io::{self, BufRead, Read};
+use std::io::{self, BufRead, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -46,11 +46,12 @@ fn read_bounded(reader: impl Read, what: &str) -> Result<io::Result<Bytes>, Fail
     }
 }
 
-/// Writes a value to a file, replacing its contents.
+/// Writes a value to a file, replacing its contents. A new file is readable only by its owner.
 #[allow(clippy::disallowed_methods, reason = "the shell's user names a file for the value")]
 pub fn write_value(path: &Path, value: &[u8]) -> Result<(), Failure> {
     let to_failure = |source| Failure::File { doing: "write", path: path.to_owned(), source };
-    std::fs::write(path, value).map_err(to_failure)
+    let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path);
+    file.and_then(|mut file| file.write_all(value)).map_err(to_failure)
 }
 
 /// Reads the next line of standard input, including its terminator. Returns `None` at the end.

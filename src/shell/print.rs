@@ -13,6 +13,7 @@ use super::{columns, json};
 use crate::api::cluster::{CompressionStatus, REPLICA_ROLE};
 use crate::api::health::ClusterHealth;
 use crate::client::{Event, Item, LeaseInfo, Member, Members, Status, Version};
+use crate::text::escape_controls;
 
 /// Maximum bytes of a value that `get` shows on a terminal.
 const MAX_SHOWN_VALUE_BYTES: usize = 64 * 1024;
@@ -254,14 +255,23 @@ pub fn failure(failure: &Failure, line: Option<u64>, output: Option<Output>) {
         return note(&json::failure(failure, line).to_string());
     }
     let location = line.map(|line| format!("line {line}: ")).unwrap_or_default();
-    note(&format!("{} {location}{}", paint(Color::Red, "error:"), sanitize(&failure.to_string())));
+    write_error(&format!(
+        "{} {location}{}",
+        paint(Color::Red, "error:"),
+        sanitize(&failure.to_string())
+    ));
     if let Some(hint) = failure.next_step() {
-        note(&format!("{} {hint}", paint(Color::Cyan, "hint:")));
+        write_error(&format!("{} {}", paint(Color::Cyan, "hint:"), escape_controls(hint)));
     }
 }
 
 /// Prints a message to standard error.
 pub fn note(text: &str) {
+    write_error(&escape_controls(text));
+}
+
+/// Prints text that may contain the shell's own escape sequences.
+pub(super) fn write_error(text: &str) {
     // If standard error is closed, there is nowhere to report that.
     let _ = writeln!(io::stderr(), "{text}");
 }
@@ -291,6 +301,11 @@ pub fn welcome() {
 /// Replaces the characters in a server's text that could control a terminal, keeping newlines.
 pub(super) fn sanitize(text: &str) -> String {
     text.chars().map(|c| if is_safe(c) || c == '\n' { c } else { '\u{fffd}' }).collect()
+}
+
+/// Escapes whatever could control a terminal in output that was meant for a file.
+pub(super) fn for_terminal(bytes: &[u8]) -> String {
+    escape_controls(&String::from_utf8_lossy(bytes).replace("\r\n", "\n")).into_owned()
 }
 
 /// Returns whether the user has disabled colours (<https://no-color.org>).

@@ -7,6 +7,7 @@ use tokio::time::timeout;
 
 use super::command::{GetOutput, Limit};
 use super::exit::Failure;
+use super::files::FileArg;
 use super::lexer::quote;
 use super::output::{Output, for_terminal_or_script};
 use super::run::{Mode, Session};
@@ -50,6 +51,9 @@ impl Session {
             return Err(self.missing_key(&key, read, "scan").await);
         };
         let GetOutput::Out(path) = show else { return self.print_value(&value) };
+        if self.is_terminal && FileArg::File(path.clone()).detect_stdout() == FileArg::Stdio {
+            return self.print_value(&value);
+        }
         files::write_value(&path, &value)?;
         self.print_result(
             || format!("OK {} in {}\n", print::count(value.len() as u64, "byte"), path.display()),

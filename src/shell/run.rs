@@ -18,6 +18,7 @@ use super::output::Output;
 use super::{editor, files, help, json, print, signals, spec, waiting};
 use crate::client::Client;
 use crate::client::pending::PendingCalls;
+use crate::text::escape_controls;
 use crate::types::Lifetime;
 
 /// Timeout for each member's response when all members are queried.
@@ -375,7 +376,7 @@ impl Session {
         documents: impl IntoIterator<Item = Value>,
     ) -> Result<(), Failure> {
         let lines: String = documents.into_iter().map(|document| format!("{document}\n")).collect();
-        self.write(lines.as_bytes())
+        self.write(escape_controls(&lines).as_bytes())
     }
 
     /// Writes one block of a table's rows, with the headings above the first block.
@@ -391,7 +392,10 @@ impl Session {
         self.write(text.as_bytes())
     }
 
+    /// Writes to standard output. On a terminal, whatever could control it is escaped.
     pub(super) fn write(&self, bytes: &[u8]) -> Result<(), Failure> {
+        let escaped = self.is_terminal.then(|| print::for_terminal(bytes));
+        let bytes = escaped.as_ref().map_or(bytes, String::as_bytes);
         let mut out = io::stdout().lock();
         out.write_all(bytes).and_then(|()| out.flush()).map_err(Failure::Output)
     }

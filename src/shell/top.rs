@@ -130,7 +130,7 @@ impl Screen {
     fn draw(&self, text: &str) -> Result<(), Failure> {
         let (columns, lines) = terminal::size().map_err(terminal_error)?;
         let mut out = io::stdout().lock();
-        let footer = "Press q to quit";
+        let (text, footer) = (crate::text::escape_controls(text), "Press q to quit");
         let visible = text.lines().take(usize::from(lines).saturating_sub(2)).chain(["", footer]);
         queue!(out, MoveTo(0, 0)).map_err(terminal_error)?;
         for (number, line) in visible.enumerate() {

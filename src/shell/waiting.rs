@@ -94,5 +94,8 @@ async fn diagnose(client: &Client, call: &PendingCall) -> (Cause, String) {
 }
 
 fn note(subject: &str) {
-    print::note(&format!("{ERASE_LINE}waiting for {}; Ctrl-C cancels", print::sanitize(subject)));
+    print::write_error(&format!(
+        "{ERASE_LINE}waiting for {}; Ctrl-C cancels",
+        print::sanitize(subject)
+    ));
 }

@@ -1,4 +1,4 @@
-//! Marker files: short texts beside `identity` that record the outcome of a recovery, or the protections of a KVS node. See
+//! Marker files: short texts beside `identity` that record the outcome of a recovery, or the protections of a node. See
 //! docs/FORMAT.md.
 
 use std::io;
@@ -17,7 +17,7 @@ impl Marker {
     pub const SUPERSEDED: Marker = Marker("superseded");
     /// Whether this node of a recovered cluster replaces the old cluster.
     pub const RECOVERED: Marker = Marker("recovered");
-    /// The protections with which this KVS node has run.
+    /// The protections with which this node has run.
     pub const PROTECTIONS: Marker = Marker("protections");
 
     pub(super) const ALL: [Marker; 3] =

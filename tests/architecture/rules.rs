@@ -28,6 +28,7 @@ pub const BASE_LAYER: &[&str] = &[
     "platform",
     "progress",
     "proof",
+    "protections",
     "sync",
     "threads",
 ];

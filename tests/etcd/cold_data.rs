@@ -91,7 +91,10 @@ fn serve_http(kv: &Kv, options: Options) -> impl AsyncFn(&str, &str) -> (u16, St
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let state = State::new(gateway(kv), Arc::new(Metrics::new("test")), options);
-    actix_rt::spawn(http::server(state, vec![Socket { listener, tls: None }], 1).unwrap());
+    actix_rt::spawn(
+        http::server(state, vec![Socket { listener, tls: None, exposure: Default::default() }], 1)
+            .unwrap(),
+    );
     let client = conure_harness::http().build().unwrap();
     async move |target, accept| {
         let request = client.get(format!("http://{address}{target}")).header("accept", accept);

@@ -38,7 +38,7 @@ pub enum AddrError {
     #[error("invalid port {0:?}: expected a number from 1 to 65535")]
     BadPort(String),
     /// The host is neither a valid name nor an IP address.
-    #[error("invalid host name or IP address {0:?} (enclose an IPv6 address in [brackets])")]
+    #[error("invalid host name or IP address {0:?} ({remedy})", remedy = host_remedy(.0))]
     BadHost(String),
     /// An HTTP address has no host.
     #[error("missing host")]
@@ -49,6 +49,32 @@ pub enum AddrError {
     /// An HTTP address has a path, query or fragment.
     #[error("unexpected {0:?} after the port")]
     Trailing(String),
+}
+
+fn host_remedy(host: &str) -> &'static str {
+    if host.contains('@') {
+        "an address holds no credentials; give them separately"
+    } else {
+        "enclose an IPv6 address in [brackets]"
+    }
+}
+
+/// Masks the user and password of an address, so that a message can quote it.
+///
+/// # Examples
+///
+/// ```
+/// assert_eq!(conure_client::addr::mask_credentials("https://ada:secret@db:8443"), "https://***@db:8443");
+/// ```
+pub fn mask_credentials(address: &str) -> String {
+    let Some((before, host)) = address.rsplit_once('@') else { return address.to_owned() };
+    let scheme = before.find("://").map_or("", |at| &before[..at + "://".len()]);
+    format!("{scheme}***@{host}")
+}
+
+/// Refuses an address with credentials, before another error can quote a part of them.
+pub(crate) fn refuse_credentials(address: &str) -> Result<(), AddrError> {
+    if address.contains('@') { Err(AddrError::BadHost(mask_credentials(address))) } else { Ok(()) }
 }
 
 impl HostPort {
@@ -97,6 +123,7 @@ impl FromStr for HostPort {
     type Err = AddrError;
 
     fn from_str(text: &str) -> Result<HostPort, AddrError> {
+        refuse_credentials(text)?;
         let (host, port) = match text.strip_prefix('[') {
             Some(rest) => {
                 let (inner, port) =
@@ -158,6 +185,7 @@ impl FromStr for HttpAddr {
     type Err = AddrError;
 
     fn from_str(text: &str) -> Result<HttpAddr, AddrError> {
+        refuse_credentials(text)?;
         let is_https = HttpAddr::is_https(text);
         let rest = match text.split_once("://") {
             Some((scheme, rest)) if is_https || scheme.eq_ignore_ascii_case("http") => rest,

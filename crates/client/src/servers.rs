@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::error::ClientError;
 use super::tls::Tls;
-use crate::addr::{AddrError, HttpAddr};
+use crate::addr::{AddrError, HttpAddr, mask_credentials, refuse_credentials};
 
 /// The maximum number of discovered servers. Clusters have 3 to 9 nodes, and a response that lists thousands must not
 /// grow the server list without limit.
@@ -137,7 +137,8 @@ impl Servers {
 /// Parses a server address and normalizes it to `http://host:port` or `https://host:port`, followed by its path if it has
 /// one. An address with a scheme may omit the port.
 pub fn base_url(text: &str) -> Result<String, ClientError> {
-    let bad = |reason: String| ClientError::BadServer { server: text.to_owned(), why: reason };
+    let bad =
+        |reason: String| ClientError::BadServer { server: mask_credentials(text), why: reason };
     let (origin, path) = split_path(text.trim());
     let addr = match origin.parse::<HttpAddr>() {
         Err(AddrError::NoPort) if origin.contains("://") => {
@@ -145,7 +146,8 @@ pub fn base_url(text: &str) -> Result<String, ClientError> {
         }
         parsed => parsed,
     };
-    let addr = addr.map_err(|reason| bad(reason.to_string()))?;
+    let addr =
+        addr.map_err(|reason| bad(refuse_credentials(text).err().unwrap_or(reason).to_string()))?;
     if addr.at.is_wildcard() {
         return Err(bad("cannot connect to a wildcard address".to_owned()));
     }

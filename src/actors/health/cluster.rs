@@ -60,11 +60,10 @@ pub fn judge(name: &str, survey: &Survey, prediction: &Prediction<'_>) -> Cluste
     }
     if let Some((member, _)) = survey.reports().find(|(_, it)| it.is_open_despite_password) {
         let detail = format!(
-            "Authentication is off, although {} is given a root password, which applies only when a cluster is founded",
+            "Authentication is off, although {} is given a root password, which applies only to a store without users",
             member.name
         );
-        let remedy = "Run `etcdctl user add root` and `etcdctl auth enable`, or `conuresh user add root --admin`. To stay open, \
-            remove `root_password_file` or `ETCD_ROOT_PASSWORD`.";
+        let remedy = "Run `etcdctl auth enable`. To keep authentication off, remove `root_password_file` or `ETCD_ROOT_PASSWORD`.";
         problems.add(Code::RootPasswordUnused, Warning, detail, remedy);
     }
     let voters = survey.voters().len();

@@ -76,7 +76,6 @@ pub fn report(name: &str, storage: &Report, parts: &ReplicaParts) -> ReplicaRepo
             "Correct the file on all members.",
         );
     }
-    problems.add_reported(&parts.settings_problems.load(), Warning);
     ReplicaReport {
         release: storage.release.clone(),
         users_digest: users.digest.clone(),

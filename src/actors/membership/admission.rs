@@ -83,7 +83,7 @@ impl Shared {
             )
         } else {
             let is_open = access.is_some_and(|access| access.borrow().is_open());
-            if is_open || !context.peers.dialer().secret.present().is_empty() {
+            if is_open || context.peers.dialer().secret.is_required() {
                 return Ok(());
             }
             // Such a node asks in order to learn whether it was removed (`removal_check.rs`), and `join` would have told it.

@@ -26,6 +26,8 @@ pub(crate) enum Backlog {
     AccessChange,
     /// The node is joining or its data is corrupt, so it does not know whether the cluster has access rules.
     Everything,
+    /// The cluster has users, and the node no longer takes part in it, so it can learn of no revocation.
+    Endless,
 }
 
 /// How much a health check may cost.

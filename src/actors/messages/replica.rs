@@ -17,11 +17,12 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::parts::{JoinFailure, ObservedReplicas, ReplicaParts, UsersFileStatus, Wait};
 use super::RequestError;
 use super::diagnostics::Depth;
-use crate::api::health::{HealthProblem, RunningTask, Severity};
+use crate::api::health::{HealthProblem, RunningTask};
 #[doc(hidden)]
 pub use crate::compat::names::actors_messages_replica::*;
 pub(crate) use crate::eventual::NodeState;
 pub use crate::eventual::{Dot, Origin, OriginHistory, Stamp, StoreId};
+use crate::protections::Protections;
 use crate::types::{ClusterId, Key};
 
 /// The entry points for requests to the replica actor.
@@ -54,19 +55,6 @@ pub struct ReplicaAdmin {
 pub struct Mode {
     /// See [`ReplicaParts`]. This is the one private field through which [`Replicas`] reaches them.
     parts: AssertUnwindSafe<Arc<ReplicaParts>>,
-}
-
-/// A health problem of a node's settings.
-#[doc(hidden)]
-#[derive(Debug)]
-pub struct SettingsProblem {
-    problem: HealthProblem,
-}
-
-impl SettingsProblem {
-    pub fn new(code: &'static str, detail: String, remedy: String) -> SettingsProblem {
-        SettingsProblem { problem: HealthProblem::new(code, Severity::Warning, detail, &remedy) }
-    }
 }
 
 /// A member's judgement of itself. It travels as JSON, so that a later release can add fields.
@@ -125,17 +113,6 @@ impl Mode {
         self.parts.set_state(NodeState::Member);
     }
 
-    /// Logs the problems of the node's settings, and includes them in its health until it stops.
-    #[doc(hidden)]
-    pub fn report_settings(&self, problems: Vec<SettingsProblem>) {
-        let mut problems = Vec::from_iter(problems.into_iter().map(|it| it.problem));
-        for problem in &mut problems {
-            log::warn!("{}. {}", problem.detail, problem.remedy);
-            problem.member = Some(self.parts.name.clone());
-        }
-        self.parts.settings_problems.store(problems.into());
-    }
-
     pub(crate) fn parts(&self) -> &Arc<ReplicaParts> {
         &self.parts
     }
@@ -149,6 +126,8 @@ pub struct Exchange {
     pub question: Bytes,
     /// The sender's address.
     pub from: Option<IpAddr>,
+    /// The sender's protections, if it has named them.
+    pub protections: Option<Protections>,
 }
 
 /// Requests the list of members, including this node.

@@ -57,7 +57,7 @@ pub(super) fn gateway(
         replica: None,
         etcd: subscriptions.etcd,
         security: Security {
-            access: subscriptions.access,
+            access: subscriptions.access.clone(),
             log_ms: Arc::new(move || clock_context.log_ms()),
             wall: context.clock.clone(),
             random: context.random.clone(),
@@ -66,6 +66,7 @@ pub(super) fn gateway(
     }
     .with_diagnostics(Arc::new(NodeDiagnostics::new(
         context.clone(),
+        subscriptions.access,
         subscriptions.is_access_delayed,
     )))
 }

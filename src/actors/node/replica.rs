@@ -9,10 +9,8 @@ use tokio::time::timeout;
 use super::Node;
 use super::arbiters::{new_mailbox, start_with_mailbox};
 use crate::actors::messages::relay::Relay;
-use crate::actors::messages::replica::{
-    GetLives, Mode, ReplicaAdmin, ReplicaParts, Replicas, SettingsProblem,
-};
-use crate::actors::messages::{Gateway, RequestError, Service, Write};
+use crate::actors::messages::replica::{GetLives, Mode, ReplicaAdmin, ReplicaParts, Replicas};
+use crate::actors::messages::{RequestError, Service, Write};
 use crate::actors::replica::transport::ReplicaTransport;
 use crate::actors::replica::{LocalNode, ReplicaActor, ReplicaEnvironment, ReplicaOptions};
 use crate::env::{Clock, Random};
@@ -25,15 +23,11 @@ pub struct Replication {
     pub transport: Arc<dyn ReplicaTransport>,
     /// The longest that the start waits until the node accepts writes, or knows that it must fetch the data of its seeds first.
     pub start_timeout: Option<Duration>,
-    /// Finds the problems of the node's settings after that wait, when its store is up to date.
-    pub review_settings: Option<SettingsReview>,
 }
-
-type SettingsReview = Arc<dyn Fn(&Gateway) -> Vec<SettingsProblem> + Send + Sync>;
 
 impl Replication {
     pub fn new(options: ReplicaOptions, transport: Arc<dyn ReplicaTransport>) -> Replication {
-        Replication { options, transport, start_timeout: None, review_settings: None }
+        Replication { options, transport, start_timeout: None }
     }
 }
 
@@ -50,9 +44,6 @@ impl Node {
             // `GetLives` is answered only once replication has started. Its result is not needed.
             let _ = timeout(limit, replicas.lives.send(GetLives)).await;
         }
-        if let Some(review) = replication.review_settings {
-            replicas.mode.report_settings(review(&self.gateway));
-        }
     }
 
     /// Starts replication. The node accepts writes from then on or, if it is new, once it has fetched the data of its
@@ -68,6 +59,7 @@ impl Node {
         let parts = Arc::new(ReplicaParts {
             name: options.name.clone(),
             survey: Some(replica.clone().recipient()),
+            protections: self.context.node().protections.clone(),
             is_disk_full: self.context.space.is_full.clone(),
             ..ReplicaParts::default()
         });

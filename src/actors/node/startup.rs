@@ -31,15 +31,16 @@ use crate::actors::raft::actor::RaftActor;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::freshness::Freshness;
 use crate::actors::raft::members::admin::Admin;
-use crate::actors::raft::members::bootstrap::{BootstrapCluster, RootPassword};
+use crate::actors::raft::members::bootstrap::BootstrapCluster;
 use crate::actors::raft::members::not_ready::NotReadyReason;
+use crate::actors::raft::members::root_password::{RootPassword, create_root};
 use crate::actors::raft::parts::{Backup, Disks, NodeParts, Restart};
 use crate::actors::raft::read::rounds::Rounds;
 use crate::actors::raft::replication::peers::Peers;
 use crate::actors::raft::replication::reachability::Reachability;
 use crate::actors::raft::serve::{JoinRecipients, PeerService};
 use crate::actors::raft::timing::clock::LogClock;
-use crate::actors::raft::{relay, replay};
+use crate::actors::raft::{relay, replay, start_review};
 use crate::actors::space::Space;
 use crate::actors::storage::{
     BackgroundReader, CheckpointActor, LocalLog, Published, Replayed, StorageActor, StoreStatus,
@@ -105,6 +106,7 @@ impl Node {
                     .limited_to(memory.write_bytes()),
             ),
             memory,
+            protections: start.protections.clone(),
             root_password: start
                 .root_password_hash
                 .clone()
@@ -115,7 +117,12 @@ impl Node {
         });
         let context = startup.start_raft_context(parts, &storage, &subscriptions);
         replay::run(&context).await;
+        let review =
+            start_review::check(&context, &start.protections, start.network_review.as_ref());
+        review.await.map_err(NodeError::Settings)?;
+        start_review::record_protections(&context);
         storage.do_send(Replayed);
+        startup.spawner.spawn(create_root(context.clone()));
         let raft = startup.start_raft(&context, &log);
         let (uploader, restorer) =
             startup.start_backup(&protection, start.compression, &context, &raft).unzip();

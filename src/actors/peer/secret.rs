@@ -4,6 +4,7 @@
 //! first, and the caller's nonce selects the secret for that proof: the previous secret if the lowest bit is set. A
 //! caller that knows only one of the two thus succeeds on its first or second attempt, whatever its release. A secret
 //! can therefore be rotated by restarting each node twice: once to add the new secret, and once to drop the old one.
+//! The first secret is introduced in the same way, with the empty secret as the previous one.
 
 use bytes::Bytes;
 
@@ -55,6 +56,11 @@ impl Secret {
     /// Returns the current secret without surrounding whitespace, for uses that involve no older release.
     pub fn present(&self) -> &[u8] {
         &self.current.secret
+    }
+
+    /// Returns whether a peer without any secret is refused.
+    pub fn is_required(&self) -> bool {
+        self.keys(u16::MAX).all(|key| !key.is_empty())
     }
 
     /// Returns the keys that are accepted on a connection of this protocol version.

@@ -68,6 +68,7 @@ pub(super) mod report;
 pub mod rpc;
 pub mod serve;
 pub mod services;
+pub(crate) mod start_review;
 mod state;
 pub mod state_machine;
 pub(super) mod survey;

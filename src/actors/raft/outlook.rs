@@ -19,6 +19,7 @@ use super::members::admin::peer_node;
 use super::replication::peers::ask;
 use super::report::PROBE_TIMEOUT;
 use super::rpc::{Request, Response};
+use super::start_review::{self, NetworkReview};
 use super::survey;
 use crate::actors::messages::Member;
 use crate::actors::messages::diagnostics::Depth;
@@ -27,6 +28,7 @@ use crate::actors::peer::dial::{Dialed, Dialer};
 use crate::actors::peer::handshake::{Purpose, Secret};
 use crate::actors::peer::net::Network;
 
+use crate::protections::Protections;
 use crate::types::{NEWEST_LEVEL, NodeId, since};
 
 /// The round trips of a new connection with TLS.
@@ -49,11 +51,19 @@ pub struct NextStart {
     pub network: Arc<dyn Network>,
     /// Whether `--force-new-cluster` would act.
     pub drops_other_members: bool,
+    pub protections: Protections,
+    pub network_review: Option<NetworkReview>,
 }
 
 impl NextStart {
     pub fn new(secret: Secret, network: Arc<dyn Network>) -> NextStart {
-        NextStart { secret, network, drops_other_members: false }
+        NextStart {
+            secret,
+            network,
+            drops_other_members: false,
+            protections: Protections::default(),
+            network_review: None,
+        }
     }
 }
 
@@ -161,6 +171,7 @@ impl Probes<'_> {
         if next.drops_other_members && has_other_members {
             return Err("its settings now have --force-new-cluster, so it would drop all other members; remove that flag".into());
         }
+        start_review::check(self.context, &next.protections, next.network_review.as_ref()).await?;
         // The running node reloads changed certificates within seconds, but not its secret.
         if !is_thorough
             && next.secret.keys(NEWEST_LEVEL).eq(peers.dialer().secret.keys(NEWEST_LEVEL))

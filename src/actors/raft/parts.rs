@@ -20,8 +20,8 @@ use super::conditions::Conditions;
 use super::context::Context;
 use super::leadership::apply_stall::Stalls;
 use super::log_needs::KnownNeeds;
-use super::members::bootstrap::RootPassword;
 use super::members::lineage::Findings;
+use super::members::root_password::RootPassword;
 use super::outlook::{Outlook, StartCheck};
 use super::replication::transfer::Sources;
 use super::timing::pauses::Pauses;
@@ -31,6 +31,7 @@ use crate::actors::messages::drain::Drain;
 use crate::actors::messages::relay::HandlerSlot;
 use crate::actors::peer::handshake::PeerInfo;
 use crate::memory::MemoryPlan;
+use crate::protections::Protections;
 use crate::sync::Mutex;
 
 /// The period over which elections are counted, and the most that are.
@@ -53,6 +54,7 @@ pub(crate) struct NodeParts {
     pub elections: Elections,
     pub write_queue: Arc<WriteQueue>,
     pub memory: MemoryPlan,
+    pub protections: Protections,
     pub root_password: Option<RootPassword>,
     pub fatal_cause: FatalCause,
     pub relay_handler: HandlerSlot,

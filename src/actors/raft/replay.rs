@@ -139,9 +139,7 @@ async fn replay(context: &Context, log: &Log) -> io::Result<Backlog> {
     let mut rest = known.end..log.state().next_index().unwrap_or(0);
     let is_complete = rest.is_empty() && log.committed().is_none_or(|id| id.index < known.end);
     let (state, own) = (context.reader.snapshot(), context.own_id());
-    // A founder has no rules until it has applied the entry that creates root.
-    let awaits_root = state.applied().is_none() && context.node().root_password.is_some();
-    let mut has_joined = standing == Standing::Founder && !awaits_root
+    let mut has_joined = standing == Standing::Founder
         || stored_members(&state)?.iter().any(|member| member.node_id == own)
         || state.was_removed(own).map_err(io::Error::other)?;
     while let Some(entries) = next_batch(log, &mut rest)? {

@@ -196,7 +196,7 @@ impl Context {
             is_eventual_store_corrupt: eventual.is_some_and(|it| it.is_damaged()),
             certificate_seconds: seconds_until(self.metrics.tls_expires_seconds.get()),
             is_open_despite_password: self.hindrance.backlog() == Backlog::Nothing
-                && node.root_password.as_ref().is_some_and(|it| it.access.borrow().is_open()),
+                && node.root_password.as_ref().is_some_and(|it| it.access.borrow().is_turned_off()),
             reached_limits: self.metrics.reached_limits(Instant::now().into_std()),
             tasks: self.metrics.running_tasks(Instant::now().into_std()),
             changed_files: node

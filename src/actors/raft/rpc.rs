@@ -192,6 +192,8 @@ pub enum Request {
     },
     /// Makes the node drain for its removal, and asks how far it is. From protocol level 13 on.
     Drain,
+    /// Requests the protections of a node that is about to be invited. From protocol version 14 on, at any level.
+    Protections,
 }
 
 /// The response to the corresponding [`Request`].
@@ -280,6 +282,8 @@ pub enum Response {
     Drain {
         is_complete: bool,
     },
+    /// The node's protections, in JSON.
+    Protections(String),
 }
 
 /// A candidate's request for a vote or a pre-vote.
@@ -369,6 +373,7 @@ impl Request {
                 | Request::Members
                 | Request::Lineage
                 | Request::Padding(_)
+                | Request::Protections
         )
     }
 }

@@ -219,6 +219,9 @@ impl PeerService {
             }
             Request::Relayed(request) => relay::serve(&self.context, request).await,
             Request::Report => to_json(&self.context.report().await).map(Response::Report),
+            Request::Protections => {
+                to_json(&self.context.node().protections).map(Response::Protections)
+            }
             Request::Outlook(depth) => {
                 to_json(&outlook::own(&self.context, depth).await).map(Response::Outlook)
             }

@@ -6,11 +6,12 @@
 
 use super::Core;
 use super::wire::{Envelope, Merge, MessageHeader};
+use crate::actors::messages::replica::Exchange;
 use crate::eventual::step::Step;
 use crate::eventual::{StoreId, StoreIds};
 use crate::planted_bugs::{PlantedBug, planted};
+use crate::protections::Protections;
 use crate::types::since;
-use std::net::IpAddr;
 
 impl Core {
     /// Returns the IDs of this node's store.
@@ -38,9 +39,9 @@ impl Core {
         &self,
         envelope: &Envelope,
         header: &MessageHeader,
-        from: Option<IpAddr>,
+        exchange: &Exchange,
     ) -> Result<bool, String> {
-        let ours = self.store_ids()?;
+        let (ours, from) = (self.store_ids()?, exchange.from);
         let is_same_store = self.is_same_store(&ours, &envelope.ids);
         if header.from == self.options.name {
             let is_self = header.origin == self.state()?.1.origin;
@@ -48,6 +49,9 @@ impl Core {
                 return Ok(true);
             }
         } else if is_same_store || self.permits_merge(envelope) {
+            if let Some(theirs) = exchange.protections.as_ref().filter(|_| !is_same_store) {
+                self.check_protections(&header.from, theirs)?;
+            }
             if !is_same_store && ours.current().is_some() {
                 self.call_back(envelope, header, from).await?;
             }
@@ -71,6 +75,15 @@ impl Core {
             ));
         }
         Ok(false)
+    }
+
+    /// Refuses to merge with the store of `name` if either node would get data that it protects less than the other does.
+    fn check_protections(&self, name: &str, theirs: &Protections) -> Result<(), String> {
+        let ours = &self.env.mode.parts().protections;
+        let checked = ours
+            .check_new_member(name, theirs, false)
+            .and_then(|()| theirs.check_new_member(&self.options.name, ours, false));
+        checked.inspect_err(|reason| self.warnings.log(format!("refused node {name}: {reason}")))
     }
 
     /// Returns whether two sets of IDs belong to the same store.

@@ -13,6 +13,7 @@ use super::wire::{
 };
 use super::{Core, not_ready};
 use crate::actors::messages::RequestError;
+use crate::actors::messages::replica::Exchange;
 use crate::codec;
 use crate::eventual::step::Coverage;
 use crate::eventual::{Agreement, Members, Vector, agree};
@@ -116,22 +117,19 @@ impl Core {
     }
 
     /// Responds to a request of another node.
-    pub async fn handle_request(
-        &self,
-        request: &Bytes,
-        from: Option<IpAddr>,
-    ) -> Result<Bytes, RequestError> {
+    pub async fn handle_request(&self, exchange: &Exchange) -> Result<Bytes, RequestError> {
+        let request = &exchange.question;
         let invalid = |error: WireError| RequestError::Refused { detail: error.to_string() };
         let secret = &self.options.secret;
         if !wire::is_legacy(request) {
             let ((envelope, decoded), key) =
                 wire::open_current::<(_, SyncRequest)>(secret, request).map_err(invalid)?;
             let version = decoded.ask.version();
-            let response = self.respond(envelope, decoded, from).await?;
+            let response = self.respond(envelope, decoded, exchange).await?;
             return wire::seal_in(version, key, &response).map_err(invalid);
         }
         let (decoded, key) = wire::open::<SyncRequest>(secret, request).map_err(invalid)?;
-        match self.respond(implied_envelope(&decoded.head), decoded, from).await? {
+        match self.respond(implied_envelope(&decoded.head), decoded, exchange).await? {
             Response::Accepted { reply, .. } => wire::seal(key, &reply).map_err(invalid),
             Response::Refused { name, .. } => Err(RequestError::Refused {
                 detail: format!(
@@ -145,15 +143,16 @@ impl Core {
         &self,
         envelope: Envelope,
         SyncRequest { head: header, ask: body }: SyncRequest,
-        from: Option<IpAddr>,
+        exchange: &Exchange,
     ) -> Result<Response, RequestError> {
+        let from = exchange.from;
         if !self.lifecycle.has_started() {
             return Err(not_ready("this node is starting".into()));
         }
         if self.state().map_err(not_ready)?.1.is_apart && !envelope.merge.is_invitation() {
             return Err(not_ready("this node has left its store, and links to other nodes only through `conuresh join`".into()));
         }
-        let is_admitted = self.admit(&envelope, &header, from).await.map_err(not_ready)?;
+        let is_admitted = self.admit(&envelope, &header, exchange).await.map_err(not_ready)?;
         // Read the store IDs before the request is executed, since leaving the store replaces them.
         let ids = self.store_ids().map_err(not_ready)?;
         if !is_admitted {

@@ -20,13 +20,9 @@ use crate::storage::kv::replica::Digest;
 impl Handler<Exchange> for ReplicaActor {
     type Result = ResponseFuture<Result<Bytes, RequestError>>;
 
-    fn handle(
-        &mut self,
-        Exchange { question: request, from }: Exchange,
-        _: &mut Self::Context,
-    ) -> Self::Result {
+    fn handle(&mut self, request: Exchange, _: &mut Self::Context) -> Self::Result {
         let core = self.core.clone();
-        Box::pin(async move { core.handle_request(&request, from).await })
+        Box::pin(async move { core.handle_request(&request).await })
     }
 }
 

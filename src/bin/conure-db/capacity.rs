@@ -29,7 +29,7 @@ pub fn memory_plan(config: &Config) -> MemoryPlan {
     demand.has_companion = config.eventual;
     demand.cache_bytes = Some(config.storage.cache_bytes as u64).filter(|bytes| *bytes > 0);
     demand.connections = configured("limits.max_connections", config.limits.max_connections);
-    (demand.serves_etcd, demand.has_tls) = (config.etcd_addr.is_some(), config.tls_dir.is_some());
+    (demand.serves_etcd, demand.has_tls) = (config.etcd_addr.is_some(), config.has_tls());
     demand.watches = configured("limits.max_watchers", config.limits.max_watchers);
     MemoryPlan::new(Some(config.memory_bytes).filter(|bytes| *bytes > 0).or(*TOTAL_BYTES), demand)
 }

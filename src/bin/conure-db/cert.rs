@@ -22,7 +22,8 @@ use conuredb::storage::disk::replace_path;
 use conuredb::types::{ACCOUNT_NAME_RULE, is_account_name, is_node_name};
 use rustls::pki_types::ServerName;
 
-use self::authority::{Authority, IssuedCertificate, Subject};
+use self::authority::Authority;
+pub use self::authority::{IssuedCertificate, Subject};
 
 /// Generate TLS certificates for nodes and users
 ///
@@ -152,6 +153,11 @@ pub fn create_all(dir: &Path, nodes: &[&str]) -> Result<(), CertError> {
     nodes.iter().try_for_each(|name| issue(&target, name, Subject::Node, &[]).map(drop))
 }
 
+/// Issues a client certificate into the user's subdirectory, in place of any that is there.
+pub fn issue_for_user(dir: &Path, name: &str) -> Result<(), CertError> {
+    issue(&Target { dir: dir.to_owned(), force: true }, name, Subject::User, &[]).map(drop)
+}
+
 fn create_authority(target: &Target, add: bool) -> Result<String, CertError> {
     let (dir, crt, key) = (&target.dir, target.dir.join("ca.crt"), target.dir.join("ca.key"));
     if key.exists() && !target.force && !add {
@@ -188,6 +194,37 @@ fn issue(
     subject: Subject,
     hosts: &[String],
 ) -> Result<String, CertError> {
+    check_names(name, subject, hosts)?;
+    let (dir, cert_dir) =
+        (&target.dir, target.dir.join(name.replace('%', "%25").replace('/', "%2F")));
+    let crt = cert_dir.join("tls.crt");
+    if crt.exists() && !target.force {
+        return Err(CertError::Exists(crt));
+    }
+    let IssuedCertificate { certificate, key, expiry_date, .. } = sign(dir, name, subject, hosts)?;
+    fs::create_dir_all(&cert_dir).map_err(io_error("create", &cert_dir))?;
+    write(&cert_dir.join("ca.crt"), &read(&dir.join("ca.crt"))?, ReadableBy::All)?;
+    write(&cert_dir.join("tls.key"), &key, ReadableBy::Owner)?;
+    write(&crt, &certificate, ReadableBy::All)?;
+    Ok(match subject {
+        Subject::Node => format!(
+            "Created {} for node {name}, valid until {expiry_date}. Copy it to the machine of {name}, and start the \
+             node with --tls-dir",
+            cert_dir.display()
+        ),
+        Subject::SharedByNodes => format!(
+            "Created {} for the nodes at {}, valid until {expiry_date}. Pass it to each of them as --tls-dir",
+            cert_dir.display(),
+            hosts.join(", ")
+        ),
+        Subject::User => {
+            format!("Created {} for user {name}, valid until {expiry_date}", cert_dir.display())
+        }
+    })
+}
+
+/// Checks that a certificate can be issued for this name and these hosts.
+pub fn check_names(name: &str, subject: Subject, hosts: &[String]) -> Result<(), CertError> {
     match subject {
         Subject::User if !is_account_name(name) => {
             return Err(CertError::InvalidUserName(name.to_owned()));
@@ -210,44 +247,28 @@ fn issue(
     if let Some(host) = hosts.iter().find(is_short) {
         return Err(CertError::ShortWildcard(host.clone()));
     }
-    let (dir, cert_dir) =
-        (&target.dir, target.dir.join(name.replace('%', "%25").replace('/', "%2F")));
-    let crt = cert_dir.join("tls.crt");
-    if crt.exists() && !target.force {
-        return Err(CertError::Exists(crt));
-    }
+    Ok(())
+}
+
+/// Signs a certificate with the CA in `dir`, and records it there so that it can be revoked.
+pub fn sign(
+    dir: &Path,
+    name: &str,
+    subject: Subject,
+    hosts: &[String],
+) -> Result<IssuedCertificate, CertError> {
     let authority = Authority::open(dir)?;
-    let IssuedCertificate { certificate, key, expiry_date, serial } =
-        authority.sign(name, subject, hosts)?;
+    let signed = authority.sign(name, subject, hosts)?;
     let issued = dir.join("issued");
-    let mut list = read_if_exists(&issued)?;
-    list.push_str(&format!("{serial} {name}\n"));
+    let list = format!("{}{} {name}\n", read_if_exists(&issued)?, signed.serial);
     write(&issued, &list, ReadableBy::All)?;
-    fs::create_dir_all(&cert_dir).map_err(io_error("create", &cert_dir))?;
-    write(&cert_dir.join("ca.crt"), &read(&dir.join("ca.crt"))?, ReadableBy::All)?;
-    write(&cert_dir.join("tls.key"), &key, ReadableBy::Owner)?;
-    write(&crt, &certificate, ReadableBy::All)?;
     if let Some(date) = authority.early_expiry_date() {
         eprintln!(
             "conure-db: warning: the CA expires on {date}, before this certificate, which clients may reject from \
              then on; rotate the CA in time with `conure-db cert ca --add`"
         );
     }
-    Ok(match subject {
-        Subject::Node => format!(
-            "Created {} for node {name}, valid until {expiry_date}. Copy it to the machine of {name}, and start the \
-             node with --tls-dir",
-            cert_dir.display()
-        ),
-        Subject::SharedByNodes => format!(
-            "Created {} for the nodes at {}, valid until {expiry_date}. Pass it to each of them as --tls-dir",
-            cert_dir.display(),
-            hosts.join(", ")
-        ),
-        Subject::User => {
-            format!("Created {} for user {name}, valid until {expiry_date}", cert_dir.display())
-        }
-    })
+    Ok(signed)
 }
 
 fn revoke(dir: &Path, name: &str) -> Result<String, CertError> {
@@ -273,7 +294,7 @@ fn revoke(dir: &Path, name: &str) -> Result<String, CertError> {
     ))
 }
 
-fn io_error<'a>(action: &'static str, path: &'a Path) -> impl Fn(io::Error) -> CertError + 'a {
+pub fn io_error<'a>(action: &'static str, path: &'a Path) -> impl Fn(io::Error) -> CertError + 'a {
     move |source| CertError::Io { action, path: path.to_owned(), source }
 }
 
@@ -282,18 +303,18 @@ fn read(path: &Path) -> Result<String, CertError> {
 }
 
 /// Reads a file, or returns an empty string if it does not exist.
-fn read_if_exists(path: &Path) -> Result<String, CertError> {
+pub fn read_if_exists(path: &Path) -> Result<String, CertError> {
     if path.exists() { read(path) } else { Ok(String::new()) }
 }
 
 /// The read permissions of a file.
-enum ReadableBy {
+pub enum ReadableBy {
     Owner,
     All,
 }
 
 /// Replaces a file atomically, since a node may be reading it.
-fn write(path: &Path, text: &str, readable_by: ReadableBy) -> Result<(), CertError> {
+pub fn write(path: &Path, text: &str, readable_by: ReadableBy) -> Result<(), CertError> {
     let mode = match readable_by {
         ReadableBy::Owner => 0o600,
         ReadableBy::All => 0o644,

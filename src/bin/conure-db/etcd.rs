@@ -50,6 +50,7 @@ use conuredb::config::Config;
 use conuredb::etcd::{Policy, VERSION};
 use conuredb::logs::LogSwitch;
 use conuredb::os::tls::Tls;
+use conuredb::protections::{ProtectionKind, Protections};
 use conuredb::storage::identity::Standing;
 use tokio::sync::watch;
 
@@ -61,7 +62,7 @@ use self::stamp::Stamp;
 use self::topology::Topology;
 use self::values::Values;
 use crate::listen::Listeners;
-use crate::options::peer_secret;
+use crate::options::{peer_secret, protections};
 use crate::preparation::answering_probes;
 use crate::running::{NodeSetup, RunningNode};
 use crate::serve::{self, Directories};
@@ -148,13 +149,13 @@ fn next_start(words: &[String]) -> Result<(Settings, NextStart), String> {
     let values = read_values(words)?;
     let (config, member) = Member::configure(&values)?;
     service::check_log_output(&values)?;
-    let secret = peer_secret(&config);
+    let (secret, protections) = (peer_secret(&config), member.protections(&config));
     let settings = member.settings(config);
     let was_forced = || force_flag::was_given(&member.directory).map_err(|error| error.to_string());
     let drops_other_members = member.forces_new_cluster && was_forced()? != Some(true);
     let Certificates { peer, is_mixed, .. } = member.certificates;
     let mut next = NextStart::new(secret, serve::peer_network(peer.as_ref(), is_mixed));
-    next.drops_other_members = drops_other_members;
+    (next.drops_other_members, next.protections) = (drops_other_members, protections);
     Ok((settings, next))
 }
 
@@ -196,7 +197,7 @@ impl Member {
         let may_found = topology.is_new && !has_cluster && restored.is_none();
         if let Some(variable) = &values.empty_password_variable
             && may_found
-            && config.root_password.is_none()
+            && !config.has_root_password()
         {
             return Err(format!(
                 "{variable} is empty, so a new cluster would be open to everyone; give a password, remove the variable, or set \
@@ -222,6 +223,14 @@ impl Member {
         };
         member.topology.apply(&mut config);
         Ok((config, member))
+    }
+
+    fn protections(&self, config: &Config) -> Protections {
+        let mut protections = protections(config);
+        if self.certificates.requires_client_certificate {
+            protections.present.insert(ProtectionKind::ClientCertAuth);
+        }
+        protections
     }
 
     fn settings(&self, config: Config) -> Settings {
@@ -252,6 +261,7 @@ impl Member {
             .await
             .map_err(|error| error.to_string())?;
         let setup = NodeSetup {
+            protections: self.protections(&config),
             listeners,
             network,
             disk: Directories::check(&config, false)?.open()?,

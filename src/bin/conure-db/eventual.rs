@@ -21,6 +21,7 @@ use conuredb::metrics::Metrics;
 use conuredb::os::process;
 use conuredb::os::replica_transport::HttpTransport;
 use conuredb::os::tls::Tls;
+use conuredb::protections::Protections;
 use conuredb::storage::disk::Disk;
 use conuredb::storage::store::StoreOptions;
 use tokio::time::sleep;
@@ -77,19 +78,21 @@ impl EventualSettings {
         EventualSettings { replica, is_read_only: config.read_only, users: None, transport: None }
     }
 
-    /// Returns the replication of a store whose nodes serve each other at the URL path `sync_path`.
+    /// Returns the replication of a store whose nodes serve each other at the URL path `sync_path`. With `protections`, it
+    /// merges only with stores that match them.
     pub fn into_replication(
         self,
         config: &Config,
         sync_path: &'static str,
         tls: Option<&Arc<Tls>>,
+        protections: Option<&Protections>,
     ) -> Result<Replication, String> {
         let advertised = config.http_advertise_addr.as_ref().map(replica_address);
         let address = advertised.unwrap_or(self.replica.address);
         let options = ReplicaOptions { address, secret: peer_secret(config), ..self.replica };
         let transport = match self.transport {
             Some(transport) => transport,
-            None => Arc::new(HttpTransport::new(sync_path, tls)?),
+            None => Arc::new(HttpTransport::new(sync_path, tls)?.announcing(protections)),
         };
         let mut replication = Replication::new(options, transport);
         replication.start_timeout = Some(START_TIMEOUT);
@@ -147,7 +150,7 @@ impl CompanionStore {
         settings.replica.address = replica_address(&config.http_advertise());
         let mut start = start_options(config, protection);
         start.replication =
-            Some(settings.into_replication(config, "/eventual/members/sync", tls)?);
+            Some(settings.into_replication(config, "/eventual/members/sync", tls, None)?);
         let directory = env.disk.locate("");
         let node = Node::start_with(options, env, start)
             .await

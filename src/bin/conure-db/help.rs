@@ -23,6 +23,7 @@ Run a node:
   --check-config            print the effective settings, then exit
 
 Form a cluster:
+  init HOST...              write a file for each machine, with TLS and an admin
   --node-id NAME            unique name of this node [default: node1]
   --raft-addr HOST:PORT     address for other nodes [default: 127.0.0.1:7001]
   --cluster HOST:PORT,...   Raft addresses of all nodes of a new cluster
@@ -94,13 +95,19 @@ const TOPICS: &[(&str, &[&str])] = &[
     (
         "Security",
         &[
+            "open",
+            "trust_gateway",
+            "local_status",
+            "drop_protections",
             "tls_dir",
             "tls_mixed",
+            "plain_http",
             "client_cert_auth",
             "root_password_file",
             "admin_token_file",
             "cluster_secret_file",
             "cluster_secret",
+            "cluster_secret_mixed",
             "former_cluster_secret_file",
             "former_cluster_secret",
             "encryption_key_file",

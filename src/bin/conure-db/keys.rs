@@ -1,4 +1,4 @@
-//! Loads the encryption keys from a file or a command.
+//! Loads the encryption keys from a file, a command or the settings of a node.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use conuredb::config::Config;
+use conuredb::config::{Cli, Config, Secret};
 use conuredb::storage::encryption::Keyring;
 use conuredb::storage::engine::IS_ROCKSDB;
 use tokio::io::AsyncReadExt;
@@ -42,6 +42,11 @@ pub struct KeySource {
         conflicts_with = "key_file"
     )]
     encryption_key_command: Option<String>,
+    /// Settings file of a node, from which the encryption keys are taken
+    #[arg(id = "key_settings", long = "config", global = true, value_name = "PATH", conflicts_with_all = ["key_file", "key_command"])]
+    settings_file: Option<PathBuf>,
+    #[arg(skip)]
+    encryption_key: Option<Secret>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -65,19 +70,32 @@ impl KeySource {
         KeySource {
             encryption_key_file: config.encryption_key_file.clone(),
             encryption_key_command: config.encryption_key_command.clone(),
+            settings_file: None,
+            encryption_key: config.encryption_key.clone(),
         }
     }
 
     pub fn load(&self) -> Result<Keyring, KeyError> {
-        let (source, read) = match (&self.encryption_key_file, &self.encryption_key_command) {
-            (None, None) => return Ok(Keyring::default()),
-            _ if IS_ROCKSDB => {
-                let message = "a binary built with RocksDB supports no encryption; remove the key";
-                return Err(KeyError::Invalid(message.into()));
-            }
-            (Some(path), _) => (format!("encryption_key_file {}", path.display()), read_file(path)),
-            (_, Some(command)) => ("encryption_key_command".to_owned(), run_command(command)),
-        };
+        if let Some(path) = &self.settings_file {
+            let cli = Cli { config: Some(path.to_string_lossy().into_owned()), ..Cli::default() };
+            let config = Config::load_with(&cli, [])
+                .map_err(|errors| KeyError::Invalid(errors.to_string()))?;
+            return KeySource::of_node(&config).load();
+        }
+        let (source, read) =
+            match (&self.encryption_key, &self.encryption_key_file, &self.encryption_key_command) {
+                (None, None, None) => return Ok(Keyring::default()),
+                _ if IS_ROCKSDB => {
+                    let message =
+                        "a binary built with RocksDB supports no encryption; remove the key";
+                    return Err(KeyError::Invalid(message.into()));
+                }
+                (Some(keys), ..) => ("encryption_key".to_owned(), Ok(keys.expose().to_vec())),
+                (_, Some(path), _) => {
+                    (format!("encryption_key_file {}", path.display()), read_file(path))
+                }
+                (.., Some(command)) => ("encryption_key_command".to_owned(), run_command(command)),
+            };
         let bytes = read.map_err(|error| KeyError::Unavailable(format!("{source}: {error}")))?;
         let keys = match bytes.len() as u64 {
             MAX_BYTES.. => Err("found 1 MiB or more; expected one key per line".to_owned()),
@@ -88,6 +106,9 @@ impl KeySource {
 
     /// Returns the flag that gives a node the same keys, after a space, or an empty string.
     pub fn flag(&self) -> String {
+        if let Some(path) = &self.settings_file {
+            return format!(" --config {}", shell_quote(path));
+        }
         self.setting()
             .map(|(kind, value)| format!(" --encryption-key-{kind} {value}"))
             .unwrap_or_default()

@@ -3,7 +3,6 @@
 mod add_user;
 mod directory;
 mod existing_data;
-pub mod protections;
 pub mod users_file;
 
 use std::ffi::OsString;
@@ -52,6 +51,10 @@ pub struct Args {
     /// Check the file, the variables and the users file, print the effective settings, and exit
     #[arg(long)]
     check_config: bool,
+
+    /// Give other machines full access on every port while there are no users; another bind_address does so for its own
+    #[arg(long)]
+    open: bool,
 
     #[command(subcommand)]
     command: Option<Command>,
@@ -103,14 +106,14 @@ fn run_node(args: &Args) -> Result<ExitCode, String> {
         directory::locate(&hostname, &environment, |name| Ok(parse(name)?.0))?;
     let loaded = environment.load_with_text(&file, path, text.as_deref().unwrap_or_default());
     let mut config = loaded.map_err(|errors| errors.to_string())?;
+    config.open |= args.open;
     config.warnings.extend(warnings);
     file.seed_nodes = environment.seed_nodes.clone().unwrap_or(file.seed_nodes);
     let is_named = environment.node_id.is_some() || parse("a")?.0.node_id == parse("b")?.0.node_id;
     config.warnings.extend(existing_data::check(&file, Path::new(path), is_named)?);
     let users_path = environment.users_file.clone().or(parse(&hostname)?.1);
-    let users = users_path
-        .map(|path| UsersFile::load(Path::new(&path), config.tls_dir.is_some()))
-        .transpose()?;
+    let users =
+        users_path.map(|path| UsersFile::load(Path::new(&path), config.has_tls())).transpose()?;
     config.warnings.extend(users.iter().flat_map(UsersFile::warnings));
 
     let mut settings = EventualSettings { users, ..EventualSettings::from_config(file.clone()) };

@@ -1,4 +1,4 @@
-//! The client listeners of a node: their sockets, their certificates, and warnings about their exposure.
+//! The client listeners of a node: their sockets, their certificates, and what each offers to other machines.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -8,10 +8,11 @@ use std::time::Duration;
 use conuredb::config::{Config, HostPort};
 use conuredb::etcd::{Etcd, EtcdOptions, Policy, PortPolicy, Server};
 use conuredb::frontend::Frontend;
+use conuredb::frontend::protected_mode::Exposure;
 use conuredb::frontend::tls::ClientTls;
 use conuredb::http::Socket;
 use conuredb::os::net;
-use conuredb::os::tls::{NodeCertificates, Tls};
+use conuredb::os::tls::{NodeCertificates, Tls, TlsSource};
 use futures_util::future::join_all;
 use tokio::net::lookup_host;
 
@@ -24,6 +25,15 @@ pub struct Listeners {
     /// Whether other nodes learn an HTTP address of this one. If not, it joins its cluster over the peer port.
     pub advertises_http: bool,
     pub etcd: Option<(EtcdSockets, EtcdApi)>,
+}
+
+/// A client port that listens for other machines.
+#[derive(Clone, Copy)]
+pub struct ReachablePort {
+    pub address: SocketAddr,
+    /// Whether it serves them while the store has no credentials.
+    pub is_open: bool,
+    pub is_plain: bool,
 }
 
 pub type EtcdSockets = Vec<(TcpListener, PortPolicy)>;
@@ -46,13 +56,40 @@ impl Listeners {
             })
         });
         let all = self.http.iter().map(|it| (&it.listener, it.tls.clone())).chain(etcd);
-        all.map(|(socket, tls)| Ok(Socket { listener: socket.try_clone()?, tls })).collect()
+        all.map(|(socket, tls)| {
+            Ok(Socket { listener: socket.try_clone()?, tls, exposure: Exposure::default() })
+        })
+        .collect()
+    }
+
+    /// Returns the client ports that listen for other machines.
+    pub fn reachable_ports(&self, config: &Config) -> Vec<ReachablePort> {
+        let http = self.http.iter().map(|it| (&it.listener, it.exposure, it.tls.is_none()));
+        let etcd = self.etcd.iter().flat_map(|(sockets, api)| {
+            sockets.iter().filter(|(_, port)| !port.is_for_monitoring).map(|(listener, port)| {
+                (
+                    listener,
+                    Exposure { is_open: port.is_open, requires_tls: false },
+                    api.tls.is_none(),
+                )
+            })
+        });
+        let ports = http.chain(etcd).filter(|(_, exposure, _)| !exposure.requires_tls);
+        let describe = |(listener, exposure, is_plain): (&TcpListener, Exposure, bool)| {
+            let address = listener.local_addr().ok().filter(|it| !it.ip().is_loopback())?;
+            Some(ReachablePort { address, is_open: exposure.is_open || config.open, is_plain })
+        };
+        ports.filter_map(describe).collect()
     }
 
     /// Serves the whole HTTP API on a single socket.
     pub fn only(listener: TcpListener, tls: Option<&Arc<Tls>>) -> Listeners {
         Listeners {
-            http: vec![Socket { listener, tls: tls.map(client_tls) }],
+            http: vec![Socket {
+                listener,
+                tls: tls.map(client_tls),
+                exposure: Exposure::default(),
+            }],
             bare_addrs: Vec::new(),
             advertises_http: true,
             etcd: None,
@@ -62,7 +99,11 @@ impl Listeners {
 
 /// Loads the node's certificates, if it has any. They must cover the hosts that the node advertises.
 pub fn open_tls(config: &Config, is_eventual: bool) -> Result<Option<Arc<Tls>>, String> {
-    let Some(dir) = &config.tls_dir else { return Ok(None) };
+    let (setting, source) = match (&config.tls_dir, config.tls_file()) {
+        (Some(dir), _) => ("tls_dir", TlsSource::in_directory(dir)),
+        (None, Some(file)) => ("tls", TlsSource::in_settings_file(file)),
+        (None, None) => return Ok(None),
+    };
     let mut hosts = vec![config.http_advertise().at.host];
     let raft_host = config.raft_advertise().host;
     if !is_eventual && !hosts.contains(&raft_host) {
@@ -80,52 +121,8 @@ pub fn open_tls(config: &Config, is_eventual: bool) -> Result<Option<Arc<Tls>>, 
     } else {
         NodeCertificates::Rejected
     };
-    let tls = Tls::open_with(dir.clone(), hosts, &config.node_id, node_certificates);
-    tls.map(Some).map_err(|error| format!("tls_dir: {error}"))
-}
-
-/// Warns about listeners that other hosts can reach without authentication or encryption.
-pub fn warn_about_exposure(config: &Config, is_eventual: bool, has_users: bool) {
-    if !config.client_cert_auth {
-        warn_about_open_http(config, is_eventual, has_users);
-    }
-    if config.raft_addr.is_wildcard() && config.raft_advertise_addr.is_none() && !is_eventual {
-        log::warn!(
-            "raft_advertise_addr is not set, so this node advertises {}; set it before you add nodes on other hosts",
-            config.raft_advertise()
-        );
-    }
-    if let Some(addr) = config.reachable_etcd().filter(|_| !config.client_cert_auth) {
-        let restrict_hint =
-            format!("`--etcd-addr 127.0.0.1:{}` restricts it to this host", addr.port);
-        match (has_users, &config.tls_dir) {
-            (false, _) => log::warn!(
-                "anyone who can reach {addr} can read and change all data through the etcd API; {restrict_hint}"
-            ),
-            (true, None) => log::warn!(
-                "passwords, tokens and values are sent to {addr} unencrypted; tls_dir encrypts them, and {restrict_hint}"
-            ),
-            (true, Some(_)) => {}
-        }
-    }
-    if has_users && config.cluster_secret.is_none() && !(is_eventual && config.client_cert_auth) {
-        let suffix = match config.eventual && !config.client_cert_auth {
-            true => ", and the eventually consistent store rejects replication from other nodes",
-            false => "",
-        };
-        log::warn!(
-            "authentication is enabled but no cluster secret is set, so new nodes cannot join{suffix}; set the \
-             same cluster_secret_file on all nodes"
-        );
-    }
-    let peers_unauthenticated =
-        config.cluster_secret.is_none() && (config.tls_dir.is_none() || config.tls_mixed);
-    if !is_eventual && peers_unauthenticated && !config.raft_addr.is_loopback() {
-        log::warn!(
-            "anyone who can reach {} can impersonate a node; set the same cluster_secret_file on all nodes, or set tls_dir",
-            config.raft_addr
-        );
-    }
+    let tls = Tls::open_with(source, hosts, &config.node_id, node_certificates);
+    tls.map(Some).map_err(|error| format!("{setting}: {error}"))
 }
 
 /// Warns if the name on which this node listens for its peers stands only for loopback addresses, unless the peers are here too.
@@ -154,39 +151,6 @@ pub async fn warn_about_loopback_name(own: HostPort, peers: Vec<HostPort>) {
     }
 }
 
-/// Warns about each HTTP listener, and names the setting that restricts it in the node's mode.
-fn warn_about_open_http(config: &Config, is_eventual: bool, has_users: bool) {
-    let full_api = (!config.serves_only_bare()).then_some(&config.http_addr);
-    let listeners = [
-        ("--http-addr", full_api),
-        ("--https-addr", config.https_addr.as_ref()),
-        ("--bare-http-addr", config.bare_http_addr.as_ref()),
-    ];
-    for (flag, addr) in listeners {
-        let Some(addr) = addr.filter(|addr| !addr.is_loopback()) else { continue };
-        let local = format!("127.0.0.1:{}", addr.port);
-        let setting = match flag {
-            _ if !is_eventual => format!("{flag} {local}"),
-            // KVS mode has no flags.
-            "--http-addr" => "bind_address: 127.0.0.1".to_owned(),
-            _ => format!("CONURE_{}={local}", flag[2..].replace('-', "_").to_uppercase()),
-        };
-        let restrict_hint = format!("`{setting}` restricts it to this host");
-        if !has_users {
-            let can_add_users = !is_eventual && full_api.is_some();
-            let add_user_hint =
-                if can_add_users { "`conuresh user add` enables authentication, and " } else { "" };
-            log::warn!(
-                "anyone who can reach {addr} can read and change all data; {add_user_hint}{restrict_hint}"
-            );
-        } else if flag != "--https-addr" {
-            log::warn!(
-                "passwords, tokens and values are sent to {addr} unencrypted; tls_dir adds an HTTPS port, and {restrict_hint}"
-            );
-        }
-    }
-}
-
 pub fn client_tls(tls: &Arc<Tls>) -> ClientTls {
     let verifier = tls.clone();
     ClientTls {
@@ -206,11 +170,18 @@ pub fn listen(
     let required_tls = tls.filter(|_| config.client_cert_auth).map(client_tls);
     let serves_only_bare = config.serves_only_bare();
     let setting = |usual, of_kvs_node| if is_eventual { of_kvs_node } else { usual };
+    // A KVS node listens on loopback by default, so another `bind_address` is the operator's decision to open it.
+    let opened_host = is_eventual.then(|| config.http_addr.host.clone());
+    let requires_tls = tls.is_some() && !config.plain_http;
+    let sockets = |listeners, tls: Option<ClientTls>, is_open| {
+        let exposure = Exposure { is_open, requires_tls: requires_tls && tls.is_none() };
+        http_sockets(listeners, tls, exposure)
+    };
     let mut http = Vec::new();
     if !serves_only_bare {
         let key = setting("http_addr", "bind_address and port");
         let listeners = bind_and_resolve(key, &mut config.http_addr)?;
-        http.extend(http_sockets(listeners, required_tls.clone().filter(|_| is_eventual)));
+        http.extend(sockets(listeners, required_tls.clone().filter(|_| is_eventual), is_eventual));
     }
     if let (Some(addr), Some(tls)) = (&mut config.https_addr, tls) {
         let listeners = bind_and_resolve(
@@ -220,14 +191,18 @@ pub fn listen(
             ),
             addr,
         )?;
-        http.extend(http_sockets(listeners, Some(client_tls(tls))));
+        http.extend(sockets(
+            listeners,
+            Some(client_tls(tls)),
+            opened_host.as_ref() == Some(&addr.host),
+        ));
     }
     let mut bare_addrs = Vec::new();
     if let Some(bare) = &mut config.bare_http_addr {
         let listeners = bind_and_resolve(setting("bare_http_addr", "CONURE_BARE_HTTP_ADDR"), bare)?;
         let bound: io::Result<_> = listeners.iter().map(TcpListener::local_addr).collect();
         bare_addrs = bound.map_err(|error| error.to_string())?;
-        http.extend(http_sockets(listeners, required_tls));
+        http.extend(sockets(listeners, required_tls, is_eventual && serves_only_bare));
         if serves_only_bare {
             config.http_addr = bare.clone();
         }
@@ -244,8 +219,12 @@ pub fn listen(
     Ok(Listeners { http, bare_addrs, advertises_http: true, etcd })
 }
 
-pub fn http_sockets(listeners: Vec<TcpListener>, tls: Option<ClientTls>) -> Vec<Socket> {
-    listeners.into_iter().map(|listener| Socket { listener, tls: tls.clone() }).collect()
+pub fn http_sockets(
+    listeners: Vec<TcpListener>,
+    tls: Option<ClientTls>,
+    exposure: Exposure,
+) -> Vec<Socket> {
+    listeners.into_iter().map(|listener| Socket { listener, tls: tls.clone(), exposure }).collect()
 }
 
 /// Binds the socket for etcd's API. If that fails and the API was not explicitly requested, the node continues without

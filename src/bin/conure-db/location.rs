@@ -24,7 +24,7 @@ use crate::offline::{Failure, Verdict, format_count, format_size, open_target, r
 #[derive(clap::Args)]
 pub struct ListArgs {
     /// Directory or URL, as given to --backup-to
-    #[arg(value_name = "LOCATION", env = "CONURE_BACKUP_TO")]
+    #[arg(value_name = "LOCATION", env = "CONURE_BACKUP_TO", hide_env_values = true)]
     location: String,
     /// Print the result as one JSON object
     #[arg(long)]

@@ -8,6 +8,7 @@
 //! preparation       answers probes during long work before a node starts
 //! start_check       checks that a running node could start again
 //! listen            binds the client ports of a node
+//! exposure          refuses to start a node that its peers or clients could no longer reach, and logs who can
 //! bound_network     binds the ports for peers before the node starts
 //! parent            reports the addresses to a parent process, and sets up a temporary node
 //! etcd_port         keeps the etcd port open only while the node is a cluster member
@@ -21,6 +22,7 @@
 //! location          lists, verifies and restores a continuous backup
 //! replica_restore   restores an empty KVS node before it starts
 //! from_etcd         restores from an etcd snapshot
+//! init              writes the settings files of a secure cluster
 //! cert              issues certificates for nodes and users
 //! recover           builds a single-node cluster from a survivor after a permanent loss of quorum
 //! metastore         runs a node with the flags, files and API of metaStore, another key-value store
@@ -48,9 +50,11 @@ mod directory_checks;
 mod etcd;
 mod etcd_port;
 mod eventual;
+mod exposure;
 mod foreign_files;
 mod from_etcd;
 mod help;
+mod init;
 mod inspect;
 mod keys;
 mod kvs;
@@ -102,6 +106,7 @@ struct Program {
 #[derive(Subcommand)]
 enum Command {
     Demo(demo::Args),
+    Init(init::Args),
     Etcd(etcd::Args),
     Kvs(kvs::Args),
     Metastore(metastore::Args),
@@ -180,6 +185,7 @@ fn run(program: Program) -> ExitCode {
         Some(Command::Backups(args)) => location::run_list(&args),
         Some(Command::VerifyBackup(args)) => backup::run_verify(&args),
         Some(Command::Restore(args)) => backup::run_restore(&args),
+        Some(Command::Init(args)) => init::run(&args),
         Some(Command::Cert(args)) => cert::run(&args),
         Some(Command::Recover(args)) => recover::run(&args),
         Some(Command::ConfirmRecovery(args)) => confirm_recovery::run(&args),

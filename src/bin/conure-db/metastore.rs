@@ -60,6 +60,9 @@ pub struct Args {
     /// Listen address of the bare-key API, instead of --port on all interfaces
     #[arg(long, value_name = "HOST:PORT")]
     bare_http_addr: Option<String>,
+    /// Give other machines full access while the store has no users, and admit them as nodes without a cluster secret
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    open: Option<String>,
     /// Print the effective settings and their sources, then exit
     #[arg(long)]
     check_config: bool,
@@ -124,6 +127,8 @@ fn settings(args: &Args) -> Result<Cli, String> {
         ("storage.cache_bytes", cache_bytes(&args.set).to_string()),
         ("exit_when_removed", "true".into()),
         ("etcd_addr", "none".into()),
+        // `--port` does not say that the node should do without TLS on it.
+        ("plain_http", args.bare_http_addr.is_some().to_string()),
     ];
     if args.in_rocksdb {
         mode_defaults.push(("data_dir", format!("./data/{}", args.id)));
@@ -139,6 +144,7 @@ fn settings(args: &Args) -> Result<Cli, String> {
         bare_http_addr: Some(bare_addr),
         cluster: Some(cluster.join(",")),
         join: args.join.then(|| "true".into()),
+        open: args.open.clone(),
         set: args.set.clone(),
         defaults: mode_defaults.into_iter().map(|(key, text)| (key.into(), text)).collect(),
         ..Cli::default()

@@ -1,5 +1,8 @@
 //! The options of a node and of its servers, derived from the settings and the machine's memory.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use actix::ArbiterHandle;
 use conuredb::actors::backup::BackupOptions;
 use conuredb::actors::node::{
@@ -8,11 +11,13 @@ use conuredb::actors::node::{
 };
 use conuredb::codec::MAX_ENCODED_BYTES;
 use conuredb::config::{self, Config};
-use conuredb::env::Random;
+use conuredb::env::{Machine, Random};
 use conuredb::frontend::hash_password;
 use conuredb::http;
 use conuredb::logs::LogSwitch;
 use conuredb::os::OsRandom;
+use conuredb::os::machine::OsMachine;
+use conuredb::protections::{ProtectionKind, Protections};
 use conuredb::storage::backup::etcd::EtcdImportOptions;
 use conuredb::types::{Compression, NEWEST_LEVEL, Retention, TokenHash, hash_of};
 
@@ -29,7 +34,10 @@ pub fn http_options(config: &Config, log: LogSwitch) -> http::HttpOptions {
         slow_request: config.log_slow_request,
         origins: config.http_origins.clone(),
         hosts: config.http_hosts.clone(),
-        is_reachable: config.reachable_http().or(config.reachable_etcd()).is_some(),
+        machine: machine(config),
+        is_open: config.open,
+        has_local_status: config.local_status,
+        is_secret_mixed: config.cluster_secret_mixed,
         admin_token: config.admin_token.as_ref().map(admin_token_hash),
         client_cert_auth: config.client_cert_auth,
         console: config.console,
@@ -46,6 +54,30 @@ pub fn http_options(config: &Config, log: LogSwitch) -> http::HttpOptions {
         ..http::HttpOptions::default()
     }
     .with_memory(memory_plan(config))
+}
+
+pub fn machine(config: &Config) -> Arc<dyn Machine> {
+    Arc::new(OsMachine::new(config.trust_gateway))
+}
+
+/// Returns the protections of the settings that all modes share.
+pub fn protections(config: &Config) -> Protections {
+    let select = |kinds: &[(ProtectionKind, bool)]| {
+        BTreeSet::from_iter(kinds.iter().filter(|(_, is_set)| *is_set).map(|(kind, _)| *kind))
+    };
+    let present = select(&[
+        (ProtectionKind::Login, config.admin_token.is_some()),
+        (ProtectionKind::ClientCertAuth, config.client_cert_auth),
+        (ProtectionKind::ClusterSecret, peer_secret(config).is_required()),
+        (ProtectionKind::Tls, config.has_tls() && !config.tls_mixed),
+    ]);
+    // A cluster can pass through a mixed setting in either direction.
+    let mut dropped = select(&[
+        (ProtectionKind::ClusterSecret, config.cluster_secret_mixed),
+        (ProtectionKind::Tls, config.tls_mixed),
+    ]);
+    dropped.extend(&config.drop_protections);
+    Protections { present, dropped }
 }
 
 pub fn node_options(config: &Config, consensus: ArbiterHandle) -> NodeOptions {
@@ -122,6 +154,9 @@ pub fn import_options(compression: Compression) -> EtcdImportOptions {
 }
 
 pub fn root_password_hash(config: &Config) -> Result<Option<String>, String> {
+    if let Some(hash) = &config.root_password_hash {
+        return Ok(Some(String::from_utf8_lossy(hash.expose()).into_owned()));
+    }
     let password =
         config.root_password.as_ref().map(|it| String::from_utf8_lossy(it.expose_literal()));
     password.map(|password| hash_password(&password, OsRandom.next_u128())).transpose()
@@ -134,6 +169,9 @@ pub fn admin_token_hash(token: &config::Secret) -> TokenHash {
 pub fn peer_secret(config: &Config) -> Secret {
     match &config.former_cluster_secret {
         Some(previous) => secret(config.cluster_secret.as_ref()).after(secret(Some(previous))),
+        None if config.cluster_secret_mixed => {
+            secret(config.cluster_secret.as_ref()).after(Secret::default())
+        }
         None => secret(config.cluster_secret.as_ref()),
     }
 }

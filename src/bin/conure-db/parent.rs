@@ -98,7 +98,7 @@ pub fn addresses(config: &Config, serves_etcd: bool) -> Value {
         "http": url((!config.serves_only_bare()).then_some(&config.http_addr), false),
         "https": url(config.https_addr.as_ref(), true),
         "bare_http": url(config.bare_http_addr.as_ref(), config.client_cert_auth),
-        "etcd": url(config.etcd_addr.as_ref().filter(|_| serves_etcd), etcd_has_tls && config.tls_dir.is_some()),
+        "etcd": url(config.etcd_addr.as_ref().filter(|_| serves_etcd), etcd_has_tls && config.has_tls()),
         "raft": local(&config.raft_addr),
     })
 }

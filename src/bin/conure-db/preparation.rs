@@ -98,7 +98,7 @@ fn probe_server(sockets: &[Socket], reason: watch::Receiver<String>) -> io::Resu
     };
     let mut server =
         HttpServer::new(app).workers(1).keep_alive(None).shutdown_timeout(1).disable_signals();
-    for Socket { listener, tls } in sockets {
+    for Socket { listener, tls, .. } in sockets {
         server = match tls {
             Some(tls) => server.listen_rustls_0_23(listener.try_clone()?, tls.config.clone())?,
             None => server.listen(listener.try_clone()?)?,
@@ -120,6 +120,7 @@ mod tests {
         let probes = ReplayProbes::start(vec![Socket {
             listener: listener.try_clone().unwrap(),
             tls: None,
+            exposure: Default::default(),
         }]);
         for (path, expected) in [("/livez", "200 OK"), ("/readyz", "replaying its log")] {
             let (mut stream, mut response) =

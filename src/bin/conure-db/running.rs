@@ -22,6 +22,7 @@ use conuredb::metrics::Metrics;
 use conuredb::os::seeds::HttpSeeds;
 use conuredb::os::tls::Tls;
 use conuredb::os::{OsClock, OsRandom, files, process};
+use conuredb::protections::{ProtectionKind, Protections};
 use conuredb::storage::disk::Disk;
 use conuredb::storage::encryption::Rekey;
 use conuredb::{http, threads};
@@ -31,7 +32,7 @@ use tokio::task::JoinHandle;
 
 use crate::etcd_port::EtcdPort;
 use crate::eventual::{CompanionStore, EventualSettings, SYNC_PATH, single_node_options};
-use crate::kvs::protections;
+use crate::exposure::{self, Mode};
 use crate::listen::{Listeners, warn_about_loopback_name};
 use crate::options::{http_options, node_options, root_password_hash, start_options};
 use crate::preparation::ReplayProbes;
@@ -51,12 +52,30 @@ pub struct NodeSetup {
     pub companion_disk: Option<Arc<dyn Disk>>,
     pub on_fatal: OnFatal,
     pub protection: Protection,
+    /// Those of the settings. A users file and encryption keys add their own.
+    pub protections: Protections,
     pub start_check: Option<StartCheck>,
     /// The node's name in etcd's member list, if it runs in etcd mode.
     pub listed_name: Option<String>,
 }
 
 impl NodeSetup {
+    fn mode(&self) -> Mode {
+        match &self.eventual {
+            Some(settings) => Mode::Kvs { has_users_file: settings.users.is_some() },
+            None if self.listed_name.is_some() => Mode::Etcd,
+            None => Mode::Raft,
+        }
+    }
+
+    fn all_protections(&self) -> Protections {
+        let mut all = self.protections.clone();
+        let has_users_file = self.mode() == Mode::Kvs { has_users_file: true };
+        all.present.extend(has_users_file.then_some(ProtectionKind::Login));
+        all.present.extend(self.protection.keys.current_id().map(|_| ProtectionKind::Encryption));
+        all
+    }
+
     /// Returns the sockets on which to answer probes during the replay. A new node has nothing to replay.
     fn replay_sockets(&self) -> io::Result<Vec<http::Socket>> {
         if self.disk.list()?.is_empty() { Ok(Vec::new()) } else { self.listeners.for_probes() }
@@ -91,7 +110,9 @@ impl RunningNode {
         let secret_files = SecretFiles::read(config);
         let replicas = setup.eventual.iter().flat_map(|it| &it.replica.seeds);
         let seeds = replicas.filter_map(|it| it.parse().ok()).chain(config.seeds.clone());
-        let peers = seeds.map(|it| it.at).chain(config.cluster.clone()).collect();
+        let peers: Vec<_> = seeds.map(|it| it.at).chain(config.cluster.clone()).collect();
+        let (mode, ports) = (setup.mode(), setup.listeners.reachable_ports(config));
+        exposure::check_configured_peers(config, mode, &peers).await?;
         let own = if setup.eventual.is_some() { &config.http_addr } else { &config.raft_addr };
         actix::spawn(warn_about_loopback_name(own.clone(), peers));
         setup.rekey().await.map_err(|error| to_message(&error))?;
@@ -128,22 +149,23 @@ impl RunningNode {
             ReplayProbes::start(setup.replay_sockets().map_err(|error| to_message(&error))?);
         let mut start = start_options(config, setup.protection.clone());
         start.root_password_hash = root_password_hash(config)?;
+        start.protections = setup.all_protections();
+        start.network_review = Some(exposure::review(config, mode, ports.clone()));
         start.start_check = setup.start_check;
         start.listed_name = setup.listed_name;
         let users_file = setup.eventual.as_mut().and_then(|settings| settings.users.take());
         if let Some(settings) = setup.eventual {
-            let mut replication =
-                settings.into_replication(config, SYNC_PATH, setup.tls.as_ref())?;
-            let (config, disk) = (config.clone(), env.disk.clone());
-            let has_users_file = users_file.is_some();
-            replication.review_settings = Some(Arc::new(move |gateway| {
-                let has_users = has_users_file || !gateway.security.access().is_open();
-                protections::review(&config, has_users, &*disk)
-            }));
+            let replication = settings.into_replication(
+                config,
+                SYNC_PATH,
+                setup.tls.as_ref(),
+                Some(&start.protections),
+            )?;
             start.replication = Some(replication);
         }
         let started = Node::start_with(options, env.clone(), start).await;
         let node = started.map_err(|error| to_message(&error))?;
+        exposure::log_ports(config, mode, &ports, &node.gateway());
         node.set_drain_timeout(config.timeouts.drain);
         let companion = match setup.companion_disk {
             Some(disk) => Some(
@@ -165,8 +187,13 @@ impl RunningNode {
             actix::spawn(tls.clone().follow(metrics.clone()));
         }
         let bare_addr = setup.listeners.bare_addrs.first().copied();
-        let options =
-            http::HttpOptions { bare_addr, is_read_only, ..http_options(config, setup.log) };
+        let has_open_port = !config.client_cert_auth && ports.iter().any(|port| port.is_open);
+        let options = http::HttpOptions {
+            bare_addr,
+            is_read_only,
+            has_open_port,
+            ..http_options(config, setup.log)
+        };
         let serves_both_apis = setup.listeners.etcd.is_some() && !setup.listeners.http.is_empty();
         let descriptors = workers::connections(config.workers, files::raise());
         let mut frontend = Frontend::new(node.gateway(), metrics.clone(), options.clone())
@@ -187,10 +214,6 @@ impl RunningNode {
         let server = sockets.map(|sockets| http::server(state, sockets, config.workers));
         let http = server.transpose().map_err(|error| to_message(&error))?.map(HttpServer::spawn);
         Ok(RunningNode { node, metrics, http, etcd, consensus, companion })
-    }
-
-    pub fn has_users(&self) -> bool {
-        !self.node.gateway().security.access().is_open()
     }
 
     /// Shuts down gracefully: completes the requests in flight, transfers leadership, and persists the state.

@@ -10,6 +10,7 @@ use conuredb::actors::node::{NextStart, Protection, StartCheck};
 use conuredb::actors::peer::net::{Network, NoNetwork};
 use conuredb::config::{Cli, Config, HostPort};
 use conuredb::logs::LogSwitch;
+use conuredb::os::closed_network::ClosedNetwork;
 use conuredb::os::net::TcpNetwork;
 use conuredb::os::tls::{Tls, TlsNetwork};
 use conuredb::os::{files, heap, log_output};
@@ -21,10 +22,11 @@ use tokio::signal::unix::{Signal, SignalKind};
 use crate::bound_network::BoundNetwork;
 use crate::directory_checks::{check_not_etcd, check_not_other_kind};
 use crate::eventual::EventualSettings;
+use crate::exposure::{self, Mode};
 use crate::from_etcd::{holds_node, is_etcd_directory};
 use crate::keys::{KeyError, KeySource};
-use crate::listen::{listen, open_tls, warn_about_exposure};
-use crate::options::{backup_options, peer_secret};
+use crate::listen::{listen, open_tls};
+use crate::options::{backup_options, machine, peer_secret, protections};
 use crate::parent::{self, ParentFlags};
 use crate::running::{NodeSetup, RunningNode};
 use crate::start_check::{self, Settings};
@@ -46,7 +48,7 @@ pub fn run(cli: &Cli, parent: ParentFlags) -> ExitCode {
         }
     };
     for variable in ["CONURE_ROOT_PASSWORD_FILE", "ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE"] {
-        if config.root_password.is_none() && std::env::var_os(variable).is_some() {
+        if !config.has_root_password() && std::env::var_os(variable).is_some() {
             let cause = if variable.starts_with("ETCD") {
                 "applies only to `conure-db etcd`"
             } else {
@@ -195,7 +197,6 @@ async fn serve(
     eventual: Option<EventualSettings>,
     parent: ParentFlags,
 ) -> Result<(), String> {
-    let has_users_file = eventual.as_ref().is_some_and(|it| it.users.is_some());
     let is_eventual = eventual.is_some();
     if is_eventual {
         protection.backup = backup_options(&config, &config.node_id)?;
@@ -212,6 +213,7 @@ async fn serve(
     let tls = open_tls(&config, is_eventual)?;
     let setup = NodeSetup {
         start_check,
+        protections: protections(&config),
         listed_name: None,
         disk: directories.open()?,
         listeners: listen(&mut config, tls.as_ref(), is_eventual)?,
@@ -220,8 +222,8 @@ async fn serve(
         network: if is_eventual {
             Arc::new(NoNetwork)
         } else {
-            resolve_peer_port(peer_network(tls.as_ref(), config.tls_mixed), &mut config.raft_addr)
-                .await?
+            let network = protected(peer_network(tls.as_ref(), config.tls_mixed), &config);
+            resolve_peer_port(network, &mut config.raft_addr).await?
         },
         tls,
         eventual,
@@ -233,11 +235,6 @@ async fn serve(
     let running = RunningNode::start(&config, setup).await?;
     // Opening the log has taken more memory than this thread will need again.
     heap::release_freed_memory();
-    let has_users = has_users_file
-        || running.has_users()
-        || config.admin_token.is_some()
-        || config.root_password.is_some();
-    warn_about_exposure(&config, is_eventual, has_users);
     if let Some(bare) = &config.bare_http_addr {
         log::info!("{} serves the bare-key API on {bare}", config.node_id);
     }
@@ -281,12 +278,22 @@ pub fn peer_network(tls: Option<&Arc<Tls>>, is_mixed: bool) -> Arc<dyn Network> 
     }
 }
 
+/// Closes the Raft port to the callers on other machines that nothing authenticates.
+fn protected(network: Arc<dyn Network>, config: &Config) -> Arc<dyn Network> {
+    if exposure::admits_other_machines(config) {
+        return network;
+    }
+    Arc::new(ClosedNetwork { network, machine: machine(config) })
+}
+
 fn start_check(cli: &Cli, config: &Config, protection: &Protection) -> Option<StartCheck> {
     let (file, cli) = (cli.config.as_ref().map(Path::new), cli.clone());
     start_check::new(Settings::of(config.clone()), file, &protection.keys, move || {
         let config = Config::load(&cli).map_err(|errors| errors.to_string())?;
         let network = peer_network(open_tls(&config, false)?.as_ref(), config.tls_mixed);
-        let next = NextStart::new(peer_secret(&config), network);
+        let mut next = NextStart::new(peer_secret(&config), network);
+        next.protections = protections(&config);
+        next.network_review = Some(exposure::review(&config, Mode::Raft, Vec::new()));
         Ok((Settings::of(config), next))
     })
 }

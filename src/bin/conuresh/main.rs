@@ -3,22 +3,24 @@
 // Only library code must be deterministic; a binary may use the OS directly.
 #![allow(clippy::disallowed_methods)]
 
+mod credentials;
 mod describe;
+mod profile;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use conuredb::client::{Client, ClientOptions, Credentials, Tls};
+use conuredb::client::{Client, ClientOptions, Tls};
 use conuredb::os::flags::{ignore_empty_variables, with_two_dashes};
 use conuredb::os::heap::{self, Allocator};
 use conuredb::os::manpages::{Completions, Man};
 use conuredb::os::tls::{TlsError, read_ca, read_identity};
-use conuredb::shell::{self, Output, Shell, Vocabulary, exit::Failure, tokens};
-use conuredb::text;
+use conuredb::shell::{self, Output, Shell, Vocabulary, exit::Failure};
 
 /// A custom allocator, because an import or export allocates several times per key.
 #[global_allocator]
@@ -46,11 +48,16 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
     args_conflicts_with_subcommands = true
 )]
 struct Cli {
+    /// The operator's folder that `conure-db init` wrote; supplies the servers, the CA and an admin's certificate
+    #[arg(long, value_name = "DIR", env = "CONURE_PROFILE")]
+    profile: Option<PathBuf>,
+
     /// URLs of the servers of one cluster; comma-separated or repeated
     #[arg(
         long,
         value_name = "URL",
         env = "CONURE_SERVER",
+        hide_env_values = true,
         value_delimiter = ',',
         default_value = "http://127.0.0.1:8081"
     )]
@@ -72,7 +79,7 @@ struct Cli {
     #[arg(long, value_name = "FILE", env = "CONURE_KEY", requires = "cert")]
     key: Option<PathBuf>,
 
-    /// File with the token to authenticate with [default: CONURE_TOKEN, CONURE_USER with CONURE_PASSWORD, or else the token saved by `login`]
+    /// File with the token to authenticate with [default: CONURE_TOKEN, CONURE_USER with CONURE_PASSWORD, the token saved by `login`, or else CONURE_TOKEN_FILE]
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
 
@@ -127,6 +134,7 @@ Commands:
 {}
 Options:
   --server URL          servers, comma-separated [default: 127.0.0.1:8081]
+  --profile DIR         operator's folder that `conure-db init` wrote
   --ca FILE             CA certificate, for servers with TLS
   --token-file FILE     token to authenticate with; or run `login` once
   --timeout DURATION    timeout of a command, with all retries [default: 15s]
@@ -143,39 +151,6 @@ fn tls(cli: &Cli) -> Result<Tls, TlsError> {
     let [ca, certificate, key] = [&cli.ca, &cli.cert, &cli.key].map(Option::as_deref);
     let identity = certificate.zip(key).map(|(certificate, key)| read_identity(certificate, key));
     Ok(Tls { ca: ca.map(read_ca).transpose()?, identity: identity.transpose()? })
-}
-
-/// Returns the credentials to send, if any. With a client certificate, the token stored by `login` is ignored,
-/// so that requests run as the certificate's user.
-fn credentials(
-    file: Option<&Path>,
-    has_certificate: bool,
-    client: &Client,
-) -> Result<Option<Credentials>, Failure> {
-    let token_in = |text: &str| {
-        Some(text::unquoted(text).to_owned()).filter(|it| !it.is_empty()).map(Credentials::Token)
-    };
-    if let Some(path) = file {
-        let read = std::fs::read(path).and_then(|bytes| {
-            text::decode_saved(&bytes).map(String::from).map_err(std::io::Error::other)
-        });
-        let path = path.to_owned();
-        let text = read.map_err(|source| Failure::File { doing: "read", path, source })?;
-        let empty = || Failure::Extra("the file given to --token-file is empty".to_owned());
-        return token_in(&text).map(Some).ok_or_else(empty);
-    }
-    let from_env = std::env::var("CONURE_TOKEN").ok().and_then(|text| token_in(&text));
-    let saved = || if has_certificate { None } else { tokens::load(&client.servers()) };
-    Ok(from_env.or_else(password_from_env).or_else(|| saved().map(Credentials::Token)))
-}
-
-fn password_from_env() -> Option<Credentials> {
-    // A variable that is filled from a file keeps its line break.
-    let read = |name| {
-        Some(std::env::var(name).ok()?.trim_matches(['\r', '\n', '\u{feff}']).to_owned())
-            .filter(|it| !it.is_empty())
-    };
-    Some(Credentials::Password { user: read("CONURE_USER")?, password: read("CONURE_PASSWORD")? })
 }
 
 fn main() -> ExitCode {
@@ -195,11 +170,15 @@ fn main() -> ExitCode {
         *first = with_two_dashes(std::mem::take(first), &["server"]);
     }
     let matches = command.get_matches_from(arguments);
-    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match &cli.doc_command {
         Some(DocCommand::Completions(args)) => return args.run(describe::full_command()),
         Some(DocCommand::Man(args)) => return args.run(describe::full_command()),
         None => {}
+    }
+    let has_servers = matches.value_source("server") != Some(ValueSource::DefaultValue);
+    if let Err(failure) = profile::apply(&mut cli, has_servers) {
+        return shell::fail(failure);
     }
     let mut options = ClientOptions::new(rand::random());
     options.timeout = cli.timeout;
@@ -223,7 +202,7 @@ fn main() -> ExitCode {
         Ok(client) => client,
         Err(error) => return shell::fail(error.into()),
     };
-    let client = match credentials(cli.token_file.as_deref(), has_certificate, &client) {
+    let client = match credentials::find(cli.token_file.as_deref(), has_certificate, &client) {
         Ok(Some(credentials)) => client.with_credentials(&credentials),
         Ok(None) => client,
         Err(failure) => return shell::fail(failure),

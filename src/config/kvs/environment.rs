@@ -33,7 +33,7 @@ fn effect_of(key: &str) -> Option<Effect> {
     use Effect::{Applies, Ignored, OverridesFile, Refused, Unsuited};
     Some(match key {
         "node_id" | "data_dir" | "seeds" | "users_file" => OverridesFile,
-        // The container image sets it. Obeying it would move the port of existing nodes, and expose them.
+        // Manifests for the default mode set it. Obeying it would move the port of existing nodes, and expose them.
         "http_addr" => Ignored("set bind_address and port in the configuration file"),
         "bootstrap" | "cluster" | "join" | "tls_mixed" | "follower_mode" => Ignored(NO_RAFT),
         "raft.heartbeat_interval" | "raft.lease_clock_drift" => Ignored(NO_RAFT),
@@ -46,6 +46,15 @@ fn effect_of(key: &str) -> Option<Effect> {
             key: "root_password_file",
             instead: "users_file in its place, which `kvs add-user` creates",
         },
+        "root_password_hash" => Refused {
+            key: "root_password_hash",
+            instead: "users_file in its place, which `kvs add-user` creates",
+        },
+        "tls.ca" | "tls.certificate" | "tls.key" | "tls.crl" => {
+            Refused { key: "tls", instead: "tls_dir in its place" }
+        }
+        "open" | "plain_http" | "trust_gateway" | "local_status" | "drop_protections" => Applies,
+        "cluster_secret_mixed" | "encryption_key" => Applies,
         "limits.max_txn_ops" => Ignored(NO_TXNS),
         "limits.max_txn_bytes" => Unsuited(NO_TXNS),
         "raft_addr" | "raft_advertise_addr" => Unsuited(NO_RAFT),
@@ -80,6 +89,9 @@ fn effect_of(key: &str) -> Option<Effect> {
 pub(super) fn objection_to(key: &str) -> Option<&'static str> {
     match effect_of(key)? {
         Effect::Ignored(reason) | Effect::Unsuited(reason) => Some(reason),
+        Effect::Refused { key: "tls", .. } => {
+            Some("a KVS node takes its certificates from tls_dir")
+        }
         Effect::Refused { .. } => Some("a KVS node takes its users from users_file"),
         Effect::Applies | Effect::OverridesFile => None,
     }
@@ -183,6 +195,8 @@ impl Environment {
             // This port is never opened, but it must differ from the HTTP port.
             ("raft_addr", if file.port == 7001 { "127.0.0.1:7002" } else { "127.0.0.1:7001" }),
             ("etcd_addr", "none"),
+            // `bind_address` says where the node listens, but not that it should do without TLS there.
+            ("plain_http", "false"),
         ];
         let cli = Cli {
             node_id: Some(file.node_id.clone()),
@@ -206,9 +220,9 @@ impl Environment {
 
     /// Returns the lines with which a generated file keeps the variables that protect the node.
     pub fn protective_yaml(&self) -> String {
-        // A former secret must end with its variable. The advertised address protects only by selecting HTTPS.
+        // A former secret, and whatever opens the node, must end with its variable. The advertised address protects only by selecting HTTPS.
         let is_kept = |(key, text): &(&String, &String)| match key.as_str() {
-            "former_cluster_secret_file" => false,
+            "former_cluster_secret_file" | "open" | "plain_http" => false,
             "http_advertise_addr" => text.contains("https://"),
             _ => true,
         };

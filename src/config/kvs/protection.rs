@@ -13,7 +13,7 @@ const ALTERNATIVES: [[&str; 2]; 2] =
     [["cluster_secret", "cluster_secret_file"], ["encryption_key_file", "encryption_key_command"]];
 
 pub(super) fn is_protective(key: &str) -> bool {
-    const KEYS: [&str; 10] = [
+    const KEYS: [&str; 12] = [
         "admin_token_file",
         "audit",
         "backup_to",
@@ -22,6 +22,8 @@ pub(super) fn is_protective(key: &str) -> bool {
         "former_cluster_secret_file",
         "http_advertise_addr",
         "https_addr",
+        "open",
+        "plain_http",
         "quota_bytes",
         "tls_dir",
     ];

@@ -10,7 +10,21 @@ use crate::types::MAX_TXN_OPS;
 /// The hard limit of the HTTP server (actix-http) on the request line plus headers, regardless of the setting.
 const MAX_HEADER_BYTES: usize = 128 << 10;
 
+/// Declares a setting whose text stays in the file: see `config::tls`.
+const fn pem(key: &'static str) -> Setting {
+    Setting {
+        key,
+        expected: "PEM text, as `conure-db init` writes it",
+        set: |_, raw| value::secret(raw).map(drop),
+        show: |_| None,
+    }
+}
+
 pub static SETTINGS: &[Setting] = &[
+    pem("tls.ca"),
+    pem("tls.certificate"),
+    pem("tls.key"),
+    pem("tls.crl"),
     setting!(
         "limits.max_value_bytes",
         limits.max_value_bytes,

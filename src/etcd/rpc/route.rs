@@ -33,6 +33,7 @@ use crate::frontend::access_control::{
 };
 use crate::frontend::access_log::{RequestInfo, RequestTracker};
 use crate::frontend::eventual::Obstacle;
+use crate::frontend::protected_mode::{self, Restrictions};
 use crate::frontend::refusal::Refusal;
 use crate::frontend::trace::RequestContext;
 use crate::frontend::{host, origin};
@@ -43,8 +44,7 @@ const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 pub struct Client {
     pub address: SocketAddr,
     pub certificate: Option<Arc<ClientCertificate>>,
-    /// Whether the client is required to use TLS and does not.
-    pub lacks_required_tls: bool,
+    pub restrictions: Restrictions,
     /// Whether the client's port serves only metrics, probes and the version.
     pub is_for_monitoring: bool,
     /// A signal that closes the connection.
@@ -290,7 +290,7 @@ fn is_grpc(request: &Request<RequestBody>, endpoint: Endpoint) -> bool {
     !endpoint.is_plain_http() && !gateway::is_gateway_request(request)
 }
 
-/// Runs the checks that precede every handler: origin, TLS, certificate, authorization and, if requested, the presence
+/// Runs the checks that precede every handler: origin, TLS, protected mode, certificate, authorization and, if requested, the presence
 /// of a leader.
 async fn admit(
     request: &Request<RequestBody>,
@@ -301,11 +301,25 @@ async fn admit(
     check_browser_request(request, endpoint, client, call).await.map_err(error::from_refusal)?;
     let headers = request.headers();
     let required = endpoint.required_permission(&call.etcd.policy);
-    if client.lacks_required_tls && endpoint != Endpoint::Plain {
+    if client.restrictions.lacks_required_tls && endpoint != Endpoint::Plain {
         let message = "this node requires TLS: connect with https:// and the certificate of its CA";
         return Err(Status::failed_precondition(message));
     }
+    let credential = authorization(headers);
+    let credentials = || Credentials {
+        authorization: credential.as_deref(),
+        certificate: client.certificate.clone(),
+        peer: Some(client.address.ip()),
+        arrived: call.arrived,
+    };
     if !matches!(endpoint, Endpoint::Plain | Endpoint::Health | Endpoint::HealthWatch) {
+        if client.restrictions.needs_credentials {
+            let checked = protected_mode::check(credentials, required, call.frontend()).await;
+            checked.map_err(|refusal| match refusal {
+                Refusal::Node(error) => not_caught_up(error.to_string(), headers),
+                refusal => error::from_refusal(refusal),
+            })?;
+        }
         let certificate = client.certificate.as_ref();
         let checked = access_control::check_certificate(certificate, required, call.frontend());
         checked.map_err(|refusal| match refusal {
@@ -323,13 +337,6 @@ async fn admit(
             Box::pin(access_control::startup::wait_for_backlog(timeout, call.frontend())).await;
         caught_up.map_err(|error| not_caught_up(error.to_string(), headers))?;
     }
-    let credential = authorization(headers);
-    let credentials = || Credentials {
-        authorization: credential.as_deref(),
-        certificate: client.certificate.clone(),
-        peer: Some(client.address.ip()),
-        arrived: call.arrived,
-    };
     if (credential.is_some() || client.certificate.is_some())
         && access_control::startup::must_catch_up(required, call.frontend())
     {
@@ -373,7 +380,7 @@ async fn check_browser_request(
     };
     origin::check([Method::GET, Method::HEAD].contains(request.method()), header_value)?;
     let checked_host = header_value("host").filter(|_| may_be_rebinding(request, endpoint));
-    host::check(Some(client.address.ip()), checked_host, call.frontend()).await
+    host::check(client.restrictions, checked_host, call.frontend()).await
 }
 
 /// Returns whether a DNS rebinding page could send this request and gain from it. Other requests may name any host, as

@@ -33,6 +33,7 @@ use crate::etcd::rpc::slots::RESERVED_CALLS_PER_CONNECTION;
 use crate::etcd::rpc::stream::monitor_leader;
 use crate::etcd::{Etcd, PortPolicy};
 use crate::frontend::connections::{ConnectionLimit, ConnectionPermit};
+use crate::frontend::protected_mode::{Exposure, Restrictions};
 use crate::frontend::tls::{HANDSHAKE_TIMEOUT, certificate_of};
 use crate::metrics::InFlight;
 use crate::platform;
@@ -121,7 +122,11 @@ impl Etcd {
         let client = Client {
             address,
             certificate: None,
-            lacks_required_tls: false,
+            restrictions: Restrictions::of(
+                address.ip(),
+                Exposure::default(),
+                &self.frontend.options,
+            ),
             is_for_monitoring: false,
             disconnect: Notify::new(),
             reconnect: Notify::new(),
@@ -220,11 +225,12 @@ async fn serve(
     let keepalive =
         TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_INTERVAL);
     let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
-    let client = |certificate, lacks_required_tls| {
+    let client = |certificate, requires_tls| {
+        let port = Exposure { is_open: policy.is_open, requires_tls };
         Arc::new(Client {
             address,
             certificate,
-            lacks_required_tls,
+            restrictions: Restrictions::of(address.ip(), port, &etcd.frontend.options),
             is_for_monitoring: policy.is_for_monitoring,
             disconnect: Notify::new(),
             reconnect: Notify::new(),
@@ -240,10 +246,8 @@ async fn serve(
         return;
     }
     if first[0] != TLS_HANDSHAKE && policy.is_tls.is_none() {
-        let lacks_required_tls =
-            !policy.allows_remote_plaintext && !address.ip().to_canonical().is_loopback();
-        return serve_requests(stream, client(None, lacks_required_tls), shutdown_watcher, &etcd)
-            .await;
+        let client = client(None, !policy.allows_remote_plaintext);
+        return serve_requests(stream, client, shutdown_watcher, &etcd).await;
     }
     // The state of TLS is large, and the future of every connection would have room for several copies.
     match Box::pin(timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)))

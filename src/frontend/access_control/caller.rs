@@ -70,6 +70,8 @@ pub struct StreamAuth {
     admin_token: watch::Receiver<Option<TokenHash>>,
     /// That token when the request began.
     first_admin_token: Option<TokenHash>,
+    /// See [`trace::require_credentials`].
+    requires_credentials: bool,
     checked_at: Instant,
 }
 
@@ -82,6 +84,7 @@ impl StreamAuth {
             certificate: trace::with_certificate(Arc::clone),
             admin_token: state.admin_token.subscribe(),
             first_admin_token: *state.admin_token.borrow(),
+            requires_credentials: trace::requires_credentials(),
             checked_at: Instant::now(),
         }
     }
@@ -115,7 +118,7 @@ impl StreamAuth {
             return Err(RequestError::Forbidden { detail });
         }
         let access = self.access.borrow().clone();
-        if self.first_admin_token.is_none() && access.is_open() {
+        if self.first_admin_token.is_none() && access.is_open() && !self.requires_credentials {
             return Ok(None);
         }
         let permissions = Permissions::new(access, self.caller.clone());

@@ -15,7 +15,7 @@ use super::super::{Frontend, node, trace};
 use super::caller::{AuthenticatedCaller, Credential};
 use super::extensions::permissions_while_pending;
 use super::passwords::attempt_keys;
-use super::{ClientCertificate, Permissions, Principal, RequiredPermission};
+use super::{ClientCertificate, Permissions, Principal, RequiredPermission, startup};
 use crate::metrics::Limit;
 use crate::proof;
 use crate::types::{ANONYMOUS, Access, MAX_ACCOUNT_NAME_BYTES};
@@ -38,14 +38,15 @@ impl Credentials<'_> {
     }
 
     /// Returns whether this node's settings grant `required`, whatever the access rules are.
-    pub(super) fn suffice_without_rules(
+    pub(crate) fn suffice_without_rules(
         &self,
         required: RequiredPermission,
         state: &Frontend,
     ) -> bool {
         let header = self.authorization.and_then(|header| std::str::from_utf8(header).ok());
         match header.and_then(|header| header.split_once(' ')) {
-            Some(("Bearer", token)) => state.is_admin_token(token),
+            // A store with users is closed to everyone at a node that has left it.
+            Some(("Bearer", token)) => state.is_admin_token(token) && !startup::is_cut_off(state),
             Some((proof::SCHEME, proof)) => {
                 matches!(required, RequiredPermission::Monitor | RequiredPermission::Join)
                     && is_node(proof, state)

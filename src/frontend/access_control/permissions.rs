@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use super::super::{Frontend, trace};
-use super::{AuthenticatedCaller, Principal, RequiredPermission, is_auth_disabled_under};
+use super::caller::Credential;
+use super::{AuthenticatedCaller, Principal, RequiredPermission, is_unrestricted};
 use crate::actors::messages::RequestError;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{
@@ -41,7 +42,7 @@ impl Permissions {
     /// Returns the current caller's permissions under the current rules, or `None` if authentication is off.
     pub fn current(state: &Frontend) -> Option<Permissions> {
         let access = state.security.access.borrow();
-        (!is_auth_disabled_under(&access, state)).then(|| {
+        (!is_unrestricted(&access, state)).then(|| {
             let initial = trace::permissions()
                 .filter(|permissions| Arc::ptr_eq(permissions.access(), &access));
             initial.unwrap_or_else(|| Permissions::new(access.clone(), trace::caller()))
@@ -224,8 +225,14 @@ impl Permissions {
             ) => name == user_name,
             _ => false,
         };
-        let is_allowed = is_own || self.granted().is_admin;
-        self.require(is_allowed, || "change users and roles".to_owned())
+        let is_admin = self.granted().is_admin;
+        self.require(is_own || is_admin, || "change users and roles".to_owned())?;
+        // Otherwise a stolen token could be exchanged for a credential that outlives it.
+        let lacks_password = matches!(change, AccessChange::SetUser { .. })
+            && !matches!(self.caller().by, Credential::Password(_));
+        self.require(is_admin || !lacks_password, || {
+            "set a password without the current one; send that instead of a token or certificate, or ask an admin".to_owned()
+        })
     }
 }
 

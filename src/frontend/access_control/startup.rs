@@ -26,7 +26,7 @@ pub(crate) fn lacks_rules(required: RequiredPermission, state: &Frontend) -> boo
         Backlog::Nothing | Backlog::Entries => false,
         Backlog::AccessChange => required != RequiredPermission::Nothing,
         // Operators must be able to follow a join or a repair, as on a node that has no cluster yet.
-        Backlog::Everything => {
+        Backlog::Everything | Backlog::Endless => {
             !matches!(required, RequiredPermission::Nothing | RequiredPermission::Monitor)
         }
     }
@@ -45,6 +45,7 @@ pub(crate) async fn wait_for_backlog(
     let lacking = loop {
         match gateway.backlog() {
             Backlog::Nothing => return Ok(()),
+            Backlog::Endless => return Err(cut_off_error()),
             _ if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
             Backlog::Entries => {
                 break "this node has restarted and may lack writes that it served before";
@@ -62,6 +63,21 @@ pub(crate) async fn wait_for_backlog(
         "{lacking}, so it must first catch up with a leader ({causes}); use another node, or start a majority of the voters"
     );
     Err(RequestError::NotReady { reason })
+}
+
+/// Returns whether the store has users, and this node no longer learns of revocations.
+pub(super) fn is_cut_off(state: &Frontend) -> bool {
+    source_of_rules(state).backlog() == Backlog::Endless
+}
+
+fn cut_off_error() -> RequestError {
+    let reason = "this node no longer takes part in its cluster, so its users and permissions may be outdated; use a member";
+    RequestError::NotReady { reason: reason.into() }
+}
+
+/// Returns whether the node belongs to a cluster, whose rules it then has or is about to get.
+pub(crate) fn has_cluster(state: &Frontend) -> bool {
+    (source_of_rules(state).state)().cluster_id.is_some()
 }
 
 fn source_of_rules(state: &Frontend) -> &Gateway {

@@ -11,7 +11,8 @@
 //! it signs with it. Every node can therefore verify the token, and nothing on disk or in a backup can be used to forge
 //! one. A KVS node derives its keys instead (`file_users`).
 //!
-//! The nonce of a *sliding* token begins with [`SLIDING_TAG`] and its idle time in seconds (`extensions`).
+//! The nonce of a *sliding* token begins with [`SLIDING_TAG`] and its idle time in seconds (`extensions`). A token of
+//! either kind may end in a suffix that names the token with which it was created (`delegation`).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,7 +26,9 @@ use rcgen::{KeyPair, SigningKey};
 use super::super::refusal::Refusal;
 use super::super::{Frontend, node, trace};
 use super::caller::Credential;
+use super::delegation::Parent;
 use super::extensions::expiry_after_use;
+use super::token_origin::Origin;
 use super::{Permissions, file_users};
 use crate::actors::messages::RequestError;
 use crate::sync::Mutex;
@@ -97,8 +100,9 @@ pub struct IssuedToken {
 }
 
 /// Generates a token to be stored with [`AccessChange::AddToken`].
-pub fn generate(state: &Frontend) -> String {
-    format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(random_bytes(state)))
+pub fn generate(state: &Frontend, parent: Option<&Parent>) -> String {
+    let suffix = parent.map(Parent::suffix).unwrap_or_default();
+    format!("{PREFIX}{}{suffix}", URL_SAFE_NO_PAD.encode(random_bytes(state)))
 }
 
 /// Issues a signed token, or returns `None` while some member is too old to verify one.
@@ -108,10 +112,18 @@ pub async fn sign(
     state: &Frontend,
     user: &str,
     lifetime: Lifetime,
+    parent: Option<&Parent>,
 ) -> Result<Result<Option<IssuedToken>, AccessRefusal>, Refusal> {
     if !state.security.access().users.contains_key(user) {
         return Ok(Err(AccessRefusal::NoUser(user.to_owned())));
     }
+    if parent.is_some()
+        && !state.has_users_file
+        && node::status(state).await?.level < since::DELEGATED_TOKENS
+    {
+        return Ok(Ok(None));
+    }
+    let suffix = parent.map(Parent::suffix).unwrap_or_default();
     // Concurrent logins of a user wait for this lock, so that only one of them registers a new key.
     let mut key = state.signing_keys.slot(user, state).lock_owned().await;
     for _ in 0..=MAX_REGISTRATIONS {
@@ -133,15 +145,16 @@ pub async fn sign(
                 );
                 return Err(RequestError::Refused { detail }.into());
             }
-            let parts = keys.iter().map(|key| encode(key, expires_at_ms, lifetime.nonce(state)));
-            let token = parts.collect::<Result<Vec<_>, _>>()?.join(PART_SEPARATOR);
+            let parts =
+                keys.iter().map(|key| encode(key, expires_at_ms, lifetime.nonce(state), &suffix));
+            let token = parts.collect::<Result<Vec<_>, _>>()?.join(PART_SEPARATOR) + &suffix;
             return Ok(Ok(Some(IssuedToken { token, expires_at_ms })));
         }
         if let Some(key) = key.as_ref()
             && let Some(entry) = permissions.access().tokens.get(&table_key(key))
             && entry.expires_at_ms >= expires_at_ms
         {
-            let token = encode(key, expires_at_ms, lifetime.nonce(state))?;
+            let token = encode(key, expires_at_ms, lifetime.nonce(state), &suffix)? + &suffix;
             return Ok(Ok(Some(IssuedToken { token, expires_at_ms })));
         }
         if node::status(state).await?.level < since::SIGNED_TOKENS {
@@ -170,7 +183,7 @@ pub fn revocation_for(id: &str, state: &Frontend) -> AccessChange {
         add_token_change(key, &entry.user, remaining_ms.saturating_add(REVOCATION_MARGIN_MS))
     };
     if let Credential::Token(presented) = &trace::caller().by
-        && let Some(revocation) = presented.revocation_key
+        && let Some(revocation) = presented.origin.revocation_key
         && token_id(&presented.hash) == id
     {
         return revoke(revocation, &presented.entry);
@@ -219,17 +232,12 @@ pub struct PresentedToken {
     hash: TokenHash,
     /// The entry in [`Access::tokens`]: the token's own, or that of its signing key.
     pub(super) entry: Token,
-    /// The key whose removal from that table revokes the token. For an extended token, it is still the signing key.
-    entry_key: TokenHash,
-    /// The entry under that key. An extended token may outlive it.
-    issuing_entry: Option<Token>,
-    /// For a signed token, the key under which that table would hold its revocation entry.
-    revocation_key: Option<TokenHash>,
+    pub(super) origin: Origin,
+    /// The origin of the token with which this one was created.
+    pub(super) parent: Option<Origin>,
     /// The expiry on the log clock; `u64::MAX` if the token never expires.
     pub(super) expires_at_ms: u64,
     password_hash: Option<String>,
-    /// The newest auth epoch in which `issuing_entry` was seen in the table, or [`PURGED`].
-    seen_in_epoch: AtomicU64,
     sliding: Option<Sliding>,
 }
 
@@ -257,13 +265,11 @@ impl Sliding {
     }
 }
 
-/// The value of `seen_in_epoch` for an entry that was purged after its expiry, as opposed to being revoked.
-const PURGED: u64 = u64::MAX;
-
 impl PresentedToken {
     /// Looks a token up, and verifies it if it is signed. It may have expired.
     pub(super) fn find(token: &str, access: &Access) -> Option<PresentedToken> {
         let hash = hash_of(token);
+        let (token, suffix) = Parent::split(token);
         let is_known = |bytes: &[u8; SIGNED_BYTES]| {
             access.tokens.contains_key(&TokenKind::SigningKey.key(&bytes[..PUBLIC_KEY_BYTES]))
         };
@@ -281,25 +287,32 @@ impl PresentedToken {
         };
         let sliding = signed.as_ref().and_then(|bytes| Sliding::of(bytes, key));
         let extended = sliding.as_ref().and_then(|it| access.tokens.get(&it.key));
-        let issuing_entry = access.tokens.get(&key);
-        let entry = extended.or(issuing_entry)?.clone();
+        let origin = Origin::find(key, revocation, access);
+        let entry = extended.or(origin.entry.as_ref())?.clone();
         let user = access.users.get(&entry.user)?;
         if let Some(bytes) = &signed {
             let (claims, signature) = bytes.split_at(CLAIMS_BYTES);
             let public_key = &claims[..PUBLIC_KEY_BYTES];
-            webpki::ring::ED25519.verify_signature(public_key, claims, signature).ok()?;
+            webpki::ring::ED25519
+                .verify_signature(public_key, &[claims, suffix.as_bytes()].concat(), signature)
+                .ok()?;
         }
+        let (parent, claimed_expiry_ms) = match suffix {
+            "" => (None, claimed_expiry_ms),
+            suffix => {
+                let parent = Parent::from_suffix(suffix)?;
+                (Some(parent.origin(access)?), claimed_expiry_ms.min(parent.expires_at_ms))
+            }
+        };
         let entry_expiry_ms = if entry.expires_at_ms == 0 { u64::MAX } else { entry.expires_at_ms };
         let token = PresentedToken {
             hash,
             entry,
-            entry_key: key,
-            issuing_entry: issuing_entry.cloned(),
-            revocation_key: revocation,
+            origin,
+            parent,
             expires_at_ms: extended
                 .map_or(claimed_expiry_ms.min(entry_expiry_ms), |it| it.expires_at_ms),
             password_hash: user.password.clone(),
-            seen_in_epoch: AtomicU64::new(issuing_entry.map_or(PURGED, |_| access.epoch)),
             sliding,
         };
         (!token.is_revoked(user, access)).then_some(token)
@@ -331,27 +344,10 @@ impl PresentedToken {
     }
 
     /// Returns whether the token has been revoked, as opposed to having expired.
-    ///
-    /// In both cases the token's entry disappears from the table. But every revocation starts a new auth epoch, and
-    /// purging an expired entry does not. So the entry was purged if it is missing in the same epoch in which an
-    /// earlier call saw it. If the entry was purged and the epoch also changed between two calls, the token counts as
-    /// revoked.
     pub(super) fn is_revoked(&self, user: &User, access: &Access) -> bool {
-        let is_logged_out = self.revocation_key.is_some_and(|key| access.tokens.contains_key(&key));
-        if is_logged_out || user.password != self.password_hash {
-            return true;
-        }
-        let (seen, relaxed) = (&self.seen_in_epoch, Ordering::Relaxed);
-        match access.tokens.get(&self.entry_key) {
-            Some(entry) => {
-                seen.fetch_max(access.epoch, relaxed);
-                Some(entry) != self.issuing_entry.as_ref()
-            }
-            None if self.entry.expires_at_ms == 0 => true,
-            None => seen
-                .compare_exchange(access.epoch, PURGED, relaxed, relaxed)
-                .is_err_and(|epoch| epoch != PURGED),
-        }
+        user.password != self.password_hash
+            || self.origin.is_revoked(access)
+            || self.parent.as_ref().is_some_and(|parent| parent.is_revoked(access))
     }
 }
 
@@ -378,9 +374,15 @@ pub(super) fn table_key(key: &KeyPair) -> TokenHash {
     TokenKind::SigningKey.key(key.public_key_raw())
 }
 
-fn encode(key: &KeyPair, expires_at_ms: u64, nonce: [u8; 16]) -> Result<String, Refusal> {
+/// Returns a signed token. Its signature also covers `suffix`, which the caller appends.
+fn encode(
+    key: &KeyPair,
+    expires_at_ms: u64,
+    nonce: [u8; 16],
+    suffix: &str,
+) -> Result<String, Refusal> {
     let mut bytes = [key.public_key_raw(), &expires_at_ms.to_be_bytes(), &nonce].concat();
-    let signature = key.sign(&bytes).map_err(cannot_sign)?;
+    let signature = key.sign(&[&bytes, suffix.as_bytes()].concat()).map_err(cannot_sign)?;
     bytes.extend(signature);
     Ok(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes)))
 }
@@ -406,7 +408,7 @@ mod tests {
     #[test]
     fn stream_of_an_extended_token_ends_with_its_signing_key_and_not_with_its_entry() {
         let key = key_from_seed(&[7; 32]).unwrap();
-        let token = encode(&key, 10, *b"slide\0\0\0\x01random!").unwrap();
+        let token = encode(&key, 10, *b"slide\0\0\0\x01random!", "").unwrap();
         let own = TokenKind::Extended.key(&decode(&token).unwrap()[..CLAIMS_BYTES]);
         let (user, entry) =
             (User::default(), Token { user: "ada".into(), expires_at_ms: 20, number: 1 });

@@ -72,7 +72,7 @@ pub async fn status(
         compactions: status.compactions,
         oldest_revision: status.oldest_revision,
         protocol_level: status.level,
-        open: state.options.is_reachable && access_control::is_auth_disabled(state),
+        open: state.options.has_open_port && access_control::is_auth_disabled(state),
     });
     if !full_members.is_empty() {
         document["full_members"] = json!(full_members);

@@ -3,6 +3,7 @@
 //! Passwords are hashed before they enter the Raft log.
 
 use std::num::NonZeroU32;
+use std::time::Duration;
 
 use actix_web::HttpRequest;
 use serde::de::DeserializeOwned;
@@ -10,6 +11,7 @@ use serde::de::DeserializeOwned;
 use crate::api::access as api;
 use crate::api::item::text_or_base64;
 use crate::frontend::MIN_PASSWORD_CHARS;
+use crate::http::access_control::delegation::Parent;
 use crate::http::access_control::tokens::{self, IssuedToken, Lifetime};
 use crate::http::access_control::{self, Principal};
 use crate::http::error::{Code, HandlerResult, Problem};
@@ -42,9 +44,17 @@ pub async fn login(request: &HttpRequest, body: &mut RequestBody, state: &State)
     };
     let ttl = requested.ttl.as_deref().map(text::duration).transpose();
     let ttl = ttl.map_err(|detail| Problem::new(Code::BadBody, detail.to_string()).at("ttl"))?;
-    let ttl_ms = u64::try_from(ttl.unwrap_or(tokens::DEFAULT_TTL).as_millis()).unwrap_or(u64::MAX);
     trace::record_subject(&user);
-    let IssuedToken { token, expires_at_ms } = issue_token(&user, ttl_ms, request, state).await?;
+    let to_ms = |ttl: Duration| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+    let (requested_ms, default_ms) = (ttl.map(to_ms), to_ms(tokens::DEFAULT_TTL));
+    let parent = Parent::of_request(state)?;
+    let ttl_ms = match &parent {
+        Some(parent) => parent.limit_ttl(requested_ms, default_ms, (state.security.log_ms)())?,
+        None => requested_ms.unwrap_or(default_ms),
+    };
+    let IssuedToken { token, expires_at_ms } =
+        issue_token(&user, ttl_ms, parent.as_ref(), request, state).await?;
+    let expires_at_ms = parent.map_or(expires_at_ms, |it| expires_at_ms.min(it.expires_at_ms));
     let id = token_id(&hash_of(&token));
     let mut document = serde_json::json!(api::LoggedIn { user, token, expires_at_ms });
     document["token_id"] = id.into();
@@ -56,22 +66,23 @@ pub async fn login(request: &HttpRequest, body: &mut RequestBody, state: &State)
 async fn issue_token(
     user: &str,
     ttl_ms: u64,
+    parent: Option<&Parent>,
     request: &HttpRequest,
     state: &State,
 ) -> Result<IssuedToken, Problem> {
-    let token = tokens::generate(state);
+    let token = tokens::generate(state, parent);
     let hash = hash_of(&token);
     let add_token = AccessChange::AddToken { hash, user: user.to_owned(), ttl_ms };
     access_control::check_change(state, &add_token)?;
     let sign = async || -> Result<Option<IssuedToken>, Problem> {
         // Catch up first: a lagging node could sign with a key that has been revoked.
         node::catch_up(state).await?;
-        tokens::sign(state, user, Lifetime::Fixed { ttl_ms }).await?.map_err(
-            |refusal| match refusal {
+        tokens::sign(state, user, Lifetime::Fixed { ttl_ms }, parent).await?.map_err(|refusal| {
+            match refusal {
                 AccessRefusal::TooMany => token_limit_problem(user, ttl_ms),
                 refusal => refusal_to_problem(&refusal),
-            },
-        )
+            }
+        })
     };
     let now_ms = (state.security.log_ms)();
     // A TTL of 0 means that the token never expires. Such a token is always stored.

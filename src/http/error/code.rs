@@ -33,6 +33,8 @@ codes! {
     Forbidden(403, "forbidden", "Permission denied"),
     ReadOnly(403, "read_only", "Node is read-only"),
     CrossOrigin(403, "cross_origin", "Cross-origin request not allowed"),
+    /// The client is on another machine, and the store has no credentials or the port no TLS.
+    LocalOnly(403, "local_only", "Port serves only its own machine"),
     UnknownHost(421, "unknown_host", "Unknown host name"),
     KeyNotFound(404, "key_not_found", "Key not found"),
     UnknownNode(404, "unknown_node", "Cluster member not found"),

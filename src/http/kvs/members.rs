@@ -29,7 +29,7 @@ use crate::http::protocol::reply::Reply;
 use crate::http::protocol::target::Params;
 use crate::http::route::method_not_allowed;
 use crate::http::{State, access_control, client_certificate};
-use crate::text;
+use crate::{protections, text};
 
 /// A member, in the JSON format of KVS, the Go store whose HTTP API this mode implements (docs/KVS.md).
 #[derive(Debug, Serialize, Deserialize)]
@@ -306,17 +306,14 @@ async fn handle_sync(
     body: &mut RequestBody,
     state: &State,
 ) -> HandlerResult {
-    if state.options.node_secrets.is_empty()
-        && startup::lacks_rules(RequiredPermission::Join, state)
-    {
+    if !state.options.requires_secret() && startup::lacks_rules(RequiredPermission::Join, state) {
         let caught_up = startup::wait_for_backlog(state.options.barrier_timeout, state).await;
         caught_up.map_err(Problem::without_request)?;
     }
     // These messages are authenticated with the cluster secret. Without one, any client could forge them.
     let is_node =
         state.options.client_cert_auth && client_certificate(request).is_some_and(|it| it.is_node);
-    if state.options.node_secrets.is_empty() && !is_node && !access_control::is_auth_disabled(state)
-    {
+    if !state.options.requires_secret() && !is_node && !access_control::is_auth_disabled(state) {
         return Err(Problem::new(
             Code::Forbidden,
             "replication refused: authentication is enabled, but this node has no cluster secret; set the \
@@ -327,7 +324,9 @@ async fn handle_sync(
     let timeout = state.options.timeouts.request;
     let payload = body.read(SizeLimit::fixed(MAX_ENCODED_BYTES), timeout, &mut hold).await?;
     let from = request.peer_addr().map(|address| address.ip());
-    let message = Exchange { question: payload, from };
+    let protections = request.headers().get(protections::HEADER);
+    let protections = protections.and_then(|it| serde_json::from_slice(it.as_bytes()).ok());
+    let message = Exchange { question: payload, from, protections };
     let no_response = |reason| RequestError::NotReady { reason };
     let response = node::call(&replicas.exchange, message, timeout, hold, no_response).await;
     let (response, hold) = response.map_err(|error| Problem::from_node(error, request))?;

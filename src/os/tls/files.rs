@@ -18,6 +18,7 @@ use super::provider;
 use super::source::TlsSource;
 use super::trust::{CertRole, Refusal, Trust};
 use super::user::{encode_pem, identity_pem};
+use crate::config::read_tls_section;
 use crate::text::{self, NotText};
 
 /// The reason why certificate files cannot be used.
@@ -90,6 +91,9 @@ impl Lifetime {
 
 impl Files {
     pub fn read(source: &TlsSource) -> Result<Files, TlsError> {
+        if source.is_settings_file {
+            return Files::parse(source, read_settings_file(source)?);
+        }
         let ca = source.ca.as_deref().map(|path| read(source, path)).transpose()?;
         let (chain, key) = (read(source, &source.certificate)?, read(source, &source.key)?);
         Files::parse(source, [ca.unwrap_or_default(), chain, key, read_crl(source)?])
@@ -124,6 +128,7 @@ impl Files {
         let lifetimes = lifetimes(&certified_key.cert, &trusted).unwrap_or_default();
         let trust = match (&source.dir, &source.ca) {
             (Some(_), _) => trust,
+            _ if source.is_settings_file => trust,
             (None, Some(_)) => trust.with_pinned(trusted),
             (None, None) => trust.with_pinned(certified_key.cert[..1].to_vec()),
         };
@@ -251,6 +256,17 @@ fn short_wildcard(certificate: &CertificateDer<'_>, host: &str) -> Option<String
     is_listed.then_some(wildcard)
 }
 
+/// Reads the four texts from the section `tls` of a settings file.
+fn read_settings_file(source: &TlsSource) -> Result<[String; 4], TlsError> {
+    let path = &source.certificate;
+    let bad = |problem| TlsError::Bad { path: path.clone(), problem };
+    let bytes = std::fs::read(path).map_err(|error| bad(format!("cannot be read: {error}")))?;
+    let text = text::decode_saved(&bytes)
+        .map_err(|source| TlsError::NotText { path: path.clone(), source })?;
+    read_tls_section(&path.to_string_lossy(), &text)
+        .map_err(|errors| bad(format!("is invalid: {errors}")))
+}
+
 /// Reads a PEM file. A revocation list in DER is converted.
 fn read(files: &TlsSource, path: &Path) -> Result<String, TlsError> {
     let path = path.to_owned();
@@ -277,6 +293,9 @@ pub(super) fn decode_text(bytes: &[u8], path: &Path) -> Result<String, TlsError>
 /// Reads the revocation lists, or returns an empty string if the file is missing. A file without any list is an error,
 /// since it would silently revoke nothing.
 fn read_crl(files: &TlsSource) -> Result<String, TlsError> {
+    if files.is_settings_file {
+        return read_settings_file(files).map(|[.., lists]| lists);
+    }
     let Some(path) = &files.crl else { return Ok(String::new()) };
     match read(files, path) {
         Ok(text) if !text.contains("BEGIN X509 CRL") => {

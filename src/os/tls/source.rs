@@ -1,4 +1,4 @@
-//! The locations of a certificate's files: fixed names in one directory, or separate paths as in etcd's flags.
+//! The locations of a certificate's files: fixed names in one directory, a node's settings file, or separate paths as in etcd's flags.
 
 use std::path::{Path, PathBuf};
 
@@ -21,17 +21,31 @@ pub struct TlsSource {
     pub cipher_suites: Vec<rustls::CipherSuite>,
     /// The `tls_dir`, if the files are in one. Only then may the revocation list be missing.
     pub(super) dir: Option<PathBuf>,
+    /// Whether all paths name the settings file, which has the texts in its section `tls`.
+    pub(super) is_settings_file: bool,
 }
 
 impl TlsSource {
     /// Returns the files of a `tls_dir`, which have the names of a Kubernetes TLS secret.
-    pub(super) fn in_directory(dir: &Path) -> TlsSource {
+    pub fn in_directory(dir: &Path) -> TlsSource {
         TlsSource {
             certificate: dir.join("tls.crt"),
             key: dir.join("tls.key"),
             ca: Some(dir.join("ca.crt")),
             crl: Some(dir.join("crl.pem")),
             dir: Some(dir.to_owned()),
+            ..TlsSource::default()
+        }
+    }
+
+    /// Returns the section `tls` of a node's settings file.
+    pub fn in_settings_file(path: &Path) -> TlsSource {
+        TlsSource {
+            certificate: path.to_owned(),
+            key: path.to_owned(),
+            ca: Some(path.to_owned()),
+            crl: Some(path.to_owned()),
+            is_settings_file: true,
             ..TlsSource::default()
         }
     }

@@ -18,7 +18,7 @@ pub enum Access {
     WhoAmI,
     AddUser { name: String, roles: Vec<String>, password_file: Option<FileArg> },
     SetRoles { name: String, roles: Vec<String> },
-    SetPassword { name: String, password_file: Option<FileArg> },
+    SetPassword { name: String, password_file: Option<FileArg>, current_file: Option<FileArg> },
     Users,
     Roles,
     Tokens,
@@ -56,7 +56,8 @@ pub fn user(args: &mut CommandArgs) -> ParseResult {
             Access::SetRoles { name, roles: roles.ok_or_else(missing)? }
         }
         ("password", Some(name)) => {
-            Access::SetPassword { name, password_file: args.password_file() }
+            let current_file = args.file_option("--current-password-file");
+            Access::SetPassword { name, password_file: args.password_file(), current_file }
         }
         ("rate", Some(name)) => {
             let missing =
@@ -111,7 +112,7 @@ fn split_roles(list: &str) -> Vec<String> {
 const SUBCOMMANDS: [(&str, &[&str]); 8] = [
     ("add", &["--admin", "--role", "--password-file"]),
     ("roles", &["--admin", "--role"]),
-    ("password", &["--password-file"]),
+    ("password", &["--password-file", "--current-password-file"]),
     ("rate", &["--per-second"]),
     ("set", &["--read", "--write", "--monitor", "--operate", "--backup", "--admin"]),
     ("new", &["--ttl"]),
@@ -146,7 +147,11 @@ impl CommandArgs {
     }
 
     fn password_file(&self) -> Option<FileArg> {
-        self.value("--password-file").map(|path| match &path[..] {
+        self.file_option("--password-file")
+    }
+
+    fn file_option(&self, name: &str) -> Option<FileArg> {
+        self.value(name).map(|path| match &path[..] {
             b"-" => FileArg::Stdio,
             _ => FileArg::File(path_from_bytes(path)),
         })

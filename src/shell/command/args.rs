@@ -51,6 +51,10 @@ impl CommandArgs {
             count if count < *expected.start() => {
                 Err(self.usage_error("an argument is missing".to_owned()))
             }
+            count if count > *expected.end() && ["login", "user"].contains(&self.spec.name) => {
+                let problem = "too many arguments (a password is typed at a prompt, or read with --password-file)";
+                Err(self.usage_error(problem.to_owned()))
+            }
             count if count > *expected.end() => {
                 let first = escape(&self.arguments[*expected.end()].bytes);
                 Err(self.usage_error(format!(

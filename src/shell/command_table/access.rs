@@ -47,6 +47,11 @@ pub const USER: Spec = Spec {
             "read the password from a file (for `add` and `password`)",
         ),
         option(
+            "--current-password-file",
+            "FILE",
+            "read your current password from a file, unless you are an admin (for `password`)",
+        ),
+        option(
             "--per-second",
             "N",
             "limit the user to N key requests per second on each node; 0 removes the limit (for `rate`)",

@@ -109,9 +109,33 @@ pub fn is_displayable(character: char) -> bool {
     !character.is_control() && !is_bidi_control
 }
 
+/// Replaces each character that could control a terminal, other than a line feed or tab, with its JSON escape. A JSON document
+/// keeps its meaning.
+pub fn escape_controls(text: &str) -> Cow<'_, str> {
+    let is_kept = |character: char| is_displayable(character) || matches!(character, '\n' | '\t');
+    if text.chars().all(is_kept) {
+        return text.into();
+    }
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        if is_kept(character) {
+            escaped.push(character);
+        } else {
+            escaped += &format!("\\u{:04x}", u32::from(character));
+        }
+    }
+    escaped.into()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn controls_are_escaped_as_in_json() {
+        let escaped = escape_controls("é\u{1b}[2J\u{7f}\u{9b}\u{202e}\r\t\n");
+        assert_eq!(escaped, "é\\u001b[2J\\u007f\\u009b\\u202e\\u000d\t\n");
+    }
 
     #[test]
     fn decode_strips_bom_and_identifies_other_encodings() {

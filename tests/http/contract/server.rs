@@ -38,7 +38,12 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let state = State::new(fake.gateway(), metrics.clone(), options).with_relay(fake_relay());
-        let server = http::server(state, vec![Socket { listener, tls: None }], 1).unwrap();
+        let server = http::server(
+            state,
+            vec![Socket { listener, tls: None, exposure: Default::default() }],
+            1,
+        )
+        .unwrap();
         let handle = server.handle();
         actix_web::rt::spawn(server);
         Server { fake, metrics, address, handle, is_checked: true }

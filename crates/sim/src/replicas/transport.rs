@@ -43,7 +43,10 @@ impl ReplicaTransport for SimTransport {
             }
             let gateway = gateways.lock().expect("mutex poisoned").get(&to).cloned();
             let Some(replicas) = gateway.and_then(|gateway| gateway.replica) else { return };
-            let response = replicas.exchange.send(Exchange { question: request, from: ip }).await;
+            let response = replicas
+                .exchange
+                .send(Exchange { question: request, from: ip, protections: None })
+                .await;
             if network.transmit(&to, &from).await {
                 let _ = sender.send(response);
             }

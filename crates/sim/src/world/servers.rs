@@ -110,8 +110,12 @@ impl World {
         apis.get_or_init(|| {
             let (gateway, metrics) = (running.gateway.clone(), running.metrics.clone());
             let (slow_reads, random) = (running.slow_reads.clone(), self.random.clone());
-            let frontend = Frontend::new(gateway, metrics, server_options.clone())
-                .with_simulated_reads(Arc::new(move || slow_reads.next_delay(&*random)));
+            let frontend = Frontend::new(
+                gateway,
+                metrics,
+                Options { is_open: true, ..server_options.clone() },
+            )
+            .with_simulated_reads(Arc::new(move || slow_reads.next_delay(&*random)));
             let frontend = Arc::new(frontend);
             let options = EtcdOptions {
                 url: format!("http://{name}:2379"),

@@ -91,7 +91,7 @@ pub struct Access {
 }
 
 /// The body of `POST /access`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, derive_more::Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Change {
     /// Creates or updates a user. Omitted fields are left unchanged.
@@ -103,6 +103,7 @@ pub enum Change {
         roles: Option<Vec<String>>,
         /// The new password.
         #[serde(default)]
+        #[debug(skip)]
         password: Option<String>,
     },
     /// Limits the rate of a user's key requests on each node. 0 removes the limit.
@@ -148,12 +149,13 @@ pub struct Login {
 }
 
 /// The response of `POST /login`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, derive_more::Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LoggedIn {
     /// The user that the token authenticates.
     pub user: String,
     /// The bearer token, for `Credentials::Token`.
+    #[debug(skip)]
     pub token: String,
     /// The expiry time in milliseconds since the Unix epoch, or 0 if the token never expires.
     pub expires_at_ms: u64,

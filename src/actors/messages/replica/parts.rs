@@ -1,5 +1,4 @@
-//! The private state of a node of an eventually consistent store. New state belongs here, because the fields of
-//! [`Replicas`](super::Replicas) are released and cannot grow.
+//! The private state of a node of an eventually consistent store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +9,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::{RwLock, watch};
 
 use super::{NodeState, SurveyReplicas};
-use crate::api::health::HealthProblem;
+use crate::protections::Protections;
 
 /// The state that the replica actor, the client APIs and the health checks share. The default belongs to no node.
 #[derive(Debug, Default)]
@@ -27,8 +26,7 @@ pub(crate) struct ReplicaParts {
     pub wait: ArcSwap<Wait>,
     pub join_failures: ArcSwap<Vec<JoinFailure>>,
     pub users_file: ArcSwap<UsersFileStatus>,
-    /// The problems of the settings with which the node has started.
-    pub settings_problems: ArcSwap<Vec<HealthProblem>>,
+    pub protections: Protections,
     pub observed: ArcSwap<ObservedReplicas>,
 }
 

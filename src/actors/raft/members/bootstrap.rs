@@ -15,14 +15,13 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use actix::prelude::*;
 use bytes::Bytes;
 use openraft::EntryPayload;
-use tokio::sync::watch;
 
 use super::admin::peer_node;
+use super::root_password::RootPassword;
 use crate::actors::messages::{Member, RequestError};
 use crate::actors::raft::actor::{RaftActor, Shared};
 use crate::actors::raft::format;
@@ -32,31 +31,9 @@ use crate::codec::{self, CodecError};
 #[doc(hidden)]
 pub use crate::compat::names::actors_raft_members_bootstrap::*;
 use crate::storage::identity::Standing;
-use crate::types::{
-    Access, AccessChange, AccountChange, ClusterId, Command, LogId, NodeId, Operation, ROOT,
-};
+use crate::types::{ClusterId, Command, LogId, NodeId, Operation};
 
 type Payload = EntryPayload<EncodedBatch, Membership>;
-
-/// The password of `root` in a cluster that this node founds.
-pub(crate) struct RootPassword {
-    pub hash: String,
-    /// The rules that are in force. An existing cluster may be open despite the password.
-    pub access: watch::Receiver<Arc<Access>>,
-}
-
-impl RootPassword {
-    /// Returns the operations that create `root` and enable authentication.
-    fn operations(&self) -> [Operation; 2] {
-        let role = AccessChange::Account(AccountChange::AddRole { role: ROOT.into() });
-        let user = AccessChange::SetUser {
-            name: ROOT.into(),
-            roles: Some(vec![ROOT.into()]),
-            password: Some(self.hash.clone()),
-        };
-        [role, user].map(|change| Operation::Access(Box::new(change)))
-    }
-}
 
 /// A request to bootstrap a cluster, unless this node already belongs to one.
 #[derive(Message)]

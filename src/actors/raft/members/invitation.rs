@@ -121,7 +121,7 @@ impl Shared {
         // A cluster that was created closed is in use, unless it refuses all requests or shares a secret with the inviter.
         let is_closed = self.context.node().root_password.is_some()
             && self.context.hindrance.get(identity.cluster_id).is_none()
-            && self.context.peers.dialer().secret.present().is_empty();
+            && !self.context.peers.dialer().secret.is_required();
         let is_empty = !Admin::new(self.context.clone()).holds_data() && status.member_count <= 1;
         if is_empty && is_closed {
             return Err(RequestError::NodeConflict {

@@ -31,3 +31,4 @@ pub mod not_ready;
 pub(crate) mod probe;
 pub mod recover;
 pub mod removal;
+pub(crate) mod root_password;

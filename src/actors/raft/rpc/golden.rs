@@ -149,6 +149,7 @@ fn requests() -> Vec<(&'static str, Request)> {
         ReceiverState,
         SnapshotSource { transfer: 300 },
         Drain,
+        Protections,
     }
 }
 
@@ -199,6 +200,7 @@ fn responses() -> Vec<(&'static str, Response)> {
         SnapshotSource { has_it: true },
         CheckInWithLog { index: 300, full_members: vec![2], needed_by_members: vec![10, 11], needed_after_snapshot: Some(9) },
         Drain { is_complete: true },
+        Protections("{}".into()),
     }
 }
 

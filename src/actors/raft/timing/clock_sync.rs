@@ -80,7 +80,7 @@ impl Context {
     pub(crate) fn may_lack_clock_offset(&self) -> bool {
         match self.hindrance.backlog() {
             Backlog::Nothing => false,
-            Backlog::Everything => true,
+            Backlog::Everything | Backlog::Endless => true,
             // A power cut can take back an offset. If the node's own clocks confirm its offset, renewals need not wait.
             Backlog::Entries | Backlog::AccessChange => {
                 self.log_clock.synchronized_ms().is_none_or(|log_ms| {

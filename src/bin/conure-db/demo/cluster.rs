@@ -21,6 +21,7 @@ use conuredb::os::OsClock;
 use conuredb::os::replica_transport::HttpTransport;
 use conuredb::os::tls::{Tls, read_ca};
 use conuredb::proof;
+use conuredb::protections::Protections;
 use conuredb::storage::disk::FileDisk;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
@@ -256,6 +257,7 @@ impl Cluster {
                 .transpose()?,
             tls,
             protection: Protection::default(),
+            protections: Protections::default(),
             start_check: None,
             listed_name: None,
             companion_disk: None,

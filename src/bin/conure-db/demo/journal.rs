@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -21,7 +22,8 @@ pub fn name_system(id: usize, name: &str) {
 /// Sets up logging of all nodes to the file at `path`, each line labelled with its node. The nodes share one filter:
 /// changing it on one node changes it for all.
 pub fn open(path: &Path, filter: &str) -> io::Result<LogSwitch> {
-    let file = Arc::new(File::create(path)?);
+    let file =
+        Arc::new(File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?);
     let log = LogSwitch::to(filter, move |builder| {
         builder.target(env_logger::Target::Pipe(Box::new(file.clone())));
         builder.format(|out, record| {

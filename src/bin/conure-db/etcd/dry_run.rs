@@ -169,7 +169,8 @@ fn rehearse(
         Err(error) => return Err(unreadable(error)),
     };
     report.facts.push(format!("accounts  {}", from_etcd::summarize_accounts(&accounts.access)));
-    if accounts.access.is_open() && config.root_password.is_some() {
+    if accounts.access.is_open() && !accounts.access.users.is_empty() && config.has_root_password()
+    {
         report.problems.push("the store would be open despite the root password; enable authentication in etcd first".into());
     }
     report.notes.extend(accounts.renamings().cloned());

@@ -40,6 +40,7 @@ const TABLE: &[(&str, Treatment)] = &[
     ("max-request-bytes", Setting("limits.max_value_bytes")),
     ("auto-compaction-retention", Setting("storage.history_max_age")),
     ("root-password-file", Setting("root_password_file")),
+    ("open?", Setting("open")),
     ("log-level", Setting("log_level")),
     ("log-format", Setting("log_format")),
     ("warning-unary-request-duration", Setting("log_slow_request")),
@@ -148,7 +149,7 @@ Use TLS:
 
 Beyond etcd:
   --http-addr HOST:PORT       serve the HTTP API and the web console
-  --root-password-file PATH   make a new cluster require a login
+  --root-password-file PATH   make a cluster require a login
   --set KEY=VALUE             change a node setting
 
 The flags have etcd's meaning, and can be given as ETCD_* variables.
@@ -168,7 +169,8 @@ pub fn help() -> String {
          The flags have etcd's meaning, and can be given as ETCD_* variables or in a --config-file. These are additions:\n\
          --http-addr HOST:PORT serves the HTTP API and the web console, --set KEY=VALUE changes a node setting,\n\
          --dry-run SNAPSHOT rehearses a migration with the other flags, while etcd still serves,\n\
-         --root-password-file PATH (or ETCD_ROOT_PASSWORD) makes a new cluster require a login,\n\
+         --root-password-file PATH (or ETCD_ROOT_PASSWORD) makes a cluster without users require a login,\n\
+         --open lets --http-addr serve other machines while there are no users,\n\
          --peer-tls-mixed also allows peers without TLS, and --probe checks that a member runs in this container.\n\
          docs/ETCD.md describes the differences.\n\n{}",
         all().map(line).collect::<String>()

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use conuredb::actors::peer::net::Network;
 use conuredb::config::{HostPort, HttpAddr};
 use conuredb::etcd::{Policy, PortPolicy};
+use conuredb::frontend::protected_mode::Exposure;
 use conuredb::frontend::tls::ClientTls;
 
 use super::security::Certificates;
@@ -35,6 +36,8 @@ pub fn for_clients(
             (port.is_tls, port.allows_remote_plaintext) =
                 ((!has_both).then_some(url.is_https), has_both);
             port.is_for_monitoring = is_for_monitoring;
+            // etcd listens on loopback by default, so another address is the operator's decision.
+            port.is_open = true;
             let listeners = bind(flag, &listen_address(url))?;
             let bound =
                 listeners[0].local_addr().map_err(|error| format!("{flag}: {error}"))?.port();
@@ -53,7 +56,9 @@ pub fn for_clients(
         .as_ref()
         .map(|tls| ClientTls { config: tls.strict_https(), ..client_tls(tls) });
     let http = topology.http_listener.as_ref().map(|at| bind("--http-addr", at)).transpose()?;
-    let http = http_sockets(http.unwrap_or_default(), tls.clone());
+    let exposure =
+        Exposure { is_open: certificates.requires_client_certificate, requires_tls: false };
+    let http = http_sockets(http.unwrap_or_default(), tls.clone(), exposure);
     let urls = Vec::from_iter(topology.client_urls.iter().map(HttpAddr::to_string)).join(",");
     let api = EtcdApi { urls, tls, peers_have_tls: certificates.peer.is_some(), policy };
     Ok(Listeners {

@@ -20,6 +20,8 @@ pub struct Certificates {
     pub peer: Option<Arc<Tls>>,
     /// Whether peers without TLS are allowed too.
     pub is_mixed: bool,
+    /// Whether the client ports with TLS admit only clients with a certificate.
+    pub requires_client_certificate: bool,
 }
 
 /// The names of the flags for one side.
@@ -87,7 +89,8 @@ impl Certificates {
         if is_mixed {
             config.warnings.push("--peer-tls-mixed admits peers without a certificate; remove it once all members use https".into());
         }
-        Ok(Certificates { client, peer, is_mixed })
+        let requires_client_certificate = client.is_some() && values.get(CLIENT.ca).is_some();
+        Ok(Certificates { client, peer, is_mixed, requires_client_certificate })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 use std::process::ExitCode;
@@ -37,7 +38,9 @@ pub fn redirect_log(values: &Values, warnings: &mut Vec<String>) -> Result<(), S
         match output {
             _ if STDERR.contains(&output) => Ok(()),
             "stdout" => Ok(dup2_stderr(io::stdout())?),
-            path => Ok(dup2_stderr(OpenOptions::new().create(true).append(true).open(path)?)?),
+            path => Ok(dup2_stderr(
+                OpenOptions::new().create(true).append(true).mode(0o600).open(path)?,
+            )?),
         }
     };
     redirect().map_err(|error| format!("{}: cannot write to {output}: {error}", value.origin))

@@ -27,7 +27,7 @@ const REPLACED: &str = "raft_addr http_addr etcd_addr";
 
 /// The settings that would contradict etcd's flags, or need an advertised HTTP address.
 const UNAVAILABLE: &str = "raft_advertise_addr http_advertise_addr etcd_advertise_url https_addr bare_http_addr tls_dir \
-    cluster seeds bootstrap join eventual follower_mode";
+    tls.certificate cluster seeds bootstrap join eventual follower_mode";
 
 const MIB: u64 = 1 << 20;
 
@@ -61,7 +61,7 @@ pub fn config(values: &Values) -> Result<Config, String> {
     }
     config.warnings.extend(values.warnings.clone());
     match &values.root_password {
-        Some(_) if config.root_password.is_some() => config
+        Some(_) if config.has_root_password() => config
             .warnings
             .push("ETCD_ROOT_PASSWORD is ignored, because a file gives the password".into()),
         Some(text) => config

@@ -205,7 +205,13 @@ fn urls(value: &Value) -> Result<Vec<HttpAddr>, String> {
 }
 
 fn url(value: &Value, text: &str) -> Result<HttpAddr, String> {
-    parse_url(text).map_err(|why| format!("{}: invalid URL {text:?}: {why}", value.origin))
+    parse_url(text).map_err(|why| {
+        format!(
+            "{}: invalid URL {:?}: {why}",
+            value.origin,
+            conuredb::config::mask_credentials(text)
+        )
+    })
 }
 
 pub fn parse_url(text: &str) -> Result<HttpAddr, String> {

@@ -194,7 +194,7 @@ impl Values {
         }
         let mut replaced = std::mem::take(&mut self.by_name);
         self.by_name.extend(
-            ["http-addr", "dry-run", "root-password-file"]
+            ["http-addr", "dry-run", "root-password-file", "open"]
                 .into_iter()
                 .filter_map(|name| replaced.remove_entry(name)),
         );

@@ -234,6 +234,11 @@ impl Access {
         self.is_disabled || self.users.is_empty()
     }
 
+    /// Returns whether there are users, but authentication has been turned off or has not been turned on yet.
+    pub fn is_turned_off(&self) -> bool {
+        self.is_disabled && !self.users.is_empty()
+    }
+
     /// Returns the combined permissions of a user's roles, or `None` if the user does not exist.
     pub fn permissions_of(&self, user: &str) -> Option<RolePermissions<'_>> {
         let User { roles: names, rate, .. } = self.users.get(user)?;

@@ -154,3 +154,14 @@ pub const MERGING: Level = 13;
 
 /// The time mark of a store's first write says that no change precedes it.
 pub const FIRST_WRITE_MARK: Level = 13;
+
+// ---- Release 0.9
+
+/// `Request::Protections`. This depends only on the version of the connection.
+pub const PROTECTIONS: Level = 14;
+
+/// A signed token that names the token with which it was created.
+pub const DELEGATED_TOKENS: Level = 14;
+
+/// All members have run with protected mode, so a start no longer asks whether it would lock their clients out.
+pub const PROTECTED_MODE: Level = 14;

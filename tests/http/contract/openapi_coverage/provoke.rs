@@ -6,9 +6,22 @@ use crate::http::contract::server::{Reply, Server};
 use conuredb::actors::messages::RequestError;
 use conuredb::api::access::Role;
 use conuredb::config::{Limits, Timeouts};
+use conuredb::env::{Locality, Machine};
 use conuredb::http::HttpOptions;
 use conuredb::types::{LeaseId, LeaseLimit, ModifyRefusal, NotOwner, Outcome};
+use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
+
+/// A machine to which no client belongs.
+#[derive(Debug)]
+struct RemoteClients;
+
+impl Machine for RemoteClients {
+    fn locate(&self, _: IpAddr) -> Locality {
+        Locality::OtherMachine
+    }
+}
 
 /// Makes the server respond with the error `code`. Returns `None` for `internal`, which only a bug can cause.
 pub async fn provoke(id: &str, valid: &TestRequest, code: &str) -> Option<Reply> {
@@ -86,6 +99,11 @@ pub async fn provoke(id: &str, valid: &TestRequest, code: &str) -> Option<Reply>
             let valid =
                 if id == "permissions" { &valid.clone().with_query("user=bob") } else { valid };
             return Some(valid.clone().header("Authorization: Bearer bob").send(&server).await);
+        }
+        "local_only" => {
+            let options =
+                HttpOptions { machine: Arc::new(RemoteClients), ..HttpOptions::default() };
+            return Some(valid.send(&Server::with_options(options)).await);
         }
         "cross_origin" => valid.clone().header("Sec-Fetch-Site: cross-site"),
         "unknown_host" => {

@@ -117,10 +117,33 @@ impl Admin {
         cluster_id: ClusterId,
         replaces: Option<NodeId>,
     ) -> Result<NodeId, RequestError> {
+        self.check_protections(address).await?;
         match self.send_as_non_member(address, &Request::Invite { cluster_id, replaces }).await? {
             Response::Invited { node_id } => Ok(node_id),
             _ => Err(RequestError::Refused { detail: PeerError::Mismatch.to_string() }),
         }
+    }
+
+    /// Refuses a node that would hold the data with fewer protections than this one. Earlier releases cannot be asked.
+    async fn check_protections(&self, address: &str) -> Result<(), RequestError> {
+        let own = &self.context.node().protections;
+        if own.shared().next().is_none() {
+            return Ok(());
+        }
+        let (info, version) = self.fetch_peer(address).await?;
+        if version < since::PROTECTIONS {
+            return Ok(());
+        }
+        let refused = |detail| RequestError::Refused { detail };
+        let Response::Protections(document) =
+            self.send_as_non_member(address, &Request::Protections).await?
+        else {
+            return Err(refused(PeerError::Mismatch.to_string()));
+        };
+        let theirs = serde_json::from_str(&document).map_err(|error| refused(error.to_string()))?;
+        let has_users =
+            self.context.reader.snapshot().access().is_ok_and(|access| !access.is_open());
+        own.check_new_member(&info.name, &theirs, has_users).map_err(refused)
     }
 
     /// Tells the invited node at `address` to exchange its incarnation `claimant` for `node_id`.
