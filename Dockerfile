@@ -45,25 +45,28 @@ COPY --from=binaries /out/conure-db /out/conuresh /usr/local/bin/
 RUN ln -s conure-db /usr/local/bin/etcd
 
 # Peers are in other containers, so Raft listens on every interface. A single node needs nothing more. A node of a
-# cluster also needs CONURE_RAFT_ADVERTISE_ADDR, the name at which the others reach it.
+# cluster also needs CONURE_RAFT_ADVERTISE_ADDR, the name at which the others reach it, and a cluster secret.
+#
+# A store without users serves only its own machine. Here that includes the container's gateway, through which the host's
+# requests arrive. Some container engines make every client look like the gateway, so publish ports on 127.0.0.1.
 #
 # etcd's API is served inside the container only. To publish it:
 #
-#   docker run -p 2379:2379 -e CONURE_ETCD_ADDR=:2379 conuredb
+#   docker run -p 127.0.0.1:2379:2379 -e CONURE_ETCD_ADDR=:2379 conuredb
 ENV CONURE_DATA_DIR=/data \
     CONURE_RAFT_ADDR=:7001 \
-    CONURE_HTTP_ADDR=:8081
+    CONURE_TRUST_GATEWAY=true
 
 USER conure
 WORKDIR /data
 VOLUME /data
-EXPOSE 8081 7001 2379
+EXPOSE 8081 8443 7001 2379
 
 # On SIGTERM a node drains its requests, transfers leadership and writes a checkpoint.
 STOPSIGNAL SIGTERM
 
 # Checks liveness (GET /livez), which needs no credentials, and not readiness: a restart does not help a node without a
-# quorum. The plain HTTP port stays open when TLS is enabled. If you move it, set CONURE_SERVER. etcd mode has no such
+# quorum. The plain HTTP port stays open on loopback when TLS is enabled. If you move it, set CONURE_SERVER. etcd mode has no such
 # port, and answers --probe instead.
 HEALTHCHECK --interval=5s --timeout=5s --start-period=30s --retries=3 \
     CMD ["sh", "-c", "conure-db etcd --probe 2>/dev/null || conuresh --timeout 3s health --live"]

@@ -224,6 +224,7 @@ step_upgrade() {
     CONURE_DB_0_8=$(tests/compatibility/build-release.sh 0.8.0)
     export CONURE_DB_0_1 CONURE_DB_0_2 CONURE_DB_0_3 CONURE_DB_0_4 CONURE_DB_0_5 CONURE_DB_0_6 CONURE_DB_0_7 CONURE_DB_0_8
     cargo_test --test integration -- compatibility:: --ignored --nocapture
+    test_clients -k test_upgrade_from
 }
 
 # Tests `cargo install --git`, and applications that depend on the crates, from outside the checkout.

@@ -23,18 +23,34 @@
 # The address that peers connect to. Default: raft_addr. Required if raft_addr is a wildcard address (":7001").
 #raft_advertise_addr: 127.0.0.1:7001
 
-# The HTTP listen address. An empty host means all interfaces: until there are users, any client that reaches the port
-# has full access. With tls_dir, the default is loopback only.
+# The HTTP listen address. An empty host means all interfaces: until there are users, only clients on this machine are
+# served. With tls_dir, the default is loopback only.
 #http_addr: ":8081"
+
+# Whether other machines get full access while there are no users, and are admitted as nodes without a cluster secret.
+#open: false
+
+# Whether the gateway of the node's container counts as this machine. The image sets this.
+#trust_gateway: false
+
+# Whether loopback clients may read /status, /raft/config and /raft/stats without credentials.
+#local_status: false
+
+# The protections that the node may lack although it, or its store, has had them. Default: none. Example:
+# drop_protections: [login, client_cert_auth, cluster_secret, tls, encryption]
+#drop_protections: []
 
 # The directory of this node's certificates, as created by `conure-db cert`. Default: none, so nothing is encrypted.
 #tls_dir: /etc/conuredb/tls
 
-# The HTTPS listen address. Default: port 8443 on all interfaces, if tls_dir is set.
+# The HTTPS listen address. Default: port 8443 on the host of http_addr, if tls_dir is set.
 #https_addr: ":8443"
 
 # Whether to also communicate with peers that do not use TLS, while a cluster migrates to TLS.
 #tls_mixed: false
+
+# Whether, with TLS, a port without it serves other machines if it listens for them.
+#plain_http: true
 
 # Whether every client port requires a certificate signed by the CA, loopback included.
 #client_cert_auth: false
@@ -84,12 +100,15 @@
 # Whether to also serve an eventually consistent store under /eventual. Must be the same on all nodes.
 #eventual: false
 
-# The shared secret that authenticates peers, identical on all nodes. Default: none, so peers are not authenticated.
+# The shared secret that authenticates peers, identical on all nodes. Default: none, so peers must be on this machine.
 # Prefer cluster_secret_file.
 #cluster_secret: "a long random text"
 
 # A file that contains the secret, as an alternative to cluster_secret.
 #cluster_secret_file: /etc/conuredb/secret
+
+# Whether to also accept peers without a secret, while a cluster gets its first one.
+#cluster_secret_mixed: false
 
 # The previous secret during a rotation, or a file that contains it. It is accepted for as long as it is set. Default:
 # none.
@@ -99,8 +118,11 @@
 # A file with a token that grants full access to this node, even before any user exists. Default: none.
 #admin_token_file: /etc/conuredb/admin-token
 
-# A file with the password of the admin root, whom a new cluster creates before it serves any client.
+# A file with the password of the admin root, whom a store without users gets before it serves any client.
 #root_password_file: /etc/conuredb/root-password
+
+# `conure-db init` writes a file like this one, with secrets in place of their files: root_password_hash, encryption_key,
+# and instead of tls_dir the PEM texts tls.ca, tls.certificate, tls.key and tls.crl.
 
 # How a follower handles a request that needs the leader: forward it, or redirect the client (307).
 #follower_mode: forward

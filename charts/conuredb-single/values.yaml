@@ -47,12 +47,17 @@ tls:
   # For migrating a running cluster to TLS: nodes accept peers with and without TLS, and clients can use both ports.
   mixed: false
 
-# Requires authentication from the start. Names a Secret with the key `token`, which grants full access. The chart's own
-# Jobs use this token.
+# Clients need credentials. Unless you name one of these Secrets, the chart generates an admin token, in the Secret
+# RELEASE-conuredb-admin-token, and keeps it.
 auth:
+  # true gives every pod full access while there are no users. A release that runs without credentials must set this to be
+  # upgraded; false then closes it.
+  open: null
+  # A Secret with the key `token`, which grants full access. The chart's own Jobs use it. Set it if templates cannot query the
+  # cluster, as in Argo CD.
   adminTokenSecret: ""
-  # A Secret, and its key, with the password of the admin `root`, whom a new cluster creates. Without an admin token, the
-  # chart's Jobs log in with it.
+  # A Secret, and its key, with the password of the admin `root`, whom a cluster without users creates. Without an admin token,
+  # the chart's Jobs log in with it.
   rootPasswordSecret: ""
   rootPasswordKey: password
 
@@ -77,7 +82,7 @@ networkPolicy:
 serviceMonitor:
   enabled: false
   interval: 15s
-  # A Secret whose key `token` holds the token of a user with the `monitor` permission.
+  # A Secret whose key `token` holds the token of a user with the `monitor` permission. If empty, a generated admin token is used.
   tokenSecret: ""
   labels: {}
 prometheusRule:

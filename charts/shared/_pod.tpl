@@ -39,9 +39,15 @@ env:
   {{- if eq (include "conuredb.scheme" .) "https" }}
   - { name: CONURE_CA, value: /etc/conuredb/tls/ca.crt }
   {{- end }}
-  {{- with .Values.auth.adminTokenSecret }}
+  {{- with include "conuredb.adminToken" . }}
+  # A generated Secret does not exist yet at the pre-update check that precedes it.
   - name: CONURE_TOKEN
-    valueFrom: { secretKeyRef: { name: {{ . }}, key: token } }
+    valueFrom: { secretKeyRef: { name: {{ . }}, key: token, optional: {{ not $.Values.auth.adminTokenSecret }} } }
+  {{- end }}
+  {{- if not (include "conuredb.generatesToken" .) }}
+  # The nodes still require this one in the update that replaces it.
+  - name: GENERATED_TOKEN
+    valueFrom: { secretKeyRef: { name: {{ include "conuredb.generatedToken" . }}, key: token, optional: true } }
   {{- end }}
   {{- with .Values.auth.rootPasswordSecret }}
   - { name: CONURE_USER, value: root }
@@ -58,13 +64,13 @@ resources:
 check_login() {
   case $(conuresh status 2>&1 >/dev/null) in *'login USER'*)
     echo "error: the nodes reject the credentials of this pod (401)."
-    {{- if .Values.auth.adminTokenSecret }} \
-      "They accept a new token in the Secret {{ .Values.auth.adminTokenSecret }} within two minutes, so try again then. Nodes older than 0.8" \
+    {{- if include "conuredb.adminToken" . }} \
+      "They accept a new token in the Secret {{ include "conuredb.adminToken" . }} within two minutes, so try again then. Nodes older than 0.8" \
       "need a restart. To switch to another Secret, first put its token into the old one."
     {{- else if .Values.auth.rootPasswordSecret }} \
       "Put the current password of root into the Secret {{ .Values.auth.rootPasswordSecret }}: changing the Secret does not change the password."
     {{- else }} \
-      "The cluster has users, so set auth.adminTokenSecret, in one upgrade with update.check=false."
+      "The cluster requires credentials, so change auth in one upgrade with update.check=false."
     {{- end }} >&2
     exit 1
   esac

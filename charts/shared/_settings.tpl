@@ -30,9 +30,22 @@
     {{- $env = append $env (dict "name" "CONURE_ETCD_ADVERTISE_URL" "value" $url) }}
   {{- end }}
 {{- end }}
-{{- if .Values.auth.adminTokenSecret }}
-  {{- $env = append $env (dict "name" "CONURE_ADMIN_TOKEN_FILE" "value" "/etc/conuredb/admin/token") }}
+{{- if include "conuredb.adminToken" . }}
+  {{- /* The second is for conuresh in the pod. */}}
+  {{- range list "CONURE_ADMIN_TOKEN_FILE" "CONURE_TOKEN_FILE" }}
+    {{- $env = append $env (dict "name" . "value" "/etc/conuredb/admin/token") }}
+  {{- end }}
 {{- end }}
+{{- if and (include "conuredb.generatesToken" .) (not (hasKey (.Values.config | default dict) "local_status")) }}
+  {{- $env = append $env (dict "name" "CONURE_LOCAL_STATUS" "value" "true") }}
+{{- end }}
+{{- if .Values.auth.open }}
+  {{- $env = append $env (dict "name" "CONURE_OPEN" "value" "true") }}
+  {{- if not (.Values.config).drop_protections }}
+    {{- $env = append $env (dict "name" "CONURE_DROP_PROTECTIONS" "value" "login") }}
+  {{- end }}
+{{- end }}
+{{- if hasKey (.Values.config | default dict) "open" }}{{ fail "config.open: the chart sets it; use auth.open" }}{{ end }}
 {{- if .Values.auth.rootPasswordSecret }}
   {{- $env = append $env (dict "name" "CONURE_ROOT_PASSWORD_FILE" "value" "/etc/conuredb/root/password") }}
 {{- end }}
@@ -45,14 +58,6 @@
 {{- end }}
 {{- if (.Values.encryption).keySecret }}
   {{- $env = append $env (dict "name" "CONURE_ENCRYPTION_KEY_FILE" "value" "/etc/conuredb/encryption/key") }}
-{{- end }}
-{{- range .Values.joinExisting }}
-  {{- $old := regexFind "[^/:.]+" (regexReplaceAll "^[a-z]+://" . "") }}
-  {{- range (dig "spec" "template" "spec" "volumes" list (lookup "apps/v1" "StatefulSet" $.Release.Namespace $old)) }}
-    {{- if and (eq .name "admin") (not $.Values.auth.adminTokenSecret) }}
-      {{- fail (printf "%s has an admin token, without which the new nodes may be open to everyone; set auth.adminTokenSecret=%s" $old .secret.secretName) }}
-    {{- end }}
-  {{- end }}
 {{- end }}
 {{- if .Values.joinExisting }}
   {{- $env = append $env (dict "name" "CONURE_SEEDS" "value" (join "," .Values.joinExisting)) }}

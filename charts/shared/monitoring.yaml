@@ -21,7 +21,7 @@ spec:
         serverName: {{ include "conuredb.fullname" . }}.{{ .Release.Namespace }}.svc
         ca: { secret: { name: {{ include "conuredb.tlsSecret" . }}, key: ca.crt } }
       {{- end }}
-      {{- with .Values.serviceMonitor.tokenSecret }}
+      {{- with .Values.serviceMonitor.tokenSecret | default (and (include "conuredb.generatesToken" .) (include "conuredb.generatedToken" .)) }}
       authorization:
         credentials: { name: {{ . }}, key: token }
       {{- end }}

@@ -1,4 +1,5 @@
 {{- include "conuredb.checkVolumes" . }}
+{{- include "conuredb.checkAuth" . }}
 {{- $nodes := include "conuredb.nodes" . | fromYaml }}
 {{- $tls := include "conuredb.tlsSecret" . }}
 {{- $scheme := include "conuredb.scheme" . }}
@@ -88,7 +89,7 @@ spec:
             {{- if $tls }}
             - { name: tls, mountPath: /etc/conuredb/tls, readOnly: true }
             {{- end }}
-            {{- if .Values.auth.adminTokenSecret }}
+            {{- if include "conuredb.adminToken" . }}
             - { name: admin, mountPath: /etc/conuredb/admin, readOnly: true }
             {{- end }}
             {{- if .Values.auth.rootPasswordSecret }}
@@ -104,7 +105,7 @@ spec:
         - name: tls
           secret: { secretName: {{ $tls }}, defaultMode: 0440 }
         {{- end }}
-        {{- with .Values.auth.adminTokenSecret }}
+        {{- with include "conuredb.adminToken" . }}
         - name: admin
           secret: { secretName: {{ . }}, defaultMode: 0440 }
         {{- end }}

@@ -4,6 +4,7 @@ import itertools
 import pytest
 
 from driver import COMMANDS, Driver, Failure
+from network import machines_in
 from nodes import nginx, running
 
 names = itertools.count()
@@ -62,3 +63,9 @@ def db(connect, library, cluster):
 def key():
     """A key that no other test uses, also as a prefix."""
     return b"k%04d" % next(names)
+
+
+@pytest.fixture
+def network(tmp_path):
+    with machines_in(tmp_path) as machines:
+        yield machines

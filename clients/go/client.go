@@ -37,6 +37,20 @@ type Config struct {
 	Timeout time.Duration
 }
 
+// String describes the settings without the password and the token, so that they can be logged.
+func (c Config) String() string {
+	return fmt.Sprintf("{Servers:%v User:%s Timeout:%v}", c.Servers, c.User, c.Timeout)
+}
+
+// GoString is like String, for the verb %#v.
+func (c Config) GoString() string { return "conuredb.Config" + c.String() }
+
+// String describes the client without its credentials.
+func (c *Client) String() string { return "conuredb.Client" + c.config.String() }
+
+// GoString is like String, for the verb %#v.
+func (c *Client) GoString() string { return c.String() }
+
 // Client is a client of one cluster. It is safe for concurrent use.
 type Client struct {
 	config  Config

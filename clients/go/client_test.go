@@ -1,6 +1,7 @@
 package conuredb
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 )
@@ -15,5 +16,14 @@ func TestNewNamesTheWrongField(t *testing.T) {
 		if _, err := New(config); err == nil || !strings.Contains(err.Error(), field) {
 			t.Errorf("%s: got %v", field, err)
 		}
+	}
+}
+
+func TestFormattingOmitsCredentials(t *testing.T) {
+	config := Config{Servers: []string{"http://node1:8081"}, User: "ada", Password: "hunter2", Token: "hunter3"}
+	client := &Client{config: config}
+	text := fmt.Sprintf("%v %+v %#v %v %+v %#v", config, &config, config, client, client, client)
+	if strings.Contains(text, "hunter") || !strings.Contains(text, "node1") {
+		t.Error(text)
 	}
 }

@@ -72,6 +72,7 @@ var kinds = map[string]error{
 	"revision_trimmed": ErrHistoryTrimmed,
 	"unauthorized":     ErrAccessDenied,
 	"forbidden":        ErrAccessDenied,
+	"local_only":       ErrAccessDenied,
 	"lease_not_found":  ErrLeaseLost,
 }
 

@@ -19,8 +19,7 @@ x-node: &node
 x-environment: &environment
   # If empty, peers are not authenticated, which is safe only on a trusted network.
   CONURE_CLUSTER_SECRET: ${CONURE_CLUSTER_SECRET:-}
-  # The image sets these two for the default mode.
-  CONURE_HTTP_ADDR: ""
+  # The image sets this for the default mode.
   CONURE_RAFT_ADDR: ""
 
 services:

@@ -355,7 +355,10 @@ fn secret_file_is_read_and_missing_files_are_reported() {
 fn every_top_level_setting_has_a_flag() {
     use clap::CommandFactory;
     Cli::command().debug_assert();
-    for setting in settings::all().filter(|setting| !setting.key.contains('.')) {
+    // Other users of a machine can see flags.
+    let secrets = ["root_password_hash", "encryption_key"];
+    for setting in settings::all().filter(|it| !it.key.contains('.') && !secrets.contains(&it.key))
+    {
         let flag = setting.key.replace('_', "-");
         let known = Cli::command().get_arguments().any(|arg| arg.get_long() == Some(&flag));
         assert!(known, "--{flag}");

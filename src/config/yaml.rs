@@ -16,11 +16,12 @@ pub fn parse_yaml(text: &str) -> Result<Map<String, Value>, Box<dyn Error + Send
     }
     // The parser quotes a document that is not a table, and that may be a secret.
     let parse = |text: &str| {
-        FileFormat::Yaml.parse(None, text).map_err(|error| match error.downcast_ref() {
-            Some(config::ConfigError::Type { .. }) => {
+        FileFormat::Yaml.parse(None, text).map_err(|error| {
+            if error.to_string().starts_with("invalid type") {
                 "expected a map, in which a space follows each colon".into()
+            } else {
+                error
             }
-            _ => error,
         })
     };
     // The parser refuses tabs between a key and its value, although YAML allows them. Lines copied from a web page may

@@ -87,7 +87,7 @@ impl Session {
     pub async fn prompt_status(&self) -> Result<NodeState, &'static str> {
         let response = tokio::time::timeout(PROMPT_STATUS_TIMEOUT, self.client.status()).await;
         let status = response.map_err(|_| "no server")?.map_err(|error| {
-            if error.is_code("unauthorized") {
+            if error.is_code("unauthorized") || error.is_code("local_only") {
                 "not logged in"
             } else if error.is_code("forbidden") {
                 "logged in"

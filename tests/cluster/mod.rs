@@ -20,6 +20,7 @@
 //! history.rs      history, identical on all nodes
 //! raft_port.rs    invalid and unauthenticated connections to the Raft port
 //! tls.rs          certificates and secret rotation
+//! protections.rs  protections that outlast restarts, new members and removals
 //! users.rs        authentication and authorization on every node
 //! bootstrap.rs    bootstrap from a member list, and a bootstrap node that lost its disk
 //! lifecycle.rs    signals, restarts, directory locks, configuration, connection floods
@@ -87,6 +88,7 @@ mod metastore;
 mod modify;
 mod monitoring;
 mod original;
+mod protections;
 mod raft_port;
 mod real_input;
 mod recover;

@@ -32,7 +32,7 @@ create_network
 for ((node = 1; node <= NODES; node++)); do
     seeds=()
     if ((node > 1)); then seeds=(--bootstrap=false --seeds http://10.77.0.1:8081); fi
-    start_at "$node" --node-id "node$node" --data-dir "$WORK/node$node" \
+    start_at "$node" --node-id "node$node" --data-dir "$WORK/node$node" --open \
         --raft-addr "10.77.0.$node:7001" --http-addr "10.77.0.$node:8081" "${seeds[@]}" "${@:2}"
 done
 await 30000 put 1 after-0 >/dev/null

@@ -51,6 +51,26 @@ async fn curl(node: &Node, arguments: &[&str], target: &str) -> String {
 }
 
 #[tokio::test]
+async fn shell_proves_the_current_password_of_a_user() {
+    let node = Node::start("node1", &[]).await;
+    let shell = ShellUser::new();
+    shell.write_file("old", "correct horse");
+    shell.write_file("new", "battery staple");
+    for line in [
+        "user add ada --admin",
+        "user add bob --password-file old",
+        "login bob --password-file old",
+    ] {
+        shell.run_ok(&node, line).await;
+    }
+    let change = "user password bob --password-file new";
+    let (code, output) = shell.try_run(&node, change).await;
+    assert!(code == Some(1) && output.contains("--current-password-file"), "{output}");
+    shell.run_ok(&node, &format!("{change} --current-password-file old")).await;
+    shell.run_ok(&node, "login bob --password-file new").await;
+}
+
+#[tokio::test]
 #[ignore = "needs curl"]
 async fn roles_apply_on_every_node_until_user_is_removed() {
     let cluster = Cluster::start(3, &[SECRET]).await;
@@ -258,13 +278,17 @@ async fn audit_log_rate_limits_unauthenticated_requests() {
 }
 
 #[tokio::test]
-async fn publicly_reachable_node_without_users_warns() {
+async fn open_node_without_users_warns() {
     let home = tempfile::tempdir().unwrap();
     let log = std::fs::File::create(home.path().join("log")).unwrap();
     let [http, raft] = [(); 2].map(|()| conure_harness::free_port().unwrap());
     let mut command = tokio::process::Command::from(conure_db());
     command.args([format!("--http-addr=:{http}"), format!("--raft-addr=127.0.0.1:{raft}")]);
-    command.arg("--etcd-addr=none").current_dir(home.path()).stderr(log).kill_on_drop(true);
+    command
+        .args(["--etcd-addr=none", "--open"])
+        .current_dir(home.path())
+        .stderr(log)
+        .kill_on_drop(true);
     let _node = command.spawn().unwrap();
     until("the warning", async || {
         let log = std::fs::read_to_string(home.path().join("log")).ok()?;

@@ -311,6 +311,14 @@ check_etcd_api() {
     log "each node publishes etcd's API"
 }
 
+check_other_containers_are_refused() {
+    local status
+    status=$(docker run --rm --network "${PROJECT}_default" --entrypoint curl "$CONURE_IMAGE" \
+        --silent --output /dev/null --write-out '%{http_code}' "http://node1:8081/kv?key=$(head -n 1 "$ACKNOWLEDGED")")
+    [[ $status == 403 ]] || fail "another container got the status $status for a key"
+    log "another container is refused"
+}
+
 # Runs the single-node quick start. The health check command must still work after the first user is added.
 check_single_node() {
     docker run --detach --name "$SINGLE" --network none "$CONURE_IMAGE" --node-id=node1 --bootstrap >/dev/null
@@ -370,6 +378,7 @@ main() {
     write_through_each_node first
     check_shell_in_container
     check_etcd_api
+    check_other_containers_are_refused
     kill_the_leader_under_load
 
     stop_gracefully

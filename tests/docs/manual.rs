@@ -53,9 +53,14 @@ fn settings_tables_match_keys_and_defaults() {
         let key = inline_code(key).expect("the key is inline code");
         assert!(keys.insert(key.to_owned()), "{key} is listed twice");
 
+        if key.starts_with("tls.") {
+            assert_eq!([flag, variable, default], ["file only", "", "none"], "{key}");
+            continue;
+        }
         let flag = inline_code(flag).expect("the flag is inline code");
         let own_flag = format!("--{}", key.replace('_', "-"));
-        let expected = if key.contains('.') { "--set" } else { &own_flag };
+        let is_secret = ["root_password_hash", "encryption_key"].contains(&key);
+        let expected = if key.contains('.') || is_secret { "--set" } else { &own_flag };
         assert_eq!(flag.trim_end_matches("[=BOOL]"), expected);
 
         let expected_variable = format!("CONURE_{}", key.to_ascii_uppercase().replace('.', "__"));

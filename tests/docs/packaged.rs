@@ -82,7 +82,13 @@ fn example_config_lists_every_setting_with_its_default() {
     let documented: BTreeSet<&str> = settings.iter().map(|(key, _)| key.as_str()).collect();
     assert_eq!(documented.len(), settings.len(), "a setting appears twice");
     for key in Config::keys() {
-        assert!(documented.contains(key), "deploy/conure-db.example.yml does not mention {key}");
+        // The file of `conure-db init` has these secrets, and the example only names them.
+        let is_generated =
+            key.starts_with("tls.") || ["root_password_hash", "encryption_key"].contains(&key);
+        assert!(
+            documented.contains(key) || is_generated && EXAMPLE.contains(key),
+            "deploy/conure-db.example.yml does not mention {key}"
+        );
     }
 }
 

@@ -1,7 +1,7 @@
 //! Data shared by the tests of the documentation and of the example configuration file.
 
 /// Settings that have no default value. They are documented in words or by an example.
-pub const WITHOUT_DEFAULT: [&str; 21] = [
+pub const WITHOUT_DEFAULT: [&str; 28] = [
     "admin_token_file",
     "backup_to",
     "bare_http_addr",
@@ -9,6 +9,8 @@ pub const WITHOUT_DEFAULT: [&str; 21] = [
     "cluster",
     "cluster_secret",
     "cluster_secret_file",
+    "drop_protections",
+    "encryption_key",
     "encryption_key_command",
     "encryption_key_file",
     "etcd_advertise_url",
@@ -20,7 +22,12 @@ pub const WITHOUT_DEFAULT: [&str; 21] = [
     "https_addr",
     "raft_advertise_addr",
     "root_password_file",
+    "root_password_hash",
     "seeds",
     "storage.log_dir",
+    "tls.ca",
+    "tls.certificate",
+    "tls.crl",
+    "tls.key",
     "tls_dir",
 ];

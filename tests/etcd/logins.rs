@@ -252,3 +252,69 @@ async fn user_without_roles_reads_status_and_alarms_but_sets_none() {
     assert_eq!(code_and_message(alarm(1).await).0, Code::PermissionDenied);
     assert_eq!(code_and_message(alarm(2).await).0, Code::PermissionDenied);
 }
+
+/// Starts a node with an admin, and with the user eve, who has no permissions.
+async fn node_with_plain_user() -> (NodeProcess, HttpClient) {
+    let (node, ada) = node_with_users().await;
+    let eve = Change::SetUser {
+        name: "eve".into(),
+        roles: Some(vec![]),
+        password: Some(PASSWORD.into()),
+    };
+    ada.change_access(&eve).await.unwrap();
+    (node, ada)
+}
+
+#[tokio::test]
+async fn token_of_a_user_creates_none_that_outlives_it() {
+    const HOUR: Duration = Duration::from_secs(3_600);
+    let (node, ada) = node_with_plain_user().await;
+    let is_valid = async |token: &str| with_token(&node, token).who_am_i().await.is_ok();
+    // The first child is stored. Once the quota is used up, parent and child are signed.
+    for is_signed in [false, true] {
+        for _ in 0..if is_signed { MAX_TOKENS_OF_USER } else { 0 } {
+            ada.login(Some("eve"), None).await.unwrap();
+        }
+        let parent = ada.login(Some("eve"), Some(HOUR)).await.unwrap();
+        let holder = with_token(&node, &parent.token);
+        for ttl in [Duration::ZERO, 2 * HOUR] {
+            assert!(holder.login(None, Some(ttl)).await.unwrap_err().is_code("forbidden"));
+        }
+        let child = holder.login(None, None).await.unwrap();
+        assert!(child.expires_at_ms <= parent.expires_at_ms);
+        assert!(is_valid(&child.token).await);
+        assert!(!is_valid(child.token.split('~').next().unwrap()).await);
+        assert!(
+            with_token(&node, &child.token)
+                .login(None, None)
+                .await
+                .unwrap_err()
+                .is_code("forbidden")
+        );
+        remove_token(&holder, &parent.token).await;
+        assert!(!is_valid(&child.token).await, "signed: {is_signed}");
+    }
+
+    let permanent = with_password(&node, "eve").login(None, Some(Duration::ZERO)).await.unwrap();
+    let child =
+        with_token(&node, &permanent.token).login(None, Some(Duration::ZERO)).await.unwrap();
+    remove_token(&ada, &permanent.token).await;
+    assert!(!is_valid(&child.token).await);
+
+    let short = ada.login(None, Some(HOUR)).await.unwrap();
+    let child = with_token(&node, &short.token).login(None, Some(Duration::ZERO)).await.unwrap();
+    remove_token(&ada, &short.token).await;
+    assert!(is_valid(&child.token).await, "an admin's token may create any");
+}
+
+#[tokio::test]
+async fn user_needs_the_current_password_to_set_another() {
+    let (node, ada) = node_with_plain_user().await;
+    let token = ada.login(Some("eve"), None).await.unwrap().token;
+    let change =
+        Change::SetUser { name: "eve".into(), roles: None, password: Some("mine for good".into()) };
+    assert!(
+        with_token(&node, &token).change_access(&change).await.unwrap_err().is_code("forbidden")
+    );
+    with_password(&node, "eve").change_access(&change).await.unwrap();
+}

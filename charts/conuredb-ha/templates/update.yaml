@@ -54,10 +54,16 @@ spec:
                   "Secret must trust the old CA. To update anyway, set update.check=false." >&2
                 exit 1
               fi
-              {{- if .Values.auth.adminTokenSecret }}
-              # Nodes that do not have the admin token yet reject it as unknown.
-              conuresh status &>/dev/null || export CONURE_TOKEN=
+              {{- if include "conuredb.closesByDefault" . }}
+              # Argo CD cannot query the cluster while it renders the templates, so this is checked again here.
+              if CONURE_TOKEN= conuresh user list &>/dev/null; then
+                echo "error: {{ $name }} {{ include "conuredb.openRemedy" . }}" >&2
+                exit 1
+              fi
               {{- end }}
+              # The nodes have the credentials of the previous values, or none.
+              conuresh status &>/dev/null || export CONURE_TOKEN=${GENERATED_TOKEN:-}
+              conuresh status &>/dev/null || export CONURE_TOKEN=
               check_login
               conuresh --timeout 90s remove --match '{{ $name }}-[0-9]*' --except {{ join "," $pods }}
               # Name servers may give a new pod's address only after 30 s.

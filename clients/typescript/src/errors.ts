@@ -57,6 +57,7 @@ const CLASSES: Record<string, typeof ConureError> = {
   revision_trimmed: HistoryTrimmed,
   unauthorized: AccessDenied,
   forbidden: AccessDenied,
+  local_only: AccessDenied,
   lease_not_found: LeaseLost,
 };
 

@@ -160,7 +160,7 @@ impl ClientError {
             Self::Refused { problem, .. } => match &*problem.code {
                 "condition_failed" | "out_of_bounds" => ErrorKind::ConditionFailed,
                 "revision_trimmed" => ErrorKind::HistoryTrimmed,
-                "unauthorized" | "forbidden" => ErrorKind::AccessDenied,
+                "unauthorized" | "forbidden" | "local_only" => ErrorKind::AccessDenied,
                 "lease_not_found" => ErrorKind::LeaseLost,
                 code if code == "not_leader" || TRANSIENT_STATUSES.contains(&problem.status) => {
                     ErrorKind::Unavailable

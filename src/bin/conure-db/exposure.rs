@@ -176,7 +176,12 @@ pub fn log_ports(config: &Config, mode: Mode, ports: &[ReachablePort], node: &Ga
         || !node.security.access().is_open();
     // etcd mode warns about its URLs when it reads them.
     if mode != Mode::Etcd && !config.client_cert_auth {
-        ports.iter().for_each(|port| log_client_port(port, mode, has_users));
+        let add_user = match mode {
+            Mode::Kvs { .. } => "users_file",
+            _ if config.serves_only_bare() => "`conuresh user add` at the port of --http-addr",
+            _ => "`conuresh user add`",
+        };
+        ports.iter().for_each(|port| log_client_port(port, has_users, add_user));
     }
     let is_kvs = matches!(mode, Mode::Kvs { .. });
     if has_users
@@ -201,10 +206,9 @@ pub fn log_ports(config: &Config, mode: Mode, ports: &[ReachablePort], node: &Ga
 
 fn log_client_port(
     ReachablePort { address, is_open, is_plain }: &ReachablePort,
-    mode: Mode,
     has_users: bool,
+    add_user: &str,
 ) {
-    let add_user = if mode == Mode::Raft { "`conuresh user add`" } else { "users_file" };
     match (has_users, is_open) {
         (true, _) if *is_plain => log::warn!(
             "passwords, tokens and values are sent to {address} unencrypted; tls_dir encrypts them"

@@ -12,18 +12,17 @@ Usage: conure-db [OPTIONS] | conure-db COMMAND [ARGUMENTS]
 Examples:
   conure-db demo                   try a cluster of three nodes, with a prompt
   conure-db --data-dir ./data      run one node, at http://localhost:8081
-  conure-db --config node.yml      run a node with the settings in a file
+  conure-db init one two three     write the settings of a secure cluster
 
 Run a node:
   --config PATH             YAML file with settings
   --data-dir DIR            directory for all data [default: ./data]
   --http-addr HOST:PORT     address for clients [default: :8081]
-  --tls-dir DIR             certificates, as `conure-db cert` creates them
+  --open                    serve other machines although there are no users
   --set KEY=VALUE           any other setting
   --check-config            print the effective settings, then exit
 
 Form a cluster:
-  init HOST...              write a file for each machine, with TLS and an admin
   --node-id NAME            unique name of this node [default: node1]
   --raft-addr HOST:PORT     address for other nodes [default: 127.0.0.1:7001]
   --cluster HOST:PORT,...   Raft addresses of all nodes of a new cluster
@@ -42,10 +41,10 @@ Repair a stopped node:
   recover, confirm-recovery rebuild a cluster that has lost its quorum
 
 Set up:
-  cert, completions, man    create certificates, shell completions, man pages
+  init, cert                write a file for each machine; issue certificates
 
-`conure-db --help` lists all options, and `conure-db COMMAND -h` those of a
-command. To read and write keys, use `conuresh`.";
+`conure-db --help` lists all options and commands, and `conure-db COMMAND -h`
+those of a command. To read and write keys, use `conuresh`.";
 
 /// The headings of `--help`, with the ids of their flags.
 const TOPICS: &[(&str, &[&str])] = &[

@@ -48,8 +48,12 @@ impl Credentials<'_> {
             // A store with users is closed to everyone at a node that has left it.
             Some(("Bearer", token)) => state.is_admin_token(token) && !startup::is_cut_off(state),
             Some((proof::SCHEME, proof)) => {
-                matches!(required, RequiredPermission::Monitor | RequiredPermission::Join)
-                    && is_node(proof, state)
+                matches!(
+                    required,
+                    RequiredPermission::Login
+                        | RequiredPermission::Monitor
+                        | RequiredPermission::Join
+                ) && is_node(proof, state)
             }
             _ => false,
         }

@@ -271,7 +271,9 @@ pub fn short_reason(error: &ClientError) -> String {
         ClientError::Unreachable { .. } => "not reachable".to_owned(),
         ClientError::Lost { .. } | ClientError::Silent { .. } => "no response".to_owned(),
         other if serves_only_keys(other) => KEY_API_ONLY.to_owned(),
-        other if other.is_code("forbidden") => "permission denied".to_owned(),
+        other if other.is_code("forbidden") || other.is_code("local_only") => {
+            "permission denied".to_owned()
+        }
         other if other.is_code("unauthorized") => "login required".to_owned(),
         other => other.to_string(),
     }

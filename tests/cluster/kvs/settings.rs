@@ -17,7 +17,7 @@ async fn wait_until_ready(nodes: &KvsNodes, id: usize) {
 }
 
 #[tokio::test]
-async fn generated_file_keeps_the_protections_and_their_loss_is_reported() {
+async fn generated_file_keeps_the_protections_and_their_loss_stops_the_node() {
     let mut nodes = KvsNodes::new(2);
     let (dir, server) = (nodes.work_dir.path().to_owned(), nodes.address(1));
     add_user(&nodes, "ada --admin").await;
@@ -45,21 +45,44 @@ async fn generated_file_keeps_the_protections_and_their_loss_is_reported() {
     nodes.wait_for(1, "/kv/k", |problem| problem["code"] == "unauthorized").await;
 
     nodes.configure(1, 0, "encryption_key_file: key");
-    for _restart in 0..2 {
-        nodes.kill(1);
-        nodes.start(1);
-        let lost = "node1 has started without users_file and cluster_secret and tls_dir";
-        until_shell_prints(&dir, &server, "doctor", &format!("[protection_lost] {lost}")).await;
-        until("the warning", async || nodes.log(1).contains(lost).then_some(())).await;
-    }
     nodes.kill(1);
-    fs::remove_file(dir.join("data/node1/protections")).unwrap();
+    for _restart in 0..2 {
+        let (succeeded, output) = conure_db(&nodes, "kvs node1.yaml").await;
+        assert!(
+            !succeeded && output.contains("DROP_PROTECTIONS=login,cluster_secret,tls"),
+            "{output}"
+        );
+    }
+    nodes.start_with(1, &[("CONURE_DROP_PROTECTIONS", "login,cluster_secret,tls".into())]);
+    wait_until_ready(&nodes, 1).await;
+    nodes.kill(1);
     nodes.start(1);
     until_shell_prints(&dir, &server, "doctor", "Healthy").await;
 }
 
 #[tokio::test]
-async fn open_https_port_is_a_problem_and_a_clash_names_the_setting() {
+async fn node_without_a_key_gets_no_data_of_an_encrypted_store() {
+    let mut nodes = KvsNodes::new(2);
+    fs::write(nodes.work_dir.path().join("key"), "ab".repeat(32)).unwrap();
+    nodes.configure(1, 0, "encryption_key_file: key");
+    nodes.start(1);
+    wait_until_ready(&nodes, 1).await;
+    nodes.put(1, "secret", &json!("hunter2")).await;
+    nodes.configure(2, 1, "");
+    nodes.start(2);
+    until("the refusal", async || {
+        nodes.log(2).contains("node2 lacks an encryption key").then_some(())
+    })
+    .await;
+    assert_ne!(nodes.get(2, "/kv/secret").await, json!("hunter2"));
+    nodes.kill(2);
+    nodes.configure(2, 1, "encryption_key_file: key");
+    nodes.start(2);
+    nodes.wait_for(2, "/kv/secret", |value| value.to_string().contains("hunter2")).await;
+}
+
+#[tokio::test]
+async fn clash_of_ports_names_the_setting() {
     let mut nodes = KvsNodes::new(2);
     must_run(&nodes, "cert ca").await;
     must_run(&nodes, "cert node node1 127.0.0.1").await;
@@ -69,10 +92,7 @@ async fn open_https_port_is_a_problem_and_a_clash_names_the_setting() {
         "tls_dir: certs/node1\nhttps_addr: ':0'\nhttp_advertise_addr: http://127.0.0.1:1",
     );
     nodes.start(1);
-    let is_reported = |health: &Value| {
-        health["verdict"] == "degraded" && health["problems"][0]["code"] == "open_access"
-    };
-    nodes.wait_for(1, "/cluster/health", is_reported).await;
+    wait_until_ready(&nodes, 1).await;
     nodes.configure(1, 0, "data_dir: other");
     assert!(
         conure_db(&nodes, "kvs node1.yaml")

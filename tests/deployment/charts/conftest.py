@@ -1,5 +1,7 @@
 """The fixture of the scenarios: a Helm release in a namespace of its own, in the cluster of `python -m kube`."""
 
+import contextlib
+import http.client
 import json
 import logging
 import os
@@ -97,10 +99,22 @@ class Release:
         done = self._run(f"kubectl exec {NAME}-{pod} -- conuresh -o plain {command}")
         return done.stdout if done.returncode == 0 else ""
 
+    def token(self, name: str = NAME) -> str:
+        """Returns the admin token of a StatefulSet, or an empty string if it has none."""
+        volume = "jsonpath={.spec.template.spec.volumes[?(@.name==\"admin\")].secret.secretName}"
+        secret = self.run(f"kubectl get statefulset {name} -o '{volume}'")
+        return secret and self.run(f"kubectl get secret {secret} -o jsonpath={{.data.token}} | base64 -d")
+
+    def status(self, path: str, token: str = "") -> int:
+        """Returns the status of a GET through the Service, as another pod would send it."""
+        connection = http.client.HTTPConnection(f"{NAME}.{self.namespace}.svc.cluster.local", 8081, timeout=10)
+        with contextlib.closing(connection):
+            connection.request("GET", path, headers={"authorization": f"Bearer {token}"} if token else {})
+            return connection.getresponse().status
+
     def voters(self, pod: int = 0) -> list[str]:
         """Returns the names of the voters, as reported by one pod."""
-        credentials = "$(test ! -f /etc/conuredb/admin/token || echo --token-file /etc/conuredb/admin/token)"
-        members = self._run(f"kubectl exec {NAME}-{pod} -- sh -c 'conuresh {credentials} -o plain members'").stdout
+        members = self.shell(pod, "members")
         return sorted(words[0] for words in map(str.split, members.splitlines()) if "voter" in words)
 
     def await_voters(self, count: int, pod: int = 0) -> None:
@@ -128,7 +142,7 @@ class Release:
         """Starts a background writer once the Service works, and waits for its first acknowledged write."""
         host = f"{service}.{self.namespace}.svc.cluster.local"
         until("the Service", lambda: _accepts(host, 8443 if tls else 8081))
-        writer = Writer(host, tls, uses_etcd)
+        writer = Writer(host, self.token(service), tls, uses_etcd)
         self._writers.append(writer)
         until("a write", lambda: writer.acknowledged or writer.failures)
         return writer

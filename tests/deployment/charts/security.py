@@ -1,5 +1,6 @@
 """TLS, and the Secrets with credentials."""
 
+import re
 import socket
 import ssl
 
@@ -10,7 +11,6 @@ from kube.processes import until
 
 UPGRADE = "helm upgrade mydb charts/conuredb-ha"
 REPLACE = "--dry-run=client -o yaml | kubectl replace -f -"
-CREDENTIALS = "--token-file /etc/conuredb/admin/token"
 
 
 def test_tls_is_enabled_without_a_failed_request_and_renewed_without_restart(release: Release) -> None:
@@ -20,10 +20,10 @@ def test_tls_is_enabled_without_a_failed_request_and_renewed_without_restart(rel
     release.run("kubectl create secret generic early --from-file=early/mydb")
     assert "tls.mixed=true" in release.refused(f"{UPGRADE} --set tls.existingSecret=early --wait")
 
-    release.follow_readme("TLS and users", 0)
+    release.follow_readme("TLS", 0)
     release.check(writer)
     writer = release.start_writer(ssl.create_default_context(cafile=release.folder / "certs/ca.crt"))
-    release.follow_readme("TLS and users", 1)
+    release.follow_readme("TLS", 1)
     release.run("helm test mydb")
     address = release.run(f"kubectl get pod {NAME}-0 -o jsonpath={{.status.podIP}}")
     with pytest.raises(ConnectionRefusedError):
@@ -50,8 +50,8 @@ def test_admin_token_requires_authentication_and_can_be_replaced(release: Releas
     release.run(f"kubectl create secret generic admin --from-literal=token={old}")
     values = "--set auth.adminTokenSecret=admin,backup.schedule=@daily"
     release.install(values)
-    assert not release.shell(0, "get greeting"), "an unauthenticated read must fail"
-    assert "OK" in release.shell(0, f"{CREDENTIALS} put greeting hello")
+    assert "OK" in release.shell(0, "put greeting hello")
+    assert release.status("/kv/greeting") == 401
 
     release.run(f"kubectl create secret generic admin --from-literal=token={new} {REPLACE}")
 
@@ -79,12 +79,41 @@ def test_root_password_closes_a_new_cluster_and_serves_the_jobs(release: Release
     assert "Put the current password of root into the Secret root" in release.refused(f"{UPGRADE} {auth}")
 
 
-def test_upgrade_enables_authentication(release: Release) -> None:
+def test_plain_install_needs_the_generated_token_also_on_loopback(release: Release) -> None:
     release.install()
+    [export] = re.findall(r"^ +(export CONURE_TOKEN=.*)$", release.run("helm get notes mydb"), re.MULTILINE)
+    token = release.run(f"{export}; printf %s $CONURE_TOKEN")
+    assert "OK" in release.shell(0, "put greeting hello")
+    assert [release.status("/kv/greeting", sent) for sent in ["", token]] == [401, 200]
+    assert [release.status(path) for path in ["/backup", "/status", "/readyz"]] == [401, 401, 200]
+
+    # A sidecar's requests come from loopback, as do those of `kubectl exec … curl`.
+    def local_status(path: str) -> str:
+        request = f'exec 3<>/dev/tcp/127.0.0.1/8081; printf "GET {path} HTTP/1.0\\r\\n\\r\\n" >&3; head -n 1 <&3'
+        return release.run(f"kubectl exec {NAME}-0 -- bash -c '{request}'").split()[1]
+
+    assert {local_status(path) for path in ["/status", "/raft/config", "/raft/stats"]} == {"200"}
+    assert {local_status(path) for path in ["/kv/greeting", "/backup"]} == {"401"}
+    release.follow_readme("Credentials", 0)
+
     release.run("kubectl create secret generic admin --from-literal=token=a-long-random-text-of-the-admin")
     release.run(f"{UPGRADE} --set auth.adminTokenSecret=admin --wait")
+    assert [release.status("/kv/greeting", sent) for sent in [token, release.token()]] == [401, 200]
+
+
+def test_upgrade_closes_an_open_release_only_on_request(release: Release) -> None:
+    release.install("--set auth.open=true")
+    writer = release.start_writer()
+    assert "auth.open=false to close it" in release.refused(f"{UPGRADE} --reset-values --wait")
+    release.check(writer)
+    release.run(f"{UPGRADE} --set auth.open=false --wait")
     release.run("helm test mydb")
-    assert not release.shell(0, "get greeting"), "an unauthenticated read must fail"
+    assert release.status("/kv?prefix=") == 401
+    token = release.token()
+    release.run(f"{UPGRADE} --reset-values --wait")
+    assert release.token() == token
+    release.run(f"{UPGRADE} --set auth.open=true --wait")
+    assert release.status("/kv?prefix=") == 200
 
 
 def test_migration_must_keep_the_admin_token(release: Release) -> None:

@@ -135,6 +135,8 @@ def test_manifests_match_the_kubernetes_schemas(version: str, chart: str, flags:
         (HA, "config.cluster=a:1", "config.cluster: the chart sets it"),
         (HA, "config.membership.rejoin=false", "config.membership.rejoin: the chart sets it"),
         (HA, "etcd.enabled=true,config.etcd_addr=none", "config.etcd_addr: etcd.enabled sets it"),
+        (HA, "config.open=true", "use auth.open"),
+        (HA, "auth.open=true,auth.adminTokenSecret=admin", "remove one of them"),
         (SINGLE, "single.replicas=2", "single/replicas"),
         (SINGLE, "voters.replicas=3", "voters"),
     ],
@@ -172,6 +174,18 @@ def test_nodes_get_only_documented_settings(chart: str) -> None:
         given = set(environment(render(chart, *flags)))
         assert "CONURE_NODE_ID" in given
         assert given <= known
+
+
+@pytest.mark.parametrize("chart", [HA, SINGLE])
+def test_admin_token_is_generated_unless_the_values_decide(chart: str) -> None:
+    manifests, name = render(chart, "--set=serviceMonitor.enabled=true"), "mydb-conuredb-admin-token"
+    assert len(one(manifests, "Secret", name)["data"]["token"]) == 64
+    assert "CONURE_ADMIN_TOKEN_FILE" in environment(manifests)
+    assert name in json.dumps(one(manifests, "ServiceMonitor"))
+    for flag in ["open=true", "adminTokenSecret=admin", "rootPasswordSecret=root"]:
+        manifests = render(chart, f"--set=auth.{flag}")
+        assert name not in [manifest["metadata"]["name"] for manifest in manifests]
+        assert ("CONURE_OPEN" in environment(manifests)) == (flag == "open=true")
 
 
 def test_config_accepts_dotted_and_nested_keys() -> None:
@@ -278,7 +292,8 @@ def test_mixed_tls_keeps_plain_http_reachable() -> None:
     assert environment(manifests)["CONURE_HTTP_ADDR"] == ":8081"
     assert [port["port"] for port in one(manifests, "Service")["spec"]["ports"]] == [8081, 8443]
     [tool] = one(manifests, "Job", "mydb-conuredb-update")["spec"]["template"]["spec"]["containers"]
-    assert tool["env"] == [{"name": "CONURE_SERVER", "value": "http://mydb-conuredb.shop.svc:8081"}]
+    assert tool["env"][0] == {"name": "CONURE_SERVER", "value": "http://mydb-conuredb.shop.svc:8081"}
+    assert "CONURE_CA" not in json.dumps(tool["env"])
 
 
 def test_name_and_port_can_match_the_original_conuredb() -> None:
@@ -309,7 +324,8 @@ def etcd_ports(manifests: list[Manifest]) -> list[int]:
 @pytest.mark.parametrize("chart", [HA, SINGLE])
 @pytest.mark.parametrize("flag", ["etcd.enabled=false", "config.etcd_addr=none", "config.etcd_addr=127.0.0.1:2379"])
 def test_etcd_api_is_closed_unless_enabled(chart: str, flag: str) -> None:
-    assert "etcd" not in json.dumps(render(chart, "--set=networkPolicy.enabled=true")).lower()
+    manifests = [each for each in render(chart, "--set=networkPolicy.enabled=true") if each["kind"] != "Secret"]
+    assert "etcd" not in json.dumps(manifests).lower()
     manifests = render(chart, "--set=networkPolicy.enabled=true", f"--set={flag}")
     assert etcd_ports(manifests) == []
     assert "etcd" not in json.dumps(one(manifests, "NetworkPolicy"))

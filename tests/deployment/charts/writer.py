@@ -22,11 +22,12 @@ class Writer:
     With `uses_etcd`, a third one writes through etcd's API.
     """
 
-    def __init__(self, host: str, tls: ssl.SSLContext | None = None, uses_etcd: bool = False) -> None:
+    def __init__(self, host: str, token: str, tls: ssl.SSLContext | None = None, uses_etcd: bool = False) -> None:
         self.acknowledged: list[str] = []
         # One line per failed request: time, key and error.
         self.failures: list[str] = []
         self._host, self._tls = host, tls
+        self._headers = {"authorization": f"Bearer {token}"} if token else {}
         self._stopped = threading.Event()
         self._threads = [threading.Thread(target=self._run, args=[keeps], daemon=True) for keeps in [False, True]]
         if uses_etcd:
@@ -44,9 +45,9 @@ class Writer:
         while not self._stopped.wait(WRITE_INTERVAL_S):
             key = f"{PREFIX}{'kept' if keeps_connection else 'new'}/{uuid.uuid4().hex}"
             try:
-                _send(connection, "PUT", key, b"x")
+                _send(connection, "PUT", key, b"x", self._headers)
                 self.acknowledged.append(key)
-                _send(connection, "GET", key, None)
+                _send(connection, "GET", key, None, self._headers)
             except (OSError, http.client.HTTPException) as error:
                 self.failures.append(f"{time.strftime('%H:%M:%S')} {key}: {error!r}")
                 connection.close()
@@ -61,7 +62,7 @@ class Writer:
                 key = f"{PREFIX}etcd/{uuid.uuid4().hex}"
                 try:
                     # A `PutRequest` whose only field is the key.
-                    put(bytes([0x0A, len(key)]) + key.encode(), timeout=RESPONSE_TIMEOUT_S)
+                    put(bytes([0x0A, len(key)]) + key.encode(), timeout=RESPONSE_TIMEOUT_S, metadata=tuple(self._headers.items()))
                     self.acknowledged.append(key)
                 except grpc.RpcError as error:
                     self.failures.append(f"{time.strftime('%H:%M:%S')} {key}: {error!r}")
@@ -73,8 +74,8 @@ class Writer:
         return http.client.HTTPConnection(self._host, 8081, timeout=RESPONSE_TIMEOUT_S)
 
 
-def _send(connection: http.client.HTTPConnection, method: str, key: str, body: bytes | None) -> None:
-    connection.request(method, f"/kv/{key}", body=body)
+def _send(connection: http.client.HTTPConnection, method: str, key: str, body: bytes | None, headers: dict[str, str]) -> None:
+    connection.request(method, f"/kv/{key}", body=body, headers=headers)
     response = connection.getresponse()
     text = response.read().decode()
     if response.status != 200:

@@ -116,13 +116,17 @@ async fn password_file_applies_once_and_an_empty_one_stops_the_node() {
 }
 
 #[tokio::test]
-async fn existing_open_store_stays_open_with_a_warning() {
+async fn existing_store_without_users_gets_root_but_a_disabled_one_stays_so() {
     let mut process = Process::new("a");
     process.variables =
         vec![("ETCD_ROOT_PASSWORD", String::new()), ("ALLOW_NONE_AUTHENTICATION", "yes".into())];
     process.spawn("");
     process.ready().await;
     process.variables = vec![("ETCD_ROOT_PASSWORD", PASSWORD.into())];
+    process.restart("").await;
+    assert_ne!(process.read_status("").await, 200);
+    let token = process.log_in("root", PASSWORD).await.unwrap();
+    assert_eq!(process.post("auth/disable", &token, json!({})).await.0, 200);
     process.restart("").await;
     process.wait_for_log("Authentication is off, although a is given a root password").await;
     assert_eq!(process.read_status("").await, 200);

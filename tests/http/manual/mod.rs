@@ -115,6 +115,10 @@ const COVERED_ELSEWHERE: &[(&str, &str)] = &[
     ("| `GET /access` |", "tests/http/contract/authorization.rs"),
     ("| `POST /access` with one change |", "tests/cluster/users.rs"),
     ("| 401 | `unauthorized` |", "tests/http/contract/authorization.rs, tests/cluster/users.rs"),
+    (
+        "| 403 | `local_only` |",
+        "tests/http/contract/openapi_coverage.rs, clients/conformance/test_exposure.py",
+    ),
     ("| 403 | `forbidden` |", "tests/http/contract/authorization.rs, tests/cluster/users.rs"),
     ("| 403 | `read_only` |", "tests/cluster/kvs/requests.rs"),
     (

@@ -36,13 +36,12 @@ async fn health_check_passes_without_credentials_in_both_modes() {
         let value = match variable.split_once('=').expect("NAME=VALUE") {
             (name, "/data") => (name, "data".to_owned()),
             (name, ":7001") => (name, format!(":{raft}")),
-            (name, ":8081") => (name, format!(":{http}")),
             (name, value) => (name, value.to_owned()),
         };
         node.env(value.0, value.1);
     }
     std::fs::write(dir.path().join("token"), "0123456789abcdef0123456789abcdef").unwrap();
-    node.env("CONURE_ADMIN_TOKEN_FILE", "token");
+    node.env("CONURE_ADMIN_TOKEN_FILE", "token").env("CONURE_HTTP_ADDR", format!(":{http}"));
     let mut node = Process::spawn(node);
     node.request("GET", http, "/readyz", "").await;
 

@@ -18,7 +18,7 @@ async fn usage_names_the_binary_once() {
 }
 
 #[tokio::test]
-async fn flag_suggested_by_startup_warning_works() {
+async fn log_says_whom_the_key_port_serves() {
     let dir = tempfile::tempdir().unwrap();
     let bare_http_port = port();
     let line = format!("metastore --cluster http://127.0.0.1:{} --port {bare_http_port}", port());
@@ -29,11 +29,15 @@ async fn flag_suggested_by_startup_warning_works() {
         conure_harness::until("the log", conure_harness::DEFAULT_TIMEOUT, started).await.unwrap()
     };
     let log = start("").await;
-    let warning = log.lines().find(|line| line.contains("can read and change all data;")).unwrap();
     assert!(
-        !warning.contains("conuresh"),
-        "conuresh has no port to connect to in this mode: {warning}"
+        log.contains("serves only this machine") && !log.contains("anyone who can reach"),
+        "{log}"
     );
-    let log = start(warning.split('`').nth(1).unwrap()).await;
-    assert!(!log.contains("can read and change all data;"), "{log}");
+    let log = start("--open").await;
+    assert!(
+        log.contains(
+            "can read and change all data; `conuresh user add` at the port of --http-addr"
+        ),
+        "{log}"
+    );
 }

@@ -3,8 +3,10 @@
 
 mod etcd_directory;
 mod image;
+mod init;
 mod log_directory;
 mod metastore;
+mod secrets;
 
 use std::fs::{self, File};
 use std::path::Path;

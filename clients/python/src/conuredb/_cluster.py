@@ -41,7 +41,7 @@ class Call:
     method: str
     target: str
     body: bytes | None = None
-    headers: dict[str, str] = field(default_factory=dict)
+    headers: dict[str, str] = field(default_factory=dict, repr=False)
     lane: LaneName | None = "ordinary"
     is_write: bool = False
     is_stream: bool = False

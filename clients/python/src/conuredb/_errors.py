@@ -54,6 +54,7 @@ _CLASSES: dict[str, type[Error]] = {
     "revision_trimmed": HistoryTrimmed,
     "unauthorized": AccessDenied,
     "forbidden": AccessDenied,
+    "local_only": AccessDenied,
     "lease_not_found": LeaseLost,
 }
 _TRANSIENT_STATUSES = {307, 408, 429, 502, 503, 504}

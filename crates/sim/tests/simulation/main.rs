@@ -26,6 +26,7 @@ mod lost_admission;
 mod lost_files;
 mod membership;
 mod peer_seeds;
+mod protections;
 mod protocol_levels;
 mod quorum_check;
 mod read_rounds;

@@ -73,7 +73,7 @@ class Archive:
 
 def _conuredb_config(user: str) -> dict[str, object]:
     return {
-        "Env": [SEARCH_PATH, "CONURE_DATA_DIR=/data", "CONURE_RAFT_ADDR=:7001", "CONURE_HTTP_ADDR=:8081"],
+        "Env": [SEARCH_PATH, "CONURE_DATA_DIR=/data", "CONURE_RAFT_ADDR=:7001", "CONURE_TRUST_GATEWAY=true"],
         "User": user,
         "WorkingDir": "/data",
         "Volumes": {"/data": {}},
