@@ -21,15 +21,13 @@ Run a node:
   --open                    serve other machines although there are no users
   --set KEY=VALUE           any other setting
   --check-config            print the effective settings, then exit
+  etcd, kvs, metastore      in place of that program, with its flags and files
 
 Form a cluster:
   --node-id NAME            unique name of this node [default: node1]
   --raft-addr HOST:PORT     address for other nodes [default: 127.0.0.1:7001]
   --cluster HOST:PORT,...   Raft addresses of all nodes of a new cluster
   --seeds URLS              HTTP addresses of a running cluster to join
-
-Run in place of another store:
-  etcd, kvs, metastore      with the flags and files of that program
 
 Back up and restore:
   --backup-to LOCATION      back up continuously to a directory or a bucket
@@ -42,6 +40,7 @@ Repair a stopped node:
 
 Set up:
   init, cert                write a file for each machine; issue certificates
+  completions, man          create shell completions and man pages
 
 `conure-db --help` lists all options and commands, and `conure-db COMMAND -h`
 those of a command. To read and write keys, use `conuresh`.";

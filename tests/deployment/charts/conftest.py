@@ -101,7 +101,7 @@ class Release:
 
     def token(self, name: str = NAME) -> str:
         """Returns the admin token of a StatefulSet, or an empty string if it has none."""
-        volume = "jsonpath={.spec.template.spec.volumes[?(@.name==\"admin\")].secret.secretName}"
+        volume = 'jsonpath={.spec.template.spec.volumes[?(@.name=="admin")].secret.secretName}'
         secret = self.run(f"kubectl get statefulset {name} -o '{volume}'")
         return secret and self.run(f"kubectl get secret {secret} -o jsonpath={{.data.token}} | base64 -d")
 

@@ -62,7 +62,11 @@ class Writer:
                 key = f"{PREFIX}etcd/{uuid.uuid4().hex}"
                 try:
                     # A `PutRequest` whose only field is the key.
-                    put(bytes([0x0A, len(key)]) + key.encode(), timeout=RESPONSE_TIMEOUT_S, metadata=tuple(self._headers.items()))
+                    put(
+                        bytes([0x0A, len(key)]) + key.encode(),
+                        timeout=RESPONSE_TIMEOUT_S,
+                        metadata=tuple(self._headers.items()),
+                    )
                     self.acknowledged.append(key)
                 except grpc.RpcError as error:
                     self.failures.append(f"{time.strftime('%H:%M:%S')} {key}: {error!r}")
@@ -74,7 +78,9 @@ class Writer:
         return http.client.HTTPConnection(self._host, 8081, timeout=RESPONSE_TIMEOUT_S)
 
 
-def _send(connection: http.client.HTTPConnection, method: str, key: str, body: bytes | None, headers: dict[str, str]) -> None:
+def _send(
+    connection: http.client.HTTPConnection, method: str, key: str, body: bytes | None, headers: dict[str, str]
+) -> None:
     connection.request(method, f"/kv/{key}", body=body, headers=headers)
     response = connection.getresponse()
     text = response.read().decode()
