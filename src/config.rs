@@ -71,7 +71,8 @@ pub use host::HostName;
 pub use limits::{Limits, Timeouts};
 pub use origin::WebOrigin;
 pub use secret::Secret;
-pub(crate) use tls::read_tls_section;
+#[doc(hidden)]
+pub use tls::read_tls_section;
 
 /// The settings of one node. [`Config::default`] applies when there is no file, variable or flag.
 #[derive(Clone, Debug, PartialEq)]

@@ -178,6 +178,22 @@ def test_upgrade_from_0_8_stops_at_the_first_node_until_it_is_told(network, secr
         assert operator.status("http://one.example:8081/kv/color") == 403
 
 
+@pytest.mark.skipif("CONURE_DB_0_8" not in os.environ, reason="the step `upgrade` builds that release")
+def test_upgrade_from_0_8_does_not_close_a_plain_port_silently(network):
+    operator, one, two, *_ = network
+    operator.run("conure-db cert ca; for n in 1 2; do conure-db cert node $n one.example two.example; done")
+    flags = "metastore --cluster http://one.example:9021,http://two.example:9021 --set admin_token_file=token"
+    for number, node in enumerate([one, two], start=1):
+        node.run(f"echo 0123456789abcdef >token; cp -r ../operator/certs/{number} tls")
+        node.start(f"CONURE_TLS_DIR=tls {os.environ['CONURE_DB_0_8']} {flags} --id {number}")
+    put = "curl -f -H 'Authorization: Bearer 0123456789abcdef' -X PUT -d 1 two.example:9121/key"
+    operator.check(put)
+    two.stop()
+    assert "CONURE_PLAIN_HTTP" in two.refusal(f"CONURE_TLS_DIR=tls conure-db {flags} --id 2")
+    two.start(f"CONURE_TLS_DIR=tls CONURE_PLAIN_HTTP=true conure-db {flags} --id 2")
+    operator.check(put)
+
+
 def test_etcd_members_on_two_machines_need_no_further_setting(network):
     operator, one, two, *_ = network
     for member in one, two:

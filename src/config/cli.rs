@@ -289,6 +289,8 @@ impl Cli {
 pub fn key_and_value(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) => Ok((key.trim().to_owned(), value.to_owned())),
+        // The error of a flag would repeat the value, which may be a secret. That of an unknown setting does not.
+        None if text.contains([':', ' ']) => Ok((text.to_owned(), String::new())),
         None => Err("expected KEY=VALUE, such as limits.max_value_bytes=1MiB".to_owned()),
     }
 }

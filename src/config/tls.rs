@@ -41,8 +41,8 @@ pub(super) fn check(config: &Config, errors: &mut Vec<ConfigError>) {
     errors.push(ConfigError::Conflict { keys: given, problem: problem.to_owned(), mend });
 }
 
-/// Returns the values of [`KEYS`] in the text of a settings file. A missing one is empty.
-pub(crate) fn read_tls_section(path: &str, text: &str) -> Result<[String; 4], ConfigErrors> {
+/// Returns the CAs, the certificate, its key and the revocation lists in the text of a settings file. A missing one is empty.
+pub fn read_tls_section(path: &str, text: &str) -> Result<[String; 4], ConfigErrors> {
     let mut errors = Vec::new();
     let layer = layers::file(path, text, &mut errors);
     // A mistake in another setting must not keep a certificate from being renewed.

@@ -41,7 +41,7 @@ const PROBES: [&str; 2] = ["/livez", "/readyz"];
 /// The paths that the setting `local_status` opens to loopback clients.
 const LOCAL_STATUS: [&str; 3] = ["/status", "/raft/config", "/raft/stats"];
 
-const NEEDS_TLS: &str = "this node has TLS, so it serves plain HTTP only to its own machine; connect to its HTTPS port, or set \
+const NEEDS_TLS: &str = "this node has TLS, so it serves plain HTTP only to its own machine; use the HTTP API at https_addr, or set \
     plain_http (CONURE_PLAIN_HTTP=true) on the node";
 
 /// Handles a request. This is the server's only service.

@@ -9,7 +9,7 @@ mod input;
 mod out;
 
 use std::fs::{DirBuilder, OpenOptions, Permissions};
-use std::io::{self, BufRead, Read, Write};
+use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -51,7 +51,11 @@ fn read_bounded(reader: impl Read, what: &str) -> Result<io::Result<Bytes>, Fail
 pub fn write_value(path: &Path, value: &[u8]) -> Result<(), Failure> {
     let to_failure = |source| Failure::File { doing: "write", path: path.to_owned(), source };
     let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path);
-    file.and_then(|mut file| file.write_all(value)).map_err(to_failure)
+    let write = |mut file: std::fs::File| {
+        let escaped = file.is_terminal().then(|| super::print::for_terminal(value));
+        file.write_all(escaped.as_ref().map_or(value, String::as_bytes))
+    };
+    file.and_then(write).map_err(to_failure)
 }
 
 /// Reads the next line of standard input, including its terminator. Returns `None` at the end.

@@ -5,7 +5,7 @@ use conuredb::client::{Credentials, ReadOptions};
 use conuredb::types::Condition;
 
 use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS, client};
-use crate::harness::process::{Node, new_process, run, until};
+use crate::harness::process::{Node, conure_db, new_process, run, until};
 
 const SECRET: &str = "--cluster-secret=open sesame";
 
@@ -31,6 +31,18 @@ async fn node_does_not_restart_without_its_admin_token_or_its_secret() {
             "{message}"
         );
     }
+    let recovered = tempfile::tempdir().unwrap();
+    let mut recover = conure_db();
+    recover
+        .args(["recover", "--quorum-is-lost", "--data-dir"])
+        .arg(node.data_dir())
+        .arg("--into")
+        .arg(recovered.path());
+    assert!(run(recover).await.status.success());
+    assert_eq!(
+        std::fs::read_to_string(recovered.path().join("protections")).unwrap().trim(),
+        "login"
+    );
     for flags in [&[SECRET, "--drop-protections=login"][..], &[SECRET]] {
         node.set_flags(flags);
         node.restart().await;

@@ -120,6 +120,18 @@ struct Source {
     from_etcd: Option<PathBuf>,
 }
 
+impl RestoreArgs {
+    /// Replaces the default name with that in the file of `--config`. The loading of the keys reports an invalid file.
+    pub fn named_as_configured(mut self) -> RestoreArgs {
+        if self.node_id == config::Config::default().node_id
+            && let Ok(Some(settings)) = self.keys.node_settings()
+        {
+            self.node_id = settings.node_id;
+        }
+        self
+    }
+}
+
 /// Validates a node name by the same rules as the setting `node_id`.
 pub fn node_name(text: &str) -> Result<String, String> {
     config::node_id(text).map_err(|problem| {

@@ -176,7 +176,7 @@ fn create_authority(target: &Target, add: bool) -> Result<String, CertError> {
     Ok(match add {
         true => format!(
             "{} now contains the new CA and the previous one. Copy it into the tls_dir of every node and to \
-             all clients, then reissue the certificates with `conure-db cert node NAME HOST … --force`",
+             all clients, then reissue the certificates with `conure-db cert node NAME HOST … --force`. For the files of `conure-db init`, run it with --renew",
             crt.display()
         ),
         false => format!(
@@ -271,6 +271,17 @@ pub fn sign(
     Ok(signed)
 }
 
+/// Returns whether the newest certificate of a name has been revoked.
+pub fn is_revoked(dir: &Path, name: &str) -> Result<bool, CertError> {
+    let (issued, lists) =
+        (read_if_exists(&dir.join("issued"))?, read_if_exists(&dir.join("crl.pem"))?);
+    let newest = issued
+        .lines()
+        .filter_map(|line| line.split_once(' '))
+        .rfind(|(_, issued_to)| *issued_to == name);
+    Ok(newest.is_some_and(|(serial, _)| authority::is_listed(serial, &lists)))
+}
+
 fn revoke(dir: &Path, name: &str) -> Result<String, CertError> {
     let list = read_if_exists(&dir.join("issued"))?;
     let serial_of = |line: &str| {
@@ -285,7 +296,7 @@ fn revoke(dir: &Path, name: &str) -> Result<String, CertError> {
     let revoked = authority::revoke(dir, &serials, &read_if_exists(&path)?)?;
     write(&path, &revoked, ReadableBy::All)?;
     Ok(format!(
-        "{} revokes {} of {name}. Copy it into the tls_dir of every node; nodes reload it within seconds",
+        "{} revokes {} of {name}. Copy it into the tls_dir of every node; nodes reload it within seconds. For the files of `conure-db init`, run it with --renew",
         path.display(),
         match serials.len() {
             1 => "the certificate".to_owned(),

@@ -19,7 +19,7 @@ use crate::listen::ReachablePort;
 use crate::options::{machine, peer_secret};
 
 /// The time for which a start waits for the addresses of its peers.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 const OPEN: &str = "set `open` (--open, CONURE_OPEN=true)";
 
@@ -72,15 +72,12 @@ pub fn review(config: &Config, mode: Mode, ports: Vec<ReachablePort>) -> Network
                 let obstacle = obstacle_to_peers(&config, mode)
                     .or_else(|| obstacle_to_plain_replica(&config, mode, &address))
                     .or_else(|| for_clients.clone())?;
-                let is_remote = locate(&address.at, &config)
-                    .await
-                    .is_none_or(|it| it == Locality::OtherMachine);
-                is_remote.then(|| {
-                    format!(
-                        "the member {} is on another machine ({}), but {obstacle}",
-                        peer.name, peer.address
-                    )
-                })
+                let place = match locate(&address.at, &config).await {
+                    Some(Locality::OtherMachine) => "is on another machine",
+                    None => "has a name that does not resolve, so it may be on another machine",
+                    Some(_) => return None,
+                };
+                Some(format!("the member {} {place} ({}), but {obstacle}", peer.name, peer.address))
             };
             join_all(state.peers.iter().map(check))
                 .await
@@ -146,6 +143,9 @@ fn obstacle_to_clients(
             port.address
         ));
     }
+    if let Some(obstacle) = obstacle_to_plain_clients(config, mode) {
+        return Some(obstacle);
+    }
     let https = config
         .https_addr
         .as_ref()
@@ -154,6 +154,27 @@ fn obstacle_to_clients(
         "HTTPS now listens on the host of the HTTP port, {https}, and no longer on all interfaces; set https_addr to :{0} or to {https}",
         https.port
     ))
+}
+
+/// Returns why a default of this release closes a plain port that an earlier one has served beside TLS, with the remedy.
+fn obstacle_to_plain_clients(config: &Config, mode: Mode) -> Option<String> {
+    if !config.has_tls() || config.client_cert_auth {
+        return None;
+    }
+    let is_default = |key: &str| config.origins.get(key).is_none_or(|origin| origin == "mode");
+    let mut plain_ports = config.bare_http_addr.iter().chain([&config.http_addr]);
+    if !config.plain_http && is_default("plain_http") && plain_ports.any(|port| !port.is_loopback())
+    {
+        return Some(
+            "with TLS, other machines now get no plain HTTP; set plain_http (CONURE_PLAIN_HTTP) to true to keep serving it, or to false \
+             if their clients use HTTPS".to_owned(),
+        );
+    }
+    // Earlier images set the address.
+    (mode == Mode::Raft && config.trust_gateway && !config.origins.contains_key("http_addr")).then(|| {
+        "with TLS, the image now serves plain HTTP only inside the container; set CONURE_HTTP_ADDR=:8081 to keep serving it, or \
+         CONURE_HTTP_ADDR=127.0.0.1:8081 and CONURE_HTTPS_ADDR=:8443 if the clients use HTTPS".to_owned()
+    })
 }
 
 fn has_configured_credentials(config: &Config, mode: Mode) -> bool {

@@ -12,11 +12,12 @@
 //! It contacts no node. All settings are checked before the first file is written.
 
 mod machine;
+mod renewal;
 mod settings_text;
 
 use std::fs::{self, DirBuilder, File};
 use std::io::ErrorKind;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -26,20 +27,20 @@ use conuredb::env::Random;
 use conuredb::frontend::hash_password;
 use conuredb::os::OsRandom;
 use conuredb::os::profile::{ADMIN_NAME, Profile, parse_servers};
-use conuredb::storage::disk::replace_path;
 use conuredb::text;
 
 use self::machine::{Machine, MachineFile, Ports};
 use self::settings_text::SettingsText;
 use crate::backup::shell_quote;
 use crate::cert::{self, CertError, ReadableBy, io_error, write};
+use crate::keys::{KeyError, KeySource};
 
 const SHARED_SETTINGS_FILE: &str = "settings.yml";
 const PORTS_FILE: &str = "ports.json";
 
-/// The settings that cannot be the same on all machines.
-const INDIVIDUAL_SETTINGS: [&str; 4] =
-    ["node_id", "raft_advertise_addr", "http_advertise_addr", "etcd_advertise_url"];
+/// The settings besides `node_id` that cannot be the same on several machines.
+const ADVERTISED_ADDRESSES: [&str; 3] =
+    ["raft_advertise_addr", "http_advertise_addr", "etcd_advertise_url"];
 
 /// Write the settings of a secure cluster: one file for each machine
 ///
@@ -105,6 +106,16 @@ enum InitError {
     IndividualSetting(String),
     #[error("cannot use {}: {problem}", .path.display())]
     Unusable { path: PathBuf, problem: String },
+    #[error(
+        "other machines cannot reach a loopback address; give every machine a name or an address that the others reach"
+    )]
+    PartlyLoopback,
+    #[error("the other nodes would not know the port of raft_addr; give it as --raft-port")]
+    OtherRaftPort,
+    #[error("the cluster has a node at {0} already; use --force if the new one replaces it")]
+    AddressInUse(String),
+    #[error(transparent)]
+    Key(#[from] KeyError),
     #[error("cannot hash the password of root: {0}")]
     Hash(String),
 }
@@ -112,7 +123,7 @@ enum InitError {
 pub fn run(args: &Args) -> ExitCode {
     let profile = Profile { dir: args.dir.join("operator") };
     let result = match &args.renew {
-        Some(files) => renew(&args.dir, files, &profile),
+        Some(files) => renewal::renew(&args.dir, files, &profile),
         None if args.add => add(args, &profile),
         None => create(args, &profile),
     };
@@ -127,11 +138,6 @@ pub fn run(args: &Args) -> ExitCode {
 
 fn create(args: &Args, profile: &Profile) -> Result<String, InitError> {
     let machines = Machine::parse_all(&args.machines)?;
-    if let Some((key, _)) =
-        args.settings.iter().find(|(key, _)| INDIVIDUAL_SETTINGS.contains(&&**key))
-    {
-        return Err(InitError::IndividualSetting(key.clone()));
-    }
     if profile.dir.exists() && !args.force {
         return Err(InitError::ClusterExists(profile.dir.clone()));
     }
@@ -178,6 +184,12 @@ fn add(args: &Args, profile: &Profile) -> Result<String, InitError> {
         .map_err(|error| unusable(ports_file, error.to_string()))?;
     let ports = args.ports.or(&cluster_ports);
     let servers = parse_servers(&read_text(&profile.servers())?);
+    if servers.is_empty() {
+        return Err(unusable(
+            profile.servers(),
+            "it is empty; list the URLs of the nodes, one per line".into(),
+        ));
+    }
     let mut cluster = Vec::new();
     for server in &servers {
         let url = server
@@ -193,40 +205,12 @@ fn add(args: &Args, profile: &Profile) -> Result<String, InitError> {
     let mut settings = SettingsText::new(&read_text(&profile.dir.join(SHARED_SETTINGS_FILE))?);
     settings.set("join", "true");
     args.settings.iter().for_each(|(key, value)| settings.set(key, value));
-    write_machines(prepare(args, &machines, &ports, &cluster, &settings)?, servers, profile)
-}
-
-fn renew(dir: &Path, named: &[PathBuf], profile: &Profile) -> Result<String, InitError> {
-    let _lock = lock(dir, profile)?;
-    let mut paths = named.to_vec();
-    if paths.is_empty() {
-        let entries = fs::read_dir(dir).map_err(io_error("list", dir))?.flatten();
-        paths.extend(
-            entries
-                .map(|entry| entry.path())
-                .filter(|path| path.extension() == Some("yml".as_ref())),
-        );
-        paths.sort();
+    let files = prepare(args, &machines, &ports, &cluster, &settings)?;
+    let mut urls = files.iter().map(|file| file.config.http_advertise().to_string());
+    if let Some(url) = urls.find(|url| servers.contains(url) && !args.force) {
+        return Err(InitError::AddressInUse(url));
     }
-    if paths.is_empty() {
-        return Err(InitError::NothingToRenew(dir.to_owned()));
-    }
-    let read = |path: PathBuf| MachineFile::new(SettingsText::new(&read_text(&path)?), path);
-    let files = paths.into_iter().map(read).collect::<Result<Vec<_>, InitError>>()?;
-    let mut message = String::new();
-    for mut file in files {
-        let expiry_date = file.certify(profile)?;
-        // The file may be one that a service reads as another user.
-        let path = fs::canonicalize(&file.path).map_err(io_error("read", &file.path))?;
-        let previous = fs::metadata(&path).map_err(io_error("read", &path))?;
-        replace_path(&path, file.text.as_str().as_bytes(), previous.mode() & 0o660)
-            .and_then(|()| chown(&path, Some(previous.uid()), Some(previous.gid())))
-            .map_err(io_error("write", &path))?;
-        message += &format!("Renewed {}, valid until {expiry_date}\n", file.path.display());
-    }
-    cert::issue_for_user(&profile.dir, ADMIN_NAME)?;
-    Ok(message
-        + "Renewed the certificate of root. Copy each file to its machine; a running node uses the new certificate within seconds.")
+    write_machines(files, servers, profile)
 }
 
 /// Returns the checked files of new machines, still without certificates.
@@ -237,12 +221,27 @@ fn prepare(
     cluster: &[HostPort],
     shared: &SettingsText,
 ) -> Result<Vec<MachineFile>, InitError> {
+    let is_individual =
+        |key: &str| key == "node_id" || machines.len() > 1 && ADVERTISED_ADDRESSES.contains(&key);
+    if let Some((key, _)) = args.settings.iter().find(|(key, _)| is_individual(key)) {
+        return Err(InitError::IndividualSetting(key.clone()));
+    }
+    if cluster.iter().any(HostPort::is_loopback) && !cluster.iter().all(HostPort::is_loopback) {
+        return Err(InitError::PartlyLoopback);
+    }
     let prepare_one = |machine: &Machine| {
         let path = args.dir.join(format!("{}.yml", machine.name));
         if path.exists() && !args.force {
             return Err(CertError::Exists(path).into());
         }
-        MachineFile::new(machine.settings(ports, cluster, shared), path)
+        let file = MachineFile::new(machine.settings(ports, cluster, shared), path)?;
+        if file.config.raft_addr.port != ports.raft() {
+            return Err(InitError::OtherRaftPort);
+        }
+        if file.config.encryption_key.is_some() {
+            KeySource::of_node(&file.config).load()?;
+        }
+        Ok(file)
     };
     machines.iter().map(prepare_one).collect()
 }

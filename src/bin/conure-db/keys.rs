@@ -75,11 +75,17 @@ impl KeySource {
         }
     }
 
+    /// Reads the file of `--config`, if one is given.
+    pub fn node_settings(&self) -> Result<Option<Config>, KeyError> {
+        let Some(path) = &self.settings_file else { return Ok(None) };
+        let cli = Cli { config: Some(path.to_string_lossy().into_owned()), ..Cli::default() };
+        Config::load_with(&cli, [])
+            .map(Some)
+            .map_err(|errors| KeyError::Invalid(errors.to_string()))
+    }
+
     pub fn load(&self) -> Result<Keyring, KeyError> {
-        if let Some(path) = &self.settings_file {
-            let cli = Cli { config: Some(path.to_string_lossy().into_owned()), ..Cli::default() };
-            let config = Config::load_with(&cli, [])
-                .map_err(|errors| KeyError::Invalid(errors.to_string()))?;
+        if let Some(config) = self.node_settings()? {
             return KeySource::of_node(&config).load();
         }
         let (source, read) =

@@ -184,7 +184,7 @@ fn run(program: Program) -> ExitCode {
         Some(Command::Inspect(args)) => inspect::run(&args),
         Some(Command::Backups(args)) => location::run_list(&args),
         Some(Command::VerifyBackup(args)) => backup::run_verify(&args),
-        Some(Command::Restore(args)) => backup::run_restore(&args),
+        Some(Command::Restore(args)) => backup::run_restore(&args.named_as_configured()),
         Some(Command::Init(args)) => init::run(&args),
         Some(Command::Cert(args)) => cert::run(&args),
         Some(Command::Recover(args)) => recover::run(&args),

@@ -7,12 +7,14 @@ use std::sync::Arc;
 
 use conuredb::actors::raft::members::recover::{REMEDY, RecoverError, Survivor};
 use conuredb::config;
+use conuredb::protections::ProtectionKind;
 use conuredb::storage::backup::restore::{NewDirectory, NewNode, Restored};
 use conuredb::storage::disk::{Disk, FileDisk, OverlayDisk};
 use conuredb::storage::encryption::{Keyring, Rekey};
 use conuredb::storage::error::StorageError;
 use conuredb::storage::identity::{IdentityError, Standing};
 use conuredb::storage::log::LogError;
+use conuredb::storage::marker::Marker;
 use conuredb::types::Compression;
 
 use crate::backup::{
@@ -65,6 +67,7 @@ pub fn run(args: &Args) -> ExitCode {
         let keys = args.keys.load()?;
         let compression =
             config::compression(args.compression.as_deref()).map_err(Failure::CannotOpen)?;
+        let protections = client_protections(&args.data_dir, &keys);
         let (survivor, losses) = open(&args.data_dir, &keys, args.salvage, compression)
             .map_err(|error| Failure::CannotOpen(explain(&error)))?;
         let (eventual, eventual_losses) = open_eventual_store(args, &keys, compression)?.unzip();
@@ -105,6 +108,9 @@ pub fn run(args: &Args) -> ExitCode {
         }
         let last = survivor.last;
         let outcome = survivor.recover(&into, &node).map_err(Failure::cannot_open)?;
+        if !protections.is_empty() {
+            Marker::PROTECTIONS.write(&*into, &protections).map_err(Failure::cannot_open)?;
+        }
         out.write_all(describe_recovery(args, &node, &outcome).as_bytes())?;
         writeln!(
             out,
@@ -113,6 +119,16 @@ pub fn run(args: &Args) -> ExitCode {
         )?;
         Ok(Verdict::Intact)
     })
+}
+
+/// Returns the survivor's record of the credentials that it has required of clients. A salvage may find none.
+fn client_protections(directory: &Path, keys: &Keyring) -> String {
+    let recorded = open_stopped(directory, keys).and_then(|disk| Marker::PROTECTIONS.read(&*disk));
+    let recorded = recorded.ok().flatten().unwrap_or_default();
+    let guards_clients = |name: &&str| {
+        matches!(name.parse(), Ok(ProtectionKind::Login | ProtectionKind::ClientCertAuth))
+    };
+    Vec::from_iter(recorded.split_whitespace().filter(guards_clients)).join(" ")
 }
 
 /// A survivor, and what a salvage has left out.

@@ -48,16 +48,18 @@ pub fn run(cli: &Cli, parent: ParentFlags) -> ExitCode {
         }
     };
     for variable in ["CONURE_ROOT_PASSWORD_FILE", "ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE"] {
-        if !config.has_root_password() && std::env::var_os(variable).is_some() {
-            let cause = if variable.starts_with("ETCD") {
-                "applies only to `conure-db etcd`"
-            } else {
-                "is empty"
-            };
-            config
-                .warnings
-                .push(format!("{variable} {cause}, so it creates no user; set root_password_file"));
+        let Some(value) = std::env::var_os(variable).filter(|_| !config.has_root_password()) else {
+            continue;
+        };
+        if variable.starts_with("ETCD") && !value.is_empty() {
+            eprintln!(
+                "conure-db: {variable} applies only to `conure-db etcd`, so it would create no user; set root_password_file, or unset it"
+            );
+            return ExitCode::from(2);
         }
+        config
+            .warnings
+            .push(format!("{variable} is empty, so it creates no user; set root_password_file"));
     }
     if cli.check_config {
         return print_checked(&config, &config.to_yaml());

@@ -6,11 +6,11 @@ use conuredb::client::{Client, Credentials};
 use conuredb::shell::{exit::Failure, tokens};
 use conuredb::text;
 
-/// Returns the credentials to send, if any. With a client certificate, the token stored by `login` and
+/// Returns the credentials to send, if any. With `prefers_certificate`, the token stored by `login` and
 /// `CONURE_TOKEN_FILE` are ignored, so that requests run as the certificate's user.
 pub fn find(
     file: Option<&Path>,
-    has_certificate: bool,
+    prefers_certificate: bool,
     client: &Client,
 ) -> Result<Option<Credentials>, Failure> {
     if let Some(path) = file {
@@ -18,7 +18,7 @@ pub fn find(
     }
     let from_env = std::env::var("CONURE_TOKEN").ok().and_then(|text| token_in(&text));
     let given = from_env.or_else(password_from_env);
-    if given.is_some() || has_certificate {
+    if given.is_some() || prefers_certificate {
         return Ok(given);
     }
     if let Some(saved) = tokens::load(&client.servers()) {

@@ -176,6 +176,8 @@ fn main() -> ExitCode {
         Some(DocCommand::Man(args)) => return args.run(describe::full_command()),
         None => {}
     }
+    // Unlike one that is named, a profile's certificate gives way to a login.
+    let prefers_certificate = cli.cert.is_some();
     let has_servers = matches.value_source("server") != Some(ValueSource::DefaultValue);
     if let Err(failure) = profile::apply(&mut cli, has_servers) {
         return shell::fail(failure);
@@ -202,7 +204,7 @@ fn main() -> ExitCode {
         Ok(client) => client,
         Err(error) => return shell::fail(error.into()),
     };
-    let client = match credentials::find(cli.token_file.as_deref(), has_certificate, &client) {
+    let client = match credentials::find(cli.token_file.as_deref(), prefers_certificate, &client) {
         Ok(Some(credentials)) => client.with_credentials(&credentials),
         Ok(None) => client,
         Err(failure) => return shell::fail(failure),

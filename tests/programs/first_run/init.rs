@@ -73,14 +73,15 @@ async fn nothing_is_overwritten_without_a_flag_and_a_renewal_keeps_edits() {
     let edited = fs::read_to_string(&file).unwrap().replace('\n', "\r\n")
         + "# Ours.\r\nlog_level: debug\r\n";
     fs::write(&file, &edited).unwrap();
-    for arguments in ["one.example", "other.example", "--add one.example"] {
+    for arguments in ["one.example", "other.example", "--add one.example", "--add x=one.example"] {
         let (status, output) = init(dir, arguments).await;
         assert!(status == 2 && output.contains("--force"), "{arguments}: {output}");
     }
     assert_eq!(fs::read_to_string(&file).unwrap(), edited);
 
     assert_eq!(run(conure_db(dir, "cert revoke two --dir cluster/operator")).await.0, 0);
-    assert_eq!(init(dir, "--renew").await.0, 0);
+    let (status, output) = init(dir, "--renew").await;
+    assert!(status == 0 && output.contains("Skipped cluster/two.yml"), "{output}");
     let renewed = fs::read_to_string(&file).unwrap();
     assert!(
         renewed.contains("# Ours.\nlog_level: debug\n") && renewed.contains("BEGIN X509 CRL"),
@@ -90,9 +91,21 @@ async fn nothing_is_overwritten_without_a_flag_and_a_renewal_keeps_edits() {
     let (status, output) = run(conure_db(dir, "--config cluster/one.yml --check-config")).await;
     assert!(status == 0 && !output.contains("BEGIN") && !output.contains("argon2"), "{output}");
 
+    // A new CA is trusted before it signs.
+    let private_key =
+        || fs::read_to_string(&file).unwrap().split("PRIVATE KEY").nth(1).unwrap().to_owned();
+    let before = private_key();
+    assert_eq!(run(conure_db(dir, "cert ca --add --dir cluster/operator")).await.0, 0);
+    for is_first in [true, false] {
+        assert_eq!(init(dir, "--renew").await.0, 0);
+        assert_eq!(private_key() == before, is_first);
+    }
+
     let key = fs::read(dir.join("cluster/operator/ca.key")).unwrap();
     assert_eq!(init(dir, "one.example --force").await.0, 0);
     assert_eq!(fs::read(dir.join("cluster/operator.1.former/ca.key")).unwrap(), key);
+    let (status, output) = init(dir, "--renew").await;
+    assert!(status == 2 && output.contains("two.yml: it belongs to another cluster"), "{output}");
 }
 
 #[tokio::test]
@@ -106,6 +119,9 @@ async fn invalid_input_is_explained_and_writes_nothing() {
         ("one.example --set limits.max_value_byte=1", "did you mean"),
         ("one.example --set node_id=a", "differs between machines"),
         ("one.example --https-port 7001", "7001"),
+        ("one.example --set raft_addr=:7002", "--raft-port"),
+        ("one.example --set encryption_key=short", "is not a key"),
+        ("localhost two.example", "loopback"),
         ("--add four.example", "has no operator's folder"),
         ("--renew", "has no operator's folder"),
     ] {

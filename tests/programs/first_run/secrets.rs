@@ -20,6 +20,7 @@ async fn messages_do_not_repeat_a_misplaced_secret() {
         "--config colon.yml",
         "--config key.yml",
         "kvs kvs.yml",
+        "--set cluster_secret:hunter2",
         "--seeds http://ada:hunter2@db:1",
         "etcd --initial-cluster a=http://ada:hunter2@db:1",
         "init ada:hunter2@db",

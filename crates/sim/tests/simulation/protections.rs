@@ -43,3 +43,15 @@ fn node_joins_and_restarts_only_with_the_protections_or_their_explicit_drop() {
         }
     });
 }
+
+#[test]
+fn founder_that_lacks_a_protection_of_the_others_forms_no_cluster_with_them() {
+    World::run(1, |world| async move {
+        configure(&world, "n2", &[ProtectionKind::Login], &[]);
+        world.start("n1", &[]).await;
+        world.start("n2", &["n1"]).await;
+        sleep(Duration::from_secs(30)).await;
+        let refusal = clients::join(&world, "n1", "n2").await.unwrap_err().to_string();
+        assert!(refusal.contains("n1 lacks admin_token_file"), "{refusal}");
+    });
+}

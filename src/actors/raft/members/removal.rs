@@ -47,7 +47,9 @@ pub fn log_status(identity: &Identity) {
             "this node's data is corrupt; it no longer participates in cluster {cluster} and is waiting for \
              its peers to replace the data"
         ),
-        _ => log::warn!("this node was removed from cluster {cluster}; it serves only stale reads"),
+        _ => log::warn!(
+            "this node was removed from cluster {cluster}; it serves only stale reads, and none if the store has users"
+        ),
     }
 }
 

@@ -232,6 +232,13 @@ pub fn revoke(dir: &Path, serials: &[String], existing_lists: &str) -> Result<St
     load_all(dir)?.iter().map(|authority| authority.sign_revocation_list(&revoked)).collect()
 }
 
+/// Returns whether one of these revocation lists has a serial number.
+pub fn is_listed(serial: &str, lists: &str) -> bool {
+    let Ok(serial) = u128::from_str_radix(serial, 16) else { return false };
+    let mut lists = Pem::iter_from_buffer(lists.as_bytes()).flatten();
+    lists.any(|list| revoked_in(&list.contents).contains(&serial.to_be_bytes().to_vec()))
+}
+
 /// Returns the serial numbers in a revocation list.
 fn revoked_in(list: &[u8]) -> Vec<Vec<u8>> {
     let Ok((_, list)) = CertificateRevocationList::from_der(list) else { return Vec::new() };

@@ -138,20 +138,30 @@ impl MachineFile {
         Ok(MachineFile { path, text, config })
     }
 
-    /// Replaces the section `tls` with a new certificate, and with the CAs and revocations of `profile`. Returns the expiry date.
+    /// Issues a new certificate, and returns its expiry date.
     pub fn certify(&mut self, profile: &Profile) -> Result<String, InitError> {
         let config = &self.config;
         let mut hosts = vec![config.raft_advertise().host, config.http_advertise().at.host];
         hosts.extend(config.etcd_advertise().map(|url| url.at.host));
         hosts.extend(config.http_hosts.iter().map(ToString::to_string).filter(|host| host != "*"));
         let issued = cert::sign(&profile.dir, &config.node_id, Subject::Node, &hosts)?;
-        let section = [
-            ("ca", read_if_exists(&profile.ca())?),
-            ("certificate", issued.certificate),
-            ("key", issued.key),
-            ("crl", read_if_exists(&profile.dir.join("crl.pem"))?),
-        ];
-        self.text.set_section("tls", &section);
+        self.set_tls(issued.certificate, issued.key, profile)?;
         Ok(issued.expiry_date)
+    }
+
+    /// Replaces the section `tls` with this certificate, and with the CAs and revocations of `profile`.
+    pub fn set_tls(
+        &mut self,
+        certificate: String,
+        key: String,
+        profile: &Profile,
+    ) -> Result<(), InitError> {
+        let (ca, crl) =
+            (read_if_exists(&profile.ca())?, read_if_exists(&profile.dir.join("crl.pem"))?);
+        self.text.set_section(
+            "tls",
+            &[("ca", ca), ("certificate", certificate), ("key", key), ("crl", crl)],
+        );
+        Ok(())
     }
 }

@@ -13,6 +13,7 @@ use crate::actors::raft::leadership::unless_replaced;
 use crate::actors::raft::replication::peers::{Lane, PeerError, ask};
 use crate::actors::raft::rpc::{MemberStanding, Request, Response};
 use crate::knobs;
+use crate::protections::Protections;
 use crate::types::{ClusterId, Level, NodeId, since};
 
 /// The timeout for fetching a node's identity, and for a short membership RPC.
@@ -124,10 +125,12 @@ impl Admin {
         }
     }
 
-    /// Refuses a node that would hold the data with fewer protections than this one. Earlier releases cannot be asked.
+    /// Refuses a node that would hold the data with fewer protections than this one. Until the first write, it also refuses one that has more, because
+    /// the setting may have been forgotten on the founder. Earlier releases cannot be asked.
     async fn check_protections(&self, address: &str) -> Result<(), RequestError> {
         let own = &self.context.node().protections;
-        if own.shared().next().is_none() {
+        let is_new_store = self.context.reader.snapshot().revision() <= 1;
+        if own.shared().next().is_none() && !is_new_store {
             return Ok(());
         }
         let (info, version) = self.fetch_peer(address).await?;
@@ -140,9 +143,14 @@ impl Admin {
         else {
             return Err(refused(PeerError::Mismatch.to_string()));
         };
-        let theirs = serde_json::from_str(&document).map_err(|error| refused(error.to_string()))?;
+        let theirs: Protections =
+            serde_json::from_str(&document).map_err(|error| refused(error.to_string()))?;
         let has_users =
             self.context.reader.snapshot().access().is_ok_and(|access| !access.is_open());
+        if is_new_store {
+            let own_name = self.context.identity.borrow().name.clone();
+            theirs.check_new_member(&own_name, own, has_users).map_err(refused)?;
+        }
         own.check_new_member(&info.name, &theirs, has_users).map_err(refused)
     }
 
