@@ -79,6 +79,8 @@ async fn spare_refuses_a_member_whose_files_would_not_let_it_start() {
     fs::write(&settings, &with_key).unwrap();
     fs::write(&key, "1".repeat(64)).unwrap();
     fs::write(&secret, "another secret").unwrap();
+    // A store that has no data yet would refuse the node with the key.
+    cluster.client(0).put(b"k", "v", conuredb::types::Condition::None).await.unwrap();
     let _third = Node::start("node3", &["--config", &settings, "--seeds", &first.url()]).await;
     first.wait_for_voters(3).await;
     let spare = "--timeout 1s spare --order node3";
