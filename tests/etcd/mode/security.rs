@@ -112,7 +112,9 @@ async fn only_allowed_names_connect() {
     let mut all = ["a", "b"].map(Process::new);
     all.iter_mut().for_each(|process| process.peer = process.peer.replace("http", "https"));
     let (list, url) = (initial_cluster(&all), format!("https://{}", free_address()));
-    all[1].spawn(&format!("{list} {}", authority.flags("peer-", "b")));
+    // Only the other member requires certificates of its clients.
+    let exception = "--set=drop_protections=client_cert_auth";
+    all[1].spawn(&format!("{list} {exception} {}", authority.flags("peer-", "b")));
     let tls = format!(
         "{list} {} {} --listen-client-http-urls={url}",
         authority.flags("", "a"),
