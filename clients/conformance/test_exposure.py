@@ -184,6 +184,7 @@ def test_upgrade_from_0_8_does_not_close_a_plain_port_silently(network):
     operator.run("conure-db cert ca; for n in 1 2; do conure-db cert node $n one.example two.example; done")
     flags = "metastore --cluster http://one.example:9021,http://two.example:9021 --set admin_token_file=token"
     for number, node in enumerate([one, two], start=1):
+        node.env["CONURE_CLUSTER_SECRET"] = "shared"
         node.run(f"echo 0123456789abcdef >token; cp -r ../operator/certs/{number} tls")
         node.start(f"CONURE_TLS_DIR=tls {os.environ['CONURE_DB_0_8']} {flags} --id {number}")
     put = "curl -f -H 'Authorization: Bearer 0123456789abcdef' -X PUT -d 1 two.example:9121/key"
