@@ -1,7 +1,7 @@
 //! Protected mode: a store without credentials serves only its own machine.
 //!
 //! The rule is the same on every client port, whatever address that listens on. Each connection is located once
-//! ([`Restrictions::of`]), and [`check`] precedes every request but the probes. The settings can lift the rule for all ports
+//! (`Restrictions::of`), and `check` precedes every request but the probes. The settings can lift the rule for all ports
 //! (`open`), and the operator of a mode that listens on loopback by default lifts it for one port by choosing another address
 //! ([`Exposure::is_open`]).
 //!
