@@ -214,15 +214,8 @@ step_s3() {
 }
 
 step_upgrade() {
-    CONURE_DB_0_1=$(tests/compatibility/build-release.sh 0.1.0)
-    CONURE_DB_0_2=$(tests/compatibility/build-release.sh 0.2.0)
-    CONURE_DB_0_3=$(tests/compatibility/build-release.sh 0.3.0)
-    CONURE_DB_0_4=$(tests/compatibility/build-release.sh 0.4.0)
-    CONURE_DB_0_5=$(tests/compatibility/build-release.sh 0.5.0)
-    CONURE_DB_0_6=$(tests/compatibility/build-release.sh 0.6.0)
-    CONURE_DB_0_7=$(tests/compatibility/build-release.sh 0.7.0)
     CONURE_DB_0_8=$(tests/compatibility/build-release.sh 0.8.0)
-    export CONURE_DB_0_1 CONURE_DB_0_2 CONURE_DB_0_3 CONURE_DB_0_4 CONURE_DB_0_5 CONURE_DB_0_6 CONURE_DB_0_7 CONURE_DB_0_8
+    export CONURE_DB_0_8
     cargo_test --test integration -- compatibility:: --ignored --nocapture
     test_clients -k test_upgrade_from
 }

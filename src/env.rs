@@ -7,9 +7,6 @@
 use std::fmt::Debug;
 use std::net::IpAddr;
 
-#[doc(hidden)]
-pub use crate::compat::names::env::*;
-
 /// The wall clock of a node. It may jump or be wrong, so intervals that must be accurate use the monotonic clock.
 pub trait Clock: Send + Sync + 'static {
     /// Returns the milliseconds since the Unix epoch.

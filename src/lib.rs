@@ -91,12 +91,8 @@ pub use conure_storage::{codec, eventual, knobs, planted_bugs, text};
 #[doc(inline)]
 pub use conure_storage::{storage, types};
 
-#[doc(hidden)]
-pub use crate::compat::names::root::*;
-
 pub mod actors;
 mod causes;
-mod compat;
 pub mod config;
 pub mod env;
 pub mod etcd;

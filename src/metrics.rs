@@ -53,8 +53,6 @@ use self::tasks::Tasks;
 pub(crate) use self::tasks::{Task, TaskKind};
 pub(crate) use self::traffic::PeerTraffic;
 use self::traffic::Traffic;
-#[doc(hidden)]
-pub use crate::compat::names::metrics::*;
 
 /// The media type of [`Metrics::encode`].
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

@@ -2,7 +2,6 @@
 
 import shutil
 import signal
-import subprocess
 import threading
 import time
 
@@ -10,7 +9,7 @@ import httpx
 import pytest
 
 from conftest import fails
-from driver import COMMANDS, PYTHON
+from driver import COMMANDS
 from nodes import ADMIN_TOKEN, Proxy, running, until
 
 
@@ -79,16 +78,12 @@ def test_node_without_a_leader_ends_watches_behind_one_address(connect, tmp_path
 
 @pytest.mark.long
 def test_outage_beyond_the_timeout_is_survived_with_an_expired_token(connect, tmp_path):
-    subprocess.run(
-        f"git archive 2728928 python/src | tar -x -C '{tmp_path}'", shell=True, check=True, cwd=PYTHON[1].parents[2]
-    )
-    released = ["env", f"PYTHONPATH={tmp_path}/python/src", *PYTHON]
     with running(tmp_path, size=2, secure=True) as nodes:
         nodes.change_access(set_user={"name": "ada", "roles": ["admin"], "password": "a-password"})
         revision, drivers = nodes[0].call("PUT", "/kv/k", content="").headers["x-conure-revision"], []
-        for library, command in *COMMANDS.items(), ("python 0.4", released):
+        for library in COMMANDS:
             token = nodes[0].call("POST", "/login", json={"user": "ada", "ttl": "3s"}).json()["token"]
-            db = connect(library, nodes.urls[:1], 6, command, user="ada", password="a-password", token=token)
+            db = connect(library, nodes.urls[:1], 6, user="ada", password="a-password", token=token)
             db.read("watch", b"k", revision=revision, count=1)
             db.send("take", count=1)
             drivers.append(db)

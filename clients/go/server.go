@@ -35,7 +35,7 @@ func (c *Client) leave(s *server) *server {
 
 // supervise cancels a request after the timeout, or earlier if its server is silent, until stop is called. A timeout
 // alone cannot tell a hung server from one that waits for an election or has no events, so /readyz is probed. A stream
-// also leaves a server that is not ready: before release 0.5, it would not end the stream.
+// also leaves a server that is not ready, because that may have stopped receiving changes.
 func (c *Client) supervise(s *server, isStream bool, timeout time.Duration, cancel context.CancelCauseFunc) (stop func()) {
 	ctx, done := context.WithCancel(context.Background())
 	interval := requestProbeInterval

@@ -48,9 +48,9 @@ func (c *Client) UpdateWith(ctx context.Context, key string, options UpdateOptio
 		deadline = deadline.Add(changeTime)
 		switch ctx := withDeadline(ctx, deadline); {
 		case isUnchanged:
-			err = c.swapValue(ctx, key, value, old, readAt)
+			err = c.swapValue(ctx, key, value, old)
 		case old.Revision != 0:
-			_, err = c.replace(ctx, key, value, old, readAt)
+			err = c.replace(ctx, key, value, old)
 		case options.TTL != 0:
 			_, err = c.Put(ctx, key, value, IfAbsent(), WithTTL(options.TTL))
 		default:
@@ -70,7 +70,7 @@ func (c *Client) UpdateWith(ctx context.Context, key string, options UpdateOptio
 
 // swapValue compares the value instead of the revision, which a touch changes too. It falls back to replace if the key
 // has another value, or if the store refuses the transaction, as a KVS node does.
-func (c *Client) swapValue(ctx context.Context, key string, value []byte, old Item, readAt time.Time) error {
+func (c *Client) swapValue(ctx context.Context, key string, value []byte, old Item) error {
 	if len(old.Value)+len(value) <= maxComparedBytes {
 		result, err := c.Txn(ctx, Txn{If: []Compare{CompareValue(key, "=", old.Value)}, Then: []Op{OpPut(key, value, KeepTTL())}})
 		var failure *Error
@@ -78,21 +78,10 @@ func (c *Client) swapValue(ctx context.Context, key string, value []byte, old It
 			return err
 		}
 	}
-	_, err := c.replace(ctx, key, value, old, readAt)
-	return err
+	return c.replace(ctx, key, value, old)
 }
 
-func (c *Client) replace(ctx context.Context, key string, value []byte, old Item, readAt time.Time) (uint64, error) {
-	condition := IfRevision(old.Revision)
-	if old.Lease == "" && old.TTL == 0 {
-		return c.Put(ctx, key, value, condition)
-	}
-	// These two codes mean that a member is older than release 0.5.
-	if revision, err := c.Put(ctx, key, value, condition, KeepTTL()); !wasRefused(err, "bad_parameter", "refused") {
-		return revision, err
-	}
-	if old.Lease != "" {
-		return c.Put(ctx, key, value, condition, WithLease(old.Lease))
-	}
-	return c.Put(ctx, key, value, condition, WithTTL(max(old.TTL-time.Since(readAt), time.Millisecond)))
+func (c *Client) replace(ctx context.Context, key string, value []byte, old Item) error {
+	_, err := c.Put(ctx, key, value, IfRevision(old.Revision), KeepTTL())
+	return err
 }

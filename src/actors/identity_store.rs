@@ -12,8 +12,6 @@ use tokio::sync::watch;
 
 use super::messages::RequestError;
 use super::peer::handshake::PeerInfo;
-#[doc(hidden)]
-pub use crate::compat::names::actors_identity_store::*;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::disk::Disk;
 use crate::storage::identity::{self, Identity, IdentityError, Standing};

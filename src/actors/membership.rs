@@ -59,8 +59,7 @@ use self::join_requests::{Announcer, SeedLog, contact_seeds};
 use self::monitor::PeerMonitor;
 use self::rejoin::Rejoin;
 use self::replacement::ReplacementRequests;
-#[doc(hidden)] // Its path in release 0.1.
-pub use self::seeds::Seeds;
+use self::seeds::Seeds;
 use self::succession::Succession;
 #[doc(hidden)]
 pub use self::succession::confirm_recovery;
@@ -71,8 +70,6 @@ use super::peer::handshake::PeerInfo;
 use super::raft::members::admin::Admin;
 use super::raft::members::bootstrap::BootstrapCluster;
 use super::raft::members::removal::NoteRemoval;
-#[doc(hidden)]
-pub use crate::compat::names::actors_membership::*;
 use crate::env::Random;
 use crate::storage::disk::Disk;
 use crate::types::AskedBy;

@@ -55,8 +55,6 @@ pub(crate) use super::admission::{
     WriteQueue,
 };
 pub use crate::api::problem::Applied;
-#[doc(hidden)]
-pub use crate::compat::names::actors_messages::*;
 use crate::types::{
     AskedBy, ClusterId, EtcdState, Level, NodeId, Operation, Outcome, RequestId, Revision,
 };

@@ -21,9 +21,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-#[doc(hidden)]
-pub use crate::compat::names::actors::*;
-
 mod admission;
 #[doc(hidden)]
 pub mod backup;

@@ -58,8 +58,6 @@ pub use super::raft::context::{RaftTiming, USUAL_CHECKPOINT_ENTRIES};
 pub use super::raft::outlook::{NextStart, StartCheck};
 #[doc(hidden)]
 pub use super::raft::start_review::{NetworkReview, StoredPeer, StoredState};
-#[doc(hidden)]
-pub use crate::compat::names::actors_node::*;
 pub use crate::storage::log::LogOptions;
 pub use crate::storage::store::StoreOptions;
 

@@ -11,7 +11,6 @@
 //! | `outgoing` | Sending requests to other nodes |
 //! | `incoming` | Handling requests from other nodes |
 //! | `serve` | Handling messages from this node's client APIs |
-//! | `legacy` | Compatibility with nodes of release 0.2 |
 //! | `identity` | Admitting or refusing a node by its store ID |
 //! | `call_back` | Checking that a node can be reached before its store is merged |
 //! | `address` | Detecting this node's own address |
@@ -45,7 +44,6 @@ mod heartbeat;
 mod identity;
 mod incoming;
 mod leave;
-mod legacy;
 mod lifecycle;
 mod membership;
 mod observe;
@@ -63,7 +61,6 @@ mod warnings;
 pub mod wire;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -84,8 +81,6 @@ use super::messages::replica::{Mode, ReplicaParts};
 use super::messages::{RequestError, Service, Write};
 use super::next_tick_after;
 use super::peer::handshake::Secret;
-#[doc(hidden)]
-pub use crate::compat::names::actors_replica::*;
 use crate::env::{Clock, Random};
 use crate::eventual::step::{Conflict, Coverage, ReplicatedRecord, Step, StepResult};
 use crate::eventual::{Members, Origin, StoreIds, SyncState};
@@ -178,8 +173,6 @@ struct Core {
     warnings: Warnings,
     /// The creation time of this node's data directory.
     joined_ms: Cell<u64>,
-    /// The addresses of nodes of release 0.2, which need message version 3, each with the origin of the node there.
-    legacy_peers: RefCell<BTreeMap<String, Origin>>,
     /// The ID of the Raft cluster whose members are added to this store automatically, if any.
     raft_cluster_id: Cell<Option<u128>>,
     started: Instant,
@@ -222,7 +215,6 @@ impl ReplicaActor {
             departure: Departure::default(),
             warnings: Warnings::default(),
             joined_ms: Cell::new(started_ms),
-            legacy_peers: RefCell::default(),
             raft_cluster_id: Cell::new(None),
             started: Instant::now(),
             started_ms,

@@ -42,8 +42,6 @@ pub(crate) use self::quota::Quota;
 #[doc(hidden)]
 pub use self::quota::is_near_quota;
 use super::messages::RequestError;
-#[doc(hidden)]
-pub use crate::compat::names::actors_space::*;
 use crate::metrics::Metrics;
 use crate::storage::disk::Disk;
 use crate::storage::error::is_full;

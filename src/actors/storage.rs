@@ -72,8 +72,6 @@ use super::OnFatal;
 use super::fatal_cause::FatalCause;
 use super::messages::internal::{Close, GetReader, LastSnapshot, TakeSnapshot, WipeStore};
 use super::space::Space;
-#[doc(hidden)]
-pub use crate::compat::names::actors_storage::*;
 use crate::memory::MemoryPlan;
 use crate::metrics::Metrics;
 use crate::storage::TxnId;

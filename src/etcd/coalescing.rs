@@ -11,9 +11,6 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-#[doc(hidden)]
-pub use crate::compat::names::etcd_coalescing::*;
-
 /// Writes below this size are buffered rather than sent.
 const SHORT_WRITE_BYTES: usize = 1_024;
 

@@ -50,8 +50,6 @@ use tokio::sync;
 use tokio_rustls::TlsAcceptor;
 
 use crate::actors::messages::Capacity;
-#[doc(hidden)]
-pub use crate::compat::names::etcd::*;
 use crate::frontend::Frontend;
 use crate::frontend::tls::{ClientTls, ClientVerifier};
 use crate::metrics::GrpcMetrics;

@@ -50,8 +50,6 @@ use std::sync::{Arc, OnceLock};
 use crate::actors::messages::drain::Drain;
 use crate::actors::messages::relay::Relay;
 use crate::actors::messages::{Gateway, Security, WriteQueue};
-#[doc(hidden)]
-pub use crate::compat::names::frontend::*;
 use crate::logs::RejectionLog;
 use crate::metrics::Metrics;
 use crate::types::{TokenHash, hash_of};

@@ -8,8 +8,6 @@ use rustls::pki_types::CertificateDer;
 use x509_parser::parse_x509_certificate;
 
 use super::access_control::ClientCertificate;
-#[doc(hidden)]
-pub use crate::compat::names::frontend_tls::*;
 
 /// The TLS handshake timeout, which keeps a client that never starts the handshake from occupying a connection.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);

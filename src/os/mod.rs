@@ -33,8 +33,6 @@ pub mod tls;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-#[doc(hidden)]
-pub use crate::compat::names::os::*;
 use crate::env::{Clock, Random};
 
 /// The machine's wall clock.

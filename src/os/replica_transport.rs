@@ -14,8 +14,6 @@ use super::{machine, net};
 use crate::actors::replica::transport::ReplicaTransport;
 use crate::client::resolver::HttpResolver;
 use crate::codec::MAX_ENCODED_BYTES;
-#[doc(hidden)]
-pub use crate::compat::names::os_replica_transport::*;
 use crate::config::HttpAddr;
 use crate::progress::Progress;
 use crate::protections::{self, Protections};

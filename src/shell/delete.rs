@@ -151,11 +151,7 @@ impl Session {
     async fn delete_in_batches(&self, prefix: &[u8], before: Option<Usage>) -> DeleteResult {
         let mut batch =
             self.client.delete_batch(prefix, BATCH_KEYS).await.inspect_err(|error| {
-                if error.is_code("refused") || error.is_code("bad_parameter") {
-                    print::note(
-                        "batches need release 0.5 on all members; an atomic delete does not",
-                    );
-                } else if let Some(before) = &before
+                if let Some(before) = &before
                     && error.applied() != Applied::No
                 {
                     self.print_undo_hint(prefix, before.revision);

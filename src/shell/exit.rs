@@ -8,7 +8,6 @@ use super::command::UsageError;
 use super::lexer::{SplitError, quote};
 use crate::causes;
 use crate::client::{Applied, ClientError, LeaseLost, RecipeError};
-use crate::compat::fallbacks;
 use crate::text::NotText;
 use crate::types::LeaseId;
 
@@ -279,7 +278,9 @@ impl Failure {
                 "start a node with `conure-db`, or select other servers with --server URL or CONURE_SERVER"
             }
             Failure::Client(ClientError::Refused { problem, .. })
-                if fallbacks::is_etcd_login_refusal(problem) =>
+                if problem.code.is_empty()
+                    && problem.status == 401
+                    && problem.title.contains("etcdserver") =>
             {
                 "the etcd port needs CONURE_USER and CONURE_PASSWORD, a client certificate, or a token from POST /v3/auth/authenticate in CONURE_TOKEN"
             }
@@ -289,13 +290,13 @@ impl Failure {
                 "check that --server names a node's HTTP API (port 8081 by default), not its etcd or bare-key port"
             }
             Failure::Client(ClientError::Refused { problem, .. })
-                if fallbacks::is_target_taken(problem) =>
+                if problem.code == "condition_failed" && problem.detail.ends_with("overwrite") =>
             {
                 "add --overwrite to replace the key"
             }
             // A login does not help against a missing or invalid certificate.
             Failure::Client(ClientError::Refused { problem, .. })
-                if fallbacks::is_certificate_refusal(problem) =>
+                if problem.status == 401 && problem.detail.contains("certificate") =>
             {
                 "to present a client certificate, use --server https://HOST:8443 with --ca, --cert and --key"
             }

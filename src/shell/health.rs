@@ -7,18 +7,14 @@ use serde_json::Value;
 
 use super::exit::Failure;
 use super::output::{Output, for_terminal_or_script};
-use super::run::{MEMBER_TIMEOUT, Mode, Session};
-use super::top::{reason_for_listing, serves_only_keys};
+use super::run::{Mode, Session};
 use super::{json, membership, print};
-use crate::client::{
-    Client, ClientError, ClusterHealth, Member, Members, RunningTask, Severity, Verdict,
-};
+use crate::client::{Client, ClientError, ClusterHealth, Member, RunningTask, Severity, Verdict};
 
 /// The time that a server may need for its verdict if a member hangs.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(4);
 
-const NO_REPORT: &str = "State unknown: the server has no health report. That needs the HTTP API or the etcd port of \
-    release 0.5 or later; try `members` and `health`.";
+pub(super) const NO_REPORT: &str = "State unknown: the server has no health report. Select a node's HTTP API or its etcd port with --server.";
 
 impl Session {
     /// Fails unless the current server is ready. With `live`, only checks that the server is running.
@@ -90,10 +86,8 @@ impl Session {
         let (health, full_members) =
             tokio::join!(self.optional_health(), self.client.full_members());
         let full_members = full_members.unwrap_or_default();
-        let errors = match &health {
-            Some(health) => members.servers.iter().map(|it| absence(health, &it.id)).collect(),
-            None => self.probe_members(&members).await,
-        };
+        let errors = members.servers.iter().map(|it| absence(health.as_ref()?, &it.id));
+        let errors = Vec::from_iter(errors);
         let note = |(member, error): (&Member, &Option<String>)| {
             let mut notes = Vec::from_iter(print::state_of(&member.id, health.as_ref()));
             notes.extend(error.clone());
@@ -109,7 +103,10 @@ impl Session {
         let notes: Vec<_> = members.servers.iter().zip(&errors).map(note).collect();
         self.print_with_health(
             print::members(&members, &notes),
-            json::with_full_members(json::members(&members, &errors), &full_members),
+            json::with_full_members(
+                json::members(&members, &errors, health.is_some()),
+                &full_members,
+            ),
             health.as_ref(),
         )
     }
@@ -139,24 +136,17 @@ impl Session {
         }
         Ok(())
     }
-
-    /// Asks the members of a release before 0.5. Returns for each why it does not respond, or
-    /// `None` if it responds or has no HTTP address.
-    async fn probe_members(&self, members: &Members) -> Vec<Option<String>> {
-        join_all(members.servers.iter().map(async |member| {
-            let server = Some(member.http_address.as_str()).filter(|server| !server.is_empty())?;
-            let error = self.client.status_of(server, MEMBER_TIMEOUT).await.err()?;
-            // These errors are responses too, so the node counts as reachable.
-            let has_responded = error.is_code("forbidden") || serves_only_keys(&error);
-            (!has_responded).then(|| reason_for_listing(&error))
-        }))
-        .await
-    }
 }
 
-/// Returns the health of the cluster, or `None` if the server's release does not report it.
+/// Returns the health of the cluster, or `None` if the server is a port that does not report it.
 pub(super) async fn fetch(client: &Client) -> Result<Option<ClusterHealth>, ClientError> {
-    match client.cluster_health().await {
+    if_reported(client.cluster_health().await)
+}
+
+fn if_reported(
+    result: Result<ClusterHealth, ClientError>,
+) -> Result<Option<ClusterHealth>, ClientError> {
+    match result {
         Err(error) if error.problem().is_some_and(|problem| problem.status == 404) => Ok(None),
         // A proxy may answer unknown paths with another document.
         result => Ok(Some(result?).filter(|health| !health.summary.is_empty())),
@@ -175,16 +165,11 @@ pub(super) async fn fetch_patiently(client: &Client) -> Result<Option<ClusterHea
     fetch(client).await
 }
 
-/// Like [`fetch_patiently`], with all checks of a restart. Release 0.5 refuses the parameter for those.
+/// Like [`fetch_patiently`], with all checks of a restart.
 pub(super) async fn fetch_before_restart(
     client: &Client,
 ) -> Result<Option<ClusterHealth>, ClientError> {
-    match client.health_before_restart(client.timeout().max(VERDICT_TIMEOUT)).await {
-        Err(error) if error.problem().is_some_and(|it| matches!(it.status, 400 | 404)) => {
-            fetch_patiently(client).await
-        }
-        result => Ok(Some(result?).filter(|health| !health.summary.is_empty())),
-    }
+    if_reported(client.health_before_restart(client.timeout().max(VERDICT_TIMEOUT)).await)
 }
 
 /// Formats the summary and the problems that are more than notices, as rows of `status`.

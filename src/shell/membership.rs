@@ -59,7 +59,7 @@ impl Session {
     pub(super) async fn declare_standalone(&self, id: &str) -> Result<(), Failure> {
         match self.client.declare_standalone(id).await {
             Err(error) if error.is_code("not_found") => Err(Failure::Extra(
-                "standalone needs a KVS node of release 0.7 or later; for a Raft node, see `conure-db recover`".into(),
+                "standalone needs a KVS node; for a Raft node, see `conure-db recover`".into(),
             )),
             result => result.map_err(Failure::from).and_then(|()| self.print_message("OK")),
         }
@@ -70,38 +70,11 @@ impl Session {
             Err(error) if needs_raft(&error) => {}
             result => return Ok(result?),
         }
-        let result = if is_forced {
-            self.client.remove_replica(id, true).await
+        if is_forced {
+            Ok(self.client.remove_replica(id, true).await?)
         } else {
-            self.client.remove_reachable_replica(id).await
-        };
-        match result {
-            Err(error) if error.problem().is_some_and(|it| it.status == 400) => {
-                self.remove_through_old_release(id, is_forced).await
-            }
-            result => Ok(result?),
+            Ok(self.client.remove_reachable_replica(id).await?)
         }
-    }
-
-    /// Removes a member through a node that refuses the parameters of a leave. Release 0.6 removes a dead member, and an
-    /// older one any member, without a handover.
-    async fn remove_through_old_release(&self, id: &str, is_forced: bool) -> Result<(), Failure> {
-        let is_old_release = self.client.status().await?.role != REPLICA_ROLE;
-        let health = health::fetch(&self.client).await?.unwrap_or_default();
-        let obstacle = if health.members.iter().any(|member| member.id == id && !member.reachable) {
-            Some(format!(
-                "{id} is unreachable, so it cannot hand over its writes; make it reachable"
-            ))
-        } else {
-            is_old_release
-                .then(|| "a release before 0.6 does not confirm a handover; upgrade it".to_owned())
-        };
-        if let Some(obstacle) = obstacle.filter(|_| !is_forced) {
-            return Err(Failure::Extra(format!(
-                "{obstacle}, or give up the writes that only {id} has with --force"
-            )));
-        }
-        Ok(self.client.remove_replica(id, is_forced && !is_old_release).await?)
     }
 
     /// Removes the members whose names match, one at a time. The leader is removed last, so that leadership is

@@ -2,16 +2,14 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::{Instant, sleep_until};
 
 use super::exit::Failure;
 use super::output::for_terminal_or_script;
-use super::run::{MEMBER_TIMEOUT, Session};
-use super::top::short_reason;
+use super::run::Session;
 use super::{health, print};
-use crate::api::health::{HealthProblem, MemberHealth, UnsafeRestart};
-use crate::client::{ClientError, ClusterHealth, Member, Severity, Verdict};
+use crate::api::health::{MemberHealth, UnsafeRestart};
+use crate::client::{ClusterHealth, Member, Verdict};
 use crate::health_code::HealthCode;
 
 /// The limits of the backoff between checks, each of which runs the key commands of the members.
@@ -35,11 +33,8 @@ impl Session {
                 )));
             }
             let result = match health::fetch_before_restart(&self.client).await {
-                Ok(health) => {
-                    let health = health.unwrap_or_default();
-                    check_order(&self.complete(health.clone(), &members).await, order)
-                        .map(|()| health)
-                }
+                Ok(Some(health)) => check_order(&health, &members, order).map(|()| health),
+                Ok(None) => return Err(Failure::Extra(health::NO_REPORT.into())),
                 Err(error) if error.problem().is_some_and(|it| !it.retryable) => {
                     return Err(error.into());
                 }
@@ -59,53 +54,21 @@ impl Session {
             delay = MAX_RETRY_DELAY.min(2 * delay);
         }
     }
-
-    /// Asks the voters whether they are ready, as far as the server has not judged them. That is so before release 0.5.
-    async fn complete(&self, mut health: ClusterHealth, members: &[Member]) -> ClusterHealth {
-        health.members.retain(|member| member.in_service.is_some());
-        let is_missing = |it: &&Member| {
-            it.suffrage == "voter" && health.members.iter().all(|known| known.id != it.id)
-        };
-        let checks =
-            members.iter().filter(is_missing).map(async |it| (it, self.obstacle(it).await));
-        for (voter, obstacle) in join_all(checks).await {
-            health.members.push(MemberHealth::new(
-                voter.id.clone(),
-                true,
-                true,
-                Some(obstacle.is_none()),
-            ));
-            if let Some(reason) = obstacle {
-                let mut problem = HealthProblem::new(
-                    HealthCode::MemberNotReady.as_str(),
-                    Severity::Warning,
-                    reason,
-                    "",
-                );
-                problem.member = Some(voter.id.clone());
-                health.problems.insert(0, problem);
-            }
-        }
-        health
-    }
-
-    async fn obstacle(&self, voter: &Member) -> Option<String> {
-        let describe = |error: ClientError| Some(short_reason(&error));
-        if voter.http_address.is_empty() {
-            let reasons = self.client.not_ready_reasons(&voter.id, MEMBER_TIMEOUT).await;
-            return reasons.map_or_else(describe, |reasons| reasons.into_iter().next());
-        }
-        self.client.ready_of(&voter.http_address, MEMBER_TIMEOUT).await.err().and_then(describe)
-    }
 }
 
-fn check_order(health: &ClusterHealth, order: &[String]) -> Result<(), Failure> {
+fn check_order(
+    health: &ClusterHealth,
+    members: &[Member],
+    order: &[String],
+) -> Result<(), Failure> {
     // Voters that the server cannot see may be the quorum.
-    let is_blind = health.verdict == Verdict::Unknown
-        && health
-            .problems
-            .iter()
-            .any(|it| HealthCode::CutOff.matches(it) || HealthCode::NotAMember.matches(it));
+    let is_judged = |member: &Member| health.members.iter().any(|it| it.id == member.id);
+    let is_blind = members.iter().any(|it| it.suffrage == "voter" && !is_judged(it))
+        || health.verdict == Verdict::Unknown
+            && health
+                .problems
+                .iter()
+                .any(|it| HealthCode::CutOff.matches(it) || HealthCode::NotAMember.matches(it));
     match health.check_restarts(order) {
         Err(UnsafeRestart { member, problem: Some(problem), .. }) => Err(Failure::Extra(format!(
             "restarting {member} is not safe: {}. {}",
@@ -153,11 +116,5 @@ fn note_limits(health: &ClusterHealth, members: &[Member], order: &[String]) {
                 "{name} does not respond, so whether it can start was not checked"
             ));
         }
-    }
-    for member in health.members.iter().filter(|it| it.voter && it.in_service.is_none()) {
-        print::note(&format!(
-            "the disk of {} was not checked, because it runs a release before 0.5",
-            member.id
-        ));
     }
 }

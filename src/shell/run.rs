@@ -21,9 +21,6 @@ use crate::client::pending::PendingCalls;
 use crate::text::escape_controls;
 use crate::types::Lifetime;
 
-/// Timeout for each member's response when all members are queried.
-pub(super) const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// Timeout for fetching the status that the prompt shows. A longer wait would be noticeable.
 const PROMPT_STATUS_TIMEOUT: Duration = Duration::from_millis(250);
 

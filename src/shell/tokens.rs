@@ -5,8 +5,6 @@ use std::path::PathBuf;
 
 use super::exit::Failure;
 use super::files;
-#[doc(hidden)]
-pub use crate::compat::names::shell_tokens::*;
 
 /// Returns the path of the file, or `None` if there is no home directory.
 fn path() -> Option<PathBuf> {

@@ -79,15 +79,6 @@ impl Session {
         writeln!(text, "{line}").expect("writing to a String cannot fail");
     }
 
-    async fn remaining_lifetime(&self, key: &Key) -> Result<Lifetime, Failure> {
-        let value = self.client.get(key.as_bytes(), Default::default()).await?;
-        Ok(match value.map(|value| (value.lease, value.ttl)) {
-            Some((Some(lease), _)) => Lifetime::Lease(lease),
-            Some((_, Some(ttl))) => Lifetime::Ttl { ms: ttl.as_millis().max(1) as u64 },
-            _ => Lifetime::Unbounded,
-        })
-    }
-
     /// Stores `new` if the value is `old`, keeping the key's expiry. Otherwise fails with the current value.
     pub(super) async fn compare_and_swap(
         &self,
@@ -98,18 +89,10 @@ impl Session {
         let key = Key::new(key).map_err(|error| Failure::Key(error.to_string()))?;
         let is_old =
             Compare { key: key.clone(), is: Relation::Equal, to: Operand::Value(old.into()) };
-        let swap = |lifetime| {
-            let put = TxnOp::Put { key: key.clone(), value: new.clone().into(), lifetime };
-            Txn::new(vec![is_old.clone()], vec![put], vec![TxnOp::Get { key: key.clone() }])
-                .map_err(|error| Failure::Key(error.to_string()))
-        };
-        let mut response =
-            match self.client.txn_keeping_expiry(&swap(Lifetime::Unbounded)?, &[0]).await {
-                Err(error) if error.is_unsupported_keep() => {
-                    self.client.txn(&swap(self.remaining_lifetime(&key).await?)?).await?
-                }
-                response => response?,
-            };
+        let put = TxnOp::Put { key: key.clone(), value: new.into(), lifetime: Lifetime::Unbounded };
+        let swap = Txn::new(vec![is_old], vec![put], vec![TxnOp::Get { key: key.clone() }])
+            .map_err(|error| Failure::Key(error.to_string()))?;
+        let mut response = self.client.txn_keeping_expiry(&swap, &[0]).await?;
         if response.succeeded {
             return self.print_result(
                 || format!("OK revision {}\n", response.revision),

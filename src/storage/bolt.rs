@@ -21,9 +21,6 @@ pub mod write;
 
 pub use message::{KeyValue, Lease, MAX_KEY_OFFSET, locate_key};
 
-#[doc(hidden)]
-pub use crate::compat::names::storage_bolt::*;
-
 /// The buckets that ConureDB adds, and the entry of the first (docs/FORMAT.md). etcd ignores them.
 pub(crate) const EXTENSION_BUCKET: &str = "conuredb";
 pub(crate) const DEADLINES_BUCKET: &str = "conuredb_deadlines";

@@ -22,8 +22,6 @@ use crate::storage::pages::pager::Pager;
 use crate::storage::store::open::{self, MetaPages};
 use crate::storage::verify::walk::Walk;
 
-#[doc(hidden)]
-pub use crate::compat::names::storage_inspect::*;
 pub use crate::storage::pages::meta::{Meta, MetaError};
 pub use crate::storage::pages::page::{PAGE_BYTES, PageKind, PageRef};
 pub use crate::storage::store::root::{Root, Tree, TreeId};

@@ -113,8 +113,6 @@ use super::disk::{Disk, MemDisk};
 use super::engine::{Checkpoint, CheckpointDone, Store};
 use super::error::StorageError;
 use super::store::{StoreOptions, StoreStats};
-#[doc(hidden)]
-pub use crate::compat::names::storage_kv::*;
 use crate::types::{
     Access, AuthorizedOperation, Caller, Command, EtcdState, LogId, NodeId, Operation, Retention,
     Revision,

@@ -10,8 +10,6 @@
 
 use conure_types::api;
 
-use self::storage::compat;
-
 #[path = "base/codec.rs"]
 pub mod codec;
 #[path = "base/eventual/mod.rs"]

@@ -80,7 +80,6 @@ pub mod bolt;
 mod btree;
 #[doc(hidden)]
 pub mod cancellation;
-pub(crate) mod compat;
 mod compression;
 pub mod disk;
 #[doc(hidden)]
@@ -126,9 +125,6 @@ pub use pages::pager::StoredValue;
 pub use store::root::{METADATA_BYTES, Metadata, TreeId};
 #[doc(hidden)]
 pub use store::warm_up::WarmUp;
-
-#[doc(hidden)]
-pub use crate::compat::names::storage::*;
 
 #[cfg(test)]
 mod tests;

@@ -13,8 +13,6 @@ use std::io;
 use std::sync::Arc;
 
 use super::disk::Disk;
-#[doc(hidden)]
-pub use crate::compat::names::storage_reserve::*;
 
 /// The name of the file.
 pub const FILE: &str = "reserve";

@@ -39,8 +39,6 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 
-#[doc(hidden)]
-pub use crate::compat::names::storage_store::*;
 use crate::storage::btree::totals;
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;

@@ -3,8 +3,8 @@
 //! markers of unfinished work.
 //!
 //! Read `rules.rs` first: its tables define the architecture. `imports.rs` finds the modules that a file refers to, in
-//! any syntax. Both use `lexer.rs`, which skips comments and literals. `shims.rs` and `decisions.rs` have the rules on
-//! `compat`, metrics and protocol levels.
+//! any syntax. Both use `lexer.rs`, which skips comments and literals. `decisions.rs` has the rules on metrics and
+//! protocol levels.
 //!
 //! Known limitations: re-exports are trusted (anything that `actors::messages` exports counts as a message, wherever it
 //! was defined), and paths assembled by a macro are not detected. No code in this project assembles paths that way.
@@ -13,7 +13,6 @@ mod decisions;
 mod imports;
 mod lexer;
 mod rules;
-mod shims;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -44,9 +43,7 @@ impl Source {
             Some("mod") => drop(names.pop()),
             _ => {}
         }
-        let is_base = names
-            .first()
-            .is_some_and(|top| top != "compat" && rules::BASE_LAYER.contains(&top.as_str()));
+        let is_base = names.first().is_some_and(|top| rules::BASE_LAYER.contains(&top.as_str()));
         if in_client.is_some() && !is_base {
             names.insert(0, "client".to_owned());
         }
@@ -114,11 +111,6 @@ fn storage_crate_is_independent_of_the_server() {
             "forbidden dependency: {line}"
         );
     }
-}
-
-#[test]
-fn live_code_does_not_use_compat() {
-    assert_none(shims::violations(&sources()));
 }
 
 #[test]

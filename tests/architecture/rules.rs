@@ -15,7 +15,6 @@ pub const BASE_LAYER: &[&str] = &[
     "text",
     "causes",
     "codec",
-    "compat",
     "config",
     "metrics",
     "env",

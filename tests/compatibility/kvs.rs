@@ -1,16 +1,14 @@
 //! KVS nodes of a released version are replaced one at a time while clients write to all of them.
 
 use std::cell::RefCell;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use crate::compatibility::rolling::{
-    RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, RELEASE_0_7, RELEASE_0_8,
-};
+use crate::compatibility::rolling::previous_release;
 use crate::harness::kvs::KvsNodes;
 use crate::harness::process::until;
 
@@ -18,10 +16,6 @@ const NEW_PROGRAM: &str = env!("CARGO_BIN_EXE_conure-db");
 
 /// The number of acknowledged writes of each client between two steps of the upgrade.
 const WRITES_PER_STEP: usize = 20;
-
-fn old_program() -> PathBuf {
-    RELEASE_0_2.program()
-}
 
 /// Starts a node of `program` and waits until it accepts writes.
 async fn start(nodes: &mut KvsNodes, id: usize, program: &Path) {
@@ -72,54 +66,10 @@ async fn write_forever(http: reqwest::Client, address: String, written: &RefCell
     }
 }
 
-/// Returns whether the log reports a node of another store, in the wording of either release.
-fn has_refusal(log: &str) -> bool {
-    log.contains("another store") || log.contains("does not belong to this node's store")
-}
-
-#[tokio::test]
-#[ignore = "needs conure-db 0.2.0"]
-async fn rolling_upgrade_from_0_2_keeps_replicating_and_ends_with_one_store_id() {
-    upgrade_under_load(&RELEASE_0_2.program()).await;
-}
-
-#[tokio::test]
-#[ignore = "needs conure-db 0.3.0"]
-async fn rolling_upgrade_from_0_3_keeps_replicating() {
-    upgrade_under_load(&RELEASE_0_3.program()).await;
-}
-
-#[tokio::test]
-#[ignore = "needs conure-db 0.4.0"]
-async fn rolling_upgrade_from_0_4_keeps_replicating() {
-    upgrade_under_load(&RELEASE_0_4.program()).await;
-}
-
-#[tokio::test]
-#[ignore = "needs conure-db 0.5.0"]
-async fn rolling_upgrade_from_0_5_keeps_replicating() {
-    upgrade_under_load(&RELEASE_0_5.program()).await;
-}
-
-#[tokio::test]
-#[ignore = "needs conure-db 0.6.0"]
-async fn rolling_upgrade_from_0_6_keeps_replicating() {
-    upgrade_under_load(&RELEASE_0_6.program()).await;
-}
-
-#[tokio::test]
-#[ignore = "needs conure-db 0.7.0"]
-async fn rolling_upgrade_from_0_7_keeps_replicating() {
-    upgrade_under_load(&RELEASE_0_7.program()).await;
-}
-
 #[tokio::test]
 #[ignore = "needs conure-db 0.8.0"]
 async fn rolling_upgrade_from_0_8_keeps_replicating() {
-    upgrade_under_load(&RELEASE_0_8.program()).await;
-}
-
-async fn upgrade_under_load(old_program: &Path) {
+    let old_program = &previous_release();
     let (mut nodes, ids) = (KvsNodes::new(3), [1, 2, 3]);
     // Without seeds, nothing but their member lists ties the upgraded nodes together.
     for id in ids {
@@ -161,47 +111,6 @@ async fn upgrade_under_load(old_program: &Path) {
         assert_eq!(nodes.get(1, &path).await, true, "{path}");
     }
     for id in ids {
-        assert!(!has_refusal(&nodes.log(id)), "{}", nodes.log(id));
-    }
-}
-
-#[tokio::test]
-#[ignore = "needs conure-db 0.2.0"]
-async fn nodes_of_either_release_join_through_a_seed_of_the_other() {
-    for programs in [[old_program(), NEW_PROGRAM.into()], [NEW_PROGRAM.into(), old_program()]] {
-        let mut nodes = KvsNodes::new(2);
-        for (id, program) in (1..).zip(&programs) {
-            nodes.configure(id, id - 1, "");
-            start(&mut nodes, id, program).await;
-        }
-        assert_replicates(&nodes, &[1, 2], "mixed").await;
-        (1..=2).for_each(|id| nodes.kill(id));
-        for id in 1..=2 {
-            nodes.configure(id, 0, "");
-            start(&mut nodes, id, Path::new(NEW_PROGRAM)).await;
-        }
-        assert_replicates(&nodes, &[1, 2], "upgraded").await;
-        wait_for_common_store_id(&nodes, &[1, 2]).await;
-    }
-}
-
-#[tokio::test]
-#[ignore = "needs conure-db 0.2.0"]
-async fn unrelated_node_of_the_other_release_is_refused() {
-    for [ours, theirs] in [[old_program(), NEW_PROGRAM.into()], [NEW_PROGRAM.into(), old_program()]]
-    {
-        let mut nodes = KvsNodes::new(2);
-        for id in 1..=2 {
-            nodes.configure(id, id - 1, "");
-            start(&mut nodes, id, &ours).await;
-        }
-        assert_replicates(&nodes, &[1, 2], "ours").await;
-        nodes.kill(2);
-        nodes.configure(2, 0, "data_dir: unrelated\n");
-        start(&mut nodes, 2, &theirs).await;
-        let new_release_node = if ours == Path::new(NEW_PROGRAM) { 1 } else { 2 };
-        until("a refusal", async || has_refusal(&nodes.log(new_release_node)).then_some(())).await;
-        assert_eq!(nodes.get(2, "/health").await["member_count"], 1);
-        assert_eq!(nodes.get(2, "/kv/ours/1").await["status"], 404);
+        assert!(!nodes.log(id).contains("refused node"), "{}", nodes.log(id));
     }
 }

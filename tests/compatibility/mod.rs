@@ -12,8 +12,8 @@
 //!
 //! `single_child.rs` opens and repairs a file with a fault of release 0.4.
 //!
-//! Rolling upgrades need the released programs, named by the variables `CONURE_DB_0_1` to `CONURE_DB_0_8`, and are ignored
-//! by default. `.ci/run upgrade` builds the programs from git history and runs these tests.
+//! Rolling upgrades need the released program of 0.8, named by the variable `CONURE_DB_0_8`, and are ignored
+//! by default. `.ci/run upgrade` builds it from git history and runs these tests.
 
 mod archives;
 mod embedding;

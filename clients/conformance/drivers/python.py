@@ -12,9 +12,8 @@ from base64 import b64decode, b64encode
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import astuple
 
-import conuredb  # for the names that release 0.4 lacks, with which one test runs this driver
 import httpx
-from conuredb import AsyncClient, Client, Error, Item, txn
+from conuredb import AsyncClient, Client, Error, Item, OutOfBounds, txn
 
 IS_ASYNC = sys.argv[1:] == ["asyncio"]
 
@@ -141,12 +140,12 @@ class Driver:
                         return str(await done(db.add(key, int(value), min=0, ttl=ttl)))
                     adds = [txn.add(it, int(value), min=0) for it in (key, flags["to"])]
                     return [str(it.value) for it in (await done(db.txn(then=adds))).results]
-                except conuredb.OutOfBounds as error:
+                except OutOfBounds as error:
                     return f"{error.key.decode()} is {error.current}"
             case "buy":
 
                 async def buy():
-                    with contextlib.suppress(conuredb.OutOfBounds):
+                    with contextlib.suppress(OutOfBounds):
                         return await done(db.add(key, -1, min=0))
 
                 return await concurrently(count, buy)

@@ -42,7 +42,7 @@ func Start(t testing.TB, flags ...string) *Node {
 	})
 	var addresses struct{ HTTP, Etcd string }
 	if json.NewDecoder(output).Decode(&addresses) != nil {
-		t.Fatal("conure-db did not start; see its error output. It must be release 0.6 or newer")
+		t.Fatal("conure-db did not start; see its error output")
 	}
 	client, err := conuredb.New(conuredb.Config{Servers: []string{addresses.HTTP}})
 	if err != nil {

@@ -26,7 +26,7 @@ export async function startNode(...flags: string[]): Promise<TemporaryNode> {
   for await (const chunk of child.stdout) if ((line += new TextDecoder().decode(chunk)).endsWith("\n")) break;
   // A test that forgets to close its node can still end.
   child.unref();
-  if (!line) throw new Error("conure-db did not start; see its error output. It must be release 0.6 or newer");
+  if (!line) throw new Error("conure-db did not start; see its error output");
   child.stdin.unref();
   const { http: url, etcd: etcdUrl } = JSON.parse(line);
   const client = new Client(url);

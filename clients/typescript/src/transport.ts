@@ -185,7 +185,7 @@ export class Transport {
   /**
    * Calls `giveUp` after `timeoutMs`, or earlier if the server is silent, until the returned function is called. A timeout
    * alone cannot tell a hung server from one that waits for an election or has no events, so `/readyz` is probed. A
-   * stream also leaves a server that is not ready: before release 0.5, it would not end the stream.
+   * stream also leaves a server that is not ready, because that may have stopped receiving changes.
    */
   supervise(server: string, wait: "request" | "stream", timeoutMs: number, giveUp: () => void): () => void {
     const probeIntervalMs = wait === "stream" ? STREAM_PROBE_INTERVAL_MS : PROBE_INTERVAL_MS;

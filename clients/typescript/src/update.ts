@@ -6,7 +6,7 @@
 import { now } from "./clock.js";
 import { ConureError, Unavailable, hasCode } from "./errors.js";
 import type { Keys } from "./keys.js";
-import { DEADLINE, type Data, type Item, type Lifetime, type Options, toBytes } from "./model.js";
+import { DEADLINE, type Data, type Item, type Options, toBytes } from "./model.js";
 import * as txn from "./txn.js";
 import { backoffMs, sleep } from "./waiting.js";
 
@@ -37,7 +37,7 @@ export async function update<T extends Data>(
     try {
       if (!old) await db.put(key, last.value, { ...options, ttl, ifAbsent: true });
       else if (!(isUnchanged && (await swapValue(db, old, last.value, options))))
-        await replace(db, old, last.value, readAt, options);
+        await db.put(key, last.value, { ...options, keepTtl: true, ifRevision: old.revision });
       return last.value;
     } catch (error) {
       if (!hasCode(error, "condition_failed", "lease_not_found") || error.applied !== "no") throw error;
@@ -78,18 +78,4 @@ async function swapValue(db: Keys, old: Item, value: Data, options: Options): Pr
     if (error instanceof ConureError && error.applied === "no" && !(error instanceof Unavailable)) return false;
     throw error;
   }
-}
-
-async function replace(db: Keys, old: Item, value: Data, readAt: number, options: Options): Promise<bigint> {
-  const put = (kept: Lifetime) => db.put(old.key, value, { ...options, ...kept, ifRevision: old.revision });
-  if (old.ttl === undefined && !old.lease) return put({});
-  try {
-    return await put({ keepTtl: true });
-  } catch (error) {
-    // These two codes mean that a member is older than release 0.5.
-    if (!hasCode(error, "bad_parameter", "refused") || error.applied !== "no") throw error;
-  }
-  return put(
-    old.ttl === undefined ? { lease: old.lease } : { ttl: Math.max(old.ttl - (now() - readAt) / 1000, 0.001) },
-  );
 }

@@ -154,7 +154,6 @@ function explain({ code, detail, max_bytes, key, key_base64 }) {
   if (code === "no_leader") return "The cluster has no quorum, so nothing was changed. Try again when it has a leader.";
   if (code === "condition_failed" && (key || key_base64))
     return "That key already exists. Choose another name, or select Overwrite.";
-  if (code === "method_not_allowed") return "This needs release 0.5 on all members.";
   if (code === "condition_failed") return "The key has changed since you opened it. Review the new version first.";
   return sentence(detail);
 }

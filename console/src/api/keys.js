@@ -8,9 +8,8 @@ import { session } from "./session.js";
 
 /**
  * @import {Bytes} from "../lib/bytes.js"
- * @typedef {import("../lib/commands.js").Call & {title: string, words?: string[], server?: string, fallback?: () => {}}} Action
- *   a request that the user asked for, with the arguments of its conuresh command, and the query to use instead while a
- *   member runs an older release
+ * @typedef {import("../lib/commands.js").Call & {title: string, words?: string[], server?: string}} Action
+ *   a request that the user asked for, with the arguments of its conuresh command
  * @typedef {{value: Bytes, revision: number, lease?: string, expiresAt?: number}} Stored
  * @typedef {{key: string, isFolder: boolean, lease?: string, expires_at_ms?: number, create_revision?: number, mod_revision?: number, version?: number}} Entry
  * @typedef {{count: number, bytes: number}} Totals
@@ -111,7 +110,6 @@ export function putAction(key, value, base, expiry = "") {
     headers: { ...(base ? ifMatch(base) : { "If-None-Match": "*" }), ...idempotencyKey() },
     body: value,
     words: ["put", ...condition, ...lifetime, ...data],
-    fallback: base && ttl === "keep" ? () => ({ key, ...remainingLifetime(base) }) : undefined,
   };
 }
 
@@ -130,10 +128,6 @@ export function idempotencyKeys() {
   let sequence = 0;
   return () => ({ "Idempotency-Key": `${client}:${++sequence}` });
 }
-
-/** @param {Stored} base */
-const remainingLifetime = ({ lease, expiresAt = 0 }) =>
-  lease ? { lease } : { ttl: `${Math.max(1, expiresAt - Date.now())}ms` };
 
 /** @param {Stored} base */
 const ifMatch = (base) => ({ "If-Match": `"${base.revision}"` });

@@ -1,6 +1,6 @@
 // Polls all members through the connected node, and keeps ten minutes of samples for the charts.
 
-import { isUpgrading, leaderOf } from "../lib/health.js";
+import { leaderOf } from "../lib/health.js";
 import { gauge, histogram, parseMetrics, quantile, requestCounts } from "../lib/metrics.js";
 import { connection, hasCode, messageOf, request, requestJson } from "./http.js";
 import { every } from "./schedule.js";
@@ -139,8 +139,8 @@ async function pollMember(member, isDue, signal) {
   } catch (error) {
     if (!hasCode(error, "node_unreachable", "unknown_node")) throw error;
     member.status = member.metrics = member.fsyncSeconds = undefined;
-    // The health says which KVS nodes are unreachable: one of a release before 0.6 only refuses relayed requests.
-    if (!cluster.isKvs) member.error = isUpgrading(cluster) ? undefined : messageOf(error);
+    // The health says which KVS nodes are unreachable.
+    if (!cluster.isKvs) member.error = messageOf(error);
   }
 }
 

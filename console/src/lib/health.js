@@ -41,12 +41,6 @@ import { count } from "./format.js";
  * @typedef {"good" | "warning" | "bad"} Tone
  */
 
-const RELAY_LEVEL = 9;
-
-/** Returns whether other members cannot be queried, because some run an older release. @param {Cluster} cluster */
-export const isUpgrading = ({ isKvs, self, members }) =>
-  !isKvs && members.some((it) => it.name === self && it.status && it.status.protocol_level < RELAY_LEVEL);
-
 /** Returns the leader of the latest term. A member's own word overrides its followers'. @param {Cluster} cluster */
 export function leaderOf({ isKvs, members }) {
   const statuses = members.flatMap(({ status }) => (status?.leader_id && !isKvs ? [status] : []));
@@ -61,7 +55,7 @@ export function roleOf(cluster, member) {
   return member === leaderOf(cluster) ? "Leader" : member.isVoter ? "Voter" : "Learner";
 }
 
-/** Describes the state of a KVS node. Releases before 0.8 report none. @param {Status | undefined} status */
+/** Describes the state of a KVS node. @param {Status | undefined} status */
 function stateOf(status) {
   if (status?.state === "waiting") return `Waiting for ${status.waiting_for?.join(", ") || "its store"}`;
   return status?.state === "serving" ? "Serving" : status?.state === "removed" ? "Removed" : "Replica";

@@ -1,6 +1,6 @@
 // The bar that offers the last action as a curl or conuresh command.
 
-import { BASE, credentials, hasCode, request } from "../api/http.js";
+import { BASE, credentials, request } from "../api/http.js";
 import { conuresh, curl } from "../lib/commands.js";
 import { copy } from "./dialog.js";
 import { byId, h, patch } from "./dom.js";
@@ -29,10 +29,6 @@ export function offer(action) {
 export async function perform(action, shown = action) {
   try {
     return await request(action);
-  } catch (error) {
-    if (!action.fallback || !(hasCode(error, "bad_parameter") || hasCode(error, "refused"))) throw error;
-    // A retry must repeat this request, because it has the same idempotency key.
-    return await request(Object.assign(action, { query: action.fallback(), fallback: undefined }));
   } finally {
     isPinned = false;
     offer(shown);

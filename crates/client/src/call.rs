@@ -16,7 +16,6 @@ use super::kv::Value;
 use super::progress::Progress;
 use super::servers::base_url;
 use crate::addr::HttpAddr;
-use crate::compat::fallbacks;
 use crate::types::LeaseId;
 
 /// The maximum size of an error response body. A problem document has a few hundred bytes.
@@ -169,7 +168,8 @@ pub struct Failure {
 #[derive(Debug, Default, serde::Deserialize)]
 pub struct ProblemExtensions {
     /// Whether the credentials were revoked during the request.
-    pub revoked: Option<bool>,
+    #[serde(default)]
+    pub revoked: bool,
     /// The new Raft address of a node that has no leader.
     pub moved_to: Option<String>,
 }
@@ -254,8 +254,7 @@ pub fn classify_error_response(
     let redirect = redirect.filter(|to| HttpAddr::is_https(to) || !HttpAddr::is_https(server));
     let is_transient = is_redirect || TRANSIENT_STATUSES.contains(&status.as_u16());
     let retry_after = text(RETRY_AFTER).and_then(|text| text.parse().ok()).map(Duration::from_secs);
-    let mut extensions = serde_json::from_slice(body).unwrap_or_default();
-    fallbacks::add_extensions_from_text(&mut extensions, &problem);
+    let extensions = serde_json::from_slice(body).unwrap_or_default();
     let error = ClientError::Refused { problem: Box::new(problem), applied };
     Failure { error, retry_after, redirect, is_transient, extensions: Box::new(extensions) }
 }
@@ -309,19 +308,9 @@ mod tests {
     }
 
     #[test]
-    fn text_counts_only_without_the_member() {
-        let detail = "the credentials of ada have been revoked; log in again";
-        assert_eq!(extensions(401, json!({ "detail": detail })).revoked, Some(true));
-        assert_eq!(
-            extensions(401, json!({ "detail": "other words", "revoked": true })).revoked,
-            Some(true)
-        );
-        assert_eq!(extensions(401, json!({ "detail": "wrong password" })).revoked, Some(false));
-
-        let detail =
-            "no leader is known; this node has moved to the Raft address a:1; it is behind";
-        assert_eq!(extensions(503, json!({ "detail": detail })).moved_to, Some("a:1".into()));
-        let document = json!({ "detail": detail, "moved_to": "b:2" });
-        assert_eq!(extensions(503, document).moved_to, Some("b:2".into()));
+    fn extensions_come_from_members_and_not_from_the_text() {
+        assert!(extensions(401, json!({ "detail": "other words", "revoked": true })).revoked);
+        assert!(!extensions(401, json!({ "detail": "no user is named revoked" })).revoked);
+        assert_eq!(extensions(503, json!({ "moved_to": "b:2" })).moved_to, Some("b:2".into()));
     }
 }

@@ -46,7 +46,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Refused with `not_found` by releases before 0.5. Also fails with the [common errors](ClientError#common-errors).
+    /// Fails with the [common errors](ClientError#common-errors).
     pub async fn cluster_health(&self) -> Result<ClusterHealth, ClientError> {
         self.call(&Call::get("/cluster/health")).await?.json()
     }

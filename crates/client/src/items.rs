@@ -63,7 +63,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Refused by a server older than release 0.5. Other errors are the same as for `scan`.
+    /// The same as for `scan`.
     pub async fn search(&self, scan: &Scan, substring: &[u8]) -> Result<Page, ClientError> {
         self.scan_page(scan, Some(substring), false).await
     }

@@ -160,7 +160,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Refused while a member is older than release 0.5. Retries and other errors are the same as for `put`.
+    /// Retries and errors are the same as for `put`.
     pub async fn put_keeping_expiry(
         &self,
         key: &[u8],
@@ -263,7 +263,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Refused while a member is older than release 0.5. Retries and other errors are the same as for `delete_prefix`.
+    /// Retries and errors are the same as for `delete_prefix`.
     pub async fn delete_batch(
         &self,
         prefix: &[u8],

@@ -101,7 +101,6 @@ mod admission;
 mod backup;
 mod call;
 mod cluster;
-mod compat;
 mod election;
 mod error;
 mod events;
@@ -179,9 +178,6 @@ pub use api::top::{Grouping, MissingMember, Top, TopEntry};
 pub use api::txn::{ExtendedOpResult, ExtendedTxnDone, TxnDone, TxnOpResult};
 pub use api::usage::{PrefixUsage, Usage};
 pub use api::write::{DeletedBatch, DeletedRange, Written};
-
-#[doc(hidden)]
-pub use crate::compat::names::root::*;
 
 /// The default limit on the size of a response. It fits the largest value that a server can be configured to accept (64
 /// MiB) in base64. A larger scan page is rejected and must be requested in smaller pages.

@@ -1,4 +1,4 @@
-//! Writes that the server derives from the current value: add, touch, copy and rename. They need release 0.5 on all members.
+//! Writes that the server derives from the current value: add, touch, copy and rename.
 
 use std::sync::Arc;
 use std::time::Duration;

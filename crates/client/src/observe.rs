@@ -93,7 +93,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Refused with `unknown_node` or `node_unreachable`, and with `bad_parameter` by releases before 0.4. Also fails with
+    /// Refused with `unknown_node` or `node_unreachable`. Also fails with
     /// the [common errors](ClientError#common-errors).
     pub async fn observe_member(
         &self,
@@ -184,7 +184,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Needs the `admin` permission. Refused with `not_found` by releases before 0.6. Also fails with the
+    /// Needs the `admin` permission. Also fails with the
     /// [common errors](ClientError#common-errors).
     pub async fn top(&self, by: Grouping, duration: Duration) -> Result<Top, ClientError> {
         let target = format!("/cluster/top?by={}&duration={}ms", by.name(), duration.as_millis());

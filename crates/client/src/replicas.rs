@@ -47,7 +47,7 @@ impl Client {
         self.request_leave(id, if is_forced { "?force=true" } else { "" }).await
     }
 
-    /// Like [`Client::remove_replica`], but fails if the node is unreachable. It needs release 0.7.
+    /// Like [`Client::remove_replica`], but fails if the node is unreachable.
     #[doc(hidden)]
     pub async fn remove_reachable_replica(&self, id: &str) -> Result<(), ClientError> {
         self.request_leave(id, "?handover=true").await

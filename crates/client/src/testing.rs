@@ -52,11 +52,8 @@ impl TemporaryNode {
         if let Some(stdout) = process.0.stdout.take() {
             BufReader::new(stdout).read_line(&mut line)?;
         }
-        let addresses: Addresses = serde_json::from_str(&line).map_err(|_| {
-            io::Error::other(
-                "conure-db did not start; see its error output. It must be release 0.6 or newer",
-            )
-        })?;
+        let addresses: Addresses = serde_json::from_str(&line)
+            .map_err(|_| io::Error::other("conure-db did not start; see its error output"))?;
         let options = ClientOptions::new(RandomState::new().hash_one(&line).into());
         let client =
             Client::new(vec![addresses.http.clone()], options).map_err(io::Error::other)?;

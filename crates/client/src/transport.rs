@@ -112,7 +112,7 @@ impl Client {
                 continue;
             }
             // A password that was set again during the request revokes it, and is still valid.
-            if failure.extensions.revoked == Some(true) && std::mem::take(&mut may_log_in_again) {
+            if failure.extensions.revoked && std::mem::take(&mut may_log_in_again) {
                 continue;
             }
             if failure.error.problem().is_some() {

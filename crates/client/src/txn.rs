@@ -54,7 +54,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Refused while a member is older than release 0.5. Other errors are the same as for `txn`.
+    /// The same as for `txn`.
     ///
     /// # Panics
     ///

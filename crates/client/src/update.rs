@@ -10,8 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Client;
 use super::error::{Applied, ClientError, ErrorKind};
-use super::kv::{ReadOptions, Value};
-use crate::api::write::Written;
+use super::kv::ReadOptions;
 use crate::types::{Compare, Condition, Key, Lifetime, Operand, Relation, Txn, TxnOp};
 
 /// The largest sum of the old and the new value in such a transaction. Proxies commonly accept bodies of 1 MiB.
@@ -96,7 +95,8 @@ impl Client {
                     if is_unchanged && client.swap_value(key, &old.bytes, &value).await? {
                         return Ok(Some(value));
                     }
-                    client.replace(key, value.clone(), old, read_at).await
+                    let condition = Condition::ModRevision(old.mod_revision);
+                    client.put_keeping_expiry(key, value.clone(), condition).await
                 }
                 (None, Some(ttl)) => {
                     client.put_with_ttl(key, value.clone(), ttl, Condition::Absent).await
@@ -134,30 +134,6 @@ impl Client {
                 Ok(false)
             }
             result => Ok(result?.succeeded),
-        }
-    }
-
-    async fn replace(
-        &self,
-        key: &[u8],
-        value: Bytes,
-        old: Value,
-        read_at: Instant,
-    ) -> Result<Written, ClientError> {
-        let condition = Condition::ModRevision(old.mod_revision);
-        if old.ttl.is_none() && old.lease.is_none() {
-            return self.put(key, value, condition).await;
-        }
-        match self.put_keeping_expiry(key, value.clone(), condition).await {
-            Err(error) if error.is_unsupported_keep() => {}
-            result => return result,
-        }
-        let ttl = old.ttl.unwrap_or_default().saturating_sub(read_at.elapsed());
-        match old.lease {
-            Some(lease) => self.put_with_lease(key, value, lease, condition).await,
-            None => {
-                self.put_with_ttl(key, value, ttl.max(Duration::from_millis(1)), condition).await
-            }
         }
     }
 }

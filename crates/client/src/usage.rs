@@ -33,7 +33,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Refused by a server older than release 0.5. Pages and other errors are the same as for [`Client::scan`].
+    /// Pages and errors are the same as for [`Client::scan`].
     pub async fn usage(&self, scan: &Scan, delimiter: Option<&[u8]>) -> Result<Usage, ClientError> {
         let mut target = range_target(scan).param("usage", b"true");
         if let Some(delimiter) = delimiter {

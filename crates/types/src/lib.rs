@@ -6,5 +6,4 @@
 #![warn(missing_docs)]
 
 pub mod api;
-mod compat;
 pub mod types;

@@ -14,6 +14,3 @@ pub use key::*;
 pub use lease::*;
 pub use record::*;
 pub use txn::*;
-
-#[doc(hidden)]
-pub use crate::compat::names::types::*;

@@ -161,9 +161,9 @@ pub fn judge(
     for (peer, SurveyedReplica { address, report, is_unlinked }) in peers {
         let is_in_service = match report {
             Ok(report) => {
-                add_differences((name, own), (peer, report.as_ref()), &mut problems);
-                report.iter().for_each(|report| problems.add_reported(&report.problems, Warning));
-                report.as_ref().is_none_or(|report| report.is_in_service)
+                add_differences((name, own), (peer, report), &mut problems);
+                problems.add_reported(&report.problems, Warning);
+                report.is_in_service
             }
             Err(reason) => {
                 let detail = format!("{peer} is unreachable: {reason}");
@@ -181,13 +181,12 @@ pub fn judge(
         };
         let mut member =
             MemberHealth::new(peer.clone(), false, report.is_ok(), Some(is_in_service));
-        report.iter().flatten().for_each(|report| describe(&mut member, report));
+        report.iter().for_each(|report| describe(&mut member, report));
         members.push(member);
     }
     members.sort_by(|one, other| one.id.cmp(&other.id));
 
-    let reports =
-        || peers.values().filter_map(|peer| peer.report.as_ref().ok()?.as_ref()).chain([own]);
+    let reports = || peers.values().filter_map(|peer| peer.report.as_ref().ok()).chain([own]);
     let reached = || members.iter().filter(|member| member.reachable);
     for MemberHealth { id, .. } in reached() {
         let lag = reports().filter_map(|report| report.lag_seconds.get(id)).max();
@@ -221,16 +220,16 @@ fn describe(member: &mut MemberHealth, report: &ReplicaReport) {
 
 fn add_differences(
     (name, own): (&str, &ReplicaReport),
-    (peer, report): (&str, Option<&ReplicaReport>),
+    (peer, report): (&str, &ReplicaReport),
     problems: &mut Problems,
 ) {
     let mut add = problems.of(peer);
-    let release = report.map_or("0.5 or older", |report| &report.release);
-    if release != own.release {
+    let release = &report.release;
+    if *release != own.release {
         let detail = format!("{peer} runs release {release}, but {name} runs {}", own.release);
         add(Code::ReleaseMismatch, Warning, detail, "Finish the upgrade, one node at a time.");
     }
-    let detail = match (&own.users_digest, report.and_then(|report| report.users_digest.as_ref())) {
+    let detail = match (&own.users_digest, &report.users_digest) {
         (Some(own), Some(theirs)) if own != theirs => {
             format!("{peer} has other users or roles than {name}")
         }

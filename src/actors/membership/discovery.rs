@@ -24,8 +24,6 @@ use super::seeds::Seeds;
 use crate::actors::raft::members::bootstrap::BootstrapCluster;
 use crate::actors::raft::members::not_ready::Cause;
 use crate::actors::raft::members::probe::probe;
-#[doc(hidden)]
-pub use crate::compat::names::actors_membership_discovery::*;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::ClusterId;
 

@@ -5,8 +5,6 @@ use std::net::IpAddr;
 use futures_util::future::BoxFuture;
 
 use crate::actors::peer::handshake::PeerInfo;
-#[doc(hidden)]
-pub use crate::compat::names::actors_membership_seeds::*;
 use crate::types::AskedBy;
 
 /// A client for the HTTP API of other nodes. An error is a string that is meant for log messages.

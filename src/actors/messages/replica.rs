@@ -18,8 +18,6 @@ pub(crate) use self::parts::{JoinFailure, ObservedReplicas, ReplicaParts, UsersF
 use super::RequestError;
 use super::diagnostics::Depth;
 use crate::api::health::{HealthProblem, RunningTask};
-#[doc(hidden)]
-pub use crate::compat::names::actors_messages_replica::*;
 pub(crate) use crate::eventual::NodeState;
 pub use crate::eventual::{Dot, Origin, OriginHistory, Stamp, StoreId};
 use crate::protections::Protections;
@@ -69,12 +67,11 @@ pub(crate) struct ReplicaReport {
     pub is_in_service: bool,
     pub is_corrupt: bool,
     pub is_leaving: bool,
-    /// Whether it has yet to catch up with its store for the first time. Release 0.6 does not say.
+    /// Whether it has yet to catch up with its store for the first time.
     pub may_lack_keys: bool,
-    /// Releases before 0.8 do not report them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<RunningTask>,
-    /// See [`MemberHealth`](crate::api::health::MemberHealth). Releases before 0.8 do not report them either.
+    /// See [`MemberHealth`](crate::api::health::MemberHealth).
     pub state: Option<String>,
     pub waiting_for: Vec<String>,
 }
@@ -86,8 +83,8 @@ pub(crate) struct SurveyReplicas(pub Depth);
 
 pub(crate) struct SurveyedReplica {
     pub address: String,
-    /// `None` from a release before 0.6. The error is the reason why the member did not respond.
-    pub report: Result<Option<ReplicaReport>, String>,
+    /// The error is the reason why the member did not respond.
+    pub report: Result<ReplicaReport, String>,
     /// Whether a node with the member's name has responded, but does not belong to the store.
     pub is_unlinked: bool,
 }
@@ -107,10 +104,6 @@ impl Mode {
     /// of its peers.
     pub fn is_syncing(&self) -> bool {
         self.parts.state() == NodeState::Syncing
-    }
-
-    pub fn set_normal(&self) {
-        self.parts.set_state(NodeState::Member);
     }
 
     pub(crate) fn parts(&self) -> &Arc<ReplicaParts> {
@@ -213,7 +206,7 @@ pub struct DataDigest {
 
 /// Requests the origins that this node has run under, with their revisions. Waits until the current origin has started.
 #[derive(Debug, Clone, Copy, Message)]
-#[rtype(result = "Result<Lives, RequestError>")]
+#[rtype(result = "Result<OriginHistory, RequestError>")]
 pub struct GetLives;
 
 /// Waits until this node has the given version of a key, or a later one.

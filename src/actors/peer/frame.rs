@@ -17,9 +17,6 @@ use std::io;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-#[doc(hidden)]
-pub use crate::compat::names::actors_peer_frame::*;
-
 /// The size of the frame header.
 pub const HEADER_BYTES: usize = 16;
 

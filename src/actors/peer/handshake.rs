@@ -38,8 +38,6 @@ use super::net::{Opened, Stream};
 pub use super::secret::Secret;
 use super::versions::Versions;
 use crate::codec::{self, CodecError};
-#[doc(hidden)]
-pub use crate::compat::names::actors_peer_handshake::*;
 use crate::types::{ClusterId, Level, NodeId};
 
 /// The first bytes of every `Hello`, which distinguish it from other protocols.

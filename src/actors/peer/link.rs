@@ -26,8 +26,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::requests::{Call, PendingRequests, Reply};
-#[doc(hidden)] // Its path in release 0.1.
-pub use super::dial::Dialer;
+use super::dial::Dialer;
 use super::frame::{self, Frame, FrameError, Kind, Outgoing};
 use super::handshake::Purpose;
 use super::net::{Stream, renewed};

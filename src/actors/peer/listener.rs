@@ -34,8 +34,6 @@ pub use super::refusals::REPEAT_AFTER;
 use super::refusals::Refusals;
 use super::tracked::TrackedStream;
 use super::versions::Versions;
-#[doc(hidden)]
-pub use crate::compat::names::actors_peer_listener::*;
 use crate::env::Random;
 use crate::metrics::{InFlight, Limit, Metrics};
 use crate::planted_bugs::{PlantedBug, planted};

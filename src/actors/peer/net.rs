@@ -6,9 +6,6 @@ use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 
-#[doc(hidden)]
-pub use crate::compat::names::actors_peer_net::*;
-
 /// A connected byte stream.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 

@@ -39,15 +39,12 @@ use super::timing::{clock_sync, expiry, retention};
 use super::tracker::ProposalTracker;
 use super::types::Raft;
 use super::write::probe;
-#[doc(hidden)] // Its path in release 0.1.
-pub use crate::actors::identity_store::IdentityStore;
+use crate::actors::identity_store::IdentityStore;
 use crate::actors::log::LogActor;
 use crate::actors::messages::diagnostics::Backlog;
 use crate::actors::messages::internal::{Close, WipeLog, WipeStore};
 use crate::actors::messages::{GetMembers, GetStatus, Members, RequestError};
 use crate::actors::peer::Spawner;
-#[doc(hidden)]
-pub use crate::compat::names::actors_raft_actor::*;
 use crate::storage::identity::Standing;
 use crate::types::{ClusterId, NodeId};
 

@@ -28,9 +28,6 @@
 //!
 //! openraft runs on a runtime supplied by the outermost layer. In a real node that is the `consensus` thread.
 
-#[doc(hidden)]
-pub use crate::compat::names::actors_raft::*;
-
 pub mod actor;
 mod applied_log;
 pub(super) mod archive;

@@ -25,8 +25,6 @@ use super::leadership::takeover;
 use super::purge::{self, LogSize};
 use super::types::{Metrics, members};
 use crate::actors::space::SpaceState;
-#[doc(hidden)]
-pub use crate::compat::names::actors_raft_monitor::*;
 use crate::knobs;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{NodeId, since};

@@ -20,8 +20,6 @@ use tokio::time::{Instant, timeout_at};
 use super::context::{Context, DAMAGED};
 use super::types::{Raft, log_id};
 use crate::actors::messages::{Consistency, Read, RequestError};
-#[doc(hidden)]
-pub use crate::compat::names::actors_raft_read::*;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::kv::KvSnapshot;
 use crate::types::LogId;

@@ -29,8 +29,6 @@ use crate::actors::messages::{ConnectionId, Join, Remove, RequestError, Transfer
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
 use crate::actors::peer::listener::Serve;
 use crate::codec;
-#[doc(hidden)]
-pub use crate::compat::names::actors_raft_serve::*;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{AskedBy, ClusterId, NodeId, since};
 

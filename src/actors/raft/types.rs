@@ -11,8 +11,6 @@ use serde::{Deserialize, Serialize};
 use super::voters::Voters;
 use crate::actors::messages::Member;
 pub use crate::actors::messages::entry::EncodedBatch;
-#[doc(hidden)]
-pub use crate::compat::names::actors_raft_types::*;
 use crate::types::{LogId, NodeId, Operation, Outcome};
 
 /// A node's record in the replicated membership.

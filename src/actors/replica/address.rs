@@ -5,7 +5,7 @@
 //! hides that, it uses the address of its own interface. It replaces a listed address only if it cannot reach itself there, so that a host with several interfaces does not
 //! alternate between them.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -57,16 +57,10 @@ impl Core {
     }
 
     /// Records this node's IP address, as another node observed it on a request.
-    ///
-    /// Nodes of release 0.2 report no address (`ip` is `None`), but replace an unspecified address in the member list
-    /// when they receive a request.
-    pub fn note_own_address(&self, ip: Option<IpAddr>) {
+    pub fn note_own_address(&self, ip: IpAddr) {
         let own = &self.options.address;
-        let Some(observed) = with_ip(own, ip.unwrap_or(Ipv4Addr::UNSPECIFIED.into())) else {
-            return;
-        };
-        let is_family_served = observed.is_ipv4() || !own.starts_with("0.0.0.0:");
-        if is_family_served && (ip.is_some() || self.wakeups.observed_address.borrow().is_none()) {
+        let is_served = |observed: &SocketAddr| observed.is_ipv4() || !own.starts_with("0.0.0.0:");
+        if let Some(observed) = with_ip(own, ip).filter(is_served) {
             self.wakeups.observed_address.send_replace(Some(observed));
         }
     }
@@ -119,9 +113,7 @@ impl Core {
         members.upsert(name, &observed.to_string(), self.joined_ms.get());
         self.commit_step(Step::Members(members)).await?;
         self.wakeups.peers_changed.send_replace(());
-        if !observed.ip().is_unspecified() {
-            log::info!("detected this node's address: {observed}");
-        }
+        log::info!("detected this node's address: {observed}");
         Ok(true)
     }
 }

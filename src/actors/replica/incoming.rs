@@ -5,7 +5,6 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::legacy::implied_envelope;
 use super::outgoing::SendOptions;
 use super::wire::{
     self, Envelope, MessageHeader, Response, SyncReply, SyncReplyBody, SyncRequest,
@@ -121,22 +120,11 @@ impl Core {
         let request = &exchange.question;
         let invalid = |error: WireError| RequestError::Refused { detail: error.to_string() };
         let secret = &self.options.secret;
-        if !wire::is_legacy(request) {
-            let ((envelope, decoded), key) =
-                wire::open_current::<(_, SyncRequest)>(secret, request).map_err(invalid)?;
-            let version = decoded.ask.version();
-            let response = self.respond(envelope, decoded, exchange).await?;
-            return wire::seal_in(version, key, &response).map_err(invalid);
-        }
-        let (decoded, key) = wire::open::<SyncRequest>(secret, request).map_err(invalid)?;
-        match self.respond(implied_envelope(&decoded.head), decoded, exchange).await? {
-            Response::Accepted { reply, .. } => wire::seal(key, &reply).map_err(invalid),
-            Response::Refused { name, .. } => Err(RequestError::Refused {
-                detail: format!(
-                    "{name} belongs to another store; to merge the two, use POST /members/join"
-                ),
-            }),
-        }
+        let ((envelope, decoded), key) =
+            wire::open::<(_, SyncRequest)>(secret, request).map_err(invalid)?;
+        let version = decoded.ask.version();
+        let response = self.respond(envelope, decoded, exchange).await?;
+        wire::seal(version, key, &response).map_err(invalid)
     }
 
     async fn respond(

@@ -136,7 +136,7 @@ impl Core {
         let Ok((header, report)) = self.ask_for_report(member, Depth::Current).await else {
             return false;
         };
-        let will_keep_them = report.is_none_or(|report| !report.is_leaving && !report.is_corrupt);
+        let will_keep_them = !report.is_leaving && !report.is_corrupt;
         will_keep_them && !header.is_returning && header.standing.vector.covers_all(vector)
     }
 
@@ -157,7 +157,6 @@ impl Core {
         let members = replica.members.alone(&self.options.name);
         let left = self.commit_step(Step::Leave { members, store: self.new_store_id() }).await;
         self.peers.borrow_mut().retain(|_| false);
-        self.legacy_peers.borrow_mut().clear();
         self.departure.is_leaving.set(false);
         left?;
         // Reading the state publishes it, while the write gate is still closed.
@@ -193,11 +192,8 @@ impl Core {
         is_forced: bool,
     ) -> Result<(), RequestError> {
         let body = if is_forced { SyncRequestBody::ForcedLeave } else { SyncRequestBody::Leave };
-        let reply = match self.send_request(member, body).await {
-            Err(CallError::TooOld) => self.send_request(member, SyncRequestBody::Leave).await,
-            reply => reply,
-        };
-        // A node that has left lists only itself. Releases before 0.6 also reply if they have ignored the request.
+        let reply = self.send_request(member, body).await;
+        // A node that has left lists only itself.
         let detail = match reply.map(|reply| reply.head.members) {
             Ok(Some(members)) if members.present().count() == 1 => return Ok(()),
             Ok(_) => format!("{name} has not confirmed its leave; try again"),

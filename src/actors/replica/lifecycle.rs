@@ -407,7 +407,7 @@ impl Core {
         let members = self.other_destinations(&replica).into_iter().filter(is_ready);
         let queries = members.map(async |member| {
             if let Ok((header, report)) = self.ask_for_report(&member, Depth::Periodic).await
-                && report.is_none_or(|report| !report.may_lack_keys)
+                && !report.may_lack_keys
                 && !header.is_returning
             {
                 self.lifecycle.initial_sync.borrow_mut().confirm(&header);

@@ -69,8 +69,6 @@ impl Core {
             self.try_commit_step(Step::Members(members.clone())).await;
         }
         self.peers.borrow_mut().retain(|name| members.has(name));
-        let is_listed = |address: &String| members.present().any(|(_, it)| it.address == *address);
-        self.legacy_peers.borrow_mut().retain(|address, _| is_listed(address));
     }
 
     /// Adds the node at `address` and the members that it knows. If `name` is given and that node has another name,

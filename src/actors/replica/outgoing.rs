@@ -80,12 +80,6 @@ pub enum CallError {
     Refused { name: String, store: Option<StoreId> },
     #[error("the node at that address is a different member, {name}")]
     OtherMember { name: String },
-    #[error(
-        "the node at that address runs release 0.2; the request must be repeated in message version 3"
-    )]
-    Downgraded,
-    #[error("it runs a release before 0.6")]
-    TooOld,
 }
 
 impl From<String> for CallError {
@@ -126,19 +120,8 @@ impl Core {
             SyncRequestBody::Relayed(request) => QUERY_TIMEOUT + request.duration(),
             _ => DATA_TIMEOUT,
         };
-        let encoded = self.encode_request(replica, to, body.clone(), options)?;
-        match self.send_encoded(to, encoded, options, limit).await {
-            Err(CallError::Downgraded) => {
-                self.send_encoded(
-                    to,
-                    self.encode_request(replica, to, body, options)?,
-                    options,
-                    limit,
-                )
-                .await
-            }
-            reply => reply,
-        }
+        let encoded = self.encode_request(replica, to, body, options)?;
+        self.send_encoded(to, encoded, options, limit).await
     }
 
     fn may_be_called_back(&self, merge: Merge) -> bool {
@@ -146,7 +129,7 @@ impl Core {
             && self.store_ids().is_ok_and(|it| it.current().is_some())
     }
 
-    /// Encodes a request in the message version of its destination.
+    /// Encodes and authenticates a request.
     pub fn encode_request(
         &self,
         replica: &Replica,
@@ -166,12 +149,9 @@ impl Core {
             ask: body,
         };
         let secret = self.options.secret.present();
-        if self.is_legacy(to) && !request.ask.needs_newest_version() {
-            return Ok(wire::seal(secret, &request)?);
-        }
         let to = options.addressed_name(to).filter(|_| !is_shared).cloned();
         let envelope = Envelope { ids: self.store_ids()?, to, merge: options.merge };
-        Ok(wire::seal_in(request.ask.version(), secret, &(envelope, request))?)
+        Ok(wire::seal(request.ask.version(), secret, &(envelope, request))?)
     }
 
     /// Sends an encoded request, and records whether a member was reached at its listed address.
@@ -192,9 +172,7 @@ impl Core {
                  stores, use POST /members/join"
             ));
         }
-        if !matches!(result, Err(CallError::Downgraded | CallError::TooOld))
-            && let Some(peer) = self.peers.borrow_mut().get_mut(member)
-        {
+        if let Some(peer) = self.peers.borrow_mut().get_mut(member) {
             peer.has_call_failed = result.is_err();
             if result.is_ok() {
                 peer.reached_address = Some(to.address.clone());
@@ -213,23 +191,12 @@ impl Core {
         options: &SendOptions,
         limit: Duration,
     ) -> Result<SyncReply, CallError> {
-        let reply = if wire::is_legacy(&encoded) {
-            self.call_legacy(to, encoded, options.merge, limit).await?
-        } else {
-            match self.transmit(to, encoded, limit).await {
-                Err(reason) if wire::is_legacy_refusal(&reason) => {
-                    self.probe_legacy(to, options).await?;
-                    return Err(CallError::Downgraded);
-                }
-                Err(reason) if wire::is_refusal_of_newest_version(&reason) => {
-                    return Err(CallError::TooOld);
-                }
-                Err(reason) if reason.contains(SEEN_AS_LOCAL) => {
-                    self.adopt_source_address(to).await?;
-                    return Err(CallError::Failed(reason));
-                }
-                bytes => self.accept_response(to, &bytes?, options.merge).await?,
+        let reply = match self.transmit(to, encoded, limit).await {
+            Err(reason) if reason.contains(SEEN_AS_LOCAL) => {
+                self.adopt_source_address(to).await?;
+                return Err(CallError::Failed(reason));
             }
+            bytes => self.accept_response(to, &bytes?, options.merge).await?,
         };
         self.process_header(&reply.head, None).await?;
         if to.name.as_ref().is_some_and(|name| *name != reply.head.from) {
@@ -244,7 +211,7 @@ impl Core {
         bytes: &Bytes,
         merge: Merge,
     ) -> Result<SyncReply, CallError> {
-        let (ids, caller_ip, reply) = match wire::open_current(&self.options.secret, bytes)?.0 {
+        let (ids, caller_ip, reply) = match wire::open(&self.options.secret, bytes)?.0 {
             Response::Refused { name, store } => return Err(CallError::Refused { name, store }),
             Response::Accepted { ids, caller_ip, reply } => (ids, caller_ip, *reply),
         };
@@ -259,16 +226,16 @@ impl Core {
         match caller_ip {
             // A sidecar proxy of the other node hands its connections on from such an address.
             Some(ip) if ip.to_canonical().is_loopback() && self.learns_address() => {
-                self.note_own_address(self.source_ip(to).await.or(caller_ip));
+                self.note_own_address(self.source_ip(to).await.unwrap_or(ip));
             }
-            Some(_) => self.note_own_address(caller_ip),
+            Some(ip) => self.note_own_address(ip),
             None => {}
         }
         Ok(reply)
     }
 
     /// Sends bytes and returns those of the response. `limit` counts from the last byte that has moved.
-    pub async fn transmit(
+    async fn transmit(
         &self,
         to: &Destination,
         encoded: Bytes,

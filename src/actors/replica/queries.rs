@@ -1,4 +1,4 @@
-//! Requests about another member: its health report, and the relayed requests of clients. They need message version 5.
+//! Requests about another member: its health report, and the relayed requests of clients.
 
 use std::collections::BTreeMap;
 
@@ -29,24 +29,19 @@ impl Core {
         join_all(queries).await.into_iter().collect()
     }
 
-    /// Returns a member's state and its report. A member of a release before 0.6 has no report.
+    /// Returns a member's state and its report.
     pub async fn ask_for_report(
         &self,
         member: &Destination,
         depth: Depth,
-    ) -> Result<(MessageHeader, Option<ReplicaReport>), CallError> {
-        let reply = match self.send_request(member, SyncRequestBody::Report(depth)).await {
-            Err(CallError::TooOld) => {
-                return Ok((self.send_request(member, SyncRequestBody::Hello).await?.head, None));
-            }
-            reply => reply?,
-        };
+    ) -> Result<(MessageHeader, ReplicaReport), CallError> {
+        let reply = self.send_request(member, SyncRequestBody::Report(depth)).await?;
         let SyncReplyBody::Document(document) = reply.told else {
             return Err(CallError::Failed(NOT_ANSWERED.into()));
         };
         let document = document.map_err(|error| error.to_string())?;
         let report = serde_json::from_str(&document).map_err(|error| error.to_string())?;
-        Ok((reply.head, Some(report)))
+        Ok((reply.head, report))
     }
 
     /// Handles [`SyncRequestBody::Report`]. The caller must take the state for its reply without yielding, because a

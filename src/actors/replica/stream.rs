@@ -33,8 +33,8 @@ const REFUSED_RETRY_DELAY: Duration = Duration::from_millis(200);
 const MAX_IDLE_SLEEP: Duration = Duration::from_secs(1);
 
 /// The cache key of a batch: the local origin, the revision after which the batch starts, the checksum of the member
-/// list, whether the list is included, and whether the message has version 3.
-type BatchKey = (Origin, Revision, u32, bool, bool);
+/// list, and whether the list is included.
+type BatchKey = (Origin, Revision, u32, bool);
 
 /// The conditions on which the streaming loop next wakes up.
 struct Wakeup {
@@ -161,7 +161,7 @@ impl Core {
             return Err("the peer is missing writes that can no longer be streamed".into());
         }
         let (list, list_differs) = self.compare_member_lists(&replica, to.name.as_deref());
-        let key = (origin, after, list, list_differs, self.is_legacy(to));
+        let key = (origin, after, list, list_differs);
         let mut batch = match cache.take().filter(|batch| batch.is_reusable_for(&key)) {
             Some(batch) => batch,
             None => {

@@ -6,8 +6,6 @@ use std::net::{IpAddr, SocketAddr};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
-#[doc(hidden)]
-pub use crate::compat::names::actors_replica_transport::*;
 use crate::progress::Progress;
 
 /// Delivers a request to the node at an address and returns its response. An error is a string that describes the

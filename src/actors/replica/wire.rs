@@ -4,11 +4,8 @@
 //! version u8 · the request or response, as `codec` encodes it · keyed BLAKE3 of all bytes before it
 //! ```
 //!
-//! | version | release | request | response |
-//! |---|---|---|---|
-//! | 3 | 0.2 | [`SyncRequest`] | [`SyncReply`] |
-//! | 4 | 0.3 | `Envelope`, [`SyncRequest`] | `Response`, which contains the [`SyncReply`] |
-//! | 5 | 0.6 | the same, with a body that version 4 lacks | the same |
+//! A request is an `Envelope` and a [`SyncRequest`], and a `Response` contains the [`SyncReply`]. The version is 4 or 5, depending on the
+//! body of the request.
 //!
 //! A response has the version of its request. Both carry the sender's version vector, taken from the
 //! same state as their data.
@@ -27,22 +24,13 @@ use crate::actors::messages::diagnostics::Depth;
 use crate::actors::messages::relay::NodeRequest;
 use crate::actors::peer::handshake::Secret;
 use crate::codec::{self, CodecError};
-use crate::compat::fallbacks;
-#[doc(hidden)]
-pub use crate::compat::names::actors_replica_wire::*;
 use crate::eventual::step::ReplicatedRecord;
 use crate::eventual::{Members, Origin, StoreId, StoreIds, SyncState, Vector};
 use crate::storage::kv::replica::RangeChecksum;
 use crate::types::{Key, NEWEST_LEVEL, Revision};
 
-/// The version of all messages that release 0.3 understands.
-const VERSION: u8 = 4;
-
-/// The version of the requests that release 0.6 has added.
+const OLDEST_VERSION: u8 = 4;
 const NEWEST_VERSION: u8 = 5;
-
-/// The version of release 0.2.
-const LEGACY_VERSION: u8 = 3;
 
 /// The key derivation context, which separates this key from other uses of the cluster secret.
 const KEY_CONTEXT: &str = "ConureDB replica message 2";
@@ -97,13 +85,12 @@ pub enum SyncRequestBody {
 }
 
 impl SyncRequestBody {
-    /// Returns whether releases before 0.6 lack this request.
-    pub(super) fn needs_newest_version(&self) -> bool {
-        matches!(self, Self::ForcedLeave | Self::Report(_) | Self::Relayed(_))
-    }
-
+    /// Returns the version of the request and of its response.
     pub(super) fn version(&self) -> u8 {
-        if self.needs_newest_version() { NEWEST_VERSION } else { VERSION }
+        match self {
+            Self::ForcedLeave | Self::Report(_) | Self::Relayed(_) => NEWEST_VERSION,
+            _ => OLDEST_VERSION,
+        }
     }
 }
 
@@ -191,7 +178,8 @@ pub enum WireError {
     #[error("invalid message: too short")]
     Short,
     #[error(
-        "message version mismatch: the other node speaks version {0}, this one {NEWEST_VERSION}: run the same release on both"
+        "message version mismatch: the other node speaks version {0}, this one {NEWEST_VERSION}: upgrade the older node; \
+         from a release before 0.8, upgrade all nodes to 0.8 first, or stop them all"
     )]
     Version(u8),
     #[error(
@@ -208,44 +196,8 @@ fn compute_mac(secret: &[u8], bytes: &[u8]) -> blake3::Hash {
     blake3::keyed_hash(&blake3::derive_key(KEY_CONTEXT, secret), bytes)
 }
 
-/// Encodes and authenticates a message of version 3.
-pub fn seal<T: Serialize>(secret: &[u8], message: &T) -> Result<Bytes, WireError> {
-    seal_in(LEGACY_VERSION, secret, message)
-}
-
-/// Decodes a message of version 3, and returns it with the secret that authenticates it.
-pub fn open<'s, T: DeserializeOwned>(
-    secret: &'s Secret,
-    bytes: &Bytes,
-) -> Result<(T, &'s [u8]), WireError> {
-    open_in(LEGACY_VERSION, secret, bytes)
-}
-
-pub(super) fn open_current<'s, T: DeserializeOwned>(
-    secret: &'s Secret,
-    bytes: &Bytes,
-) -> Result<(T, &'s [u8]), WireError> {
-    let version = if bytes.first() == Some(&NEWEST_VERSION) { NEWEST_VERSION } else { VERSION };
-    open_in(version, secret, bytes)
-}
-
-/// Returns whether a sealed message has version 3.
-pub(super) fn is_legacy(sealed: &[u8]) -> bool {
-    sealed.first() == Some(&LEGACY_VERSION)
-}
-
-/// Returns whether an error is the one with which release 0.2 refuses the current version. That
-/// release has no error code for it.
-pub(super) fn is_legacy_refusal(error: &str) -> bool {
-    fallbacks::version_of_refusing_node(error, VERSION) == Some(LEGACY_VERSION)
-}
-
-/// Returns whether an error is the one with which the releases before 0.6 refuse version 5.
-pub(super) fn is_refusal_of_newest_version(error: &str) -> bool {
-    fallbacks::version_of_refusing_node(error, NEWEST_VERSION).is_some()
-}
-
-pub(super) fn seal_in<T: Serialize>(
+/// Encodes and authenticates a message.
+pub(super) fn seal<T: Serialize>(
     version: u8,
     secret: &[u8],
     message: &T,
@@ -257,14 +209,14 @@ pub(super) fn seal_in<T: Serialize>(
     Ok(bytes.into())
 }
 
-fn open_in<'s, T: DeserializeOwned>(
-    expected: u8,
+/// Decodes a message, and returns it with the secret that authenticates it.
+pub(super) fn open<'s, T: DeserializeOwned>(
     secret: &'s Secret,
     bytes: &Bytes,
 ) -> Result<(T, &'s [u8]), WireError> {
     let (signed, mac) = bytes.split_last_chunk::<{ blake3::OUT_LEN }>().ok_or(WireError::Short)?;
     let (&version, message) = signed.split_first().ok_or(WireError::Short)?;
-    if version != expected {
+    if !(OLDEST_VERSION..=NEWEST_VERSION).contains(&version) {
         return Err(WireError::Version(version));
     }
     let key = secret.keys(NEWEST_LEVEL).find(|secret| compute_mac(secret, signed) == *mac);
@@ -279,7 +231,7 @@ mod tests {
     #[test]
     fn wrong_secret_or_version_is_rejected_with_a_reason() {
         let (ours, none) = (Secret::new("ours"), Secret::default());
-        let sealed = seal(ours.present(), &SyncReplyBody::Standing).unwrap();
+        let sealed = seal(NEWEST_VERSION, ours.present(), &SyncReplyBody::Standing).unwrap();
         assert_eq!(
             open::<SyncReplyBody>(&ours, &sealed).ok(),
             Some((SyncReplyBody::Standing, &b"ours"[..]))
@@ -288,7 +240,7 @@ mod tests {
         let mut newer = sealed.to_vec();
         newer[0] += 1;
         let opened = open::<SyncReplyBody>(&ours, &newer.into());
-        assert!(matches!(opened, Err(WireError::Version(theirs)) if theirs == LEGACY_VERSION + 1));
+        assert!(matches!(opened, Err(WireError::Version(theirs)) if theirs == NEWEST_VERSION + 1));
         for at in 0..sealed.len() {
             assert!(
                 open::<SyncReplyBody>(&ours, &sealed.slice(..at)).is_err(),

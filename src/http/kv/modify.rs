@@ -7,7 +7,6 @@ use tokio::time::Instant;
 use super::{execute_write, not_found, parse_key_and_params, put_reply, record_reply, reply_bytes};
 use crate::actors::messages::{Consistency, Read};
 use crate::api::item::text_or_base64;
-use crate::compat::fallbacks::SET_OVERWRITE;
 use crate::http::contract::parameters::MODIFY_KEY;
 use crate::http::error::{Code, HandlerResult, Problem};
 use crate::http::protocol::body::{RequestBody, SizeLimit};
@@ -112,7 +111,8 @@ pub fn refusal(
         ),
         (ModifyRefusal::TargetExists, _) => Problem::new(
             Code::ConditionFailed,
-            format!("{key} already exists; choose another key, or {SET_OVERWRITE}"),
+            // `conuresh` recognizes the last word.
+            format!("{key} already exists; choose another key, or set the option overwrite"),
         ),
         (ModifyRefusal::NotAnInteger, _) => Problem::new(
             Code::NotAnInteger,

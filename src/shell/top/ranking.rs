@@ -15,7 +15,7 @@ use crate::shell::{columns, print};
 
 const MAX_ROWS: usize = 20;
 
-const NO_SAMPLES: &str = "this server does not rank its load; `top --by` needs release 0.6, and the HTTP API or a client \
+const NO_SAMPLES: &str = "this server does not rank its load; `top --by` needs the HTTP API or a client \
     port of etcd's API";
 
 const NO_ADMIN: &str =
@@ -47,7 +47,7 @@ impl Session {
     }
 }
 
-/// Replaces the refusals of older releases, and those of the etcd port, which are plain text.
+/// Replaces the refusals of the bare-key API and of the etcd port, which are plain text.
 fn explain(error: ClientError) -> Failure {
     match error.problem().map(|problem| (problem.status, &*problem.code)) {
         Some((404, _)) => Failure::Extra(NO_SAMPLES.to_owned()),

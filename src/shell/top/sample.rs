@@ -10,7 +10,6 @@ use tokio::time::sleep;
 
 use super::requests::DataRequest;
 use crate::client::{Client, ClientError, Member, Members, Observation, Samples};
-use crate::compat::fallbacks;
 use crate::shell::membership;
 use crate::shell::output::for_terminal_or_script;
 use crate::shell::print::DISK_FULL;
@@ -262,7 +261,7 @@ pub fn reason_for_listing(error: &ClientError) -> String {
 
 /// Returns whether `error` comes from the bare-key API, which took the path of a status request for a key.
 pub fn serves_only_keys(error: &ClientError) -> bool {
-    error.problem().is_some_and(fallbacks::is_missing_bare_key)
+    error.problem().is_some_and(|it| it.status == 404 && it.title.contains("Failed to GET"))
 }
 
 /// Returns a short reason why a member did not respond.

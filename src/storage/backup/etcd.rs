@@ -37,8 +37,6 @@ pub use self::members::read_members;
 use super::file;
 use super::restore::{NewNode, RestoreError, initialize_directory, prepare_directory};
 use super::staging::StagingStore;
-#[doc(hidden)]
-pub use crate::compat::names::storage_backup_etcd::*;
 use crate::storage::bolt::read::{BoltError, BoltFile, Span};
 use crate::storage::bolt::{self, KeyValue};
 use crate::storage::disk::Disk;

@@ -21,8 +21,6 @@ use bytes::{Buf, BufMut, Bytes};
 
 use super::{Export, ImportError, StreamValidator, TRAILER, levels_above_first};
 use crate::codec::MAX_ENCODED_BYTES;
-#[doc(hidden)]
-pub use crate::compat::names::storage_backup_file::*;
 use crate::storage::TreeId;
 use crate::storage::bolt;
 use crate::storage::encryption::stream;

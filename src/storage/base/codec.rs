@@ -15,8 +15,6 @@ use bincode::error::DecodeError;
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-#[doc(hidden)]
-pub use crate::compat::names::codec::*;
 use crate::types::shared;
 
 /// The maximum size of one value, encoded or decoded: the largest configurable user value (64 MiB), plus its key and

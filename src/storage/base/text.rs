@@ -6,9 +6,6 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
-#[doc(hidden)]
-pub use crate::compat::names::text::*;
-
 /// The byte-order mark that Windows editors put before UTF-8 text. YAML 1.2, section 5.2, and RFC 8259, section 8.1,
 /// allow a parser to skip it.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();

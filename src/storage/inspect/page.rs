@@ -1,8 +1,6 @@
 //! Best-effort decoding of a single page.
 
 use super::{PageKind, PageRef, StoreFile};
-#[doc(hidden)]
-pub use crate::compat::names::storage_inspect_page::*;
 use crate::storage::btree::node::{MAX_NODE_PAGES, Node, Payload};
 use crate::storage::error::StorageError;
 use crate::storage::pages::freemap::{Freemap, GROUP_PAGES};

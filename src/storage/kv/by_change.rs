@@ -13,8 +13,6 @@ use super::change::ChangeId;
 use super::layout::{self, BadBytes};
 use super::view::KvSnapshot;
 use super::{KV, bad_value};
-#[doc(hidden)]
-pub use crate::compat::names::storage_kv_by_change::*;
 use crate::storage::error::StorageError;
 use crate::storage::pages::pager::StoredValue;
 use crate::storage::{cancellation, record_head};

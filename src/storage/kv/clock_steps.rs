@@ -11,8 +11,6 @@ use super::layout::BadBytes;
 use super::view::KvSnapshot;
 use super::{SYSTEM, bad_value};
 use crate::codec;
-#[doc(hidden)]
-pub use crate::compat::names::storage_kv_clock_steps::*;
 use crate::storage::error::StorageError;
 use crate::types::{Revision, since};
 

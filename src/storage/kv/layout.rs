@@ -52,8 +52,6 @@ pub use self::record::{
     decode_record_head, decode_stamped, decode_stamped_head, encode_record_head,
 };
 pub use self::stamp::{put_stamp, take_stamp};
-#[doc(hidden)]
-pub use crate::compat::names::storage_kv_layout::*;
 use crate::storage::error::UNSUPPORTED_LEVEL;
 use crate::storage::pages::page::MAX_TXN;
 pub use crate::storage::record_head::stamp_len;

@@ -44,8 +44,6 @@ use super::layout::BadBytes;
 use super::view::KvSnapshot;
 use super::{SYSTEM, bad_value};
 use crate::codec;
-#[doc(hidden)]
-pub use crate::compat::names::storage_kv_replica::*;
 use crate::eventual::members::Members;
 use crate::eventual::step::{Step, StepResult};
 use crate::eventual::{NodeState, Origin, OriginHistory, StoreIds, SyncState, Vector};

@@ -2,8 +2,6 @@
 //!
 //! A [`KvSnapshot`] is one pinned, immutable state. It is not a Raft snapshot, although one can be exported from it.
 
-mod compat;
-
 use std::ops::ControlFlow;
 use std::sync::Arc;
 

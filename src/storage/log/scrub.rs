@@ -12,8 +12,6 @@ use bytes::Bytes;
 use super::record::{HEADER_BYTES, decode, decode_header};
 use super::segment::{SEGMENT_HEADER_BYTES, Segment, SegmentHeader};
 use super::{Log, LogError, Lsn};
-#[doc(hidden)]
-pub use crate::compat::names::storage_log_scrub::*;
 
 /// Size of one read. Only a longer record causes a larger read.
 const CHUNK_BYTES: u64 = 256 << 10;

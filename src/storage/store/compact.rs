@@ -28,8 +28,6 @@ mod walk;
 
 use std::sync::atomic::Ordering;
 
-#[doc(hidden)]
-pub use crate::compat::names::storage_store_compact::*;
 use crate::knobs;
 use crate::storage::error::StorageError;
 use crate::storage::pages::cache::pin;

@@ -18,8 +18,6 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 
 use self::path::Path;
-#[doc(hidden)]
-pub use crate::compat::names::storage_store_cursor::*;
 use crate::storage::btree::node::{Node, Payload};
 use crate::storage::error::StorageError;
 use crate::storage::pages::cache::{Guard, pin};

@@ -14,8 +14,6 @@
 //! The scrub skips the free map, whose pages are verified when they are loaded, and the meta pages, which checkpoints
 //! rewrite.
 
-#[doc(hidden)]
-pub use crate::compat::names::storage_verify_scrub::*;
 use crate::storage::btree::node::{Cell, Node, Payload};
 use crate::storage::error::StorageError;
 use crate::storage::pages::page::{self, PageKind, PageRef};

@@ -237,10 +237,10 @@ class Update:
         return self._old is not None
 
     def apply(self, change: Callable[[Any], Data]) -> None:
-        self._read_at = now()
+        read_at = now()
         if not self._is_unchanged:
             self.value = to_bytes(change(self._old.value if self._old else None))
-        change_time = now() - self._read_at
+        change_time = now() - read_at
         self.scope, self._started = Scope(self.scope.deadline + change_time), self._started + change_time
 
     def write(self) -> Plan[float | None]:
@@ -249,7 +249,7 @@ class Update:
             if not self._old:
                 yield from put(self._key, self.value, self._ttl, None, None, if_absent=True)
             elif not (self._is_unchanged and (yield from self._swap_value(self._old.value))):
-                yield from self._replace(self._old)
+                yield from put(self._key, self.value, "keep", None, self._old.revision)
             return None
         except (ConditionFailed, LeaseLost) as error:
             pause, self._conflicts = backoff(self._conflicts, 0.005), self._conflicts + 1
@@ -269,18 +269,6 @@ class Update:
             if error.applied != "no" or isinstance(error, Unavailable):
                 raise
             return False
-
-    def _replace(self, old: Item) -> Plan[int]:
-        if old.ttl is None and not old.lease:
-            return (yield from put(self._key, self.value, None, None, old.revision))
-        try:
-            return (yield from put(self._key, self.value, "keep", None, old.revision))
-        except Error as error:
-            # These two codes mean that a member is older than release 0.5.
-            if error.code not in ("bad_parameter", "refused") or error.applied != "no":
-                raise
-        ttl = None if old.ttl is None else max(old.ttl + self._read_at - now(), 0.001)
-        return (yield from put(self._key, self.value, ttl, old.lease, old.revision))
 
 
 def _condition(revision: int | None, absent: bool = False) -> dict[str, str]:

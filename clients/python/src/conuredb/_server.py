@@ -1,7 +1,7 @@
 """One server, and the detection of its silence.
 
 A timeout cannot tell a hung server from one that waits for an election or has no events, so `/readyz` is probed while
-calls wait. Watches also leave a server that is not ready, which before release 0.5 would not end them.
+calls wait. Watches also leave a server that is not ready, because that may have stopped receiving changes.
 """
 
 import ssl

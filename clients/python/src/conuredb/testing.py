@@ -48,7 +48,7 @@ class TemporaryNode:
         _processes.add(self._process)
         try:
             if not (line := self._process.stdout and self._process.stdout.readline()):
-                raise RuntimeError("conure-db did not start; see its error output. It must be release 0.6 or newer")
+                raise RuntimeError("conure-db did not start; see its error output")
             addresses = json.loads(line)
             self.url, self.etcd_url = addresses["http"], addresses["etcd"]
             self.client = Client(self.url)

@@ -121,13 +121,7 @@ async function deleteFolder(tree, prefix) {
     "Delete folder",
     { submit: `Delete ${keys}`, confirmation: name, action },
     h("p", {}, `This deletes ${keys} under `, h("code", {}, name), "."),
-    isLarge &&
-      h(
-        "div",
-        {},
-        batches.element,
-        h("small", {}, "Not atomic, but other requests need not wait. All members need release 0.5."),
-      ),
+    isLarge && h("div", {}, batches.element, h("small", {}, "Not atomic, but other requests need not wait.")),
     progress,
   );
   if (!isFinished && !deleted) return;

@@ -11,8 +11,6 @@ use base64::engine::{self, general_purpose};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 
-#[doc(hidden)]
-pub use crate::compat::names::api_item::*;
 use crate::types::{BadLeaseId, LeaseId, Record, Revision};
 
 /// The request header, with the value `true`, by which a client says that it will not continue a page that has `limit` entries.

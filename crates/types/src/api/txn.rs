@@ -4,8 +4,6 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::item::Item;
-#[doc(hidden)]
-pub use crate::compat::names::api_txn::*;
 use crate::types::Revision;
 
 /// The result of a transaction.

@@ -6,9 +6,6 @@
 //! * [`batch`]: the commands of one entry and their reply channels;
 //! * [`window`]: the adaptive batching window.
 
-#[doc(hidden)]
-pub use crate::compat::names::actors_raft_batching::*;
-
 pub mod batch;
 mod progress;
 pub mod propose;

@@ -38,8 +38,6 @@ use crate::actors::raft::purge::CatchUps;
 use crate::actors::raft::tracker::{ProposalTag, ProposalTracker, TrackedProposal};
 use crate::actors::raft::types::Raft;
 use crate::actors::raft::write::Attempt;
-#[doc(hidden)]
-pub use crate::compat::names::actors_raft_batching_propose::*;
 use crate::storage::log::Log;
 use crate::types::Command;
 

@@ -6,7 +6,6 @@ use super::{Context, non_participation_reason};
 use crate::actors::messages::Member;
 use crate::actors::raft::conditions::Obstacle;
 use crate::actors::raft::types::Metrics;
-use crate::compat::fallbacks::MOVED_TO;
 use crate::storage::identity::Identity;
 
 /// Returns the reasons why this node is not ready, or none.
@@ -45,7 +44,7 @@ pub(super) fn reasons(
         None => {
             reasons.push("no leader is known".to_string());
             if let Some(address) = moved_to(context, metrics) {
-                reasons.push(format!("{MOVED_TO}{address}"));
+                reasons.push(format!("this node has moved to the Raft address {address}"));
             }
         }
         Some(leader) if leader.node_id == identity.node_id => {}

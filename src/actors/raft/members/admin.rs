@@ -24,8 +24,6 @@ use crate::actors::raft::state_machine::{stored_members, stored_membership};
 use crate::actors::raft::survey::Survey;
 use crate::actors::raft::types::{Membership, PeerNode, members};
 use crate::actors::raft::write::inner_timeout;
-#[doc(hidden)]
-pub use crate::compat::names::actors_raft_members_admin::*;
 use crate::types::NodeId;
 
 /// A membership change. Each takes one or two log entries.

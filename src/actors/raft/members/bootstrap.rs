@@ -28,8 +28,6 @@ use crate::actors::raft::format;
 use crate::actors::raft::log_store::LogStore;
 use crate::actors::raft::types::{EncodedBatch, Entry, Membership, PeerNode, raft_log_id};
 use crate::codec::{self, CodecError};
-#[doc(hidden)]
-pub use crate::compat::names::actors_raft_members_bootstrap::*;
 use crate::storage::identity::Standing;
 use crate::types::{ClusterId, Command, LogId, NodeId, Operation};
 

@@ -19,8 +19,6 @@ use super::admin::{Admin, Peer};
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::write::Attempt;
-#[doc(hidden)]
-pub use crate::compat::names::actors_raft_members_level::*;
 use crate::types::{Level, Operation};
 
 /// The interval at which the leader checks the members' versions, until the cluster's level has reached the leader's

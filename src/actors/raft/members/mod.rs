@@ -14,9 +14,6 @@
 //! * `client_writes`: whether a new cluster has been written to;
 //! * `lineage`: the clusters from which this one was recovered.
 
-#[doc(hidden)]
-pub use crate::compat::names::actors_raft_members::*;
-
 pub mod admin;
 pub(crate) mod assigned_id;
 pub mod bootstrap;

@@ -10,8 +10,6 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 
 use crate::actors::messages::diagnostics::Backlog;
-#[doc(hidden)]
-pub use crate::compat::names::actors_raft_members_not_ready::*;
 use crate::types::ClusterId;
 
 /// The checks that can keep a node from serving, in the order in which they are reported.

@@ -13,8 +13,6 @@
 use actix::prelude::*;
 
 use crate::actors::raft::actor::{RaftActor, Shared};
-#[doc(hidden)]
-pub use crate::compat::names::actors_raft_members_removal::*;
 use crate::storage::identity::{Identity, Standing};
 use crate::types::NodeId;
 

@@ -31,8 +31,6 @@ use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::types::{Raft, Vote};
 use crate::actors::raft::voters::majority_of;
-#[doc(hidden)]
-pub use crate::compat::names::actors_raft_read_quorum::*;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::log::LogState;
 use crate::types::{LogId, NodeId, since};

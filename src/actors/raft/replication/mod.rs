@@ -8,9 +8,6 @@
 //! * [`pipeline`]: pipelined appends;
 //! * [`transfer`]: chunked snapshot transfer.
 
-#[doc(hidden)]
-pub use crate::compat::names::actors_raft_replication::*;
-
 pub mod addresses;
 pub mod network;
 pub mod peers;

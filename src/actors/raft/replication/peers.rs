@@ -287,20 +287,6 @@ impl Peers {
         self.ask_over(node_id, node, Channel::Lane(lane), request, Timeout::total(timeout)).await
     }
 
-    /// Like `ask`, but withdraws the request if it is unsent after `send_within` for lack of a connection.
-    pub async fn ask_soon(
-        &self,
-        node_id: NodeId,
-        node: &PeerNode,
-        lane: Lane,
-        request: &Request,
-        send_within: Option<Duration>,
-        timeout: Duration,
-    ) -> Result<Response, PeerError> {
-        let timeout = Timeout::Total { limit: timeout, send_within };
-        self.ask_over(node_id, node, Channel::Lane(lane), request, timeout).await
-    }
-
     /// Like `ask`, over any channel and with any kind of timeout.
     pub(crate) async fn ask_over(
         &self,

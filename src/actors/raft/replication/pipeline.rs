@@ -23,8 +23,6 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::actors::raft::batching::propose::BatchSequence;
 use crate::actors::raft::types::{TypeConfig, expected_bytes};
-#[doc(hidden)]
-pub use crate::compat::names::actors_raft_replication_pipeline::*;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 

@@ -9,8 +9,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-#[doc(hidden)]
-pub use crate::compat::names::actors_raft_replication_reachability::*;
 use crate::sync::Mutex;
 use crate::types::NodeId;
 

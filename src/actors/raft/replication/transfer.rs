@@ -41,8 +41,6 @@ use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::state_machine::SnapshotData;
 use crate::actors::raft::types::{Raft, SnapshotMeta, TypeConfig, Vote, log_id, raft_log_id};
 use crate::actors::storage::StorageActor;
-#[doc(hidden)]
-pub use crate::compat::names::actors_raft_replication_transfer::*;
 use crate::metrics::Metrics;
 use crate::storage::backup::Export;
 use crate::storage::error::StorageError;

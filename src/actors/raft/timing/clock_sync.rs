@@ -32,8 +32,6 @@ use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::types::{Metrics, PeerNode};
 use crate::actors::storage::ClockOffset;
-#[doc(hidden)]
-pub use crate::compat::names::actors_raft_timing_clock_sync::*;
 use crate::storage::kv::KvSnapshot;
 use crate::storage::kv::clock_steps::MIN_STEP_MS;
 use crate::types::{NodeId, Operation, since};

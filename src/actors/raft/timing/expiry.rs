@@ -27,8 +27,6 @@ use super::outages::OutageDetector;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::write::Attempt;
-#[doc(hidden)]
-pub use crate::compat::names::actors_raft_timing_expiry::*;
 use crate::storage::error::StorageError;
 use crate::storage::kv::KvSnapshot;
 use crate::types::{LEASE_TICK_MS, Operation, Outcome, since};

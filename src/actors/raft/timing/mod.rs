@@ -3,9 +3,6 @@
 //! * [`clock`]: the log clock; [`clock_sync`]: its synchronization across nodes;
 //! * [`expiry`]: expiry of records and leases; [`retention`]: history trimming.
 
-#[doc(hidden)]
-pub use crate::compat::names::actors_raft_timing::*;
-
 pub mod clock;
 pub mod clock_sync;
 pub mod expiry;

@@ -16,8 +16,6 @@ use std::time::Duration;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::write::Attempt;
-#[doc(hidden)]
-pub use crate::compat::names::actors_raft_timing_retention::*;
 use crate::storage::error::StorageError;
 use crate::storage::kv::KvSnapshot;
 use crate::types::{Operation, Retention, Revision, since};

@@ -10,8 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use super::stamp::{HybridTimestamp, Stamp};
 use super::vector::Vector;
-#[doc(hidden)]
-pub use crate::compat::names::eventual_gc::*;
 
 /// The GC horizon, which determines the versions that may be purged: the tombstones that `vector` covers, and the
 /// records that it covers and that expired at or before `time`. These versions are *within* the horizon.

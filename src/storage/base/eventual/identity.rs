@@ -11,8 +11,6 @@ use serde::{Deserialize, Serialize};
 
 use super::members::Members;
 use crate::codec;
-#[doc(hidden)]
-pub use crate::compat::names::eventual_identity::*;
 
 /// The maximum size of a set. Beyond it, the youngest IDs are dropped.
 const MAX_IDS: usize = 1_024;

@@ -42,5 +42,3 @@ pub use self::resync::{ResyncAction, resync_action};
 pub use self::stamp::{Dot, HybridTimestamp, Origin, Reissue, Stamp};
 pub use self::step::Step;
 pub use self::vector::Vector;
-#[doc(hidden)]
-pub use crate::compat::names::eventual::*;

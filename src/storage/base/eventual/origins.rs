@@ -7,8 +7,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::stamp::Origin;
-#[doc(hidden)]
-pub use crate::compat::names::eventual_origins::*;
 use crate::types::Revision;
 
 /// The maximum number of previous origins kept. The change index is unlikely to still hold writes of older origins.

@@ -6,8 +6,6 @@
 
 use super::stamp::{HybridTimestamp, Stamp};
 use super::vector::Vector;
-#[doc(hidden)]
-pub use crate::compat::names::eventual_resync::*;
 
 /// The action that a full resync takes for one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,8 +9,6 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
-pub use crate::compat::names::eventual_stamp::*;
 use crate::types::Revision;
 
 /// The widths of the origin, revision and ordinal in a dot. Together they fill the custom bits of a version 8 UUID (RFC

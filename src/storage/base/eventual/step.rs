@@ -13,8 +13,6 @@ use super::members::Members;
 use super::node_state::NodeState;
 use super::stamp::{Dot, HybridTimestamp, Origin, Stamp};
 use super::vector::Vector;
-#[doc(hidden)]
-pub use crate::compat::names::eventual_step::*;
 use crate::types::{FIRST_LEVEL, Key, Level, Revision, shared, since};
 
 /// The maximum number of versions that one step may reissue: the ordinal of a dot has 12 bits.

@@ -48,8 +48,6 @@ pub use self::plan::Plan;
 pub use self::request_id::{MAX_CLIENT_BYTES, RequestId};
 pub use self::retention::{HistoryBounds, Retention};
 pub use self::txn::*;
-#[doc(hidden)]
-pub use crate::compat::names::types::*;
 
 /// The maximum length of a node name, in bytes. The name is repeated in every log line and metric label.
 pub const MAX_NODE_NAME_BYTES: usize = 64;
