@@ -35,7 +35,7 @@ use crate::actors::admission::WriteQueue;
 use crate::actors::messages::RequestError;
 use crate::api::health::{ClusterHealth, Verdict};
 use crate::storage::identity::Standing;
-use crate::types::{Access, MemberAttributes, NodeId, since};
+use crate::types::{Access, MemberAttributes, NodeId};
 
 /// The time for which the periodic checks of other replicas reuse this node's test of its disks.
 const REPORT_REUSE: Duration = Duration::from_secs(4);
@@ -126,10 +126,8 @@ impl Diagnostics for NodeDiagnostics {
         }
     }
 
-    fn member_attributes(
-        &self,
-    ) -> Option<Result<BTreeMap<NodeId, MemberAttributes>, RequestError>> {
-        (self.context.level() >= since::MEMBER_ATTRIBUTES).then(|| self.context.member_attributes())
+    fn member_attributes(&self) -> Result<BTreeMap<NodeId, MemberAttributes>, RequestError> {
+        self.context.member_attributes()
     }
 
     fn moved_to(&self) -> Option<String> {

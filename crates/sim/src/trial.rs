@@ -8,7 +8,7 @@ mod lasting;
 
 use conuredb::actors::raft::write::inner_timeout;
 use conuredb::api::health::{ClusterHealth, Verdict};
-use conuredb::types::{Revision, since};
+use conuredb::types::Revision;
 use futures_util::FutureExt;
 use futures_util::future::{join, select_ok};
 use tokio::time::{Duration, Instant, sleep};
@@ -134,7 +134,6 @@ impl Trial<'_> {
             Verdict::Unavailable => put.is_err() || has_outlasted_leader,
             _ => {
                 self.faults.iter().any(LastingFault::hides_members)
-                    || operator.level() < since::REPORTS
                     || operator.findings.exempts(DEAD_MEMBER, self.was_removed(&node).await)
             }
         };

@@ -48,7 +48,7 @@ impl Withdrawals {
         let (sender, withdrawn) = oneshot::channel();
         self.waiting.lock().insert(ticket, sender);
         let _entry = scopeguard::guard((), |()| drop(self.waiting.lock().remove(&ticket)));
-        // A member of an earlier release may use the number again after a restart, which replaces the sender.
+        // A second write with the same number replaces the sender, which is no withdrawal.
         if withdrawn.await.is_err() {
             pending().await
         }

@@ -74,10 +74,8 @@ pub(crate) struct WriteQueue {
 pub(crate) enum Destination {
     /// This node is the leader.
     OwnLog,
-    /// A leader that ranks forwarded writes by their connections.
-    FairLeader,
-    /// A leader that cannot tell this node's connections apart, so that this queue is the only fair one.
-    OlderLeader,
+    /// Another node, which ranks forwarded writes by their connections.
+    Leader,
 }
 
 /// The limit on the writes in flight.
@@ -120,7 +118,7 @@ pub(crate) struct WritePermit {
 struct Load {
     /// The cost by which it is ranked.
     cost: Duration,
-    /// The part of the cost that counts while it is in flight to a [`Destination::FairLeader`].
+    /// The part of the cost that counts while it is in flight to a [`Destination::Leader`].
     forwarding_cost: Duration,
     windowed_bytes: u64,
     /// The same, and on a leader the records that it returns.
@@ -281,10 +279,8 @@ impl WriteQueue {
     fn limit(&self) -> Limit {
         if self.has_destination(Destination::OwnLog) {
             Limit::Cost(LEADER_LIMIT + COMMIT_LATENCIES * self.commit_latency())
-        } else if self.has_destination(Destination::FairLeader) {
-            Limit::ForwardingCost(FOLLOWER_LIMIT)
         } else {
-            Limit::Cost(FOLLOWER_LIMIT)
+            Limit::ForwardingCost(FOLLOWER_LIMIT)
         }
     }
 

@@ -17,7 +17,7 @@ use super::upload::MIN_RESUMED_OBJECTS;
 use crate::knobs;
 use crate::metrics::{Task, TaskKind};
 use crate::storage::backup::{StreamPosition, StreamValidator};
-use crate::types::{Revision, since};
+use crate::types::Revision;
 
 /// The position is saved this many times during a read, which limits the work that an interruption repeats.
 const SAVES_PER_READ: u64 = 50;
@@ -102,10 +102,6 @@ impl Session<'_> {
 
     /// Stores the position, and deletes the previous one. A failure only makes a successor repeat more.
     pub async fn save_position(&self) {
-        // The retention of an older release would leave the object behind.
-        if self.context.level() < since::RESUMABLE_SNAPSHOTS {
-            return;
-        }
         let (body, number) =
             (serde_json::json!(*self.position.borrow()).to_string(), self.positions.get());
         self.positions.set(number + 1);

@@ -147,11 +147,6 @@ fn judge_writes(
         return writes;
     }
     let followed = followed_leader(survey, prediction);
-    if followed.is_some_and(|leader| survey.has_responded(leader)) {
-        let summary =
-            "Upgrading: the leader runs a release before 0.5, which does not report its state.";
-        return Writes::Unknown { summary: summary.into() };
-    }
     if followed.is_some() || may_commit_unseen(survey, prediction) {
         let unseen = if followed.is_some() { "the leader" } else { "a quorum" };
         let remedy = "Ask another member. Either the unreachable members hang, or the network of this one has failed.";
@@ -195,8 +190,7 @@ fn followed_leader(survey: &Survey, prediction: &Prediction<'_>) -> Option<NodeI
 /// Returns whether the voters that gave no report may be part of a working quorum. Even for the leader, a voter can
 /// be unreachable while it acknowledges entries, because the survey may need a new connection.
 fn may_commit_unseen(survey: &Survey, prediction: &Prediction<'_>) -> bool {
-    let is_unseen =
-        |id| matches!(survey.answers.get(&id), Some(Answer::Unreachable(_) | Answer::OlderRelease));
+    let is_unseen = |id| matches!(survey.answers.get(&id), Some(Answer::Unreachable(_)));
     survey.quorum.has_quorum(is_unseen)
         || survey.leader().is_some_and(|(_, _, it)| {
             it.quorum().has_quorum(|id| {
@@ -214,7 +208,7 @@ fn judge_member(
     problems: &mut Problems,
 ) -> MemberHealth {
     let Member { name, node_id, raft_addr, voter, .. } = member;
-    let mut in_service = Some(survey.can_store(*node_id));
+    let in_service = Some(survey.can_store(*node_id));
     let mut add_absence = |code, reason: &str| {
         problems.of(name)(
             code,
@@ -228,13 +222,6 @@ fn judge_member(
         Some(Answer::Down) => add_absence(Code::MemberDown, "its port refuses connections"),
         Some(Answer::Unreachable(reason)) => add_absence(Code::MemberUnreachable, reason),
         Some(Answer::Empty) => problems.add_empty(name),
-        // Without a report, only the leader's doubts are certain.
-        Some(Answer::OlderRelease) => {
-            in_service = in_service.filter(|it| !it && survey.leader().is_some());
-            if in_service.is_some() {
-                problems.add_not_ready(name, Warning, NOT_ACKNOWLEDGING);
-            }
-        }
         Some(Answer::Report(report)) => {
             let severity = if stops_puts(member, survey, prediction) { Critical } else { Warning };
             problems.add_of_member(name, report, severity);
@@ -318,7 +305,7 @@ fn add_leader_problems(survey: &Survey, problems: &mut Problems) {
         |it: &Report| it.is_behind && it.store_error.is_none() && it.store_disk_error.is_none();
     let are_all_busy = survey.reports().count() > 1 && survey.reports().all(|(_, it)| is_busy(it));
     problems.add_of_leader(name, leadership, are_all_busy);
-    // Members of earlier releases give no report, but tell the leader about their disks.
+    // A member that gave no report may still tell the leader about its disk.
     let is_reported = survey.reports().any(|(member, report)| member.voter && report.is_full);
     if leadership.quorum_lacks_space && !is_reported {
         problems.add_full_quorum();
@@ -377,38 +364,31 @@ fn add_clock_skew(survey: &Survey, problems: &mut Problems) {
 
 /// Adds a problem for each member that differs from most others in something that must be equal.
 fn add_differences(survey: &Survey, problems: &mut Problems) {
-    let mut compare =
-        |code, what, remedy, of_older: Option<&str>, of_report: fn(&Report) -> Option<&String>| {
-            let mut groups = BTreeMap::<&str, Vec<&str>>::new();
-            for member in &survey.members {
-                let value = match (survey.answers.get(&member.node_id), of_older) {
-                    (Some(Answer::Report(report)), _) => {
-                        of_report(report).map_or("none", String::as_str)
-                    }
-                    (Some(Answer::OlderRelease), Some(value)) => value,
-                    _ => continue,
-                };
-                groups.entry(value).or_default().push(&member.name);
-            }
-            let Some((usual, others)) = groups.iter().max_by_key(|(_, names)| names.len()) else {
-                return;
-            };
-            for (value, names) in groups.iter().filter(|(value, _)| *value != usual) {
-                for name in names {
-                    let detail = format!(
-                        "The {what} is {value} on {name}, but {usual} on {}",
-                        others.join(", ")
-                    );
-                    problems.of(name)(code, Warning, detail, remedy);
-                }
-            }
+    let mut compare = |code, what, remedy, of_report: fn(&Report) -> Option<&String>| {
+        let mut groups = BTreeMap::<&str, Vec<&str>>::new();
+        for (member, report) in survey.reports() {
+            let value = of_report(report).map_or("none", String::as_str);
+            groups.entry(value).or_default().push(&member.name);
+        }
+        let Some((usual, others)) = groups.iter().max_by_key(|(_, names)| names.len()) else {
+            return;
         };
+        for (value, names) in groups.iter().filter(|(value, _)| *value != usual) {
+            for name in names {
+                let detail = format!(
+                    "The {what} is {value} on {name}, but {usual} on {}",
+                    others.join(", ")
+                );
+                problems.of(name)(code, Warning, detail, remedy);
+            }
+        }
+    };
     let remedy = "Finish the upgrade, one node at a time.";
-    compare(Code::ReleaseMismatch, "release", remedy, Some("0.4 or older"), |it| Some(&it.release));
+    compare(Code::ReleaseMismatch, "release", remedy, |it| Some(&it.release));
     let remedy = "Set the same `backup_to` on all members, since any may become the leader.";
-    compare(Code::BackupLocationMismatch, "backup location", remedy, None, |it| {
+    compare(Code::BackupLocationMismatch, "backup location", remedy, |it| {
         it.backup_location.as_ref()
     });
     let remedy = "Give all members the same keys in the same order, or finish the rotation.";
-    compare(Code::EncryptionKeyMismatch, "encryption key", remedy, None, |it| it.key_id.as_ref());
+    compare(Code::EncryptionKeyMismatch, "encryption key", remedy, |it| it.key_id.as_ref());
 }

@@ -11,9 +11,6 @@ use crate::types::AlarmKind;
 const HOUR_SECONDS: i64 = 3_600;
 const DAY_SECONDS: i64 = 24 * HOUR_SECONDS;
 
-/// The time before its expiry from which a member of release 0.5 wants a certificate renewed.
-const FIXED_RENEWAL_SECONDS: i64 = 30 * DAY_SECONDS;
-
 // The thresholds that deploy/prometheus/alerts.yml also has are equal.
 const LOW_DISK_BYTES: u64 = 1 << 30;
 const SLOW_FSYNC_MS: u64 = 100;
@@ -187,9 +184,7 @@ impl Problems {
                 format!("A certificate of {name} has expired"),
                 remedy,
             ),
-            Some(seconds)
-                if report.renewal_seconds.unwrap_or(seconds - FIXED_RENEWAL_SECONDS) < 0 =>
-            {
+            Some(seconds) if report.renewal_seconds.is_some_and(|left| left < 0) => {
                 let (unit, noun) = if seconds > DAY_SECONDS {
                     (DAY_SECONDS, "day")
                 } else {

@@ -13,7 +13,7 @@ use super::{CHANGE_TIMEOUT, MembershipActor, Shared};
 use crate::actors::messages::{Member, RequestError, Write};
 use crate::actors::raft::members::admin::MemberChange;
 use crate::actors::raft::write::write;
-use crate::types::{MemberAttribute, NodeId, Operation, is_node_name, since};
+use crate::types::{MemberAttribute, NodeId, Operation, is_node_name};
 
 /// Returns `name` if a node may have it, and otherwise its beginning with a hash of the whole.
 pub fn node_name(name: &str) -> String {
@@ -44,7 +44,7 @@ impl Shared {
         listed_name: Option<String>,
     ) -> Result<(), RequestError> {
         let context = self.admin.context();
-        if !(self.info)().http_addr.is_empty() || context.level() < since::MEMBER_ATTRIBUTES {
+        if !(self.info)().http_addr.is_empty() {
             return Ok(());
         }
         let (table, members) = (context.member_attributes()?, self.members());

@@ -1,14 +1,14 @@
 //! Requests to a node with which this one may share no cluster.
 //!
-//! They use the peer port in every mode. HTTP ([`super::seeds`]) remains for seeds that are given as HTTP addresses, for
-//! older releases, and for credentials that only the HTTP API knows.
+//! They use the peer port in every mode. HTTP ([`super::seeds`]) remains for seeds that are given as HTTP addresses,
+//! and for credentials that only the HTTP API knows.
 
 use super::Shared;
 use super::seeds::{Cluster, ClusterMember};
 use crate::actors::messages::{Member, Members, RequestError};
 use crate::actors::raft::members::probe::FoundNode;
 use crate::actors::raft::rpc::Request;
-use crate::types::{AskedBy, since};
+use crate::types::AskedBy;
 
 /// The address of another node.
 #[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
@@ -38,11 +38,7 @@ impl Shared {
             Contact::Http(address) => return over_http(address).await,
             Contact::Peer(address) => address,
         };
-        let (peer, version) =
-            self.admin.fetch_peer(address).await.map_err(|error| error.to_string())?;
-        if version < since::PEER_JOIN && !peer.http_addr.is_empty() {
-            return over_http(&peer.http_addr).await;
-        }
+        let peer = self.admin.fetch_peer_info(address).await.map_err(|error| error.to_string())?;
         let rejoins_empty =
             self.rules.rejoins && asked_by == AskedBy::Node && !own.cluster_id.is_some();
         let asked_by = if rejoins_empty { AskedBy::Operator } else { asked_by };
@@ -55,18 +51,14 @@ impl Shared {
             response => response.map(drop).map_err(|error| error.to_string()),
         }
     }
+}
 
-    /// Returns the cluster of a node that was asked for it, or `None` if that is unknown.
-    pub(super) async fn cluster_of(&self, node: &FoundNode) -> Option<Cluster> {
-        if node.needs_http() {
-            return self.seeds.cluster(&node.info.http_addr).await.ok()?;
-        }
-        let Members { leader, members } = node.members.clone()?;
-        let convert =
-            |Member { name, raft_addr, voter, .. }| ClusterMember { name, raft_addr, voter };
-        Some(Cluster {
-            leader: leader.map(|leader| leader.raft_addr),
-            members: members.into_iter().map(convert).collect(),
-        })
-    }
+/// Returns the cluster of a node that was asked for it, or `None` if that is unknown.
+pub(super) fn cluster_of(node: &FoundNode) -> Option<Cluster> {
+    let Members { leader, members } = node.members.clone()?;
+    let convert = |Member { name, raft_addr, voter, .. }| ClusterMember { name, raft_addr, voter };
+    Some(Cluster {
+        leader: leader.map(|leader| leader.raft_addr),
+        members: members.into_iter().map(convert).collect(),
+    })
 }

@@ -8,7 +8,7 @@ use crate::actors::messages::{Member, Remove, RequestError, Write, request_id_fo
 use crate::actors::raft::members::admin::{Admin, MemberChange};
 use crate::actors::raft::rpc::Request;
 use crate::actors::raft::write::write;
-use crate::types::{Operation, since};
+use crate::types::Operation;
 
 /// The drain may take a removal's time divided by this. That is 5 s by default, because released clients give up after 7 s.
 const DRAIN_DIVISOR: u32 = 6;
@@ -128,7 +128,7 @@ impl Shared {
 
     /// Keeps the member out even if it is wiped (`admission`). This has no effect unless the removal follows.
     async fn retire_name(&self, member: &Member, deadline: Instant) -> Result<(), RequestError> {
-        if self.admin.context().level() < since::RETIRED_NAMES || member.reservation().is_some() {
+        if member.reservation().is_some() {
             return Ok(());
         }
         let operation = Operation::RetireName { name: member.name.clone() };

@@ -22,7 +22,7 @@ use super::{CHANGE_TIMEOUT, Shared};
 use crate::actors::messages::{Join, Member, RequestError, Reservation};
 use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::raft::members::admin::MemberChange;
-use crate::types::{NodeId, since};
+use crate::types::NodeId;
 
 const MAX_RESERVATIONS: usize = 16;
 
@@ -33,9 +33,6 @@ impl Shared {
     /// Returns the name of the node at `address`, or that of a new reservation if none responds.
     pub(super) async fn name_for_address(&self, address: &str) -> Result<String, RequestError> {
         let (context, probe) = (self.admin.context(), self.admin.fetch_peer_info(address));
-        if context.level() < since::RESERVATIONS {
-            return Ok(probe.await?.name);
-        }
         Ok(match timeout(PROBE_TIMEOUT, probe).await {
             Ok(Ok(info)) => info.name,
             _ => Reservation { node_id: context.random.next_u64(), claimant: None }.name(),
@@ -55,8 +52,7 @@ impl Shared {
         refuse_if_address_is_in_use(&members, &member)?;
         let detail = if self.reservations().count() >= MAX_RESERVATIONS {
             format!("{MAX_RESERVATIONS} members have not started yet; start or remove one first")
-        } else if self.admin.context().level() < since::RESERVATIONS
-            || members.iter().any(|member| member.node_id == node_id)
+        } else if members.iter().any(|member| member.node_id == node_id)
             || self.admin.was_removed(node_id, deadline).await?
         {
             format!(

@@ -28,7 +28,7 @@ use tokio::time::{sleep, timeout};
 
 use self::verdict::{OtherCluster, Relation, Stranger, Verdict, judge};
 use super::Shared;
-use super::contact::Contact;
+use super::contact::{Contact, cluster_of};
 use super::seeds::{Cluster, ClusterMember};
 use crate::actors::messages::Member;
 use crate::actors::peer::handshake::PeerInfo;
@@ -200,7 +200,7 @@ impl Shared {
                 return match probe(dialer, address, is_foreign).await {
                     Probe::Answered(node) if is_foreign(node.info.cluster_id) => {
                         Probe::Answered(Some(Sighting {
-                            cluster: self.cluster_of(&node).await,
+                            cluster: cluster_of(&node),
                             node: Some(node),
                         }))
                     }

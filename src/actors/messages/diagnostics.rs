@@ -69,8 +69,7 @@ pub(crate) trait Diagnostics: Send + Sync {
     fn set_changed_files(&self, settings: &[&'static str]);
     /// Returns this node's Raft address, if the membership has another one.
     fn moved_to(&self) -> Option<String>;
-    fn member_attributes(&self)
-    -> Option<Result<BTreeMap<NodeId, MemberAttributes>, RequestError>>;
+    fn member_attributes(&self) -> Result<BTreeMap<NodeId, MemberAttributes>, RequestError>;
     fn replica_report(
         self: Arc<Self>,
         parts: Arc<ReplicaParts>,
@@ -121,7 +120,7 @@ impl Gateway {
     pub(crate) fn member_attributes(
         &self,
     ) -> Result<Option<BTreeMap<NodeId, MemberAttributes>>, RequestError> {
-        self.read.diagnostics.as_ref().and_then(|node| node.member_attributes()).transpose()
+        self.read.diagnostics.as_ref().map(|node| node.member_attributes()).transpose()
     }
 
     /// Returns the longest election timeout, unless this is not the gateway of a node.

@@ -51,6 +51,7 @@ use crate::storage::identity::Identity;
 use crate::storage::kv::{Kv, KvReader};
 use crate::storage::log::{Log, LogWriter};
 use crate::sync::Mutex;
+use crate::types::OLDEST_LIVE_LEVEL;
 
 /// The size of the full-disk reserve, in log segments: one for deletes to fill, and one for either the next segment or
 /// the checkpoint that allows segments to be purged.
@@ -63,6 +64,10 @@ impl Node {
         env: Environment,
         start: &StartOptions,
     ) -> Result<Node, NodeError> {
+        if options.newest_level < OLDEST_LIVE_LEVEL {
+            let reason = "newest_level is below that of release 0.8; set it to NEWEST_LEVEL";
+            return Err(NodeError::Settings(reason.into()));
+        }
         let (protection, memory) = (start.protection.clone(), start.memory);
         env.metrics.memory.show(&memory);
         if let Some(id) = protection.keys.current_id() {

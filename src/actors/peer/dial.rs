@@ -11,7 +11,7 @@ use super::net::{Network, Stream};
 use super::versions::Versions;
 use crate::env::Random;
 use crate::metrics::Metrics;
-use crate::types::Level;
+use crate::types::{Level, OLDEST_LIVE_LEVEL};
 
 /// The timeout of a TCP connect, after the name has been looked up.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -72,13 +72,13 @@ impl Dialer {
         if allowed.contains(&theirs) {
             return self.dial_version(theirs, address, purpose).await;
         }
-        let error = match self.versions.known().contains(&theirs) {
-            true => HandshakeError::Outgrown {
-                who: "the peer".into(),
-                version: theirs,
-                level: *allowed.start(),
-            },
-            false => Reject::Version { theirs, ours: *allowed.end() }.into(),
+        let who = "the peer".into();
+        let error = if theirs < OLDEST_LIVE_LEVEL {
+            HandshakeError::TooOld { who, version: theirs }
+        } else if theirs < *allowed.start() {
+            HandshakeError::Outgrown { who, version: theirs, level: *allowed.start() }
+        } else {
+            Reject::Version { theirs, ours: *allowed.end() }.into()
         };
         Err(error.into())
     }

@@ -38,7 +38,7 @@ use super::net::{Opened, Stream};
 pub use super::secret::Secret;
 use super::versions::Versions;
 use crate::codec::{self, CodecError};
-use crate::types::{ClusterId, Level, NodeId};
+use crate::types::{ClusterId, Level, NodeId, OLDEST_LIVE_LEVEL};
 
 /// The first bytes of every `Hello`, which distinguish it from other protocols.
 const MAGIC: [u8; 8] = *b"ConureDB";
@@ -109,9 +109,9 @@ pub enum Reject {
     WrongNode { name: String, found: NodeId, wanted: NodeId },
     #[error("the cluster secrets differ: set the same cluster_secret on all nodes")]
     WrongSecret,
-    /// The caller's TLS certificate does not match the node that it claims to be.
+    /// Any other reason, such as a TLS certificate that does not match the node that the caller claims to be.
     #[error("{why}")]
-    OtherCertificate { why: String },
+    Other { why: String },
 }
 
 /// The error of a failed handshake.
@@ -125,6 +125,12 @@ pub enum HandshakeError {
          install the same release there as on the other members"
     )]
     Outgrown { who: String, version: Level, level: Level },
+    /// The peer is older than the previous release.
+    #[error(
+        "{who} uses protocol version {version}, which is older than release 0.8; upgrade all members to 0.8 first, \
+         or stop all of them and upgrade them together"
+    )]
+    TooOld { who: String, version: Level },
     /// The caller has reached the wrong node: it knows the secret but expects a different incarnation or cluster.
     #[error("{reject}")]
     Astray { caller: Box<PeerInfo>, reject: Reject },
@@ -169,7 +175,7 @@ fn matching_key<'a>(
     welcome: &Welcome,
     proof: &[u8; 32],
 ) -> Result<Option<&'a [u8]>, CodecError> {
-    for key in secret.keys(hello.version) {
+    for key in secret.keys() {
         if mac(key, side, hello, welcome)?.verify_slice(proof).is_ok() {
             return Ok(Some(key));
         }
@@ -202,8 +208,7 @@ async fn receive_message<T: DeserializeOwned>(
 
 /// Tells a caller that it uses the wrong transport, or may not use this port. A connection that merely closes would look like a proxy without a node.
 pub(crate) async fn refuse(stream: &mut dyn Stream, why: &str) {
-    let _ =
-        send_message(stream, &Reply::Reject(Reject::OtherCertificate { why: why.into() })).await;
+    let _ = send_message(stream, &Reply::Reject(Reject::Other { why: why.into() })).await;
 }
 
 /// An authenticated caller.
@@ -287,7 +292,11 @@ pub async fn answer(
             return Err(HandshakeError::NotAPeer);
         }
         if let Err(error) = check_version(&hello, versions) {
-            let reject = Reject::Version { theirs: versions.newest(), ours: hello.version };
+            let reject = match error {
+                // Every release prints the text of this variant.
+                HandshakeError::TooOld { .. } => Reject::Other { why: error.to_string() },
+                _ => Reject::Version { theirs: versions.newest(), ours: hello.version },
+            };
             send_message(stream, &Reply::Reject(reject)).await?;
             return Err(error);
         }
@@ -295,13 +304,13 @@ pub async fn answer(
         if let Some(Err(why)) =
             presented.map(|it| it.check(&hello.info.name, &hello.info.raft_addr))
         {
-            let reject = Reject::OtherCertificate { why };
+            let reject = Reject::Other { why };
             send_message(stream, &Reply::Reject(reject.clone())).await?;
             return Err(reject.into());
         }
         let admitted = admit(&hello, &info);
         let welcome = Welcome { version: hello.version, info, nonce };
-        let key = secret.proof_key(hello.version, hello.nonce);
+        let key = secret.proof_key(hello.nonce);
         let proof = mac(key, LISTENER, &hello, &welcome)?.finalize().into_bytes().into();
         send_message(stream, &Reply::Welcome { welcome: welcome.clone(), proof }).await?;
         let proof: [u8; 32] = match receive_message(stream).await {
@@ -329,7 +338,10 @@ pub async fn answer(
 /// known version, because the caller is not a member and may belong to a cluster that this node is about to join.
 fn check_version(hello: &Hello, versions: &Versions) -> Result<(), HandshakeError> {
     let (version, level) = (hello.version, versions.level());
-    if !versions.known().contains(&version) {
+    if version < OLDEST_LIVE_LEVEL {
+        return Err(HandshakeError::TooOld { who: hello.info.name.clone(), version });
+    }
+    if version > versions.newest() {
         return Err(Reject::Version { theirs: version, ours: versions.newest() }.into());
     }
     match hello.purpose {

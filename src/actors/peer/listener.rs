@@ -38,7 +38,7 @@ use crate::env::Random;
 use crate::metrics::{InFlight, Limit, Metrics};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::progress::Progress;
-use crate::types::{NodeId, since};
+use crate::types::NodeId;
 
 /// The maximum number of authenticated connections: four for each of 64 peers, since a peer opens one per lane (kind of
 /// traffic).
@@ -254,7 +254,7 @@ impl PeerServer {
     async fn serve_requests(
         &self,
         stream: Box<dyn Stream>,
-        Caller { info, purpose, version }: Caller,
+        Caller { info, purpose, .. }: Caller,
         Shared { slow_requests, max_request_bytes, .. }: &Shared,
     ) -> Result<(), FrameError> {
         let progress = Progress::default();
@@ -280,15 +280,13 @@ impl PeerServer {
         };
         let send_receipt = || {
             slow_requests.note();
-            if version >= since::RECEIPTS {
-                let receipt = Frame {
-                    kind: Kind::Response,
-                    number: frame::RECEIPT_NUMBER,
-                    payload: Bytes::new(),
-                };
-                // The responses in a full queue show the same.
-                let _ = responses.try_send(receipt);
-            }
+            let receipt = Frame {
+                kind: Kind::Response,
+                number: frame::RECEIPT_NUMBER,
+                payload: Bytes::new(),
+            };
+            // The responses in a full queue show the same.
+            let _ = responses.try_send(receipt);
         };
         let read = async {
             let permits = Arc::new(Semaphore::new(MAX_IN_FLIGHT));

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use crate::sync::Mutex;
-use crate::types::{FIRST_LEVEL, Level};
+use crate::types::{Level, OLDEST_LIVE_LEVEL};
 
 /// The protocol versions that a node supports, shared by its dialer and listener. Cheap to clone.
 #[derive(Clone)]
@@ -36,14 +36,9 @@ impl Versions {
         *self.level.borrow()
     }
 
-    /// Returns all versions that this node supports.
-    pub fn known(&self) -> RangeInclusive<Level> {
-        FIRST_LEVEL..=self.newest
-    }
-
     /// Returns the versions that members may use. All of them support at least the cluster's protocol level.
     pub fn of_members(&self) -> RangeInclusive<Level> {
-        self.level().max(FIRST_LEVEL)..=self.newest
+        self.level().max(OLDEST_LIVE_LEVEL)..=self.newest
     }
 
     /// Returns the version to try first for `address`.

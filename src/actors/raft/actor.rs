@@ -153,14 +153,6 @@ impl Shared {
             turns: batch_sequence.clone(),
         };
         let catch_ups = CatchUps::default();
-        let network = NetworkFactory::new(
-            identity.node_id,
-            peers,
-            signals,
-            catch_ups.clone(),
-            snapshot_bytes_per_second,
-            self.context.departures.clone(),
-        );
         let fatal_cause = self.context.node().fatal_cause.clone();
         let log_store = LogStore::new(
             (*log).clone(),
@@ -170,13 +162,20 @@ impl Shared {
         )
         .for_node()
         .observed_by(&self.context);
-        let network = network.with_log(log_store.clone());
+        let network = NetworkFactory::new(
+            identity.node_id,
+            peers,
+            signals,
+            catch_ups.clone(),
+            snapshot_bytes_per_second,
+            self.context.departures.clone(),
+            log_store.clone(),
+        );
         if identity.standing == Standing::Founder {
             self.write_initial_entries(&log_store).await?;
         }
         let store_generation = self.context.store_life.load(Ordering::Acquire);
-        let versions = self.context.peers.dialer().versions.clone();
-        let tracker = Arc::new(ProposalTracker::new(self.context.random.next_u64(), versions));
+        let tracker = Arc::new(ProposalTracker::new(self.context.random.next_u64()));
         let storage = self.context.storage.clone();
         let state_machine =
             StateMachine::with_tracker(storage, store_generation, tracker.clone(), fatal_cause)

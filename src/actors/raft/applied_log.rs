@@ -14,7 +14,7 @@ use super::replication::peers::{Channel, Lane, PeerError, Timeout};
 use super::rpc::{Request, Response};
 use crate::actors::messages::{Member, RequestError};
 use crate::storage::log::{LogEntry, LogError};
-use crate::types::{LogId, since};
+use crate::types::LogId;
 
 /// The size of the entries in one response, unless the first is larger.
 const MAX_RESPONSE_BYTES: u64 = 1 << 20;
@@ -27,9 +27,6 @@ impl Context {
         member: &Member,
         range: Range<u64>,
     ) -> Result<Vec<LogEntry>, PeerError> {
-        if self.peers.version(member.node_id).unwrap_or(self.level()) < since::APPLIED_LOG {
-            return Ok(Vec::new());
-        }
         let request = Request::ReadApplied { first: range.start, end: range.end };
         let node = peer_node(member, false);
         let response = self.peers.ask_over(

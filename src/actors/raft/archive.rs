@@ -21,7 +21,7 @@ use crate::storage::backup::Import;
 use crate::storage::identity::Standing;
 use crate::storage::kv;
 use crate::storage::log::LogEntry;
-use crate::types::{ClusterId, NodeId, Operation, since};
+use crate::types::{ClusterId, NodeId, Operation};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Leadership {
@@ -49,9 +49,7 @@ impl Context {
 
     /// Tries to commit a command that changes nothing.
     pub(crate) async fn commit_tick(&self) {
-        if let Ok(raft) = self.raft()
-            && self.level() >= since::LEASE_CLOCK
-        {
+        if let Ok(raft) = self.raft() {
             self.submit(&raft, Operation::Tick, self.timing.no_leader_timeout()).await;
         }
     }

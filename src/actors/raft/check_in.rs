@@ -1,9 +1,8 @@
 //! The check-in: a follower's periodic request to its leader, once per heartbeat interval.
 //!
-//! The response contains a read index, which bounds the age of the follower's state ([`super::freshness`]). From
-//! [`since::CHECK_IN`] on, the exchange also tells every node which disks are full (`full_disks`). Heartbeats cannot
-//! carry that, because a follower that cannot write its log does not respond to them. From [`since::LOG_NEEDS`] on, the response
-//! also says which entries other members need (`log_needs`).
+//! The response contains a read index, which bounds the age of the follower's state ([`super::freshness`]). The exchange also tells every
+//! node which disks are full (`full_disks`), and which entries other members need (`log_needs`). Heartbeats cannot carry that, because a
+//! follower that cannot write its log does not respond to them.
 
 use std::sync::Arc;
 
@@ -13,13 +12,13 @@ use super::batching::propose::RaftHandle;
 use super::context::Context;
 use super::leadership::unless_replaced;
 use super::log_needs::LogNeeds;
-use super::read::quorum::{TermReport, term_to_report};
-use super::read::rounds::run_round;
+use super::previous_release;
+use super::read::quorum::{TermReport, stored_term};
 use super::replication::peers::Lane;
 use super::rpc::{Request, Response};
 use super::types::PeerNode;
 use crate::actors::messages::RequestError;
-use crate::types::{NodeId, since};
+use crate::types::NodeId;
 
 /// Checks in while this node is a follower, until this Raft instance stops.
 pub(super) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
@@ -56,19 +55,12 @@ async fn request_read_index(
     leader: NodeId,
     node: &PeerNode,
 ) -> Option<u64> {
-    if context.level() < since::CHECK_IN {
-        return run_round(context).await.ok();
-    }
-    let request = Request::CheckIn { term: term_to_report(context)?, is_full: context.is_full() };
+    let request = Request::CheckIn { term: stored_term(context)?, is_full: context.is_full() };
     // This outlasts the leader's wait for a quorum, because a request that times out closes a connection that forwarded
     // writes use too.
     let limit = context.timing.contact_timeout();
     let response = context.peers.ask(leader, node, Lane::Forward, &request, limit);
     match unless_replaced(context, raft, leader, true, response).await {
-        Ok(Response::CheckIn { index, full_members }) => {
-            context.set_full_members(raft, full_members);
-            Some(index)
-        }
         Ok(Response::CheckInWithLog {
             index,
             full_members,
@@ -79,7 +71,7 @@ async fn request_read_index(
             context.node().log_needs.note_told(LogNeeds { members, after_snapshot });
             Some(index)
         }
-        _ => None,
+        other => previous_release::accept_check_in(context, raft, other.ok()?),
     }
 }
 
@@ -99,9 +91,6 @@ pub(super) async fn serve(
     let round = timeout(context.timing.election_timeout_max, round).await;
     let index = round.map_err(|_| no_leader("the leader timed out waiting for a quorum"))??;
     let full_members = Vec::from_iter(context.full_members());
-    if context.level() < since::LOG_NEEDS {
-        return Ok(Response::CheckIn { index, full_members });
-    }
     let LogNeeds { members, after_snapshot } = context.node().log_needs.current();
     Ok(Response::CheckInWithLog {
         index,

@@ -18,7 +18,7 @@ use super::rpc::{AppendEntriesResponse, Response, VoteRequest};
 use super::types::{RaftLogId, SnapshotMeta, TypeConfig, Vote, log_id};
 use crate::actors::messages::RequestError;
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::{LogId, NodeId, since};
+use crate::types::{LogId, NodeId};
 
 /// The incarnation that receives one request.
 pub(super) struct Follower<'a> {
@@ -121,9 +121,7 @@ impl Follower<'_> {
         let earlier_appends = is_empty.then(|| self.raft.appends_flushed());
         let response = match self.raft.append_entries(rpc).await.map_err(raft_stopped)? {
             Ok(_) => AppendEntriesResponse::Success,
-            Err(AppendError::Conflict { hint: Some(hint), .. })
-                if self.context.level() >= since::CONFLICT_HINTS =>
-            {
+            Err(AppendError::Conflict { hint: Some(hint), .. }) => {
                 AppendEntriesResponse::ConflictWithHint(hint.log_ids)
             }
             Err(AppendError::Conflict { .. }) => AppendEntriesResponse::Conflict,

@@ -15,7 +15,7 @@ use crate::actors::peer::frame::{self, Frame, Kind};
 use crate::actors::peer::handshake::Purpose;
 use crate::actors::peer::net::Stream;
 use crate::codec;
-use crate::types::{NodeId, since};
+use crate::types::NodeId;
 
 /// The least size of a test. It exceeds a jumbo frame, and fits into TCP's first window.
 pub(super) const MIN_TEST_BYTES: usize = 9_216;
@@ -62,7 +62,7 @@ pub(super) async fn request(
     len_bytes: u64,
     limit: Duration,
 ) -> Vec<NodeId> {
-    if context.peers.version(member.node_id) < Some(since::PADDING) {
+    if context.peers.version(member.node_id).is_none() {
         return Vec::new();
     }
     let link = context.peers.monitoring_link(member.node_id, &peer_node(member, false));
@@ -87,8 +87,7 @@ pub(super) async fn serve(
         let round_trip = context.peers.round_trip(voter.node_id, &context.timing);
         let dial_limit = survey::TIMEOUT / 2 + survey::ROUND_TRIPS * round_trip;
         let dialed = timeout(dial_limit, dialing).await.ok()?.ok();
-        let mut dialed =
-            dialed.filter(|it| it.info.node_id == voter.node_id && it.version >= since::PADDING)?;
+        let mut dialed = dialed.filter(|it| it.info.node_id == voter.node_id)?;
         let sending = send_padding(&mut dialed.stream, len_bytes as usize, Until::Response);
         timeout(limit + ROUND_TRIPS * round_trip, sending).await.ok()?.ok()?;
         Some(voter.node_id)

@@ -63,14 +63,8 @@ impl KnownNeeds {
         knowledge.leadership.as_ref().map_or_else(|| knowledge.inherited(), |it| it.needs.clone())
     }
 
-    /// Updates the needs, and returns them. `after_snapshot` is that of this node's own transfers. `is_shared` is whether the members
-    /// tell each other.
-    pub(super) fn update(
-        &self,
-        metrics: &Metrics,
-        after_snapshot: Option<u64>,
-        is_shared: bool,
-    ) -> LogNeeds {
+    /// Updates the needs, and returns them. `after_snapshot` is that of this node's own transfers.
+    pub(super) fn update(&self, metrics: &Metrics, after_snapshot: Option<u64>) -> LogNeeds {
         let others =
             metrics.replication.as_ref().map(|all| all.iter().filter(|(id, _)| **id != metrics.id));
         // The next snapshot will be the leader's checkpoint, which a successor can finish only if it has the log after it.
@@ -80,8 +74,7 @@ impl KnownNeeds {
         });
         let first_index = metrics.purged.map_or(0, |id| id.index + 1);
         let mut knowledge = self.0.lock();
-        let at_start =
-            LogNeeds { members: Vec::new(), after_snapshot: is_shared.then_some(first_index) };
+        let at_start = LogNeeds { members: Vec::new(), after_snapshot: Some(first_index) };
         knowledge.inherited.get_or_insert((at_start, START_GRACE));
         knowledge.age(metrics.last_log_index);
         knowledge.update(metrics.current_term, next_indexes, first_index, after_snapshot)

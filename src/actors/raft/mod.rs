@@ -55,6 +55,7 @@ pub(super) mod parts;
 mod pinned;
 #[cfg(feature = "planted-bugs")]
 mod planted;
+mod previous_release;
 mod purge;
 pub mod read;
 mod read_ahead;

@@ -27,7 +27,7 @@ use super::types::{Metrics, members};
 use crate::actors::space::SpaceState;
 use crate::knobs;
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::{NodeId, since};
+use crate::types::NodeId;
 
 /// The interval between checks of the log size and of leader contact.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -253,11 +253,7 @@ pub async fn checkpoints(context: Arc<Context>, raft: Arc<RaftHandle>) {
             let raft_metrics = raft.metrics();
             let raft_metrics = raft_metrics.borrow_watched();
             let after_snapshot = raft.catch_ups().purge_limit(&raft_metrics).map(|index| index + 1);
-            let needs = context.node().log_needs.update(
-                &raft_metrics,
-                after_snapshot,
-                context.level() >= since::LOG_NEEDS,
-            );
+            let needs = context.node().log_needs.update(&raft_metrics, after_snapshot);
             purge::purge_index(&raft_metrics, &size, &needs, &log)
         };
         let upto =

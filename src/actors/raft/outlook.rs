@@ -29,7 +29,7 @@ use crate::actors::peer::handshake::{Purpose, Secret};
 use crate::actors::peer::net::Network;
 
 use crate::protections::Protections;
-use crate::types::{NEWEST_LEVEL, NodeId, since};
+use crate::types::NodeId;
 
 /// The round trips of a new connection with TLS.
 const DIAL_ROUND_TRIPS: u32 = 4;
@@ -78,7 +78,7 @@ pub(crate) struct Outlook {
     pub start_error: Option<String>,
 }
 
-/// Asks all members at once. Those that do not respond, or run a release before 0.6, are left out.
+/// Asks all members at once. Those that do not respond are left out.
 pub(crate) async fn of_members(context: &Context, depth: Depth) -> BTreeMap<NodeId, Outlook> {
     let (peers, mut members) = (&context.peers, context.members().members);
     members.retain(|member| member.reservation().is_none());
@@ -89,10 +89,6 @@ pub(crate) async fn of_members(context: &Context, depth: Depth) -> BTreeMap<Node
             return Some(own(context, depth).await);
         }
         let link = peers.monitoring_link(member.node_id, &peer_node(member, false));
-        let version = link.version().or(peers.version(member.node_id)).unwrap_or(context.level());
-        if version < since::OUTLOOK {
-            return None;
-        }
         match timeout(limit, ask(&link, &Request::Outlook(depth), 2 * limit)).await {
             Ok(Ok(Response::Outlook(document))) => serde_json::from_str(&document).ok(),
             // No restart is approved without an answer.
@@ -173,9 +169,7 @@ impl Probes<'_> {
         }
         start_review::check(self.context, &next.protections, next.network_review.as_ref()).await?;
         // The running node reloads changed certificates within seconds, but not its secret.
-        if !is_thorough
-            && next.secret.keys(NEWEST_LEVEL).eq(peers.dialer().secret.keys(NEWEST_LEVEL))
-        {
+        if !is_thorough && next.secret.keys().eq(peers.dialer().secret.keys()) {
             return Ok(BTreeMap::new());
         }
         let dialer =
@@ -209,7 +203,7 @@ impl Probes<'_> {
         let dialed =
             timeout_at(self.started + limit, dialer.dial(&address, Purpose::Introduction)).await;
         let dialed = dialed.map_err(|_| format!("no response within {limit:.1?}"))?;
-        let Dialed { mut stream, info, version } = dialed.map_err(|error| error.to_string())?;
+        let Dialed { mut stream, info, .. } = dialed.map_err(|error| error.to_string())?;
         if info.node_id != voter.node_id {
             return Err(format!("{address} leads to another node"));
         }
@@ -217,14 +211,12 @@ impl Probes<'_> {
         let handshake = began.elapsed();
         let round_trip =
             peers.lasting_round_trip(voter.node_id).clamp(handshake / DIAL_ROUND_TRIPS, handshake);
-        if version >= since::PADDING {
-            let sent = timeout_at(
-                self.started + limit,
-                send_padding(&mut stream, MIN_TEST_BYTES, Until::Receipt),
-            )
-            .await;
-            sent.map_err(|_| format!("small packets arrive, but a request of {MIN_TEST_BYTES} bytes got no response within {limit:.1?}"))??;
-        }
+        let sent = timeout_at(
+            self.started + limit,
+            send_padding(&mut stream, MIN_TEST_BYTES, Until::Receipt),
+        )
+        .await;
+        sent.map_err(|_| format!("small packets arrive, but a request of {MIN_TEST_BYTES} bytes got no response within {limit:.1?}"))??;
         Ok(round_trip)
     }
 }

@@ -14,7 +14,6 @@ use super::types::members;
 use crate::actors::messages::relay::{NodeRequest, Relay, RelayError, RelayRequest};
 use crate::actors::messages::{RequestError, Service};
 use crate::actors::peer::link::Link;
-use crate::types::since;
 
 /// Enough for a new TLS connection and one request at a round-trip time of 300 ms.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,16 +45,6 @@ impl Sender {
     async fn send(&self, message: RelayRequest) -> Result<String, RelayError> {
         let link = self.link(&message.node)?;
         let unreachable = |reason, was_sent| Err(RelayError::Unreachable { reason, was_sent });
-        let (level, release) = match message.request {
-            NodeRequest::Top { .. } => (since::TOP, "0.6"),
-            _ => (since::RELAY, "0.4"),
-        };
-        if self.context.level() < level {
-            let reason = format!(
-                "this request is relayed only once all members run release {release} or later"
-            );
-            return unreachable(reason, false);
-        }
         let timeout = RELAY_TIMEOUT + message.request.duration();
         match ask(&link, &Request::Relayed(message.request), timeout).await {
             Ok(Response::Relayed(document)) => Ok(document),

@@ -69,18 +69,17 @@ pub(crate) struct Report {
     pub key_id: Option<String>,
     /// The time left by its own clock. Negative once a certificate has expired.
     pub certificate_seconds: Option<i64>,
-    /// The same until a renewal is overdue. Release 0.5 does not report it.
+    /// The same until a renewal is overdue.
     pub renewal_seconds: Option<i64>,
     /// Whether it was given a root password, but its cluster requires no login.
     pub is_open_despite_password: bool,
     pub reached_limits: Vec<ReachedLimit>,
-    /// Releases before 0.8 do not report them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<RunningTask>,
     /// The settings whose changed files it would read at a restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub changed_files: Vec<String>,
-    /// Its wall clock when it sent the report. Releases before 0.7 do not report it.
+    /// Its wall clock when it sent the report.
     pub unix_ms: Option<u64>,
 }
 
@@ -91,12 +90,12 @@ pub(crate) struct Leadership {
     pub voters: BTreeSet<NodeId>,
     /// Whether the voters are being changed, so that two majorities are needed.
     pub is_joint: bool,
-    /// The old and the new voters while that is so. Releases before 0.8 do not report them.
+    /// The old and the new voters while that is so.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     joint_voters: Vec<BTreeSet<NodeId>>,
     /// The members that have acknowledged it recently and are not late, each with the number of committed entries that it lacks.
     pub lags: BTreeMap<NodeId, Option<u64>>,
-    /// Those that are late (`conditions`). Releases before 0.8 do not report them.
+    /// Those that are late (`conditions`).
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub late: BTreeMap<NodeId, Lateness>,
     /// Whether it applies what is committed.

@@ -31,7 +31,7 @@ pub enum Request {
     Vote(VoteRequest),
     PreVote(VoteRequest),
     TransferLeader(#[serde(with = "format")] TransferLeaderRequest<TypeConfig>),
-    /// Starts a snapshot transfer. The chunks follow in order, and then `SnapshotEnd`.
+    /// Starts a snapshot transfer that cannot be resumed. Only release 0.8 sends it.
     SnapshotBegin,
     /// One chunk of a snapshot.
     SnapshotPiece {
@@ -46,7 +46,7 @@ pub enum Request {
         #[serde(with = "format")]
         meta: SnapshotMeta,
     },
-    /// A write forwarded to the leader. It is never forwarded twice: a node that is not the leader refuses it.
+    /// A `ClientWrite` without tracking and connection. Only release 0.8 sends it.
     Write {
         operation: Operation,
         request_id: Option<RequestId>,
@@ -95,8 +95,7 @@ pub enum Request {
     },
     /// Requests the node's current term, as recorded with its vote in its log.
     AskTerm,
-    /// A forwarded write whose sender looks for `id` in its own log if the response is lost. The leader logs the id with
-    /// the write, and appends it only in `term`. From protocol level 8 on.
+    /// A `ClientWrite` without a connection. Only release 0.8 sends it.
     TrackedWrite {
         operation: Operation,
         id: ProposalId,
@@ -105,92 +104,90 @@ pub enum Request {
         trace: Trace,
     },
     /// Requests the read index from the leader. `term` is that of the sender's stored vote after the reads began, so the
-    /// leader need not query it. From protocol level 8 on.
+    /// leader need not query it.
     ReadIndexInTerm {
         term: u64,
         timeout_ms: u64,
     },
-    /// An empty append whose response includes the follower's promise not to vote. From protocol level 9 on.
+    /// An empty append whose response includes the follower's promise not to vote.
     Heartbeat(#[serde(with = "format")] AppendEntriesRequest<TypeConfig>),
     /// A follower's periodic request for the read index, with the state of its disk. No read is waiting for the
-    /// response. From protocol level 9 on.
+    /// response.
     CheckIn {
         term: u64,
         is_full: bool,
     },
-    /// A client's request about the receiving node. From protocol level 9 on.
+    /// A client's request about the receiving node.
     Relayed(NodeRequest),
-    /// Tells the invited incarnation `claimant` to continue as `node_id`, which was reserved for it. From protocol level
-    /// 9 on.
+    /// Tells the invited incarnation `claimant` to continue as `node_id`, which was reserved for it.
     AssignId {
         claimant: NodeId,
         node_id: NodeId,
     },
-    /// A join request for the sender. `is_initial` is whether it has a `cluster` list. In protocol version 9, only
-    /// nodes without an HTTP address accept it.
+    /// A join request for the sender. `is_initial` is whether it has a `cluster` list.
     SelfJoin {
         voter: bool,
         asked_by: AskedBy,
         is_initial: bool,
     },
-    /// Requests the node's member list. From protocol level 9 on.
+    /// Requests the node's member list.
     Members,
-    /// Requests the node's report on itself. From protocol version 10 on, at any level.
+    /// Requests the node's report on itself.
     Report,
-    /// Requests the clusters from which the node's cluster was recovered. From protocol version 11 on, at any level.
+    /// Requests the clusters from which the node's cluster was recovered.
     Lineage,
-    /// Asks how far the node has applied its log, and says whether the sender's store is stalled. From protocol version 11 on.
+    /// Asks how far the node has applied its log, and says whether the sender's store is stalled.
     AskApplied {
         is_stalled: bool,
     },
-    /// Asks whether the node could connect to the voters, and start again. From protocol version 11 on.
+    /// Asks whether the node could connect to the voters, and start again.
     Outlook(Depth),
-    /// Requests the first log entries of a range that the node has applied. From protocol version 11 on.
+    /// Requests the first log entries of a range that the node has applied.
     ReadApplied {
         first: u64,
         end: u64,
     },
-    /// A forwarded write, with the client's connection, by which the leader shares its capacity. `tracking` is the `id` and the
-    /// `term` of a `TrackedWrite`. From protocol level 11 on.
+    /// A write forwarded to the leader. It is never forwarded twice: a node that is not the leader refuses it.
     ClientWrite {
         operation: Operation,
         request_id: Option<RequestId>,
+        /// The id that the sender looks for in its own log if the response is lost, and the only term in which it may be appended.
         tracking: Option<(ProposalId, u64)>,
+        /// The client's connection, by which the leader shares its capacity.
         connection: u64,
         /// The name of the write in a `Withdraw`.
         number: u64,
         timeout_ms: u64,
         trace: Trace,
     },
-    /// Withdraws an abandoned `ClientWrite`, if it still waits for its permit. From protocol level 11 on. From level 13 on, it
-    /// may also overtake the write.
+    /// Withdraws an abandoned `ClientWrite`, if it still waits for its permit. It may also overtake the write.
     Withdraw {
         number: u64,
     },
-    /// Reports that a read has waited long for the sender to apply this index. From protocol level 11 on.
+    /// Reports that a read has waited long for the sender to apply this index.
     ReadDelayed {
         index: u64,
     },
-    /// Does nothing. It tests whether large packets arrive. From protocol version 13 on, at any level.
+    /// Does nothing. It tests whether large packets arrive.
     Padding(Bytes),
-    /// Asks the node to send a `Padding` of this size to each voter but the sender. From protocol version 13 on, at any level.
+    /// Asks the node to send a `Padding` of this size to each voter but the sender.
     TestLinks {
         len_bytes: u64,
         limit_ms: u64,
     },
-    /// Starts a snapshot transfer that can be resumed. The chunks and the end follow as after `SnapshotBegin`. From protocol level 13 on.
+    /// Starts a snapshot transfer. The chunks follow, and then `SnapshotEnd`.
     SnapshotOffer(SnapshotOffer),
-    /// Requests the position at which the source of such a transfer continues. From protocol level 13 on.
+    /// Requests the position at which the source of such a transfer continues.
     SnapshotResume {
         transfer: u64,
     },
-    /// Asks what the node has applied, and which snapshot it is receiving. From protocol level 13 on.
+    /// Asks what the node has applied, and which snapshot it is receiving.
     ReceiverState,
-    /// Asks whether the node is still the source of a transfer. From protocol level 13 on.
+    /// Asks whether the node is still the source of a transfer.
     SnapshotSource {
         transfer: u64,
     },
-    /// Makes the node drain for its removal, and asks how far it is. From protocol level 13 on.
+    /// Makes the node drain for its removal, and asks how far it is.
     Drain,
     /// Requests the protections of a node that is about to be invited. From protocol version 14 on, at any level.
     Protections,
@@ -239,12 +236,12 @@ pub enum Response {
         response: AppendEntriesResponse,
         promise_ms: u64,
     },
-    /// The read index, and the members whose disk is full.
+    /// A `CheckInWithLog` without the needs. Only release 0.8 sends it.
     CheckIn {
         index: u64,
         full_members: Vec<NodeId>,
     },
-    /// Like `Gone`, from a node whose disk is full or whose store is stalled. From protocol level 9 on.
+    /// Like `Gone`, from a node whose disk is full or whose store is stalled.
     GoneAndFull {
         last: Option<LogId>,
     },
@@ -272,7 +269,7 @@ pub enum Response {
     SnapshotSource {
         has_it: bool,
     },
-    /// A `CheckIn` with the first log indexes that the members need (`log_needs`). From protocol level 13 on.
+    /// The read index, the members whose disk is full, and the first log indexes that the members need (`log_needs`).
     CheckInWithLog {
         index: u64,
         full_members: Vec<NodeId>,
@@ -316,7 +313,7 @@ pub enum AppendEntriesResponse {
     /// The follower lacks the entry before those of the request.
     Conflict,
     HigherVote(#[serde(with = "format")] Vote),
-    /// A conflict, with some ids of the follower's log up to its last. They acknowledge nothing. From protocol level 12 on.
+    /// A conflict, with some ids of the follower's log up to its last. They acknowledge nothing.
     ConflictWithHint(#[serde(with = "format")] Vec<RaftLogId>),
 }
 

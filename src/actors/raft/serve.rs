@@ -22,15 +22,14 @@ use super::replication::peers::Lane;
 use super::replication::transfer;
 use super::rpc::{MemberStanding, Request, Response};
 use super::tracker::ProposalTag;
-use super::{applied_log, check_in, link_test, outlook, relay, write};
+use super::{applied_log, check_in, link_test, outlook, previous_release, relay, write};
 use crate::actors::messages::drain::DrainCause;
-use crate::actors::messages::entry::ProposalId;
 use crate::actors::messages::{ConnectionId, Join, Remove, RequestError, Transfer, Write};
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
 use crate::actors::peer::listener::Serve;
 use crate::codec;
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::{AskedBy, ClusterId, NodeId, since};
+use crate::types::{AskedBy, ClusterId, NodeId};
 
 /// The upper limit on the timeout that a peer may specify for a request.
 const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -133,10 +132,6 @@ impl PeerService {
         if purpose != Purpose::Introduction {
             callers::check(&self.context, info, &request)?;
         }
-        let forwarded = |operation, request_id, timeout_ms, trace| {
-            let timeout = Duration::from_millis(timeout_ms).min(MAX_REQUEST_TIMEOUT);
-            Write { operation, request_id, timeout, forward: false, trace }
-        };
         match request {
             Request::Append(rpc) => self.follower()?.append(rpc).await,
             Request::Heartbeat(rpc) => self.follower()?.heartbeat(rpc).await,
@@ -144,11 +139,8 @@ impl PeerService {
             Request::PreVote(rpc) => self.follower()?.pre_vote(rpc).await,
             Request::Succeed { leader, vote } => self.follower()?.takeover_vote(leader, vote).await,
             Request::TransferLeader(request) => self.follower()?.transfer(request).await,
-            Request::SnapshotBegin => {
-                // Refuse now if Raft is not running, rather than after the whole transfer.
-                self.context.raft()?;
-                let result = transfer::begin(&self.context.storage).await;
-                result.inspect_err(|error| log_snapshot_failure(info, error))
+            Request::SnapshotBegin | Request::Write { .. } | Request::TrackedWrite { .. } => {
+                previous_release::serve(&self.context, info, request).await
             }
             Request::SnapshotOffer(offer) => {
                 if offer.term < self.context.raft()?.metrics().borrow_watched().current_term {
@@ -176,14 +168,6 @@ impl PeerService {
                 let result = self.follower()?.install_snapshot(transfer, vote, meta).await;
                 result.inspect_err(|error| log_snapshot_failure(info, error))
             }
-            Request::Write { operation, request_id, timeout_ms, trace } => {
-                self.write(info, None, forwarded(operation, request_id, timeout_ms, trace), None)
-                    .await
-            }
-            Request::TrackedWrite { operation, id, term, timeout_ms, trace } => {
-                let write = forwarded(operation, None, timeout_ms, trace);
-                self.write(info, None, write, Some((id, term))).await
-            }
             Request::ClientWrite {
                 operation,
                 request_id,
@@ -193,15 +177,18 @@ impl PeerService {
                 timeout_ms,
                 trace,
             } => {
-                let write = forwarded(operation, request_id, timeout_ms, trace);
-                self.write(info, Some((connection, number)), write, tracking).await
+                let tag = tracking.map(|(id, term)| ProposalTag { id, term });
+                // Each member numbers its connections by itself. Its id is random, and keeps them apart.
+                let connection = ConnectionId(connection ^ info.node_id);
+                let source =
+                    write::Source { connection, tag, ticket: Some((info.node_id, number)) };
+                let timeout = request_timeout(timeout_ms);
+                let write = Write { operation, request_id, timeout, forward: false, trace };
+                write::serve(&self.context, source, write, &info.name).await
             }
             Request::Withdraw { number } => {
                 let withdrawals = &self.context.node().write_queue.withdrawals;
-                // The numbers of earlier releases begin again after a restart.
-                if self.context.level() >= since::EARLY_WITHDRAWALS {
-                    withdrawals.remember((info.node_id, number));
-                }
+                withdrawals.remember((info.node_id, number));
                 withdrawals.withdraw((info.node_id, number));
                 Ok(Response::Done)
             }
@@ -290,7 +277,7 @@ impl PeerService {
             }
             Request::ReadApplied { first, end } => applied_log::serve(&self.context, first..end),
             Request::TestLinks { len_bytes, limit_ms } => {
-                let limit = Duration::from_millis(limit_ms).min(MAX_REQUEST_TIMEOUT);
+                let limit = request_timeout(limit_ms);
                 Ok(link_test::serve(&self.context, info.node_id, len_bytes, limit).await)
             }
             Request::Padding(_) => Ok(Response::Done),
@@ -303,22 +290,6 @@ impl PeerService {
 
     fn follower(&self) -> Result<Follower<'_>, RequestError> {
         Follower::new(&self.context)
-    }
-
-    async fn write(
-        &self,
-        sender: &PeerInfo,
-        connection_and_number: Option<(u64, u64)>,
-        write: Write,
-        tracking: Option<(ProposalId, u64)>,
-    ) -> Result<Response, RequestError> {
-        let (connection, number) = connection_and_number.unzip();
-        // Each member numbers its connections by itself. Its id is random, and keeps them apart.
-        let connection = ConnectionId(connection.unwrap_or(0) ^ sender.node_id);
-        let tag = tracking.map(|(id, term)| ProposalTag { id, term });
-        let source =
-            write::Source { connection, tag, ticket: number.map(|it| (sender.node_id, it)) };
-        write::serve_from(&self.context, source, write, &sender.name).await
     }
 
     async fn serve_read_index(
@@ -355,18 +326,15 @@ impl PeerService {
     /// joined after that node was removed.
     async fn membership_status(&self, node_id: NodeId, is_self_query: bool) -> MemberStanding {
         let Ok(raft) = self.context.raft() else { return MemberStanding::Unknown };
-        let request_timeout = self.context.timing.election_timeout_max;
+        let limit = self.context.timing.election_timeout_max;
         // A leader without a quorum must send no heartbeats: see `leadership::heartbeats`.
-        if !self.context.leads(&raft) || confirm(&raft, request_timeout).await.is_err() {
+        if !self.context.leads(&raft) || confirm(&raft, limit).await.is_err() {
             let other = self.context.leader(&raft).filter(|(id, _)| *id != self.context.own_id());
             let Some((leader, node)) = other.filter(|_| is_self_query) else {
                 return MemberStanding::Unknown;
             };
             let (peers, request) = (&self.context.peers, Request::Standing { node_id });
-            return match peers
-                .ask(leader, &node, Lane::Forward, &request, request_timeout * 2)
-                .await
-            {
+            return match peers.ask(leader, &node, Lane::Forward, &request, limit * 2).await {
                 Ok(Response::Standing(status)) => status,
                 _ => MemberStanding::Unknown,
             };
@@ -383,8 +351,12 @@ impl PeerService {
     }
 }
 
+pub(super) fn request_timeout(ms: u64) -> Duration {
+    Duration::from_millis(ms).min(MAX_REQUEST_TIMEOUT)
+}
+
 /// Logs a failed snapshot. The leader resends it until it is installed, so the operator needs to see the reason.
-fn log_snapshot_failure(from: &PeerInfo, error: &RequestError) {
+pub(super) fn log_snapshot_failure(from: &PeerInfo, error: &RequestError) {
     log::warn!("failed to install a snapshot from {}: {error}", from.name);
 }
 

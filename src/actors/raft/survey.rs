@@ -22,7 +22,7 @@ use crate::actors::messages::Member;
 use crate::actors::peer::dial::DialError;
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::{NodeId, since};
+use crate::types::NodeId;
 
 /// The timeout of a survey, in addition to the round trips of a new TLS connection and one request.
 pub(crate) const TIMEOUT: Duration = PROBE_TIMEOUT.saturating_add(Duration::from_millis(500));
@@ -34,8 +34,6 @@ pub(crate) const MAX_LAG: u64 = 64;
 /// The result of asking one member.
 pub(crate) enum Answer {
     Report(Box<Report>),
-    /// It runs a release before 0.5, which gives no report.
-    OlderRelease,
     /// Its port refuses connections.
     Down,
     /// It runs at its address, but without its data.
@@ -105,7 +103,7 @@ impl Survey {
     }
 
     pub fn has_responded(&self, node_id: NodeId) -> bool {
-        matches!(self.answers.get(&node_id), Some(Answer::Report(_) | Answer::OlderRelease))
+        self.report(node_id).is_some()
     }
 
     /// Returns the leader, if it has reported and no member follows one of a later term.
@@ -144,7 +142,7 @@ impl Survey {
         let leader = self.leader();
         let lag = leader.and_then(|(_, _, leadership)| leadership.lags.get(&node_id).copied());
         let Some(report) = self.report(node_id) else {
-            return self.has_responded(node_id) && lag.flatten().is_some();
+            return false;
         };
         // Under load a member is always some entries behind, and readiness measures its lag in time.
         let keeps_up =
@@ -187,18 +185,15 @@ async fn ask_peer(context: &Context, member: &Member, limit: Duration) -> Answer
         }
         _ => Err(PeerError::Mismatch),
     };
-    if link.version().unwrap_or(context.level()) >= since::REPORTS
-        && let Ok(report) = request().await
-    {
+    if let Ok(report) = request().await {
         return Answer::Report(report);
     }
-    // A new connection shows the member's version, or why it cannot be reached.
+    // A new connection shows why the member cannot be reached.
     match context.peers.dialer().dial(link.address(), Purpose::Introduction).await {
         Ok(dialed) if has_lost_its_data(member, &dialed.info) => Answer::Empty,
         Ok(dialed) if dialed.info.node_id != member.node_id => {
             Answer::Unreachable("the node at its address has another data directory".into())
         }
-        Ok(dialed) if dialed.version < since::REPORTS => Answer::OlderRelease,
         Ok(_) => request()
             .await
             .map_or_else(|error| Answer::Unreachable(error.to_string()), Answer::Report),

@@ -14,18 +14,16 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use crate::actors::messages::entry::ProposalId;
-use crate::actors::peer::versions::Versions;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::sync::Mutex;
-use crate::types::{Outcome, since};
+use crate::types::Outcome;
 
 /// The pending proposals of one Raft instance. Each belongs to a request in flight or to an uncommitted entry, which
-/// bounds their number. The default tracker tracks nothing.
+/// bounds their number.
 #[derive(Default)]
 pub(crate) struct ProposalTracker {
     /// A random number that distinguishes these proposals from those of other nodes and of earlier processes.
     origin: u64,
-    versions: Option<Versions>,
     state: Mutex<State>,
 }
 
@@ -62,19 +60,18 @@ struct State {
 }
 
 impl ProposalTracker {
-    pub fn new(origin: u64, versions: Versions) -> ProposalTracker {
-        ProposalTracker { origin, versions: Some(versions), state: Mutex::default() }
+    pub fn new(origin: u64) -> ProposalTracker {
+        ProposalTracker { origin, state: Mutex::default() }
     }
 
-    /// Starts tracking a proposal for `term`. Returns `None` while the cluster's protocol level does not allow it.
-    pub fn track(self: &Arc<Self>, term: u64) -> Option<TrackedProposal> {
-        self.versions.as_ref().filter(|versions| versions.level() >= since::PROPOSAL_IDS)?;
+    /// Starts tracking a proposal for `term`.
+    pub fn track(self: &Arc<Self>, term: u64) -> TrackedProposal {
         let (sender, resolution) = oneshot::channel();
         let mut state = self.state.lock();
         let id = ProposalId { origin: self.origin, sequence: state.next_sequence };
         state.next_sequence += 1;
         state.pending.insert((term, id.sequence), sender);
-        Some(TrackedProposal { tag: ProposalTag { id, term }, tracker: self.clone(), resolution })
+        TrackedProposal { tag: ProposalTag { id, term }, tracker: self.clone(), resolution }
     }
 
     /// Reports an id that was found in an applied entry of `term`. Calls `outcomes` only if that proposal is pending.
@@ -119,19 +116,13 @@ impl Drop for TrackedProposal {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
-    use tokio::sync::watch;
 
     use super::*;
-    use crate::types::Level;
-
-    fn tracker(level: Level) -> Arc<ProposalTracker> {
-        Arc::new(ProposalTracker::new(1, Versions::new(level, watch::channel(level).1)))
-    }
 
     #[test]
     fn proposal_is_resolved_by_its_id_a_later_term_or_a_snapshot() {
-        let tracker = tracker(since::PROPOSAL_IDS);
-        let mut proposals = [3, 3, 4, 5].map(|term| tracker.track(term).unwrap());
+        let tracker = Arc::new(ProposalTracker::new(1));
+        let mut proposals = [3, 3, 4, 5].map(|term| tracker.track(term));
         let [applied, lost, hidden, later] = &mut proposals;
         tracker.note_applied(applied.tag.id, 3, || vec![Outcome::None]);
         tracker.note_applied(ProposalId { origin: 2, ..lost.tag.id }, 3, Vec::new);
@@ -146,10 +137,5 @@ mod tests {
         assert_eq!(later.resolution().now_or_never(), None);
         drop(proposals);
         assert!(tracker.state.lock().pending.is_empty());
-    }
-
-    #[test]
-    fn nothing_is_tracked_below_the_protocol_level() {
-        assert!(tracker(since::PROPOSAL_IDS - 1).track(1).is_none());
     }
 }

@@ -15,22 +15,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use self::forward::forward;
-pub(super) use self::forwarded::{Source, serve_from};
+pub(super) use self::forwarded::{Source, serve};
 use super::batching::propose::RaftHandle;
 use super::context::Context;
-use super::read::read;
-use super::rpc::Response;
 use super::tracker::ProposalTag;
 use crate::actors::admission::Path;
-use crate::actors::messages::{
-    Consistency, Destination, Origin, Read, RequestError, Write, request_id_for_log,
-};
+use crate::actors::messages::{Destination, Origin, RequestError, Write, request_id_for_log};
 use crate::metrics::InFlight;
-use crate::types::Operation;
-use crate::types::{Command, FIRST_LEVEL, Level, Outcome, since};
-
-/// The time in which a leader normally raises the protocol level after the last member was upgraded.
-const LEVEL_RAISE_WAIT: Duration = Duration::from_millis(500);
+use crate::types::{Command, Operation, Outcome};
 
 const NO_LEADER: &str = "an election is in progress, or no quorum is reachable";
 
@@ -72,14 +64,6 @@ pub(super) async fn write_from(
     // While no leader has accepted the write, an early and certain "not applied" is more useful than waiting out the
     // timeout.
     let retry_deadline = |since: Instant| deadline.min(since + context.timing.no_leader_timeout());
-    let level = write.operation.level();
-    if level > FIRST_LEVEL && context.level() < level {
-        Box::pin(require_level(context, level, "this write", deadline)).await?;
-    }
-    if let Some(id) = write.request_id.as_ref().filter(|id| context.level() < id.level()) {
-        let feature = "an Idempotency-Key other than <client>:<sequence>";
-        Box::pin(require_level(context, id.level(), feature, deadline)).await?;
-    }
     let repeatable = is_repeatable(write);
     // Once an attempt may have been applied, the outcome stays unknown even if later attempts are refused.
     let mut unknown_reason: Option<String> = None;
@@ -130,47 +114,6 @@ pub(super) async fn write_from(
     }
 }
 
-/// Waits briefly for the protocol level that a write needs, since a new or just upgraded cluster is about to reach it.
-///
-/// # Errors
-/// Refuses the write permanently only after catching up with the leader. Until then this node may not know the level of its
-/// cluster, so the error is retryable, as for any other write.
-async fn require_level(
-    context: &Context,
-    level: Level,
-    feature: &str,
-    deadline: Instant,
-) -> Result<(), RequestError> {
-    let has_leader = || context.raft().is_ok_and(|raft| context.leader(&raft).is_some());
-    // Clients have a fallback for `ttl=keep`, and a wait would slow down each of their updates during an upgrade.
-    let raise_wait = if level == since::KEEP_EXPIRY { Duration::ZERO } else { LEVEL_RAISE_WAIT };
-    let mut until = deadline.min(Instant::now() + context.timing.no_leader_timeout());
-    while context.level() < level {
-        if has_leader() && context.level() > FIRST_LEVEL {
-            until = until.min(Instant::now() + raise_wait);
-        }
-        if !context.pause(until).await {
-            break;
-        }
-    }
-    if context.level() < level {
-        context.raft()?;
-        if !has_leader() {
-            return Err(RequestError::NoLeader { reason: NO_LEADER.into() });
-        }
-        let timeout = deadline.saturating_duration_since(Instant::now()).max(LEVEL_RAISE_WAIT);
-        read(context, Read { consistency: Consistency::Linearizable, timeout, forward: true })
-            .await?;
-    }
-    if context.level() >= level {
-        return Ok(());
-    }
-    let detail = format!(
-        "some members run an older release that does not support {feature}; upgrade all members first"
-    );
-    Err(RequestError::Refused { detail })
-}
-
 /// Returns whether a write may be sent again after an attempt whose outcome is unknown.
 fn is_repeatable(write: &Write) -> bool {
     write.request_id.is_some() || write.operation.is_renewal()
@@ -184,7 +127,11 @@ async fn attempt(
     deadline: Instant,
 ) -> Attempt {
     if context.leads(raft) {
-        return propose_tagged(context, raft, write, None, deadline).await;
+        return propose(context, raft, write, None, deadline).await;
+    }
+    // A leader of the previous release would accept a write that the cluster's level does not allow.
+    if let Some(reason) = context.outdated_level() {
+        return Attempt::NotTaken { reason };
     }
     match context.leader(raft) {
         None => Attempt::NotTaken { reason: NO_LEADER.into() },
@@ -211,27 +158,23 @@ impl Context {
         timeout: Duration,
     ) -> Attempt {
         let write = Write::internal(operation, timeout, false);
-        propose(self, raft, &write, Instant::now() + timeout).await
+        propose(self, raft, &write, None, Instant::now() + timeout).await
     }
 }
 
 /// Proposes a write on this node, which believes that it is the leader.
-pub async fn propose(
-    context: &Context,
-    raft: &RaftHandle,
-    write: &Write,
-    deadline: Instant,
-) -> Attempt {
-    propose_tagged(context, raft, write, None, deadline).await
-}
-
-async fn propose_tagged(
+async fn propose(
     context: &Context,
     raft: &RaftHandle,
     write: &Write,
     tag: Option<ProposalTag>,
     deadline: Instant,
 ) -> Attempt {
+    if !matches!(write.operation, Operation::Raise { .. })
+        && let Some(reason) = context.outdated_level()
+    {
+        return Attempt::NotTaken { reason };
+    }
     context.node().write_queue.set_destination(Destination::OwnLog);
     let has_alarm = context.etcd.borrow().has_no_space();
     if let Some(refusal) = context.space.refuses(&write.operation, has_alarm) {
@@ -253,7 +196,7 @@ async fn propose_tagged(
         let round_trip = context.peers.longest_round_trip(&context.timing);
         Path { latency: queue.commit_latency(), round_trip }
     });
-    let attempt = raft.propose_tagged(command, tag, deadline).await;
+    let attempt = raft.propose(command, tag, deadline).await;
     if let Attempt::Done(_) = attempt {
         if let Some(transit) = transit {
             transit.note_applied();
@@ -268,9 +211,4 @@ async fn propose_tagged(
 /// Returns the timeout for a forwarded request. It is shorter, to leave time for the response to arrive.
 pub fn inner_timeout(timeout: Duration) -> Duration {
     timeout * 9 / 10
-}
-
-/// Handles a write forwarded by a peer. It is proposed here or refused, never forwarded again.
-pub async fn serve(context: &Context, write: Write, from: &str) -> Result<Response, RequestError> {
-    serve_from(context, Source::default(), write, from).await
 }

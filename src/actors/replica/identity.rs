@@ -11,7 +11,6 @@ use crate::eventual::step::Step;
 use crate::eventual::{StoreId, StoreIds};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::protections::Protections;
-use crate::types::since;
 
 impl Core {
     /// Returns the IDs of this node's store.
@@ -107,7 +106,7 @@ impl Core {
         header: &MessageHeader,
         merge: Merge,
     ) -> Result<(), String> {
-        let (state, replica) = self.state()?;
+        let (_, replica) = self.state()?;
         // A node that has left its store (`is_apart`) joins one again only by invitation.
         if self.departure.is_leaving.get() || replica.is_apart && !merge.is_invitation() {
             return Ok(());
@@ -123,9 +122,7 @@ impl Core {
             self.departure.handed_over.take();
             self.commit_step(Step::SetApart { is_apart: false, members: replica.members.clone() })
                 .await?;
-        } else if merged == ours || is_same_store && state.level() < since::STORE_IDS {
-            // There is nothing to store, or the IDs cannot be stored before the protocol level rises. A full disk
-            // delays that upgrade, and replication must continue meanwhile.
+        } else if merged == ours {
             return Ok(());
         }
         self.commit_step(Step::MergeStoreIds(merged.clone())).await?;

@@ -24,7 +24,6 @@ use crate::eventual::NodeState::{
 use crate::eventual::step::Step;
 use crate::eventual::{Members, Origin, StoreIds, Vector};
 use crate::storage::kv::replica::Replica;
-use crate::types::since;
 
 /// The time for which a new node waits for its seeds before it accepts writes.
 const SEED_TIMEOUT: Duration = Duration::from_secs(30);
@@ -132,15 +131,12 @@ impl Core {
         }
     }
 
-    /// Stores a state if the log accepts it now. A full disk delays the upgrade to its protocol level.
+    /// Stores a state if the log accepts it now.
     async fn store_state(&self, state: NodeState) {
-        let (level, stored) = {
-            let snapshot = self.env.reader.snapshot();
-            (snapshot.level(), snapshot.node_state().ok().flatten())
-        };
+        let stored = self.env.reader.snapshot().node_state().ok().flatten();
         let is_merging = state == Fetching && self.lifecycle.merge_progress_at.get().is_some();
-        let state = if is_merging && level >= since::MERGING { Merging } else { state };
-        if level >= since::NODE_STATE && stored != Some(state) {
+        let state = if is_merging { Merging } else { state };
+        if stored != Some(state) {
             self.try_commit_step(Step::SetState(state)).await;
         }
     }

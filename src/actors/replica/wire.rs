@@ -27,7 +27,7 @@ use crate::codec::{self, CodecError};
 use crate::eventual::step::ReplicatedRecord;
 use crate::eventual::{Members, Origin, StoreId, StoreIds, SyncState, Vector};
 use crate::storage::kv::replica::RangeChecksum;
-use crate::types::{Key, NEWEST_LEVEL, Revision};
+use crate::types::{Key, Revision};
 
 const OLDEST_VERSION: u8 = 4;
 const NEWEST_VERSION: u8 = 5;
@@ -219,7 +219,7 @@ pub(super) fn open<'s, T: DeserializeOwned>(
     if !(OLDEST_VERSION..=NEWEST_VERSION).contains(&version) {
         return Err(WireError::Version(version));
     }
-    let key = secret.keys(NEWEST_LEVEL).find(|secret| compute_mac(secret, signed) == *mac);
+    let key = secret.keys().find(|secret| compute_mac(secret, signed) == *mac);
     let key = key.ok_or(WireError::Proof)?;
     Ok((codec::decode_shared(&bytes.slice_ref(message))?, key))
 }

@@ -179,7 +179,6 @@ pub fn peer_secret(config: &Config) -> Secret {
 fn secret(configured_secret: Option<&config::Secret>) -> Secret {
     configured_secret.map_or_else(Secret::default, |configured_secret| {
         Secret::new(configured_secret.expose().to_vec())
-            .as_given(configured_secret.expose_literal().to_vec())
     })
 }
 

@@ -146,16 +146,6 @@ fn secret_is_identical_from_every_source() {
 }
 
 #[test]
-fn secret_keeps_literal_form_for_protocol_version_6() {
-    let literal = |secret: Secret| secret.expose_literal().to_vec();
-    assert_eq!(literal(load_secret(b"\xef\xbb\xbfs \r\n").unwrap()), b"\xef\xbb\xbfs ");
-    let config = load("cluster_secret: |\n  s\n", &[], &[]).unwrap();
-    assert_eq!(literal(config.cluster_secret.unwrap()), b"s\n");
-    let config = load("", &[("CONURE_CLUSTER_SECRET", "\"\"")], &[]).unwrap();
-    assert_eq!(literal(config.cluster_secret.unwrap()), b"\"\"");
-}
-
-#[test]
 fn misleading_values_produce_warnings() {
     for (line, key, value, warning) in [
         (

@@ -121,15 +121,9 @@ async fn members_after_change(call: &Call) -> Result<Vec<Member>, Status> {
 pub async fn add(request: MemberAddRequest, call: Arc<Call>) -> Result<MemberAddResponse, Status> {
     let address = parse_peer_address(&request.peer_urls)?;
     refuse_used_address(&address, None, &call).await?;
-    let joined =
-        join(String::new(), address.clone(), !request.is_learner, admit_change(&call)?, &call)
-            .await;
-    joined.map_err(|error| match error {
-        RequestError::NotReady { reason } if call.state().has_leader => failed_precondition(format_args!(
-            "{reason} (until all members run release 0.4, start a node with --bootstrap=false before you add it)"
-        )),
-        error => error::from_node_error(error),
-    })?;
+    join(String::new(), address.clone(), !request.is_learner, admit_change(&call)?, &call)
+        .await
+        .map_err(error::from_node_error)?;
     let members = members_after_change(&call).await?;
     let is_new = |it: &&Member| parse_peer_address(&it.peer_urls).is_ok_and(|it| it == address);
     let member = members.iter().find(is_new).cloned();
@@ -210,10 +204,9 @@ pub async fn update(
     if is_updated(&members) {
         return Ok(MembersResponse { header: call.header(0), members });
     }
-    let attributes = call.frontend().gateway.member_attributes().map_err(error::from_node_error)?;
-    if attributes.is_none() || !call.etcd.policy.is_etcd_mode {
+    if !call.etcd.policy.is_etcd_mode {
         return Err(failed_precondition(
-            "outside etcd mode, and until all members run release 0.5, a member announces its own peer URL; restart that node \
+            "outside etcd mode, a member announces its own peer URL; restart that node \
              with the new --raft-advertise-addr or --initial-advertise-peer-urls. Remove a member that has not started, and add it again",
         ));
     }

@@ -11,16 +11,16 @@ use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 
-use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use futures_util::{FutureExt, StreamExt};
 use tonic::Status;
 
 use crate::etcd::error::{EtcdError, from_node_error, from_rejected_write};
 use crate::etcd::proto::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use crate::etcd::rpc::call::Call;
 use crate::etcd::rpc::stream::{RequestStream, ResponseSender};
+use crate::frontend::access_control;
 use crate::frontend::admission::MemoryHold;
-use crate::frontend::{access_control, node};
-use crate::types::{LeaseId, Operation, Outcome, Renewal, since};
+use crate::types::{LeaseId, Operation, Outcome, Renewal};
 
 /// The maximum number of requests per commit. At 100 ms per commit, this allows 40,000 renewals a second. Applying a
 /// full batch takes about 10 ms.
@@ -31,10 +31,6 @@ const MAX_BACKLOG: usize = 4 * MAX_BATCH;
 
 /// The memory charged per waiting request: its id in the backlog, in the batch, in the operation and in the outcome.
 const REQUEST_BYTES: usize = 64;
-
-/// The maximum number of unbatched renewals in flight per stream. Batches require the protocol level
-/// [`since::LEASE_CLOCK`].
-const MAX_SINGLE_RENEWALS: usize = 256;
 
 /// Renews the requested leases until the client closes the stream or its credential is revoked. A lease that does not
 /// exist is reported with a TTL of 0.
@@ -57,12 +53,11 @@ async fn serve_batches(
     responses: &ResponseSender<LeaseKeepAliveResponse>,
     call: &Call,
 ) -> Result<(), Status> {
-    let mut renewer = Renewer { call, can_batch: false };
     while let Some(batch) = backlog.next_batch().await? {
         access_control::extensions::record_stream_use(call.frontend());
         tokio::select! {
             biased;
-            served = renewer.serve(&batch, responses) => served?,
+            served = serve_batch(&batch, responses, call) => served?,
             never = backlog.fill() => match never {},
         }
     }
@@ -125,60 +120,44 @@ impl Backlog {
     }
 }
 
-/// Commits the renewals of one stream.
-struct Renewer<'a> {
-    call: &'a Call,
-    /// Whether the cluster is known to have reached [`since::LEASE_CLOCK`].
-    can_batch: bool,
+/// Renews a batch and sends its responses.
+async fn serve_batch(
+    batch: &[i64],
+    responses: &ResponseSender<LeaseKeepAliveResponse>,
+    call: &Call,
+) -> Result<(), Status> {
+    let lease_id = |id: i64| LeaseId::new(id as u64);
+    let mut ids: Vec<LeaseId> = batch.iter().copied().filter_map(lease_id).collect();
+    ids.sort_unstable();
+    ids.dedup();
+    let renewals = renew(&ids, call).await?;
+    let header = call.current_header();
+    for &id in batch {
+        let position = lease_id(id).and_then(|id| ids.binary_search(&id).ok());
+        let ttl = match position.and_then(|position| renewals.get(position)) {
+            Some(Renewal::Renewed { ttl_ms }) => (ttl_ms / 1_000) as i64,
+            Some(Renewal::Denied) => return Err(EtcdError::PermissionDenied.into()),
+            Some(Renewal::NotFound) | None => 0,
+        };
+        let response = LeaseKeepAliveResponse { header: header.clone(), id, ttl };
+        responses.send(Ok(response)).await.map_err(|_| EtcdError::Stopped)?;
+    }
+    Ok(())
 }
 
-impl Renewer<'_> {
-    /// Renews a batch and sends its responses.
-    async fn serve(
-        &mut self,
-        batch: &[i64],
-        responses: &ResponseSender<LeaseKeepAliveResponse>,
-    ) -> Result<(), Status> {
-        let lease_id = |id: i64| LeaseId::new(id as u64);
-        let mut ids: Vec<LeaseId> = batch.iter().copied().filter_map(lease_id).collect();
-        ids.sort_unstable();
-        ids.dedup();
-        let renewals = self.renew(&ids).await?;
-        let header = self.call.current_header();
-        for &id in batch {
-            let position = lease_id(id).and_then(|id| ids.binary_search(&id).ok());
-            let ttl = match position.and_then(|position| renewals.get(position)) {
-                Some(Renewal::Renewed { ttl_ms }) => (ttl_ms / 1_000) as i64,
-                Some(Renewal::Denied) => return Err(EtcdError::PermissionDenied.into()),
-                Some(Renewal::NotFound) | None => 0,
-            };
-            let response = LeaseKeepAliveResponse { header: header.clone(), id, ttl };
-            responses.send(Ok(response)).await.map_err(|_| EtcdError::Stopped)?;
-        }
-        Ok(())
+/// Renews distinct leases and returns the result for each, in the same order.
+async fn renew(ids: &[LeaseId], call: &Call) -> Result<Vec<Renewal>, Status> {
+    let operation = match *ids {
+        [] => return Ok(Vec::new()),
+        [id] => Operation::LeaseKeepAlive { id },
+        _ => Operation::LeaseKeepAliveBatch { ids: ids.to_vec() },
+    };
+    match commit(operation, call).await? {
+        Outcome::Renewals(renewals) => Ok(renewals),
+        outcome => Renewal::from_outcome(&outcome)
+            .map(|it| vec![it])
+            .ok_or_else(|| from_rejected_write(outcome)),
     }
-
-    /// Renews distinct leases and returns the result for each, in the same order.
-    async fn renew(&mut self, ids: &[LeaseId]) -> Result<Vec<Renewal>, Status> {
-        let call = self.call;
-        if ids.len() > 1 && !self.can_batch {
-            let status = node::status(call.frontend()).await;
-            self.can_batch = status.is_ok_and(|status| status.level >= since::LEASE_CLOCK);
-        }
-        if ids.len() > 1 && self.can_batch {
-            return match commit(Operation::LeaseKeepAliveBatch { ids: ids.to_vec() }, call).await? {
-                Outcome::Renewals(renewals) => Ok(renewals),
-                outcome => Err(from_rejected_write(outcome)),
-            };
-        }
-        let renewals = stream::iter(ids.to_vec()).map(|id| renew_one(id, call));
-        renewals.buffered(MAX_SINGLE_RENEWALS).try_collect().await
-    }
-}
-
-async fn renew_one(id: LeaseId, call: &Call) -> Result<Renewal, Status> {
-    let outcome = commit(Operation::LeaseKeepAlive { id }, call).await?;
-    Renewal::from_outcome(&outcome).ok_or_else(|| from_rejected_write(outcome))
 }
 
 async fn commit(operation: Operation, call: &Call) -> Result<Outcome, Status> {

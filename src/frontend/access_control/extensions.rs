@@ -143,7 +143,7 @@ async fn propose_all(queue: Weak<ExtensionQueue>, gateway: Gateway, metrics: Arc
         if access.extended_token_count() >= MAX_EXTENDED_TOKENS {
             metrics.limit_reached(Limit::Accounts);
         }
-        // A failure is retried, also the refusal while a member runs an earlier release.
+        // A failure is retried.
         if let Ok(Ok(Outcome::None)) =
             gateway.write.send(proposal(batch.clone(), access.epoch)).await
         {

@@ -157,9 +157,6 @@ pub async fn sign(
             let token = encode(key, expires_at_ms, lifetime.nonce(state), &suffix)? + &suffix;
             return Ok(Ok(Some(IssuedToken { token, expires_at_ms })));
         }
-        if node::status(state).await?.level < since::SIGNED_TOKENS {
-            return Ok(Ok(None));
-        }
         let hash = table_key(key.insert(key_from_seed(&random_bytes(state))?));
         let change = add_token_change(hash, user, ttl_ms.saturating_add(KEY_ROTATION_MS));
         if let Outcome::AccessRefused(refusal) = register(change, state).await? {

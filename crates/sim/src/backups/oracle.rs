@@ -10,7 +10,7 @@ use conuredb::actors::messages::archive::{Inventory, RestorableRange, Target};
 use conuredb::config::BackupSettings;
 use conuredb::env::Random;
 use conuredb::metrics::Metrics;
-use conuredb::types::{Revision, since};
+use conuredb::types::Revision;
 use tokio::time::{Duration, Instant, sleep, timeout};
 
 use super::bucket::Bucket;
@@ -20,7 +20,7 @@ use super::times::{CLOCK_TOLERANCE_MS, check_random_time};
 use super::{OK, SHARED};
 use crate::client::status;
 use crate::environment::keyring;
-use crate::exemptions::{AMBIGUOUS_TIME, BACKUP_GAP, DAMAGED_OBJECT};
+use crate::exemptions::{BACKUP_GAP, DAMAGED_OBJECT};
 use crate::features::{Choose, Feature};
 use crate::operator::Operator;
 use crate::operator::convergence::POLL_INTERVAL;
@@ -45,8 +45,6 @@ pub struct Backup {
     /// The revisions that a leader reported as backed up.
     reported: RefCell<BTreeSet<Revision>>,
     was_reported_shared: Cell<bool>,
-    /// Whether the clocks were wrong at a protocol level that does not record their steps.
-    has_unrecorded_step: Cell<bool>,
 }
 
 /// The log of a node.
@@ -87,7 +85,6 @@ impl Backup {
             trusted_from: RefCell::default(),
             reported: RefCell::default(),
             was_reported_shared: Cell::default(),
-            has_unrecorded_step: Cell::default(),
         }
     }
 
@@ -97,10 +94,6 @@ impl Backup {
             let Some(metrics) = operator.world.metrics(&name) else { continue };
             self.reported.borrow_mut().insert(metrics.backup_revision.get());
             self.was_reported_shared.update(|was| was || metrics.backup_state.get() == SHARED);
-            let settings = operator.settings(&name);
-            if settings.level < since::CLOCK_STEPS && operator.had_wrong_clock.get() {
-                self.has_unrecorded_step.set(true);
-            }
         }
         self.observe_gap_causes(operator);
         let mut bucket = self.bucket.state();
@@ -150,16 +143,12 @@ impl Backup {
             })
         };
         let can_provide = |name: &String| {
-            let level = operator.settings(name).level.min(operator.settings(leader).level);
             let state = world.state(name).zip(world.state(leader));
             let has_applied = state.is_some_and(|(own, other)| {
                 let needed = self.logs.borrow().get(leader).and_then(|log| log.replaced_at);
                 Some(own.revision()) >= needed.min(Some(other.revision()))
             });
-            level >= since::APPLIED_LOG
-                && has_applied
-                && !lacks_log(name)
-                && world.network.is_connected(leader, name)
+            has_applied && !lacks_log(name) && world.network.is_connected(leader, name)
         };
         world.is_leader(leader) && lacks_log(leader) && !operator.names().iter().any(can_provide)
     }
@@ -300,9 +289,6 @@ impl Backup {
         } else {
             "backup_without_gap"
         });
-        if operator.findings.exempts(AMBIGUOUS_TIME, self.has_unrecorded_step.get()) {
-            return Ok(());
-        }
         let first_ms = inventory.ranges.last().map_or(0, |range| range.first_time_ms);
         for _ in 0..SAMPLES {
             check_random_time(&self.damages, operator, &leader, &restores, reference, first_ms)

@@ -7,7 +7,7 @@ use conuredb::actors::raft::context::RaftTiming;
 use conuredb::env::Random;
 use conuredb::frontend::options::Options;
 use conuredb::memory::{Demand, MemoryPlan};
-use conuredb::types::{Compression, Level, NEWEST_LEVEL, Retention};
+use conuredb::types::{Compression, Level, NEWEST_LEVEL, OLDEST_LIVE_LEVEL, Retention};
 
 use super::Operator;
 use crate::client::REQUEST_TIMEOUT;
@@ -50,8 +50,7 @@ pub struct Settings {
 impl Settings {
     /// Chooses the settings of the initial machines.
     pub fn choose(features: Features, random: &dyn Random) -> Vec<Settings> {
-        let (old_level, quota_bytes) =
-            (NEWEST_LEVEL - random.pick(&[1, 1, 2]), (150 + random.below(900)) << 10);
+        let quota_bytes = (150 + random.below(900)) << 10;
         let choose = |index| {
             // The retention differs between nodes, so that each new leader changes the one in effect.
             let small = Retention {
@@ -67,7 +66,7 @@ impl Settings {
                 } else {
                     Retention::default()
                 },
-                level: if is_old { old_level } else { NEWEST_LEVEL },
+                level: if is_old { OLDEST_LIVE_LEVEL } else { NEWEST_LEVEL },
                 key: features.has(Feature::Encryption).into(),
                 has_backup: features.has(Feature::Backup),
                 quota_bytes: if features.has(Feature::Quota) { quota_bytes } else { 0 },

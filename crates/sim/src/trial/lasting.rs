@@ -1,6 +1,5 @@
 //! Faults that last until the trial ends.
 
-use conuredb::types::since;
 use tokio::time::{Duration, Instant};
 
 use crate::features::Choose;
@@ -38,7 +37,7 @@ impl LastingFault {
     /// Chooses a fault, which hits the leader at least half of the time.
     pub fn choose(operator: &Operator) -> LastingFault {
         let (random, mut names) = (&operator.world.random, operator.names());
-        let mut kinds = vec![
+        let kinds = [
             Kind::Down,
             Kind::Hung,
             Kind::StalledDisks,
@@ -46,16 +45,11 @@ impl LastingFault {
             Kind::FullDisk,
             Kind::Isolated,
             Kind::Deaf,
+            Kind::StalledStore,
+            Kind::LinkCut,
+            Kind::OneWayCut,
+            Kind::NoNewConnections,
         ];
-        // Members of earlier releases test neither their stores nor their links.
-        if names.iter().all(|name| operator.settings(name).level >= since::OUTLOOK) {
-            kinds.extend([
-                Kind::StalledStore,
-                Kind::LinkCut,
-                Kind::OneWayCut,
-                Kind::NoNewConnections,
-            ]);
-        }
         let member = operator.leader().filter(|_| random.one_in(2)).unwrap_or(random.pick(&names));
         names.retain(|name| *name != member);
         let peer = if names.is_empty() { String::new() } else { random.pick(&names) };

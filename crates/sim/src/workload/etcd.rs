@@ -115,9 +115,6 @@ impl Workload {
             code::OUT_OF_RANGE => self.options.trims_history || message_contains("future revision"),
             code::INVALID_ARGUMENT if message_contains("too large") => self.options.trims_history,
             code::INVALID_ARGUMENT => message_contains("authentication failed"),
-            code::FAILED_PRECONDITION => {
-                self.has(Feature::MixedLevels) && message_contains("upgrade all members first")
-            }
             _ => false,
         };
         if !is_expected {

@@ -52,9 +52,6 @@ impl Workload {
             "revision_trimmed" if self.options.trims_history => {}
             // The value of a touch was gone before it could be read back.
             "key_not_found" if self.options.trims_history && problem["applied"] == "unknown" => {}
-            "refused"
-                if self.has(Feature::MixedLevels)
-                    && problem.to_string().contains("older release") => {}
             "overloaded" if self.may_be_overloaded() => {}
             "unauthorized" if self.has(Feature::Users) => {
                 issue_admin_token(&self.world, &self.random_node()).await

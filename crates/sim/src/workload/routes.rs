@@ -1,7 +1,7 @@
 //! The ways in which a write reaches a node. On each, the response must be the outcome that the reference model has.
 
 use conuredb::actors::messages::RequestError;
-use conuredb::types::{Operation, Outcome, RequestId, since};
+use conuredb::types::{Operation, Outcome, RequestId};
 use tokio::time::timeout;
 
 use super::etcd::writes::EtcdWrite;
@@ -61,23 +61,11 @@ impl Workload {
         }
         match (self.has(Feature::Http).then(|| http::writes::request(operation)).flatten(), key) {
             (Some(request), None) => Route::Http(request),
-            (Some(request), Some(key))
-                if http::writes::takes_idempotency_key(operation) && self.keeps_keys() =>
-            {
+            (Some(request), Some(key)) if http::writes::takes_idempotency_key(operation) => {
                 Route::Http(request.header("idempotency-key", key.header_value()))
             }
             _ => Route::Gateway,
         }
-    }
-
-    /// Returns false if the first user may be added during a call, in a cluster that would then not recognize its retry.
-    fn keeps_keys(&self) -> bool {
-        let has_users = |name: &String| {
-            self.world.gateway(name).is_some_and(|it| !it.security.access().is_open())
-        };
-        !self.has(Feature::Users)
-            || self.reference.model().level >= since::ANONYMOUS_RETRIES
-            || self.nodes.borrow().iter().any(has_users)
     }
 
     /// Sends a write once.

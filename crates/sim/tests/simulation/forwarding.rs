@@ -13,7 +13,7 @@ use conuredb::actors::messages::RequestError;
 use conuredb::actors::node::NodeOptions;
 use conuredb::actors::raft::context::RaftTiming;
 use conuredb::etcd::proto::{PutRequest, PutResponse};
-use conuredb::types::{KeyRange, Level, Lifetime, NEWEST_LEVEL, Operation, Outcome, RequestId};
+use conuredb::types::{KeyRange, Lifetime, Operation, Outcome, RequestId};
 use conuredb::types::{Txn, TxnOp, TxnResult};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
@@ -24,12 +24,12 @@ use super::{FIVE_NAMES, NAMES};
 const ROUND_TRIP: Duration = Duration::from_millis(30);
 
 /// Starts voters that keep `keep_entries` log entries. The first is the leader, and `n2` has forwarded a write to it.
-async fn start_with(world: &World, names: &[&str], newest_level: Level, keep_entries: u64) {
+async fn start_with(world: &World, names: &[&str], keep_entries: u64) {
     super::set_round_trip(world, names, ROUND_TRIP);
     for (number, name) in names.iter().enumerate() {
         let defaults = options(name, &names[..number.min(1)]);
         let timing = RaftTiming { lease_clock_drift: None, keep_entries, ..defaults.timing };
-        let options = NodeOptions { timing, newest_level, ..defaults };
+        let options = NodeOptions { timing, ..defaults };
         world.try_start(name, options).await.expect("node failed to start");
     }
     wait_for_voters(world, names, names.len()).await;
@@ -40,7 +40,7 @@ async fn start_with(world: &World, names: &[&str], newest_level: Level, keep_ent
 }
 
 async fn start(world: &World, names: &[&str]) {
-    start_with(world, names, NEWEST_LEVEL, 10_000).await;
+    start_with(world, names, 10_000).await;
 }
 
 /// Returns how often `key` was written.
@@ -206,7 +206,7 @@ fn reset_connection_does_not_hide_an_applied_write() {
 #[test]
 fn write_hidden_in_a_snapshot_is_not_repeated() {
     World::run(1, |world| async move {
-        start_with(&world, &FIVE_NAMES, NEWEST_LEVEL, 0).await;
+        start_with(&world, &FIVE_NAMES, 0).await;
         let others = ["n3", "n4", "n5"];
         world.network.cut("n1", "n2");
         others.iter().for_each(|other| world.network.refuse("n2", other));
@@ -231,17 +231,6 @@ fn write_hidden_in_a_snapshot_is_not_repeated() {
             world.network.heal();
         };
         let (written, ()) = tokio::join!(put(&world, "n2", "once", b"v", None), fail_over);
-        assert!(matches!(written, Err(RequestError::OutcomeUnknown { .. })), "{written:?}");
-        assert_eq!(version(&world, "n2", "once").await, 1);
-    });
-}
-
-#[test]
-fn outcome_stays_unknown_while_a_member_runs_the_previous_release() {
-    World::run(1, |world| async move {
-        start_with(&world, &NAMES, 7, 10_000).await;
-        let request = put(&world, "n2", "once", b"v", None);
-        let written = while_leader_dies(&world, ROUND_TRIP * 4 / 3, request).await;
         assert!(matches!(written, Err(RequestError::OutcomeUnknown { .. })), "{written:?}");
         assert_eq!(version(&world, "n2", "once").await, 1);
     });

@@ -68,8 +68,6 @@ const TABLE: &[(Condition, Verdict, Option<u64>, &str)] = &[
     (CertificateLeft { days: 90 }, Healthy, Some(1), ""),
     (CertificateLeft { days: 5 }, Degraded, Some(1), "certificate_expiring n3"),
     (CertificateLeft { days: -1 }, Degraded, Some(1), "certificate_expired n3"),
-    (OlderRelease("n1"), Unknown, None, "release_mismatch n1"),
-    (OlderRelease("n3"), Degraded, Some(1), "release_mismatch n3"),
     (OtherKey, Degraded, Some(1), "encryption_key_mismatch n3"),
 ];
 
@@ -167,8 +165,7 @@ fn check_table(is_etcd_mode: bool, tries_predictions: bool) {
                 assert_eq!(found, (verdict, tolerated, problems.to_owned()), "{context}");
                 assert_eq!(world.metrics("n2").unwrap().cluster_health.get(), verdict as u64);
                 let put = clients::put(&world, "n2", "k", b"v", None).await;
-                let succeeds =
-                    matches!(verdict, Healthy | Degraded) || matches!(condition, OlderRelease(_));
+                let succeeds = matches!(verdict, Healthy | Degraded);
                 assert_eq!(put.is_ok(), succeeds, "{put:?} under {context}");
                 for name in NAMES.into_iter().filter(|_| tries_predictions) {
                     try_predictions(&site, name, condition).await;

@@ -2,16 +2,13 @@
 
 use std::time::Duration;
 
-use conure_harness::incompressible;
 use conure_simulation::client::{
     self as clients, get, join, put, remove, status, wait_for, wait_for_voters,
 };
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
-use conuredb::actors::messages::RequestError;
 use conuredb::actors::node::NodeOptions;
-use conuredb::api::health::Verdict;
-use conuredb::types::{FIRST_LEVEL, KeyRange, Level, NEWEST_LEVEL, Operation, Outcome, since};
+use conuredb::types::{Level, NEWEST_LEVEL, OLDEST_LIVE_LEVEL};
 use tokio::time::{Instant, sleep};
 
 use super::NAMES;
@@ -19,9 +16,9 @@ use super::NAMES;
 /// Longer than the interval at which the leader checks its members' protocol levels, plus an election.
 const LEVEL_CHECK_WAIT: Duration = Duration::from_secs(5);
 
-/// Starts a node that supports only the first protocol level.
+/// Starts a node that supports only the level of the previous release.
 async fn start_old(world: &World, name: &str, seeds: &[&str]) {
-    let old = NodeOptions { newest_level: FIRST_LEVEL, ..options(name, seeds) };
+    let old = NodeOptions { newest_level: OLDEST_LIVE_LEVEL, ..options(name, seeds) };
     world.try_start(name, old).await.expect("node failed to start");
 }
 
@@ -51,7 +48,7 @@ fn level_rises_only_when_the_last_member_is_upgraded() {
         start_old(&world, "n3", &["n1", "n2"]).await;
         wait_for_voters(&world, &NAMES, 3).await;
         for (number, name) in NAMES.into_iter().enumerate() {
-            assert_eq!(levels(&world).await, [FIRST_LEVEL; 3], "before {name} is upgraded");
+            assert_eq!(levels(&world).await, [OLDEST_LIVE_LEVEL; 3], "before {name} is upgraded");
             put(&world, name, name, b"old", None).await.expect("write failed");
             world.kill(name);
             // A stopped member may restart with its old version, so the level must not rise.
@@ -79,36 +76,6 @@ fn level_rises_only_when_the_last_member_is_upgraded() {
 }
 
 #[test]
-fn empty_cluster_moves_to_revision_1_when_fully_upgraded() {
-    World::run(4, |world| async move {
-        start_old(&world, "n1", &[]).await;
-        start_old(&world, "n2", &["n1"]).await;
-        start_old(&world, "n3", &["n1", "n2"]).await;
-        wait_for_voters(&world, &NAMES, 3).await;
-        for name in NAMES {
-            assert_eq!(
-                status(&world, name).await.expect("status request failed").revision,
-                0,
-                "{name}"
-            );
-            world.kill(name);
-            world.start(name, &[]).await;
-            wait_for_voters(&world, &NAMES, 3).await;
-        }
-        wait_for_level(&world, &NAMES, NEWEST_LEVEL).await;
-        for name in NAMES {
-            assert_eq!(
-                status(&world, name).await.expect("status request failed").revision,
-                1,
-                "{name}"
-            );
-        }
-        let first = put(&world, "n3", "k", b"v", None).await.expect("write failed");
-        assert_eq!(first, Outcome::Put { revision: 2, create_revision: 2, version: 1 });
-    });
-}
-
-#[test]
 fn level_rises_when_the_last_old_member_is_removed() {
     World::run(2, |world| async move {
         start_old(&world, "n1", &[]).await;
@@ -121,7 +88,7 @@ fn level_rises_when_the_last_old_member_is_removed() {
             wait_for_voters(&world, &NAMES, 3).await;
         }
         sleep(LEVEL_CHECK_WAIT).await;
-        assert_eq!(levels(&world).await, [FIRST_LEVEL; 3]);
+        assert_eq!(levels(&world).await, [OLDEST_LIVE_LEVEL; 3]);
         remove(&world, "n1", "n3").await.expect("removal failed");
         wait_for_level(&world, &["n1", "n2"], NEWEST_LEVEL).await;
         // The removed node is now too old to rejoin until it is upgraded.
@@ -150,76 +117,14 @@ fn bootstrapped_new_version_node_joins_old_version_cluster() {
         join(&world, "n1", "n2").await.expect("join failed");
         wait_for_voters(&world, &["n1", "n2"], 2).await;
         sleep(LEVEL_CHECK_WAIT).await;
-        assert_eq!(status(&world, "n2").await.expect("status request failed").level, FIRST_LEVEL);
+        assert_eq!(
+            status(&world, "n2").await.expect("status request failed").level,
+            OLDEST_LIVE_LEVEL
+        );
         put(&world, "n2", "k", b"v", None).await.expect("write failed");
         assert_eq!(get(&world, "n1", "k").await.expect("read failed").as_deref(), Some(&b"v"[..]));
         clients::transfer(&world, "n1", "n2").await.expect("transfer to the upgraded node failed");
         put(&world, "n1", "k", b"w", None).await.expect("write failed");
-    });
-}
-
-#[test]
-fn members_publish_etcd_urls_once_after_all_are_upgraded() {
-    World::run(5, |world| async move {
-        let options_with_etcd = |name: &str, seeds: &[&str]| NodeOptions {
-            etcd_url: Some(format!("http://{name}:2379")),
-            ..options(name, seeds)
-        };
-        start_old(&world, "n1", &[]).await;
-        for name in ["n2", "n3"] {
-            world
-                .try_start(name, options_with_etcd(name, &["n1"]))
-                .await
-                .expect("node failed to start");
-        }
-        wait_for_voters(&world, &NAMES, 3).await;
-        sleep(LEVEL_CHECK_WAIT).await;
-        let etcd_urls = |world: &World, name| {
-            let gateway = world.gateway(name).expect("the node is not running");
-            let etcd = gateway.etcd.borrow();
-            Vec::from_iter(etcd.urls.values().cloned())
-        };
-        assert_eq!(NAMES.map(|name| etcd_urls(&world, name).len()), [0; 3]);
-
-        world.kill("n1");
-        world.try_start("n1", options_with_etcd("n1", &[])).await.expect("node failed to start");
-        for name in NAMES {
-            wait_for(&world, &format!("{name} to learn all etcd URLs"), async |world| {
-                let mut urls = etcd_urls(world, name);
-                urls.sort();
-                (urls == NAMES.map(|name| format!("http://{name}:2379"))).then_some(())
-            })
-            .await;
-        }
-        let last = status(&world, "n1").await.expect("status request failed").last_log_index;
-        sleep(LEVEL_CHECK_WAIT).await;
-        assert_eq!(status(&world, "n1").await.expect("status request failed").last_log_index, last);
-    });
-}
-
-#[test]
-fn node_that_does_not_know_the_level_blames_no_older_release() {
-    World::run(6, |world| async move {
-        let write = async |node| {
-            let operation = Operation::DeleteRangeUpTo { range: KeyRange::default(), limit: 1 };
-            clients::write(&world, node, operation, None).await
-        };
-        start_old(&world, "n1", &[]).await;
-        world.start("n2", &["n1"]).await;
-        world.start("n3", &["n1"]).await;
-        wait_for_voters(&world, &NAMES, 3).await;
-        assert!(matches!(write("n3").await, Err(RequestError::Refused { .. })));
-
-        world.stall_store("n3", Instant::now() + Duration::from_secs(60));
-        world.start("joining", &["absent"]).await;
-        clients::transfer(&world, "n1", "n2").await.expect("transfer failed");
-        world.kill("n1");
-        world.start("n1", &[]).await;
-        wait_for_level(&world, &["n2"], NEWEST_LEVEL).await;
-        for node in ["n3", "joining"] {
-            let error = write(node).await.expect_err("the node cannot catch up");
-            assert!(!matches!(error, RequestError::Refused { .. }), "{node}: {error}");
-        }
     });
 }
 
@@ -242,27 +147,5 @@ fn replacement_of_the_last_older_member_keeps_the_level() {
         }
         assert_eq!(world.state("n2").unwrap().level(), level);
         wait_for_voters(&world, &NAMES, 3).await;
-    });
-}
-
-#[test]
-fn verdict_knows_the_full_disk_of_an_older_member() {
-    World::run(1, |world| async move {
-        for (name, seeds) in [("n2", &[][..]), ("n3", &["n2"])] {
-            let old = NodeOptions { newest_level: since::REPORTS - 1, ..options(name, seeds) };
-            world.try_start(name, old).await.expect("node failed to start");
-        }
-        world.start("n1", &["n2"]).await;
-        wait_for_voters(&world, &NAMES, 3).await;
-        clients::transfer(&world, "n2", "n1").await.expect("transfer failed");
-        world.kill("n3");
-        world.set_free_space("n2", Some(0));
-        wait_for(&world, "a refused put", async |world| {
-            let result = put(world, "n1", "k", &incompressible(0, 2_000), None).await;
-            matches!(result, Err(RequestError::StorageFull { .. })).then_some(())
-        })
-        .await;
-        let health = world.gateway("n1").unwrap().health().await;
-        assert_eq!(health.verdict, Verdict::Unavailable, "{health:?}");
     });
 }

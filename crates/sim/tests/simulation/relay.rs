@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use conure_simulation::client::{wait_for, wait_for_voters};
-use conure_simulation::environment::options;
 use conure_simulation::world::World;
 use conuredb::actors::messages::relay::{NodeRequest, RelayError};
 use conuredb::actors::messages::{RequestError, Service};
-use conuredb::actors::node::NodeOptions;
 use tokio::time::{Instant, sleep};
 
 use super::{FIVE_NAMES, NAMES, set_hung, start_with_default_timeouts};
@@ -58,7 +56,7 @@ fn hung_member_times_out_and_responds_again() {
 }
 
 #[test]
-fn sample_may_outlast_the_timeout_but_needs_level_eleven() {
+fn sample_may_outlast_the_timeout() {
     World::run(3, |world| async move {
         let start_sampler = || {
             let sampler = Service::new(|_| {
@@ -71,29 +69,10 @@ fn sample_may_outlast_the_timeout_but_needs_level_eleven() {
         };
         let request = NodeRequest::Top { by: Default::default(), duration: Duration::from_secs(5) };
         let sample = async || world.relay("n2").unwrap().send("n1", request.clone()).await;
-        world
-            .try_start("n1", NodeOptions { newest_level: 10, ..options("n1", &[]) })
-            .await
-            .unwrap();
+        world.start("n1", &[]).await;
         world.start("n2", &["n1"]).await;
         wait_for_voters(&world, &["n1", "n2"], 2).await;
-        start_sampler();
-        assert!(sample().await.unwrap_err().to_string().contains("release 0.6"));
-        world.kill("n1");
-        world.start("n1", &["n2"]).await;
         start_sampler();
         wait_for(&world, "a sample", async |_| sample().await.ok()).await;
-    });
-}
-
-#[test]
-fn nothing_is_relayed_below_level_nine() {
-    World::run(3, |world| async move {
-        world.try_start("n1", NodeOptions { newest_level: 8, ..options("n1", &[]) }).await.unwrap();
-        world.start("n2", &["n1"]).await;
-        wait_for_voters(&world, &["n1", "n2"], 2).await;
-        start_handler(&world, "n1");
-        let error = status(&world, "n2", "n1").await.unwrap_err();
-        assert!(error.to_string().contains("release 0.4"), "{error}");
     });
 }

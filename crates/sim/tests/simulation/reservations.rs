@@ -119,15 +119,6 @@ fn node_with_data_is_left_alone_and_does_not_use_up_the_id() {
 }
 
 #[test]
-fn nothing_is_reserved_below_level_nine() {
-    World::run(4, |world| async move {
-        world.try_start("n1", NodeOptions { newest_level: 8, ..options("n1", &[]) }).await.unwrap();
-        put_eventually(&world, "n1", "a", b"1").await;
-        assert!(matches!(add(&world, "n1", "n2", true).await, Err(RequestError::NotReady { .. })));
-    });
-}
-
-#[test]
 fn removal_that_would_cost_the_quorum_is_refused() {
     World::run(5, |world| async move {
         start_three_nodes(&world).await;

@@ -233,9 +233,9 @@ fn silent_leader_is_replaced_just_after_the_minimum_election_timeout() {
     }
 }
 
-/// The cluster is still at the level of the previous release, and the followers have its shorter default timeouts.
+/// The followers have shorter timeouts than the leader.
 #[test]
-fn read_lease_ends_before_followers_of_an_earlier_release_vote() {
+fn read_lease_ends_before_followers_with_shorter_timeouts_vote() {
     World::run(1, |world| async move {
         let options = |name: &str| {
             let mut options = match name {
@@ -243,7 +243,7 @@ fn read_lease_ends_before_followers_of_an_earlier_release_vote() {
                 _ => options(name, &["n1"]),
             };
             options.timing.lease_clock_drift = Some(ms(50));
-            NodeOptions { newest_level: 7, ..options }
+            options
         };
         start_with(&world, Duration::ZERO, options).await;
         isolate(&world, "n1", &NAMES);

@@ -14,7 +14,6 @@ use conuredb::actors::node::NodeOptions;
 use conuredb::actors::peer::net::{Network, Stream};
 use conuredb::actors::raft::context::RaftTiming;
 use conuredb::storage::disk::Disk;
-use conuredb::types::{Level, NEWEST_LEVEL};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -39,7 +38,6 @@ struct Conditions {
     /// The bandwidth of each connection.
     link_bytes_per_second: u64,
     value_count: u64,
-    level: Level,
     /// The number of relayed bytes after which the sender's connections are reset.
     reset_after_bytes: Option<u64>,
 }
@@ -50,7 +48,6 @@ impl Conditions {
             round_trip: Duration::from_millis(ms),
             link_bytes_per_second: u64::MAX,
             value_count: 256,
-            level: NEWEST_LEVEL,
             reset_after_bytes: None,
         }
     }
@@ -72,7 +69,7 @@ impl Conditions {
             snapshot_bytes_per_second: RATE,
             ..defaults.timing
         };
-        NodeOptions { timing, newest_level: self.level, ..defaults }
+        NodeOptions { timing, ..defaults }
     }
 }
 
@@ -244,19 +241,4 @@ fn chunks_do_not_time_out_in_the_queue_of_a_narrow_link() {
         transfer.duration < conditions.time_at(link_bytes_per_second) * 11 / 10,
         "{transfer:?}"
     );
-}
-
-/// A receiver of level 7 would abandon the transfer at the second duplicate chunk.
-#[test]
-fn older_receiver_gets_one_chunk_at_a_time() {
-    let conditions = Conditions {
-        level: 7,
-        value_count: 96,
-        reset_after_bytes: Some(2 * MIB),
-        ..Conditions::with_round_trip(300)
-    };
-    let transfer = transfer(conditions);
-    let chunks = (conditions.snapshot_bytes() / CHUNK_BYTES) as u32;
-    assert!(transfer.duration > chunks * conditions.round_trip, "{transfer:?}");
-    assert!(transfer.relayed_bytes < conditions.snapshot_bytes() + 2 * CHUNK_BYTES, "{transfer:?}");
 }

@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use conure_simulation::client as clients;
-use conure_simulation::environment::options;
 use conure_simulation::world::World;
-use conuredb::actors::node::NodeOptions;
-use conuredb::types::{NEWEST_LEVEL, since};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
@@ -130,36 +127,6 @@ fn long_entry_on_all_members_is_no_stall() {
         assert_eq!(world.gateway("n2").unwrap().health().await.problems[0].code, "members_busy");
         sleep(Duration::from_secs(40)).await;
         assert_eq!(clients::status(&world, "n1").await.unwrap().term, term);
-    });
-}
-
-/// The leader proposes nothing more, so its log looks idle, and no member can say that it has applied the entry.
-#[test]
-fn leader_of_older_members_hands_over_if_its_disks_stall_between_a_flush_and_its_commit() {
-    World::run(1, async |world| {
-        super::set_round_trip(&world, &FIVE_NAMES, Duration::from_millis(40));
-        for (number, name) in FIVE_NAMES.into_iter().enumerate() {
-            let newest_level = since::APPLIED_QUERY - 1;
-            let options =
-                NodeOptions { newest_level, ..options(name, &FIVE_NAMES[..number.min(1)]) };
-            world.try_start(name, options).await.unwrap();
-        }
-        clients::wait_for_voters(&world, &FIVE_NAMES, 5).await;
-        world.kill("n5");
-        world
-            .try_start("n5", NodeOptions { newest_level: NEWEST_LEVEL, ..options("n5", &[]) })
-            .await
-            .unwrap();
-        clients::wait_for_voters(&world, &FIVE_NAMES, 5).await;
-        clients::transfer(&world, "n1", "n5").await.unwrap();
-        sleep(Duration::from_secs(3)).await;
-        timeout(Duration::from_millis(10), clients::put(&world, "n5", "k", b"1", None))
-            .await
-            .unwrap_err();
-        world.set_paused("n5", true);
-        world.set_free_space("n1", Some(0));
-        sleep(Duration::from_secs(8)).await;
-        clients::put(&world, "n2", "k", b"2", None).await.unwrap();
     });
 }
 

@@ -110,7 +110,7 @@ async fn limit_on_cost_grows_with_the_link_and_covers_forwarded_writes() {
 #[tokio::test(start_paused = true)]
 async fn follower_is_held_up_by_bytes_but_not_by_an_expensive_write() {
     let fixture = Fixture::new(1_000, 1_000, 0);
-    fixture.queue.set_destination(Destination::FairLeader);
+    fixture.queue.set_destination(Destination::Leader);
     let first = fixture.start(expensive());
     let running = Vec::from_iter((0..6).map(|_| {
         let permit = fixture.start(put(HUGE_BYTES));
@@ -119,9 +119,6 @@ async fn follower_is_held_up_by_bytes_but_not_by_an_expensive_write() {
         (transit, permit)
     }));
     drop((fixture.queue("other", 1, put(1)), first, running));
-    // An older leader would serve the follower's writes in order.
-    fixture.queue.set_destination(Destination::OlderLeader);
-    drop((fixture.start(expensive()), fixture.queue("other", 1, put(1))));
     fixture.assert_idle();
 }
 
@@ -159,7 +156,7 @@ async fn change_of_role_applies_to_the_writes_that_have_already_entered() {
     let fixture = Fixture::new(1_000, 1_000, 0);
     let first = fixture.start(expensive());
     let second = fixture.queue("other", 1, expensive());
-    fixture.queue.set_destination(Destination::FairLeader);
+    fixture.queue.set_destination(Destination::Leader);
     drop((second.now_or_never().expect("a follower has room").unwrap(), first));
     let forwarded = fixture.start(expensive());
     fixture.queue.set_destination(Destination::OwnLog);
@@ -187,7 +184,7 @@ async fn pause_holds_back_only_expensive_writes_and_is_not_extended() {
 #[tokio::test(start_paused = true)]
 async fn large_writes_wait_until_the_connection_has_room_and_small_ones_do_not() {
     let (fixture, large) = (Fixture::new(1_000, 1_000, 0), || put(1_000_000));
-    fixture.queue.set_destination(Destination::FairLeader);
+    fixture.queue.set_destination(Destination::Leader);
     let first = fixture.start(large());
     let mut transit = fixture.queue.begin_transit(&large(), Path::default).unwrap();
     assert!(transit.needs_receipt);
@@ -292,7 +289,7 @@ async fn large_responses_count_on_a_follower_until_they_arrive() {
     let txn = Operation::Txn(Txn::new(Vec::new(), reads, Vec::new()).unwrap());
     let fixture = Fixture::new(1_000, 1_000, 0);
     drop([fixture.start(txn.clone()), fixture.start(txn.clone())]);
-    fixture.queue.set_destination(Destination::FairLeader);
+    fixture.queue.set_destination(Destination::Leader);
     let first = fixture.start(txn.clone());
     let transit = fixture.queue.begin_transit(&txn, Path::default).unwrap();
     assert!(!transit.needs_receipt);
@@ -356,7 +353,7 @@ async fn probe_does_not_measure_a_write_that_has_overtaken_it() {
 async fn first_burst_on_a_long_link_is_not_refused() {
     let (fixture, began) = (Fixture::new(1_000, 1_000, 0), Instant::now());
     let (queue, round_trip) = (&fixture.queue, Duration::from_millis(300));
-    queue.set_destination(Destination::FairLeader);
+    queue.set_destination(Destination::Leader);
     let write = async |_| {
         let operation = put(100_000);
         let _permit = queue.enter(&operation, ClientId::default, None, began + TIMEOUT).await?;

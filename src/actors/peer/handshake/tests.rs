@@ -2,7 +2,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 
 use super::*;
-use crate::types::{FIRST_LEVEL, NEWEST_LEVEL};
+use crate::types::{NEWEST_LEVEL, OLDEST_LIVE_LEVEL};
 
 fn info(cluster: u128, node_id: NodeId) -> PeerInfo {
     PeerInfo {
@@ -22,7 +22,7 @@ async fn run_handshake(
     listener: PeerInfo,
     secrets: (&'static str, &'static str),
 ) -> HandshakeResults {
-    let versions = versions(NEWEST_LEVEL, FIRST_LEVEL);
+    let versions = versions(NEWEST_LEVEL, OLDEST_LIVE_LEVEL);
     run_handshake_at(NEWEST_LEVEL, &versions, caller, purpose, listener, secrets).await
 }
 
@@ -61,7 +61,7 @@ async fn members_of_one_cluster_exchange_peer_info() {
 #[tokio::test]
 async fn caller_version_is_used_if_listener_and_cluster_support_it() {
     const NEW: Level = NEWEST_LEVEL;
-    const OLD: Level = FIRST_LEVEL;
+    const OLD: Level = OLDEST_LIVE_LEVEL;
     let (member, introduction) = (Purpose::Member { expect: 2 }, Purpose::Introduction);
     // Caller's version, listener's newest version, its cluster's level, purpose, and whether the handshake succeeds.
     let cases = [
@@ -71,7 +71,6 @@ async fn caller_version_is_used_if_listener_and_cluster_support_it() {
         (NEW, OLD, OLD, member, false),
         (OLD, NEW, NEW, member, false),
         (OLD, NEW, NEW, introduction, true),
-        (OLD - 1, NEW, OLD, introduction, false),
         (NEW + 1, NEW, OLD, introduction, false),
     ];
     for (version, newest, level, purpose, succeeds) in cases {
@@ -90,7 +89,21 @@ async fn caller_version_is_used_if_listener_and_cluster_support_it() {
     }
 }
 
-/// Pins the encoding that nodes of protocol version 6 send and expect.
+#[tokio::test]
+async fn both_sides_learn_the_way_out_if_the_caller_is_older_than_0_8() {
+    // A store below the oldest live level does not make such a caller acceptable.
+    let (old, secrets) = (OLDEST_LIVE_LEVEL - 1, ("s", "s"));
+    for purpose in [Purpose::Member { expect: 2 }, Purpose::Introduction] {
+        let versions = versions(NEWEST_LEVEL, old);
+        let (caller, listener) =
+            run_handshake_at(old, &versions, info(9, 1), purpose, info(9, 2), secrets).await;
+        for error in [caller.unwrap_err(), listener.unwrap_err()] {
+            assert!(error.to_string().contains("upgrade all members to 0.8 first"), "{error}");
+        }
+    }
+}
+
+/// Pins the encoding that nodes of every version send and expect, so that even the oldest can be told why it is refused.
 #[test]
 fn version_6_encoding_is_stable() {
     let (purpose, info) = (Purpose::Member { expect: 2 }, info(9, 1));
@@ -149,7 +162,7 @@ async fn invalid_or_missing_hello_fails_within_the_timeout() {
     for garbage in [&b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"[..], &[0xff; 64], b""] {
         let (mut a, b) = tokio::io::duplex(1024);
         a.write_all(garbage).await.unwrap();
-        let versions = versions(NEWEST_LEVEL, FIRST_LEVEL);
+        let versions = versions(NEWEST_LEVEL, OLDEST_LIVE_LEVEL);
         let result =
             answer(&mut Opened::plain(Box::new(b)), info(9, 2), &Secret::default(), &versions, 2)
                 .await;
@@ -177,7 +190,7 @@ fn handshake_has_its_released_bytes() {
         (Reject::WrongCluster { theirs: ClusterId(6), ours: ClusterId(7) }, &[2, 1, 6, 7]),
         (Reject::WrongNode { name: "n".into(), found: 6, wanted: 7 }, &[2, 2, 1, b'n', 6, 7]),
         (Reject::WrongSecret, &[2, 3]),
-        (Reject::OtherCertificate { why: "w".into() }, &[2, 4, 1, b'w']),
+        (Reject::Other { why: "w".into() }, &[2, 4, 1, b'w']),
     ] {
         assert_eq!(codec::encode(&Reply::Reject(reject)).unwrap(), bytes);
     }

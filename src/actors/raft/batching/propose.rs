@@ -113,8 +113,8 @@ impl RaftHandle {
         async move { drop(flushes.wait_for(|flushed| *flushed >= staged).await) }
     }
 
-    /// Starts tracking a proposal for the current term, if the cluster's protocol level allows it.
-    pub(crate) fn track(&self) -> Option<TrackedProposal> {
+    /// Starts tracking a proposal for the current term.
+    pub(crate) fn track(&self) -> TrackedProposal {
         self.tracker.track(self.term())
     }
 
@@ -129,12 +129,8 @@ impl RaftHandle {
     }
 
     /// Proposes a command on this node, which believes that it is the leader, and waits for the outcome.
-    pub fn propose(&self, command: Command, deadline: Instant) -> impl Future<Output = Attempt> {
-        self.propose_tagged(command, None, deadline)
-    }
-
-    /// Like `propose`, for a command that the node which forwarded it may be tracking.
-    pub(crate) fn propose_tagged(
+    /// The node that forwarded it may be tracking it by `tag`.
+    pub(crate) fn propose(
         &self,
         command: Command,
         tag: Option<ProposalTag>,

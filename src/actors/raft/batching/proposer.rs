@@ -241,7 +241,7 @@ impl Proposer {
         if has_one_voter(&metrics.membership_config) {
             return None;
         }
-        self.observers.tracker.track(batch.term().unwrap_or(metrics.current_term))
+        Some(self.observers.tracker.track(batch.term().unwrap_or(metrics.current_term)))
     }
 }
 

@@ -19,6 +19,7 @@ pub(super) fn reasons(
     let mut reasons = Vec::new();
     reasons.extend(non_participation_reason(identity.standing).map(str::to_owned));
     reasons.extend(context.hindrance.get(identity.cluster_id));
+    reasons.extend(context.outdated_level());
     reasons.extend(context.node().drain.reason().map(str::to_owned));
     reasons.extend(context.node().stalls.own().map(|why| format!("this node has stalled: {why}")));
     if context.reader.has_corrupt_dictionary() {

@@ -2,8 +2,8 @@
 //!
 //! Time alone cannot tell a hung store from a long entry, such as the delete of millions of keys. A node that makes no
 //! progress therefore asks the other members. It is *stalled* once another has applied the same entries, and it has taken
-//! over twice as long itself, or once its disk is overdue. Members of releases before 0.6 cannot be asked, so beside them it
-//! probes its disks. The log cannot show the stall: a leader proposes nothing while its store is busy.
+//! over twice as long itself, or once its disk is overdue.
+//! The log cannot show the stall: a leader proposes nothing while its store is busy.
 //!
 //! A stalled node is not ready and unfit to lead ([`super::fitness`]). It tells the others, so that they do not hand over to it.
 
@@ -25,7 +25,7 @@ use crate::actors::raft::rpc::{Request, Response};
 use crate::knobs;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::log::Lsn;
-use crate::types::{NodeId, since};
+use crate::types::NodeId;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -105,11 +105,6 @@ impl StoreMonitor<'_> {
             .into_iter()
             .filter(|member| member.node_id != self.context.own_id())
     }
-
-    fn can_ask(&self, member: &Member) -> bool {
-        self.context.peers.version(member.node_id).unwrap_or(self.context.level())
-            >= since::APPLIED_QUERY
-    }
 }
 
 /// Handles [`Request::AskApplied`].
@@ -150,13 +145,6 @@ impl Wait<'_> {
             {
                 return true;
             }
-            let has_older_members = || self.task.other_members().any(|it| !self.task.can_ask(&it));
-            if waited >= min_delay
-                && has_older_members()
-                && disks.is_failing(&context.space.disk).await
-            {
-                return self.continues().await;
-            }
             if time_of_peer.is_none() && self.ask_members().await >= committed_end {
                 time_of_peer = Some(waited);
             }
@@ -185,7 +173,7 @@ impl Wait<'_> {
     async fn ask_members(&self) -> u64 {
         let context = self.task.context;
         let request = Request::AskApplied { is_stalled: context.node().stalls.own().is_some() };
-        let members = self.task.other_members().filter(|member| self.task.can_ask(member));
+        let members = self.task.other_members();
         let queries = members.map(async |member| {
             let link = context.peers.monitoring_link(member.node_id, &peer_node(&member, false));
             let limit = QUERY_TIMEOUT + context.peers.round_trip(member.node_id, &context.timing);

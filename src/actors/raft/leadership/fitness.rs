@@ -26,7 +26,7 @@ use crate::actors::raft::link_test::{self, MIN_TEST_BYTES};
 use crate::actors::raft::read::quorum::stored_vote;
 use crate::actors::raft::voters::Voters;
 use crate::knobs;
-use crate::types::{NodeId, since};
+use crate::types::NodeId;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -145,8 +145,7 @@ async fn campaign_as_last_leader(context: Arc<Context>, raft: Arc<RaftHandle>) {
 async fn hand_over(context: &Context, raft: &RaftHandle, own: Fitness) {
     let Some(successor) = best_successor(context, raft) else { return };
     // A new leader first waits for the followers to report their disks.
-    let knows_disks = context.level() >= since::CHECK_IN
-        && context.led_for() >= context.timing.election_timeout_min;
+    let knows_disks = context.led_for() >= context.timing.election_timeout_min;
     let progress =
         peer_progress(&raft.metrics().borrow_watched(), std::slice::from_ref(&successor));
     let has_caught_up = progress.values().any(|peer| peer.lag <= MAX_SUCCESSOR_LAG);

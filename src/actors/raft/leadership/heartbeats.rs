@@ -21,7 +21,7 @@ use crate::actors::raft::context::Context;
 use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::Request;
 use crate::actors::raft::voters::Voters;
-use crate::types::{NodeId, since};
+use crate::types::NodeId;
 
 /// Triggers heartbeats while this node is the leader, until this Raft instance stops.
 pub(crate) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
@@ -39,11 +39,8 @@ pub(crate) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     }
 }
 
-/// Returns whether a quorum responds to a probe. Members of release 0.1 cannot be probed, and are assumed to respond.
+/// Returns whether a quorum responds to a probe.
 async fn quorum_responds(context: &Context, raft: &RaftHandle) -> bool {
-    if context.level() < since::TERM_QUERY {
-        return true;
-    }
     let membership = raft.metrics().borrow_watched().membership_config.clone();
     let (own, limit) = (context.own_id(), context.timing.heartbeat_timeout());
     let probe = async |id: NodeId| {

@@ -19,7 +19,7 @@ use crate::actors::raft::replication::network::APPEND_STALL_TIMEOUT;
 use crate::actors::raft::replication::peers::{Channel, Lane, Timeout};
 use crate::actors::raft::rpc::Request;
 use crate::actors::raft::types::{Metrics, PeerNode};
-use crate::types::{NodeId, since};
+use crate::types::NodeId;
 
 /// The interval between checks for a new member, a new term or a restarted peer, and the initial keep-alive interval after each.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -43,9 +43,6 @@ pub(super) async fn keep_connections_open(context: &Arc<Context>, raft: &Arc<Raf
         context.next_tick(CHECK_INTERVAL).await;
         if !context.is_running(raft) {
             return;
-        }
-        if context.level() < since::TAKEOVER {
-            continue;
         }
         // A restarted peer opens its standby connections to this node, so a new incoming connection signals a restart.
         let membership = *raft.metrics().borrow_watched().membership_config.log_id();

@@ -37,7 +37,7 @@ use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::types::{Metrics, TypeConfig, Vote};
 use crate::actors::raft::voters::Voters;
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::{LogId, NodeId, since};
+use crate::types::{LogId, NodeId};
 
 /// The time that a node waits to detect the failure itself before it responds to a query or a vote request, on a
 /// network without delay. See [`detection_timeout`].
@@ -64,15 +64,13 @@ async fn replace_failed_leaders(context: &Arc<Context>, raft: &Arc<RaftHandle>) 
     while let Some((FollowedLeader { leader, metrics_before }, signal, early_choice)) =
         Detector::new(context, raft).next_failure(query).await
     {
-        if context.level() >= since::TAKEOVER {
-            log::info!("leader {} has failed: {signal}", leader_name(&metrics_before, leader));
-            context.departures.note_failed(leader, signal);
-            let successor = match early_choice {
-                Some(choice) => choice.await.ok().flatten(),
-                None => None,
-            };
-            run_takeover(context, raft, leader, &metrics_before, successor).await;
-        }
+        log::info!("leader {} has failed: {signal}", leader_name(&metrics_before, leader));
+        context.departures.note_failed(leader, signal);
+        let successor = match early_choice {
+            Some(choice) => choice.await.ok().flatten(),
+            None => None,
+        };
+        run_takeover(context, raft, leader, &metrics_before, successor).await;
     }
 }
 
@@ -82,14 +80,12 @@ fn start_choosing_successor(
     followed: &FollowedLeader,
 ) -> oneshot::Receiver<Option<NodeId>> {
     let (sender, choice) = oneshot::channel();
-    if context.level() >= since::TAKEOVER {
-        let (shared, leader) = (context.clone(), followed.leader);
-        let metrics = followed.metrics_before.clone();
-        context.peers.dialer().spawner.spawn(async move {
-            // The receiver is gone if the leader turned out to be alive.
-            let _ = sender.send(choose_successor(&shared, leader, &metrics).await);
-        });
-    }
+    let (shared, leader) = (context.clone(), followed.leader);
+    let metrics = followed.metrics_before.clone();
+    context.peers.dialer().spawner.spawn(async move {
+        // The receiver is gone if the leader turned out to be alive.
+        let _ = sender.send(choose_successor(&shared, leader, &metrics).await);
+    });
     choice
 }
 
@@ -115,9 +111,7 @@ fn leader_name(metrics: &Metrics, leader: NodeId) -> &str {
 /// Queries each voter for whether it serves lease reads as leader, which also opens a connection to it. Should be
 /// called as soon as another node becomes the leader.
 pub async fn query_voter_leases(context: Arc<Context>, metrics: Metrics) {
-    if context.level() < since::TAKEOVER
-        || metrics.current_leader.is_none_or(|leader| leader == metrics.id)
-    {
+    if metrics.current_leader.is_none_or(|leader| leader == metrics.id) {
         return;
     }
     let membership = &metrics.membership_config;
@@ -203,9 +197,9 @@ async fn choose_successor(
     agreeing.iter().max().filter(|_| is_agreed).map(|(.., Reverse(id))| *id)
 }
 
-/// Returns whether this node is unfit to lead, and the protocol level lets it tell the other voters.
+/// Returns whether this node is unfit to lead.
 fn prefers_another(context: &Context) -> bool {
-    Fitness::own(context) < Fitness::Fit && context.level() >= since::CHECK_IN
+    Fitness::own(context) < Fitness::Fit
 }
 
 fn last_log_id(context: &Context) -> Option<LogId> {

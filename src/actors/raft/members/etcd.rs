@@ -1,6 +1,4 @@
 //! Publication of this member's etcd client URL to the replicated state, whenever the stored one differs.
-//!
-//! This waits for the required protocol level, because older members could not decode the entry.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,7 +9,7 @@ use super::admin::Admin;
 use crate::actors::messages::{RequestError, Write};
 use crate::actors::raft::context::Context;
 use crate::actors::raft::write::write;
-use crate::types::{MemberAttributes, NodeId, Operation, since};
+use crate::types::{MemberAttributes, NodeId, Operation};
 
 /// The timeout for catching up, and again for the write. A failure is retried at the next tick.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,7 +30,7 @@ impl Admin {
     pub async fn publish_etcd_url(&self, url: Option<&String>) {
         let (context, node_id) = (self.context(), self.context().own_id());
         let is_published = || context.etcd.borrow().urls.get(&node_id) == url;
-        if is_published() || context.level() < since::ETCD_API {
+        if is_published() {
             return;
         }
         let membership = context.members();

@@ -4,6 +4,10 @@
 //! [`Context::level`] before it proposes an entry or sends a request in a format that a level introduced. The applied
 //! level is committed, so any entry proposed afterwards follows it in every log.
 //!
+//! A store below [`OLDEST_LIVE_LEVEL`] is raised to it without asking the members, because the handshake admits no older one. Nothing
+//! else is proposed before that, so no other code needs to know an older level. Entries that are already in the log precede the
+//! rise, and apply under the rules of their own level.
+//!
 //! A member's version is that of its heartbeat connection, and counts only while the member is responsive. A member
 //! that is down may come back with any release, so the upgrade waits for it. A node may be downgraded after the leader
 //! has checked its version but before it receives the entry that raises the level. It then stops at that entry without
@@ -19,7 +23,7 @@ use super::admin::{Admin, Peer};
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::write::Attempt;
-use crate::types::{Level, Operation};
+use crate::types::{Level, OLDEST_LIVE_LEVEL, Operation};
 
 /// The interval at which the leader checks the members' versions, until the cluster's level has reached the leader's
 /// newest version.
@@ -41,6 +45,17 @@ impl Context {
     pub fn level(&self) -> Level {
         self.peers.dialer().versions.level()
     }
+
+    /// Returns why writes must wait, while the store is below the oldest live level. An empty store says nothing about its cluster.
+    pub(in crate::actors::raft) fn outdated_level(&self) -> Option<String> {
+        let level = self.level();
+        (level < OLDEST_LIVE_LEVEL && *self.applied.borrow() > 0).then(|| {
+            format!(
+                "the store is at protocol level {level} until a leader raises it to {OLDEST_LIVE_LEVEL}; if this lasts, \
+                 upgrade every member that is older than release 0.8"
+            )
+        })
+    }
 }
 
 /// Raises the protocol level when possible, until it is the newest or this Raft instance stops.
@@ -55,7 +70,9 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
         if !std::mem::replace(&mut members, current).is_subset(&members) {
             earliest = Instant::now() + DELAY_AFTER_REMOVAL;
         }
-        if context.leads(&raft) && Instant::now() >= earliest {
+        if context.leads(&raft) && context.outdated_level().is_some() {
+            raise_level(&context, &raft, OLDEST_LIVE_LEVEL).await;
+        } else if context.leads(&raft) && Instant::now() >= earliest {
             let peers = admin.peers();
             let supported =
                 highest_common_version(&context, &peers, admin.response_timeout()).min(newest);
@@ -87,8 +104,6 @@ async fn raise_level(context: &Context, raft: &Arc<RaftHandle>, level: Level) {
     if let Attempt::Done(_) =
         context.submit(raft, Operation::Raise { level }, PROPOSAL_TIMEOUT).await
     {
-        log::info!(
-            "cluster upgraded to protocol level {level}, which all members support; older releases can no longer join"
-        );
+        log::info!("cluster upgraded to protocol level {level}; older releases can no longer join");
     }
 }

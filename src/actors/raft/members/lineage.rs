@@ -13,9 +13,9 @@ use crate::actors::raft::context::Context;
 use crate::actors::raft::state_machine::stored_members;
 use crate::actors::raft::write::write;
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::storage::identity::{Identity, Standing};
+use crate::storage::identity::Identity;
 use crate::storage::kv::KvSnapshot;
-use crate::types::{ClusterId, Operation, Revision, since};
+use crate::types::{ClusterId, Operation, Revision};
 
 /// The number of consecutive recoveries that a store remembers.
 const MAX_PREDECESSORS: usize = 16;
@@ -40,9 +40,6 @@ pub(crate) struct Lineage {
     pub predecessors: Vec<Predecessor>,
     /// Whether this node has confirmed that the predecessors were lost.
     pub is_confirmed: bool,
-    /// Whether this node founded its cluster, and has found that to be a rehearsal. Only release 0.7 reads it.
-    #[serde(default)]
-    pub is_rehearsal: bool,
     pub has_leader: bool,
     /// Empty if the node does not take part in its cluster.
     pub members: Vec<Member>,
@@ -110,7 +107,7 @@ impl Context {
         let decided = self.reader.snapshot().is_successor();
         let decided =
             decided.map_err(|error| RequestError::Storage { detail: error.to_string() })?;
-        if decided < Some(is_successor) && self.level() >= since::RECOVERY_DECISION {
+        if decided < Some(is_successor) {
             write(
                 self,
                 &Write::internal(Operation::DecideRecovery { is_successor }, timeout, true),
@@ -137,7 +134,7 @@ impl Context {
 
     pub(crate) fn lineage(&self) -> io::Result<Lineage> {
         let Identity { cluster_id, standing, .. } = *self.identity.borrow();
-        let Findings { confirmed_for, is_rehearsal, .. } = *self.node().recovery.findings.borrow();
+        let Findings { confirmed_for, .. } = *self.node().recovery.findings.borrow();
         let Members { leader, mut members } = self.members();
         if members.is_empty() && standing.takes_part() {
             // Raft is about to start.
@@ -151,7 +148,6 @@ impl Context {
             // The copy of a member that is started at another address speaks for no cluster.
             is_confirmed: (confirmed_for == Some(cluster_id) || is_successor)
                 && !(members.len() > 1 && self.moved_to().is_some()),
-            is_rehearsal: is_rehearsal && standing == Standing::Founder,
             has_leader: leader.is_some(),
             members,
         })

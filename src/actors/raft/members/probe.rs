@@ -15,7 +15,7 @@ use crate::actors::peer::versions::Versions;
 use crate::actors::raft::replication::peers::ask;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::{ClusterId, FIRST_LEVEL, Level, since};
+use crate::types::{ClusterId, OLDEST_LIVE_LEVEL};
 
 /// The timeout of the handshake, and that of the requests.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -44,8 +44,7 @@ pub(crate) struct FoundNode {
     /// The address at which it was found.
     pub address: String,
     pub info: PeerInfo,
-    pub version: Level,
-    /// Its cluster. Both are `None` if it was not asked, did not respond, or runs a release without the request.
+    /// Its cluster. Both are `None` if it was not asked or did not respond.
     pub members: Option<Members>,
     pub lineage: Option<Lineage>,
 }
@@ -57,25 +56,20 @@ pub(crate) async fn probe(
     is_of_interest: impl FnOnce(ClusterId) -> bool,
 ) -> Probe {
     // The level of this cluster does not bind the nodes of another.
-    let versions = Versions::new(dialer.versions.newest(), watch::channel(FIRST_LEVEL).1);
+    let versions = Versions::new(dialer.versions.newest(), watch::channel(OLDEST_LIVE_LEVEL).1);
     let dialer = Dialer { versions, ..dialer.clone() };
     dialer.network.resolve(address).await;
-    let (info, version) = match timeout(TIMEOUT, dialer.dial(address, Purpose::Introduction)).await
-    {
-        Ok(Ok(Dialed { info, version, .. })) => (info, version),
+    let info = match timeout(TIMEOUT, dialer.dial(address, Purpose::Introduction)).await {
+        Ok(Ok(Dialed { info, .. })) => info,
         Ok(Err(error)) => return Probe::from_error(&error),
         Err(_) => return Probe::Unknown(Doubt::Silent(format!("timed out after {TIMEOUT:?}"))),
     };
     let cluster_id = info.cluster_id;
-    let mut node =
-        FoundNode { address: address.into(), info, version, members: None, lineage: None };
-    if cluster_id.is_some() && !node.needs_http() && is_of_interest(cluster_id) {
+    let mut node = FoundNode { address: address.into(), info, members: None, lineage: None };
+    if cluster_id.is_some() && is_of_interest(cluster_id) {
         let link = Link::open(dialer, address, Purpose::Introduction);
         let lineage = async {
-            if version >= since::LINEAGE
-                && let Ok(Response::Lineage(document)) =
-                    ask(&link, &Request::Lineage, TIMEOUT).await
-            {
+            if let Ok(Response::Lineage(document)) = ask(&link, &Request::Lineage, TIMEOUT).await {
                 let lineage = serde_json::from_str::<Lineage>(&document).ok();
                 node.lineage = lineage.filter(|it| it.cluster_id == cluster_id);
             }
@@ -132,10 +126,5 @@ impl FoundNode {
     /// Returns its record of `cluster_id`, if its cluster was recovered from that one.
     pub fn predecessor(&self, cluster_id: ClusterId) -> Option<&Predecessor> {
         self.lineage.as_ref()?.predecessors.iter().find(|it| it.cluster_id == cluster_id)
-    }
-
-    /// Returns whether it runs a release that lists its members only over HTTP.
-    pub fn needs_http(&self) -> bool {
-        self.version < since::PEER_JOIN && !self.info.http_addr.is_empty()
     }
 }

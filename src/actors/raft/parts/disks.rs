@@ -77,10 +77,4 @@ impl Disks {
             is_overdue.then(|| "an fsync or a checkpoint does not complete".into())
         })
     }
-
-    /// Returns whether either disk fails a probe.
-    pub async fn is_failing(&self, disk: &Arc<dyn Disk>) -> bool {
-        let (log, store_error) = tokio::join!(biased; self.probe_log(), self.probe_store(disk));
-        log.is_err() || store_error.is_some()
-    }
 }

@@ -15,7 +15,6 @@ use crate::actors::raft::replication::peers::Lane;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::knobs;
 use crate::sync::Mutex;
-use crate::types::since;
 
 /// The wait that needs no report. A follower that keeps up needs less for the writes that the leader has in flight.
 const TOLERATED_DELAY: Duration = Duration::from_millis(150);
@@ -47,7 +46,6 @@ pub(super) async fn report_delay<T>(context: &Context, index: u64) -> T {
     sleep(TOLERATED_DELAY).await;
     let is_applying = applied.wait_for(|next| *next > at_start).await.is_ok();
     while is_applying
-        && context.level() >= since::READ_BACKPRESSURE
         && let Some((leader, node)) = context.raft().ok().and_then(|raft| context.leader(&raft))
         && leader != context.own_id()
     {

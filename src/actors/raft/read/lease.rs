@@ -4,8 +4,6 @@
 //! promises of a quorum last, counted from when the leader sent the heartbeats, no other leader can be elected. That
 //! period is the lease. It is shortened by the configured clock drift, because voters and leader measure it on different
 //! clocks. A leader that is transferring leadership has no lease.
-//!
-//! Voters of earlier releases promise nothing, so below `since::VOTE_PROMISES` a lease read takes a confirmation round.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,7 +33,7 @@ pub(crate) type Promises = BTreeMap<NodeId, Promise>;
 
 impl Context {
     /// Returns how much longer this node must neither vote nor campaign, because it may have made a promise just before
-    /// it restarted. The minimum election timeout covers the leaders of earlier releases, which assume it.
+    /// it restarted.
     pub(crate) fn remaining_restart_promise(&self) -> Duration {
         let longest = self.timing.election_timeout_min.max(MAX_VOTE_PROMISE);
         longest.saturating_sub(self.started.elapsed())

@@ -11,7 +11,6 @@
 //! fallback when:
 //!
 //! * a membership change is in progress;
-//! * some member runs a release that does not support the query;
 //! * no quorum has acknowledged the leader recently, or too few voters report its term.
 
 use std::pin::pin;
@@ -33,7 +32,7 @@ use crate::actors::raft::types::{Raft, Vote};
 use crate::actors::raft::voters::majority_of;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::log::LogState;
-use crate::types::{LogId, NodeId, since};
+use crate::types::{LogId, NodeId};
 
 /// The delay before the remaining voters are queried too. It is the latency that an unresponsive voter adds to one
 /// round.
@@ -54,19 +53,16 @@ pub(crate) struct TermReport {
 
 impl Quorum {
     /// Returns the read index if a quorum confirms this leader's term.
-    pub async fn confirm(&mut self, context: &Context, raft: &Raft) -> Option<u64> {
-        self.confirm_with(context, raft, None).await
-    }
-
-    /// Like `confirm`, but counts `report` as a confirmation. The index is then valid only for the reads of the node
-    /// that sent it. Returns `None` if that node is not a voter in this leader's term.
-    pub(super) async fn confirm_with(
+    ///
+    /// `report` counts as a confirmation. The index is then valid only for the reads of the node that sent it, and is `None` if that
+    /// node is not a voter in this leader's term.
+    pub(super) async fn confirm(
         &mut self,
         context: &Context,
         raft: &Raft,
         report: Option<TermReport>,
     ) -> Option<u64> {
-        if context.level() < since::TERM_QUERY || planted(PlantedBug::ReadWithoutQuorum) {
+        if planted(PlantedBug::ReadWithoutQuorum) {
             return None;
         }
         observer::delay(DelayPoint::ReadIndex).await;
@@ -170,11 +166,6 @@ pub fn handle_term_query(context: &Context) -> Result<Response, RequestError> {
     let none =
         || RequestError::NotReady { reason: "this node has not followed a leader yet".into() };
     stored_term(context).map(Response::Term).ok_or_else(none)
-}
-
-/// Returns the term to send with a request for the read index, if the cluster's protocol level allows it.
-pub(crate) fn term_to_report(context: &Context) -> Option<u64> {
-    stored_term(context).filter(|_| context.level() >= since::TERM_REPORT)
 }
 
 /// Returns the term of the vote in the log.

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::backpressure::DelayReports;
 use super::no_leader;
-use super::quorum::{Quorum, TermReport, term_to_report};
+use super::quorum::{Quorum, TermReport, stored_term};
 use crate::actors::messages::RequestError;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
@@ -130,7 +130,7 @@ impl Rounds {
         report: Option<TermReport>,
     ) -> Option<u64> {
         let mut quorum = self.quorum.lock().clone();
-        let index = quorum.confirm_with(context, raft, report).await?;
+        let index = quorum.confirm(context, raft, report).await?;
         *self.quorum.lock() = quorum;
         Some(index)
     }
@@ -238,7 +238,7 @@ impl Schedule {
 
 /// Runs one round: a leader confirms with a quorum, and a follower queries the leader. It is limited to an election
 /// timeout, after which leadership is in doubt anyway.
-pub(crate) async fn run_round(context: &Context) -> Round {
+async fn run_round(context: &Context) -> Round {
     let raft = context.raft()?;
     let limit = context.timing.election_timeout_max;
     match context.leader(&raft) {
@@ -252,7 +252,7 @@ pub(crate) async fn run_round(context: &Context) -> Round {
         }
         Some((leader, node)) => {
             let timeout_ms = limit.as_millis() as u64;
-            let request = match term_to_report(context) {
+            let request = match stored_term(context) {
                 Some(term) => Request::ReadIndexInTerm { term, timeout_ms },
                 None => Request::ReadIndex { timeout_ms },
             };

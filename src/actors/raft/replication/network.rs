@@ -39,7 +39,7 @@ use crate::actors::raft::state_machine::SnapshotData;
 use crate::actors::raft::types::{PeerNode, RaftLogId, TypeConfig, Vote};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::sync::Mutex;
-use crate::types::{NodeId, since};
+use crate::types::NodeId;
 
 /// The factory that creates a client for each peer.
 pub struct NetworkFactory {
@@ -51,7 +51,7 @@ pub struct NetworkFactory {
     /// The rate limit for snapshots to each peer; 0 means unlimited.
     snapshot_bytes_per_second: u64,
     failure_tracker: Arc<FailureTracker>,
-    log: Option<LogStore>,
+    log: LogStore,
 }
 
 /// The highest log index that each peer has acknowledged, with the leader vote under which it did so. Shared by all
@@ -84,6 +84,7 @@ impl NetworkFactory {
         catch_ups: CatchUps,
         snapshot_bytes_per_second: u64,
         failure_tracker: Arc<FailureTracker>,
+        log: LogStore,
     ) -> NetworkFactory {
         let acknowledged = Acknowledged::default();
         NetworkFactory {
@@ -94,13 +95,8 @@ impl NetworkFactory {
             catch_ups,
             snapshot_bytes_per_second,
             failure_tracker,
-            log: None,
+            log,
         }
-    }
-
-    /// Gives the clients the log with which they can continue a snapshot of an earlier leader. Without it, none is resumed.
-    pub(in crate::actors::raft) fn with_log(self, log: LogStore) -> NetworkFactory {
-        NetworkFactory { log: Some(log), ..self }
     }
 }
 
@@ -137,7 +133,7 @@ pub struct PeerClient {
     acknowledged: Acknowledged,
     signals: Signals,
     pub(super) catch_ups: CatchUps,
-    pub(super) log: Option<LogStore>,
+    pub(super) log: LogStore,
     lane: Lane,
     snapshot_bytes_per_second: u64,
     failure_tracker: Arc<FailureTracker>,
@@ -225,9 +221,8 @@ impl PeerClient {
         limit: Duration,
     ) -> Result<AppendEntriesResponse, RPCError<TypeConfig>> {
         let (term, since) = (rpc.vote.leader_id.term, Instant::now());
-        let level = self.peers.dialer().versions.level();
         let request = match self.lane {
-            Lane::Heartbeat if level >= since::VOTE_PROMISES => Request::Heartbeat(rpc),
+            Lane::Heartbeat => Request::Heartbeat(rpc),
             _ => Request::Append(rpc),
         };
         match self.send_rpc(request, limit, RPCTypes::AppendEntries).await? {
@@ -407,7 +402,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let upto = snapshot.meta.last_log_id.as_ref().map_or(0, |id| id.index);
         let mut catch_up = self.catch_ups.register(self.target, &self.node.name, upto);
         let sending = async {
-            let response = transfer::send_for(self, vote, snapshot, pace).await?;
+            let response = transfer::send(self, vote, snapshot, pace).await?;
             let is_valid = response.vote == vote || self.supersedes(response.vote, vote);
             is_valid.then_some(response).ok_or(SendError::Peer(PeerError::Mismatch))
         };

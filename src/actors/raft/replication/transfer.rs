@@ -8,9 +8,8 @@
 //! If the connection breaks, the sender reconnects for up to ten seconds and resumes from the oldest unacknowledged
 //! chunk; the receiver ignores duplicates.
 //!
-//! From [`since::RESUMABLE_SNAPSHOTS`] on, a transfer also survives longer outages, a restart of
-//! the receiver and a change of leader. Its `source` sends the chunks, and the current leader (`catch_up`) completes it. Below that level,
-//! it starts over.
+//! A transfer also survives longer outages, a restart of the receiver and a change of leader. Its `source` sends the chunks, and the
+//! current leader (`catch_up`) completes it.
 
 mod catch_up;
 mod source;
@@ -29,15 +28,14 @@ use self::catch_up::CatchUp;
 pub(crate) use self::source::Sources;
 use self::window::Window;
 use super::network::PeerClient;
-use super::peers::{Lane, PeerError, ask};
+use super::peers::PeerError;
 use crate::actors::messages::RequestError;
 use crate::actors::messages::internal::{
     BeginReceive, DropReceived, FinishReceive, Install, Receive,
 };
 use crate::actors::messages::snapshot::{GetReceiverState, ResumeReceive, SnapshotOffer};
-use crate::actors::peer::link::Link;
 use crate::actors::raft::blocking::read_from_disk;
-use crate::actors::raft::rpc::{Request, Response};
+use crate::actors::raft::rpc::Response;
 use crate::actors::raft::state_machine::SnapshotData;
 use crate::actors::raft::types::{Raft, SnapshotMeta, TypeConfig, Vote, log_id, raft_log_id};
 use crate::actors::storage::StorageActor;
@@ -45,7 +43,6 @@ use crate::metrics::Metrics;
 use crate::storage::backup::Export;
 use crate::storage::error::StorageError;
 use crate::storage::kv::KvSnapshot;
-use crate::types::since;
 
 /// The error from sending a snapshot.
 #[derive(Debug, thiserror::Error)]
@@ -87,62 +84,15 @@ impl Pace {
     }
 }
 
-/// Sends a snapshot.
-pub async fn send(
-    link: Link,
-    vote: Vote,
-    snapshot: SnapshotOf<TypeConfig, SnapshotData>,
-    pace: Pace,
-    metrics: &Metrics,
-) -> Result<SnapshotResponse<TypeConfig>, SendError> {
-    send_within(link, vote, snapshot, pace, usize::MAX, metrics).await
-}
-
-/// Brings the peer of `client` up to a snapshot, in the way that the snapshot's level allows.
-pub(super) async fn send_for(
+/// Brings the peer of `client` up to a snapshot.
+pub(super) async fn send(
     client: &PeerClient,
     vote: Vote,
     snapshot: SnapshotOf<TypeConfig, SnapshotData>,
     pace: Pace,
 ) -> Result<SnapshotResponse<TypeConfig>, SendError> {
-    if let SnapshotData::Pinned(state) = &snapshot.snapshot
-        && state.level() >= since::RESUMABLE_SNAPSHOTS
-        && let Some((log, last)) = client.log.as_ref().zip(snapshot.meta.last_log_id)
-    {
-        return CatchUp::new(client, log, vote, pace, log_id(&last), snapshot).run().await;
-    }
-    let PeerClient { peers, target, node, .. } = client;
-    let (link, max_bytes) =
-        (peers.link(*target, node, Lane::Snapshot), peers.node().memory.transfer_buffer_bytes());
-    send_within(link, vote, snapshot, pace, max_bytes, &peers.dialer().metrics).await
-}
-
-/// Sends a snapshot, of which at most `max_bytes` may be unacknowledged.
-async fn send_within(
-    link: Link,
-    vote: Vote,
-    snapshot: SnapshotOf<TypeConfig, SnapshotData>,
-    pace: Pace,
-    max_bytes: usize,
-    metrics: &Metrics,
-) -> Result<SnapshotResponse<TypeConfig>, SendError> {
-    let SnapshotData::Pinned(pinned) = snapshot.snapshot else {
-        let detail = "cannot send a received snapshot before it is installed".into();
-        return Err(PeerError::Failed(RequestError::Storage { detail }).into());
-    };
-    let response = ask(&link, &Request::SnapshotBegin, pace.timeout).await?;
-    let Response::SnapshotBegun { transfer } = response else {
-        return Err(PeerError::Mismatch.into());
-    };
-    let mut window = Window::new(link.clone(), transfer, pace.timeout, max_bytes);
-    let may_block = pinned.may_block();
-    let chunks = send_chunks(Export::new(*pinned), may_block, &mut window, pace, metrics).await?;
-    log::info!("sent a snapshot of {chunks} chunks to {}", link.address());
-    let end = Request::SnapshotEnd { transfer, vote, meta: snapshot.meta };
-    match ask(&link, &end, pace.timeout).await? {
-        Response::SnapshotEnd(response) if response.vote >= vote => Ok(response),
-        _ => Err(PeerError::Mismatch.into()),
-    }
+    let last = snapshot.meta.last_log_id.ok_or_else(abandoned)?;
+    CatchUp::new(client, &client.log, vote, pace, log_id(&last), snapshot).run().await
 }
 
 /// Sends all chunks at the configured rate and waits until they are acknowledged. Returns their number.
@@ -211,12 +161,6 @@ fn map_storage_error<T>(result: Result<T, io::Error>) -> Result<T, RequestError>
 }
 
 /// Starts receiving a snapshot.
-pub async fn begin(storage: &Addr<StorageActor>) -> Result<Response, RequestError> {
-    let begun = storage.send(BeginReceive).await.map_err(unavailable)?;
-    respond_to_begin(begun.map(|transfer| Response::SnapshotBegun { transfer }))
-}
-
-/// Starts receiving a snapshot whose transfer can be resumed.
 pub(crate) async fn accept_offer(
     storage: &Addr<StorageActor>,
     offer: SnapshotOffer,
@@ -237,7 +181,7 @@ pub(crate) async fn receiver_state(storage: &Addr<StorageActor>) -> Result<Respo
     storage.send(GetReceiverState).await.map(Response::ReceiverState).map_err(unavailable)
 }
 
-fn respond_to_begin(result: io::Result<Response>) -> Result<Response, RequestError> {
+pub(crate) fn respond_to_begin(result: io::Result<Response>) -> Result<Response, RequestError> {
     match result {
         // The cause was logged when the disk filled up, so do not have the caller log each refusal.
         Err(error) if error.kind() == io::ErrorKind::StorageFull => {

@@ -10,8 +10,6 @@
 //! * If the clocks that respond after an outage disagree, the log clock may have resumed too early by an unknown amount. The
 //!   leader then records a lower bound on the offset, so that the next restart does not count that amount as elapsed time.
 //!
-//! While any member runs a release without the clock query, an unsynchronized leader trusts its own wall clock.
-//!
 //! `decision` decides what to query and what to propose, and this file does the I/O.
 
 mod decision;
@@ -34,7 +32,7 @@ use crate::actors::raft::types::{Metrics, PeerNode};
 use crate::actors::storage::ClockOffset;
 use crate::storage::kv::KvSnapshot;
 use crate::storage::kv::clock_steps::MIN_STEP_MS;
-use crate::types::{NodeId, Operation, since};
+use crate::types::{NodeId, Operation};
 
 /// The interval between checks of the applied state and the local wall clock.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -140,7 +138,6 @@ impl ClockSync<'_> {
                 was_stepped: step_ms.is_some(),
                 synchronized_ms: context.log_clock.synchronized_ms(),
                 applied_clock_ms: applied.clock_ms(),
-                level: applied.level(),
             };
             let Some(query) = state.next_query(&check) else { continue };
             let metrics = self.raft.metrics().borrow_watched().clone();
@@ -153,7 +150,7 @@ impl ClockSync<'_> {
                 }
                 // If the leader returned no time, retry at the next check.
                 Query::Follow if !self.follow_leader(leader, &node).await => continue,
-                Query::Follow | Query::Unsupported => {}
+                Query::Follow => {}
             }
             state.note_query(leader, Instant::now());
         }
@@ -164,7 +161,6 @@ impl ClockSync<'_> {
         while self.context.is_running(self.raft) {
             if let Some(step_ms) = clock.detect_step(&*self.context.clock)
                 && step_ms.unsigned_abs() > MIN_STEP_MS
-                && self.context.reader.snapshot().level() >= since::CLOCK_STEPS
             {
                 let step = Operation::ClockStep { ahead_ms: 0, step_ms, is_measured: true };
                 self.propose_once(Some(step)).await;
@@ -190,10 +186,6 @@ impl ClockSync<'_> {
         }
         // If the deadline index is unreadable, assume that deadlines are pending.
         let margin_ms = if matches!(state.next_deadline_ms(), Ok(None)) { 0 } else { MARGIN_MS };
-        if state.level() < since::CLOCK_OFFSET {
-            let wall_ms = self.context.clock.unix_ms().saturating_add_signed(-margin_ms);
-            return self.context.log_clock.begin(wall_ms);
-        }
         let local = SteadyClock::new(&*self.context.clock);
         let (samples, voters) = self.query_voters(metrics, &local).await;
         if let Some(log_ms) = samples.iter().filter_map(|sample| sample.log_ms).max() {
@@ -220,7 +212,6 @@ impl ClockSync<'_> {
         Recorded {
             ahead_ms: self.context.log_clock.ahead_ms(),
             bound_ms: state.clock_bound_ms().ok().flatten(),
-            level: state.level(),
         }
     }
 

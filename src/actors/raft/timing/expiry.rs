@@ -29,7 +29,7 @@ use crate::actors::raft::context::Context;
 use crate::actors::raft::write::Attempt;
 use crate::storage::error::StorageError;
 use crate::storage::kv::KvSnapshot;
-use crate::types::{LEASE_TICK_MS, Operation, Outcome, since};
+use crate::types::{LEASE_TICK_MS, Operation, Outcome};
 
 /// The deadline polling interval. On an idle cluster a record expires at most this late, plus the time of a write.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -45,7 +45,7 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// the write.
 pub const GRACE: Duration = Duration::from_secs(2);
 
-/// The time to wait for the outcome of an `Expire` before checking again.
+/// The time to wait for the outcome of an expiry before checking again.
 const EXPIRE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Expires what is due, until this Raft instance stops.
@@ -116,9 +116,7 @@ impl Expiry<'_> {
     fn needs_tick(&self, is_new_leader: bool) -> bool {
         let state = self.context.reader.snapshot();
         let is_idle = || self.context.log_ms().saturating_sub(state.clock_ms()) >= IDLE_TICK_MS;
-        state.level() >= since::LEASE_CLOCK
-            && state.lease_count() > 0
-            && (is_new_leader || is_idle())
+        state.lease_count() > 0 && (is_new_leader || is_idle())
     }
 
     /// Returns whether a deadline has passed or will pass within `ahead_ms`.
@@ -130,8 +128,7 @@ impl Expiry<'_> {
     /// leader.
     fn has_overdue_lease(&self) -> bool {
         let overdue_ms = |deadline_ms: u64| deadline_ms.saturating_add(GRACE.as_millis() as u64);
-        self.context.level() >= since::LEASE_CLOCK
-            && self.has_passed(|state| Ok(state.next_lease_deadline_ms()?.map(overdue_ms)))
+        self.has_passed(|state| Ok(state.next_lease_deadline_ms()?.map(overdue_ms)))
     }
 
     /// Returns whether the log clock has reached the time that `read_ms` finds in the current state.
@@ -218,7 +215,7 @@ impl Term<'_> {
         while let Some(age) = self.ack_age().filter(|age| !outages.observe(*age)) {
             let state = self.context.reader.snapshot().observed_at(self.context.log_ms());
             // Without leases there are no ticks, so the lease clock says nothing about the present.
-            let is_ticking = state.level() >= since::OUTAGE_GRACE && state.lease_count() > 0;
+            let is_ticking = state.lease_count() > 0;
             acknowledged_ms = match state.lease_clock_ms() {
                 Ok(now_ms) if is_ticking => {
                     acknowledged_ms.max(Some(now_ms.saturating_sub(age.as_millis() as u64)))
@@ -262,8 +259,7 @@ impl Term<'_> {
     /// Returns the operation that removes what may expire now, if anything may.
     fn due_expiry(&self, is_new_leader: bool) -> Option<Operation> {
         let ack_age = self.ack_age().filter(|_| self.context.leads(self.raft))?;
-        let has_waited =
-            self.context.level() >= since::OUTAGE_GRACE && *self.short_terms.borrow() >= 2 * GRACE;
+        let has_waited = *self.short_terms.borrow() >= 2 * GRACE;
         if is_new_leader && !has_waited && !self.task.has_overdue_lease() {
             return None;
         }
@@ -271,11 +267,7 @@ impl Term<'_> {
         // A renewal that is still waiting for its permit may have arrived in time.
         let grace_ms =
             grace.max(self.context.node().write_queue.renewal_delay()).as_millis() as u64;
-        let (expire, grace_ms) = if self.context.level() >= since::OUTAGE_GRACE {
-            (Operation::ExpireWithGrace { grace_ms }, grace_ms)
-        } else {
-            (Operation::Expire, 0)
-        };
+        let expire = Operation::ExpireWithGrace { grace_ms };
         self.task.has_passed(|state| state.next_deadline_with_grace_ms(grace_ms)).then_some(expire)
     }
 }

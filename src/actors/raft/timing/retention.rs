@@ -18,7 +18,7 @@ use crate::actors::raft::context::Context;
 use crate::actors::raft::write::Attempt;
 use crate::storage::error::StorageError;
 use crate::storage::kv::KvSnapshot;
-use crate::types::{Operation, Retention, Revision, since};
+use crate::types::{Operation, Retention, Revision};
 
 /// The interval between checks, and so the longest delay before history is trimmed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -105,9 +105,6 @@ fn changed_bounds(
     context: &Context,
     state: &KvSnapshot,
 ) -> Result<Option<Operation>, StorageError> {
-    if state.level() < since::RECENT_HISTORY {
-        return Ok(None);
-    }
     let effective = state.history_bounds()?;
     let own =
         context.space.history_bounds(context.retention, effective, state.stored_history_bytes()?);

@@ -18,7 +18,7 @@ use crate::actors::raft::tracker::{ProposalTag, Resolution, TrackedProposal};
 use crate::actors::raft::types::PeerNode;
 use crate::codec::CodecError;
 use crate::planted_bugs::{PlantedBug, planted};
-use crate::types::{NodeId, since};
+use crate::types::NodeId;
 
 /// The size of a write and its response from which it takes the bulk channel. The window leaves the other one responsive, but cannot
 /// divide a large write.
@@ -42,18 +42,22 @@ pub(super) async fn forward(
     write: &Write,
     deadline: Instant,
 ) -> Attempt {
-    let destination = if context.level() >= since::CLIENT_CONNECTIONS {
-        Destination::FairLeader
-    } else {
-        Destination::OlderLeader
-    };
-    context.node().write_queue.set_destination(destination);
+    context.node().write_queue.set_destination(Destination::Leader);
     // A write with a request id needs no tracking, but a withdrawal relies on its term.
-    let is_withdrawable = origin.is_unsettled() && context.level() >= since::CLIENT_CONNECTIONS;
-    let tracked = if is_repeatable(write) && !is_withdrawable { None } else { raft.track() };
+    let is_withdrawable = origin.is_unsettled();
+    let tracked = (!is_repeatable(write) || is_withdrawable).then(|| raft.track());
     let tag = tracked.as_ref().map(|tracked| tracked.tag);
     let number = context.node().write_queue.withdrawals.next_number();
-    let request = request_for(context, origin, number, write, tag, deadline);
+    let timeout = inner_timeout(deadline.saturating_duration_since(Instant::now()));
+    let request = Request::ClientWrite {
+        operation: write.operation.clone(),
+        request_id: write.request_id.clone(),
+        tracking: tag.map(|tag| (tag.id, tag.term)),
+        connection: origin.connection.0,
+        number,
+        timeout_ms: timeout.as_millis() as u64,
+        trace: write.trace.clone(),
+    };
     let may_abandon = tag.is_some() || is_repeatable(write);
     let path = || {
         let round_trip = context.peers.round_trip(leader, &context.timing);
@@ -155,39 +159,6 @@ async fn resolve(
         if next_check == deadline || is_in_contact && raft.term() == tracked.tag.term {
             return Resolution::Unknown;
         }
-    }
-}
-
-/// Returns the request that forwards a write, in the newest form that the cluster's protocol level allows.
-fn request_for(
-    context: &Context,
-    origin: &Origin,
-    number: u64,
-    write: &Write,
-    tag: Option<ProposalTag>,
-    deadline: Instant,
-) -> Request {
-    let timeout = deadline.saturating_duration_since(Instant::now());
-    let timeout_ms = inner_timeout(timeout).as_millis() as u64;
-    let (operation, request_id, trace) =
-        (write.operation.clone(), write.request_id.clone(), write.trace.clone());
-    match tag {
-        _ if context.level() >= since::CLIENT_CONNECTIONS => {
-            let (tracking, connection) = (tag.map(|tag| (tag.id, tag.term)), origin.connection.0);
-            Request::ClientWrite {
-                operation,
-                request_id,
-                tracking,
-                connection,
-                number,
-                timeout_ms,
-                trace,
-            }
-        }
-        Some(ProposalTag { id, term }) => {
-            Request::TrackedWrite { operation, id, term, timeout_ms, trace }
-        }
-        None => Request::Write { operation, request_id, timeout_ms, trace },
     }
 }
 

@@ -2,7 +2,7 @@
 
 use tokio::time::Instant;
 
-use super::{Attempt, propose_tagged};
+use super::{Attempt, propose};
 use crate::actors::messages::{
     ClientId, ConnectionId, NoPermit, RequestError, Ticket, Write, request_id_for_log,
 };
@@ -13,7 +13,6 @@ use crate::knobs;
 use crate::types::Operation;
 
 /// The identifiers that a follower sends with a forwarded write.
-#[derive(Default)]
 pub struct Source {
     pub connection: ConnectionId,
     /// Set if the sender tracks the write in its log.
@@ -22,8 +21,8 @@ pub struct Source {
     pub ticket: Option<Ticket>,
 }
 
-/// Like [`super::serve`], for a write whose source is known.
-pub async fn serve_from(
+/// Handles a write forwarded by a peer. It is proposed here or refused, never forwarded again.
+pub async fn serve(
     context: &Context,
     source: Source,
     write: Write,
@@ -83,7 +82,7 @@ async fn propose_forwarded(
         waiting_for: "its turn among the writes at the leader".into(),
     })?;
     let raft = leading_raft()?;
-    match propose_tagged(context, &raft, write, tag, deadline).await {
+    match propose(context, &raft, write, tag, deadline).await {
         Attempt::Done(outcome) => Ok(Response::Written(outcome)),
         Attempt::NotTaken { reason } => Err(RequestError::NoLeader { reason }),
         Attempt::Unknown { reason } => Err(RequestError::OutcomeUnknown { reason }),

@@ -11,7 +11,7 @@ use crate::actors::raft::context::Context;
 use crate::actors::raft::replication::peers::{self, Channel, Lane};
 use crate::actors::raft::rpc::Request;
 use crate::knobs;
-use crate::types::{Operation, since};
+use crate::types::Operation;
 
 /// The interval between checks whether the Raft instance has stopped.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,11 +37,10 @@ pub(in crate::actors::raft) async fn run(context: Arc<Context>, raft: Arc<RaftHa
 /// Commits an entry that changes nothing, or on a follower sends a trivial request over the connections that carry writes.
 async fn round_trip(context: &Context, raft: &Arc<RaftHandle>) -> bool {
     if context.leads(raft) {
-        return context.level() >= since::LEASE_CLOCK
-            && matches!(
-                context.submit(raft, Operation::Tick, REQUEST_TIMEOUT).await,
-                Attempt::Done(_)
-            );
+        return matches!(
+            context.submit(raft, Operation::Tick, REQUEST_TIMEOUT).await,
+            Attempt::Done(_)
+        );
     }
     let Some((leader, node)) = context.leader(raft) else { return false };
     let links = [Channel::Lane(Lane::Forward), Channel::Bulk]

@@ -3,8 +3,6 @@
 //! The write names the only term in which it may be appended. It is therefore settled once the leader has answered the withdrawal,
 //! or this node is in a later term. Either way, it precedes all later writes in the log, or never enters it.
 
-use std::time::Duration;
-
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::sleep;
 
@@ -13,10 +11,7 @@ use crate::actors::raft::context::Context;
 use crate::actors::raft::replication::peers::{Channel, Lane, Timeout};
 use crate::actors::raft::rpc::Request;
 use crate::actors::raft::types::PeerNode;
-use crate::types::{NodeId, since};
-
-/// The time in which a slow link carries what the buffers of a connection hold.
-const LEGACY_TIMEOUT: Duration = Duration::from_secs(60);
+use crate::types::NodeId;
 
 /// A write that was sent to `leader` over `channel`.
 #[derive(Clone, Copy)]
@@ -35,21 +30,13 @@ impl SentWrite<'_> {
         context: &Context,
         raft: &RaftHandle,
     ) -> impl Future<Output = ()> + use<> {
-        // An earlier release knows only the writes that have arrived.
-        let may_overtake = context.level() >= since::EARLY_WITHDRAWALS;
-        let channel = if may_overtake { Channel::Lane(Lane::Forward) } else { self.channel };
-        SentWrite { channel, ..self }.settle(context, raft)
+        SentWrite { channel: Channel::Lane(Lane::Forward), ..self }.settle(context, raft)
     }
 
     /// Works like `withdraw`, but the request follows the write. A write that only needs more time on a slow link thus commits.
     pub fn settle(self, context: &Context, raft: &RaftHandle) -> impl Future<Output = ()> + use<> {
         let SentWrite { leader, channel, number, term, .. } = self;
-        // An earlier release sends no receipts, and would not refuse the write if that arrived after its connection was replaced.
-        let limit = if context.level() >= since::EARLY_WITHDRAWALS {
-            context.timing.contact_timeout()
-        } else {
-            LEGACY_TIMEOUT
-        };
+        let limit = context.timing.contact_timeout();
         let (peers, node, timing) = (context.peers.clone(), self.node.clone(), context.timing);
         let answered = async move {
             let (request, timeout) = (Request::Withdraw { number }, Timeout::Stall(limit));

@@ -173,7 +173,7 @@ pub enum AccessRefusal {
     )]
     NoAdminLeft,
     #[error(
-        "the limit of {MAX_USERS} users, of {MAX_ROLES} roles or of stored tokens is reached (fewer until all members run release 0.6); remove one that is no longer needed"
+        "the limit of {MAX_USERS} users, of {MAX_ROLES} roles or of stored tokens is reached; remove one that is no longer needed"
     )]
     TooMany,
     #[error(
@@ -188,9 +188,7 @@ pub enum AccessRefusal {
     RoleNotGranted(String),
     #[error("role {0} has no permission on exactly this key range")]
     KeysNotGranted(String),
-    #[error(
-        "a role can have at most {MAX_PREFIXES} key ranges (256 until all members run release 0.6)"
-    )]
+    #[error("a role can have at most {MAX_PREFIXES} key ranges")]
     TooManyRanges,
     #[error("user root does not exist")]
     NoRootUser,

@@ -66,8 +66,6 @@ pub enum LeaseLimit {
     #[display("the maximum number of leases is reached; revoke some, or wait for them to expire")]
     Leases,
     /// [`MAX_LEASE_KEYS`], of this lease.
-    #[display(
-        "lease {_0} would exceed the limit of {MAX_LEASE_KEYS} keys (4096 until all members run release 0.6); grant another lease"
-    )]
+    #[display("lease {_0} would exceed the limit of {MAX_LEASE_KEYS} keys; grant another lease")]
     Keys(LeaseId),
 }

@@ -1,6 +1,8 @@
 //! What the layers above the state machine need to know about each [`Operation`], in one table.
 
-use super::{FIRST_LEVEL, Level, Lifetime, Modification, Operation, TxnPart, since};
+use super::{
+    FIRST_LEVEL, Level, Lifetime, Modification, OLDEST_LIVE_LEVEL, Operation, TxnPart, since,
+};
 
 /// The kind of an operation.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -62,7 +64,8 @@ impl Operation {
     #[doc(hidden)]
     pub fn grows_state(&self) -> bool {
         self.unwrapped().properties().class == Class::LeaseGrant
-            || matches!(self, Operation::Raise { .. })
+            // Deletes, which free space, wait for the rise to the oldest live level.
+            || matches!(self, Operation::Raise { level } if *level > OLDEST_LIVE_LEVEL)
             || matches!(self, Operation::Replica(step) if step.adds())
             || self.plan().is_some_and(|plan| plan.has_put())
     }

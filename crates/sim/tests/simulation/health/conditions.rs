@@ -71,7 +71,6 @@ pub enum Condition {
     CertificateLeft {
         days: i64,
     },
-    OlderRelease(&'static str),
     OtherKey,
 }
 
@@ -98,10 +97,6 @@ impl Site {
         match self.condition {
             Lagging if world.start_count(name) == 0 => {
                 options.timing.snapshot_bytes_per_second = 1_000
-            }
-            // The first node sets the cluster's level.
-            OlderRelease(older) if older == name || world.start_count("n1") == 0 => {
-                options.newest_level = 9
             }
             SecretChanged if name == "n3" && world.start_count(name) > 0 => {
                 options.secret = Secret::new("other")
@@ -227,11 +222,6 @@ impl Site {
                     .tls_expires_seconds
                     .set(now.saturating_add_signed(days * 86_400));
             }
-            OlderRelease("n3") => {
-                clients::transfer(world, "n1", "n2").await.unwrap();
-                world.kill("n1");
-                self.start("n1").await;
-            }
             SlowDisks { .. } => {
                 let measure = async {
                     for _ in 0..16 {
@@ -241,7 +231,7 @@ impl Site {
                 };
                 tokio::select! { () = measure => {}, () = self.maintain() => {} }
             }
-            Intact | OlderRelease(_) | OtherKey => {}
+            Intact | OtherKey => {}
         }
     }
 

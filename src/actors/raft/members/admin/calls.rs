@@ -26,10 +26,7 @@ impl Admin {
     }
 
     /// Like `fetch_peer_info`, and also returns the protocol version of the connection.
-    pub(crate) async fn fetch_peer(
-        &self,
-        address: &str,
-    ) -> Result<(PeerInfo, Level), RequestError> {
+    async fn fetch_peer(&self, address: &str) -> Result<(PeerInfo, Level), RequestError> {
         let dialer = self.context.peers.dialer();
         let unreachable = |reason: String| RequestError::NotReady {
             reason: format!(
@@ -41,6 +38,7 @@ impl Admin {
             dialed.map(|dialed| (dialed.info, dialed.version)).map_err(|error| match error {
                 DialError::Handshake(
                     HandshakeError::Outgrown { .. }
+                    | HandshakeError::TooOld { .. }
                     | HandshakeError::Rejected(Reject::Version { .. }),
                 ) => {
                     let reason = format!("the node at {address} cannot join: {error}");
@@ -126,7 +124,7 @@ impl Admin {
     }
 
     /// Refuses a node that would hold the data with fewer protections than this one. Until the first write, it also refuses one that has more, because
-    /// the setting may have been forgotten on the founder. Earlier releases cannot be asked.
+    /// the setting may have been forgotten on the founder. Release 0.8 cannot be asked.
     async fn check_protections(&self, address: &str) -> Result<(), RequestError> {
         let own = &self.context.node().protections;
         let is_new_store = self.context.reader.snapshot().revision() <= 1;
@@ -223,7 +221,7 @@ impl Admin {
         let responds = |peer: &Peer| {
             peer.member.node_id == member.node_id && peer.silent_for <= self.response_timeout()
         };
-        if self.context.level() < since::DRAIN || !self.peers().iter().any(responds) {
+        if !self.peers().iter().any(responds) {
             return false;
         }
         let mut has_waited = false;

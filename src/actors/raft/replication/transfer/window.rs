@@ -19,7 +19,6 @@ use crate::actors::raft::replication::peers::{PeerError, Timeout, ask_with};
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::storage::reorder::MAX_WINDOW_BYTES;
 use crate::metrics::Metrics;
-use crate::types::since;
 
 /// The limit after the first timely acknowledgement on a connection.
 const INITIAL_WINDOW_BYTES: usize = 1024 * 1024;
@@ -193,7 +192,7 @@ impl Window {
             .is_some_and(|base| latency > base + TARGET_QUEUE_TIME.max(base / JITTER_DIVISOR))
         {
             self.limit_bytes = self.limit_bytes.saturating_sub(chunk_bytes / 2);
-        } else if self.link.version().is_some_and(|version| version >= since::SNAPSHOT_WINDOW) {
+        } else {
             self.limit_bytes = (self.limit_bytes + chunk_bytes).clamp(floor, self.max_bytes);
         }
     }

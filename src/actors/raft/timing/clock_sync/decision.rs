@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use crate::actors::raft::timing::wall_clocks::{MajorityTime, OFFSET_TOLERANCE_MS};
 use crate::storage::kv::clock_steps::MIN_STEP_MS;
-use crate::types::{Level, NodeId, Operation, since};
+use crate::types::{NodeId, Operation};
 
 /// An import pauses the log clock with an offset of about minus the time since 1970, which is far below this.
 pub(super) const PAUSED_OFFSET_MS: i64 = -25 * 365 * 86_400_000;
@@ -38,7 +38,6 @@ pub(super) struct Check {
     pub synchronized_ms: Option<u64>,
     /// The time of the last applied command.
     pub applied_clock_ms: u64,
-    pub level: Level,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -49,8 +48,6 @@ pub(super) enum Query {
     Compare,
     /// A follower asks the leader.
     Follow,
-    /// A member runs a release without the clock query.
-    Unsupported,
 }
 
 /// The number of milliseconds by which the log clock is ahead of the majority's wall clocks.
@@ -65,7 +62,6 @@ pub(super) enum Offset {
 pub(super) struct Recorded {
     pub ahead_ms: i64,
     pub bound_ms: Option<i64>,
-    pub level: Level,
 }
 
 impl SyncState {
@@ -87,7 +83,6 @@ impl SyncState {
         }
         Some(match (check.is_leader, is_synchronized) {
             (true, false) => Query::Initialize,
-            _ if check.level < since::CLOCK_OFFSET => Query::Unsupported,
             (true, true) => Query::Compare,
             (false, _) => Query::Follow,
         })
@@ -115,7 +110,7 @@ impl SyncState {
                     !self.is_offset_confirmed && is_paused(recorded.ahead_ms, ahead_ms);
                 let is_step = step_ms.unsigned_abs() > MIN_STEP_MS && !was_paused;
                 let is_measured = self.is_offset_confirmed || step_ms > 0;
-                Some(if is_step && recorded.level >= since::CLOCK_STEPS {
+                Some(if is_step {
                     Operation::ClockStep { ahead_ms, step_ms, is_measured }
                 } else {
                     Operation::ClockAhead { ms: ahead_ms }
@@ -154,7 +149,7 @@ impl Recorded {
     }
 
     fn new_bound(&self, least_ms: i64) -> Option<Operation> {
-        let is_needed = !self.has_bound_for(least_ms) && self.level >= since::CLOCK_BOUND;
+        let is_needed = !self.has_bound_for(least_ms);
         is_needed.then_some(Operation::ClockBound { ahead_ms: Some(least_ms) })
     }
 }
@@ -168,7 +163,6 @@ pub(super) fn is_paused(recorded_ms: i64, measured_ms: i64) -> bool {
 mod tests {
     use super::Offset::{AtLeast, Measured};
     use super::*;
-    use crate::types::{FIRST_LEVEL, NEWEST_LEVEL};
 
     const HOUR_MS: i64 = 3_600_000;
     const IMPORTED_MS: i64 = 2 * PAUSED_OFFSET_MS;
@@ -181,7 +175,6 @@ mod tests {
             was_stepped: false,
             synchronized_ms: Some(100),
             applied_clock_ms: 100,
-            level: NEWEST_LEVEL,
         }
     }
 
@@ -202,7 +195,6 @@ mod tests {
         let now = Instant::now();
         let recent = follower_check(now + QUERY_INTERVAL / 2);
         let due = follower_check(now + QUERY_INTERVAL);
-        let old_level = Check { level: FIRST_LEVEL, ..due };
         let cases = [
             (recent, None),
             (due, Some(Query::Follow)),
@@ -212,12 +204,6 @@ mod tests {
             (Check { is_leader: true, ..recent }, None),
             (Check { is_leader: true, ..due }, Some(Query::Compare)),
             (Check { is_leader: true, synchronized_ms: None, ..recent }, Some(Query::Initialize)),
-            (old_level, Some(Query::Unsupported)),
-            (Check { is_leader: true, ..old_level }, Some(Query::Unsupported)),
-            (
-                Check { is_leader: true, synchronized_ms: None, ..old_level },
-                Some(Query::Initialize),
-            ),
         ];
         for (number, (check, expected)) in cases.into_iter().enumerate() {
             let mut state = SyncState::default();
@@ -228,41 +214,31 @@ mod tests {
 
     #[test]
     fn comparison_is_recorded_as_an_offset_a_step_or_a_bound() {
-        let (old, new) = (since::CLOCK_STEPS - 1, NEWEST_LEVEL);
-        // Whether the offset was confirmed; the recorded offset, bound and level; the comparison; the proposal.
+        // Whether the offset was confirmed; the recorded offset and bound; the comparison; the proposal.
         let cases = [
-            (false, 0, None, new, Measured(OFFSET_TOLERANCE_MS), None),
-            (
-                false,
-                0,
-                Some(-HOUR_MS),
-                new,
-                Measured(0),
-                Some(Operation::ClockBound { ahead_ms: None }),
-            ),
-            (false, 0, None, new, Measured(300), ahead(300)),
-            (true, 0, None, new, Measured(HOUR_MS), step(HOUR_MS, -HOUR_MS, true)),
-            (false, 0, None, new, Measured(HOUR_MS), step(HOUR_MS, -HOUR_MS, false)),
-            (false, 0, None, new, Measured(-HOUR_MS), step(-HOUR_MS, HOUR_MS, true)),
-            (true, 0, None, old, Measured(HOUR_MS), ahead(HOUR_MS)),
-            (false, IMPORTED_MS, None, new, Measured(0), ahead(0)),
-            (true, IMPORTED_MS, None, new, Measured(0), step(0, IMPORTED_MS, true)),
-            (false, 0, None, new, AtLeast(-HOUR_MS), bound(-HOUR_MS)),
-            (false, 0, Some(-1_000), new, AtLeast(-HOUR_MS), bound(-HOUR_MS)),
-            (false, 0, Some(-HOUR_MS), new, AtLeast(-1_000), None),
-            (false, 0, None, since::CLOCK_BOUND - 1, AtLeast(-HOUR_MS), None),
+            (false, 0, None, Measured(OFFSET_TOLERANCE_MS), None),
+            (false, 0, Some(-HOUR_MS), Measured(0), Some(Operation::ClockBound { ahead_ms: None })),
+            (false, 0, None, Measured(300), ahead(300)),
+            (true, 0, None, Measured(HOUR_MS), step(HOUR_MS, -HOUR_MS, true)),
+            (false, 0, None, Measured(HOUR_MS), step(HOUR_MS, -HOUR_MS, false)),
+            (false, 0, None, Measured(-HOUR_MS), step(-HOUR_MS, HOUR_MS, true)),
+            (false, IMPORTED_MS, None, Measured(0), ahead(0)),
+            (true, IMPORTED_MS, None, Measured(0), step(0, IMPORTED_MS, true)),
+            (false, 0, None, AtLeast(-HOUR_MS), bound(-HOUR_MS)),
+            (false, 0, Some(-1_000), AtLeast(-HOUR_MS), bound(-HOUR_MS)),
+            (false, 0, Some(-HOUR_MS), AtLeast(-1_000), None),
         ];
         for (number, case) in cases.into_iter().enumerate() {
-            let (is_offset_confirmed, ahead_ms, bound_ms, level, offset, expected) = case;
+            let (is_offset_confirmed, ahead_ms, bound_ms, offset, expected) = case;
             let mut state = SyncState { is_offset_confirmed, ..SyncState::default() };
-            let recorded = Recorded { ahead_ms, bound_ms, level };
+            let recorded = Recorded { ahead_ms, bound_ms };
             assert_eq!(state.record(offset, &recorded), expected, "case {number}");
         }
     }
 
     #[test]
     fn bound_is_proposed_only_until_the_outage_is_known_to_have_one() {
-        let recorded = Recorded { ahead_ms: 0, bound_ms: None, level: NEWEST_LEVEL };
+        let recorded = Recorded { ahead_ms: 0, bound_ms: None };
         let first = follower_check(Instant::now());
         let later = Check { synchronized_ms: Some(300), applied_clock_ms: 200, ..first };
         let cases = [
@@ -291,7 +267,7 @@ mod tests {
             (IMPORTED_MS, [0, 0], 0, [None, ahead(0)]),
         ];
         for (ahead_ms, behind_ms, ahead_of_local_ms, expected) in cases {
-            let recorded = Recorded { ahead_ms, bound_ms: None, level: NEWEST_LEVEL };
+            let recorded = Recorded { ahead_ms, bound_ms: None };
             let majority = MajorityTime::from_offsets(behind_ms.to_vec(), 3).unwrap();
             assert_eq!(recorded.after_outage(&majority, ahead_of_local_ms), expected);
         }
