@@ -6,7 +6,7 @@
 #
 #   conure-db --config THIS_FILE --check-config
 #
-# validates the file and prints the effective configuration. Sizes accept KiB, MiB and GiB; durations accept ms, s, m, h
+# validates the file and prints the effective configuration. Sizes accept KiB to TiB, Mi, MB; durations accept ms, s, m, h
 # and d.
 
 # ── The node and its addresses ──────────────────────────────────────────────────────────────────────────────────────

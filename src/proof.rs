@@ -5,6 +5,7 @@
 //! another body, since the body is not authenticated. But the leader admits a joining node only after that node has
 //! proven knowledge of the secret directly to the leader.
 
+use data_encoding::HEXLOWER_PERMISSIVE as HEX;
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
@@ -28,8 +29,7 @@ fn mac(secret: &[u8], now_ms: u64) -> Hmac<Sha256> {
 /// Returns the value of the `Authorization` header.
 pub fn header(secret: &[u8], now_ms: u64) -> String {
     let proof = mac(secret, now_ms).finalize().into_bytes();
-    let digits: String = proof.iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("{SCHEME} {now_ms}.{digits}")
+    format!("{SCHEME} {now_ms}.{}", HEX.encode(&proof))
 }
 
 /// Returns whether `presented`, the header value after the scheme, is a recent proof of `secret`. Always false for an empty
@@ -37,11 +37,8 @@ pub fn header(secret: &[u8], now_ms: u64) -> String {
 pub fn is_proven(secret: &[u8], presented: &str, now_ms: u64) -> bool {
     let Some((at_ms, digits)) = presented.split_once('.') else { return false };
     let Ok(at_ms) = at_ms.parse::<u64>() else { return false };
-    let (pairs, rest) = digits.as_bytes().as_chunks::<2>();
-    let byte = |pair: &[u8; 2]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-    let Some(proof) = pairs.iter().map(byte).collect::<Option<Vec<u8>>>() else { return false };
+    let Ok(proof) = HEX.decode(digits.as_bytes()) else { return false };
     !secret.is_empty()
-        && rest.is_empty()
         && at_ms.abs_diff(now_ms) <= MAX_CLOCK_SKEW_MS
         && mac(secret, at_ms).verify_slice(&proof).is_ok()
 }

@@ -91,7 +91,7 @@ async fn handshakes(input: &[u8]) {
         theirs.shutdown().await.expect("the pipe is open");
         let purpose = Purpose::Member { expect: 2 };
         let connected = handshake::call(&mut ours, NEWEST_LEVEL, peer_info(), purpose, &secret, 1);
-        let connected = tokio::time::timeout(Duration::from_secs(60), connected).await;
+        let connected = tokio::time::timeout(Duration::from_mins(1), connected).await;
         assert!(
             connected.is_ok_and(|connected| connected.is_err()),
             "an unauthenticated server was accepted as a peer"

@@ -46,15 +46,15 @@ const REST_FACTOR: u32 = 9;
 const MAX_REST: Duration = Duration::from_secs(5);
 
 /// A node that has just started needs its disk to catch up. The first pass waits as long as the rest of it will take, up to this limit.
-const MAX_START_DELAY: Duration = Duration::from_secs(600);
+const MAX_START_DELAY: Duration = Duration::from_mins(10);
 
 /// The interval between the starts of two passes, unless a pass takes longer.
-const PASS_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
+const PASS_INTERVAL: Duration = Duration::from_hours(24);
 
 /// The position is saved this many times in a pass, but within these intervals, and when the node stops.
 const SAVES_PER_PASS: u32 = 20;
 const MIN_SAVE_INTERVAL: Duration = Duration::from_secs(1);
-const MAX_SAVE_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_SAVE_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Maximum bytes of a key that are shown in a log message.
 const MAX_LOGGED_KEY_BYTES: usize = 64;

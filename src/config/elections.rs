@@ -13,7 +13,7 @@ const LOWEST_DERIVED_MIN: Duration = Duration::from_millis(300);
 const LOWEST_DERIVED_MAX: Duration = Duration::from_millis(600);
 
 /// The upper limit of both settings.
-pub(super) const LONGEST: Duration = Duration::from_secs(60);
+pub(super) const LONGEST: Duration = Duration::from_mins(1);
 
 /// Derives the timeout that is not set from the one that is.
 pub(super) fn derive(config: &mut Config) {

@@ -32,8 +32,8 @@ impl FromStr for WebOrigin {
             "https" => ":443",
             _ => return Err(bad()),
         };
-        let host = host.strip_suffix('/').unwrap_or(host);
-        let host = host.strip_suffix(default_port).unwrap_or(host);
+        let host = host.trim_suffix('/');
+        let host = host.trim_suffix(default_port);
         let is_host_byte = |byte: u8| byte.is_ascii_alphanumeric() || b".-:[]_".contains(&byte);
         match !host.is_empty() && host.bytes().all(is_host_byte) {
             true => Ok(WebOrigin(format!("{scheme}://{host}"))),

@@ -28,10 +28,10 @@ pub fn find(key: &str) -> Option<&'static Setting> {
 }
 
 const MILLI: Duration = Duration::from_millis(1);
-const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3_600);
+const MINUTE: Duration = Duration::from_mins(1);
+const HOUR: Duration = Duration::from_hours(1);
 const SECOND: Duration = Duration::from_secs(1);
-const CENTURY: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
+const CENTURY: Duration = Duration::from_hours(876000);
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;

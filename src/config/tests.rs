@@ -184,12 +184,12 @@ fn invalid_value_reports_actual_and_expected() {
             "limits: {max_value_bytes: -1}",
             "limits.max_value_bytes is -1, which is not a non-negative integer",
         ),
-        (
-            "limits: {max_value_bytes: 8MB}",
-            "has the invalid unit \"MB\" in 8MB: valid units are KiB, MiB and GiB",
-        ),
-        ("limits: {max_value_bytes: 8 Mi}", "has the invalid unit \"Mi\" in 8 Mi"),
-        ("limits: {max_value_bytes: 8M}", "has the invalid unit \"M\" in 8M"),
+        ("limits: {max_value_bytes: 8MX}", "is 8MX, which is not a number with a unit such as KiB"),
+        ("limits: {max_value_bytes: '8,5MiB'}", "is 8,5MiB, which is not a number with a unit"),
+        ("limits: {max_value_bytes: '2048.5'}", "is 2048.5, which is not a non-negative integer"),
+        ("limits: {max_value_bytes: 1TiB}", "is 1099511627776, outside the range"),
+        ("limits: {max_value_bytes: 512Mi}", "is 536870912, outside the range"),
+        ("limits: {max_value_bytes: 1.5 GB}", "is 1500000000, outside the range"),
         (
             "limits: {max_value_bytes: 8e6}",
             "is 8000000 with a decimal point or an exponent, which is not an integer",

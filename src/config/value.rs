@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use config::ValueKind;
 
 use super::{Audit, Config, FollowerMode, HostPort, LogFormat, Secret, mask_credentials};
@@ -85,22 +86,15 @@ pub fn size_or_zero<T: TryFrom<u64>>(
     size(raw, 0..=0).or_else(|_| size(raw, range))
 }
 
-/// Parses a size with an optional unit. Returns `None` if the part before the unit is not an integer.
+/// Parses a size with an optional unit. Returns `None` if it does not begin with a digit, or is a fraction of a byte.
 fn parse_size(text: &str) -> Result<Option<u64>, Problem> {
-    let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
-    let shift = match text[digits.len()..].trim() {
-        "" | "B" => 0,
-        "KiB" => 10,
-        "MiB" => 20,
-        "GiB" => 30,
-        _ if digits.is_empty() => return Ok(None),
-        unit => {
-            return Err(format!(
-                "has the invalid unit \"{unit}\" in {text}: valid units are KiB, MiB and GiB"
-            ));
-        }
-    };
-    Ok(digits.parse::<u64>().ok().and_then(|number| number.checked_mul(1 << shift)))
+    let is_digit = |character: char| character.is_ascii_digit();
+    if !text.starts_with(is_digit) || text.ends_with(is_digit) {
+        return Ok(text.parse().ok());
+    }
+    let invalid =
+        |_| format!("is {text}, which is not a number with a unit such as KiB, MiB, GiB or TiB");
+    Ok(Some(text.parse::<ByteSize>().map_err(invalid)?.as_u64()))
 }
 
 pub fn duration(raw: &ValueKind, range: RangeInclusive<Duration>) -> Result<Duration, Problem> {

@@ -6,7 +6,7 @@ use config::{FileFormat, Format, Map, Value};
 
 /// Parses a file of `key: value` lines.
 pub fn parse_yaml(text: &str) -> Result<Map<String, Value>, Box<dyn Error + Send + Sync>> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let text = text.trim_prefix('\u{feff}');
     // YAML 1.2, section 5.4: CRLF and CR are line breaks, and are normalized to a line feed.
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     // The parser requires a table, so treat a file with only comments as an empty one.

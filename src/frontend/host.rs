@@ -62,7 +62,7 @@ fn strip_port(authority: &str) -> &str {
         Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
         _ => authority,
     };
-    host.strip_suffix('.').unwrap_or(host)
+    host.trim_suffix('.')
 }
 
 fn is_private_host(host: &str) -> bool {

@@ -8,10 +8,10 @@
 //! connection breaks. The call then continues in a task of its own, and keeps its permit and its share of the byte
 //! budget until the node has responded. A write that is still waiting for a permit, here or at the leader, is withdrawn instead.
 
+use std::mem::DropGuard;
 use std::time::Duration;
 
 use actix::prelude::*;
-use scopeguard::{ScopeGuard, guard};
 use tokio::time::{Instant, timeout_at};
 
 use super::access_control::{self, AuthorizedWrite};
@@ -60,7 +60,7 @@ async fn wait<T: Send + 'static, H: Send + 'static>(
     no_response: fn(String) -> RequestError,
 ) -> Result<(T, H), RequestError> {
     let response = Box::pin(tokio::time::timeout(timeout + RESPONSE_GRACE_PERIOD, response));
-    let mut pending = guard((response, held), |(response, held)| {
+    let mut pending = DropGuard::new((response, held), |(response, held)| {
         // A worker that shuts down drops its handlers outside of its runtime.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         runtime.spawn(async move {
@@ -69,7 +69,7 @@ async fn wait<T: Send + 'static, H: Send + 'static>(
         });
     });
     let result = trace::time_node_call(pending.0.as_mut()).await;
-    let (_, held) = ScopeGuard::into_inner(pending);
+    let (_, held) = DropGuard::dismiss(pending);
     match result {
         Ok(Ok(response)) => response.map(|response| (response, held)),
         Ok(Err(_)) => Err(no_response("the node stopped before it responded".to_owned())),

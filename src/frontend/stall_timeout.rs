@@ -51,7 +51,7 @@ mod tests {
         let stall_timeout =
             StallTimeout { longest: Duration::from_secs(30), waiters: Gauge::default() };
         assert!(
-            timeout(Duration::from_secs(600), stall_timeout.clone().elapsed(|| 0)).await.is_err()
+            timeout(Duration::from_mins(10), stall_timeout.clone().elapsed(|| 0)).await.is_err()
         );
         stall_timeout.waiters.inc();
         let (started, sent) = (Instant::now(), Cell::new(0));

@@ -43,7 +43,7 @@ use crate::types::{AskedBy, Condition, Key, Lifetime, Operation, Outcome};
 const METHODS: HeaderValue = HeaderValue::from_static("PUT, GET, POST, DELETE");
 
 /// The timeout and the retry interval for adding a node that is not running yet.
-const PENDING_JOIN_TIMEOUT: Duration = Duration::from_secs(3_600);
+const PENDING_JOIN_TIMEOUT: Duration = Duration::from_hours(1);
 const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The maximum number of added nodes that are not running yet.
@@ -83,7 +83,7 @@ pub async fn handle(request: &HttpRequest, body: &mut RequestBody, state: &State
 /// Returns the request's path and query without the leading slash: a key or a node number.
 pub fn raw_target(request: &HttpRequest) -> &str {
     let target = request.uri().path_and_query().map_or("", PathAndQuery::as_str);
-    target.strip_prefix('/').unwrap_or(target)
+    target.trim_prefix('/')
 }
 
 /// Formats an error in metaStore's wording, followed by the reason.

@@ -9,7 +9,7 @@ use crate::sync::Mutex;
 const MAX_GAP: Duration = Duration::from_secs(6);
 
 /// The interval at which a line that keeps repeating is logged.
-const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
+const REMINDER_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The maximum number of remembered lines. Beyond it they are forgotten, and each is logged once more.
 const MAX_LINES: usize = 256;

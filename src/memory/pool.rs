@@ -5,11 +5,11 @@
 //! causing a deadlock if it got what it has while the pool was at most half full ([`Pool::is_half_empty_after`]).
 
 use std::collections::BTreeMap;
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 
-use scopeguard::guard;
 use tokio::sync::oneshot;
 
 use crate::sync::Mutex;
@@ -89,7 +89,7 @@ impl Pool {
             self.waiting.store(queue.waiters.len(), SeqCst);
             number
         };
-        let _place = guard(&self, |pool| {
+        let _place = DropGuard::new(&self, |pool| {
             pool.queue.lock().waiters.remove(&number);
             pool.serve_waiters();
         });

@@ -10,13 +10,13 @@ use super::Metrics;
 use crate::sync::Mutex;
 
 /// The minimum time between two log lines about one limit.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The time for which a limit that shuts clients out counts as still reached.
-const BLOCKING_PERIOD: Duration = Duration::from_secs(60);
+const BLOCKING_PERIOD: Duration = Duration::from_mins(1);
 
 /// The time for which the health report lists a limit.
-const REPORT_PERIOD: Duration = Duration::from_secs(600);
+const REPORT_PERIOD: Duration = Duration::from_mins(10);
 
 /// Declares the limits, each with its metric label, a description that names its setting, and a remedy.
 macro_rules! limits {

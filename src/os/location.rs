@@ -4,6 +4,7 @@ mod bucket;
 mod directory;
 mod fallback;
 
+use std::mem::DropGuard;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
@@ -34,7 +35,7 @@ pub fn open(location: &BackupLocation, folder: &str) -> Result<Arc<dyn Location>
 fn spawn<T: Send + 'static>(
     request: impl Future<Output = Result<T, LocationError>> + Send + 'static,
 ) -> Request<T> {
-    let mut task = scopeguard::guard(RUNTIME.spawn(request), |task| task.abort());
+    let mut task = DropGuard::new(RUNTIME.spawn(request), |task| task.abort());
     Box::pin(async move {
         (&mut *task).await.map_err(|error| LocationError::Unreachable(error.to_string()))?
     })

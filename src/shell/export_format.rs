@@ -170,7 +170,7 @@ impl Document {
         serde_json::from_str(text).map_err(|error| {
             let message = error.to_string();
             let position = format!(" at line {} column {}", error.line(), error.column());
-            let message = message.strip_suffix(&position).unwrap_or(&message);
+            let message = message.trim_suffix(&position);
             match (error.is_eof(), error.line()) {
                 (true, _) => format!("{message}; use `jq -c .` to put each document on one line"),
                 (false, 1) => format!("{message} at column {}", error.column()),

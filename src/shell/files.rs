@@ -172,7 +172,7 @@ mod tests {
         assert_eq!(next(), Some(b"three".to_vec()));
         assert_eq!(next(), None);
         let long = read_line(&mut &b"123456\n"[..], 5);
-        assert!(matches!(long, Err(Failure::LineTooLong { limit_bytes: 5 })));
+        std::assert_matches!(long, Err(Failure::LineTooLong { limit_bytes: 5 }));
     }
 
     #[test]

@@ -68,7 +68,7 @@ impl Session {
         read: ReadOptions,
         command: &str,
     ) -> Failure {
-        let prefix = [key.strip_suffix(b"/").unwrap_or(key), b"/"].concat();
+        let prefix = [key.trim_suffix(b"/"), b"/"].concat();
         let folder = quote(&prefix);
         let scan = Scan {
             prefix: prefix.into(),

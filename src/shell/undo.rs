@@ -33,7 +33,7 @@ const MAX_CONCURRENT_WRITES: usize = 64;
 const BATCH_KEYS: usize = 1_000;
 const BATCH_BYTES: usize = 8 << 20;
 /// The time for which one request is repeated. It outlasts elections, restarts and rate limits.
-const RETRY_TIME: Duration = Duration::from_secs(120);
+const RETRY_TIME: Duration = Duration::from_mins(2);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq)]

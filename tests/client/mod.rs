@@ -307,10 +307,7 @@ async fn unreachable_error_lists_all_servers_tried() {
         let client = client_with(&[&a, &b], |options| options.timeout = timeout);
         let get = client.get(b"k", ReadOptions::default());
         let error = within(timeout, "the last attempt", get).await?.unwrap_err();
-        assert!(
-            matches!(&error, ClientError::Unreachable { tried, .. } if *tried == [a, b]),
-            "{error:?}"
-        );
+        std::assert_matches!(&error, ClientError::Unreachable { tried, .. } if *tried == [a, b]);
         assert!(error.to_string().contains("Connection refused"), "{error}");
         assert_eq!(error.applied(), Applied::No);
         Ok(())
@@ -349,7 +346,7 @@ async fn response_size_is_limited_with_and_without_content_length() {
         let server = Server::start(always(response)).await;
         let client = client_with(&[&server.url], |options| options.max_reply_bytes = 1000);
         let error = client.get(b"k", ReadOptions::default()).await.unwrap_err();
-        assert!(matches!(error, ClientError::ReplyTooLong { limit_bytes: 1000, .. }), "{error:?}");
+        std::assert_matches!(error, ClientError::ReplyTooLong { limit_bytes: 1000, .. });
     }
 }
 

@@ -33,7 +33,7 @@ async fn fill(client: &Client) {
     }
     put(b"bin\x00\xff", vec![0, 255, 10]).await;
     put(b"large", incompressible(7, 1 << 20)).await;
-    let hour = Duration::from_secs(3_600);
+    let hour = Duration::from_hours(1);
     client.put_with_ttl(b"session", "for a while", hour, Condition::None).await.unwrap();
     client.delete(b"user/39", Condition::None).await.unwrap();
 }

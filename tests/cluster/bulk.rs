@@ -50,7 +50,7 @@ async fn export_imports_into_another_cluster_repeatedly() {
     ] {
         client.put(key, value, Condition::None).await.unwrap();
     }
-    let hour = Duration::from_secs(3_600);
+    let hour = Duration::from_hours(1);
     client.put_with_ttl(b"session", "for a while", hour, Condition::None).await.unwrap();
 
     let exported = shell(&source, &["export", &path("all")]).await;
@@ -83,7 +83,7 @@ async fn export_reports_omitted_leased_keys() {
     let node = Node::start("node1", RELAXED_TIMEOUTS).await;
     node.wait_until_ready().await;
     let client = client(vec![node.url()]);
-    let lease = client.lease_grant(Duration::from_secs(3_600)).await.unwrap();
+    let lease = client.lease_grant(Duration::from_hours(1)).await.unwrap();
     for key in [b"a", b"c"] {
         client.put_with_lease(key, "held", lease, Condition::None).await.unwrap();
     }

@@ -10,7 +10,7 @@ use crate::harness::cluster::client;
 use crate::harness::process::{Node, until};
 
 /// Longer than a test takes, and shorter than the smallest clock jump.
-const LONG_TTL: Duration = Duration::from_secs(1_800);
+const LONG_TTL: Duration = Duration::from_mins(30);
 
 const SHORT_TTL: Duration = Duration::from_secs(1);
 

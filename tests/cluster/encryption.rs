@@ -39,7 +39,7 @@ async fn encryption_is_turned_on_rotated_and_turned_off_by_restarts() {
         assert_eq!(contains(node.data_dir(), SECRET), id.is_none(), "{flag}");
         ids.push(id);
     }
-    assert!(matches!(&ids[..], [Some(a), Some(b), Some(c), None, None] if a != b && b == c));
+    std::assert_matches!(&ids[..], [Some(a), Some(b), Some(c), None, None] if a != b && b == c);
 }
 
 #[tokio::test]

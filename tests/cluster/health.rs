@@ -137,7 +137,7 @@ async fn every_node_names_recover_when_two_members_return_empty_and_that_ends_it
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn certificate_is_reported_in_the_last_fifth_of_its_lifetime_until_it_is_renewed() {
     let scenario = async |days_used: u32, days_left: u32, is_overdue: bool| {
-        let (scratch, day) = (Scratch::new(), Duration::from_secs(86_400));
+        let (scratch, day) = (Scratch::new(), Duration::from_hours(24));
         let cert = async |words: &[&str]| {
             assert_exit(
                 tool(&[&["cert"], words, &["--dir", &scratch.path("")]].concat()).await,

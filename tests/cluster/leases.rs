@@ -8,7 +8,7 @@ use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS};
 use crate::harness::process::{Node, conuresh, run, until};
 
 /// Longer than any of these tests takes.
-const LONG_TTL: Duration = Duration::from_secs(3_600);
+const LONG_TTL: Duration = Duration::from_hours(1);
 
 /// The TTL of a lease that expires. It is normally long enough for the lease to outlive its first leader, but no
 /// assertion depends on that.

@@ -16,7 +16,7 @@ use crate::harness::cluster::{Cluster, RELAXED_TIMEOUTS};
 use crate::harness::process::{Node, conuresh, run, until};
 
 /// A TTL longer than any stall of a busy machine, so that no holder loses its lock by accident.
-const LONG_TTL: Duration = Duration::from_secs(300);
+const LONG_TTL: Duration = Duration::from_mins(5);
 
 /// A running `conuresh` process. Its standard input stays open until this value is dropped.
 struct Shell {

@@ -73,8 +73,7 @@ async fn large_touches_are_replayed_after_a_crash_and_count_against_the_quota() 
     client.put(b"large", value.clone(), Condition::None).await.unwrap();
     for _ in 0..6 {
         assert!(
-            client.touch(b"large", Duration::from_secs(3_600)).await.unwrap().unwrap().bytes
-                == value
+            client.touch(b"large", Duration::from_hours(1)).await.unwrap().unwrap().bytes == value
         );
     }
     node.kill();

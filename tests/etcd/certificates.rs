@@ -1,6 +1,7 @@
 //! Client certificates on all ports: required, rejected, and expiring on an open connection.
 
 use std::fs;
+use std::mem::DropGuard;
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use crate::etcd::client::{Client, code_and_message, get, put};
 use crate::etcd::node::{grpc_client, start_node};
 use crate::etcd::watch::{create, key_watch, try_watch};
 
-const DAY: Duration = Duration::from_secs(24 * 3_600);
+const DAY: Duration = Duration::from_hours(24);
 
 struct Ca {
     issuer: Issuer<'static, KeyPair>,
@@ -210,7 +211,7 @@ async fn kvs_nodes_replicate_while_their_port_requires_certificates() {
         command.args(["kvs", "kvs.yaml"]).current_dir(temp_dir.path()).stderr(Stdio::null());
         command.env("CONURE_TLS_DIR", temp_dir.path()).env("CONURE_CLIENT_CERT_AUTH", "true");
         let process = command.env("CONURE_HTTPS_ADDR", free_address()).spawn().unwrap();
-        scopeguard::guard((process, temp_dir), |(mut process, _home)| {
+        DropGuard::new((process, temp_dir), |(mut process, _home)| {
             let _ = process.kill().and_then(|()| process.wait());
         })
     };

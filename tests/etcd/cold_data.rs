@@ -2,6 +2,7 @@
 
 mod disk;
 
+use std::mem::DropGuard;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
@@ -119,7 +120,7 @@ async fn beside<T>(
     let _pool = POOL.lock().await;
     disk.state().is_held = true;
     let meanwhile = async {
-        let _release = scopeguard::guard((), |()| disk.release());
+        let _release = DropGuard::new((), |()| disk.release());
         let is_blocked = async || (disk.state().blocked >= blocked).then_some(());
         until("reads to wait for the disk", DEFAULT_TIMEOUT, is_blocked).await.unwrap();
         timeout(DEFAULT_TIMEOUT, cached).await.expect("the worker waits for the disk");

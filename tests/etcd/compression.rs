@@ -103,7 +103,7 @@ async fn three_settings_agree_through_kills_snapshots_and_restores() {
     assert_agreement(&nodes).await;
     let ratios =
         join_all(nodes.iter().map(async |node| compression(node).await.ratio.unwrap())).await;
-    assert!(matches!(ratios[..], [1.2..1.4, 1.0, 8.0..100.0]), "{ratios:?}");
+    std::assert_matches!(ratios[..], [1.2..1.4, 1.0, 8.0..100.0]);
     assert!(shell(&nodes[2], &["status"]).await.0.contains("compression    dictionary, ratio "));
 
     // A snapshot brings the leader's form, which a compaction converts.

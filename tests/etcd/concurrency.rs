@@ -284,7 +284,7 @@ async fn lock_wait_outlasts_request_timeout() {
 async fn both_apis_share_locks() {
     let node = start_node("node1", &[]).await;
     let mut client = grpc_client(&node).await;
-    let held = http_client(&node).lock(b"deploy", Duration::from_secs(600)).await.unwrap();
+    let held = http_client(&node).lock(b"deploy", Duration::from_mins(10)).await.unwrap();
     let lease = grant(&mut client).await;
     let waiter = enqueue(&client, "lock/deploy", lease).await;
     let before = revision(&client.put(put("before", "")).await.header);
@@ -294,7 +294,7 @@ async fn both_apis_share_locks() {
 
     let http = http_client(&node);
     let waiter = tokio::spawn(async move {
-        let _held = http.lock(b"deploy", Duration::from_secs(600)).await.unwrap();
+        let _held = http.lock(b"deploy", Duration::from_mins(10)).await.unwrap();
         http.put(b"after", "", Condition::None).await.unwrap().revision as i64
     });
     let both = RangeRequest { range_end: "lock/deploy0".into(), ..get("lock/deploy/") };

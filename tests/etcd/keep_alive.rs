@@ -101,7 +101,7 @@ async fn a_keep_alive_stream_survives_the_loss_of_the_leader() {
 #[tokio::test]
 #[cfg_attr(not(feature = "slow-tests"), ignore = "slow")]
 async fn an_outage_neither_expires_nor_renews_a_lease() {
-    const TTL: Duration = Duration::from_secs(600);
+    const TTL: Duration = Duration::from_mins(10);
     const OUTAGE: Duration = Duration::from_secs(3);
     // A restart may extend a deadline by half a second (docs/design/time.md, "Log clock"). The rest is margin.
     const MAX_EXTENSION: Duration = Duration::from_millis(1_500);

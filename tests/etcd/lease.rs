@@ -191,7 +191,7 @@ async fn both_apis_have_the_same_leases() {
     let mut client = grpc_client(&node).await;
     let mut granted = Vec::new();
     for _ in 0..16 {
-        let id = http.lease_grant(Duration::from_secs(600)).await.unwrap().number() as i64;
+        let id = http.lease_grant(Duration::from_mins(10)).await.unwrap().number() as i64;
         assert!(id > 0, "the ID must be positive as a signed number: {id}");
         granted.push(id);
     }

@@ -214,7 +214,7 @@ async fn txn_limits_total_ops_and_nesting_depth() {
 #[test]
 fn oversized_value_fails_to_encode_but_still_decodes() {
     let value = (Bytes::from(vec![0; MAX_ENCODED_BYTES - MIB]), vec![0_u64; MIB / 8]);
-    assert!(matches!(codec::encode(&value), Err(CodecError::TooLarge { .. })));
+    std::assert_matches!(codec::encode(&value), Err(CodecError::TooLarge { .. }));
     let mut entry = vec![1, 2, 3];
     assert!(codec::encode_append(&value, &mut entry).is_err() && entry == [1, 2, 3]);
 

@@ -267,7 +267,7 @@ async fn node_with_plain_user() -> (NodeProcess, HttpClient) {
 
 #[tokio::test]
 async fn token_of_a_user_creates_none_that_outlives_it() {
-    const HOUR: Duration = Duration::from_secs(3_600);
+    const HOUR: Duration = Duration::from_hours(1);
     let (node, ada) = node_with_plain_user().await;
     let is_valid = async |token: &str| with_token(&node, token).who_am_i().await.is_ok();
     // The first child is stored. Once the quota is used up, parent and child are signed.

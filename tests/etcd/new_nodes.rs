@@ -49,7 +49,7 @@ async fn exercise_http(node: &NodeProcess) {
     let event = watcher.next().await.unwrap().unwrap();
     assert!(event.item.mod_revision > written.revision);
     client.scan(&Scan::default()).await.unwrap();
-    let lease = client.lease_grant(Duration::from_secs(600)).await.unwrap();
+    let lease = client.lease_grant(Duration::from_mins(10)).await.unwrap();
     client.lease_revoke(lease).await.expect("the lease is revoked");
     assert!(!client.members().await.unwrap().servers.is_empty());
 }

@@ -52,7 +52,7 @@ async fn both_apis_have_the_same_keys_at_the_same_revisions() {
     assert_eq!(&value.bytes[..], b"by gRPC");
 
     // Both APIs share the same leases.
-    let lease = http.lease_grant(Duration::from_secs(600)).await.unwrap();
+    let lease = http.lease_grant(Duration::from_mins(10)).await.unwrap();
     let lease = lease.number() as i64;
     client.put(PutRequest { lease, ..crate::etcd::client::put("l", "1") }).await;
     client.put(PutRequest { ignore_lease: true, ..crate::etcd::client::put("l", "2") }).await;

@@ -176,7 +176,7 @@ export function toBytes(data: Data): Uint8Array {
 
 export const concat = (...parts: Data[]): Uint8Array => Uint8Array.from(parts.flatMap((part) => [...toBytes(part)]));
 
-export const base64 = (data: Data): string => btoa(toByteString(data));
+export const base64 = (data: Data): string => toBytes(data).toBase64();
 
 /** Builds a request target. Parameters that are undefined or false are omitted. */
 export function target(path: string, query: Record<string, Data | number | bigint | boolean | undefined>): string {
@@ -200,10 +200,5 @@ export function toByteString(data: Data): string {
 }
 
 function fromField(text: string | undefined, encoded = ""): Uint8Array {
-  return text === undefined ? fromBase64(encoded) : encoder.encode(text);
-}
-
-export function fromBase64(encoded: string): Uint8Array {
-  const string = atob(encoded);
-  return new Uint8Array(string.length).map((_, at) => string.charCodeAt(at));
+  return text === undefined ? Uint8Array.fromBase64(encoded) : encoder.encode(text);
 }

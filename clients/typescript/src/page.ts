@@ -2,7 +2,7 @@
 
 import { ConureError } from "./errors.js";
 import type { Keys } from "./keys.js";
-import { DEADLINE, type Data, type Item, type Page, base64, concat, fromBase64, toByteString } from "./model.js";
+import { DEADLINE, type Data, type Item, type Page, concat, toByteString } from "./model.js";
 import type { PageOptions } from "./options.js";
 
 export async function readPage(db: Keys, options: PageOptions): Promise<Page> {
@@ -20,11 +20,11 @@ export async function readPage(db: Keys, options: PageOptions): Promise<Page> {
   return { items: items.slice(0, limit), next: items.length > limit ? tokenOf(items[limit - 1].key) : null };
 }
 
-const tokenOf = (key: Uint8Array): string => base64(key).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
+const tokenOf = (key: Uint8Array): string => key.toBase64({ alphabet: "base64url", omitPadding: true });
 
 function keyOf(token: string, prefix: Data): Uint8Array {
   if (typeof token === "string" && /^[\w-]+$/.test(token) && token.length % 4 !== 1) {
-    const key = fromBase64(token.replaceAll("-", "+").replaceAll("_", "/"));
+    const key = Uint8Array.fromBase64(token, { alphabet: "base64url" });
     if (toByteString(key).startsWith(toByteString(prefix))) return key;
   }
   throw new ConureError("invalid token; pass the `next` of a page with the same prefix", "bad_parameter");

@@ -35,7 +35,7 @@ pub async fn run(client: &Client) -> Result<(), ClientError> {
     let value = client.get(b"example/greeting", ReadOptions::default()).await?;
     println!("value: {:?}", value.map(|value| value.bytes));
 
-    let ttl = Duration::from_secs(60);
+    let ttl = Duration::from_mins(1);
     client.put_with_ttl(b"example/session", "me", ttl, Condition::None).await?;
     for number in 0..10 {
         client.put(format!("example/n/{number}").as_bytes(), "x", Condition::None).await?;

@@ -192,7 +192,7 @@ impl FromStr for HttpAddr {
             Some((scheme, _)) => return Err(AddrError::BadScheme(scheme.to_owned())),
             None => text,
         };
-        let rest = rest.strip_suffix('/').unwrap_or(rest);
+        let rest = rest.trim_suffix('/');
         if let Some(slash) = rest.find(['/', '?', '#']) {
             return Err(AddrError::Trailing(rest[slash..].to_owned()));
         }

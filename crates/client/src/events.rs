@@ -40,7 +40,7 @@ impl EventReader {
     /// Parses one line. A line without a colon is a field with an empty value; a leading colon marks a comment.
     fn parse_line(&mut self, line: &str) {
         let (name, value) = line.split_once(':').unwrap_or((line, ""));
-        let value = value.strip_prefix(' ').unwrap_or(value);
+        let value = value.trim_prefix(' ');
         let field = match name {
             "event" => &mut self.block.event,
             "data" => &mut self.block.data,

@@ -232,7 +232,7 @@ impl Waiter {
 /// with `prefix`. Clients of etcd's API write the id without leading zeros, and with a sign if it is negative.
 fn is_waiter_key(key: &[u8], prefix: &[u8]) -> bool {
     key.strip_prefix(prefix).is_some_and(|id| {
-        let digits = id.strip_prefix(b"-").unwrap_or(id);
+        let digits = id.trim_prefix(b"-");
         (1..=ID_DIGITS).contains(&digits.len()) && digits.iter().all(u8::is_ascii_hexdigit)
     })
 }

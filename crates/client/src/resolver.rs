@@ -220,7 +220,7 @@ mod tests {
         let answer = resolver.resolve("node", 7).await;
         let text = answer.map_or_else(|error| error.to_string(), |all| all[0].to_string());
         let result = (text, started.elapsed().as_millis());
-        sleep(Duration::from_secs(60)).await;
+        sleep(Duration::from_mins(1)).await;
         result
     }
 

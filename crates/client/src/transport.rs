@@ -20,7 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH};
 use reqwest::{Method, RequestBuilder, Response, Url};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -248,7 +248,7 @@ impl Client {
     fn request(&self, server: &str, call: &Call) -> RequestBuilder {
         // The eventually consistent store has the members and the users of its Raft cluster.
         let is_for_cluster = |path: &&str| call.target.starts_with(path);
-        let base = server.strip_suffix("/eventual").unwrap_or(server);
+        let base = server.trim_suffix("/eventual");
         let is_eventual = (self.is_eventual || base != server)
             && !["/raft/", "/login", "/whoami", "/access"].iter().any(is_for_cluster);
         let path = if is_eventual { "/eventual" } else { "" };

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::error::ProcessError;
 
 /// The default timeout, long enough for a busy machine.
-pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The polling interval.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -40,7 +40,7 @@ const LOG_FACTOR: u64 = 3;
 
 /// The time within which a log must return to its bound. Every node keeps the entries that the backup lacks, and after an outage
 /// of the location, the leader may still be uploading them.
-const PURGE_TIMEOUT: Duration = Duration::from_secs(60);
+const PURGE_TIMEOUT: Duration = Duration::from_mins(1);
 const PURGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The bound on snapshots that are being received or waiting to be installed.

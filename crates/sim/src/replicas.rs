@@ -57,11 +57,11 @@ const REPAIR_TIMEOUT: Duration = Duration::from_secs(30);
 const REDISCOVERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The additional time within which all tombstones must be purged.
-const TOMBSTONE_GC_TIMEOUT: Duration = Duration::from_secs(60);
+const TOMBSTONE_GC_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Timeouts after which unresponsive members are evicted: one shorter than a run, one longer.
 const SHORT_EVICTION_TIMEOUT: Duration = Duration::from_secs(5);
-const LONG_EVICTION_TIMEOUT: Duration = Duration::from_secs(3_600);
+const LONG_EVICTION_TIMEOUT: Duration = Duration::from_hours(1);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

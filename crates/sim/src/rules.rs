@@ -34,7 +34,7 @@ use clap::ValueEnum;
 use conuredb::eventual::{GcHorizon, HybridTimestamp, Origin, SyncState, Vector};
 use conuredb::types::Revision;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use self::disk::{Disk, KEYS, Member, Record, Writes};
 use self::store::Store;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use conure_harness::{DEFAULT_TIMEOUT, until};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rustix::process::Signal;

@@ -15,7 +15,7 @@ use crate::network::Network;
 use crate::security::{Access, Security};
 
 /// The time that a cluster may take to become healthy on a busy machine.
-const HEALTH_TIMEOUT: Duration = Duration::from_secs(180);
+const HEALTH_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// The timeout of administrative requests.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use conure_harness::POLL_INTERVAL;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::Failure;
 use crate::applications::Applications;
@@ -34,7 +34,7 @@ const ROUND_FAULTS: u64 = 20;
 const ROUND_OPS: u64 = 15_000;
 
 /// The time that clients may make no progress while all nodes are healthy.
-const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
+const PROGRESS_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The settings of the nodes:
 ///

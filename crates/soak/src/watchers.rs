@@ -21,7 +21,7 @@ use crate::fleet::Fleet;
 use crate::workload::Workload;
 
 /// The time that a watcher keeps retrying while no node responds: longer than any fault.
-const WATCH_TIMEOUT: Duration = Duration::from_secs(180);
+const WATCH_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// The events that one watcher received.
 #[derive(Default)]

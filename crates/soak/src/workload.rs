@@ -35,7 +35,7 @@ use conure_simulation::values;
 use conuredb::client::{Client as RetryingClient, ClientOptions};
 use conuredb::types::{Key, Record};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 
 use crate::Failure;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::pending;
+use std::mem::DropGuard;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::oneshot;
@@ -47,7 +48,7 @@ impl Withdrawals {
         }
         let (sender, withdrawn) = oneshot::channel();
         self.waiting.lock().insert(ticket, sender);
-        let _entry = scopeguard::guard((), |()| drop(self.waiting.lock().remove(&ticket)));
+        let _entry = DropGuard::new((), |()| drop(self.waiting.lock().remove(&ticket)));
         // A second write with the same number replaces the sender, which is no withdrawal.
         if withdrawn.await.is_err() {
             pending().await

@@ -20,7 +20,7 @@ use crate::storage::error::StorageError;
 const TIMEOUT: Duration = Duration::from_secs(10);
 const MIN_BYTES_PER_SECOND: u64 = 64 * 1024;
 /// The timeout of a bulk delete, or of one page of objects. A directory returns all in one page.
-const BULK_TIMEOUT: Duration = Duration::from_secs(120);
+const BULK_TIMEOUT: Duration = Duration::from_mins(2);
 const DELETE_BATCH: usize = 1_000;
 /// The time for which a request is repeated after its first failure, which must not end a restore of hours.
 const RETRY_TIME: Duration = Duration::from_secs(20);

@@ -16,7 +16,7 @@ use super::uploader::Activity;
 /// The shortest time between two audits, which failed uploads bring forward.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay of a repair doubles up to this while repairs fail, since each uploads the whole store.
-const MAX_REPAIR_DELAY: Duration = Duration::from_secs(3_600);
+const MAX_REPAIR_DELAY: Duration = Duration::from_hours(1);
 
 /// Damage that no verified snapshot has replaced yet.
 pub(super) struct Damage {

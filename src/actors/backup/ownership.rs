@@ -28,7 +28,7 @@ use crate::types::ClusterId;
 /// The number of timelines that are searched for a key or a claim.
 pub(super) const MAX_HEADERS: usize = 16;
 /// The time before a failed restore of a predecessor is repeated.
-const PREDECESSOR_RETRY_DELAY: Duration = Duration::from_secs(600);
+const PREDECESSOR_RETRY_DELAY: Duration = Duration::from_mins(10);
 
 /// The result of the last ownership check of this process.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]

@@ -248,7 +248,7 @@ impl<'a> Session<'a> {
         if planted(PlantedBug::BackupLeaderUnconfirmed) {
             return Ok(());
         }
-        self.context.confirm_leadership(self.leadership).await.then_some(()).ok_or_else(deposed)
+        self.context.confirm_leadership(self.leadership).await.ok_or_else(deposed)
     }
 
     pub fn is_recent(&self, shared_at_ms: u64) -> bool {

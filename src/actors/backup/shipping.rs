@@ -20,7 +20,7 @@ use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::log::{Log, LogEntry};
 
 /// The time after which the ticks of an idle cluster with leases are uploaded, so that its log can be purged.
-pub(super) const IDLE_INTERVAL: Duration = Duration::from_secs(600);
+pub(super) const IDLE_INTERVAL: Duration = Duration::from_mins(10);
 /// The number of entries that are searched for the last command.
 const MAX_BLANK_ENTRIES: usize = 1_000;
 /// Objects are merged if a full object holds at least this many.

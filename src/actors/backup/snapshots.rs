@@ -27,7 +27,7 @@ const MAX_TIMELINE_OBJECTS: u64 = 200_000;
 /// A former leader's upload counts as stopped if it stores no part for the interval of the audit, plus this much for each part that
 /// it has stored. That is about a tenth of the time of uploading the part again.
 const WAIT_PER_PART: Duration = Duration::from_millis(10);
-const MAX_EXTRA_WAIT: Duration = Duration::from_secs(600);
+const MAX_EXTRA_WAIT: Duration = Duration::from_mins(10);
 const LISTINGS_PER_WAIT: u32 = 8;
 
 /// The snapshots of the timelines that a new one continues.

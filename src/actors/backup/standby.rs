@@ -15,7 +15,7 @@ use super::uploader::{Activity, Shared};
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The interval between two successful probes. Without a retention the probes stay, so there is only one.
-const PROBE_INTERVAL: Duration = Duration::from_secs(600);
+const PROBE_INTERVAL: Duration = Duration::from_mins(10);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Shared {

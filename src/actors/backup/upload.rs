@@ -26,7 +26,7 @@ use crate::storage::kv::KvSnapshot;
 /// Work on fewer full objects than this is repeated after an interruption, which costs less than resuming it.
 pub(super) const MIN_RESUMED_OBJECTS: u64 = 8;
 /// The least time after which a failing upload is abandoned. Its pinned state makes the store's file grow.
-const MIN_STALL_TIMEOUT: Duration = Duration::from_secs(60);
+const MIN_STALL_TIMEOUT: Duration = Duration::from_mins(1);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A snapshot that is being uploaded.
@@ -151,9 +151,7 @@ impl Upload {
         knobs::probe("backup_upload_outlived_leadership");
         let folder = format!("{}/{}", self.timeline, self.end.id);
         let is_whole = self.archive.list(&folder, None).await?.len() as u64 >= parts;
-        is_whole
-            .then_some(())
-            .ok_or_else(|| ArchiveError::Corrupt(format!("{folder} is incomplete")))
+        is_whole.ok_or_else(|| ArchiveError::Corrupt(format!("{folder} is incomplete")))
     }
 
     /// Stores an object. Retries for a time that grows with `done_bytes`, the work that would otherwise be repeated.

@@ -34,7 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The lag beyond `backup.interval` from which the backup is behind.
 const MAX_LAG: Duration = Duration::from_secs(5);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 /// The shortest time between a follower's listings.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -12,7 +12,7 @@ use super::session::Session;
 use super::snapshots::CHECK_INTERVAL;
 use super::uploader::Activity;
 
-const RETENTION_INTERVAL: Duration = Duration::from_secs(3_600);
+const RETENTION_INTERVAL: Duration = Duration::from_hours(1);
 
 impl Session<'_> {
     /// Alternates with the retention, which thus deletes nothing that a verification is reading.

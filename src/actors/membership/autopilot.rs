@@ -242,7 +242,7 @@ pub(super) mod tests {
     use crate::actors::messages::Member;
 
     pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-    const DEAD_AFTER: Duration = Duration::from_secs(60);
+    const DEAD_AFTER: Duration = Duration::from_mins(1);
     const REMOVES: Rules = Rules {
         remove_dead_after: Some(DEAD_AFTER),
         odd_voters: false,

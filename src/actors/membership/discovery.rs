@@ -279,9 +279,12 @@ mod tests {
         };
         let joins = Step::Join(vec![Contact::Http("member".into())]);
         assert_eq!(step(&[("10.0.0.1", "new"), ("10.0.0.2", "member")]).await, joins);
-        assert!(matches!(step(&[("10.0.0.1", "new"), ("10.0.0.2", "down")]).await, Step::Wait(_)));
+        std::assert_matches!(
+            step(&[("10.0.0.1", "new"), ("10.0.0.2", "down")]).await,
+            Step::Wait(_)
+        );
         assert_eq!(step(&[("127.0.0.1", "new"), ("::1", "down")]).await, Step::Bootstrap);
-        assert!(matches!(step(&[("127.0.0.1", "down"), ("::1", "down")]).await, Step::Wait(_)));
+        std::assert_matches!(step(&[("127.0.0.1", "down"), ("::1", "down")]).await, Step::Wait(_));
     }
 
     fn step(targets: &DiscoveryTargets, results: &[ProbeResult]) -> Step {
@@ -303,15 +306,9 @@ mod tests {
         };
         assert_eq!(step(&list, &[Own, NoCluster, NoCluster]), Step::Bootstrap);
         assert_eq!(step(&list, &[Own]), Step::Bootstrap);
-        assert!(
-            matches!(step(&list, &[Own, NoCluster, no_response()]), Step::Wait(why) if why.contains("n2"))
-        );
-        assert!(
-            matches!(step(&list, &[NoCluster, Own, NoCluster]), Step::Wait(why) if why.contains("n0"))
-        );
-        assert!(
-            matches!(step(&list, &[no_response(), Own, NoCluster]), Step::Wait(why) if why.contains("n0"))
-        );
+        std::assert_matches!(step(&list, &[Own, NoCluster, no_response()]), Step::Wait(why) if why.contains("n2"));
+        std::assert_matches!(step(&list, &[NoCluster, Own, NoCluster]), Step::Wait(why) if why.contains("n0"));
+        std::assert_matches!(step(&list, &[no_response(), Own, NoCluster]), Step::Wait(why) if why.contains("n0"));
         assert!(
             matches!(step(&list, &[NoCluster, NoCluster, NoCluster]), Step::Wait(_)),
             "not on the list"
@@ -320,7 +317,7 @@ mod tests {
         assert_eq!(step(&list, &[Own, no_response(), Member(Contact::Http("http".into()))]), joins);
 
         let only_joins = DiscoveryTargets { founds: false, ..list };
-        assert!(matches!(step(&only_joins, &[Own, NoCluster, NoCluster]), Step::Wait(_)));
+        std::assert_matches!(step(&only_joins, &[Own, NoCluster, NoCluster]), Step::Wait(_));
     }
 
     #[test]
@@ -348,7 +345,7 @@ mod tests {
             ..DiscoveryTargets::default()
         };
         assert_eq!(step(&seeds, &[NoCluster, NoCluster]), Step::Bootstrap);
-        assert!(matches!(step(&seeds, &[NoCluster, no_response()]), Step::Wait(_)));
+        std::assert_matches!(step(&seeds, &[NoCluster, no_response()]), Step::Wait(_));
         assert_eq!(
             step(&seeds, &[NoCluster, Member(Contact::Http("b".into()))]),
             Step::Join(vec![Contact::Http("b".into())])
@@ -356,14 +353,12 @@ mod tests {
 
         let joins = DiscoveryTargets { founds: false, ..seeds };
         let names_remedies = |why: &str| why.contains("--cluster") && why.contains("--bootstrap");
-        assert!(
-            matches!(step(&joins, &[NoCluster, NoCluster]), Step::Wait(why) if names_remedies(&why))
-        );
+        std::assert_matches!(step(&joins, &[NoCluster, NoCluster]), Step::Wait(why) if names_remedies(&why));
     }
 
     #[test]
     fn node_without_seeds_or_bootstrap_reports_how_to_join() {
         let no_targets = DiscoveryTargets::default();
-        assert!(matches!(step(&no_targets, &[]), Step::Wait(why) if why.contains("conuresh join")));
+        std::assert_matches!(step(&no_targets, &[]), Step::Wait(why) if why.contains("conuresh join"));
     }
 }

@@ -44,7 +44,7 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 const GRACE: Duration = Duration::from_secs(5);
 
 /// The time after which waiting for another member's import is logged as a warning.
-const USUAL_IMPORT: Duration = Duration::from_secs(60);
+const USUAL_IMPORT: Duration = Duration::from_mins(1);
 
 /// One member's part in a rendezvous.
 pub struct Rendezvous {

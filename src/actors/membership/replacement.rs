@@ -32,7 +32,7 @@ use crate::types::NodeId;
 /// cause may disappear at any moment.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
 const MAX_REFUSAL_DOUBLINGS: u32 = 3;
-const MAX_BACKOFF: Duration = Duration::from_secs(3_600);
+const MAX_BACKOFF: Duration = Duration::from_hours(1);
 
 /// The state of this node's replacement requests.
 #[derive(Default)]

@@ -46,7 +46,7 @@ const STARTUP_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The timeout for an HTTP seed, and the time after startup in which those are asked. Each refusal is an audit event there.
 const SEED_TIMEOUT: Duration = Duration::from_secs(1);
-const SEED_PERIOD: Duration = Duration::from_secs(60);
+const SEED_PERIOD: Duration = Duration::from_mins(1);
 
 /// Another cluster, to which this node yields.
 #[derive(Clone)]

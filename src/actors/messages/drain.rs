@@ -18,7 +18,7 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A load balancer is assumed after this many successful probes, whose intervals are within these bounds. Closer ones count as one.
 const PROBES: usize = 3;
 const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(400);
-const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_PROBE_INTERVAL: Duration = Duration::from_mins(1);
 
 /// A load balancer may need this many failed probes, and then this time to change its routes.
 const FAILED_PROBES: u32 = 5;

@@ -13,7 +13,7 @@ use crate::types::{LogId, NodeId};
 /// An interrupted transfer is kept this long, plus the time that its bytes would take at the rate, up to the maximum.
 const MIN_KEEP_TIME: Duration = Duration::from_secs(20);
 const KEEP_BYTES_PER_SECOND: u64 = 8 << 20;
-const MAX_KEEP_TIME: Duration = Duration::from_secs(3_600);
+const MAX_KEEP_TIME: Duration = Duration::from_hours(1);
 
 /// Returns how long the source and the receiver keep a transfer that has stalled after `bytes`. Keeping it costs disk space on both
 /// nodes, so the time grows with the work that would otherwise be repeated.

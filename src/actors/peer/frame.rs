@@ -265,7 +265,7 @@ mod tests {
         let mut reader = &bytes[..];
         assert_eq!(read(&mut reader, 3).await.unwrap(), frame(b"one"));
         assert_eq!(read(&mut reader, 3).await.unwrap(), frame(b""));
-        assert!(matches!(read(&mut reader, 3).await, Err(FrameError::Closed)));
+        std::assert_matches!(read(&mut reader, 3).await, Err(FrameError::Closed));
     }
 
     #[tokio::test]
@@ -312,7 +312,7 @@ mod tests {
         let mut header = [0xff; HEADER_BYTES];
         header[8] = 2;
         let refused = read(&mut &header[..], MAX_PAYLOAD_BYTES).await;
-        assert!(matches!(refused, Err(FrameError::TooLarge { .. })));
+        std::assert_matches!(refused, Err(FrameError::TooLarge { .. }));
         let http = read(&mut &b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"[..], MAX_HANDSHAKE_BYTES).await;
         assert!(http.is_err());
     }

@@ -15,6 +15,7 @@
 
 mod requests;
 
+use std::mem::DropGuard;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
@@ -46,7 +47,7 @@ const MIN_PURGE_THRESHOLD: usize = 64;
 
 /// The idle timeout of a connection. It is much shorter than the listener's, so an idle connection is closed by the
 /// calling side, where closing cannot race with a request.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The time allowed for outstanding responses on a connection that was replaced after a certificate renewal. The
 /// listener closes that connection shortly afterwards.
@@ -186,7 +187,9 @@ impl Link {
         let (sender, response) = oneshot::channel();
         let (pending_bytes, len_bytes) = (&self.state.pending_bytes, payload.len() as u64);
         pending_bytes.fetch_add(len_bytes, Ordering::Relaxed);
-        scopeguard::defer! { pending_bytes.fetch_sub(len_bytes, Ordering::Relaxed); }
+        let _pending = DropGuard::new((), |()| {
+            pending_bytes.fetch_sub(len_bytes, Ordering::Relaxed);
+        });
         let _in_flight = InFlight::new(&self.metrics.peer_requests);
         let call = Call { payload, reply: Reply { sender, claimed: None, _in_flight } };
         let exchange = async {

@@ -57,7 +57,7 @@ pub const MAX_IN_FLIGHT_BYTES: usize = 64 * 1024 * 1024;
 
 /// The idle time after which a caller is presumed to have vanished, as after a power failure. It is well above the time
 /// after which a live caller closes an idle connection.
-pub const IDLE_TIMEOUT: Duration = Duration::from_secs(180);
+pub const IDLE_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// The same until the first request of an introduction. If a link drops that request, it also drops the end of the connection, and
 /// repeated tests of that link would use up [`MAX_CONNECTIONS`].
@@ -65,7 +65,7 @@ const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The time that a caller has to replace its connection after a certificate renewal. The connection is then closed,
 /// because the certificate that authenticated it may have been revoked.
-pub const REPLACED_WITHIN: Duration = Duration::from_secs(60);
+pub const REPLACED_WITHIN: Duration = Duration::from_mins(1);
 
 /// The interval between receipts. Several fit into the time after which a caller takes its connection for dead. The caller cannot
 /// tell by itself, because the buffers of its kernel and of proxies may hold megabytes.

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use crate::sync::Mutex;
 
 /// The minimum interval between two lines with the same host and reason.
-pub const REPEAT_AFTER: Duration = Duration::from_secs(60);
+pub const REPEAT_AFTER: Duration = Duration::from_mins(1);
 
 /// The most lines in that interval.
 const MAX_LINES: usize = 32;

@@ -55,7 +55,7 @@ const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout for one snapshot chunk, including the installation of the snapshot.
-const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
+const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The actor that starts, stops and resets this node's Raft instance.
 pub struct RaftActor {

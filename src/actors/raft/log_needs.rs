@@ -14,7 +14,7 @@ use crate::types::NodeId;
 
 /// The time for which a node keeps what it was last told. Only time in which its log grows counts: without a quorum it does not, and
 /// the log may be what restores the quorum.
-const LIFETIME: Duration = Duration::from_secs(600);
+const LIFETIME: Duration = Duration::from_mins(10);
 
 /// The time for which a node that has just started, and was told nothing, assumes that a snapshot needs its whole log.
 const START_GRACE: Duration = Duration::from_secs(30);

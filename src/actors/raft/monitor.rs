@@ -33,7 +33,7 @@ use crate::types::NodeId;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The longest time for which an applied entry waits for a checkpoint.
-const MAX_CHECKPOINT_DELAY: Duration = Duration::from_secs(120);
+const MAX_CHECKPOINT_DELAY: Duration = Duration::from_mins(2);
 
 /// The estimated time of a replay at which a checkpoint is due, whatever the other thresholds.
 const MAX_REPLAY_TIME: Duration = Duration::from_secs(8);

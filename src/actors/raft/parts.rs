@@ -35,7 +35,7 @@ use crate::protections::Protections;
 use crate::sync::Mutex;
 
 /// The period over which elections are counted, and the most that are.
-const ELECTION_WINDOW: Duration = Duration::from_secs(600);
+const ELECTION_WINDOW: Duration = Duration::from_mins(10);
 const MAX_ELECTIONS: usize = 100;
 
 /// The state that a node's tasks share beside the fields of [`Context`].

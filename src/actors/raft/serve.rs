@@ -32,7 +32,7 @@ use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{AskedBy, ClusterId, NodeId};
 
 /// The upper limit on the timeout that a peer may specify for a request.
-const MAX_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// An invitation for this node to join a cluster. The reply is the incarnation with which it joins.
 #[derive(Message)]

@@ -15,10 +15,10 @@ use crate::actors::messages::replica::{FollowCluster, JoinFailure, ReplicaMember
 use crate::eventual::step::Step;
 
 /// A member that has been silent for this long is logged as unreachable, and counts as dead.
-pub const FAILED_AFTER: Duration = Duration::from_secs(5 * 60);
+pub const FAILED_AFTER: Duration = Duration::from_mins(5);
 
 /// A member that has been silent for this long is marked as missing in the member listing.
-const MISSING_AFTER: Duration = Duration::from_secs(10 * 60);
+const MISSING_AFTER: Duration = Duration::from_mins(10);
 
 impl Core {
     /// Returns all members, including this node.

@@ -43,12 +43,12 @@ const GUESSED_RECORD_BYTES: u64 = 1_000;
 
 /// After a round that has left nothing to do, the pause is at least this many times as long as its reading took, up to `MAX_REST`.
 const REST_FACTOR: u32 = 9;
-const MAX_REST: Duration = Duration::from_secs(24 * 3_600);
+const MAX_REST: Duration = Duration::from_hours(24);
 
 /// The progress is saved this many times during a check, but within these intervals.
 const SAVES_PER_CHECK: u32 = 20;
 const MIN_SAVE_INTERVAL: Duration = Duration::from_secs(1);
-const MAX_SAVE_INTERVAL: Duration = Duration::from_secs(60);
+const MAX_SAVE_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The progress of the checks, and its copy on the disk.
 struct Progress {

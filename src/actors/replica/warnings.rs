@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The interval at which a warning about the same node is repeated.
-const WARNING_INTERVAL: Duration = Duration::from_secs(10 * 60);
+const WARNING_INTERVAL: Duration = Duration::from_mins(10);
 /// The maximum number of distinct warnings in one interval.
 const MAX_WARNINGS: usize = 256;
 

@@ -236,11 +236,11 @@ mod tests {
             open::<SyncReplyBody>(&ours, &sealed).ok(),
             Some((SyncReplyBody::Standing, &b"ours"[..]))
         );
-        assert!(matches!(open::<SyncReplyBody>(&none, &sealed), Err(WireError::Proof)));
+        std::assert_matches!(open::<SyncReplyBody>(&none, &sealed), Err(WireError::Proof));
         let mut newer = sealed.to_vec();
         newer[0] += 1;
         let opened = open::<SyncReplyBody>(&ours, &newer.into());
-        assert!(matches!(opened, Err(WireError::Version(theirs)) if theirs == NEWEST_VERSION + 1));
+        std::assert_matches!(opened, Err(WireError::Version(theirs)) if theirs == NEWEST_VERSION + 1);
         for at in 0..sealed.len() {
             assert!(
                 open::<SyncReplyBody>(&ours, &sealed.slice(..at)).is_err(),

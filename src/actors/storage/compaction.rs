@@ -23,7 +23,7 @@ const COMPACTION_STEP_DELAY: Duration = Duration::from_millis(2);
 /// checkpoint must copy all their pages again.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 const MIN_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
-const MIN_CHECKPOINT_INTERVAL_UNDER_LOAD: Duration = Duration::from_secs(60);
+const MIN_CHECKPOINT_INTERVAL_UNDER_LOAD: Duration = Duration::from_mins(1);
 
 /// Maximum commits and newly dirty pages between two checks for the store to count as idle.
 const MAX_IDLE_COMMITS: u64 = 500;
@@ -31,7 +31,7 @@ const MAX_IDLE_DIRTIED_BYTES: u64 = 2 << 20;
 
 /// If the data has not shrunk, free pages must stay unused for this long before a compaction, which reads the whole store. Idle time
 /// counts `IDLE_TIME_FACTOR` times, so that half a minute of it suffices.
-const SPARSE_TIME_UNDER_LOAD: Duration = Duration::from_secs(600);
+const SPARSE_TIME_UNDER_LOAD: Duration = Duration::from_mins(10);
 const IDLE_TIME_FACTOR: u32 = 20;
 
 /// A checkpoint is worthwhile if it frees 1/`GAIN_DIVISOR` of the file, and at least `MIN_GAIN_BYTES`.

@@ -40,8 +40,8 @@ const SAVED_DIVISOR: u64 = 25;
 const MIN_SAVED_BYTES: u64 = 32 << 20;
 
 /// The limits of the backoff between transfers to a disk whose free space has not grown.
-const MIN_SHORTAGE_BACKOFF: Duration = Duration::from_secs(60);
-const MAX_SHORTAGE_BACKOFF: Duration = Duration::from_secs(3_600);
+const MIN_SHORTAGE_BACKOFF: Duration = Duration::from_mins(1);
+const MAX_SHORTAGE_BACKOFF: Duration = Duration::from_hours(1);
 
 /// The record of a transfer that filled the disk.
 pub struct Shortage {

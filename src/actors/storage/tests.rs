@@ -91,7 +91,7 @@ fn idle_store_shrinks_within_a_minute_of_a_large_delete() {
         assert!(full > 398 * 50_000);
         let range = KeyRange::prefix("key-1");
         apply(&actor, vec![command(400, Operation::DeleteRange { range })]).await;
-        tokio::time::sleep(Duration::from_secs(60)).await;
+        tokio::time::sleep(Duration::from_mins(1)).await;
         let (file, live) = (metrics.db_file_bytes.get(), metrics.db_live_bytes.get());
         assert!(
             file * 4 <= live * 5 && live < full * 4 / 5,

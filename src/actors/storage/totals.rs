@@ -16,7 +16,7 @@ const STEP_DELAY: Duration = Duration::from_millis(1);
 const BACKPRESSURE_DELAY: Duration = Duration::from_millis(200);
 
 /// The delay after a failed step. The cause is probably a corrupt page, which the next attempt meets again.
-const RETRY_DELAY: Duration = Duration::from_secs(600);
+const RETRY_DELAY: Duration = Duration::from_mins(10);
 
 impl StorageActor {
     /// Starts the migration if the store needs it and it is not running.

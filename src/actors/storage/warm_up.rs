@@ -29,7 +29,7 @@ const STEP_DELAY: Duration = Duration::from_millis(1);
 const MIN_SLOW_MISSES: u64 = 32;
 
 /// The time after a warm-up that misses have caused, in which there is no other, and no memory is released.
-const KEEP_WARM_FOR: Duration = Duration::from_secs(600);
+const KEEP_WARM_FOR: Duration = Duration::from_mins(10);
 
 /// The longest pause of applying in favor of a warm-up. It is well below the time after which a store counts as stalled.
 const MAX_PAUSE: Duration = Duration::from_millis(500);

@@ -32,7 +32,7 @@ pub const MAX_BYTES: usize = 8 * 1024 * 1024;
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum lifetime of a span.
-const MAX_SPAN_AGE: Duration = Duration::from_secs(600);
+const MAX_SPAN_AGE: Duration = Duration::from_mins(10);
 
 /// Queue capacity that an empty mailbox keeps.
 const IDLE_CAPACITY: usize = 4;

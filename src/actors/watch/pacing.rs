@@ -77,7 +77,7 @@ mod tests {
                 assert_eq!(pause, Duration::from_millis(pause_ms));
                 now += pause;
             }
-            now += Duration::from_secs(60);
+            now += Duration::from_mins(1);
         }
     }
 }

@@ -7,7 +7,7 @@ mod progress;
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::time::{sleep, timeout};
 
 use super::*;
@@ -19,7 +19,7 @@ use crate::storage::store::StoreOptions;
 use crate::types::{Command, Condition, Key, Lifetime, LogId, Operation, Outcome};
 
 /// The timeout of every wait, in the tests' paused time.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
+const WAIT_TIMEOUT: Duration = Duration::from_mins(10);
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -354,7 +354,7 @@ fn watch_of_a_retained_revision_resumes_after_a_snapshot_install() {
             fixture.apply(vec![put("a", "1"); 10_000]);
         }
         assert!(fixture.kv.reader().snapshot().oldest_revision() > 1);
-        assert!(matches!(final_error(&mut ahead).await, RequestError::NotReady { .. }));
+        std::assert_matches!(final_error(&mut ahead).await, RequestError::NotReady { .. });
         let mut resumed = fixture.watch(all(), Some(80_000)).await;
         assert_eq!(collect_through(&mut resumed, 80_001).await, fixture.history(&all(), 80_000));
     });

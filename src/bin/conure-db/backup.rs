@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 
+use bytesize::ByteSize;
 use conuredb::actors::messages::archive::Target;
 use conuredb::actors::raft::members::bootstrap::membership_of_one;
 use conuredb::actors::raft::members::recover::encode_predecessors;
@@ -29,9 +30,7 @@ pub use self::report::{
     describe_cluster, describe_restore, next_revision_line, start_instructions,
 };
 use crate::keys::KeySource;
-use crate::offline::{
-    Failure, Verdict, data_dir, format_count, format_size, open_target, run_tool, tree_name,
-};
+use crate::offline::{Failure, Verdict, data_dir, format_count, open_target, run_tool, tree_name};
 use crate::{from_etcd, location};
 
 /// Buffer size for reading a backup.
@@ -181,7 +180,7 @@ fn verify_input(file: &Path, input: Input, keys: &Keyring) -> Result<(Value, Str
             let text = format!(
                 "backup    of {}, encrypted with key {key_id}; without the key, only checksums were verified\n\
                  {} is sound and complete\n",
-                format_size(bytes),
+                ByteSize(bytes),
                 file.display()
             );
             Ok((
@@ -347,7 +346,7 @@ fn describe(file: &Path, contents: &Contents) -> String {
         header.applied,
         format_count(contents.records(), "record"),
         format_count(contents.pieces, "chunk"),
-        format_size(contents.bytes)
+        ByteSize(contents.bytes)
     );
     text.push_str(&format!("          {:<14} {:>12}\n", "tree", "records"));
     for id in TreeId::all().filter(|id| contents.entries(*id) > 0) {

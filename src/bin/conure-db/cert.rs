@@ -235,7 +235,7 @@ pub fn check_names(name: &str, subject: Subject, hosts: &[String]) -> Result<(),
         _ => {}
     }
     let is_host = |host: &&String| {
-        let host = host.strip_prefix("*.").unwrap_or(host);
+        let host = host.trim_prefix("*.");
         ServerName::try_from(host).is_ok()
     };
     if let Some(host) = hosts.iter().find(|host| !is_host(host)) {

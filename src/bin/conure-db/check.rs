@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
+use bytesize::ByteSize;
 use conuredb::actors::raft::members::directory::find_fault;
 use conuredb::shell::Progress;
 use conuredb::storage::inspect::survey::{Finding, StoreSurvey, Survey, survey_with_progress};
@@ -13,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::offline::{
     DataDir, Failure, Verdict, display_or, eventual_store_in, format_count, format_key_span,
-    format_size, format_vote, open_stopped, run_tool, tree_name,
+    format_vote, open_stopped, run_tool, tree_name,
 };
 
 /// Check a stopped node's data directory for corruption
@@ -119,7 +120,7 @@ fn print_log(out: &mut dyn Write, survey: &Survey) -> io::Result<()> {
         out,
         "log       {}, {}, {}, {}",
         format_count(log.segments.len(), "segment"),
-        format_size(bytes),
+        ByteSize(bytes),
         format_count(records, "record"),
         format_count(log.spares, "spare")
     )?;
@@ -152,9 +153,9 @@ fn print_store(out: &mut dyn Write, store: &StoreSurvey) -> io::Result<()> {
     writeln!(
         out,
         "store     {} of {} live, {} free; checkpoint {}, transaction {}",
-        display_or(live_bytes(store).map(format_size), "an unknown part"),
-        format_size(store.file_bytes),
-        display_or(store.free_bytes.map(format_size), "an unknown part"),
+        display_or(live_bytes(store).map(ByteSize), "an unknown part"),
+        ByteSize(store.file_bytes),
+        display_or(store.free_bytes.map(ByteSize), "an unknown part"),
         store.meta.sequence,
         store.meta.root.txn
     )?;

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 
+use bytesize::ByteSize;
 use conuredb::actors::backup::{Archive, ArchiveError, Rebuilt, Verification};
 use conuredb::actors::messages::archive::{Inventory, Target, format_time};
 use conuredb::config;
@@ -16,7 +17,7 @@ use serde_json::json;
 
 use crate::backup::{RestoreArgs, describe_restore, format_finding, new_node, report_bad_input};
 use crate::keys::KeySource;
-use crate::offline::{Failure, Verdict, format_count, format_size, open_target, run_tool};
+use crate::offline::{Failure, Verdict, format_count, open_target, run_tool};
 
 /// List the revisions and times that a continuous backup can restore
 ///
@@ -76,7 +77,7 @@ fn print(inventory: &Inventory, out: &mut dyn Write) -> std::io::Result<()> {
         out,
         "location  {}: {} in {objects}, {snapshots}",
         inventory.location,
-        format_size(inventory.bytes)
+        ByteSize(inventory.bytes)
     )?;
     let keys = inventory.key_ids.join(", ");
     writeln!(out, "keys      {}", if keys.is_empty() { "none (not encrypted)" } else { &keys })?;

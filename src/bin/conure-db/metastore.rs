@@ -113,7 +113,7 @@ fn settings(args: &Args) -> Result<Cli, String> {
     }
     let urls = args.cluster.split(',').map(str::trim).filter(|url| !url.is_empty());
     let cluster: Vec<&str> =
-        urls.map(|url| url.strip_prefix("http://").unwrap_or(url).trim_end_matches('/')).collect();
+        urls.map(|url| url.trim_prefix("http://").trim_end_matches('/')).collect();
     let index = usize::try_from(args.id).unwrap_or(usize::MAX) - 1;
     let own_raft_addr = cluster.get(index).ok_or_else(|| {
         let count = cluster.len();

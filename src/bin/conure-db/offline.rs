@@ -168,22 +168,9 @@ pub fn format_count(number: impl fmt::Display, noun: &str) -> String {
     format!("{number} {noun}{suffix}")
 }
 
-/// Formats a size for humans.
-pub fn format_size(bytes: u64) -> String {
-    match bytes {
-        0..1_024 => format!("{bytes} B"),
-        1_024..1_048_576 => format!("{:.1} KiB", bytes as f64 / 1024.0),
-        _ => format!("{:.1} MiB", bytes as f64 / 1_048_576.0),
-    }
-}
-
 /// Formats arbitrary bytes as an escaped, quoted string.
 pub fn quoted(bytes: &[u8]) -> String {
     format!("\"{}\"", bytes.escape_ascii())
-}
-
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Returns the name of a tree.
@@ -205,7 +192,7 @@ pub fn format_key_span(keys: &KeySpan) -> String {
 pub fn format_vote(bytes: &[u8]) -> String {
     match decode_vote(bytes) {
         Ok(vote) => vote.to_string(),
-        Err(_) => hex(bytes),
+        Err(_) => data_encoding::HEXLOWER.encode(bytes),
     }
 }
 

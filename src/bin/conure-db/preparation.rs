@@ -7,13 +7,12 @@ use std::time::Duration;
 
 use actix_web::dev::Server;
 use actix_web::{App, HttpResponse, HttpServer, web};
+use bytesize::ByteSize;
 use conuredb::http::Socket;
 use conuredb::storage::disk::Disk;
 use conuredb::storage::encryption::{Keyring, Rekey};
 use serde_json::json;
 use tokio::sync::{oneshot, watch};
-
-use crate::offline::format_size;
 
 /// The time for which connections wait for a starting node. Most starts are shorter, and then refuse no request.
 const QUICK_START: Duration = Duration::from_millis(750);
@@ -56,7 +55,7 @@ pub async fn rekey(rekey: Rekey, keys: &Keyring, sockets: &[Socket]) -> io::Resu
     if rekey.bytes() == 0 {
         return rekey.run();
     }
-    let reason = match (keys.current_id(), format_size(rekey.bytes())) {
+    let reason = match (keys.current_id(), ByteSize(rekey.bytes())) {
         (Some(id), size) => format!("encrypting {size} of data files with key {id}"),
         (None, size) => format!("decrypting {size} of data files"),
     };
@@ -125,7 +124,7 @@ mod tests {
         for (path, expected) in [("/livez", "200 OK"), ("/readyz", "replaying its log")] {
             let (mut stream, mut response) =
                 (TcpStream::connect(listener.local_addr().unwrap()).unwrap(), String::new());
-            stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+            stream.set_read_timeout(Some(Duration::from_mins(1))).unwrap();
             stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).unwrap();
             stream.read_to_string(&mut response).unwrap();
             assert!(response.contains(expected), "{response}");

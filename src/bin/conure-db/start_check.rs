@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 use std::{env, fs, thread};
 
+use bytesize::ByteSize;
 use conure_storage::sync::Mutex;
 use conuredb::actors::node::{NextStart, StartCheck};
 use conuredb::config::{Config, HostPort};
@@ -19,7 +20,6 @@ use tokio::sync::watch;
 
 use crate::keys::KeySource;
 use crate::listen::bind;
-use crate::offline::format_size;
 use crate::options::backup_options;
 use crate::serve::EVENTUAL_DIR;
 
@@ -237,7 +237,7 @@ impl Checker {
         if keys.current_id() != self.key_id && free <= needed {
             return Err(format!(
                 "changing the encryption key needs {} of free space",
-                format_size(needed)
+                ByteSize(needed)
             ));
         }
         Ok(())

@@ -7,11 +7,11 @@
 //!
 //! A waiter watches only its predecessor's key and its own, so a deletion wakes a single successor.
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use scopeguard::{ScopeGuard, guard};
 use tonic::{Code, Status};
 
 use crate::actors::messages::{Feed, RequestError, View, Watch};
@@ -105,7 +105,8 @@ impl Waiter {
     pub async fn wait(&self, call: &Arc<Call>) -> Result<Option<Revision>, Status> {
         call.release_request_hold();
         let cleanup = trace::with_current_context(self.clone().leave(call.clone()));
-        let cleanup_guard = guard(Box::pin(cleanup), |cleanup| drop(tokio::spawn(cleanup)));
+        let cleanup_guard =
+            DropGuard::new(Box::pin(cleanup), |cleanup| drop(tokio::spawn(cleanup)));
         let waited = call.within_client_timeout(self.wait_for_head(call)).await?;
         // The waiter's key has already been written, so a failure to reach the leader is reported as an unknown
         // outcome and not as a refusal.
@@ -113,7 +114,7 @@ impl Waiter {
             Code::Unavailable => EtcdError::LeaderFailed.into(),
             _ => status,
         })?;
-        drop(ScopeGuard::into_inner(cleanup_guard));
+        drop(DropGuard::dismiss(cleanup_guard));
         Ok(waited)
     }
 

@@ -33,7 +33,7 @@ const MAX_HEADERS_BYTES: usize = 2 << 20;
 
 /// A call whose response exceeds this size, or waits for memory, may take up to [`LARGE_RESPONSE_TIMEOUT`].
 const LARGE_RESPONSE_BYTES: usize = 1 << 20;
-const LARGE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
+const LARGE_RESPONSE_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The state of one call.
 pub struct Call {

@@ -13,7 +13,7 @@ use crate::frontend::options::Options;
 use crate::metrics::MethodKind;
 
 /// The timeout of calls that may scan the whole store. That takes hours for a terabyte, so in effect only the client's deadline applies.
-const FULL_SCAN_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3_600);
+const FULL_SCAN_TIMEOUT: Duration = Duration::from_hours(720);
 
 /// An endpoint, its gRPC method (also its label in metrics and logs), its path in the JSON gateway (empty if it has
 /// none), and its required permission.

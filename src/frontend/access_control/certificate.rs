@@ -21,7 +21,7 @@ const VERIFICATION_TTL: Duration = Duration::from_secs(1);
 const EXPIRY_GRACE_MS: u64 = 1_000;
 
 /// The longest sleep before the wall clock is read again, since the clock may be set forward.
-const MAX_SLEEP: Duration = Duration::from_secs(60);
+const MAX_SLEEP: Duration = Duration::from_mins(1);
 
 /// A certificate chain that the TLS handshake has verified.
 pub struct ClientCertificate {

@@ -16,7 +16,7 @@ use crate::sync::Mutex;
 use crate::types::MAX_USERS;
 
 /// The TTL of an entry, and the capacity of the cache.
-const ENTRY_TTL: Duration = Duration::from_secs(60);
+const ENTRY_TTL: Duration = Duration::from_mins(1);
 const MAX_ENTRIES: usize = MAX_USERS;
 
 /// An entry is evicted once this many clients have presented a wrong password.

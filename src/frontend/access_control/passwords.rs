@@ -45,7 +45,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_WAITING: usize = 16_384;
 
 /// The timeout for a queued login: enough for 3,000 different users ahead of it.
-pub const MAX_WAIT: Duration = Duration::from_secs(60);
+pub const MAX_WAIT: Duration = Duration::from_mins(1);
 
 const TOO_MANY_FAILURES: &str =
     "too many failed logins for this user or from this address; retry in a second";

@@ -86,7 +86,7 @@ impl Permissions {
                 action()
             ),
         };
-        is_allowed.then_some(()).ok_or_else(forbidden)
+        is_allowed.ok_or_else(forbidden)
     }
 
     /// Checks that the caller has the permission that a request requires.
@@ -107,7 +107,7 @@ impl Permissions {
             RequiredPermission::Backup => (granted.may_back_up(), "backup"),
             RequiredPermission::Admin => (granted.is_admin, "admin"),
         };
-        is_allowed.then_some(()).ok_or_else(|| RequestError::Forbidden {
+        is_allowed.ok_or_else(|| RequestError::Forbidden {
             detail: format!(
                 "permission denied: user \"{}\" has no role with the {permission} permission",
                 principal.name()

@@ -38,7 +38,7 @@ use crate::types::{
 };
 
 /// The default TTL of a token.
-pub const DEFAULT_TTL: Duration = Duration::from_secs(12 * 3_600);
+pub const DEFAULT_TTL: Duration = Duration::from_hours(12);
 
 /// The period for which a node signs with one key. The public key stays in the token table until the last token signed
 /// with it has expired.

@@ -188,7 +188,7 @@ mod tests {
         let mut context = Context::from_waker(Waker::noop());
         let mut poll = || Pin::new(&mut stream).poll_next(&mut context);
         assert!(poll().is_pending());
-        assert!(matches!(poll(), Poll::Ready(Some(Err(_)))));
+        std::assert_matches!(poll(), Poll::Ready(Some(Err(_))));
     }
 
     /// Creates a backup whose chunks contain the ID of the thread that read them.

@@ -27,7 +27,7 @@ use crate::http::{State, access_control, trace};
 use crate::text;
 
 /// The longest time that a client may give a removal.
-const MAX_REMOVAL_TIME: Duration = Duration::from_secs(3_600);
+const MAX_REMOVAL_TIME: Duration = Duration::from_hours(1);
 
 /// The maximum body size of a cluster request, ample for a name and two addresses.
 pub const MAX_BODY_BYTES: usize = 64 * 1024;
@@ -285,7 +285,7 @@ pub fn check_address(field: &str, address: &str) -> Result<(), Problem> {
 
 /// Returns the `host:port` of a node, given in that form or as a URL.
 pub fn parse_address(field: &str, url: &str) -> Result<String, Problem> {
-    let address = url.strip_prefix("http://").unwrap_or(url).trim_end_matches('/');
+    let address = url.trim_prefix("http://").trim_end_matches('/');
     check_address(field, address)?;
     Ok(address.to_owned())
 }

@@ -48,7 +48,7 @@ pub fn write_record(out: &mut Vec<u8>, key: &Key, record: &Record, key_only: boo
         write_bytes(out, "value", &record.value);
     }
     let expires_at_ms = record.expires_at_ms();
-    let mut digits = itoa::Buffer::new();
+    let mut digits = std::fmt::NumBuffer::new();
     for (name, number) in [
         (",\"mod_revision\":", Some(record.mod_revision)),
         (",\"create_revision\":", Some(record.create_revision)),
@@ -57,7 +57,7 @@ pub fn write_record(out: &mut Vec<u8>, key: &Key, record: &Record, key_only: boo
     ] {
         if let Some(number) = number {
             out.extend_from_slice(name.as_bytes());
-            out.extend_from_slice(digits.format(number).as_bytes());
+            out.extend_from_slice(number.format_into(&mut digits).as_bytes());
         }
     }
     if let Some(lease) = record.lease() {

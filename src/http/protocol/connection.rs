@@ -10,6 +10,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::io;
+use std::mem::DropGuard;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker, ready};
@@ -18,7 +19,6 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
-use scopeguard::guard;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
@@ -102,7 +102,7 @@ impl Control {
     /// Reads nothing more until the result is dropped.
     pub fn pause_reading(&self) -> impl Drop + use<> {
         self.0.is_paused.set(true);
-        guard(self.clone(), |control| {
+        DropGuard::new(self.clone(), |control| {
             control.0.is_paused.set(false);
             control.wake_reader();
         })

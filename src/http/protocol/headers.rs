@@ -130,7 +130,7 @@ pub fn is_not_modified(
 pub fn if_none_match_contains(headers: &HeaderMap, is_match: impl Fn(&str) -> bool) -> bool {
     let lists = headers.get_all(header::IF_NONE_MATCH).filter_map(|value| value.to_str().ok());
     let mut tags = lists.flat_map(|list| list.split(',')).map(str::trim);
-    tags.any(|tag| tag == "*" || is_match(tag.strip_prefix("W/").unwrap_or(tag)))
+    tags.any(|tag| tag == "*" || is_match(tag.trim_prefix("W/")))
 }
 
 /// Returns the value of `If-Match` if it is the write's only precondition.

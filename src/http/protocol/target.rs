@@ -16,7 +16,10 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
+use percent_encoding::percent_decode_str;
 
 use crate::http::contract::parameters::{Kind, Parameter};
 use crate::http::error::{Code, Problem};
@@ -33,23 +36,12 @@ fn decode_in_query(raw: &str) -> Result<Bytes, usize> {
 
 /// Decodes percent-encoding. Fails with the offset of a `%` that is not followed by two hex digits.
 fn decode(raw: &str) -> Result<Bytes, usize> {
-    let raw = raw.as_bytes();
-    let hex = |offset: usize| raw.get(offset).and_then(|&digit| char::from(digit).to_digit(16));
-    let mut decoded = Vec::with_capacity(raw.len());
-    let mut offset = 0;
-    while let Some(&byte) = raw.get(offset) {
-        if byte == b'%' {
-            let (Some(high), Some(low)) = (hex(offset + 1), hex(offset + 2)) else {
-                return Err(offset);
-            };
-            decoded.push((high * 16 + low) as u8);
-            offset += 3;
-        } else {
-            decoded.push(byte);
-            offset += 1;
-        }
+    let is_hex = |digits: &[u8]| digits.iter().all(u8::is_ascii_hexdigit);
+    let is_stray = |at: &usize| !raw.as_bytes().get(at + 1..at + 3).is_some_and(is_hex);
+    match raw.match_indices('%').map(|(at, _)| at).find(is_stray) {
+        Some(offset) => Err(offset),
+        None => Ok(Cow::from(percent_decode_str(raw)).into_owned().into()),
     }
-    Ok(Bytes::from(decoded))
 }
 
 /// Decodes the path after `/kv/` into a key.

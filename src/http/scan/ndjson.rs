@@ -36,7 +36,7 @@ use crate::sync::Mutex;
 const CHUNK_BYTES: usize = 64 * 1024;
 
 /// The maximum time that a client may take to request the next chunk.
-pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+pub const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A streaming response body. It holds its read permit until the stream finishes.
 pub struct NdjsonStream {

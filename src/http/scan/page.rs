@@ -290,8 +290,8 @@ pub mod tests {
     async fn collect_pages(view: MapView, mut plan: ScanPlan, limit: usize) -> Vec<String> {
         let metrics = Arc::new(Metrics::new("test"));
         let admission = Admission::new(&HttpOptions::default(), metrics);
-        let deadline = Instant::now() + Duration::from_secs(60);
-        let reads = Reads::new(Duration::from_secs(60), None);
+        let deadline = Instant::now() + Duration::from_mins(1);
+        let reads = Reads::new(Duration::from_mins(1), None);
         let view: Arc<dyn View> = Arc::new(view);
         let mut entries = Vec::new();
         loop {

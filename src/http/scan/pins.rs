@@ -28,7 +28,7 @@ use crate::sync::Mutex;
 use crate::types::Revision;
 
 /// The time for which an unused state stays pinned.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The pinned states of one server, shared by its workers.
 pub struct Pins {

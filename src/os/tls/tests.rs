@@ -20,7 +20,7 @@ use x509_parser::parse_x509_certificate;
 use super::*;
 use crate::actors::peer::net::{Network, Opened};
 
-const YEAR: Duration = Duration::from_secs(365 * 24 * 3_600);
+const YEAR: Duration = Duration::from_hours(8760);
 
 /// A root or intermediate CA.
 struct Ca {
@@ -183,7 +183,7 @@ fn expired_certificate_of_an_open_connection_is_trusted_until_it_is_revoked() {
     let tls = open(home.path()).expect("valid files");
     assert!(!tls.takes_client(&user) && tls.still_trusts_client(&user));
     fs::write(home.path().join("crl.pem"), root.revoke(&user[0])).unwrap();
-    assert!(matches!(tls.reload(), Ok(true)));
+    std::assert_matches!(tls.reload(), Ok(true));
     assert!(!tls.still_trusts_client(&user));
 }
 

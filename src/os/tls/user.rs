@@ -3,8 +3,6 @@
 
 use std::path::Path;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::files::{TlsError, certificates, decode_text, leaf_expiry, parse_key_pair};
@@ -55,5 +53,5 @@ fn encode_certificates(certificates: &[CertificateDer<'_>]) -> String {
 }
 
 pub(super) fn encode_pem(label: &str, der: &[u8]) -> String {
-    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", STANDARD.encode(der))
+    pem::encode(&pem::Pem::new(label, der))
 }

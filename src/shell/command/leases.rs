@@ -171,9 +171,7 @@ mod tests {
         let ttl = Duration::from_secs(90);
         assert_eq!(read("lease grant '1m 30s'"), Ok(Command::Lease(Lease::Grant(ttl))));
         let put = read("put k v --lease 6c2b54f1f5e20b1d");
-        assert!(
-            matches!(put, Ok(Command::Put { lifetime: Some(Lifetime::Lease(lease)), .. }) if lease == id)
-        );
+        std::assert_matches!(put, Ok(Command::Put { lifetime: Some(Lifetime::Lease(lease)), .. }) if lease == id);
         for (line, why) in [
             ("lease", "an argument is missing"),
             ("lease grant", "requires an argument"),

@@ -57,7 +57,7 @@ fn scan_without_arguments_uses_defaults() {
     let Ok(Command::Scan { scan, limit, .. }) = read("scan") else { panic!() };
     assert_eq!((scan, limit), (Scan::default(), Limit::Default));
     for all in ["scan --limit all", "scan --limit 0"] {
-        assert!(matches!(read(all), Ok(Command::Scan { limit: Limit::AtMost(usize::MAX), .. })));
+        std::assert_matches!(read(all), Ok(Command::Scan { limit: Limit::AtMost(usize::MAX), .. }));
     }
 }
 

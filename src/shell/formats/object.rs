@@ -113,11 +113,7 @@ impl Reader for Fields {
             let mut value = String::new();
             match &**node {
                 Node::Map(fields) if !fields.is_empty() => {
-                    self.parents.push((
-                        format!("{}/", path.strip_suffix('/').unwrap_or(&path)),
-                        node.clone(),
-                        0,
-                    ));
+                    self.parents.push((format!("{}/", path.trim_suffix('/')), node.clone(), 0));
                     continue;
                 }
                 Node::Null => {

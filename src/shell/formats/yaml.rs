@@ -267,7 +267,7 @@ fn with_radix(text: &str) -> Option<(&str, u32)> {
 
 /// Returns whether the core schema of YAML 1.2 reads `text` as a number.
 fn is_number(text: &str) -> bool {
-    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let unsigned = text.trim_prefix(['+', '-']);
     with_radix(text).is_some()
         || matches!(unsigned, ".inf" | ".Inf" | ".INF")
         || matches!(text, ".nan" | ".NaN" | ".NAN")
@@ -279,7 +279,7 @@ fn json_number(text: &str) -> Option<String> {
     if let Some((digits, radix)) = with_radix(text) {
         return Some(u128::from_str_radix(digits, radix).ok()?.to_string());
     }
-    let text = text.strip_prefix('+').unwrap_or(text);
+    let text = text.trim_prefix('+');
     let zero_unless = |has_digit| if has_digit { "" } else { "0" };
     let json = text.split_once('.').map_or(text.to_owned(), |(whole, fraction)| {
         [

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use serde_json::json;
 
-use super::sample::format_size;
 use crate::api::top::{Top, TopEntry};
 use crate::client::ClientError;
 use crate::shell::command::Ranking;
@@ -66,7 +66,7 @@ fn table(top: &Top) -> String {
     let cells = |entry: &TopEntry| {
         vec![
             format!("{:.1}", entry.requests as f64 / seconds),
-            format_size((entry.bytes as f64 / seconds) as u64),
+            ByteSize((entry.bytes as f64 / seconds) as u64).to_string(),
             format!("{:.1?}", Duration::from_micros((entry.time_us as f64 / seconds) as u64)),
             print::sanitize(&entry.name),
         ]

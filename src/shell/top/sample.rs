@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
+use bytesize::ByteSize;
 use futures_util::future::{join_all, maybe_done};
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -313,7 +314,7 @@ impl Row {
             rate(self.writes_per_second),
             time(self.p50),
             time(self.p99),
-            format_size(self.disk_bytes) + if self.is_full { ", full" } else { "" },
+            ByteSize(self.disk_bytes).to_string() + if self.is_full { ", full" } else { "" },
             self.http.clone(),
         ]
     }
@@ -337,16 +338,6 @@ impl Row {
             document["lag_seconds"] = seconds.into();
         }
         document
-    }
-}
-
-/// Formats a size for humans.
-pub fn format_size(bytes: u64) -> String {
-    match bytes {
-        0..1_024 => format!("{bytes} B"),
-        1_024..1_048_576 => format!("{:.1} KiB", bytes as f64 / 1024.0),
-        1_048_576..1_073_741_824 => format!("{:.1} MiB", bytes as f64 / 1_048_576.0),
-        _ => format!("{:.1} GiB", bytes as f64 / 1_073_741_824.0),
     }
 }
 

@@ -119,7 +119,7 @@ impl Session {
     /// needs a further permission.
     async fn is_eventual(&self, key: &[u8]) -> Result<bool, ClientError> {
         let read =
-            ReadOptions { max_stale: Some(Duration::from_secs(3_600)), ..ReadOptions::default() };
+            ReadOptions { max_stale: Some(Duration::from_hours(1)), ..ReadOptions::default() };
         match self.client.history(key, read, 1).await {
             Err(error) if error.is_code("bad_parameter") => Ok(true),
             result => result.map(|_| false),

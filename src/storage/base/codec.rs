@@ -229,7 +229,10 @@ mod tests {
             assert!(decode::<Command>(&bytes[..len]).is_err(), "truncated at {len}");
         }
         bytes.push(0);
-        assert!(matches!(decode::<Command>(&bytes), Err(CodecError::Trailing { extra_bytes: 1 })));
+        std::assert_matches!(
+            decode::<Command>(&bytes),
+            Err(CodecError::Trailing { extra_bytes: 1 })
+        );
     }
 
     #[test]

@@ -42,7 +42,7 @@ fn explain(error: &humantime::DurationError) -> String {
 
 /// Strips a leading UTF-8 byte-order mark.
 pub fn strip_bom(bytes: &[u8]) -> &[u8] {
-    bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes)
+    bytes.trim_prefix(BYTE_ORDER_MARK)
 }
 
 /// Decodes a whole file, or its first line, as UTF-8 and strips the byte-order mark.
@@ -196,10 +196,10 @@ mod tests {
 
     #[test]
     fn ambiguous_unit_m_is_rejected() {
-        assert_eq!(duration("5m"), Ok(Duration::from_secs(300)));
-        assert_eq!(duration(" 1h 30m\n"), Ok(Duration::from_secs(5_400)));
+        assert_eq!(duration("5m"), Ok(Duration::from_mins(5)));
+        assert_eq!(duration(" 1h 30m\n"), Ok(Duration::from_mins(90)));
         assert_eq!(duration("3 sec"), Ok(Duration::from_secs(3)));
-        assert_eq!(duration("2d"), Ok(Duration::from_secs(172_800)));
+        assert_eq!(duration("2d"), Ok(Duration::from_hours(48)));
         for ambiguous in ["5M", "1h 5M", "5 M", "30M 5s"] {
             assert_eq!(duration(ambiguous), Err(DurationError::Ambiguous), "{ambiguous}");
         }

@@ -304,9 +304,7 @@ impl DiskFile for OpenFile {
 
     /// Reads from the kernel's page cache only. Any failure is left to a blocking read, which reports the real error.
     fn try_read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-        platform::read_cached(&self.file, offset, buf)
-            .then_some(())
-            .ok_or(io::ErrorKind::WouldBlock.into())
+        platform::read_cached(&self.file, offset, buf).ok_or(io::ErrorKind::WouldBlock.into())
     }
 
     fn read_ahead(&self, offset: u64, len: u64) {

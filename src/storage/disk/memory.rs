@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use rand::{Rng, RngCore};
+use rand::{Rng, RngExt};
 
 pub use self::faults::{Calls, Fault};
 
@@ -54,7 +54,7 @@ pub enum PowerCut<'a> {
     /// All of them, as if the power failed just after a sync that was never acknowledged.
     KeepAll,
     /// Any mixture, including torn sectors, chosen by this generator.
-    ByChance(&'a mut dyn RngCore),
+    ByChance(&'a mut dyn Rng),
 }
 
 struct State {

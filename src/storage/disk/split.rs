@@ -177,7 +177,7 @@ fn move_restored_identity(
     moved.retain(|name| NodeFile::from_name(name) == Some(NodeFile::Marker));
     moved.push(IDENTITY_FILE.to_owned());
     let is_part_of_move = |name: &String| {
-        let original = name.strip_suffix(NEW_SUFFIX).unwrap_or(name);
+        let original = name.trim_suffix(NEW_SUFFIX);
         original == LOG_OWNER || moved.iter().any(|it| it == original)
     };
     if let Some(name) = log.list()?.iter().find(|name| !is_part_of_move(name)) {

@@ -44,7 +44,7 @@ impl Key {
         let secret = match blake3::Hash::from_hex(line) {
             Ok(bytes) => bytes.into(),
             Err(_) => {
-                let line = line.strip_suffix('=').unwrap_or(line);
+                let line = line.trim_suffix('=');
                 let bytes = STANDARD_NO_PAD.decode(line).or_else(|_| URL_SAFE_NO_PAD.decode(line));
                 <[u8; KEY_BYTES]>::try_from(bytes.ok()?).ok()?
             }

@@ -8,7 +8,7 @@ use aes::Aes256;
 use aes::cipher::KeyInit;
 use bytes::Bytes;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::object::{Object, ObjectError, seal};
 use super::stream::{self, Decryptor};
@@ -227,7 +227,7 @@ fn object_cannot_be_changed_or_renamed_even_with_a_new_checksum() {
     };
     let content = &sealed[..sealed.len() - 4];
     assert_eq!(open("one", content).unwrap(), SECRET);
-    assert!(matches!(open("two", content), Err(ObjectError::Corrupt(_))));
+    std::assert_matches!(open("two", content), Err(ObjectError::Corrupt(_)));
     for at in 0..content.len() {
         let mut changed = sealed.to_vec();
         changed[at] ^= 1;

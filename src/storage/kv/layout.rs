@@ -171,7 +171,7 @@ impl KvMetadata {
         if self.level() > NEWEST_LEVEL {
             return Err(BadBytes(UNSUPPORTED_LEVEL));
         }
-        is_valid.then_some(()).ok_or(BadBytes("the root has an invalid revision or log index"))
+        is_valid.ok_or(BadBytes("the root has an invalid revision or log index"))
     }
 }
 

@@ -136,10 +136,13 @@ fn failed_condition_changes_nothing() {
     let mut driver = Driver::new();
     let failed = |current, revision| Outcome::ConditionFailed { current, revision };
     assert_eq!(driver.apply(put("a", "1", Condition::Present)), failed(None, 0));
-    assert!(matches!(driver.apply(put("a", "1", Condition::Absent)), Outcome::Put { .. }));
+    std::assert_matches!(driver.apply(put("a", "1", Condition::Absent)), Outcome::Put { .. });
     assert_eq!(driver.apply(put("a", "2", Condition::Absent)), failed(Some(1), 1));
     assert_eq!(driver.apply(put("a", "2", Condition::ModRevision(9))), failed(Some(1), 1));
-    assert!(matches!(driver.apply(put("a", "2", Condition::ModRevision(1))), Outcome::Put { .. }));
+    std::assert_matches!(
+        driver.apply(put("a", "2", Condition::ModRevision(1))),
+        Outcome::Put { .. }
+    );
     let delete = Operation::Delete { key: key("a"), condition: Condition::ModRevision(1) };
     assert_eq!(driver.apply(delete), failed(Some(2), 2));
     assert_eq!(driver.value("a").as_deref(), Some(&b"2"[..]));
@@ -179,7 +182,7 @@ fn a_retried_request_is_applied_once_and_an_older_one_is_refused() {
     assert_eq!(driver.value("a").as_deref(), Some(&b"2"[..]));
     // Sequence numbers are per client.
     let other = driver.apply_with_request_id(Some(("d", 1)), put("a", "3", Condition::None));
-    assert!(matches!(other, Outcome::Put { version: 3, .. }));
+    std::assert_matches!(other, Outcome::Put { version: 3, .. });
 }
 
 #[test]
@@ -211,7 +214,7 @@ fn user_continues_an_anonymous_session_only_if_it_is_newer() {
     let first = write(("c", 3));
     assert_eq!(write(("ada c", 2)), Outcome::Superseded { last_sequence: 3 });
     assert_eq!(write(("ada c", 3)), first);
-    assert!(matches!(write(("ada c", 4)), Outcome::Put { version: 3, .. }));
+    std::assert_matches!(write(("ada c", 4)), Outcome::Put { version: 3, .. });
 }
 
 #[test]
@@ -222,7 +225,7 @@ fn sequence_that_a_user_began_at_level_10_continues() {
     driver.apply_with_request_id(Some(("ada c", 1)), write());
     driver.apply(Operation::Raise { level: NEWEST_LEVEL });
     let outcome = driver.apply_with_request_id(Some(("ada c", 2)), write());
-    assert!(matches!(outcome, Outcome::Put { version: 3, .. }), "{outcome:?}");
+    std::assert_matches!(outcome, Outcome::Put { version: 3, .. });
 }
 
 #[test]
@@ -339,7 +342,7 @@ fn a_snapshot_carries_everything_to_another_store() {
     target.next_index = source.next_index;
     let retried =
         target.apply_with_request_id(Some(("c", 499)), put("k499", "again", Condition::None));
-    assert!(matches!(retried, Outcome::Put { version: 1, .. }));
+    std::assert_matches!(retried, Outcome::Put { version: 1, .. });
     // A state that was pinned before the install stays readable, and the new one is durable.
     assert!(pinned.get(&key("old")).unwrap().is_some());
     drop((target, pinned));

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::range::Source;
 use super::{Range, Store};
@@ -124,7 +124,7 @@ fn each_engine_rejects_the_file_of_the_other() {
     let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
     drop(open(&disk).unwrap());
     let refused = store::Store::open(&disk, FILE, StoreOptions::default()).err();
-    assert!(matches!(refused, Some(StorageError::InRocksDb { .. })), "{refused:?}");
+    std::assert_matches!(refused, Some(StorageError::InRocksDb { .. }));
 }
 
 #[test]

@@ -104,10 +104,13 @@ fn foreign_newer_and_empty_files_have_specific_errors() {
     let open_error = |content: Vec<u8>| {
         open(&MemDisk::from_contents([(FILE.to_owned(), content)].into())).err().unwrap()
     };
-    assert!(matches!(open_error(b"SQLite format 3\0".repeat(1_000)), StorageError::Foreign { .. }));
-    assert!(matches!(open_error(vec![0; 3 * PAGE_BYTES]), StorageError::Foreign { .. }));
-    assert!(matches!(open_error(Vec::new()), StorageError::NoMeta { .. }));
-    assert!(matches!(open_error(b"RocksDB ".repeat(1_024)), StorageError::InRocksDb { .. }));
+    std::assert_matches!(
+        open_error(b"SQLite format 3\0".repeat(1_000)),
+        StorageError::Foreign { .. }
+    );
+    std::assert_matches!(open_error(vec![0; 3 * PAGE_BYTES]), StorageError::Foreign { .. });
+    std::assert_matches!(open_error(Vec::new()), StorageError::NoMeta { .. });
+    std::assert_matches!(open_error(b"RocksDB ".repeat(1_024)), StorageError::InRocksDb { .. });
 
     let disk = MemDisk::new();
     drop(open(&disk).unwrap());

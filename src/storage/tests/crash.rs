@@ -161,7 +161,7 @@ fn failed_sync_stops_checkpoints() {
     put_all(&mut store, [(&b"a"[..], &b"1"[..])]);
     disk.fail(Calls::Sync, 0, Fault::SyncForgets);
     assert!(checkpoint(&mut store).unwrap_err().is_fatal());
-    assert!(matches!(checkpoint(&mut store), Err(StorageError::Stopped { .. })));
+    std::assert_matches!(checkpoint(&mut store), Err(StorageError::Stopped { .. }));
     put_all(&mut store, [(&b"a"[..], &b"2"[..])]);
     store.check().unwrap();
     assert_eq!(store.snapshot().get(T, b"a").unwrap().unwrap(), "2");
@@ -286,9 +286,9 @@ fn failed_transaction_rejects_further_operations() {
     txn.put(U, b"a", b"1").unwrap();
     disk.fail(Calls::Read, 0, Fault::Error(io::ErrorKind::Other));
     assert!(is_injected(&txn.put(T, b"a", b"1").unwrap_err()) || txn.clear(T).is_err());
-    assert!(matches!(txn.get(U, b"a"), Err(StorageError::TransactionFailed)));
-    assert!(matches!(txn.put(U, b"b", b"2"), Err(StorageError::TransactionFailed)));
-    assert!(matches!(txn.commit(), Err(StorageError::TransactionFailed)));
+    std::assert_matches!(txn.get(U, b"a"), Err(StorageError::TransactionFailed));
+    std::assert_matches!(txn.put(U, b"b", b"2"), Err(StorageError::TransactionFailed));
+    std::assert_matches!(txn.commit(), Err(StorageError::TransactionFailed));
     assert_matches_model(&store.snapshot(), &model);
     assert_eq!(store.snapshot().len(U), 0);
 }

@@ -227,10 +227,10 @@ fn checkpoint_is_unaffected_by_concurrent_overwrites() {
     };
     fill(&mut store, 1);
     let first = store.begin_checkpoint().unwrap().unwrap();
-    assert!(matches!(
+    std::assert_matches!(
         store.begin_checkpoint().map(|_| ()),
         Err(StorageError::CheckpointInFlight { .. })
-    ));
+    );
     let dirty = store.stats().dirty_bytes;
     fill(&mut store, 2);
     fill(&mut store, 3);

@@ -103,7 +103,7 @@ fn key_length_limits_are_enforced() {
     let mut store = open(&MemDisk::new()).unwrap();
     let mut txn = store.begin();
     let error = txn.put(T, &[0; MAX_TREE_KEY_BYTES + 1], b"").unwrap_err();
-    assert!(matches!(error, StorageError::KeyTooLong { .. }));
+    std::assert_matches!(error, StorageError::KeyTooLong { .. });
     txn.put(T, b"a", b"1").unwrap(); // a rejected key does not fail the transaction
     txn.commit().unwrap();
 }

@@ -129,7 +129,7 @@ async fn first_read_after_crash_sees_whole_log() {
             }
         }
     };
-    assert_eq!(timeout(Duration::from_secs(60), first).await.unwrap(), "1");
+    assert_eq!(timeout(Duration::from_mins(1), first).await.unwrap(), "1");
 }
 
 fn copy_files(from: &Path, to: &Path) {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use conuredb::etcd::proto::*;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::differences;
 use super::request::Request;

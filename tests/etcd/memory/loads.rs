@@ -27,7 +27,7 @@ use crate::harness::process::{Node, until};
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// The time for a download of a gigabyte on a busy machine.
-const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(120);
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_mins(2);
 
 pub async fn grpc(node: &Node) -> Client {
     Client::connect(&node.etcd_addr().unwrap()).await

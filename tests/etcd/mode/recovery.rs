@@ -49,7 +49,7 @@ impl Process {
 
     async fn assert_refuses(&mut self, expected: &str) {
         self.spawn("");
-        assert!(matches!(self.exit_code().await, Some(1 | 2)));
+        std::assert_matches!(self.exit_code().await, Some(1 | 2));
         assert!(self.log().contains(expected), "{}", self.log());
     }
 }

@@ -307,9 +307,7 @@ async fn idempotency_keys_are_scoped_per_user() {
         assert_eq!(server.request("PUT", "/kv/app/1", &headers, Some(b"v")).await.status, 200);
         let writes = server.fake.writes.lock().unwrap();
         let write = writes.last().unwrap();
-        assert!(
-            matches!(&write.operation, Operation::Judged(authorized) if authorized.caller.user == user)
-        );
+        std::assert_matches!(&write.operation, Operation::Judged(authorized) if authorized.caller.user == user);
         clients.push(write.request_id.as_ref().unwrap().client.clone());
     }
     assert_eq!(clients, ["app c", "other c"]);

@@ -283,10 +283,7 @@ async fn key_with_ttl_reports_remaining_time() {
     let server = Server::start();
     server.put("/kv/a?ttl=30s", b"v").await;
     let sent = server.fake.writes.lock().unwrap()[0].operation.clone();
-    assert!(
-        matches!(sent, Operation::Put { lifetime: Lifetime::Ttl { ms: 30_000 }, .. }),
-        "{sent:?}"
-    );
+    std::assert_matches!(sent, Operation::Put { lifetime: Lifetime::Ttl { ms: 30_000 }, .. });
     let get = server.get("/kv/a").await;
     assert_eq!((get.text(), get.header("x-conure-ttl")), ("v", Some("29750ms")));
     let json = server.request("GET", "/kv/a", &["Accept: application/json"], None).await.json();

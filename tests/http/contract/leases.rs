@@ -63,9 +63,7 @@ async fn key_reports_its_lease() {
     let id = grant(&server).await;
     server.put(&format!("/kv/a?lease={id}"), b"v").await;
     let lifetime = Lifetime::Lease(LeaseId::new(0xa0).unwrap());
-    assert!(
-        matches!(last_write(&server), Operation::Put { lifetime: sent, .. } if sent == lifetime)
-    );
+    std::assert_matches!(last_write(&server), Operation::Put { lifetime: sent, .. } if sent == lifetime);
     let get = server.get("/kv/a").await;
     assert_eq!((get.text(), get.header("x-conure-lease")), ("v", Some(&id[..])));
     assert_eq!(get.header("x-conure-ttl"), None);
@@ -77,7 +75,7 @@ async fn key_reports_its_lease() {
     let txn = json!({ "success": [{ "op": "put", "key": "b", "value": "", "lease": id }] });
     assert_eq!(post(&server, "/txn", &txn.to_string()).await.status, 200);
     let Operation::Txn(sent) = last_write(&server) else { panic!("expected Operation::Txn") };
-    assert!(matches!(sent.branch(true), [TxnOp::Put { lifetime: sent, .. }] if *sent == lifetime));
+    std::assert_matches!(sent.branch(true), [TxnOp::Put { lifetime: sent, .. }] if *sent == lifetime);
     assert_eq!(server.get("/kv/b").await.header("x-conure-lease"), Some(&id[..]));
     server.put("/kv/a", b"v").await;
     assert_eq!(

@@ -295,7 +295,7 @@ async fn occupy_budget(server: &Server) -> Client {
 
 #[actix_web::test]
 async fn results_of_a_txn_wait_for_memory() {
-    let server = server_with_small_budget(Duration::from_secs(600)).await;
+    let server = server_with_small_budget(Duration::from_mins(10)).await;
     let upload = occupy_budget(&server).await;
     let get = json!({ "op": "get", "key": "large" });
     let txn = json!({ "success": [get, get, { "op": "put", "key": "a", "value": "1" }] });

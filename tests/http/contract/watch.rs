@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use crate::harness::fake::BatchSender;
 use crate::http::contract::server::{Client, Server, request};
 
-const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_mins(1);
 
 fn record(revision: Revision, value: &[u8]) -> Record {
     Record {

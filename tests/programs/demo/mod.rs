@@ -16,7 +16,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 /// The timeout for any wait, generous enough for a busy machine.
-pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+pub const WAIT_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The directory in which a demo creates its temporary files. Without `--keep`, it must be empty after the demo exits.
 pub struct DemoDir(TempDir);

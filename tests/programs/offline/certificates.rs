@@ -92,7 +92,7 @@ fn p384_ca_renews_and_revokes() {
 
 #[test]
 fn expired_ca_signs_nothing_and_expiring_ca_warns() {
-    let (now, day) = (SystemTime::now(), Duration::from_secs(24 * 3_600));
+    let (now, day) = (SystemTime::now(), Duration::from_hours(24));
     for (expires_at, code, message) in [(now - day, 2, "expired on"), (now + day, 0, "expires on")]
     {
         let home = tempfile::tempdir().unwrap();

@@ -152,11 +152,8 @@ mod tests {
             );
         }
         let truncated = decode_body(&reply[..reply.len() - 5], 9).await;
-        assert!(matches!(truncated, Err(ClientError::Truncated { .. })), "{truncated:?}");
+        std::assert_matches!(truncated, Err(ClientError::Truncated { .. }));
         let refused = decode_body(b"HTTP/1.1 429 Slow down\r\n\r\nno", 100).await;
-        assert!(
-            matches!(refused, Err(ClientError::UnexpectedResponse { status: 429, .. })),
-            "{refused:?}"
-        );
+        std::assert_matches!(refused, Err(ClientError::UnexpectedResponse { status: 429, .. }));
     }
 }

@@ -18,7 +18,7 @@ use crate::cluster::keys::Keys;
 const WATCHERS_PER_PREFIX_LENGTH: usize = 3;
 
 /// The timeout for the remaining events after the last write.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+const DRAIN_TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// `EVENT` starts the line that gives the type of a server-sent event, and `PUT` is that line for a put. Only the first

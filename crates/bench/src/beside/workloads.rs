@@ -24,7 +24,7 @@ use crate::cluster::keys::Keys;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The time that a workload may take to finish on a busy machine.
-const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(600);
+const WORKLOAD_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The number of temporary keys per transaction.
 const KEYS_PER_TXN: usize = 100;

@@ -23,7 +23,7 @@ use crate::cluster::{conure, etcd};
 const MEMBERS: usize = 3;
 
 /// The time after which a step of recovery has failed, and the timeout of one attempt at it.
-const STEP_TIMEOUT: Duration = Duration::from_secs(900);
+const STEP_TIMEOUT: Duration = Duration::from_mins(15);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct Members {

@@ -52,7 +52,7 @@ pub struct Connection {
 impl Connection {
     /// Connects to `host:port`, with or without the scheme and the prefix `token@`.
     pub async fn open(address: &str) -> Result<Connection, ClientError> {
-        let address = address.strip_prefix(SCHEME).unwrap_or(address);
+        let address = address.trim_prefix(SCHEME);
         let (token, address) = address.split_once('@').unwrap_or(("", address));
         let token = HeaderValue::from_str(token).ok().filter(|token| !token.is_empty());
         let failed = |source| ClientError::Io { address: address.to_owned(), source };

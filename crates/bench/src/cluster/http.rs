@@ -73,7 +73,7 @@ impl HttpClient {
     /// Connects to `host:port`, with the optional prefixes that [`security`] describes.
     pub async fn connect(address: &str) -> Result<HttpClient, ClientError> {
         let io_error = |source| ClientError::Io { address: address.to_owned(), source };
-        let bare = address.strip_prefix("https://").unwrap_or(address);
+        let bare = address.trim_prefix("https://");
         let (token, bare) = bare.split_once('@').unwrap_or(("", bare));
         let stream = TcpStream::connect(bare).await.map_err(io_error)?;
         stream.set_nodelay(true).map_err(io_error)?;

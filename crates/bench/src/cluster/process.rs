@@ -19,7 +19,7 @@ use super::error::ClusterError;
 use crate::memory;
 
 /// The time that a cluster may take to start on a busy machine.
-pub const START_TIMEOUT: Duration = Duration::from_secs(60);
+pub const START_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The polling interval.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -246,7 +246,7 @@ pub async fn verify(
 }
 
 /// The time limit for loading or verifying a set of keys.
-const ALL_KEYS_TIMEOUT: Duration = Duration::from_secs(3_600);
+const ALL_KEYS_TIMEOUT: Duration = Duration::from_hours(1);
 
 type KeyFuture<'a> = std::pin::Pin<Box<dyn Future<Output = Result<(), ClusterError>> + 'a>>;
 

@@ -17,7 +17,7 @@ use super::process::{Process, disk_written_bytes, mean_resident_bytes, own_cpu, 
 const MAX_LATENCY_US: u64 = 60_000_000;
 
 /// The timeout for outstanding responses at the end of a round.
-pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+pub const DRAIN_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The results of a round.
 #[derive(Clone, Default)]
@@ -143,7 +143,7 @@ impl Window {
         let threads_before = leader_threads();
         let (started, client_cpu) = (Instant::now(), own_cpu());
         if !finished {
-            let ends_at = self.ends_at.unwrap_or(started + Duration::from_secs(86_400));
+            let ends_at = self.ends_at.unwrap_or(started + Duration::from_hours(24));
             let backlog = if self.is_open_loop() { DRAIN_TIMEOUT } else { Duration::ZERO };
             finished = join_until(&mut tasks, ends_at + backlog).await?;
         }

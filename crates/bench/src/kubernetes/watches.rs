@@ -15,7 +15,7 @@ use crate::cluster::error::ClusterError;
 use crate::cluster::grpc::{Connection, Watcher};
 
 /// The timeout for the remaining events at the end of a round.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+const DRAIN_TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub struct Watches {

@@ -145,7 +145,7 @@ impl ExtraNode<'_> {
 
 fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
     let status = Command::new("cp").arg("--archive").args([from, to]).status()?;
-    status.success().then_some(()).ok_or_else(|| io::Error::other(format!("cp: {status}")))
+    status.success().ok_or_else(|| io::Error::other(format!("cp: {status}")))
 }
 
 /// Returns the bytes of peer requests, responses and their HTTP headers since these nodes started, including

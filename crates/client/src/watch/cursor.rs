@@ -28,7 +28,7 @@ const CLUSTER_ID: HeaderName = HeaderName::from_static("x-conure-cluster-id");
 const LOADING: &str = "0";
 
 /// After a node has reported an outage, a load balancer may refuse the watch, or pass it to nodes that hang.
-const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
+const OUTAGE_TIMEOUT: Duration = Duration::from_mins(2);
 
 pub struct Cursor {
     client: Client,

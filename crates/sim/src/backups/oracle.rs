@@ -29,7 +29,7 @@ use crate::world::World;
 
 /// The number of random revisions of each range, and of random times, that are restored.
 const SAMPLES: usize = 2;
-const SETTLING_TIMEOUT: Duration = Duration::from_secs(120);
+const SETTLING_TIMEOUT: Duration = Duration::from_mins(2);
 
 pub struct Backup {
     pub bucket: Bucket,

@@ -75,7 +75,7 @@ fn idle_cluster_with_a_lease_sends_five_requests_per_audit_and_two_per_follower(
             client::write(&run.world, "n1", Operation::LeaseGrant { ttl_ms: 3_600_000 }, None)
                 .await
                 .unwrap();
-            sleep(Duration::from_secs(60)).await;
+            sleep(Duration::from_mins(1)).await;
             run.bucket.state().requests = 0;
             sleep(Duration::from_secs(90)).await;
             assert_eq!(run.bucket.state().requests, 2 * (5 + 2 + 2));

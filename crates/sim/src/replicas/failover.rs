@@ -25,7 +25,7 @@ const FAULTS: u64 = 12;
 const CLIENTS: u64 = 2;
 
 /// The time limit of a leave, of a join, and of the recovery after the last fault.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A node with an older store of its own, which gets a member as its seed and cannot be called.
 const INTRUDER: &str = "intruder";

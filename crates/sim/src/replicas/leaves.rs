@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{POLL_INTERVAL, REPAIR_TIMEOUT, Scenario};
 use crate::client::{self, key_of};
 
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(60);
+const LEAVE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The time for which clients write and faults change. A leave that still waits then meets the last faults.
 const LOAD_DURATION: Duration = Duration::from_secs(4);

@@ -14,7 +14,7 @@ use super::*;
 mod completeness;
 mod identity;
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 
 async fn start(world: &World, name: &str, eviction_timeout: Duration) {
     world.start_replica(name, options(name, &["n1".into(), "n2".into()], eviction_timeout)).await;
@@ -48,7 +48,7 @@ async fn put(world: &World, name: &str, key: &str) {
 async fn write(world: &World, name: &str, operation: Operation) {
     let write = Write { operation, request_id: None, timeout: MINUTE, forward: false, trace: None };
     let written = world.gateway(name).expect("the node is not running").write.send(write).await;
-    assert!(matches!(written, Ok(Ok(_))));
+    std::assert_matches!(written, Ok(Ok(_)));
 }
 
 fn has_key(world: &World, name: &str, key: &str) -> bool {

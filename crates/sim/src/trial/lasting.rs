@@ -6,7 +6,7 @@ use crate::features::Choose;
 use crate::operator::Operator;
 
 /// Longer than any run.
-pub const FOREVER: Duration = Duration::from_secs(86_400);
+pub const FOREVER: Duration = Duration::from_hours(24);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {

@@ -63,7 +63,7 @@ fn concurrent_writes_share_entries_and_keep_their_own_outcomes() {
                 let record = clients::get_record(&world, "n2", &format!("key-{number:02}")).await;
                 let record = record.expect("read failed");
                 if number % 3 == 0 {
-                    assert!(matches!(outcome, Ok(Outcome::ConditionFailed { .. })), "{outcome:?}");
+                    std::assert_matches!(outcome, Ok(Outcome::ConditionFailed { .. }));
                     assert_eq!(record, None);
                     continue;
                 }

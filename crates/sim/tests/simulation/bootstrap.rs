@@ -201,7 +201,7 @@ fn bootstrap_node_with_new_data_stops_serving_until_old_cluster_removes_it() {
         world.network.heal();
         wait_until_not_ready(&world, "n1", "has data of its own").await;
         let refused = clients::put(&world, "n1", "key", b"more", None).await.unwrap_err();
-        assert!(matches!(refused, RequestError::NotReady { .. }), "{refused:?}");
+        std::assert_matches!(refused, RequestError::NotReady { .. });
         clients::get(&world, "n1", "key").await.expect_err("reads must be refused too");
 
         wait_for(&world, "n1 to be removed from the other cluster", async |world| {

@@ -38,11 +38,11 @@ fn check_lease(ttl_ms: u64, first_renewal_ms: u64, stall_ms: u64) {
             for delay_ms in [first_renewal_ms].into_iter().chain([ttl_ms / 3; 12]) {
                 sleep(Duration::from_millis(delay_ms)).await;
                 let (operation, timeout) =
-                    (Operation::LeaseKeepAlive { id }, Duration::from_secs(60));
+                    (Operation::LeaseKeepAlive { id }, Duration::from_mins(1));
                 let write =
                     Write { operation, request_id: None, timeout, forward: true, trace: None };
                 let renewed = world.gateway("n1").unwrap().write.send(write).await.unwrap();
-                assert!(matches!(renewed, Ok(Outcome::Lease(_))), "{renewed:?}");
+                std::assert_matches!(renewed, Ok(Outcome::Lease(_)));
             }
         };
         let puts = futures_util::future::join_all((0..stall_ms / 400).map(async |number| {

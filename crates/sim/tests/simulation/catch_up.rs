@@ -202,7 +202,7 @@ fn every_node_keeps_the_log_for_an_absent_member_while_that_is_cheaper_than_a_sn
             // The survivor has no quorum, and after its restart no leader tells it what the others need.
             world.kill(successor);
             start(&world, successor).await;
-            sleep(Duration::from_secs(60)).await;
+            sleep(Duration::from_mins(1)).await;
             start(&world, absent).await;
             put_eventually(&world, absent, "back", b"").await;
             assert_eq!(sent_bytes(&world), 0);

@@ -85,7 +85,7 @@ async fn as_soon_as(condition: impl Fn() -> bool) {
             sleep(Duration::from_millis(1)).await;
         }
     };
-    timeout(Duration::from_secs(60), waiting).await.expect("the condition never held");
+    timeout(Duration::from_mins(1), waiting).await.expect("the condition never held");
 }
 
 async fn wait_until_replaced(world: &World, corrupted: &str, previous_id: NodeId, at: &str) {

@@ -164,7 +164,7 @@ fn forwarded_write_has_unknown_outcome_when_its_node_dies() {
         };
         let (written, ()) =
             tokio::join!(clients::put(&world, follower, "k", b"v", Some(id)), kill_follower);
-        assert!(matches!(written, Err(RequestError::OutcomeUnknown { .. })), "{written:?}");
+        std::assert_matches!(written, Err(RequestError::OutcomeUnknown { .. }));
         assert!(started_at.elapsed() < Duration::from_millis(50), "the write was retried");
     });
 }

@@ -127,8 +127,8 @@ fn every_kind_of_outcome_is_reported_in_full() {
                 panic!("{results:?}")
             };
             assert_eq!(items[0].1.value, large);
-            assert!(matches!(deleted, Ok(Outcome::Deleted { count: 1, .. })), "{deleted:?}");
-            assert!(matches!(granted, Ok(Outcome::Lease(_))), "{granted:?}");
+            std::assert_matches!(deleted, Ok(Outcome::Deleted { count: 1, .. }));
+            std::assert_matches!(granted, Ok(Outcome::Lease(_)));
             let previous = etcd_put.expect("etcd put failed").prev_kv.expect("no previous value");
             assert_eq!(previous.value, "first");
             assert_eq!(version(world, "n2", "k").await, 2);
@@ -172,7 +172,7 @@ fn deposed_leader_retries_the_write_that_it_proposed() {
             world.network.heal();
         };
         let (written, ()) = tokio::join!(put(&world, "n1", "once", b"v", None), heal);
-        assert!(matches!(written, Ok(Outcome::Put { version: 1, .. })), "{written:?}");
+        std::assert_matches!(written, Ok(Outcome::Put { version: 1, .. }));
         assert_eq!(version(&world, "n1", "once").await, 1);
     });
 }
@@ -191,13 +191,13 @@ fn reset_connection_does_not_hide_an_applied_write() {
             tokio::join!(put(&world, "n2", "once", b"v", None), reset).0
         };
         let written = reset_after(ROUND_TRIP).await;
-        assert!(matches!(written, Ok(Outcome::Put { version: 1, .. })), "{written:?}");
+        std::assert_matches!(written, Ok(Outcome::Put { version: 1, .. }));
 
         // A request that is lost on its way stays unresolved, because the term goes on.
         put(&world, "n2", "k", b"reconnects", None).await.expect("write failed");
         world.network.cut("n2", "n1");
         let written = reset_after(ROUND_TRIP / 4).await;
-        assert!(matches!(written, Err(RequestError::OutcomeUnknown { .. })), "{written:?}");
+        std::assert_matches!(written, Err(RequestError::OutcomeUnknown { .. }));
         assert_eq!(version(&world, "n2", "once").await, 1);
     });
 }
@@ -231,7 +231,7 @@ fn write_hidden_in_a_snapshot_is_not_repeated() {
             world.network.heal();
         };
         let (written, ()) = tokio::join!(put(&world, "n2", "once", b"v", None), fail_over);
-        assert!(matches!(written, Err(RequestError::OutcomeUnknown { .. })), "{written:?}");
+        std::assert_matches!(written, Err(RequestError::OutcomeUnknown { .. }));
         assert_eq!(version(&world, "n2", "once").await, 1);
     });
 }
@@ -251,6 +251,6 @@ fn retry_under_new_access_rules_does_not_deny_the_first_attempt() {
         };
         let (result, ()) = tokio::join!(send(&world, "n2", operation, Some(id)), lose_response);
         assert_eq!(version(&world, "n1", "k").await, 0);
-        assert!(matches!(result, Err(RequestError::OutcomeUnknown { .. })), "{result:?}");
+        std::assert_matches!(result, Err(RequestError::OutcomeUnknown { .. }));
     });
 }

@@ -51,10 +51,10 @@ fn full_leader_refuses_only_puts_and_recovers() {
         check_all_present(&world, "n1", 0..acknowledged).await;
         for number in 0..5 {
             let deleted = clients::delete(&world, "n1", &format!("key-{number}")).await;
-            assert!(matches!(deleted, Ok(Outcome::Deleted { count: 1, .. })), "{deleted:?}");
+            std::assert_matches!(deleted, Ok(Outcome::Deleted { count: 1, .. }));
         }
         let refused = clients::put(&world, "n1", "key-0", b"v", None).await;
-        assert!(matches!(refused, Err(RequestError::StorageFull { .. })), "{refused:?}");
+        std::assert_matches!(refused, Err(RequestError::StorageFull { .. }));
 
         world.set_free_space("n1", None);
         wait_until_puts_work(&world, "n1").await;
@@ -228,7 +228,7 @@ fn node_starts_on_full_copy_on_write_disk_and_accepts_deletes() {
         let acknowledged = fill(&world, "n1").await;
         check_all_present(&world, "n1", 0..acknowledged).await;
         let deleted = clients::delete(&world, "n1", "before").await;
-        assert!(matches!(deleted, Ok(Outcome::Deleted { count: 1, .. })), "{deleted:?}");
+        std::assert_matches!(deleted, Ok(Outcome::Deleted { count: 1, .. }));
         world.set_free_space("n1", None);
         wait_until_puts_work(&world, "n1").await;
         assert_eq!(world.all_fatal_errors(), Vec::<String>::new());

@@ -30,10 +30,7 @@ fn full_leader_hands_over_to_the_voter_that_has_space() {
             assert_eq!(clients::leader(&world, &NAMES).await, spacious);
             let refused = clients::transfer(&world, spacious, full).await;
             let is_about_disk = |detail: &str| detail.contains("is full");
-            assert!(
-                matches!(&refused, Err(RequestError::Refused { detail }) if is_about_disk(detail)),
-                "{refused:?}"
-            );
+            std::assert_matches!(&refused, Err(RequestError::Refused { detail }) if is_about_disk(detail));
         });
     }
 }
@@ -82,10 +79,7 @@ fn puts_are_refused_unless_a_quorum_that_responds_has_space() {
             }
             sleep(Duration::from_secs(2)).await;
             let refused = clients::put(&world, "n1", "k", b"v", None).await;
-            assert!(
-                matches!(&refused, Err(RequestError::StorageFull { detail }) if detail.contains("n2")),
-                "{refused:?}"
-            );
+            std::assert_matches!(&refused, Err(RequestError::StorageFull { detail }) if detail.contains("n2"));
             clients::delete(&world, "n1", "k").await.expect("deletes must work");
             wait_for(&world, "history to release deleted values", async |world| {
                 (world.state("n1")?.retention().ok()?.bytes < 1 << 20).then_some(())

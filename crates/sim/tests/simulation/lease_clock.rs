@@ -19,7 +19,7 @@ const TTL: Duration = Duration::from_secs(20);
 /// The age of the lease when an outage begins.
 const AGE: Duration = Duration::from_secs(8);
 
-const OUTAGE: Duration = Duration::from_secs(60);
+const OUTAGE: Duration = Duration::from_mins(1);
 
 /// The amount by which an outage may change a lease's remaining time: the last `Tick` command, which advances the lease
 /// clock, may be lost, or a leader may notice late that it has no quorum.

@@ -58,7 +58,7 @@ fn a_node_that_holds_data_of_another_cluster_refuses_to_join() {
         put(&world, "n2", "precious", b"data", None).await.expect("write failed");
         let refused =
             join(&world, "n1", "n2").await.expect_err("a node with data must refuse to join");
-        assert!(matches!(refused, RequestError::NodeConflict { .. }), "{refused:?}");
+        std::assert_matches!(refused, RequestError::NodeConflict { .. });
         assert!(refused.to_string().contains("data up to revision 2"), "{refused}");
         let value = get(&world, "n2", "precious").await.expect("read failed");
         assert_eq!(value.as_deref(), Some(&b"data"[..]));
@@ -72,11 +72,11 @@ fn requests_for_misnamed_unknown_or_unreachable_nodes_fail() {
         super::start_three_nodes(&world).await;
         let wrong = Join { name: "n9".into(), ..join_request("n2", AskedBy::Operator) };
         let refused = send_join(&world, "n1", wrong).await;
-        assert!(matches!(refused, Err(RequestError::NodeConflict { .. })), "{refused:?}");
+        std::assert_matches!(refused, Err(RequestError::NodeConflict { .. }));
         let unknown = remove(&world, "n1", "n9").await;
-        assert!(matches!(unknown, Err(RequestError::UnknownNode { .. })), "{unknown:?}");
+        std::assert_matches!(unknown, Err(RequestError::UnknownNode { .. }));
         let unreachable = join(&world, "n1", "n8").await;
-        assert!(matches!(unreachable, Err(RequestError::NotReady { .. })), "{unreachable:?}");
+        std::assert_matches!(unreachable, Err(RequestError::NotReady { .. }));
     });
 }
 
@@ -187,7 +187,7 @@ fn duplicate_name_is_refused_and_replaces_no_member() {
             world.start_as(machine, name, &["n1"]).await;
             let second = Join { name: name.into(), ..join_request(machine, AskedBy::Operator) };
             let refused = send_join(&world, "n1", second).await;
-            assert!(matches!(refused, Err(RequestError::NodeConflict { .. })), "{refused:?}");
+            std::assert_matches!(refused, Err(RequestError::NodeConflict { .. }));
         }
         sleep(Duration::from_secs(20)).await;
         assert_eq!(ids, [id_of(&world, "n1", "n1").await, id_of(&world, "n1", "n2").await]);
@@ -282,7 +282,7 @@ fn new_node_is_not_ready_until_it_is_in_its_own_membership() {
                     break;
                 }
                 sleep(Duration::from_micros(100)).await;
-                assert!(world.elapsed() < Duration::from_secs(60), "{:?}", status.not_ready);
+                assert!(world.elapsed() < Duration::from_mins(1), "{:?}", status.not_ready);
             }
             has_seen_old_membership
         })

@@ -32,10 +32,7 @@ fn right_after_a_failure_only_the_failed_voter_can_be_removed() {
             transfer(&world, "n1", leader).await.unwrap();
             for healthy in ["n2", "n1"] {
                 let refused = remove(&world, "n1", healthy).await;
-                assert!(
-                    matches!(&refused, Err(RequestError::Refused { detail }) if detail.contains("(n3)")),
-                    "{refused:?}"
-                );
+                std::assert_matches!(&refused, Err(RequestError::Refused { detail }) if detail.contains("(n3)"));
             }
             remove(&world, "n1", "n3").await.unwrap();
             put(&world, "n1", "k", b"v", None).await.unwrap();
@@ -95,14 +92,14 @@ fn verdict_needs_both_majorities_during_joint_consensus() {
         world.gateway("n1").unwrap().remove.do_send(removal);
         // The old voters include n4, and the new ones do not.
         while members(&world, "n1").await.unwrap().iter().all(|member| member.voter) {
-            assert!(world.elapsed() < Duration::from_secs(60), "the removal did not begin");
+            assert!(world.elapsed() < Duration::from_mins(1), "the removal did not begin");
             sleep(Duration::from_millis(1)).await;
         }
         world.kill("n3");
         world.kill("n4");
         // The leader has just heard from both, so it need not be sure yet.
         let health = world.gateway("n1").unwrap().health().await;
-        assert!(matches!(health.verdict, Verdict::Unknown | Verdict::Unavailable), "{health:?}");
+        std::assert_matches!(health.verdict, Verdict::Unknown | Verdict::Unavailable);
         put(&world, "n1", "k", b"v", None).await.unwrap_err();
         sleep(Duration::from_secs(10)).await;
         for name in ["n1", "n2"] {

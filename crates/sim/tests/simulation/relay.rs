@@ -32,9 +32,9 @@ fn followers_query_each_other_without_a_quorum() {
         sleep(Duration::from_secs(10)).await;
         assert_eq!(status(&world, "n4", "n5").await.unwrap(), "Status of n5");
         let dead = status(&world, "n4", "n1").await;
-        assert!(matches!(dead, Err(RelayError::Unreachable { was_sent: false, .. })), "{dead:?}");
+        std::assert_matches!(dead, Err(RelayError::Unreachable { was_sent: false, .. }));
         let unknown = status(&world, "n4", "n6").await;
-        assert!(matches!(unknown, Err(RelayError::Failed(RequestError::UnknownNode { .. }))));
+        std::assert_matches!(unknown, Err(RelayError::Failed(RequestError::UnknownNode { .. })));
     });
 }
 
@@ -47,7 +47,7 @@ fn hung_member_times_out_and_responds_again() {
         set_hung(&world, "n3", true);
         let started = Instant::now();
         let hung = status(&world, "n2", "n3").await;
-        assert!(matches!(hung, Err(RelayError::Unreachable { was_sent: true, .. })), "{hung:?}");
+        std::assert_matches!(hung, Err(RelayError::Unreachable { was_sent: true, .. }));
         assert!(started.elapsed() < Duration::from_millis(2_100));
         set_hung(&world, "n3", false);
         sleep(Duration::from_secs(1)).await;

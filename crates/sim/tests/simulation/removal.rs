@@ -118,7 +118,7 @@ fn the_last_voter_cannot_be_removed() {
         wait_for_voters(&world, &["n1"], 1).await;
         let refused =
             remove(&world, "n1", "n1").await.expect_err("removing the last voter must fail");
-        assert!(matches!(refused, RequestError::Refused { .. }), "{refused:?}");
+        std::assert_matches!(refused, RequestError::Refused { .. });
     });
 }
 
@@ -195,7 +195,7 @@ fn delayed_join_request_does_not_readmit_removed_node() {
         let refused = send_join(&world, &leader_name, late)
             .await
             .expect_err("the join of a removed node must be refused");
-        assert!(matches!(refused, RequestError::Refused { .. }), "{refused:?}");
+        std::assert_matches!(refused, RequestError::Refused { .. });
         assert!(refused.to_string().contains("cannot rejoin automatically"), "{refused}");
         assert_eq!(members(&world, &leader_name).await.len(), 2);
     });

@@ -40,7 +40,7 @@ async fn run_until_claimed(world: &World) -> u64 {
     let reserved = member_at(world, "n1", "n4").await;
     start_waiting(world, "n4").await;
     while member_at(world, "n1", "n4").await == reserved {
-        assert!(world.elapsed() < Duration::from_secs(60), "the id was not claimed");
+        assert!(world.elapsed() < Duration::from_mins(1), "the id was not claimed");
         sleep(Duration::from_millis(1)).await;
     }
     reserved.node_id

@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{NAMES, isolate, listed_options, put_eventually};
 
-const TTL: Duration = Duration::from_secs(60);
+const TTL: Duration = Duration::from_mins(1);
 
 /// Returns a snapshot with the keys `k` and `expiring`.
 async fn save(world: &World) -> Vec<u8> {

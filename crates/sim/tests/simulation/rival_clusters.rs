@@ -79,7 +79,7 @@ fn restored_node_serves_only_while_its_old_cluster_has_no_quorum() {
         start_with_list(&world, "n2").await;
         sleep(Duration::from_secs(2)).await;
         let refused = clients::put(&world, "n3", "k", b"split", None).await;
-        assert!(matches!(refused, Err(RequestError::NotReady { .. })), "{refused:?}");
+        std::assert_matches!(refused, Err(RequestError::NotReady { .. }));
         put_eventually(&world, "n1", "k", b"v").await;
     });
 }

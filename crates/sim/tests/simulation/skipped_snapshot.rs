@@ -32,7 +32,7 @@ fn follower_with_a_stalled_log_catches_up_after_a_crash() {
         let checkpoint = status().await.snapshot_index;
         put_until(checkpoint + 26).await;
         sleep(Duration::from_secs(2)).await;
-        world.stall_log(follower, Instant::now() + Duration::from_secs(3_600));
+        world.stall_log(follower, Instant::now() + Duration::from_hours(1));
         put_until(checkpoint + 41).await;
         sleep(Duration::from_secs(12)).await;
         let status = status().await;

@@ -249,7 +249,7 @@ fn read_lease_ends_before_followers_with_shorter_timeouts_vote() {
         isolate(&world, "n1", &NAMES);
         put(&world, successor(&world).await, "k", b"newer", None).await.expect("write failed");
         let stale = clients::view(&world, "n1", Consistency::Lease).await.map(drop);
-        assert!(matches!(stale, Err(RequestError::NoLeader { .. })), "{stale:?}");
+        std::assert_matches!(stale, Err(RequestError::NoLeader { .. }));
     });
 }
 

@@ -29,7 +29,7 @@ const RATE: u64 = 6 * MIB;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(300);
+const TRANSFER_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// The conditions of a transfer.
 #[derive(Clone, Copy)]

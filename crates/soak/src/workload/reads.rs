@@ -10,7 +10,7 @@ use conure_simulation::plans;
 use conure_simulation::recorder::{Read, Recorder};
 use conuredb::client::{Item, Page, ReadOptions, Scan};
 use conuredb::types::{Key, Record, Revision};
-use rand::Rng;
+use rand::RngExt;
 use reqwest::Method;
 
 use super::send::to_record;

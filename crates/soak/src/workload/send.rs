@@ -7,7 +7,7 @@ use conuredb::client::{
     txn_document,
 };
 use conuredb::types::{Condition, Expiry, Key, Operation, Outcome, Record, Revision, TxnResult};
-use rand::Rng;
+use rand::RngExt;
 use reqwest::Method;
 
 use super::{Client, Workload};

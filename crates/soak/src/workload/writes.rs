@@ -4,7 +4,7 @@ use conure_simulation::history::{ObservedRecord, Slot, ValueId};
 use conure_simulation::plans::{self, Plan, Write, Writer};
 use conure_simulation::recorder::Recorder;
 use conuredb::types::Key;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::{Client, Workload};

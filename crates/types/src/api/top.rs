@@ -80,7 +80,7 @@ impl Top {
     /// The length of the shortest sample.
     pub const MIN_DURATION: Duration = Duration::from_millis(100);
     /// The length of the longest sample.
-    pub const MAX_DURATION: Duration = Duration::from_secs(60);
+    pub const MAX_DURATION: Duration = Duration::from_mins(1);
 }
 
 #[doc(hidden)]

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 /// use conure_client::types::Increment;
 ///
 /// let purchase = Increment::by(-1).at_least(0);
-/// let request = Increment::by(1).at_most(100).with_ttl(Duration::from_secs(60));
+/// let request = Increment::by(1).at_most(100).with_ttl(Duration::from_mins(1));
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -31,7 +31,7 @@ use crate::types::ClusterId;
 /// The interval between searches for old members is this fraction of the uptime, because their addresses may be reused.
 const UPTIME_DIVISOR: u32 = 60;
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
-const MAX_INTERVAL: Duration = Duration::from_secs(600);
+const MAX_INTERVAL: Duration = Duration::from_mins(10);
 
 const CHECKING: &str = "this node was recovered, and is checking that the old cluster is lost";
 const TAKEOVER_REMEDY: &str = "To replace that cluster, stop this node, run `conure-db confirm-recovery` on its data directory, and start it again";

@@ -156,7 +156,7 @@ mod tests {
                 assert_eq!(next == Successor, old == Lost);
                 assert_eq!(next == Provisional, old == Silent);
                 assert_eq!(next == Rehearsal, old == HasQuorum);
-                assert!(matches!(Rejected.next(old, has_writes), Rejected | Rehearsal));
+                std::assert_matches!(Rejected.next(old, has_writes), Rejected | Rehearsal);
                 for decided in [Successor, Rehearsal, Unreadable] {
                     assert_eq!(decided.next(old, has_writes), decided);
                 }

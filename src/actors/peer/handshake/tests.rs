@@ -140,7 +140,7 @@ async fn foreign_peer_is_identified_only_after_proving_the_secret() {
     let member = Purpose::Member { expect: 3 };
     let (caller_result, listener_result) =
         run_handshake(info(8, 1), member, info(9, 2), ("s", "s")).await;
-    assert!(matches!(caller_result, Err(HandshakeError::Rejected(Reject::WrongNode { .. }))));
+    std::assert_matches!(caller_result, Err(HandshakeError::Rejected(Reject::WrongNode { .. })));
     let caller = match listener_result {
         Err(HandshakeError::Astray { caller, .. }) => *caller,
         other => panic!("{other:?}"),

@@ -32,7 +32,7 @@ const MAX_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 const KEEPALIVE_TIMEOUT: Duration = APPEND_STALL_TIMEOUT.saturating_add(Duration::from_secs(1));
 
 /// The minimum interval between warnings about the same peer.
-const WARNING_INTERVAL: Duration = Duration::from_secs(10 * 60);
+const WARNING_INTERVAL: Duration = Duration::from_mins(10);
 
 /// Keeps the standby connections open until this Raft instance stops.
 pub(super) async fn keep_connections_open(context: &Arc<Context>, raft: &Arc<RaftHandle>) {

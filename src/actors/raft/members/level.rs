@@ -31,7 +31,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The interval at which the version is renegotiated with a member that uses an older one, in case its binary was
 /// replaced.
-const RENEGOTIATE_INTERVAL: Duration = Duration::from_secs(60);
+const RENEGOTIATE_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The time to wait for a proposal before checking again.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);

@@ -22,16 +22,16 @@ use super::{CertError, PREVIOUS_KEYS_FILE, read, read_if_exists};
 /// The algorithm of new keys. P-384 would double the CPU time of a handshake.
 static KEY_ALGORITHM: &SignatureAlgorithm = &PKCS_ECDSA_P256_SHA256;
 
-const DAY: Duration = Duration::from_secs(24 * 3_600);
+const DAY: Duration = Duration::from_hours(24);
 
 /// Validity period of the CA and of a revocation list.
-const CA_VALIDITY: Duration = Duration::from_secs(3_652 * 24 * 3_600);
+const CA_VALIDITY: Duration = Duration::from_hours(87648);
 
 /// Validity period of other certificates: the maximum that Apple's systems accept.
-const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(825 * 24 * 3_600);
+const CERTIFICATE_VALIDITY: Duration = Duration::from_hours(19800);
 
 /// Certificates are backdated by this much, to allow for clock skew.
-const CLOCK_SKEW: Duration = Duration::from_secs(3_600);
+const CLOCK_SKEW: Duration = Duration::from_hours(1);
 
 /// The kind of subject of a certificate.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -34,7 +34,7 @@ use crate::listen::{Listeners, open_tls};
 use crate::running::{NodeSetup, RunningNode};
 
 /// Timeout for the cluster to form, and for a killed node to release its directory.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Interval for polling a condition.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);

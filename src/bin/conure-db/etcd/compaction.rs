@@ -8,7 +8,7 @@ use conuredb::actors::messages::{Gateway, Write};
 use conuredb::types::{AuthorizedOperation, Caller, Operation};
 
 /// The interval that etcd uses.
-const INTERVAL: Duration = Duration::from_secs(300);
+const INTERVAL: Duration = Duration::from_mins(5);
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 

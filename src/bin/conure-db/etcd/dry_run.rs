@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use actix::System;
+use bytesize::ByteSize;
 use conuredb::actors::space::is_near_quota;
 use conuredb::config::Config;
 use conuredb::shell::signals::signal;
@@ -35,7 +36,7 @@ use super::{service, settings};
 use crate::backup::new_node;
 use crate::from_etcd::{self, is_etcd_directory};
 use crate::keys::KeySource;
-use crate::offline::{Failure, Verdict, format_count, format_size, open_target, quoted, run_tool};
+use crate::offline::{Failure, Verdict, format_count, open_target, quoted, run_tool};
 use crate::options::backup_options;
 use crate::options::import_options;
 
@@ -149,7 +150,7 @@ fn rehearse(
                 (format_count(summary.keys, "key"), format_count(summary.leases, "lease"));
             report.facts.push(format!(
                 "snapshot  {}, with {keys} and {leases} at revision {}",
-                format_size(snapshot_bytes),
+                ByteSize(snapshot_bytes),
                 summary.revision
             ));
             let parent = scratch.parent().unwrap_or(scratch).display();
@@ -214,9 +215,9 @@ fn check_space(disk: &dyn Disk, scratch: &Path, snapshot_bytes: u64) -> Result<(
     }
     Err(Failure::CannotOpen(format!(
         "the dry run needs {} in {}, but {} are free; give a --data-dir on a larger disk",
-        format_size(needed),
+        ByteSize(needed),
         scratch.display(),
-        format_size(free)
+        ByteSize(free)
     )))
 }
 
@@ -241,10 +242,10 @@ impl Report {
 
     fn compare_with_quota(&mut self, used_bytes: u64, quota_bytes: u64) {
         let share = match (100 * used_bytes).checked_div(quota_bytes) {
-            Some(percent) => format!("{percent} % of the quota of {}", format_size(quota_bytes)),
+            Some(percent) => format!("{percent} % of the quota of {}", ByteSize(quota_bytes)),
             None => "without a quota".to_owned(),
         };
-        self.facts.push(format!("store     {}, {share}", format_size(used_bytes)));
+        self.facts.push(format!("store     {}, {share}", ByteSize(used_bytes)));
         if is_near_quota(used_bytes, quota_bytes) {
             let effect = if used_bytes >= quota_bytes {
                 "refuse puts"

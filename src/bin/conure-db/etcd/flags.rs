@@ -111,7 +111,7 @@ fn all() -> impl Iterator<Item = Flag> {
 
 /// Returns the flag with this name. Many flags had the prefix `experimental-` in earlier releases.
 pub fn find(name: &str) -> Option<Flag> {
-    let name = name.strip_prefix("experimental-").unwrap_or(name);
+    let name = name.trim_prefix("experimental-");
     all().find(|flag| flag.name == name)
 }
 

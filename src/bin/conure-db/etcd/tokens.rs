@@ -9,7 +9,7 @@ use conuredb::text;
 use super::values::{Value, Values};
 
 /// etcd's default.
-const JWT_TTL: Duration = Duration::from_secs(300);
+const JWT_TTL: Duration = Duration::from_mins(5);
 
 const JWT_OPTIONS: [&str; 4] = ["priv-key", "pub-key", "sign-method", "ttl"];
 

@@ -107,7 +107,7 @@ fn credential(args: &Args) -> Result<Credential, String> {
     let random = || format!("{:032x}", rand::random::<u128>());
     if args.token {
         let token = format!("conure_{}{}", random(), random());
-        let hash = hash_of(&token).map(|byte| format!("{byte:02x}")).concat();
+        let hash = data_encoding::HEXLOWER.encode(&hash_of(&token));
         return Ok(Credential {
             line: format!("token_hashes: [{hash:?}]"),
             generated: Some(token),

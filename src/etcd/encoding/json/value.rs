@@ -1,5 +1,6 @@
 //! The JSON mapping of each field type.
 
+use std::fmt::NumBuffer;
 use std::marker::PhantomData;
 
 use base64::Engine;
@@ -105,10 +106,6 @@ impl Json for bool {
     }
 }
 
-fn write_number(number: impl itoa::Integer, out: &mut Vec<u8>) {
-    out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
-}
-
 fn read_number<'de, T, D>(deserializer: D, field: &'static str) -> Result<T, D::Error>
 where
     T: TryFrom<i128>,
@@ -129,7 +126,7 @@ macro_rules! impl_json_for_64_bit {
 
             fn write(&self, _: &'static str, out: &mut Vec<u8>) {
                 out.push(b'"');
-                write_number(*self, out);
+                out.extend_from_slice(self.format_into(&mut NumBuffer::new()).as_bytes());
                 out.push(b'"');
             }
 
@@ -151,7 +148,7 @@ impl Json for u32 {
     }
 
     fn write(&self, _: &'static str, out: &mut Vec<u8>) {
-        write_number(*self, out);
+        out.extend_from_slice(self.format_into(&mut NumBuffer::new()).as_bytes());
     }
 
     fn read<'de, D: Deserializer<'de>>(
@@ -176,7 +173,7 @@ impl Json for i32 {
                 out.extend_from_slice(name.as_bytes());
                 out.push(b'"');
             }
-            None => write_number(*self, out),
+            None => out.extend_from_slice(self.format_into(&mut NumBuffer::new()).as_bytes()),
         }
     }
 

@@ -62,7 +62,7 @@ fn stream_that_continues_at_the_wrong_key_is_rejected() {
         let mut position = import.position().unwrap().clone();
         position.last_record = import_of(wrong).position().unwrap().last_record.clone();
         let result = apply(&mut import, &chunks_after(&state, &position));
-        assert!(matches!(result, Err(ImportError::Damaged { .. })), "{result:?}");
+        std::assert_matches!(result, Err(ImportError::Damaged { .. }));
     }
 }
 

@@ -79,7 +79,7 @@ pub fn hash_of(token: &str) -> TokenHash {
 
 /// Returns the id of a token: the first eight bytes of its hash, in hex.
 pub fn token_id(hash: &TokenHash) -> String {
-    hash[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+    data_encoding::HEXLOWER.encode(&hash[..8])
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -287,7 +287,7 @@ impl Access {
     pub fn check_size(&self) -> Result<(), AccessRefusal> {
         let rules = codec::encode(&(&self.users, &self.roles, &self.ranges));
         let fits = rules.is_ok_and(|rules| rules.len() <= MAX_RULES_MIB << 20);
-        fits.then_some(()).ok_or(AccessRefusal::TooLarge)
+        fits.ok_or(AccessRefusal::TooLarge)
     }
 
     /// Returns whether the store can still be administered after `change`: authentication is not required, or an admin

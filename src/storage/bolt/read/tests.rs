@@ -121,7 +121,7 @@ fn truncated_modified_or_foreign_file_is_rejected() {
     assert!(open(&saved).and_then(|mut file| file.verify_checksum()).unwrap());
     saved[9_000] ^= 1;
     let changed = open(&saved).and_then(|mut file| file.verify_checksum());
-    assert!(matches!(changed, Err(BoltError::Sum { bytes: 12_288 })), "{changed:?}");
+    std::assert_matches!(changed, Err(BoltError::Sum { bytes: 12_288 }));
 
     let error_text = |bytes: &[u8]| open(bytes).err().unwrap().to_string();
     assert!(

@@ -216,7 +216,8 @@ fn values_pass_through_the_sort_if_the_disk_has_room() {
     let mut kv = Kv::open(Arc::new(MemDisk::new()), StoreOptions { cache_bytes: 1 << 20 }).unwrap();
     let mut rng = <rand::rngs::StdRng as rand::SeedableRng>::seed_from_u64(1);
     let entries = (1..=3_000).map(|index| {
-        let mut random = |len| Vec::from_iter((0..len).map(|_| rand::Rng::random::<u8>(&mut rng)));
+        let mut random =
+            |len| Vec::from_iter((0..len).map(|_| rand::RngExt::random::<u8>(&mut rng)));
         let value = match index % 100 {
             0 => random(20_000),
             1..50 => random(1_000),

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use rand::{Rng, RngCore};
+use rand::{Rng, RngExt};
 
 use super::PowerCut;
 
@@ -137,7 +137,7 @@ impl FileImage {
         self.holes.split_off(&(self.len() / BLOCK_BYTES));
     }
 
-    fn crash_randomly(&mut self, rng: &mut dyn RngCore, write_unit: usize) {
+    fn crash_randomly(&mut self, rng: &mut dyn Rng, write_unit: usize) {
         let changes = std::mem::take(&mut self.unsynced);
         let submitted = rng.random_range(0..=changes.len());
         let persisted = rng.random_range(0..=submitted);

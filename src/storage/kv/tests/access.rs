@@ -34,7 +34,7 @@ fn write_applies_only_in_the_epoch_that_authorized_it() {
     assert!(driver.value("k").is_none());
     // No session was recorded, so the reauthorized write can reuse the request id.
     let written = driver.apply_with_request_id(Some(("c", 1)), as_user("ada", 1, write()));
-    assert!(matches!(written, Outcome::Put { revision: 1, .. }), "{written:?}");
+    std::assert_matches!(written, Outcome::Put { revision: 1, .. });
     assert_eq!(driver.apply_with_request_id(Some(("c", 1)), as_user("ada", 1, write())), written);
     assert_eq!(driver.apply(as_user("ada", 1, access(user("bob", ADMIN)))), Outcome::None);
     assert_eq!(driver.apply(as_user("ada", 1, write())), Outcome::Outdated);
@@ -94,7 +94,7 @@ fn recreated_user_does_not_inherit_leases() {
     let refused = apply_in_current_epoch("bob", Operation::LeaseRevoke { id: bobs_lease });
     assert_eq!(refused, Outcome::NotOwner(NotOwner(bobs_lease)));
     let revoked = apply_in_current_epoch("eve", Operation::LeaseRevoke { id: eves_lease });
-    assert!(matches!(revoked, Outcome::Deleted { .. }), "{revoked:?}");
+    std::assert_matches!(revoked, Outcome::Deleted { .. });
 }
 
 #[test]

@@ -34,11 +34,11 @@ fn history_starts_at_the_compaction_revision() {
     for is_removed in [false, true] {
         let state = driver.snapshot();
         assert_eq!((state.oldest_revision(), state.has_leftover()), (4, !is_removed));
-        assert!(matches!(state.get_at(&key("a"), 3), Err(HistoryError::Trimmed { oldest: 4 })));
+        std::assert_matches!(state.get_at(&key("a"), 3), Err(HistoryError::Trimmed { oldest: 4 }));
         let oldest = state.get_at(&key("a"), 4).expect("the revision is retained").unwrap();
         assert_eq!(oldest.value, "4");
         let refused = state.changes(3, false).err();
-        assert!(matches!(refused, Some(HistoryError::Trimmed { oldest: 4 })));
+        std::assert_matches!(refused, Some(HistoryError::Trimmed { oldest: 4 }));
         let changes = state.changes(4, true).expect("the changes are retained");
         let revisions = changes.map(|change| change.unwrap().revision);
         assert_eq!(revisions.collect::<Vec<_>>(), [4, 5]);
@@ -63,7 +63,7 @@ fn watcher_can_read_compacted_changes_until_they_are_removed() {
     assert_eq!(values.collect::<Vec<_>>(), ["2", "3", "4", "5", "6"]);
     retain(&mut driver);
     let refused = driver.snapshot().changes_from(at, false).err();
-    assert!(matches!(refused, Some(HistoryError::Trimmed { oldest: 5 })));
+    std::assert_matches!(refused, Some(HistoryError::Trimmed { oldest: 5 }));
     assert_eq!(driver.snapshot().kept_changes().0, 2);
 }
 

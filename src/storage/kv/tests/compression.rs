@@ -117,9 +117,7 @@ fn transaction_reads_are_truncated_by_plain_bytes() {
         driver.apply(Operation::Txn(Txn::new(vec![], vec![read], vec![]).unwrap()))
     });
     let Outcome::Txn { results, .. } = outcome else { panic!("not a transaction") };
-    assert!(
-        matches!(&results[..], [TxnResult::Found { has_more: true, items }] if items.len() == 9)
-    );
+    std::assert_matches!(&results[..], [TxnResult::Found { has_more: true, items }] if items.len() == 9);
 }
 
 #[test]

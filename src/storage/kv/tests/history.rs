@@ -126,7 +126,10 @@ fn delete_larger_than_retention_discards_history() {
         assert_eq!((state.entries(KV).count(), state.entries(CHANGES).count()), (1, 0));
         assert_eq!(state.oldest_revision(), 104);
         assert_eq!(state.get_at(&key("z"), 104).unwrap().unwrap().value, &b"stays"[..]);
-        assert!(matches!(state.get_at(&key("z"), 103), Err(HistoryError::Trimmed { oldest: 104 })));
+        std::assert_matches!(
+            state.get_at(&key("z"), 103),
+            Err(HistoryError::Trimmed { oldest: 104 })
+        );
         assert!(matches!(state.changes(104, false), Err(HistoryError::Trimmed { oldest: 105 })));
         assert_eq!(state.changes(105, false).unwrap().count(), 0);
     }

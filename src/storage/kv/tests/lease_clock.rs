@@ -104,7 +104,7 @@ fn a_grace_period_spares_recently_due_leases_but_no_keys_with_a_ttl() {
     let (value, condition, lifetime) = (Bytes::new(), Condition::None, Lifetime::Ttl { ms: 400 });
     driver.apply_at(1_000, Operation::Put { key: key("ttl"), value, condition, lifetime });
     let expired = driver.apply_at(1_400, Operation::ExpireWithGrace { grace_ms: 300 });
-    assert!(matches!(expired, Outcome::Expired { keys: 1, leases: 1, .. }), "{expired:?}");
+    std::assert_matches!(expired, Outcome::Expired { keys: 1, leases: 1, .. });
     assert!(driver.snapshot().lease(spared).unwrap().is_some());
     assert_eq!(driver.snapshot().next_deadline_with_grace_ms(300).unwrap(), Some(1_401));
 }

@@ -150,7 +150,7 @@ fn transaction_with_a_missing_lease_writes_nothing() {
     assert_eq!((refused, driver.snapshot().revision()), (Outcome::NoLease(missing), 0));
     // A missing lease in the branch that is not taken is ignored.
     let outcome = driver.apply_at(0, txn(vec![put("a", id), put("b", id)]));
-    assert!(matches!(outcome, Outcome::Txn { succeeded: true, revision: 1, .. }), "{outcome:?}");
+    std::assert_matches!(outcome, Outcome::Txn { succeeded: true, revision: 1, .. });
     assert_eq!(driver.lease(id).map(|lease| lease.keys), Some(2));
 }
 
@@ -166,15 +166,15 @@ fn lease_key_count_is_limited_and_all_keys_expire_at_once() {
     driver.kv.apply(puts).unwrap();
     let full = Outcome::LeaseLimit(LeaseLimit::Keys(id));
     assert_eq!(driver.apply_at(0, put_with_lease("one more", id)), full);
-    assert!(matches!(
+    std::assert_matches!(
         driver.apply_at(0, put_with_lease(&name(7), id)),
         Outcome::Put { version: 2, .. }
-    ));
+    );
     let more = TxnOp::Put { key: key("x"), value: "".into(), lifetime: Lifetime::Lease(id) };
     let txn = Txn::new(vec![], vec![more], vec![]).unwrap();
     assert_eq!(driver.apply_at(0, Operation::Txn(txn)), full);
     driver.apply_at(0, Operation::Delete { key: key(&name(9)), condition: Condition::None });
-    assert!(matches!(driver.apply_at(0, put_with_lease("x", id)), Outcome::Put { .. }));
+    std::assert_matches!(driver.apply_at(0, put_with_lease("x", id)), Outcome::Put { .. });
     driver.apply_at(0, Operation::Raise { level: 11 });
     driver.apply_at(0, put_with_lease("one more", id));
 

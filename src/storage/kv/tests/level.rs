@@ -132,5 +132,8 @@ fn reused_sequence_number_is_detected_once_sessions_have_checksums() {
         first,
         "a real retry is still recognized"
     );
-    assert!(matches!(driver.apply_with_request_id(Some(("new", 2)), other), Outcome::Put { .. }));
+    std::assert_matches!(
+        driver.apply_with_request_id(Some(("new", 2)), other),
+        Outcome::Put { .. }
+    );
 }

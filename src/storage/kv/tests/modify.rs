@@ -137,10 +137,10 @@ fn copies_join_the_lease_up_to_its_limit_and_a_rename_needs_no_room() {
     assert_eq!(driver.apply(copy("a", "b", false)), Outcome::LeaseLimit(LeaseLimit::Keys(id)));
     driver.apply(copy("a", "b", true));
     assert_eq!((driver.value("a"), driver.value("b")), (None, Some("1".into())));
-    assert!(matches!(
+    std::assert_matches!(
         driver.apply(Operation::LeaseRevoke { id }),
         Outcome::Deleted { count: LEGACY_MAX_LEASE_KEYS, .. }
-    ));
+    );
     assert_eq!(driver.value("b"), None);
 }
 

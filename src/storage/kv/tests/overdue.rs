@@ -51,10 +51,10 @@ fn eventually_consistent_store_follows_the_rule() {
     driver.apply(Operation::Replica(Step::Begin { origin: Origin::new(1, 0) }.into()));
     add_overdue_keys(&mut driver, 2);
     let refused = driver.apply_at(1, put("00000", "new", Condition::Present));
-    assert!(matches!(refused, Outcome::ConditionFailed { current: None, .. }), "{refused:?}");
+    std::assert_matches!(refused, Outcome::ConditionFailed { current: None, .. });
     let revision = driver.snapshot().revision() + 2;
     let created = driver.apply_at(1, put("00001", "new", Condition::Absent));
-    assert!(matches!(created, Outcome::Stamped { stamp, .. } if stamp.name.revision == revision));
+    std::assert_matches!(created, Outcome::Stamped { stamp, .. } if stamp.name.revision == revision);
     assert_eq!(
         created.unstamped(),
         Outcome::Put { revision, create_revision: revision, version: 1 }

@@ -137,7 +137,7 @@ fn oversized_transaction_is_kept_briefly_for_its_response() {
     store.put_keys(20);
     let before = store.state().revision();
     let delete = TxnPart::Delete { range: KeyRange::prefix("k"), with_previous: true };
-    assert!(matches!(store.apply(Operation::Nested(Box::new(delete))), Outcome::Nested(_)));
+    std::assert_matches!(store.apply(Operation::Nested(Box::new(delete))), Outcome::Nested(_));
     store.put_keys(20);
     store.trim_fully();
     let previous = store.state().records_at(&KeyRange::prefix("k"), before, false, false);

@@ -142,10 +142,7 @@ fn expired_version_replicates_as_expired() {
     let (state, replica) = state(&other);
     let limits = Limits { bytes: usize::MAX, looked_at: usize::MAX };
     let found = state.uncovered_versions(&replica, &None, &Vector::default(), limits).unwrap();
-    assert!(
-        matches!(&found.records[..], [ReplicatedRecord { content: Content::Ended, .. }]),
-        "{found:?}"
-    );
+    std::assert_matches!(&found.records[..], [ReplicatedRecord { content: Content::Ended, .. }]);
     assert_eq!(other.value("a"), None);
 }
 

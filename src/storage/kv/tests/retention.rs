@@ -35,7 +35,7 @@ impl TimedStore {
     fn put(&mut self, time_ms: u64, value: &str) {
         let name = format!("k{}", self.log.len() % 7);
         let outcome = self.apply(time_ms, put(&name, value, Condition::None));
-        assert!(matches!(outcome, Outcome::Put { .. }));
+        std::assert_matches!(outcome, Outcome::Put { .. });
     }
 
     fn retain(&mut self, time_ms: u64, retention: Retention) {

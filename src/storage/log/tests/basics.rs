@@ -46,19 +46,19 @@ fn invalid_operations_are_rejected_without_effect() {
     let state = log.state();
     for wrong in [entry(1, 7), entry(1, 9), entry(2, 0)] {
         let error = log.append(vec![wrong.clone()]).unwrap_err();
-        assert!(matches!(error, LogError::Gap { expected: 8, found } if found == wrong.id));
+        std::assert_matches!(error, LogError::Gap { expected: 8, found } if found == wrong.id);
     }
     assert!(
         log.append(vec![entry(1, 8), entry(1, 10)]).is_err(),
         "an append must be all or nothing"
     );
     let too_large = sized_entry(1, 8, options().max_payload_bytes + 1);
-    assert!(matches!(log.append(vec![too_large]), Err(LogError::TooLarge { .. })));
+    std::assert_matches!(log.append(vec![too_large]), Err(LogError::TooLarge { .. }));
     let long_vote = vec![0; MAX_VOTE_BYTES + 1].into();
-    assert!(matches!(log.save_vote(long_vote), Err(LogError::TooLarge { .. })));
+    std::assert_matches!(log.save_vote(long_vote), Err(LogError::TooLarge { .. }));
     log.purge(id(1, 6)).unwrap();
-    assert!(matches!(log.truncate_after(Some(5)), Err(LogError::TruncatesPurged { .. })));
-    assert!(matches!(log.truncate_after(None), Err(LogError::TruncatesPurged { .. })));
+    std::assert_matches!(log.truncate_after(Some(5)), Err(LogError::TruncatesPurged { .. }));
+    std::assert_matches!(log.truncate_after(None), Err(LogError::TruncatesPurged { .. }));
     assert_eq!(log.state(), LogState { purged: Some(id(1, 6)), ..state });
     assert_eq!(read_all(&log), entries(1, 7..8));
 }
@@ -324,7 +324,7 @@ fn oversized_entry_gets_dedicated_segment() {
 #[test]
 fn invalid_options_are_rejected() {
     let open = |options| Log::open(Arc::new(MemDisk::new()), options).map(|_| ());
-    let assert_rejected = |options| assert!(matches!(open(options), Err(LogError::Options(_))));
+    let assert_rejected = |options| std::assert_matches!(open(options), Err(LogError::Options(_)));
     assert_rejected(LogOptions { segment_bytes: 4 << 10, ..options() });
     assert_rejected(LogOptions { segment_bytes: 8 << 30, ..options() });
     assert_rejected(LogOptions { segment_bytes: 10_000, ..options() });

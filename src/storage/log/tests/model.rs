@@ -7,7 +7,7 @@
 use std::cell::Cell;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::knobs;

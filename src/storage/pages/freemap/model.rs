@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::tests::FakeMapPages;
 use super::*;
@@ -86,7 +86,7 @@ impl World {
     fn transaction(&mut self) {
         let txn = self.txn + 1;
         let (max_retired, claimed) = (self.rng.random_range(0..60), self.claimed());
-        let retired = self.live.iter().copied().choose_multiple(&mut self.rng, max_retired);
+        let retired = self.live.iter().copied().sample(&mut self.rng, max_retired);
         let mut fresh = Extents::new();
         let mut commits = self.rng.random_ratio(9, 10);
         for _ in 0..self.rng.random_range(0..60) {

@@ -23,7 +23,7 @@ use crate::cluster::budget::Budget;
 use crate::cluster::delay::DelayLine;
 
 /// The time for which the kernel may cache names and attributes. Nothing changes behind its back.
-const TTL: Duration = Duration::from_secs(3_600);
+const TTL: Duration = Duration::from_hours(1);
 
 /// The number of read-ahead requests that the kernel keeps in flight.
 const QUEUE_DEPTH: u16 = 64;

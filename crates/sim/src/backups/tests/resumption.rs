@@ -122,7 +122,7 @@ fn verification_continues_and_is_not_repeated_by_the_next_leader() {
             let verified_at = sum(run, |it| it.backup_verified_timestamp.get());
             sleep(Duration::from_secs(5)).await;
             interrupt(run, Interruption::NewLeader).await;
-            sleep(Duration::from_secs(60)).await;
+            sleep(Duration::from_mins(1)).await;
             assert_eq!(verified_parts(run), parts);
             assert_eq!(sum(run, |it| it.backup_verified_timestamp.get()), verified_at);
         });

@@ -15,7 +15,7 @@ use conure_simulation::report::SeedReport;
 use crate::worker::Scenario;
 
 /// The timeout of one seed. A seed takes about a second, or several seconds in a debug build on a busy machine.
-const SEED_TIMEOUT: Duration = Duration::from_secs(300);
+const SEED_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// The seeds to run, and their options.
 #[derive(Clone)]

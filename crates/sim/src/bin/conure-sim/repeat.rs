@@ -8,7 +8,7 @@ use crate::cli::{RepeatArgs, Selection};
 use crate::pool::{Pool, PoolOptions};
 use crate::worker::Scenario;
 
-pub const REPORT_TIMEOUT: Duration = Duration::from_secs(3_600);
+pub const REPORT_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// Runs the seeds twice, and returns whether every trace was reproduced.
 pub fn run(args: &RepeatArgs) -> io::Result<bool> {

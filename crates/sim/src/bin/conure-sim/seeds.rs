@@ -11,7 +11,7 @@ use crate::failure;
 use crate::pool::{Pool, PoolOptions};
 use crate::worker::Scenario;
 
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
+const PROGRESS_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The number of seeds in which every possible pair of a feature and a condition must occur.
 const LONG_RUN_SEEDS: u64 = 2_000;

@@ -21,7 +21,7 @@ fn voter_whose_demotion_is_interrupted_is_not_removed() {
                 sleep(Duration::from_millis(1)).await;
             }
         };
-        timeout(Duration::from_secs(60), is_joint).await.expect("n3 was never demoted");
+        timeout(Duration::from_mins(1), is_joint).await.expect("n3 was never demoted");
         world.kill("n1");
         world.start("n1", &[]).await;
         check_replaced_and_restored(&world, "n3", previous_id, "n2", &marked).await;

@@ -264,5 +264,5 @@ impl Site {
 }
 
 fn in_an_hour() -> Instant {
-    Instant::now() + Duration::from_secs(3_600)
+    Instant::now() + Duration::from_hours(1)
 }

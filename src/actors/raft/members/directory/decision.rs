@@ -156,10 +156,9 @@ mod tests {
             let decisions = [true, false].map(|it| decide(&contents, || it));
             match expected {
                 Some(expected) => assert_eq!(decisions, [expected; 2], "{contents:?}"),
-                None => assert!(
-                    matches!(decisions, [Decision::Replace(_), Decision::Refuse(_)]),
-                    "{contents:?}"
-                ),
+                None => {
+                    std::assert_matches!(decisions, [Decision::Replace(_), Decision::Refuse(_)])
+                }
             }
         }
     }
@@ -168,7 +167,7 @@ mod tests {
     fn files_without_an_identity_or_of_an_unfinished_restore_are_refused() {
         let mut accepted = all_contents(&[None, Some(Standing::Restoring)], false);
         accepted.retain(|it| !matches!(decide(it, || true), Decision::Refuse(_)));
-        assert!(matches!(
+        std::assert_matches!(
             accepted[..],
             [Contents {
                 standing: None,
@@ -177,7 +176,7 @@ mod tests {
                 store: Part::Missing,
                 ..
             }]
-        ));
+        );
     }
 
     #[test]

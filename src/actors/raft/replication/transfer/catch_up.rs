@@ -37,7 +37,7 @@ const QUIET_TIME: Duration = Duration::from_secs(1);
 /// A silent transfer is replaced after the time that its bytes would take at this rate, up to the maximum. The wait thus adds a
 /// fraction to the time of a new transfer. If the source says that it continues, the wait exceeds its longest pause between chunks.
 const WAIT_BYTES_PER_SECOND: u64 = 256 << 20;
-const MAX_WAIT: Duration = Duration::from_secs(600);
+const MAX_WAIT: Duration = Duration::from_mins(10);
 const MIN_WAIT_FOR_LIVE_SOURCE: Duration = Duration::from_secs(12);
 
 /// The size from which no further entry joins an append.

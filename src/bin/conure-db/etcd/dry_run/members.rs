@@ -103,10 +103,7 @@ mod tests {
             "--initial-cluster a=http://127.0.0.1:1,b=http://127.0.0.1:2,c=http://127.0.0.1:3";
         for ports in [&[1][..], &[1, 2], &[1, 2, 9], &[1, 2, 3, 4], &[7]] {
             let found = compare("a", ports);
-            assert!(
-                matches!(&found, Some(Mismatch::Outdated(it)) if it.ends_with(list)),
-                "{found:?}"
-            );
+            std::assert_matches!(&found, Some(Mismatch::Outdated(it)) if it.ends_with(list));
         }
         for (name, ports) in [("a", &[7, 8, 9][..]), ("trial", &[7])] {
             assert!(matches!(compare(name, ports), Some(Mismatch::Moved(_))), "{name}");
@@ -116,7 +113,7 @@ mod tests {
         let urls = [1, 2, 3, 5].map(|port| parse_url(&format!("http://127.0.0.1:{port}")).unwrap());
         let [short, voters, all] =
             [2, 3, 4].map(|len| members.compare("a", &urls[0], &urls[..len]));
-        assert!(matches!(&short, Some(Mismatch::Outdated(it)) if it.ends_with(list)), "{short:?}");
+        std::assert_matches!(&short, Some(Mismatch::Outdated(it)) if it.ends_with(list));
         assert!(voters.is_none() && all.is_none());
         assert!(SavedMembers::parse(&[b"{".to_vec()]).is_err());
     }

@@ -62,7 +62,7 @@ fn recover_from_corrupt_dictionary(setting: Compression) {
     disk.flip_bit(crate::storage::kv::FILE, offset.unwrap() as u64, 0);
 
     let findings = survey(&(Arc::new(disk.clone()) as Arc<dyn Disk>)).unwrap().findings;
-    assert!(matches!(&findings[..], [it] if it.problem.contains("so 2000 values")), "{findings:?}");
+    std::assert_matches!(&findings[..], [it] if it.problem.contains("so 2000 values"));
     let mut driver = Driver { kv: open(&disk), next_index: driver.next_index };
     driver.kv.set_compression(setting);
     assert!(driver.kv.reader().has_corrupt_dictionary());

@@ -33,12 +33,12 @@ impl Model {
                 assert!(
                     matches!(all, Err(HistoryError::Trimmed { oldest }) if oldest == self.oldest)
                 );
-                assert!(matches!(one, Err(HistoryError::Trimmed { .. })));
+                std::assert_matches!(one, Err(HistoryError::Trimmed { .. }));
             } else if revision > self.revision() {
                 assert!(
                     matches!(all, Err(HistoryError::Future { revision }) if revision == self.revision())
                 );
-                assert!(matches!(one, Err(HistoryError::Future { .. })));
+                std::assert_matches!(one, Err(HistoryError::Future { .. }));
             } else {
                 assert_eq!(
                     collect_records(all.unwrap()),
@@ -199,7 +199,7 @@ impl Model {
             let keys: Vec<Key> = state.lease_keys(*id, None).map(Result::unwrap).collect();
             assert_eq!(keys, self.lease_keys(*id));
         }
-        let in_one_section = |key: Bytes| key.strip_prefix(LEASE_SECTION).unwrap_or(&key).to_vec();
+        let in_one_section = |key: Bytes| key.trim_prefix(LEASE_SECTION).to_vec();
         let found = state.entries(DEADLINES).map(|entry| in_one_section(entry.unwrap().0));
         assert_eq!(found.collect::<BTreeSet<_>>(), deadlines);
         assert_eq!(state.entries(DEADLINES).count(), deadlines.len());

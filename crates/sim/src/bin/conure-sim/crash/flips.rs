@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use clap::Args;
 use conuredb::storage::disk::MemDisk;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde::Serialize;
 
 use super::images::{Failure, Workload};

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use conuredb::storage::disk::{Disk, MemDisk, PowerCut};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::trace::{Promise, Recorder, Replay, Trace};
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use conuredb::storage::disk::{Disk, MemDisk};
 use conuredb::storage::log::{Log, LogEntry, LogOptions, LogWriter};
 use conuredb::types::LogId;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::images::{Failure, History, Subject};

@@ -124,7 +124,7 @@ fn install_panic_hook() {
 }
 
 /// The interval between progress lines.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
+const PROGRESS_INTERVAL: Duration = Duration::from_mins(1);
 
 #[derive(Default)]
 struct CrashRun {

@@ -23,7 +23,7 @@ use conuredb::types::{
     Alarm, AlarmKind, Command, Compression, Condition, Key, KeyRange, LeaseId, Lifetime, LogId,
     NEWEST_LEVEL, NestedTxn, Operation, RangeCompare, RangeOperand, Relation, Retention, TxnPart,
 };
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 pub use self::model::State;

@@ -13,7 +13,7 @@ use conuredb::storage::store::compact::{CompactProgress, STEP_PAGES};
 use conuredb::storage::store::cursor::Bounds;
 use conuredb::storage::store::snapshot::Snapshot;
 use conuredb::storage::store::{Store, StoreOptions};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::images::{Failure, History, Subject};
