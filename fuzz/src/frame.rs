@@ -9,7 +9,7 @@ use conuredb::actors::peer::net::Opened;
 use conuredb::actors::peer::versions::Versions;
 use conuredb::actors::raft::rpc::{Request, Response};
 use conuredb::codec;
-use conuredb::types::{ClusterId, FIRST_LEVEL, NEWEST_LEVEL};
+use conuredb::types::{ClusterId, NEWEST_LEVEL, OLDEST_LIVE_LEVEL};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 
@@ -75,7 +75,8 @@ async fn handshakes(input: &[u8]) {
         theirs.write_all(received).await.expect("the pipe has capacity");
         theirs.shutdown().await.expect("the pipe is open");
         let secret = Secret::new("a secret that the input does not know");
-        let versions = Versions::new(NEWEST_LEVEL, watch::Sender::new(FIRST_LEVEL).subscribe());
+        let versions =
+            Versions::new(NEWEST_LEVEL, watch::Sender::new(OLDEST_LIVE_LEVEL).subscribe());
         let accepted = handshake::answer(
             &mut Opened::plain(Box::new(ours)),
             peer_info(),

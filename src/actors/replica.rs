@@ -83,12 +83,13 @@ use super::next_tick_after;
 use super::peer::handshake::Secret;
 use crate::env::{Clock, Random};
 use crate::eventual::step::{Conflict, Coverage, ReplicatedRecord, Step, StepResult};
-use crate::eventual::{Members, Origin, StoreIds, SyncState};
+use crate::eventual::{Members, Origin, SyncState};
 use crate::metrics::Metrics;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::disk::Disk;
 use crate::storage::kv::replica::Replica;
 use crate::storage::kv::{KvReader, KvSnapshot};
+use crate::storage::migrate::derive_store_ids;
 use crate::types::{LogId, Operation, Outcome};
 
 /// The timeout for committing a step to the log. It allows for the time needed to detect a full disk.
@@ -276,9 +277,9 @@ impl Core {
         }
         let mut members = stored.map(|stored| stored.members).unwrap_or_default();
         if matches!(self.env.reader.snapshot().store_ids(), Ok(None)) {
-            let step = || Step::MergeStoreIds(StoreIds::from_members(&members));
+            let step = || Step::MergeStoreIds(derive_store_ids(&members));
             if members == Members::default() {
-                // Store the empty set of IDs, because a directory with no stored set is taken for one of release 0.2.
+                // Store the empty set of IDs, or the next start would derive IDs from the members.
                 self.commit_with_retry(step).await;
             } else {
                 self.try_commit_step(step()).await;

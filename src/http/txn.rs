@@ -53,7 +53,7 @@ pub async fn post(request: &HttpRequest, body: &mut RequestBody, state: &State) 
     let bytes = body.read(body_limit, options.timeouts.request, &mut hold).await?;
     let extended = parse(&bytes, options.limits.max_txn_ops, SizeLimit::for_values(options))?;
     drop(bytes);
-    // Members of earlier releases know only the basic form.
+    // A session stores a checksum of the encoding, so a retry needs the same form on every release.
     let operation = if extended.rules.is_empty() {
         Operation::Txn(extended.txn.clone())
     } else {

@@ -8,8 +8,14 @@ use serde_json::Value;
 use super::exit::Failure;
 use super::output::{Output, for_terminal_or_script};
 use super::run::{Mode, Session};
+use super::top::{reason_for_listing, serves_only_keys};
 use super::{json, membership, print};
-use crate::client::{Client, ClientError, ClusterHealth, Member, RunningTask, Severity, Verdict};
+use crate::client::{
+    Client, ClientError, ClusterHealth, Member, Members, RunningTask, Severity, Verdict,
+};
+
+/// The timeout for each member's response when all members are asked.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The time that a server may need for its verdict if a member hangs.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -86,8 +92,10 @@ impl Session {
         let (health, full_members) =
             tokio::join!(self.optional_health(), self.client.full_members());
         let full_members = full_members.unwrap_or_default();
-        let errors = members.servers.iter().map(|it| absence(health.as_ref()?, &it.id));
-        let errors = Vec::from_iter(errors);
+        let errors = match &health {
+            Some(health) => members.servers.iter().map(|it| absence(health, &it.id)).collect(),
+            None => self.probe_members(&members).await,
+        };
         let note = |(member, error): (&Member, &Option<String>)| {
             let mut notes = Vec::from_iter(print::state_of(&member.id, health.as_ref()));
             notes.extend(error.clone());
@@ -103,10 +111,7 @@ impl Session {
         let notes: Vec<_> = members.servers.iter().zip(&errors).map(note).collect();
         self.print_with_health(
             print::members(&members, &notes),
-            json::with_full_members(
-                json::members(&members, &errors, health.is_some()),
-                &full_members,
-            ),
+            json::with_full_members(json::members(&members, &errors), &full_members),
             health.as_ref(),
         )
     }
@@ -135,6 +140,19 @@ impl Session {
             print::note(rows(health).trim_end());
         }
         Ok(())
+    }
+
+    /// Asks each member, for a user who may not read the health report. Returns for each why it does not respond, or
+    /// `None` if it responds or has no HTTP address.
+    async fn probe_members(&self, members: &Members) -> Vec<Option<String>> {
+        join_all(members.servers.iter().map(async |member| {
+            let server = Some(member.http_address.as_str()).filter(|server| !server.is_empty())?;
+            let error = self.client.status_of(server, MEMBER_TIMEOUT).await.err()?;
+            // These errors are responses too, so the node counts as reachable.
+            let has_responded = error.is_code("forbidden") || serves_only_keys(&error);
+            (!has_responded).then(|| reason_for_listing(&error))
+        }))
+        .await
     }
 }
 

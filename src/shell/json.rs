@@ -50,15 +50,14 @@ pub(super) fn with_compression(
     document
 }
 
-pub fn members(members: &Members, errors: &[Option<String>], is_health_known: bool) -> Value {
+pub fn members(members: &Members, probe_errors: &[Option<String>]) -> Value {
     let servers: Vec<Value> = members
         .servers
         .iter()
-        .zip(errors)
-        .map(|(member, error)| {
+        .zip(probe_errors)
+        .map(|(member, probe_error)| {
             // Reachability is unknown for a member without an HTTP address.
-            let reachable =
-                (is_health_known && !member.http_address.is_empty()).then_some(error.is_none());
+            let reachable = (!member.http_address.is_empty()).then_some(probe_error.is_none());
             json!({
                 "reachable": reachable,
                 "id": member.id,

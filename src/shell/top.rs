@@ -37,6 +37,7 @@ use super::run::Session;
 use super::{columns, health, membership};
 use crate::api::cluster::REPLICA_ROLE;
 use sample::{ClusterSample, Row};
+pub use sample::{reason_for_listing, serves_only_keys};
 
 /// Timeout for a member's response: longer than a stall of a busy machine, but short enough for a user to wait.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);

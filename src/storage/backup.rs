@@ -45,7 +45,7 @@ use super::error::StorageError;
 use super::kv::KvSnapshot;
 use super::{METADATA_BYTES, Metadata, TreeId};
 use crate::storage::engine::{EntryRef, Range, Snapshot};
-use crate::types::{FIRST_LEVEL, NEWEST_LEVEL};
+use crate::storage::migrate::formats::Formats;
 
 /// Approximate size of a chunk.
 const CHUNK_BYTES: usize = 256 * 1024;
@@ -54,13 +54,6 @@ const CHUNK_BYTES: usize = 256 * 1024;
 const ENTRY_OVERHEAD_BYTES: u64 = 32;
 
 const MAGIC: [u8; 8] = *b"CONURESN";
-
-/// Stream version for a state at the first protocol level. Each higher level adds one.
-pub const FIRST_VERSION: u8 = 3;
-pub const NEWEST_VERSION: u8 = FIRST_VERSION + (NEWEST_LEVEL - FIRST_LEVEL) as u8;
-
-/// The oldest supported version. It splits some values into parts that are now stored as one.
-pub const OLDEST_VERSION: u8 = 2;
 
 const HEADER: u8 = 0;
 const RECORDS: u8 = 1;
@@ -79,7 +72,7 @@ pub enum ImportError {
     #[error("snapshot chunk {sequence} is corrupt: {what}")]
     Damaged { sequence: u64, what: &'static str },
     #[error(
-        "unsupported snapshot format version {found}; this release reads versions {OLDEST_VERSION} to {NEWEST_VERSION}"
+        "unsupported snapshot format version {found}; this release reads versions {} to {}", Formats::OLDEST.stream, Formats::NEWEST.stream
     )]
     Version { found: u8 },
     #[error("the snapshot is incomplete: its last chunk is missing")]
@@ -93,11 +86,6 @@ impl ImportError {
     pub fn is_disk_full(&self) -> bool {
         matches!(self, ImportError::Storage(error) if error.is_disk_full())
     }
-}
-
-/// Returns by how much the state's protocol level exceeds the first.
-fn levels_above_first(state: &KvSnapshot) -> u8 {
-    (state.level() - FIRST_LEVEL) as u8
 }
 
 /// Serializes a pinned state chunk by chunk.
@@ -144,7 +132,7 @@ impl Export {
             HEADER => {
                 chunk.put_u8(HEADER);
                 chunk.put_slice(&MAGIC);
-                chunk.put_u8(FIRST_VERSION + levels_above_first(&self.state));
+                chunk.put_u8(Formats::at(self.state.level()).stream);
                 self.next_kind = RECORDS;
             }
             RECORDS => {
@@ -275,7 +263,11 @@ impl StreamValidator {
 /// Returns the version of the stream.
 fn check_header(body: &[u8]) -> Result<u8, ImportError> {
     match body.strip_prefix(&MAGIC) {
-        Some(&[version @ OLDEST_VERSION..=NEWEST_VERSION]) => Ok(version),
+        Some(&[version])
+            if (Formats::OLDEST.stream..=Formats::NEWEST.stream).contains(&version) =>
+        {
+            Ok(version)
+        }
         Some([found]) => Err(ImportError::Version { found: *found }),
         _ => Err(ImportError::Damaged { sequence: 0, what: "invalid snapshot header" }),
     }

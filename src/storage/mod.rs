@@ -70,6 +70,7 @@
 //! marker          the files that record the outcome of a recovery
 //! reserve         disk space set aside for when the disk is full
 //! inspect         offline inspection of a data directory
+//! migrate         the rules and the formats of earlier releases
 //! versions        version numbers of all stored formats
 //! ```
 
@@ -98,6 +99,7 @@ pub mod kv;
 pub mod log;
 #[doc(hidden)]
 pub mod marker;
+pub mod migrate;
 #[doc(hidden)]
 pub mod node_file;
 mod pages;

@@ -39,7 +39,6 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 
-use crate::storage::btree::totals;
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
 use crate::storage::pages::cache::pin;
@@ -217,22 +216,6 @@ impl Store {
     pub fn dirty_bytes(&self) -> u64 {
         let in_flight_bytes = self.in_flight.as_ref().map_or(0, |pending| pending.bytes);
         self.dirty.bytes() + self.spilled_bytes + self.pinned_pages.due_bytes() + in_flight_bytes
-    }
-
-    /// Adds totals to a few of the branch cells that an older format wrote, in one commit. Returns whether there were any.
-    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
-    pub(crate) fn add_totals(&mut self, max_leaves: usize) -> Result<bool, StorageError> {
-        if self.root().format < root::TOTALS_FORMAT {
-            return Ok(false);
-        }
-        let committed = self.snapshot().uncached();
-        let mut txn = self.begin();
-        let has_added = txn.change(root::RECORDS, |draft, tree| {
-            totals::add_missing(draft, tree, &committed, max_leaves)
-        })?;
-        drop(committed);
-        txn.commit()?;
-        Ok(has_added)
     }
 
     /// Runs one step of returning the memory of cold pages to the OS.

@@ -2,11 +2,11 @@
 
 use std::ops::RangeInclusive;
 
-use super::backup::{self, file};
 use super::identity;
 use super::log::LOG_VERSION;
-use super::store::root::{FIRST_FORMAT, NEWEST_FORMAT, OLDEST_FORMAT};
-use crate::types::{FIRST_LEVEL, Level, NEWEST_LEVEL};
+use super::migrate::FIRST_LEVEL;
+use super::migrate::formats::Formats;
+use crate::types::{Level, NEWEST_LEVEL};
 
 /// The versions of one kind of file or message.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,6 +26,10 @@ pub const LEVELS: [Level; 2] = [FIRST_LEVEL, NEWEST_LEVEL];
 pub fn all() -> [Versions; 5] {
     let versions = |what, read, written| Versions { what, read, written };
     let single = |what, version: u32| versions(what, version..=version, [version; 2]);
+    let by_level = |what, version: fn(Formats) -> u32| {
+        let read = version(Formats::OLDEST)..=version(Formats::NEWEST);
+        versions(what, read, LEVELS.map(Formats::at).map(version))
+    };
     let widen = u32::from;
     [
         versions(
@@ -34,16 +38,8 @@ pub fn all() -> [Versions; 5] {
             [identity::VERSION; 2].map(widen),
         ),
         single("log-….seg", LOG_VERSION),
-        versions("conure.db", OLDEST_FORMAT..=NEWEST_FORMAT, [FIRST_FORMAT, NEWEST_FORMAT]),
-        versions(
-            "snapshot stream",
-            widen(backup::OLDEST_VERSION)..=widen(backup::NEWEST_VERSION),
-            [backup::FIRST_VERSION, backup::NEWEST_VERSION].map(widen),
-        ),
-        versions(
-            "backup",
-            widen(file::FIRST_VERSION)..=widen(file::NEWEST_VERSION),
-            [file::FIRST_VERSION, file::NEWEST_VERSION].map(widen),
-        ),
+        by_level("conure.db", |formats| formats.store),
+        by_level("snapshot stream", |formats| formats.stream.into()),
+        by_level("backup", |formats| formats.backup.into()),
     ]
 }

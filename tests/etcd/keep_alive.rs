@@ -1,12 +1,11 @@
 //! Leases and locks under load and faults: batched keep-alives, leader changes, outages and lagging members.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use conure_harness::{DEFAULT_TIMEOUT, NodeProcess, until};
 use conuredb::api::access::Role;
 use conuredb::etcd::proto::*;
-use conuredb::types::{Lease, LeaseId, Operation, Outcome};
+use conuredb::types::LeaseId;
 use futures_util::future::join_all;
 use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
@@ -16,9 +15,8 @@ use crate::etcd::client::{BidiStream, Client, code_and_message, get, put};
 use crate::etcd::lease::{grant, revoke, time_to_live, try_grant};
 use crate::etcd::members::start_three_nodes;
 use crate::etcd::node::{grpc_client, http_client, start_node};
-use crate::etcd::outcomes::{leader_first, serve, status};
+use crate::etcd::outcomes::{leader_first, status};
 use crate::etcd::test_users::Admin;
-use crate::harness::fake::Fake;
 
 type KeepAlives = BidiStream<LeaseKeepAliveRequest, LeaseKeepAliveResponse>;
 
@@ -58,29 +56,6 @@ async fn keep_alives_on_one_stream_are_batched_and_ordered() {
     assert!(stream.next_or_end().await.unwrap().is_none());
     let entries = status(&mut client).await.raft_index - before;
     assert!(entries < ids.len() as u64 / 4, "{entries} log entries for {} requests", ids.len());
-}
-
-#[actix_web::test]
-async fn keep_alives_are_merged_and_sent_singly_during_an_upgrade() {
-    let fake = Fake::new();
-    // Protocol level 7 has no batch operation for keep-alives, so each one needs its own write.
-    fake.status.lock().unwrap().level = 7;
-    let id = LeaseId::new(1).unwrap();
-    fake.respond_with(Outcome::Lease(Lease { id, ttl_ms: 9_000, expires_at_ms: 0, keys: 0 }));
-    let (_server, mut client) = serve(fake.gateway()).await;
-    let ids: Vec<i64> = (0..100).flat_map(|_| 1..=3).collect();
-    let mut stream = keep_alive(&mut client, &ids).await;
-    for &id in &ids {
-        let response = stream.next().await;
-        assert_eq!((response.id, response.ttl), (id, 9));
-    }
-    let writes = fake.writes.lock().unwrap();
-    let renewed = writes.iter().map(|write| match write.operation {
-        Operation::LeaseKeepAlive { id } => id.number(),
-        ref other => panic!("{other:?} is unknown at level 7"),
-    });
-    assert_eq!(renewed.collect::<BTreeSet<_>>(), [1, 2, 3].into());
-    assert!(writes.len() < ids.len() / 2, "{} writes", writes.len());
 }
 
 #[tokio::test]

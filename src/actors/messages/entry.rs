@@ -12,7 +12,7 @@ use crate::types::{AccessChange, Command, LogId, Operation, Outcome, shared};
 /// The concatenated commands of one log entry. They are encoded once, when proposed, and the log, the peers and the
 /// state machine all receive these bytes. openraft treats them as opaque; they are decoded when applied.
 ///
-/// From protocol level 8 on, an entry may also contain proposal ids. An id before a command identifies that command.
+/// An entry may also contain proposal ids. An id before a command identifies that command.
 /// An id at the end identifies the whole entry.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[display("commands of {} bytes", _0.len())]

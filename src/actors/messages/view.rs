@@ -40,21 +40,6 @@ pub trait View: Send + Sync {
         Box::new(self.scan(range, reverse, false).map(move |entry| entry.map(measure)))
     }
 
-    /// Counts the keys of a range in ascending order, up to `max_keys`. If it stops at that limit, it also returns the last
-    /// key that it counted. This is API of release 0.4; the server uses `measure`.
-    #[doc(hidden)]
-    fn count(&self, range: &KeyRange, max_keys: u64) -> Result<(u64, Option<Key>), RequestError> {
-        let mut count = 0;
-        for entry in self.scan(range, false, true) {
-            let (key, _) = entry?;
-            count += 1;
-            if count >= max_keys {
-                return Ok((count, Some(key)));
-            }
-        }
-        Ok((count, None))
-    }
-
     /// Advances the measurement of a range. Returns the result, or `None` if the caller should yield and call again.
     #[doc(hidden)]
     fn measure(&self, measurement: &mut Measurement) -> Result<Option<Usage>, RequestError> {

@@ -11,13 +11,14 @@ use crate::eventual::step::Step;
 use crate::eventual::{StoreId, StoreIds};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::protections::Protections;
+use crate::storage::migrate::derive_store_ids;
 
 impl Core {
     /// Returns the IDs of this node's store.
     pub fn store_ids(&self) -> Result<StoreIds, String> {
         let (state, replica) = self.state()?;
         let stored = state.store_ids().map_err(|error| error.to_string())?;
-        Ok(stored.unwrap_or_else(|| StoreIds::from_members(&replica.members)))
+        Ok(stored.unwrap_or_else(|| derive_store_ids(&replica.members)))
     }
 
     pub fn new_store_id(&self) -> StoreId {

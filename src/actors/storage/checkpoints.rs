@@ -9,7 +9,6 @@ use super::checkpoint_writer::WriteCheckpoint;
 use super::{CHECKPOINT_RETRY_DELAY, StorageActor};
 use crate::storage::engine::CheckpointDone;
 use crate::storage::error::StorageError;
-use crate::types::FIRST_LEVEL;
 
 impl StorageActor {
     /// Starts a checkpoint unless one is in progress. If there is nothing new to write, waiting callers get the durable
@@ -86,8 +85,7 @@ impl StorageActor {
     /// Takes a checkpoint if the protocol level has risen since the last one. An older binary then refuses the file
     /// explicitly, instead of failing only when it reaches the log entry.
     pub(super) fn checkpoint_if_level_rose(&mut self, ctx: &mut Context<Self>) {
-        let durable = self.kv.durable().map_or(FIRST_LEVEL, |state| state.level());
-        if *self.published.level.borrow() > durable && !self.is_retry_scheduled {
+        if self.kv.has_undurable_level() && !self.is_retry_scheduled {
             self.checkpoint(ctx);
         }
     }

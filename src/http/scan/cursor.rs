@@ -25,7 +25,7 @@ use bytes::Bytes;
 use crate::types::{KeyRange, MAX_KEY_BYTES, Revision};
 
 const VERSION: u8 = 1;
-/// The version of a cursor of `usage`. Release 0.4 would ignore a flag, and return items.
+/// The version of a cursor of `usage`.
 const USAGE_VERSION: u8 = 2;
 /// The version of a cursor of `contains`.
 const SEARCH_VERSION: u8 = 3;

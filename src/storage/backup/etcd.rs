@@ -45,11 +45,12 @@ use crate::storage::kv::layout::{self, Due, KvMetadata, StoredRecord};
 use crate::storage::kv::{
     self, DEADLINES, KV, KvSnapshot, LEASE_KEYS, LEASES, SavedBytes, ValueEncoder, pause_log_clock,
 };
+use crate::storage::migrate::formats::Formats;
+use crate::storage::migrate::{Rules, encode_level};
 use crate::storage::store::StoreOptions;
-use crate::storage::store::root::NEWEST_FORMAT;
 use crate::types::{
-    ClusterId, Compression, ETCD_MAX_TTL_S, Expiry, FIRST_LEVEL, Lease, LeaseId, LogId,
-    MAX_KEY_BYTES, MAX_LEASE_KEYS, MAX_LEASES, NEWEST_LEVEL, NodeId, Record, Revision,
+    ClusterId, Compression, ETCD_MAX_TTL_S, Expiry, Lease, LeaseId, LogId, MAX_KEY_BYTES,
+    MAX_LEASE_KEYS, MAX_LEASES, NEWEST_LEVEL, NodeId, Record, Revision,
 };
 
 /// Batch sizes: bytes of records per commit, and leases per commit.
@@ -265,7 +266,7 @@ impl<F: Read + Seek> Importer<F> {
             // Write the lease index after the records of the batch: inserting sequentially into one tree at a time
             // leaves its pages full.
             let mut lease_index_keys = Vec::new();
-            txn.set_format(NEWEST_FORMAT);
+            txn.set_format(Formats::NEWEST.store);
             let (mut bytes, mut saved) = (0, SavedBytes::default());
             while bytes < COMMIT_BYTES {
                 let Some((key, location)) = keys.next()? else { break };
@@ -298,7 +299,7 @@ impl<F: Read + Seek> Importer<F> {
                 }
                 let value = std::mem::take(&mut record.value);
                 let stored = StoredRecord { record, ordinal: location.ordinal, is_deleted: false };
-                let (body, plain_len) = encoder.encode(&value, NEWEST_LEVEL, &mut saved);
+                let (body, plain_len) = encoder.encode(&value, Rules::at(NEWEST_LEVEL), &mut saved);
                 let mut head = Vec::new();
                 layout::append_head(&mut head, &stored, None, plain_len);
                 txn.put_parts(KV, &key, &head, body)?;
@@ -353,7 +354,7 @@ impl<F: Read + Seek> Importer<F> {
     ) -> Result<(), StorageError> {
         let mut metadata = KvMetadata {
             applied: Some(BOOTSTRAP_LOG_ID),
-            raised: NEWEST_LEVEL - FIRST_LEVEL,
+            raised: encode_level(NEWEST_LEVEL),
             revision: self.revision,
             clock_ms,
             ..KvMetadata::default()

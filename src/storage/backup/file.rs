@@ -19,7 +19,7 @@ use std::io::{self, Read};
 
 use bytes::{Buf, BufMut, Bytes};
 
-use super::{Export, ImportError, StreamValidator, TRAILER, levels_above_first};
+use super::{Export, ImportError, StreamValidator, TRAILER};
 use crate::codec::MAX_ENCODED_BYTES;
 use crate::storage::TreeId;
 use crate::storage::bolt;
@@ -27,14 +27,11 @@ use crate::storage::encryption::stream;
 use crate::storage::error::StorageError;
 use crate::storage::kv::KvSnapshot;
 use crate::storage::kv::layout::KvMetadata;
+use crate::storage::migrate::formats::Formats;
 use crate::storage::store::root::TREES;
-use crate::types::{ClusterId, FIRST_LEVEL, LogId, NEWEST_LEVEL, Revision};
+use crate::types::{ClusterId, LogId, Revision};
 
 const MAGIC: [u8; 8] = *b"CONUREBK";
-
-/// Backup version for a state at the first protocol level. Each higher level adds one.
-pub const FIRST_VERSION: u8 = 1;
-pub const NEWEST_VERSION: u8 = FIRST_VERSION + (NEWEST_LEVEL - FIRST_LEVEL) as u8;
 
 const HEADER_BYTES: usize = 64;
 const FRAME_HEADER_BYTES: usize = 4 + 4;
@@ -69,7 +66,7 @@ pub enum BackupError {
     #[error("not a ConureDB backup: the file begins with {found}")]
     Foreign { found: String },
     #[error(
-        "unsupported backup format version {found}; this release reads versions {FIRST_VERSION} to {NEWEST_VERSION}"
+        "unsupported backup format version {found}; this release reads versions {} to {}", Formats::OLDEST.backup, Formats::NEWEST.backup
     )]
     Version { found: u8 },
     #[error("backup is corrupt at byte {offset}: {what}; use another copy")]
@@ -107,7 +104,7 @@ impl BackupHeader {
         }
         let (checksummed, mut crc) = header.split_at(HEADER_BYTES - 4);
         // Check the version first: another version may store its checksum elsewhere.
-        if !(FIRST_VERSION..=NEWEST_VERSION).contains(&header[8]) {
+        if !(Formats::OLDEST.backup..=Formats::NEWEST.backup).contains(&header[8]) {
             return Err(BackupError::Version { found: header[8] });
         }
         if crc32fast::hash(checksummed) != crc.get_u32_le() {
@@ -160,9 +157,8 @@ impl Backup {
     pub fn new(state: KvSnapshot, cluster_id: ClusterId, taken_at_ms: u64) -> Option<Backup> {
         let (applied, revision) = (state.applied()?, state.revision());
         let backup_header = BackupHeader { cluster_id, revision, applied, taken_at_ms };
-        let header = Some(Bytes::copy_from_slice(
-            &backup_header.encode(FIRST_VERSION + levels_above_first(&state)),
-        ));
+        let header =
+            Some(Bytes::copy_from_slice(&backup_header.encode(Formats::at(state.level()).backup)));
         Some(Backup {
             backup_header,
             export: Export::new(state),

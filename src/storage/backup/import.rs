@@ -10,15 +10,15 @@ use bytes::{Buf, Bytes};
 use super::resume::Resumption;
 use super::revisions::first_revision;
 use super::staging::StagingStore;
-use super::{FIRST_VERSION, ImportError, Record, StreamValidator};
+use super::{ImportError, Record, StreamValidator};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::TreeId;
 use crate::storage::disk::Disk;
 use crate::storage::error::StorageError;
 use crate::storage::kv::layout::{KvMetadata, encode_log_id};
 use crate::storage::kv::{self, AppliedState, Kv, KvSnapshot};
+use crate::storage::migrate::formats::Formats;
 use crate::storage::store::StoreOptions;
-use crate::storage::store::root::FIRST_FORMAT;
 use crate::types::{ClusterId, LogId, Revision};
 
 /// A snapshot import in progress. Dropping it aborts the import and removes its file, unless it is resumable.
@@ -84,9 +84,7 @@ impl Import {
         }
         let mut txn = self.staging.store.begin();
         // The format decides the layout of the pages, and the metadata that names it comes last.
-        txn.set_format(
-            FIRST_FORMAT + u32::from(self.validator.version.saturating_sub(FIRST_VERSION)),
-        );
+        txn.set_format(Formats::of_stream(self.validator.version).store);
         let (skips_history, resumption) = (self.skips_history, &mut self.resumption);
         self.validator.accept(&chunk, |record| {
             let Record { tree, key, head, body } = record;

@@ -22,6 +22,7 @@ use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::engine::WriteTxn;
 use crate::storage::error::StorageError;
 use crate::storage::kv::{REVISION_CEILING, SYSTEM};
+use crate::storage::migrate::revisions::lead_over_ceiling;
 use crate::storage::pages::page::MAX_TXN as MAX_REVISION;
 use crate::types::Revision;
 
@@ -91,13 +92,8 @@ fn next_ceiling(
     let now = start.at(now_ms).unwrap_or(start);
     let revision = match recorded {
         None => {
-            // A store that release 0.4 restored is near the ceiling or above it. Rounding gives its backups the same lead.
             let then = start.at(taken_at_ms).unwrap_or(start).revision;
-            let lead = if last < FIRST_GAP {
-                0
-            } else {
-                (last + FIRST_GAP).saturating_sub(then).next_multiple_of(FIRST_GAP)
-            };
+            let lead = lead_over_ceiling(last, then, FIRST_GAP);
             skip(now.revision, lead).max(skip(last, FIRST_GAP))
         }
         Some(_) if now.revision > last && now_ms >= taken_at_ms => now.revision,

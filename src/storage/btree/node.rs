@@ -48,6 +48,7 @@ pub use self::cell::{Cell, Payload};
 pub use self::edit::NodeMut;
 pub use self::summary::{Summary, Totals};
 
+use crate::storage::migrate::formats::lower_remainder_limit;
 use crate::storage::pages::page::{HEADER_BYTES, PAGE_BYTES, PageRef, u16_at, u32_at};
 use crate::types::MAX_KEY_BYTES;
 
@@ -66,9 +67,6 @@ pub const MAX_VALUE_HEAD_BYTES: usize = u8::MAX as usize;
 /// Maximum length of a value's remainder. Two of them share a leaf if their keys are short. A remainder that has a leaf
 /// to itself takes as much space as it would in the overflow page.
 const MAX_REMAINDER_BYTES: usize = 1_984;
-
-/// The same in the first format with remainders.
-const FIRST_MAX_REMAINDER_BYTES: usize = 1_680;
 
 /// Maximum span of an overflow page whose value has a remainder. A read has to copy such a value, which is not worth a
 /// saving of less than a ninth.
@@ -396,11 +394,7 @@ fn stored_remainder_len(cell: &[u8]) -> usize {
 /// Returns how many bytes at the end of a body should stay in the leaf, because they would leave a page mostly empty.
 /// `format` is the version of the store's file.
 pub fn remainder_len(body_bytes: usize, format: u32) -> usize {
-    let max_bytes = match format {
-        ..8 => 0,
-        8 => FIRST_MAX_REMAINDER_BYTES,
-        9.. => MAX_REMAINDER_BYTES,
-    };
+    let max_bytes = lower_remainder_limit(format).unwrap_or(MAX_REMAINDER_BYTES);
     let bytes = HEADER_BYTES + body_bytes;
     match (bytes / PAGE_BYTES, bytes % PAGE_BYTES) {
         (1..=MAX_SPAN_WITH_REMAINDER, len) if len <= max_bytes => len,

@@ -11,8 +11,8 @@ use rand::seq::SliceRandom;
 
 use super::{Compressor, DictionaryId};
 use crate::storage::btree::node::{MAX_INLINE_VALUE_BYTES, remainder_len};
+use crate::storage::migrate::formats::Formats;
 use crate::storage::pages::page::{HEADER_BYTES, PAGE_BYTES};
-use crate::storage::store::root::NEWEST_FORMAT;
 
 /// The most bytes that are sampled in total, and of each value.
 pub const MAX_SAMPLE_BYTES: usize = 1 << 20;
@@ -123,6 +123,6 @@ fn space_in_file(len: usize) -> u64 {
     if len <= MAX_INLINE_VALUE_BYTES {
         return in_leaf(len) as u64;
     }
-    let remainder = remainder_len(len, NEWEST_FORMAT);
+    let remainder = remainder_len(len, Formats::NEWEST.store);
     ((HEADER_BYTES + len - remainder).next_multiple_of(PAGE_BYTES) + in_leaf(remainder)) as u64
 }

@@ -12,7 +12,7 @@ use super::{Kv, KvSnapshot, LEASE_KEYS, SYSTEM, bad_value, leases};
 use crate::codec;
 use crate::storage::engine::{Snapshot, WriteTxn};
 use crate::storage::error::StorageError;
-use crate::types::{Access, AccessChange, KeyRange, LeaseId, NotOwner, Outcome, since};
+use crate::types::{Access, AccessChange, KeyRange, LeaseId, NotOwner, Outcome};
 
 const ACCESS_KEY: &[u8] = b"access";
 
@@ -56,9 +56,9 @@ impl Kv {
 
 impl Batch<'_> {
     pub(super) fn change_access(&mut self, change: &AccessChange) -> Result<Outcome, StorageError> {
-        let (now_ms, level) = (self.metadata.clock_ms, self.metadata.level());
+        let (now_ms, rules) = (self.metadata.clock_ms, &self.metadata.rules().access);
         let before = self.access.clone();
-        if let Err(refusal) = Arc::make_mut(&mut self.access).change_at(change, now_ms, level) {
+        if let Err(refusal) = Arc::make_mut(&mut self.access).change_at(change, now_ms, rules) {
             return Ok(Outcome::AccessRefused(refusal));
         }
         store_access(&mut self.txn, &self.access)?;
@@ -100,16 +100,15 @@ impl Batch<'_> {
 
     /// Returns the refusal if the caller may not renew or revoke a lease, or attach keys to it.
     ///
-    /// These operations are allowed to admins, to the user who was granted the lease and, from [`since::LEASE_CLOCK`]
-    /// on, to every user who may write all its keys.
+    /// These operations are allowed to admins, to the user who was granted the lease and to every
+    /// user who may write all its keys.
     pub(super) fn check_lease_access(&self, id: LeaseId) -> Result<Option<Outcome>, StorageError> {
         let Some(caller) = self.caller.filter(|caller| !caller.is_admin) else {
             return Ok(None);
         };
         let owner = self.txn.get(SYSTEM, &owner_key(id))?;
         let is_allowed = owner.is_some_and(|owner| owner == caller.user.as_bytes())
-            || self.metadata.level() >= since::LEASE_CLOCK
-                && self.may_write_keys(&caller.user, id)?;
+            || self.metadata.rules().shares_leases && self.may_write_keys(&caller.user, id)?;
         Ok((!is_allowed).then_some(Outcome::NotOwner(NotOwner(id))))
     }
 

@@ -23,7 +23,7 @@ use crate::storage::error::StorageError;
 use crate::storage::record_head::{self, PLAIN_LEN_BYTES};
 use crate::types::{
     Access, Caller, Condition, EtcdState, Expiry, Key, Modification, Operation, Outcome, Plan,
-    Record, Revision, since,
+    Record, Revision,
 };
 
 pub(super) struct Batch<'a> {
@@ -126,9 +126,9 @@ impl<'a> Batch<'a> {
         let Some(request_id) = &command.request_id else {
             return Ok(self.apply_operation(operation, plan)?.unwrap_or(Outcome::None));
         };
-        let digest = sessions::digest(self.metadata.level(), operation)?;
+        let digest = sessions::digest(self.metadata.rules(), operation)?;
         if let Some(outcome) =
-            sessions::replay(&self.txn, self.metadata.level(), request_id, digest)?
+            sessions::replay(&self.txn, self.metadata.rules(), request_id, digest)?
         {
             return Ok(outcome);
         }
@@ -176,7 +176,7 @@ impl<'a> Batch<'a> {
                     self.expire_overdue(plan)?;
                 }
                 if self.metadata.revision >= self.last_revision
-                    && self.metadata.level() >= since::OVERDUE_KEYS
+                    && self.metadata.rules().expires_overdue_keys
                 {
                     return Ok(None);
                 }
@@ -277,7 +277,7 @@ impl<'a> Batch<'a> {
         };
         let mut new = StoredRecord { record, ordinal, is_deleted: false };
         let Batch { txn, change, encoder, metadata, saved, .. } = self;
-        let (body, plain_len) = encoder.encode(value, metadata.level(), saved);
+        let (body, plain_len) = encoder.encode(value, metadata.rules(), saved);
         let (mut old_expiry, mut was_deleted) = (Expiry::Never, false);
         let kept_body = txn.replace(KV, key.as_bytes(), body, |existing, head| {
             let replaced = existing

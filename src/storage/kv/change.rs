@@ -12,7 +12,7 @@ use crate::storage::btree::node::remainder_len;
 use crate::storage::compression::EncodedValue;
 use crate::storage::pages::page::PAGE_BYTES;
 use crate::storage::record_head::{self, PLAIN_LEN_BYTES};
-use crate::types::{Revision, since};
+use crate::types::Revision;
 
 const PUT_NEW: u8 = 0;
 const PUT_OVERWRITE: u8 = 1;
@@ -107,7 +107,7 @@ pub fn change_len(key: &[u8], stored_len: usize) -> u64 {
 pub fn disk_cost(key: &[u8], record_len: usize, value_len: usize, metadata: &KvMetadata) -> u64 {
     const OVERHEAD_BYTES: usize = 64;
     const MIN_MOVED_BYTES: usize = 4_096;
-    let may_be_compressed = metadata.level() >= since::COMPRESSION;
+    let may_be_compressed = metadata.rules().compresses_values;
     let head_len = MAX_RECORD_HEAD_BYTES + if may_be_compressed { PLAIN_LEN_BYTES } else { 0 };
     // The overflow pages of a large value are moved. What it has in the leaf is copied, which may be all of a compressed one.
     let remainder = remainder_len(value_len, metadata.format());

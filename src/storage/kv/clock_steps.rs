@@ -12,7 +12,7 @@ use super::view::KvSnapshot;
 use super::{SYSTEM, bad_value};
 use crate::codec;
 use crate::storage::error::StorageError;
-use crate::types::{Revision, since};
+use crate::types::Revision;
 
 /// Smaller changes are drift, or the margin of a restart.
 pub const MIN_STEP_MS: u64 = 1_000;
@@ -152,7 +152,7 @@ impl Batch<'_> {
     pub(super) fn follow_wall_clock(&mut self, to_ms: u64, index: u64) -> Result<(), StorageError> {
         let from_ms = std::mem::replace(&mut self.metadata.clock_ms, to_ms);
         if from_ms.saturating_sub(to_ms) <= MIN_REVERSAL_MS
-            || self.metadata.level() < since::CLOCK_STEPS
+            || !self.metadata.rules().records_clock_steps
         {
             return Ok(());
         }

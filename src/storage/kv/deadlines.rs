@@ -6,7 +6,7 @@
 //! * records with a TTL, by the log clock ([`KvMetadata::clock_ms`](super::layout::KvMetadata));
 //! * after [`LEASE_SECTION`], leases by the lease clock (`lease_clock`).
 //!
-//! A lease that was last renewed below protocol level 8, or imported from etcd, is indexed in the first section. It
+//! A lease that was last renewed without the lease clock, or imported from etcd, is indexed in the first section. It
 //! becomes due there when the log clock reaches its deadline, which is no later than when the lease clock does. If the
 //! lease has not expired by the lease clock at that point, it is moved to the second section. Raising the protocol
 //! level thus rewrites no index entries.

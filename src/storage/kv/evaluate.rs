@@ -19,7 +19,7 @@ use crate::storage::store::txn::PREFETCH_KEYS;
 use crate::types::plan::{NewExpiry, NewValue, Put, Reply, Step};
 use crate::types::{
     Condition, Expiry, Increment, Lifetime, MAX_TXN_RESULT_BYTES, Modified, ModifyRefusal, Outcome,
-    PartRefusal, Plan, Record, TxnPath, TxnResult, parse_counter, since,
+    PartRefusal, Plan, Record, TxnPath, TxnResult, parse_counter,
 };
 
 /// The branches chosen, and the steps to execute in order.
@@ -150,7 +150,7 @@ impl Batch<'_> {
     ) -> Result<Option<Outcome>, StorageError> {
         let lacks_source =
             |it: &Resolved<'_>| it.source.is_none() && it.put().is_some_and(Put::needs_source);
-        let checks_kept_lease = reply == Reply::Path && self.metadata.level() < since::KEPT_LEASE;
+        let checks_kept_lease = reply == Reply::Path && self.metadata.rules().checks_kept_lease;
         let lifetimes = steps.iter().take_while(|it| !lacks_source(it)).filter_map(|step| {
             let put = step.put()?;
             let is_kept = checks_kept_lease && put.expiry == NewExpiry::Kept;
@@ -226,10 +226,10 @@ impl Batch<'_> {
             total.change_bytes += size.change_bytes;
             total.disk_bytes += size.disk_bytes;
         }
-        if !self.policy.can_record(&total, self.metadata.level()) {
+        if !self.policy.can_record(&total, self.metadata.rules()) {
             return Ok(Some(Outcome::PartRefused(PartRefusal::TooLarge)));
         }
-        if self.policy.is_exceeded_by(&total, self.metadata.level()) {
+        if self.policy.is_exceeded_by(&total, self.metadata.rules()) {
             self.keep_for_response()?;
         }
         Ok(None)

@@ -33,8 +33,9 @@ use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::TreeId;
 use crate::storage::engine::{EntryRef, KeptBody, WriteTxn};
 use crate::storage::error::StorageError;
+use crate::storage::migrate::Rules;
 use crate::storage::store::cursor::Bounds;
-use crate::types::{Level, Outcome, Retention, Revision, since};
+use crate::types::{Outcome, Retention, Revision};
 
 /// Trimming starts when a limit is exceeded by one part in this many, so that it works in batches on adjacent pages.
 pub(super) const SLACK_DIVISOR: u64 = 256;
@@ -81,12 +82,12 @@ struct TrimCandidate {
 }
 
 /// Returns how many changes a command that added `added` may trim.
-fn trim_budget(retention: &Retention, added: HistorySize, level: Level) -> u64 {
+fn trim_budget(retention: &Retention, added: HistorySize, rules: &Rules) -> u64 {
     let (changes, bytes) = (u128::from(retention.changes), u128::from(retention.bytes.max(1)));
     let share = u128::from(added.bytes) * changes / bytes;
-    // From `since::RECENT_HISTORY` on, a log entry never trims its own changes, so an earlier one may have left history
+    // If a log entry never trims its own changes, an earlier one may have left history
     // further above the limits than the slack. Later commands need the full allowance to catch up.
-    let extra_trims = if level >= since::RECENT_HISTORY {
+    let extra_trims = if rules.keeps_recent_history {
         MAX_EXTRA_TRIMS
     } else {
         (2 * (retention.changes / SLACK_DIVISOR)).min(MAX_EXTRA_TRIMS)
@@ -149,13 +150,13 @@ impl Batch<'_> {
     /// Removes the oldest changes after a command. `extra_trims` is positive only for the leader's `Operation::Retain`,
     /// which trims that many more changes, enforces the soft limits and removes compacted changes.
     pub(super) fn trim(&mut self, extra_trims: u64) -> Result<(), StorageError> {
-        let (level, now_ms) = (self.metadata.level(), self.metadata.clock_ms);
+        let (rules, now_ms) = (self.metadata.rules(), self.metadata.clock_ms);
         let first_unexpired = self.first_unexpired_revision()?;
         let removes_compacted_changes = extra_trims > 0 && self.metadata.has_leftover;
         let kept_from =
             first_unexpired.max(removes_compacted_changes.then_some(self.metadata.trimmed + 1));
         let is_too_large =
-            !self.policy.allows(self.history_size()?, SLACK_DIVISOR, level, extra_trims == 0);
+            !self.policy.allows(self.history_size()?, SLACK_DIVISOR, rules, extra_trims == 0);
         if kept_from.is_none() && !is_too_large {
             return Ok(());
         }
@@ -166,7 +167,7 @@ impl Batch<'_> {
             protected_from: self.protected_from(),
         };
         let mut budget =
-            trim_budget(&self.policy.retention, self.command.added, level) + extra_trims;
+            trim_budget(&self.policy.retention, self.command.added, rules) + extra_trims;
         while budget > 0 {
             let batch = self.trim_candidates(cutoff, budget.min(TRIM_BATCH))?;
             let Some(last) = batch.last() else { break };
@@ -195,12 +196,12 @@ impl Batch<'_> {
         cutoff: Cutoff,
         max_count: u64,
     ) -> Result<Vec<TrimCandidate>, StorageError> {
-        let (level, mut size) = (self.metadata.level(), self.history_size()?);
+        let (rules, mut size) = (self.metadata.rules(), self.history_size()?);
         let mut batch: Vec<TrimCandidate> = Vec::with_capacity(max_count as usize);
         self.collect_candidates(Bounds::ALL, max_count, &mut batch, |candidate| {
             let revision = candidate.id.revision;
             let is_excess = cutoff.is_too_large
-                && !self.policy.allows(size, 0, level, revision >= cutoff.recent_from);
+                && !self.policy.allows(size, 0, rules, revision >= cutoff.recent_from);
             if revision >= cutoff.protected_from || revision >= cutoff.expired_below && !is_excess {
                 return false;
             }

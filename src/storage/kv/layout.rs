@@ -6,7 +6,7 @@
 //! ```text
 //! metadata (64 bytes in the root)
 //!   flags u64 (bit 0: an entry was applied; bit 1: a client compacted to `trimmed` + 1;
-//!   bit 2: changes up to `trimmed` remain; bits 16 to 31: protocol level minus `FIRST_LEVEL`) ·
+//!   bit 2: changes up to `trimmed` remain; bits 16 to 31: the encoded protocol level) ·
 //!   applied term u64 · applied index u64 · revision u64 · sessions u64 (count) ·
 //!   trimmed u64 (last revision whose changes are gone) ·
 //!   change bytes u64 (values of tree 4 as if uncompressed; the tree counts its own entries) · clock_ms u64
@@ -35,7 +35,7 @@
 //!   key that could make them longer than 255 bytes.
 //! tree 5, deadlines: expires_at_ms u64 big-endian · kind u8 · subject → nothing
 //!   subject: kind 0, a record's key; kind 1, a lease id u64 big-endian
-//!   From protocol level 8 on, leases follow in a section of their own, see `deadlines`.
+//!   Leases on the lease clock follow in a section of their own, see `deadlines`.
 //! tree 6, leases: id u64 big-endian → ttl_ms u64 · expires_at_ms u64 · keys u64
 //! tree 7, lease-keys: id u64 big-endian · key → nothing
 //! trees 8 and 9, stamps and replica: only in an eventually consistent store, see `replica`
@@ -53,10 +53,11 @@ pub use self::record::{
 };
 pub use self::stamp::{put_stamp, take_stamp};
 use crate::storage::error::UNSUPPORTED_LEVEL;
+use crate::storage::migrate::decode_level;
 use crate::storage::pages::page::MAX_TXN;
 pub use crate::storage::record_head::stamp_len;
 use crate::storage::{METADATA_BYTES, Metadata};
-use crate::types::{FIRST_LEVEL, Lease, LeaseId, Level, LogId, NEWEST_LEVEL, Revision};
+use crate::types::{Lease, LeaseId, Level, LogId, NEWEST_LEVEL, Revision};
 
 /// The flags of the metadata.
 const APPLIED: u64 = 1;
@@ -137,7 +138,7 @@ impl KvMetadata {
 
     /// Returns the cluster's protocol level.
     pub fn level(&self) -> Level {
-        FIRST_LEVEL.saturating_add(self.raised)
+        decode_level(self.raised)
     }
 
     /// Returns the oldest readable revision.

@@ -1,6 +1,6 @@
 //! The lease clock: the log clock minus the time during which the cluster could not accept keep-alives.
 //!
-//! From [`since::LEASE_CLOCK`] on, lease deadlines are stored as times of this clock. After an outage, a single write
+//! Lease deadlines are stored as times of this clock. After an outage, a single write
 //! of the offset between the two clocks therefore postpones all leases, however many there are. The offset depends on
 //! the log alone:
 //!
@@ -21,7 +21,7 @@ use super::layout::{BadBytes, KvMetadata};
 use super::view::KvSnapshot;
 use super::{LEASES, SYSTEM, bad_value};
 use crate::storage::error::StorageError;
-use crate::types::{LEASE_TICK_MS, Lease, Outcome, since};
+use crate::types::{LEASE_TICK_MS, Lease, Outcome};
 
 /// The key in the system tree. If it is absent, the two clocks are equal.
 const LEASE_CLOCK: &[u8] = b"lease-clock";
@@ -84,7 +84,7 @@ impl LeaseClock {
 impl KvMetadata {
     /// Returns whether leases are timed by the lease clock.
     pub(super) fn has_lease_clock(&self) -> bool {
-        self.level() >= since::LEASE_CLOCK
+        self.rules().has_lease_clock
     }
 }
 
@@ -140,7 +140,7 @@ impl Batch<'_> {
         let rewind =
             |clock: LeaseClock| clock.delayed(clock.to_lease_ms(now_ms).saturating_sub(lease_ms));
         self.update_lease_clock(rewind)?;
-        if self.metadata.level() >= since::CAPPED_REWIND {
+        if self.metadata.rules().caps_rewound_leases {
             self.cap_leases_at_ttl()?;
         }
         Ok(Outcome::None)

@@ -11,10 +11,10 @@
 //! expire     does the same when the leader finds it due
 //! ```
 //!
-//! A lease and all its keys are removed by one log entry, in one revision; [`MAX_LEASE_KEYS`] bounds the work of that
+//! A lease and all its keys are removed by one log entry, in one revision; `MAX_LEASE_KEYS` bounds the work of that
 //! entry. Granting or renewing a lease takes no revision, nor does removing one without keys.
 //!
-//! From [`since::MORE_LEASES`] on, a generated id is positive as an `i64` and has 16 hexadecimal digits without a
+//! A generated id is positive as an `i64` and has 16 hexadecimal digits without a
 //! leading zero. The key of a lock contains the lease id, and with this form it is the same in the HTTP API and the
 //! etcd API.
 
@@ -31,17 +31,9 @@ use super::view::KvSnapshot;
 use super::{LEASE_KEYS, LEASES, bad_value};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::error::StorageError;
+use crate::storage::migrate::Rules;
 use crate::storage::store::cursor::Bounds;
-use crate::types::{
-    Key, KeyRange, Lease, LeaseId, LeaseLimit, Level, Lifetime, MAX_LEASE_KEYS, MAX_LEASES,
-    Outcome, Renewal, since,
-};
-
-/// Maximum leases below [`since::MORE_LEASES`].
-pub(super) const LEGACY_MAX_LEASES: u64 = 65_536;
-
-/// Maximum keys of a lease below [`since::LARGE_LEASES`].
-pub(super) const LEGACY_MAX_LEASE_KEYS: u64 = 4_096;
+use crate::types::{Key, KeyRange, Lease, LeaseId, LeaseLimit, Lifetime, Outcome, Renewal};
 
 /// Keys that the removal of a lease holds in memory at a time: 1 MiB with the longest keys.
 const REMOVE_BATCH_KEYS: usize = 256;
@@ -142,7 +134,7 @@ impl Batch<'_> {
             Some(id) => id,
             None => self.new_lease_id()?,
         };
-        if self.txn.len(LEASES)? >= max_leases(self.metadata.level()) {
+        if self.txn.len(LEASES)? >= self.metadata.rules().max_leases {
             return Ok(Outcome::LeaseLimit(LeaseLimit::Leases));
         }
         let clock = self.lease_clock()?;
@@ -160,12 +152,12 @@ impl Batch<'_> {
     /// restart its log indexes.
     fn new_lease_id(&self) -> Result<LeaseId, StorageError> {
         let index = self.metadata.applied.map_or(0, |id| id.index);
-        let level = self.metadata.level();
-        let mut number = candidate_id(level, self.metadata.clock_ms, index);
+        let rules = self.metadata.rules();
+        let mut number = candidate_id(rules, self.metadata.clock_ms, index);
         loop {
             match LeaseId::new(number) {
                 Some(id) if self.lease(id)?.is_none() => return Ok(id),
-                _ => number = normalize_id(level, number.wrapping_add(1)),
+                _ => number = normalize_id(rules, number.wrapping_add(1)),
             }
         }
     }
@@ -285,7 +277,7 @@ impl Batch<'_> {
                 continue;
             }
             *keys += 1;
-            if *keys > max_lease_keys(self.metadata.level()) {
+            if *keys > self.metadata.rules().max_lease_keys {
                 return Ok(Some(Outcome::LeaseLimit(LeaseLimit::Keys(id))));
             }
         }
@@ -309,22 +301,14 @@ impl Batch<'_> {
     }
 }
 
-fn max_leases(level: Level) -> u64 {
-    if level >= since::MORE_LEASES { MAX_LEASES } else { LEGACY_MAX_LEASES }
-}
-
-fn max_lease_keys(level: Level) -> u64 {
-    if level >= since::LARGE_LEASES { MAX_LEASE_KEYS } else { LEGACY_MAX_LEASE_KEYS }
-}
-
 /// Gives `number` the form of a generated id.
-fn normalize_id(level: Level, number: u64) -> u64 {
-    if level >= since::MORE_LEASES { number & i64::MAX as u64 | 1 << 60 } else { number }
+fn normalize_id(rules: &Rules, number: u64) -> u64 {
+    if rules.has_positive_lease_ids { number & i64::MAX as u64 | 1 << 60 } else { number }
 }
 
 /// Returns the id that a grant at log index `index` generates, unless it is in use.
-pub(super) fn candidate_id(level: Level, clock_ms: u64, index: u64) -> u64 {
-    normalize_id(level, mix_bits(clock_ms.rotate_left(32) ^ index))
+pub(super) fn candidate_id(rules: &Rules, clock_ms: u64, index: u64) -> u64 {
+    normalize_id(rules, mix_bits(clock_ms.rotate_left(32) ^ index))
 }
 
 /// Mixes the bits of `number` bijectively (the finalizer of splitmix64).

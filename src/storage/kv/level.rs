@@ -10,12 +10,14 @@
 //! record. A new cluster sets its level in its first log entries (`actors::raft::members::bootstrap`), so its first
 //! write has revision 2.
 
+use super::Kv;
 use super::batch::Batch;
 use super::layout::KvMetadata;
 use super::view::KvSnapshot;
 use crate::storage::engine::WriteTxn;
-use crate::storage::store::root::FIRST_FORMAT;
-use crate::types::{FIRST_LEVEL, Level, Outcome, since};
+use crate::storage::migrate::formats::Formats;
+use crate::storage::migrate::{FIRST_LEVEL, Rules, encode_level};
+use crate::types::{Level, Outcome};
 
 impl KvSnapshot {
     /// Returns the cluster's protocol level.
@@ -32,18 +34,32 @@ impl KvMetadata {
         txn.set_format(self.format());
     }
 
+    /// Returns the rules under which the next entry applies.
+    #[inline]
+    pub(super) fn rules(&self) -> &'static Rules {
+        Rules::at(self.level())
+    }
+
     pub(super) fn format(&self) -> u32 {
-        FIRST_FORMAT + u32::from(self.raised)
+        Formats::at(self.level()).store
     }
 }
 
 impl Batch<'_> {
     /// Raises the protocol level to `level`, if it is lower.
     pub(super) fn raise_level(&mut self, level: Level) -> Outcome {
-        self.metadata.raised = self.metadata.raised.max(level.saturating_sub(FIRST_LEVEL));
-        if self.metadata.level() >= since::STARTS_AT_REVISION_1 {
+        self.metadata.raised = self.metadata.raised.max(encode_level(level));
+        if self.metadata.rules().starts_at_revision_1 {
             self.metadata.revision = self.metadata.revision.max(1);
         }
         Outcome::None
+    }
+}
+
+impl Kv {
+    /// Returns whether the protocol level has risen since the last checkpoint.
+    pub fn has_undurable_level(&self) -> bool {
+        let durable = self.durable().map_or(FIRST_LEVEL, |state| state.level());
+        self.reader().snapshot().level() > durable
     }
 }

@@ -9,6 +9,7 @@
 //! history   retention and compaction
 //! matrix    every guard and every effect for one key
 //! commands  random logs
+//! levels    the operations that each level has
 //! ```
 //!
 //! # Limitations
@@ -19,6 +20,7 @@
 pub mod commands;
 mod history;
 mod leases;
+mod levels;
 pub mod matrix;
 mod writes;
 
@@ -31,6 +33,7 @@ use self::history::ResponseMark;
 use self::leases::Leases;
 use super::outcome::{Session, decode_session, encode_session};
 use super::{Change, ChangeId, ChangeKind, Entry, Payload};
+use crate::storage::migrate::FIRST_LEVEL;
 use crate::types::*;
 
 /// The records at one revision.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! session   sequence u64 · used_at u64 (log index) ·
-//!           [tag u8, always 12 · CRC-32 of the write u32, from protocol level 7 on] · outcome
+//!           [tag u8, always 12 · CRC-32 of the write u32, unless the rules had none] · outcome
 //! outcome   kind u8 · its fields, u64 unless specified:
 //!    0 none
 //!    1 put: revision, create_revision, version
@@ -50,7 +50,7 @@ pub struct Session {
     pub sequence: u64,
     /// Log index of the write; orders sessions by age.
     pub used_at: u64,
-    /// A checksum of the write, or `None` if it was applied below protocol level 7.
+    /// A checksum of the write, or `None` if the rules of its entry had none.
     pub digest: Option<u32>,
     pub outcome: Outcome,
 }

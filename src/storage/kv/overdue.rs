@@ -12,7 +12,7 @@ use super::batch::Batch;
 use super::change::ChangeKind;
 use crate::storage::error::StorageError;
 use crate::types::plan::{Reply, Step};
-use crate::types::{Plan, Record, since};
+use crate::types::{Plan, Record};
 
 /// The earliest deadlines that are searched for the keys of ranges. This bounds the work of a command after an outage,
 /// when millions of keys may be overdue.
@@ -25,7 +25,7 @@ impl Batch<'_> {
             return Ok(());
         }
         let (mut keys, mut ranges) = (Vec::new(), Vec::new());
-        if self.metadata.level() >= since::OVERDUE_KEYS {
+        if self.metadata.rules().expires_overdue_keys {
             plan.visit_footprint(|used| match used.keys.as_wide_range() {
                 Some(range) => ranges.push(range),
                 None if used.is_blind => {}
@@ -34,7 +34,7 @@ impl Batch<'_> {
         } else if let Plan { root: Step::Put(put), reply: Reply::Single } = plan
             && put.needs_source()
         {
-            // Below that level, only a touch and a copy expire a key.
+            // Without that rule, only a touch and a copy expire a key.
             keys.push(put.source_key().as_bytes());
         }
         keys.dedup();
@@ -55,7 +55,7 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Returns the record that an add continues. Only below [`since::OVERDUE_KEYS`] can `source` be overdue. The add then
+    /// Returns the record that an add continues. Only without the rule `expires_overdue_keys` can `source` be overdue. The add then
     /// starts again although its guards have seen the record, and old logs must keep that result.
     pub(super) fn counter<'r>(&self, source: &'r Option<Record>) -> Option<&'r Record> {
         source.as_ref().filter(|record| !self.is_overdue(record))

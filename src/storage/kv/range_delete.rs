@@ -95,7 +95,7 @@ impl Run {
 impl Batch<'_> {
     /// Deletes the keys of a range and returns their number.
     pub(super) fn delete_range(&mut self, range: &KeyRange) -> Result<u64, StorageError> {
-        let can_record = |size: &WriteSize| self.policy.can_record(size, self.metadata.level());
+        let can_record = |size: &WriteSize| self.policy.can_record(size, self.metadata.rules());
         // A node without totals decides the same: if the upper bound can be recorded, so can the exact size.
         let size = self
             .max_write_size(range)?

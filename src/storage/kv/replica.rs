@@ -148,12 +148,12 @@ impl KvSnapshot {
         self.snapshot.len(STAMPS)
     }
 
-    /// Returns the IDs of an eventually consistent store. A directory of release 0.2 has none.
+    /// Returns the IDs of an eventually consistent store. If it has none, see `migrate::derive_store_ids`.
     pub fn store_ids(&self) -> Result<Option<StoreIds>, StorageError> {
         self.snapshot.get(SYSTEM, STORE_IDS_KEY)?.map(|bytes| decode_store_ids(&bytes)).transpose()
     }
 
-    /// Returns the stored state of this node of an eventually consistent store. Releases before 0.7 stored none.
+    /// Returns the stored state of this node of an eventually consistent store.
     #[doc(hidden)]
     pub fn node_state(&self) -> Result<Option<NodeState>, StorageError> {
         let stored = self.snapshot.get(SYSTEM, NODE_STATE_KEY)?.map(|bytes| codec::decode(&bytes));

@@ -3,7 +3,7 @@
 //! The policy is part of the state. Log entries set it (`Operation::Retain`, `Operation::BoundHistory`), so every node
 //! trims the same changes at the same entry. The defaults apply until then.
 //!
-//! From [`since::RECENT_HISTORY`] on:
+//! Under the rule `keeps_recent_history`:
 //! * A size limit that has its default value is *soft*. Changes of the last [`RECENT_MS`] are kept beyond it, up to
 //!   [`MAX_RECENT_BYTES`] or what the leader's disk allows. A client write records its time but does not trim to a soft
 //!   limit; only the leader's `Operation::Retain` does.
@@ -34,8 +34,9 @@ use super::{CHANGES, SYSTEM, bad_value};
 use crate::codec;
 use crate::storage::engine::Snapshot;
 use crate::storage::error::StorageError;
+use crate::storage::migrate::Rules;
 use crate::storage::store::cursor::Bounds;
-use crate::types::{HistoryBounds, KeyRange, Level, Outcome, Retention, Revision, since};
+use crate::types::{HistoryBounds, KeyRange, Outcome, Retention, Revision};
 
 /// The time for which changes are kept beyond the soft limits. Kubernetes compacts every five minutes to the revision
 /// of five minutes before, and relies on everything after that.
@@ -101,9 +102,9 @@ impl Policy {
 
     /// Returns whether history may be as large as `size`. Each limit may be exceeded by 1/`slack`, or not at all if
     /// `slack` is 0. `is_recent` is whether the oldest change is recent enough to be kept beyond the soft limits.
-    pub fn allows(&self, size: HistorySize, slack: u64, level: Level, is_recent: bool) -> bool {
+    pub fn allows(&self, size: HistorySize, slack: u64, rules: &Rules, is_recent: bool) -> bool {
         let allowed = |limit: u64| limit.saturating_add(limit.checked_div(slack).unwrap_or(0));
-        let (soft_changes, soft_bytes) = self.soft_limits(level);
+        let (soft_changes, soft_bytes) = self.soft_limits(rules);
         let max_bytes = if soft_bytes { MAX_RECENT_BYTES } else { u64::MAX };
         let max_bytes = max_bytes.min(self.bounds.space_bytes.unwrap_or(u64::MAX));
         let may_exceed = is_recent && size.bytes <= allowed(max_bytes);
@@ -112,14 +113,14 @@ impl Policy {
     }
 
     /// Returns whether one write alone exceeds the limits.
-    pub fn is_exceeded_by(&self, size: &WriteSize, level: Level) -> bool {
-        !self.allows(HistorySize { changes: size.count, bytes: size.change_bytes }, 0, level, true)
+    pub fn is_exceeded_by(&self, size: &WriteSize, rules: &Rules) -> bool {
+        !self.allows(HistorySize { changes: size.count, bytes: size.change_bytes }, 0, rules, true)
     }
 
-    /// Returns whether history can record a write. From [`since::RECENT_HISTORY`] on, only a lack of disk space prevents that.
-    pub fn can_record(&self, size: &WriteSize, level: Level) -> bool {
+    /// Returns whether history can record a write. Under the current rules, only a lack of disk space prevents that.
+    pub fn can_record(&self, size: &WriteSize, rules: &Rules) -> bool {
         let fits_disk = self.bounds.space_bytes.is_none_or(|space| size.disk_bytes <= space);
-        level >= since::RECENT_HISTORY && fits_disk || !self.is_exceeded_by(size, level)
+        rules.keeps_recent_history && fits_disk || !self.is_exceeded_by(size, rules)
     }
 
     /// Returns the first revision that may be kept beyond the soft limits.
@@ -128,8 +129,8 @@ impl Policy {
     }
 
     /// Returns whether the limits on changes and on bytes are soft.
-    fn soft_limits(&self, level: Level) -> (bool, bool) {
-        let (default, is_supported) = (Retention::default(), level >= since::RECENT_HISTORY);
+    fn soft_limits(&self, rules: &Rules) -> (bool, bool) {
+        let (default, is_supported) = (Retention::default(), rules.keeps_recent_history);
         (
             is_supported && !self.bounds.fixed_changes && self.retention.changes == default.changes,
             is_supported && !self.bounds.fixed_bytes && self.retention.bytes == default.bytes,
@@ -198,7 +199,7 @@ impl KvSnapshot {
             || !policy.allows(
                 HistorySize { changes, bytes },
                 SLACK_DIVISOR,
-                self.level(),
+                self.metadata.rules(),
                 is_recent,
             ))
     }
@@ -241,7 +242,7 @@ impl Batch<'_> {
 
     /// Returns the first revision that must not be trimmed, whatever the limits.
     pub(super) fn protected_from(&self) -> Revision {
-        if self.metadata.level() < since::RECENT_HISTORY {
+        if !self.metadata.rules().keeps_recent_history {
             return Revision::MAX;
         }
         self.policy.responses.start(self.metadata.clock_ms).min(self.revision_before_entry + 1)
@@ -268,10 +269,9 @@ impl Batch<'_> {
     /// Records the time of a change of `revision`.
     pub(super) fn record_change_time(&mut self, revision: Revision) -> Result<(), StorageError> {
         let now_ms = self.metadata.clock_ms;
-        if self.metadata.level() >= since::RECENT_HISTORY {
+        if self.metadata.rules().keeps_recent_history {
             // Changes from before the `recent` window's first entry have no known time, and count as recent.
-            let is_first_write =
-                revision == FIRST_WRITE && self.metadata.level() >= since::FIRST_WRITE_MARK;
+            let is_first_write = revision == FIRST_WRITE && self.metadata.rules().marks_first_write;
             let from = if self.policy.recent.is_empty() && !is_first_write { 0 } else { revision };
             self.policy.recent.record(&mut self.txn, from, now_ms)?;
         }

@@ -5,7 +5,6 @@
 //! applied. The table is part of the replicated state, so it survives leader changes.
 //!
 //! A session also has a checksum of its write, which distinguishes a retry from a different write with the same number.
-//! Below [`since::SESSION_CHECKSUMS`] there is no checksum, and any write with that number counts as a retry.
 //!
 //! Beyond [`MAX_SESSIONS`] clients, the one that wrote least recently is evicted, and a retry of its last write would
 //! be applied again. Age is measured in log indexes, so every node evicts the same session.
@@ -26,7 +25,8 @@ use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::TreeId;
 use crate::storage::engine::WriteTxn;
 use crate::storage::error::StorageError;
-use crate::types::{KeyRange, Level, Operation, Outcome, RequestId, since};
+use crate::storage::migrate::Rules;
+use crate::types::{KeyRange, Operation, Outcome, RequestId};
 
 pub(crate) const SESSIONS: TreeId = TreeId::new(2);
 pub(crate) const AGES: TreeId = TreeId::new(3);
@@ -41,10 +41,9 @@ pub(super) const MAX_OPAQUE_KEYS: u64 = 110_000;
 /// The number that is added to the age of an opaque key. It is above every log index.
 const OPAQUE_AGES: u64 = 1 << 63;
 
-/// Returns the checksum that a session stores for `operation`, if `level` has checksums.
-pub(super) fn digest(level: Level, operation: &Operation) -> Result<Option<u32>, StorageError> {
-    let checksum =
-        (level >= since::SESSION_CHECKSUMS).then(|| codec::checksum(operation)).transpose();
+/// Returns the checksum that a session stores for `operation`, if the rules have checksums.
+pub(super) fn digest(rules: &Rules, operation: &Operation) -> Result<Option<u32>, StorageError> {
+    let checksum = (rules.has_session_checksums).then(|| codec::checksum(operation)).transpose();
     checksum.map_err(|_| bad_value(BadBytes("a write cannot be encoded for its checksum")))
 }
 
@@ -59,14 +58,14 @@ fn decode(stored: Option<Bytes>) -> Result<Option<Session>, StorageError> {
 /// Returns the outcome to report instead of applying the request, or `None` if the request is new.
 pub(super) fn replay(
     txn: &WriteTxn<'_>,
-    level: Level,
+    rules: &Rules,
     request_id: &RequestId,
     digest: Option<u32>,
 ) -> Result<Option<Outcome>, StorageError> {
     if planted(PlantedBug::RetryAppliedAgain) {
         return Ok(None);
     }
-    find_outcome(|client| load(txn, client), level, request_id, digest)
+    find_outcome(|client| load(txn, client), rules, request_id, digest)
 }
 
 /// Looks for a request in its own session, and then in a newer one that its client had while authentication was off.
@@ -75,7 +74,7 @@ pub(super) fn replay(
 /// open then.
 fn find_outcome(
     load: impl Fn(&str) -> Result<Option<Session>, StorageError>,
-    level: Level,
+    rules: &Rules,
     request_id: &RequestId,
     digest: Option<u32>,
 ) -> Result<Option<Outcome>, StorageError> {
@@ -84,7 +83,7 @@ fn find_outcome(
     if let Some(outcome) = own.and_then(|session| stored_outcome(session, request_id, digest)) {
         return Ok(Some(outcome));
     }
-    let client = request_id.client_without_user().filter(|_| level >= since::ANONYMOUS_RETRIES);
+    let client = request_id.client_without_user().filter(|_| rules.finds_anonymous_retries);
     let Some(anonymous) = client.map_or(Ok(None), load)? else { return Ok(None) };
     let is_different_write =
         anonymous.sequence == request_id.sequence && digest.is_some() && anonymous.digest != digest;
@@ -128,8 +127,9 @@ impl KvSnapshot {
         operation: Option<&Operation>,
     ) -> Result<Option<Outcome>, StorageError> {
         let load = |client: &str| decode(self.snapshot.get(SESSIONS, client.as_bytes())?);
-        let digest = operation.map_or(Ok(None), |operation| digest(self.level(), operation))?;
-        find_outcome(load, self.level(), request_id, digest)
+        let digest =
+            operation.map_or(Ok(None), |operation| digest(self.metadata.rules(), operation))?;
+        find_outcome(load, self.metadata.rules(), request_id, digest)
     }
 }
 
@@ -143,7 +143,7 @@ pub(super) fn record_outcome(
     outcome: &Outcome,
 ) -> Result<(), StorageError> {
     let client = request_id.client.as_str();
-    let is_opaque = request_id.is_opaque() && metadata.level() >= request_id.level();
+    let is_opaque = request_id.is_opaque() && metadata.rules().separates_opaque_keys;
     let first_age = if is_opaque { OPAQUE_AGES } else { 0 };
     let used_at = first_age + index;
     // The metadata counts only the sessions of clients.

@@ -33,6 +33,7 @@ use super::sessions::{MAX_OPAQUE_KEYS, MAX_SESSIONS};
 use super::{Entry, Kv, KvSnapshot, Payload};
 use crate::storage::backup::{Export, Import, ImportError};
 use crate::storage::disk::{Calls, Disk, Fault, MemDisk, PowerCut};
+use crate::storage::migrate::{FIRST_LEVEL, Rules};
 use crate::storage::store::StoreOptions;
 use crate::types::*;
 

@@ -96,7 +96,7 @@ impl Progress {
 }
 
 impl Kv {
-    /// Runs one step of adding totals to a store that was written below protocol level 10, once it has that level. The step reads
+    /// Runs one step of adding totals to a store that was written without them, once its format has them. The step reads
     /// at most `max_leaves` leaves. Returns `false` if there was nothing to do.
     #[doc(hidden)]
     pub fn add_totals(&mut self, max_leaves: usize) -> Result<bool, StorageError> {
@@ -105,12 +105,6 @@ impl Kv {
 }
 
 impl KvSnapshot {
-    /// Returns the number of keys in `range`, unless the tree lacks totals.
-    #[doc(hidden)]
-    pub fn count_from_totals(&self, range: &KeyRange) -> Result<Option<u64>, StorageError> {
-        Ok(self.usage_from_totals(range)?.map(|usage| usage.keys))
-    }
-
     /// Returns the usage of `range`, unless the tree lacks totals.
     #[doc(hidden)]
     pub fn usage_from_totals(&self, range: &KeyRange) -> Result<Option<Usage>, StorageError> {

@@ -28,10 +28,11 @@ use crate::eventual::Stamp;
 use crate::storage::compression::{Compressor, Dictionary, DictionaryId, EncodedValue};
 use crate::storage::engine::{IS_ROCKSDB, WriteTxn};
 use crate::storage::error::StorageError;
+use crate::storage::migrate::Rules;
 use crate::storage::pages::large_reads;
 use crate::storage::record_head::PLAIN_LEN_BYTES;
 use crate::storage::{StoredValue, TreeId};
-use crate::types::{Compression, KeyRange, Level, since};
+use crate::types::{Compression, KeyRange};
 
 const LOCAL_PREFIX: &[u8] = b"compression/";
 const DICTIONARY_PREFIX: &[u8] = b"compression/dictionary/";
@@ -137,11 +138,11 @@ impl ValueEncoder {
     pub fn encode<'v>(
         &'v mut self,
         value: &'v [u8],
-        level: Level,
+        rules: &Rules,
         saved: &mut SavedBytes,
     ) -> (&'v [u8], Option<u32>) {
         if self.setting != Compression::Off
-            && level >= since::COMPRESSION
+            && rules.compresses_values
             && let Some(frame) = self.compressor.compress_with_backoff(value)
         {
             saved.records += (value.len() - frame.len() - PLAIN_LEN_BYTES) as i64;

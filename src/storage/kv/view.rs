@@ -125,7 +125,7 @@ impl KvSnapshot {
 
     /// Returns whether the store has never been written to.
     ///
-    /// Revision 1 alone does not prove this, because below protocol level 7 the first write has that revision. Such a
+    /// Revision 1 alone does not prove this, because without the rule `starts_at_revision_1` the first write has that revision. Such a
     /// write leaves a record, so the store must also be empty.
     pub fn is_unwritten(&self) -> bool {
         self.revision() <= 1 && self.records_and_tombstones() == 0

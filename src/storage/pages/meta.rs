@@ -7,7 +7,7 @@
 //!
 //! ```text
 //!   0..8    magic, the bytes "CONUREDB"
-//!   8..12   format version of the root, 4 to 6; version 3 is also read
+//!   8..12   format version of the root (`migrate::formats`)
 //!  12..16   CRC-32 (IEEE) of bytes 0..12 and 16..512
 //!  16..24   checkpoint sequence; the valid page with the higher one wins
 //!  24..32   transaction of the root
@@ -26,10 +26,9 @@
 //! Limitation: a valid meta page that is corrupted *later* looks like a torn write, so the store opens at the previous
 //! checkpoint. The layer above notices only that the store's applied index lags behind the log.
 
+use crate::storage::migrate::formats::Formats;
 use crate::storage::pages::page::{PAGE_BYTES, PageRef, u32_at, u64_at};
-use crate::storage::store::root::{
-    METADATA_BYTES, NEWEST_FORMAT, OLDEST_FORMAT, Root, TREES, Tree,
-};
+use crate::storage::store::root::{METADATA_BYTES, Root, TREES, Tree};
 
 /// The number of meta pages, which are pages 0 and 1.
 pub const META_PAGES: u64 = 2;
@@ -120,7 +119,7 @@ impl Meta {
             let found = format!("checksum {computed:08x} instead of the stored {stored:08x}");
             return Err(MetaError::Damaged { found });
         }
-        if !(OLDEST_FORMAT..=NEWEST_FORMAT).contains(&u32_at(bytes, 8)) {
+        if !(Formats::OLDEST.store..=Formats::NEWEST.store).contains(&u32_at(bytes, 8)) {
             return Err(MetaError::OtherVersion { found: u32_at(bytes, 8) });
         }
         if u32_at(bytes, 40) != PAGE_BYTES as u32 {
@@ -191,10 +190,10 @@ mod tests {
             page[12..16].copy_from_slice(&crc.to_le_bytes());
             Meta::decode(&page)
         };
-        for found in [OLDEST_FORMAT - 1, NEWEST_FORMAT + 1] {
+        for found in [Formats::OLDEST.store - 1, Formats::NEWEST.store + 1] {
             assert_eq!(read(found), Err(MetaError::OtherVersion { found }));
         }
-        for format in OLDEST_FORMAT..=NEWEST_FORMAT {
+        for format in Formats::OLDEST.store..=Formats::NEWEST.store {
             let known = Meta { root: Root { format, ..meta().root }, ..meta() };
             assert_eq!(read(format), Ok(known));
             assert_eq!(

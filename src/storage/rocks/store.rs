@@ -16,10 +16,11 @@ use super::txn::{Draft, WriteTxn};
 use crate::storage::compression::DictionaryCache;
 use crate::storage::disk::Disk;
 use crate::storage::error::{LastCorruption, StorageError};
+use crate::storage::migrate::formats::Formats;
 use crate::storage::pages::meta::{META_BYTES, Meta, MetaError};
 use crate::storage::pages::page::TxnId;
 use crate::storage::store::compact::CompactProgress;
-use crate::storage::store::root::{NEWEST_FORMAT, Root};
+use crate::storage::store::root::Root;
 use crate::storage::store::{StoreOptions, StoreStats};
 
 /// The number and maximum size of RocksDB's info log files. Each start begins a new one.
@@ -334,7 +335,7 @@ fn read_root(database: &Database) -> Result<Root, StorageError> {
     .map(|meta| meta.root)
     .map_err(|error| match error {
         MetaError::OtherVersion { found } => {
-            StorageError::OtherVersion { file, found, supported: NEWEST_FORMAT }
+            StorageError::OtherVersion { file, found, supported: Formats::NEWEST.store }
         }
         error => {
             let (expected, found) = ("a root".into(), error.to_string());

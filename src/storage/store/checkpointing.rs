@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use super::checkpoint::{Checkpoint, CheckpointDone};
-use super::root::FIRST_FORMAT;
 use super::{PendingCheckpoint, Store, TRUNCATION_THRESHOLD_PAGES, compact, history_pages};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::storage::error::StorageError;
+use crate::storage::migrate::formats::Formats;
 use crate::storage::pages::cache::pin;
 use crate::storage::pages::dirty::DirtyPages;
 use crate::storage::pages::meta::Meta;
@@ -27,7 +27,7 @@ impl Store {
         }
         self.release_unpinned();
         let mut root = self.root();
-        root.format = root.format.max(FIRST_FORMAT);
+        root.format = root.format.max(Formats::FIRST.store);
         if planted(PlantedBug::AppliedIndexNotAtomic) {
             root.metadata = self.durable.root.metadata;
         }

@@ -18,12 +18,12 @@ use std::io;
 
 use crate::storage::disk::{Disk, DiskFile, replace_file};
 use crate::storage::error::StorageError;
+use crate::storage::migrate::formats::Formats;
 use crate::storage::pages::cache::{Cache, CacheWriter};
 use crate::storage::pages::freemap::{Freemap, MapPages};
 use crate::storage::pages::meta::{META_BYTES, META_PAGES, Meta, MetaError, ROCKS_MAGIC};
 use crate::storage::pages::page::{MAX_PAGES, PAGE_BYTES};
 use crate::storage::pages::pager::Pager;
-use crate::storage::store::root::NEWEST_FORMAT;
 
 /// A newly opened file.
 pub struct OpenedFile {
@@ -93,9 +93,11 @@ pub fn current_meta([first, second]: &MetaPages, location: &str) -> Result<Meta,
         // One meta page of an unsupported version is enough to refuse the file: the release that wrote it may have
         // written a newer checkpoint than the other meta page points to.
         (Err(MetaError::OtherVersion { found }), _)
-        | (_, Err(MetaError::OtherVersion { found })) => {
-            Err(StorageError::OtherVersion { file, found: *found, supported: NEWEST_FORMAT })
-        }
+        | (_, Err(MetaError::OtherVersion { found })) => Err(StorageError::OtherVersion {
+            file,
+            found: *found,
+            supported: Formats::NEWEST.store,
+        }),
         (Ok(first), Ok(second)) if first.sequence > second.sequence => Ok(*first),
         (_, Ok(meta)) | (Ok(meta), _) => Ok(*meta),
         (Err(MetaError::Foreign { found }), Err(MetaError::Foreign { .. })) => {

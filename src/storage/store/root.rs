@@ -6,27 +6,14 @@
 //! with every snapshot, without a tree lookup. Both the metadata and the references to the trees are stored in the root
 //! itself, which fits in the one sector of a meta page that a disk writes atomically.
 
+use crate::storage::migrate::formats::Formats;
 use crate::storage::pages::page::{PageRef, TxnId, u64_at};
-
-/// The newest version of the file's format. Versions after [`FIRST_FORMAT`] differ mainly in what the state
-/// machine stores in them at each protocol level ([`crate::types::Level`]).
-pub const NEWEST_FORMAT: u32 = 12;
-
-/// The format version from which branches of [`RECORDS`] have totals, and large values may have a remainder in their leaf.
-pub const TOTALS_FORMAT: u32 = 8;
 
 /// The tree of the state machine's records.
 pub const RECORDS: TreeId = TreeId::new(0);
 
 /// The tree that grows at one end and shrinks at the other. Its pages are kept together in the file.
 pub(crate) const HISTORY: TreeId = TreeId::new(4);
-
-/// The format version of a store until `WriteTxn::set_format` selects a newer one.
-pub const FIRST_FORMAT: u32 = 4;
-
-/// The oldest readable format version. It differs from [`FIRST_FORMAT`] only in its smaller maximum length of inline
-/// values, and the first checkpoint upgrades it to that version.
-pub const OLDEST_FORMAT: u32 = 3;
 
 /// Trees in a store.
 pub const TREES: usize = 10;
@@ -99,7 +86,7 @@ pub struct Root {
 impl Root {
     /// The root of an empty store.
     pub const EMPTY: Root = Root {
-        format: FIRST_FORMAT,
+        format: Formats::FIRST.store,
         txn: 0,
         trees: [Tree { root: None, len: 0 }; TREES],
         metadata: [0; METADATA_BYTES],

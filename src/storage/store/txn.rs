@@ -16,15 +16,14 @@ use crate::storage::btree::overwrite::Body;
 pub use crate::storage::btree::overwrite::{KeptBody, Present};
 use crate::storage::btree::{bulk_remove, totals};
 use crate::storage::error::StorageError;
+use crate::storage::migrate::formats::has_totals;
 use crate::storage::pages::draft::Draft;
 use crate::storage::pages::freemap::PageClass;
 use crate::storage::pages::page::TxnId;
 use crate::storage::pages::pager::StoredValue;
 use crate::storage::store::Store;
 use crate::storage::store::cursor::{Bounds, Range};
-use crate::storage::store::root::{
-    HISTORY, Metadata, RECORDS, Root, TOTALS_FORMAT, TREES, Tree, TreeId,
-};
+use crate::storage::store::root::{HISTORY, Metadata, RECORDS, Root, TREES, Tree, TreeId};
 use crate::types::KeyRange;
 
 /// An open write transaction.
@@ -271,7 +270,7 @@ impl<'a> WriteTxn<'a> {
         if self.has_failed {
             return Err(StorageError::TransactionFailed);
         }
-        let (draft, is_new_format) = (&mut self.store.draft, self.root.format >= TOTALS_FORMAT);
+        let (draft, is_new_format) = (&mut self.store.draft, has_totals(self.root.format));
         draft.format = self.root.format;
         draft.node_class = if id == HISTORY { PageClass::History } else { PageClass::Nodes };
         draft.new_summary =

@@ -3,9 +3,9 @@
 use super::crash::populated_disk;
 use super::*;
 use crate::storage::btree::node::{NodeMut, Summary, Totals};
+use crate::storage::migrate::formats::Formats;
 use crate::storage::pages::cache::pin;
 use crate::storage::pages::page::PAGE_BYTES;
-use crate::storage::store::root::NEWEST_FORMAT;
 
 /// Opens a corrupted disk image and reads all of it. The data must be correct or be rejected as corrupt, never wrong.
 /// Returns whether the corruption was detected.
@@ -163,7 +163,7 @@ fn corrupt_nodes_with_valid_checksum_never_panic() {
 fn check_finds_wrong_totals() {
     let mut store = open(&MemDisk::new()).unwrap();
     let mut txn = store.begin();
-    txn.set_format(NEWEST_FORMAT);
+    txn.set_format(Formats::NEWEST.store);
     (0..100_u8).for_each(|key| assert!(!txn.put(T, &[key], &[0; 200]).unwrap()));
     txn.commit().unwrap();
     store.check().unwrap();

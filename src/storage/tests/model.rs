@@ -11,8 +11,8 @@ use proptest_state_machine::{ReferenceStateMachine, StateMachineTest, prop_state
 
 use super::*;
 use crate::storage::disk::PowerCut;
+use crate::storage::migrate::formats::Formats;
 use crate::storage::store::checkpoint::Checkpoint;
-use crate::storage::store::root::NEWEST_FORMAT;
 
 /// A step of the test. A held snapshot is selected by an index, modulo their count.
 #[derive(Clone, Debug)]
@@ -249,7 +249,7 @@ impl World {
             Transition::Compact(pages) => drop(self.store.compact_step(pages)?),
             Transition::AddTotals(leaves) => {
                 let mut txn = self.store.begin();
-                txn.set_format(NEWEST_FORMAT);
+                txn.set_format(Formats::NEWEST.store);
                 txn.commit()?;
                 self.store.add_totals(leaves)?;
             }

@@ -5,11 +5,11 @@ use super::*;
 use crate::storage::btree::node::Node;
 use crate::storage::btree::rebalance::{build_root, replace_child};
 use crate::storage::btree::split::{NodeCopies, Replacement, build_ranges};
+use crate::storage::migrate::formats::Formats;
 use crate::storage::pages::cache::pin;
 use crate::storage::pages::draft::Draft;
 use crate::storage::pages::page::PageRef;
 use crate::storage::pages::pager::Pages;
-use crate::storage::store::root::NEWEST_FORMAT;
 use crate::types::KeyRange;
 
 const KEYS: u32 = 400;
@@ -64,7 +64,7 @@ fn degraded_store(rng: &mut StdRng) -> (Store, Model) {
         });
         degraded.unwrap();
     }
-    txn.set_format(NEWEST_FORMAT);
+    txn.set_format(Formats::NEWEST.store);
     txn.commit().unwrap();
     checkpoint(&mut store).unwrap();
     assert!(has_single_child(&mut store));

@@ -1,7 +1,7 @@
 //! Writes that exceed the retention or a mailbox do not end an up-to-date watch.
 
 use super::*;
-use crate::types::{Retention, since};
+use crate::types::Retention;
 
 /// More events than a mailbox holds.
 const KEYS: usize = mailbox::MAX_EVENTS + 1_000;
@@ -9,7 +9,7 @@ const KEYS: usize = mailbox::MAX_EVENTS + 1_000;
 /// Returns a store with `keys` keys under `job/` that keeps one change.
 fn with_minimal_history(keys: usize) -> Fixture {
     let mut fixture = Fixture::new();
-    fixture.apply(vec![Operation::Raise { level: since::RECENT_HISTORY }]);
+    fixture.apply(vec![Operation::Raise { level: 8 }]);
     fixture.apply((0..keys).map(|n| put(&format!("job/{n:05}"), "v")).collect());
     let retain = Operation::Retain(Retention { changes: 1, ..Retention::default() });
     fixture.apply(vec![retain; 8]);

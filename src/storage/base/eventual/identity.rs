@@ -9,9 +9,6 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::members::Members;
-use crate::codec;
-
 /// The maximum size of a set. Beyond it, the youngest IDs are dropped.
 const MAX_IDS: usize = 1_024;
 
@@ -29,11 +26,6 @@ impl StoreId {
     pub fn new(created_ms: u64, random: u128) -> StoreId {
         StoreId(u128::from(created_ms) << RANDOM_BITS | random & ((1 << RANDOM_BITS) - 1))
     }
-
-    /// Derives an ID from a member of a store that was created by release 0.2, which had no store IDs.
-    pub fn from_member(name: &str, joined_ms: u64) -> StoreId {
-        StoreId::new(joined_ms, codec::checksum(&name).unwrap_or_default().into())
-    }
 }
 
 /// The IDs of all stores that were merged into one. Empty while a new node waits for a response from its seed nodes.
@@ -46,13 +38,6 @@ impl StoreIds {
         self.0.first().copied()
     }
 
-    /// Derives the IDs of a store of release 0.2. Nodes that list a common member derive a common
-    /// ID, so they recognize each other in whichever order they are upgraded.
-    pub fn from_members(members: &Members) -> StoreIds {
-        let current = members.present();
-        StoreIds(current.map(|(name, entry)| StoreId::from_member(name, entry.joined_ms)).collect())
-    }
-
     /// Returns whether both sets belong to the same store.
     pub fn intersects(&self, other: &StoreIds) -> bool {
         !self.0.is_disjoint(&other.0)
@@ -60,6 +45,12 @@ impl StoreIds {
 
     pub fn union(&self, other: &StoreIds) -> StoreIds {
         StoreIds(self.0.union(&other.0).take(MAX_IDS).copied().collect())
+    }
+}
+
+impl FromIterator<StoreId> for StoreIds {
+    fn from_iter<I: IntoIterator<Item = StoreId>>(ids: I) -> StoreIds {
+        StoreIds(ids.into_iter().collect())
     }
 }
 
@@ -90,19 +81,5 @@ mod tests {
     fn set_is_bounded() {
         let all = (0..1_100).rev().fold(StoreIds::default(), |all, ms| all.union(&created_at(ms)));
         assert_eq!((all.0.len(), all.current()), (MAX_IDS, created_at(0).current()));
-    }
-
-    #[test]
-    fn derived_ids_differ_between_stores_with_equal_node_names() {
-        let derived = |members: &[(&str, u64)]| {
-            let mut list = Members::default();
-            for (name, joined_ms) in members {
-                list.upsert(name, "host:1", *joined_ms);
-            }
-            StoreIds::from_members(&list)
-        };
-        let store = derived(&[("node1", 1), ("node2", 2)]);
-        assert!(store.intersects(&derived(&[("node2", 2), ("node3", 3)])));
-        assert!(!store.intersects(&derived(&[("node1", 2), ("node2", 3)])));
     }
 }

@@ -13,7 +13,7 @@ use super::members::Members;
 use super::node_state::NodeState;
 use super::stamp::{Dot, HybridTimestamp, Origin, Stamp};
 use super::vector::Vector;
-use crate::types::{FIRST_LEVEL, Key, Level, Revision, shared, since};
+use crate::types::{Key, Revision, shared};
 
 /// The maximum number of versions that one step may reissue: the ordinal of a dot has 12 bits.
 pub const MAX_REISSUED: usize = 4_096;
@@ -106,16 +106,6 @@ pub enum Step {
 }
 
 impl Step {
-    /// Returns the protocol level that introduced this step.
-    pub(crate) fn level(&self) -> Level {
-        match self {
-            Step::MergeStoreIds(_) | Step::Leave { .. } => since::STORE_IDS,
-            Step::SetState(NodeState::Merging) => since::MERGING,
-            Step::SetState(_) => since::NODE_STATE,
-            _ => FIRST_LEVEL,
-        }
-    }
-
     /// Returns whether the step contains values, and so needs disk space.
     pub fn adds(&self) -> bool {
         match self {

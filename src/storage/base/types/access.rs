@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use smol_str::SmolStr;
 
-use super::{LeaseId, Level, Operation, since};
+use super::{LeaseId, Operation};
 use crate::api::access::Role;
 use crate::codec;
 
@@ -40,21 +40,26 @@ pub const ANONYMOUS: &str = "anonymous";
 pub const MAX_USERS: usize = 16_384;
 pub const MAX_ROLES: usize = 16_384;
 
-/// The limits that depend on the protocol level.
-struct AccountLimits {
-    users: usize,
-    roles: usize,
-    prefixes: usize,
+/// The rules under which a change applies. Old log entries have other ones than the current (`storage::migrate`).
+#[derive(Clone, Copy)]
+pub(crate) struct AccessRules {
+    pub max_users: usize,
+    pub max_roles: usize,
+    pub max_prefixes: usize,
+    /// Whether a token beyond the limit of its user evicts the oldest, instead of being refused.
+    pub evicts_stored_tokens: bool,
+    /// Whether a revocation also purges the expired entries of other kinds.
+    pub revocation_purges_tokens: bool,
 }
 
-impl AccountLimits {
-    fn at(level: Level) -> AccountLimits {
-        if level >= since::LARGE_ACCESS {
-            AccountLimits { users: MAX_USERS, roles: MAX_ROLES, prefixes: MAX_PREFIXES }
-        } else {
-            AccountLimits { users: 4_096, roles: 1_024, prefixes: 256 }
-        }
-    }
+impl AccessRules {
+    pub const CURRENT: AccessRules = AccessRules {
+        max_users: MAX_USERS,
+        max_roles: MAX_ROLES,
+        max_prefixes: MAX_PREFIXES,
+        evicts_stored_tokens: false,
+        revocation_purges_tokens: false,
+    };
 }
 
 /// The maximum encoded size of all users and roles. Together with a full token table they must stay within the limit of
@@ -62,7 +67,7 @@ impl AccountLimits {
 const MAX_RULES_MIB: usize = 8;
 
 /// The maximum number of stored tokens with an expiry time per user. Further logins get signed tokens, which are not
-/// stored. Below protocol level 8 they evict the oldest stored token instead.
+/// stored.
 pub const MAX_TOKENS_OF_USER: usize = 64;
 
 /// The maximum length and number of a role's prefixes. The same limits apply to its key ranges.
@@ -112,7 +117,7 @@ pub struct Access {
     pub epoch: u64,
     pub users: BTreeMap<String, User>,
     pub roles: BTreeMap<String, Role>,
-    /// Stored tokens, and from protocol level 8 on also the keys and revocations of signed tokens.
+    /// Stored tokens, and the keys and revocations of signed tokens.
     pub tokens: BTreeMap<TokenHash, Token>,
     /// The permissions of each role on key ranges that are not prefixes.
     pub ranges: BTreeMap<String, Vec<RangePermission>>,
@@ -253,25 +258,19 @@ impl Access {
         token.is_valid_at(now_ms).then_some(token.user.as_str())
     }
 
-    /// Applies a change by the rules of protocol level 7. A refused change has no effect.
-    pub fn change(&mut self, change: &AccessChange, now_ms: u64) -> Result<(), AccessRefusal> {
-        self.change_at(change, now_ms, since::ETCD_API)
-    }
-
-    /// Applies a change by the rules of a protocol level. A refused change has no effect.
+    /// Applies a change. A refused change has no effect.
     pub(crate) fn change_at(
         &mut self,
         change: &AccessChange,
         now_ms: u64,
-        level: Level,
+        rules: &AccessRules,
     ) -> Result<(), AccessRefusal> {
         let mut next = self.clone();
-        next.apply(change, now_ms, level)?;
+        next.apply(change, now_ms, rules)?;
         if !next.is_manageable_after(self, change) {
             return Err(AccessRefusal::NoAdminLeft);
         }
-        let limits = AccountLimits::at(level);
-        if next.users.len() > limits.users || next.roles.len() > limits.roles {
+        if next.users.len() > rules.max_users || next.roles.len() > rules.max_roles {
             return Err(AccessRefusal::TooMany);
         }
         if change.may_revoke() {
@@ -312,7 +311,7 @@ impl Access {
         &mut self,
         change: &AccessChange,
         now_ms: u64,
-        level: Level,
+        rules: &AccessRules,
     ) -> Result<(), AccessRefusal> {
         match change {
             AccessChange::SetUser { name, roles, password } => {
@@ -356,10 +355,10 @@ impl Access {
                 if self.is_open() {
                     return Err(AccessRefusal::Disabled);
                 }
-                self.add_token((hash, user, *ttl_ms), now_ms, level)?;
+                self.add_token((hash, user, *ttl_ms), now_ms, rules)?;
             }
             AccessChange::RemoveToken { hash } => self.remove_token(hash)?,
-            AccessChange::Account(change) => self.change_account(change, level)?,
+            AccessChange::Account(change) => self.change_account(change, rules)?,
             AccessChange::ExtendTokens(extensions) => self.extend_tokens(extensions, now_ms),
             AccessChange::SetRate { name, rate } => {
                 let user = self.users.get_mut(name);

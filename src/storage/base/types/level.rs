@@ -10,9 +10,6 @@
 /// A protocol level. Equal to the protocol version that nodes exchange in their handshake.
 pub type Level = u16;
 
-/// The level of a store that was never raised.
-pub const FIRST_LEVEL: Level = 6;
-
 /// The oldest level at which a node talks to peers and accepts writes: that of release 0.8. A leader raises an older store to it.
 pub const OLDEST_LIVE_LEVEL: Level = 13;
 

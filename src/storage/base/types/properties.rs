@@ -1,8 +1,6 @@
 //! What the layers above the state machine need to know about each [`Operation`], in one table.
 
-use super::{
-    FIRST_LEVEL, Level, Lifetime, Modification, OLDEST_LIVE_LEVEL, Operation, TxnPart, since,
-};
+use super::{Lifetime, Modification, OLDEST_LIVE_LEVEL, Operation, TxnPart};
 
 /// The kind of an operation.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -19,7 +17,6 @@ enum Class {
 
 struct Properties {
     action: &'static str,
-    level: Level,
     class: Class,
 }
 
@@ -28,18 +25,6 @@ impl Operation {
     #[inline]
     pub fn is_client_operation(&self) -> bool {
         self.properties().class != Class::Internal
-    }
-
-    /// Returns the protocol level that this operation requires. Members at a lower level cannot decode or apply it.
-    pub fn level(&self) -> Level {
-        let is_delete = |part: &TxnPart| matches!(part, TxnPart::Delete { .. });
-        if let Operation::Nested(part) = self.unwrapped()
-            && part.has(is_delete)
-            && part.writes_twice()
-        {
-            return since::PUT_AND_DELETE;
-        }
-        self.properties().level
     }
 
     /// Returns the total size of the client's keys and values in this operation.
@@ -94,63 +79,52 @@ impl Operation {
 
     fn properties(&self) -> Properties {
         use Class::{IndependentKey, Internal, Keys, LeaseGrant, OtherRequest};
-        let (action, level, class) = match self {
-            Operation::Put { lifetime: Lifetime::Lease(_), .. } => ("put", FIRST_LEVEL, Keys),
-            Operation::Put { .. } => ("put", FIRST_LEVEL, IndependentKey),
-            Operation::PutKeepingExpiry { .. } => ("put", since::KEEP_EXPIRY, IndependentKey),
-            Operation::Delete { .. } => ("delete", FIRST_LEVEL, IndependentKey),
-            Operation::DeleteRange { .. } => ("delete", FIRST_LEVEL, Keys),
-            Operation::DeleteRangeUpTo { .. } => ("delete", since::BATCHED_DELETES, Keys),
+        let (action, class) = match self {
+            Operation::Put { lifetime: Lifetime::Lease(_), .. } => ("put", Keys),
+            Operation::Put { .. } => ("put", IndependentKey),
+            Operation::PutKeepingExpiry { .. } => ("put", IndependentKey),
+            Operation::Delete { .. } => ("delete", IndependentKey),
+            Operation::DeleteRange { .. } => ("delete", Keys),
+            Operation::DeleteRangeUpTo { .. } => ("delete", Keys),
             Operation::Modify { modification, .. } => match **modification {
-                Modification::Add(_) => ("add", since::MODIFY, Keys),
-                Modification::Touch { .. } => ("touch", since::MODIFY, Keys),
-                Modification::Copy { is_rename: false, .. } => ("copy", since::MODIFY, Keys),
-                Modification::Copy { is_rename: true, .. } => ("rename", since::MODIFY, Keys),
+                Modification::Add(_) => ("add", Keys),
+                Modification::Touch { .. } => ("touch", Keys),
+                Modification::Copy { is_rename: false, .. } => ("copy", Keys),
+                Modification::Copy { is_rename: true, .. } => ("rename", Keys),
             },
-            Operation::Txn(_) => ("txn", FIRST_LEVEL, Keys),
-            Operation::TxnKeepingExpiry { .. } => ("txn", since::KEEP_EXPIRY, Keys),
-            Operation::ExtendedTxn(_) => ("txn", since::MODIFY, Keys),
+            Operation::Txn(_) => ("txn", Keys),
+            Operation::TxnKeepingExpiry { .. } => ("txn", Keys),
+            Operation::ExtendedTxn(_) => ("txn", Keys),
             Operation::Nested(part) => match **part {
-                TxnPart::Put { .. } => ("put", since::ETCD_API, Keys),
-                TxnPart::Delete { .. } => ("delete", since::ETCD_API, Keys),
-                TxnPart::Read { .. } | TxnPart::Txn(_) => ("txn", since::ETCD_API, Keys),
+                TxnPart::Put { .. } => ("put", Keys),
+                TxnPart::Delete { .. } => ("delete", Keys),
+                TxnPart::Read { .. } | TxnPart::Txn(_) => ("txn", Keys),
             },
-            Operation::LeaseGrant { .. } => ("grant_lease", FIRST_LEVEL, LeaseGrant),
-            Operation::LeaseGrantAs { .. } => ("grant_lease", since::ETCD_API, LeaseGrant),
-            Operation::LeaseKeepAlive { .. } => ("renew_lease", FIRST_LEVEL, OtherRequest),
-            Operation::LeaseKeepAliveBatch { .. } => {
-                ("renew_lease", since::LEASE_CLOCK, OtherRequest)
-            }
-            Operation::LeaseRevoke { .. } => ("revoke_lease", FIRST_LEVEL, OtherRequest),
-            Operation::Access(change) => ("change_access", change.level(), OtherRequest),
-            Operation::Compact { .. } => ("compact", since::ETCD_API, OtherRequest),
-            Operation::SetAlarm { .. } => ("set_alarm", since::ETCD_API, OtherRequest),
-            Operation::Judged(it) => {
-                (it.operation.action(), it.operation.properties().level, OtherRequest)
-            }
-            Operation::Expire => ("expire", FIRST_LEVEL, Internal),
-            Operation::ExpireWithGrace { .. } => ("expire", since::OUTAGE_GRACE, Internal),
-            Operation::Tick => ("tick", since::LEASE_CLOCK, Internal),
-            Operation::RewindLeaseClock { .. } => {
-                ("rewind_lease_clock", since::OUTAGE_GRACE, Internal)
-            }
-            Operation::Retain(_) => ("retain", FIRST_LEVEL, Internal),
-            Operation::BoundHistory(_) => ("retain", since::RECENT_HISTORY, Internal),
-            Operation::ClockAhead { .. } => ("set_clock_offset", since::CLOCK_OFFSET, Internal),
-            Operation::ClockStep { .. } => ("set_clock_offset", since::CLOCK_STEPS, Internal),
-            Operation::DecideRecovery { .. } => {
-                ("decide_recovery", since::RECOVERY_DECISION, Internal)
-            }
-            Operation::ClockBound { .. } => ("set_clock_offset", since::CLOCK_BOUND, Internal),
-            Operation::EtcdUrl { .. } => ("update_member", since::ETCD_API, Internal),
-            Operation::SetMemberAttribute { .. } => {
-                ("update_member", since::MEMBER_ATTRIBUTES, Internal)
-            }
-            Operation::RetireName { .. } => ("retire_name", since::RETIRED_NAMES, Internal),
-            Operation::Replica(step) => ("replicate", step.level(), Internal),
-            // The leader has asked every member whether it supports the new level.
-            Operation::Raise { .. } => ("raise_level", FIRST_LEVEL, Internal),
+            Operation::LeaseGrant { .. } => ("grant_lease", LeaseGrant),
+            Operation::LeaseGrantAs { .. } => ("grant_lease", LeaseGrant),
+            Operation::LeaseKeepAlive { .. } => ("renew_lease", OtherRequest),
+            Operation::LeaseKeepAliveBatch { .. } => ("renew_lease", OtherRequest),
+            Operation::LeaseRevoke { .. } => ("revoke_lease", OtherRequest),
+            Operation::Access(_) => ("change_access", OtherRequest),
+            Operation::Compact { .. } => ("compact", OtherRequest),
+            Operation::SetAlarm { .. } => ("set_alarm", OtherRequest),
+            Operation::Judged(it) => (it.operation.action(), OtherRequest),
+            Operation::Expire => ("expire", Internal),
+            Operation::ExpireWithGrace { .. } => ("expire", Internal),
+            Operation::Tick => ("tick", Internal),
+            Operation::RewindLeaseClock { .. } => ("rewind_lease_clock", Internal),
+            Operation::Retain(_) => ("retain", Internal),
+            Operation::BoundHistory(_) => ("retain", Internal),
+            Operation::ClockAhead { .. } => ("set_clock_offset", Internal),
+            Operation::ClockStep { .. } => ("set_clock_offset", Internal),
+            Operation::DecideRecovery { .. } => ("decide_recovery", Internal),
+            Operation::ClockBound { .. } => ("set_clock_offset", Internal),
+            Operation::EtcdUrl { .. } => ("update_member", Internal),
+            Operation::SetMemberAttribute { .. } => ("update_member", Internal),
+            Operation::RetireName { .. } => ("retire_name", Internal),
+            Operation::Replica(_) => ("replicate", Internal),
+            Operation::Raise { .. } => ("raise_level", Internal),
         };
-        Properties { action, level, class }
+        Properties { action, class }
     }
 }

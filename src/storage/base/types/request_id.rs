@@ -2,8 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{FIRST_LEVEL, Level, since};
-
 /// The end of the client name that stands for an opaque key. No header can contain it.
 const OPAQUE_SUFFIX: char = '\0';
 
@@ -29,12 +27,6 @@ impl RequestId {
     pub fn opaque(key: &[u8]) -> RequestId {
         let hash = blake3::hash(key).to_hex();
         RequestId { client: format!("{}{OPAQUE_SUFFIX}", &hash[..HASH_DIGITS]), sequence: 0 }
-    }
-
-    /// Returns the protocol level that a write with this id requires.
-    #[doc(hidden)]
-    pub fn level(&self) -> Level {
-        if self.is_opaque() { since::OPAQUE_KEYS } else { FIRST_LEVEL }
     }
 
     /// Scopes an idempotency key to a user, so that one user cannot fetch another's stored outcome, which may contain

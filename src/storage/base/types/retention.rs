@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The limits of history. They are set by a log entry, so they are the same on every node.
 ///
-/// From protocol level 8 on, `changes` and `bytes` are *soft* while they have their default values: changes of the last ten minutes
+/// `changes` and `bytes` are *soft* while they have their default values: changes of the last ten minutes
 /// are kept beyond them, up to 2 GiB. See [`HistoryBounds`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retention {

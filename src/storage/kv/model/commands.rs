@@ -6,6 +6,7 @@
 use bytes::Bytes;
 
 use super::Model;
+use super::levels::first_level;
 use super::matrix::{KeyState, Target};
 use crate::api::access::Role;
 use crate::storage::kv::{Entry, Payload};
@@ -107,7 +108,7 @@ impl Generator<'_> {
                 15..18 => self.lease_operation(target.lease),
                 _ => self.maintenance(target.revision),
             };
-            if operation.level() <= self.model.level {
+            if first_level(&operation) <= self.model.level {
                 return operation;
             }
         }

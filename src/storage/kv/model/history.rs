@@ -1,7 +1,7 @@
 //! The model of retention and compaction.
 
 use super::Model;
-use crate::types::{Outcome, PartRefusal, Retention, Revision, since};
+use crate::types::{Outcome, PartRefusal, Retention, Revision};
 
 /// The length of a mark, and the time after its end for which its revisions are kept.
 const RESPONSE_MS: u64 = 5_000;
@@ -22,7 +22,7 @@ impl Model {
     /// allowance.
     pub(super) fn trim(&mut self, base: Revision, is_retain: bool) {
         let slack = self.max_retained / 256;
-        let (protected, allowance) = if self.level < since::RECENT_HISTORY {
+        let (protected, allowance) = if self.level < 8 {
             (Revision::MAX, 2 * slack)
         } else {
             let marks =
@@ -50,7 +50,7 @@ impl Model {
 
     /// Discards all history if it cannot record a delete of `count` keys.
     pub(super) fn discard_if_exceeded_by(&mut self, count: u64) {
-        if count > self.max_retained && self.level < since::RECENT_HISTORY {
+        if count > self.max_retained && self.level < 8 {
             self.retained.clear();
             self.trim_to(self.revision() + 1);
         }
@@ -61,7 +61,7 @@ impl Model {
         if count <= self.max_retained {
             return Ok(());
         }
-        if self.level < since::RECENT_HISTORY {
+        if self.level < 8 {
             return Err(Outcome::PartRefused(PartRefusal::TooLarge));
         }
         if self.response_marks.last().is_none_or(|last| last.end_ms <= self.clock_ms) {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::Model;
 use crate::storage::kv::ChangeKind;
 use crate::storage::kv::leases::candidate_id;
+use crate::storage::migrate::Rules;
 use crate::types::*;
 
 /// The existing leases, and their clock.
@@ -58,13 +59,13 @@ impl Model {
         let may_write_keys = self.access.permissions_of(user).is_some_and(|permissions| {
             self.lease_keys(id).iter().all(|key| permissions.may_write_key(key))
         });
-        let is_allowed =
-            self.is_owner(user, id) || self.level >= since::LEASE_CLOCK && may_write_keys;
+        let is_allowed = self.is_owner(user, id) || self.level >= 8 && may_write_keys;
         if is_allowed { Ok(()) } else { Err(Outcome::NotOwner(NotOwner(id))) }
     }
 
     pub(super) fn new_lease_id(&self, index: u64) -> LeaseId {
-        let mut ids = (candidate_id(self.level, self.clock_ms, index)..).filter_map(LeaseId::new);
+        let mut ids =
+            (candidate_id(Rules::at(self.level), self.clock_ms, index)..).filter_map(LeaseId::new);
         ids.find(|id| !self.leases.rows.contains_key(id)).expect("few ids are in use")
     }
 
@@ -120,7 +121,9 @@ impl Model {
     /// Changes users or roles. The leases of a removed user lose their owner.
     pub(super) fn change_access(&mut self, change: &AccessChange) -> Result<Outcome, Outcome> {
         let before = self.access.users.clone();
-        self.access.change_at(change, self.clock_ms, self.level).map_err(Outcome::AccessRefused)?;
+        self.access
+            .change_at(change, self.clock_ms, &Rules::at(self.level).access)
+            .map_err(Outcome::AccessRefused)?;
         for row in self.leases.rows.values_mut() {
             row.owner
                 .take_if(|user| before.contains_key(user) && !self.access.users.contains_key(user));
@@ -157,7 +160,7 @@ impl Model {
     }
 
     fn can_pause(&self) -> bool {
-        self.level >= since::LEASE_CLOCK && !self.leases.rows.is_empty()
+        self.level >= 8 && !self.leases.rows.is_empty()
     }
 
     fn lease(&self, id: LeaseId) -> Lease {
@@ -176,7 +179,7 @@ impl Row {
     fn renew(&mut self, now_ms: u64, level: Level) {
         if self.deadline_ms != now_ms + self.ttl_ms {
             self.deadline_ms = now_ms + self.ttl_ms;
-            self.predates_lease_clock = level < since::LEASE_CLOCK;
+            self.predates_lease_clock = level < 8;
         }
     }
 }

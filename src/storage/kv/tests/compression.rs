@@ -74,8 +74,7 @@ fn assert_same_results<T: PartialEq + std::fmt::Debug>(script: impl Fn(&mut Driv
 
 #[test]
 fn nothing_is_compressed_below_its_level() {
-    let mut driver =
-        Driver::with_compression(&MemDisk::new(), Compression::Dictionary, since::COMPRESSION - 1);
+    let mut driver = Driver::with_compression(&MemDisk::new(), Compression::Dictionary, 12 - 1);
     driver.put_sessions(0..100, 100);
     driver.recompress(Compression::Dictionary);
     assert_eq!((driver.percent(), driver.dictionaries()), (100, 0));

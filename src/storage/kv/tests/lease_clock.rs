@@ -5,7 +5,7 @@ use super::*;
 impl Driver {
     fn with_lease_clock() -> Driver {
         let mut driver = Driver::new();
-        driver.apply(Operation::Raise { level: since::LEASE_CLOCK });
+        driver.apply(Operation::Raise { level: 8 });
         driver
     }
 
@@ -77,7 +77,7 @@ fn a_long_gap_within_a_term_counts_as_two_ticks() {
 fn leases_from_before_the_upgrade_are_paused_too() {
     let mut driver = Driver::new();
     let [untouched, renewed, revoked] = [(); 3].map(|()| driver.grant_lease(1_000, 800));
-    driver.apply_at(1_000, Operation::Raise { level: since::LEASE_CLOCK });
+    driver.apply_at(1_000, Operation::Raise { level: 8 });
     driver.elect_new_leader();
     driver.apply_at(50_000, Operation::LeaseRevoke { id: revoked });
     driver.apply_at(50_100, Operation::LeaseKeepAlive { id: renewed });
@@ -91,7 +91,7 @@ fn leases_from_before_the_upgrade_are_paused_too() {
 #[test]
 fn without_the_lease_clock_all_time_counts() {
     let mut driver = Driver::new();
-    driver.apply(Operation::Raise { level: since::LEASE_CLOCK - 1 });
+    driver.apply(Operation::Raise { level: 8 - 1 });
     driver.grant_lease(1_000, 5_000);
     driver.elect_new_leader();
     assert_eq!(driver.expire_at(6_000), (0, 1));

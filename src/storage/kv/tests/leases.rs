@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::storage::kv::ChangeKind;
-use crate::storage::kv::leases::{LEGACY_MAX_LEASE_KEYS, LEGACY_MAX_LEASES};
 
 /// Returns a put that attaches its key to a lease.
 fn put_with_lease(text: &str, id: LeaseId) -> Operation {
@@ -160,7 +159,7 @@ fn lease_key_count_is_limited_and_all_keys_expire_at_once() {
     driver.apply_at(0, Operation::Raise { level: 10 });
     let id = driver.grant_at(0, 100);
     let name = |n: u64| format!("{n:05}");
-    let puts: Vec<Entry> = (0..LEGACY_MAX_LEASE_KEYS)
+    let puts: Vec<Entry> = (0..Rules::at(FIRST_LEVEL).max_lease_keys)
         .map(|n| driver.entry(None, put_with_lease(&name(n), id)))
         .collect();
     driver.kv.apply(puts).unwrap();
@@ -179,7 +178,8 @@ fn lease_key_count_is_limited_and_all_keys_expire_at_once() {
     driver.apply_at(0, put_with_lease("one more", id));
 
     let revision = driver.snapshot().revision() + 1;
-    let expiry_outcome = Outcome::Expired { keys: LEGACY_MAX_LEASE_KEYS + 1, leases: 1, revision };
+    let expiry_outcome =
+        Outcome::Expired { keys: Rules::at(FIRST_LEVEL).max_lease_keys + 1, leases: 1, revision };
     assert_eq!(driver.apply_at(100, Operation::Expire), expiry_outcome);
     assert_eq!(driver.snapshot().records(&KeyRange::default(), false, true).count(), 0);
 }
@@ -188,7 +188,7 @@ fn lease_key_count_is_limited_and_all_keys_expire_at_once() {
 fn lease_count_is_limited_and_leases_are_listed_in_pages() {
     let mut driver = Driver::new();
     // Use the lower limit that applies below level 7: granting [`MAX_LEASES`] would take a minute.
-    let limit = LEGACY_MAX_LEASES;
+    let limit = Rules::at(FIRST_LEVEL).max_leases;
     let grants: Vec<Entry> =
         (0..limit).map(|_| driver.entry(None, Operation::LeaseGrant { ttl_ms: 1_000 })).collect();
     driver.kv.apply(grants).unwrap();

@@ -1,10 +1,10 @@
 //! Adds, touches and copies. `tests/http/manual` has their ordinary cases, and the simulator checks them against a model.
 
 use crate::storage::kv::commit::MAX_SCANNED_KEYS;
-use crate::storage::kv::leases::LEGACY_MAX_LEASE_KEYS;
 use std::time::Duration;
 
 use super::{Driver, key, put};
+use crate::storage::migrate::{FIRST_LEVEL, Rules};
 use crate::types::*;
 
 fn modify(name: &str, modification: Modification) -> Operation {
@@ -131,7 +131,7 @@ fn only_a_touch_moves_a_deadline_and_an_overdue_key_counts_as_missing() {
 fn copies_join_the_lease_up_to_its_limit_and_a_rename_needs_no_room() {
     let mut driver = Driver::new();
     let id = put_leased(&mut driver, "a");
-    for number in 1..LEGACY_MAX_LEASE_KEYS {
+    for number in 1..Rules::at(FIRST_LEVEL).max_lease_keys {
         driver.apply(copy("a", &number.to_string(), false));
     }
     assert_eq!(driver.apply(copy("a", "b", false)), Outcome::LeaseLimit(LeaseLimit::Keys(id)));
@@ -139,7 +139,7 @@ fn copies_join_the_lease_up_to_its_limit_and_a_rename_needs_no_room() {
     assert_eq!((driver.value("a"), driver.value("b")), (None, Some("1".into())));
     std::assert_matches!(
         driver.apply(Operation::LeaseRevoke { id }),
-        Outcome::Deleted { count: LEGACY_MAX_LEASE_KEYS, .. }
+        Outcome::Deleted { count: 4_096, .. }
     );
     assert_eq!(driver.value("b"), None);
 }

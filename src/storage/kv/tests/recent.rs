@@ -77,7 +77,7 @@ fn delete_all() -> Operation {
 
 #[test]
 fn recent_changes_exceed_the_default_limits_for_ten_minutes() {
-    let mut store = Store::at_level(since::RECENT_HISTORY);
+    let mut store = Store::at_level(8);
     store.write_mib(71);
     store.now_ms += 10 * MINUTE_MS;
     assert_eq!((store.trim_fully(), store.state().oldest_revision()), (70, 0));
@@ -91,9 +91,9 @@ fn recent_changes_exceed_the_default_limits_for_ten_minutes() {
 fn limits_are_hard_when_set_or_below_level_8_or_without_disk_space() {
     let default = HistoryBounds::default();
     for (level, bounds) in [
-        (since::RECENT_HISTORY - 1, None),
-        (since::RECENT_HISTORY, Some(HistoryBounds { fixed_bytes: true, ..default })),
-        (since::RECENT_HISTORY, Some(HistoryBounds { space_bytes: Some(1 << 20), ..default })),
+        (8 - 1, None),
+        (8, Some(HistoryBounds { fixed_bytes: true, ..default })),
+        (8, Some(HistoryBounds { space_bytes: Some(1 << 20), ..default })),
     ] {
         let mut store = Store::at_level(level);
         bounds.map(|bounds| store.apply(Operation::BoundHistory(bounds)));
@@ -104,12 +104,12 @@ fn limits_are_hard_when_set_or_below_level_8_or_without_disk_space() {
 
 #[test]
 fn recent_history_is_limited_to_2_gib() {
-    let store = Store::at_level(since::RECENT_HISTORY);
+    let store = Store::at_level(8);
     let allows = |bytes| {
         store.kv.policy.allows(
             HistorySize { changes: 1 << 24, bytes },
             0,
-            since::RECENT_HISTORY,
+            crate::storage::migrate::Rules::at(8),
             true,
         )
     };
@@ -119,7 +119,7 @@ fn recent_history_is_limited_to_2_gib() {
 #[test]
 fn a_large_delete_is_recorded_unless_the_disk_is_short_of_space() {
     for (space_bytes, kept) in [(None, 20), (Some(100), 0)] {
-        let mut store = Store::at_level(since::RECENT_HISTORY);
+        let mut store = Store::at_level(8);
         store.apply(few_changes());
         store.apply(Operation::BoundHistory(HistoryBounds { space_bytes, ..Default::default() }));
         store.put_keys(20);
@@ -132,7 +132,7 @@ fn a_large_delete_is_recorded_unless_the_disk_is_short_of_space() {
 
 #[test]
 fn oversized_transaction_is_kept_briefly_for_its_response() {
-    let mut store = Store::at_level(since::RECENT_HISTORY);
+    let mut store = Store::at_level(8);
     store.apply(few_changes());
     store.put_keys(20);
     let before = store.state().revision();
@@ -149,7 +149,7 @@ fn oversized_transaction_is_kept_briefly_for_its_response() {
 
 #[test]
 fn access_rules_are_published_before_later_writes_are_visible() {
-    let mut store = Store::at_level(since::RECENT_HISTORY);
+    let mut store = Store::at_level(8);
     let (reader, seen) = (store.kv.reader(), Arc::new(Mutex::new(Vec::new())));
     let recorded = seen.clone();
     store.kv.on_access_change(move |_| recorded.lock().unwrap().push(reader.snapshot().revision()));

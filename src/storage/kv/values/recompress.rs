@@ -23,7 +23,7 @@ use crate::storage::kv::change::ChangeId;
 use crate::storage::kv::layout::{self, BadBytes};
 use crate::storage::kv::{CHANGES, KV, Kv, KvSnapshot, SYSTEM, bad_value};
 use crate::storage::store::cursor::Bounds;
-use crate::types::{Compression, Revision, since};
+use crate::types::{Compression, Revision};
 
 /// The work of a step, in bytes of plain values: a few milliseconds.
 pub const STEP_BYTES: usize = 512 << 10;
@@ -84,7 +84,7 @@ impl Kv {
         let dictionaries = state.dictionary_count()?;
         let is_plain = dictionaries == 0 && state.saved_bytes()? == SavedBytes::default();
         if IS_ROCKSDB
-            || state.level() < since::COMPRESSION
+            || !state.metadata.rules().compresses_values
             || setting == Compression::Off && is_plain
         {
             return Ok(None);
@@ -173,7 +173,7 @@ impl Kv {
     /// Records that the values up to `revision` that are still plain do not compress, so that the next recompression skips them.
     fn record_examined(&mut self, revision: Revision) -> Result<(), StorageError> {
         if self.compression() != Compression::Value
-            || self.reader.snapshot().level() < since::EXAMINED_VALUES
+            || !self.reader.snapshot().metadata.rules().records_examined_values
         {
             return Ok(());
         }

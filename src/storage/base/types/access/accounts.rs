@@ -17,9 +17,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::super::{KeyRange, Level, NEWEST_LEVEL};
+use super::super::KeyRange;
 use super::{
-    ADMIN, Access, AccessRefusal, AccountLimits, MAX_PREFIX_BYTES, MAX_ROLES, MAX_RULES_MIB,
+    ADMIN, Access, AccessRefusal, AccessRules, MAX_PREFIX_BYTES, MAX_ROLES, MAX_RULES_MIB,
     MAX_USERS, RangePermission, User,
 };
 use crate::api::access::Role;
@@ -74,7 +74,7 @@ impl Access {
     pub(super) fn change_account(
         &mut self,
         change: &AccountChange,
-        level: Level,
+        rules: &AccessRules,
     ) -> Result<(), AccessRefusal> {
         let is_auth_enabled = !self.is_open();
         match change {
@@ -132,7 +132,7 @@ impl Access {
             AccountChange::RemoveRole { role } => self.remove_role(role)?,
             AccountChange::GrantKeys { role, right: permission } => {
                 self.revoke_range(role, &permission.range)?;
-                self.grant_range(role, permission, AccountLimits::at(level).prefixes)?;
+                self.grant_range(role, permission, rules.max_prefixes)?;
             }
             AccountChange::RevokeKeys { role, range } => {
                 if !self.revoke_range(role, range)? {
@@ -270,7 +270,7 @@ impl AccessBuilder {
             AccountChange::AddRole { .. } if roles.len() >= MAX_ROLES => {
                 Err(AccessRefusal::TooMany)
             }
-            _ => self.access.change_account(change, NEWEST_LEVEL),
+            _ => self.access.change_account(change, &AccessRules::CURRENT),
         }?;
         self.bytes = bytes;
         self.access.epoch += 1;

@@ -13,6 +13,16 @@ fn set_user(name: &str, roles: &[&str]) -> AccessChange {
     AccessChange::SetUser { name: name.to_owned(), roles, password: None }
 }
 
+impl Access {
+    pub(super) fn change(
+        &mut self,
+        change: &AccessChange,
+        now_ms: u64,
+    ) -> Result<(), AccessRefusal> {
+        self.change_at(change, now_ms, &AccessRules::CURRENT)
+    }
+}
+
 fn access_with(changes: &[AccessChange]) -> Access {
     let mut access = Access::default();
     changes.iter().for_each(|change| access.change(change, 0).expect("the change is valid"));

@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::{
-    Access, AccessChange, AccessRefusal, AccountChange, MAX_TOKENS_OF_USER, Token, TokenHash,
+    Access, AccessChange, AccessRefusal, AccessRules, MAX_TOKENS_OF_USER, Token, TokenHash,
 };
-use crate::types::{Level, MAX_NODE_NAME_BYTES, is_node_name, since};
+use crate::types::MAX_NODE_NAME_BYTES;
 
 /// The maximum number of non-expiring tokens per user. They do not count toward [`MAX_TOKENS_OF_USER`].
 #[doc(hidden)]
@@ -105,24 +105,6 @@ impl TokenKind {
 }
 
 impl AccessChange {
-    /// Returns the protocol level that all members must have before this change is proposed.
-    pub(crate) fn level(&self) -> Level {
-        match self {
-            AccessChange::AddToken { hash, .. }
-                if TokenKind::from_key(hash) != TokenKind::Stored =>
-            {
-                since::SIGNED_TOKENS
-            }
-            AccessChange::ExtendTokens(_) => since::LARGE_ACCESS,
-            AccessChange::SetUser { name, .. }
-            | AccessChange::SetRole { name, .. }
-            | AccessChange::Account(
-                AccountChange::AddUser { user: name, .. } | AccountChange::AddRole { role: name },
-            ) if !is_node_name(name) => since::LARGE_ACCESS,
-            _ => since::ETCD_API,
-        }
-    }
-
     /// Returns whether the change may take a permission away, and so starts a new epoch.
     pub(super) fn may_revoke(&self) -> bool {
         match self {
@@ -148,10 +130,10 @@ impl Access {
         &mut self,
         (key, user, ttl_ms): (&TokenHash, &str, u64),
         now_ms: u64,
-        level: Level,
+        rules: &AccessRules,
     ) -> Result<(), AccessRefusal> {
         let kind = TokenKind::from_key(key);
-        if kind == TokenKind::Revocation && level >= since::LARGE_ACCESS {
+        if kind == TokenKind::Revocation && !rules.revocation_purges_tokens {
             // This starts an epoch, so a stream would take the purge of its token's entry for a revocation.
             self.tokens
                 .retain(|key, token| TokenKind::from_key(key) != kind || token.is_valid_at(now_ms));
@@ -161,7 +143,7 @@ impl Access {
         let is_full = self.tokens.values().map(weight).sum::<usize>() >= MAX_ENTRIES;
         let count = self.entries_of(user, kind).count();
         match kind {
-            _ if level < since::SIGNED_TOKENS => self.evict_oldest(user, kind, MAX_TOKENS_OF_USER),
+            _ if rules.evicts_stored_tokens => self.evict_oldest(user, kind, MAX_TOKENS_OF_USER),
             TokenKind::Revocation if is_full || count >= MAX_REVOCATIONS => {
                 // A logout must not fail. There is no room for its revocation, so remove the user's signing keys and
                 // revocations, which invalidates all of the user's signed tokens.
@@ -278,13 +260,13 @@ mod tests {
             [TokenKind::Extended, TokenKind::SigningKey].map(|it| it.key(&[0; 8]));
         let change =
             AccessChange::ExtendTokens(vec![TokenExtension { key, signing_key, expires_at_ms }]);
-        access.change_at(&change, now_ms, since::LARGE_ACCESS).unwrap();
+        access.change_at(&change, now_ms, &AccessRules::CURRENT).unwrap();
         access.tokens.get(&key).map(|token| token.expires_at_ms)
     }
 
     fn with_extended_token() -> Access {
         let mut access = with_ada();
-        access.change_at(&entry(TokenKind::SigningKey, 0, 100), 0, since::LARGE_ACCESS).unwrap();
+        access.change_at(&entry(TokenKind::SigningKey, 0, 100), 0, &AccessRules::CURRENT).unwrap();
         assert_eq!(extend(&mut access, 1, 150), Some(150));
         access
     }
@@ -296,7 +278,7 @@ mod tests {
             .change_at(
                 &entry(TokenKind::Revocation, 1, 9),
                 2 * EXTENSION_GRACE_MS,
-                since::LARGE_ACCESS,
+                &AccessRules::CURRENT,
             )
             .unwrap();
         assert_eq!(access.tokens.len(), 3);
@@ -320,22 +302,22 @@ mod tests {
             AccessChange::SetUser { name: "ada".into(), roles: None, password: Some("new".into()) },
         ] {
             let mut access = with_extended_token();
-            access.change_at(&revocation, 2, since::LARGE_ACCESS).unwrap();
+            access.change_at(&revocation, 2, &AccessRules::CURRENT).unwrap();
             assert_eq!(extend(&mut access, 3, 300), None, "{revocation:?}");
         }
     }
 
     #[test]
-    fn stored_tokens_are_evicted_only_below_the_signed_token_level() {
-        let cases =
-            [(since::ETCD_API, Ok(())), (since::SIGNED_TOKENS, Err(AccessRefusal::TooMany))];
-        for (level, expected) in cases {
+    fn stored_tokens_are_evicted_only_under_the_old_rule() {
+        let cases = [(true, Ok(())), (false, Err(AccessRefusal::TooMany))];
+        for (evicts_stored_tokens, expected) in cases {
+            let rules = &AccessRules { evicts_stored_tokens, ..AccessRules::CURRENT };
             let mut access = with_ada();
-            let mut add = |number| access.change_at(&entry(TokenKind::Stored, number, 9), 0, level);
+            let mut add = |number| access.change_at(&entry(TokenKind::Stored, number, 9), 0, rules);
             (0..MAX_TOKENS_OF_USER).try_for_each(&mut add).expect("within the quota");
             assert_eq!(add(MAX_TOKENS_OF_USER), expected);
             let has_first = access.tokens.contains_key(&TokenKind::Stored.key(&[0; 8]));
-            assert_eq!(has_first, level == since::SIGNED_TOKENS);
+            assert_eq!(has_first, !evicts_stored_tokens);
         }
     }
 
@@ -343,7 +325,7 @@ mod tests {
     fn revocation_starts_an_epoch_and_overflow_removes_the_signing_keys() {
         let mut access = with_ada();
         let add = |access: &mut Access, kind, number| {
-            access.change_at(&entry(kind, number, 9), 0, since::SIGNED_TOKENS).unwrap();
+            access.change_at(&entry(kind, number, 9), 0, &AccessRules::CURRENT).unwrap();
         };
         add(&mut access, TokenKind::Stored, 0);
         add(&mut access, TokenKind::SigningKey, 0);
