@@ -11,6 +11,7 @@ use actix_web::http::{Method, Uri, header};
 use actix_web::{App, test, web};
 use bytes::Bytes;
 use conuredb::config::Limits;
+use conuredb::frontend::Frontend;
 use conuredb::http::{self, HttpOptions, State};
 use conuredb::metrics::Metrics;
 use conuredb::types::{ADMIN, Access, User};
@@ -78,7 +79,8 @@ async fn serve(request: Request) {
         limits: Limits { max_value_bytes: 1 << 16, ..Limits::default() },
         ..HttpOptions::default()
     };
-    let state = State::new(node.gateway(), std::sync::Arc::new(Metrics::new("0")), options);
+    let frontend = Frontend::new(node.gateway(), Metrics::new("0").into(), options);
+    let state = State::new(frontend.into(), None);
     let app = App::new().configure(http::configure(web::Data::new(state)));
     let app = test::init_service(app).await;
     let Request { method, target, headers, body } = request;

@@ -13,7 +13,7 @@ use crate::storage::log::LogError;
 
 /// The record of a node's fatal errors. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct FatalCause {
+pub struct FatalCause {
     is_corruption: Arc<AtomicBool>,
 }
 

@@ -24,14 +24,12 @@ use tokio::time::Instant;
 
 use self::prediction::Prediction;
 use super::messages::diagnostics::{Backlog, Depth, Diagnostics, StorageState};
-use super::messages::drain::Drain;
-use super::messages::replica::{ReplicaParts, ReplicaReport, Replicas, SurveyReplicas};
+use super::messages::replica::{LocalReplica, ReplicaReport, Replicas, SurveyReplicas};
 use super::raft::context::Context;
 use super::raft::members::admin::Admin;
 use super::raft::outlook;
 use super::raft::report::Report;
 use super::raft::survey::Survey;
-use crate::actors::admission::WriteQueue;
 use crate::actors::messages::RequestError;
 use crate::api::health::{ClusterHealth, Verdict};
 use crate::storage::identity::Standing;
@@ -67,7 +65,7 @@ impl NodeDiagnostics {
         }
     }
 
-    async fn judge_own_replica(&self, parts: &ReplicaParts, depth: Depth) -> ReplicaReport {
+    async fn judge_own_replica(&self, local: &LocalReplica, depth: Depth) -> ReplicaReport {
         let arrived = Instant::now();
         let reuse = if depth == Depth::Periodic { REPORT_REUSE } else { Duration::ZERO };
         let mut last = self.last_report.lock().await;
@@ -78,16 +76,16 @@ impl NodeDiagnostics {
                 last.insert((Instant::now(), report))
             }
         };
-        replicas::report(&parts.name, report, parts)
+        replicas::report(&local.name, report, local)
     }
 
     async fn judge(&self, replicas: Option<Replicas>, depth: Depth) -> ClusterHealth {
         let context = &self.context;
         let identity = context.identity.borrow().clone();
-        if let Some(parts) = replicas.as_ref().map(Replicas::parts) {
-            let survey = async { parts.survey.as_ref()?.send(SurveyReplicas(depth)).await.ok() };
-            let (own, peers) = tokio::join!(biased; self.judge_own_replica(parts, depth), survey);
-            return replicas::judge(&parts.name, &own, &peers.unwrap_or_default());
+        if let Some(Replicas { local, survey, .. }) = &replicas {
+            let survey = async { survey.send(SurveyReplicas(depth)).await };
+            let (own, peers) = tokio::join!(biased; self.judge_own_replica(local, depth), survey);
+            return replicas::judge(&local.name, &own, &peers.unwrap_or_default());
         }
         let survey = Survey::take(context, |survey| {
             identity.standing == Standing::Removed
@@ -113,8 +111,8 @@ impl Diagnostics for NodeDiagnostics {
             (identity.cluster_id.is_some(), identity.standing.takes_part())
         };
         let awaits_root =
-            self.context.node().root_password.is_some() && self.access.borrow().users.is_empty();
-        match self.context.hindrance.backlog() {
+            self.context.root_password.is_some() && self.access.borrow().users.is_empty();
+        match self.context.not_ready.backlog() {
             _ if awaits_root => Backlog::Everything,
             // A node without a cluster has nothing to hide.
             Backlog::Everything if !has_cluster => Backlog::Nothing,
@@ -134,20 +132,8 @@ impl Diagnostics for NodeDiagnostics {
         self.context.moved_to()
     }
 
-    fn write_queue(&self) -> Arc<WriteQueue> {
-        self.context.node().write_queue.clone()
-    }
-
-    fn drain(&self) -> Arc<Drain> {
-        self.context.node().drain.clone()
-    }
-
     fn set_changed_files(&self, settings: &[&'static str]) {
-        *self.context.node().restart.changed_files.lock() = settings.to_vec();
-    }
-
-    fn election_timeout(&self) -> Duration {
-        self.context.timing.election_timeout_max
+        *self.context.restart.changed_files.lock() = settings.to_vec();
     }
 
     fn storage(&self) -> StorageState {
@@ -156,10 +142,10 @@ impl Diagnostics for NodeDiagnostics {
 
     fn replica_report(
         self: Arc<Self>,
-        parts: Arc<ReplicaParts>,
+        local: Arc<LocalReplica>,
         depth: Depth,
     ) -> BoxFuture<'static, ReplicaReport> {
-        Box::pin(async move { self.judge_own_replica(&parts, depth).await })
+        Box::pin(async move { self.judge_own_replica(&local, depth).await })
     }
 
     fn health(

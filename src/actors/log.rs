@@ -52,6 +52,18 @@ pub(crate) async fn persist(actor: &Addr<LogActor>) -> io::Result<()> {
     done.await.map_err(|_| io::Error::other("the log actor has stopped"))?
 }
 
+/// The parts of a node that the log actor uses.
+pub struct LogEnvironment {
+    pub disk: Arc<dyn Disk>,
+    pub options: LogOptions,
+    /// Receives the average duration of the recent fsyncs after each.
+    pub fsyncs: watch::Sender<Duration>,
+    pub identity_store: Arc<IdentityStore>,
+    pub space: Arc<Space>,
+    pub metrics: Arc<Metrics>,
+    pub on_fatal: OnFatal,
+}
+
 /// The actor that owns the log writer.
 pub struct LogActor {
     writer: LogWriter,
@@ -68,7 +80,6 @@ pub struct LogActor {
     flushed_at: Instant,
     commit_saved_at: Instant,
     synced_at: Option<Instant>,
-    /// The average duration of the recent fsyncs, published after each.
     fsyncs: watch::Sender<Duration>,
     identity_store: Arc<IdentityStore>,
     /// Bytes written since the last check of free space.
@@ -85,15 +96,9 @@ pub struct LogActor {
 struct Flush;
 
 impl LogActor {
-    pub fn new(
-        writer: LogWriter,
-        disk: Arc<dyn Disk>,
-        options: LogOptions,
-        identity_store: Arc<IdentityStore>,
-        space: Arc<Space>,
-        metrics: Arc<Metrics>,
-        on_fatal: OnFatal,
-    ) -> LogActor {
+    pub fn new(writer: LogWriter, env: LogEnvironment) -> LogActor {
+        let LogEnvironment { disk, options, fsyncs, identity_store, space, metrics, on_fatal } =
+            env;
         LogActor {
             writer,
             disk,
@@ -106,7 +111,7 @@ impl LogActor {
             flushed_at: Instant::now(),
             commit_saved_at: Instant::now(),
             synced_at: None,
-            fsyncs: watch::Sender::default(),
+            fsyncs,
             identity_store,
             bytes_since_check: 0,
             last_busy_at: Instant::now(),

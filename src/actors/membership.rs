@@ -50,8 +50,6 @@ use actix::prelude::*;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-pub(crate) use self::admission::AdmitWithoutSecret;
-pub(crate) use self::attributes::ListAs;
 pub use self::attributes::node_name;
 use self::autopilot::Rules;
 use self::discovery::DiscoveryTargets;
@@ -71,7 +69,6 @@ use super::raft::members::admin::Admin;
 use super::raft::members::bootstrap::BootstrapCluster;
 use super::raft::members::removal::NoteRemoval;
 use crate::env::Random;
-use crate::storage::disk::Disk;
 use crate::types::AskedBy;
 
 /// The interval of the actor's periodic checks.
@@ -100,6 +97,10 @@ pub struct MembershipOptions {
     pub rules: Rules,
     /// The URL at which this node serves the etcd API, if it does.
     pub etcd_url: Option<String>,
+    /// This node's name in etcd's member list, if it runs in etcd mode.
+    pub listed_name: Option<String>,
+    /// The access rules, if they alone decide whether clients need credentials.
+    pub access: Option<admission::AccessRules>,
 }
 
 /// The actor that decides on membership changes and executes them.
@@ -110,10 +111,7 @@ pub struct MembershipActor {
     removal: Recipient<NoteRemoval>,
     /// `None` while the checks of a tick are running.
     checks: Option<PeriodicChecks>,
-    /// The access rules, if they alone decide whether clients need credentials.
     access: Option<admission::AccessRules>,
-    /// This node's name in etcd's member list, if it runs in etcd mode.
-    listed_name: Option<String>,
     is_contacting_seeds: bool,
     is_probing_reservations: bool,
     /// The last member of another cluster that dialed this node.
@@ -144,6 +142,7 @@ struct PeriodicChecks {
     announcer: Announcer,
     replacement: ReplacementRequests,
     etcd_url: Option<String>,
+    listed_name: Option<String>,
 }
 
 impl MembershipActor {
@@ -167,6 +166,10 @@ impl MembershipActor {
             seed_log: Arc::default(),
         };
         shared.hold_until_checked_for_split();
+        let (admin, cluster) = (shared.admin.clone(), shared.targets.cluster.clone());
+        let disk = admin.context().space.disk.clone();
+        let succession =
+            (!admin.context().is_eventual()).then(|| Succession::new(admin, disk, cluster));
         MembershipActor {
             shared,
             random,
@@ -174,26 +177,17 @@ impl MembershipActor {
             removal,
             checks: Some(PeriodicChecks {
                 etcd_url: options.etcd_url,
+                listed_name: options.listed_name,
                 ..PeriodicChecks::default()
             }),
-            access: None,
-            listed_name: None,
+            access: options.access,
             is_contacting_seeds: false,
             is_probing_reservations: false,
             foreign_caller: watch::Sender::new(None),
-            succession: None,
+            succession,
             seed_backoff: MIN_SEED_BACKOFF,
             next_seed_round: Instant::now(),
         }
-    }
-
-    /// Enables the checks after a recovery, which record their results on `disk`.
-    pub(crate) fn with_succession(mut self, disk: Arc<dyn Disk>) -> MembershipActor {
-        let Shared { admin, targets, .. } = &self.shared;
-        if !admin.context().is_eventual() {
-            self.succession = Some(Succession::new(admin.clone(), disk, targets.cluster.clone()));
-        }
-        self
     }
 
     fn schedule_tick(&self, ctx: &mut Context<Self>) {
@@ -224,7 +218,7 @@ impl MembershipActor {
             let probes = self.shared.clone().probe_reservations().into_actor(self);
             ctx.spawn(probes.map(|(), actor, _| actor.is_probing_reservations = false));
         }
-        let checks = checks.run(self.shared.clone(), self.listed_name.clone()).into_actor(self);
+        let checks = checks.run(self.shared.clone()).into_actor(self);
         ctx.spawn(checks.map(|checks, actor, _| actor.checks = Some(checks)));
     }
 
@@ -249,14 +243,14 @@ impl Shared {
 
 impl PeriodicChecks {
     /// Runs the checks once, and returns their state for the next tick.
-    async fn run(mut self, shared: Shared, listed_name: Option<String>) -> PeriodicChecks {
+    async fn run(mut self, shared: Shared) -> PeriodicChecks {
         shared.disable_rejoin_if_member();
         if shared.admin.leads() {
             shared.finish_joint_consensus().await;
         }
         shared.run_autopilot().await;
         self.announcer.run(&shared).await;
-        if let Err(error) = shared.reconcile_attributes(listed_name).await {
+        if let Err(error) = shared.reconcile_attributes(self.listed_name.clone()).await {
             log::debug!("failed to update the member attributes, will retry: {error}");
         }
         shared.admin.publish_etcd_url(self.etcd_url.as_ref()).await;
@@ -332,13 +326,7 @@ impl Handler<ForeignPeer> for MembershipActor {
         if is_other_cluster {
             self.foreign_caller.send_replace(Some(caller));
         } else if !own.is_some() {
-            self.shared
-                .admin
-                .context()
-                .node()
-                .recovery
-                .foreign_caller
-                .store(Some(Arc::new(caller)));
+            self.shared.admin.context().recovery.foreign_caller.store(Some(Arc::new(caller)));
         }
     }
 }

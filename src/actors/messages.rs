@@ -8,8 +8,8 @@
 #[doc(hidden)]
 pub mod archive;
 mod backup;
-pub(crate) mod diagnostics;
-pub(crate) mod drain;
+pub mod diagnostics;
+pub mod drain;
 #[doc(hidden)]
 pub mod entry;
 #[doc(hidden)]
@@ -50,11 +50,12 @@ pub(crate) use self::view::{
     LengthScan, Measurement, Usage, unless_cancelled, without_blocking, without_large_values,
 };
 pub use self::watch::{Batch, Event, Feed, Watch, WatchStream, Watching};
+pub use super::admission::WriteQueue;
 pub(crate) use super::admission::{
     Capacity, ClientId, ConnectionId, Destination, NoPermit, Origin, Shares, Ticket, Transit,
-    WriteQueue,
 };
 pub use crate::api::problem::Applied;
+use crate::memory::MemoryPlan;
 use crate::types::{
     AskedBy, ClusterId, EtcdState, Level, NodeId, Operation, Outcome, RequestId, Revision,
 };
@@ -80,6 +81,17 @@ pub struct Gateway {
     pub security: Security,
     /// Returns the node's current state.
     pub state: Arc<dyn Fn() -> NodeState + Send + Sync>,
+    pub diagnostics: Arc<dyn diagnostics::Diagnostics>,
+    /// The way to the other members, for requests about one of them.
+    pub relay: relay::Relay,
+    pub backups: Backups,
+    /// The queue in which the writes of all clients wait for their turn.
+    pub write_queue: Arc<WriteQueue>,
+    pub drain: Arc<drain::Drain>,
+    /// The budgets of the node's process, which its servers share.
+    pub memory: MemoryPlan,
+    /// The longest election timeout.
+    pub election_timeout: Duration,
 }
 
 /// The reason why a client request failed.

@@ -25,6 +25,8 @@ mod admission;
 #[doc(hidden)]
 pub mod backup;
 mod fatal_cause;
+#[cfg(test)]
+mod fixture;
 mod health;
 #[doc(hidden)]
 pub mod http;

@@ -25,6 +25,7 @@ mod start;
 mod startup;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::prelude::*;
 
@@ -33,13 +34,13 @@ pub use self::environment::Environment;
 #[doc(hidden)]
 pub use self::replica::Replication;
 use super::backup::{BackupOptions, Uploader};
-use super::messages::relay::Relay;
-use super::messages::{Backups, Gateway};
+use super::messages::Gateway;
 use super::peer::TaskOwner;
 use super::raft::members::directory::DirectoryError;
 use super::raft::members::recover::describe_gap;
 use super::replica::ReplicaActor;
 use super::scrub::{CurrentLog, ScrubActor};
+use crate::config::Timeouts;
 use crate::memory::MemoryPlan;
 use crate::protections::Protections;
 use crate::storage::encryption::Keyring;
@@ -103,46 +104,69 @@ pub struct Protection {
     pub backup: Option<BackupOptions>,
 }
 
-/// Further settings of a node. Start from the default, which has no quota, no scrub and no health checks.
-#[derive(Clone, Default)]
-#[non_exhaustive]
+/// Further settings of a node. The default has no quota, no scrub and no health checks, and plans for 8 GiB of memory.
+#[derive(Clone)]
 pub struct StartOptions {
     pub compression: Compression,
     /// See [`Node::set_quota`].
     pub quota_bytes: u64,
-    /// Whether [`Retention::changes`] is a hard limit even at its default: see [`Node::fix_history_limits`].
+    /// Whether [`Retention::changes`] is a hard limit even at its default, which recent history may otherwise exceed.
     pub has_fixed_history_changes: bool,
     /// The same for [`Retention::bytes`].
     pub has_fixed_history_bytes: bool,
-    /// See [`Node::start_scrub`].
+    /// The rate at which data on disk is verified in the background; 0 turns that off.
     pub scrub_bytes_per_second: u64,
-    /// See [`Node::start_health_checks`].
+    /// Whether the node keeps the metric `conuredb_cluster_health` current.
     pub checks_health: bool,
+    /// The longest time for which the node drains before it stops or is removed.
+    pub drain_timeout: Duration,
     /// The budgets of the process. The sizes in [`NodeOptions`] are not taken from it.
-    #[doc(hidden)]
     pub memory: MemoryPlan,
-    #[doc(hidden)]
     pub protection: Protection,
     /// The protections of the node's settings. It does not start without those that it had before.
-    #[doc(hidden)]
     pub protections: Protections,
-    #[doc(hidden)]
     pub network_review: Option<NetworkReview>,
     /// The password hash of the admin `root`, whom the node creates if its store has no users.
-    #[doc(hidden)]
     pub root_password_hash: Option<String>,
-    /// See [`Node::set_start_check`].
-    #[doc(hidden)]
+    /// The check with which the health of the cluster predicts whether this node could start again.
     pub start_check: Option<StartCheck>,
-    /// See [`Node::admit_nodes_without_secret`].
-    #[doc(hidden)]
+    /// Whether the node's settings demand no credentials of clients. While the cluster has no users either, anyone may add
+    /// a node, so one may then join over the peer port without a cluster secret.
     pub admits_nodes_without_secret: bool,
-    /// See [`Node::list_as`].
-    #[doc(hidden)]
+    /// The node's name in etcd's member list. Only a node without an HTTP address publishes it.
     pub listed_name: Option<String>,
     /// The replication of an eventually consistent store.
-    #[doc(hidden)]
     pub replication: Option<Replication>,
+}
+
+impl StartOptions {
+    /// Returns the default settings of a node that has these budgets.
+    pub fn new(memory: MemoryPlan) -> StartOptions {
+        StartOptions {
+            compression: Compression::default(),
+            quota_bytes: 0,
+            has_fixed_history_changes: false,
+            has_fixed_history_bytes: false,
+            scrub_bytes_per_second: 0,
+            checks_health: false,
+            drain_timeout: Timeouts::default().drain,
+            memory,
+            protection: Protection::default(),
+            protections: Protections::default(),
+            network_review: None,
+            root_password_hash: None,
+            start_check: None,
+            admits_nodes_without_secret: false,
+            listed_name: None,
+            replication: None,
+        }
+    }
+}
+
+impl Default for StartOptions {
+    fn default() -> StartOptions {
+        StartOptions::new(MemoryPlan::assumed())
+    }
 }
 
 /// The reason why a node failed to start.
@@ -196,8 +220,6 @@ impl From<DirectoryError> for NodeError {
 /// A running node.
 pub struct Node {
     gateway: Gateway,
-    relay: Relay,
-    backups: Backups,
     uploader: Option<Addr<Uploader>>,
     context: Arc<super::raft::context::Context>,
     raft_addr: String,
@@ -206,24 +228,12 @@ pub struct Node {
     tasks: TaskOwner,
     scrub: Option<Addr<ScrubActor>>,
     replica: Option<Addr<ReplicaActor>>,
-    threads: Threads,
 }
 
 impl Node {
     /// Returns the entry point for requests.
     pub fn gateway(&self) -> Gateway {
         self.gateway.clone()
-    }
-
-    /// Returns the relay to the other members, for `http::State::with_relay`.
-    pub fn relay(&self) -> Relay {
-        self.relay.clone()
-    }
-
-    /// Returns the handle for `http::State::with_backups`.
-    #[doc(hidden)]
-    pub fn backups(&self) -> Backups {
-        self.backups.clone()
     }
 
     /// Returns a reader of all trees of this node's store, for comparing the data of different nodes.
@@ -233,8 +243,7 @@ impl Node {
 
     /// Returns a handle to the current log, for observing its backlog.
     pub fn log_in_use(&self) -> CurrentLog {
-        let log = self.context.log.clone();
-        Arc::new(move || log.load_full())
+        maintenance::current_log(&self.context)
     }
 
     /// Resolves when this node has learnt that it was removed from its cluster.

@@ -77,7 +77,7 @@ use self::transport::ReplicaTransport;
 use self::warnings::Warnings;
 use super::messages::diagnostics::Diagnostics;
 use super::messages::relay::HandlerSlot;
-use super::messages::replica::{Mode, ReplicaParts};
+use super::messages::replica::LocalReplica;
 use super::messages::{RequestError, Service, Write};
 use super::next_tick_after;
 use super::peer::handshake::Secret;
@@ -137,21 +137,15 @@ pub struct ReplicaEnvironment {
     /// The applied log index, which wakes tasks that wait for a newer state.
     pub applied: watch::Receiver<u64>,
     pub write: Service<Write>,
-    /// The transport to the other members.
-    pub courier: Arc<dyn ReplicaTransport>,
+    pub transport: Arc<dyn ReplicaTransport>,
     pub clock: Arc<dyn Clock>,
     pub random: Arc<dyn Random>,
     pub metrics: Arc<Metrics>,
-    pub mode: Arc<Mode>,
-}
-
-/// The parts of the node that answer the queries of other members.
-#[derive(Default)]
-pub(crate) struct LocalNode {
-    pub diagnostics: Option<Arc<dyn Diagnostics>>,
+    pub local: Arc<LocalReplica>,
+    pub diagnostics: Arc<dyn Diagnostics>,
     pub relay_handler: HandlerSlot,
     /// The disk on which the periodic checks keep their position.
-    pub disk: Option<Arc<dyn Disk>>,
+    pub disk: Arc<dyn Disk>,
 }
 
 /// The actor that replicates an eventually consistent store between its members.
@@ -163,8 +157,6 @@ pub struct ReplicaActor {
 struct Core {
     options: ReplicaOptions,
     env: ReplicaEnvironment,
-    parts: Arc<ReplicaParts>,
-    local: LocalNode,
     peers: RefCell<Peers>,
     /// The cached replication state, with the last applied log ID of the pinned state that it was read from.
     cached_state: RefCell<Option<(Option<LogId>, Rc<Replica>)>>,
@@ -194,21 +186,11 @@ struct Wakeups {
 }
 
 impl ReplicaActor {
-    pub fn new(options: ReplicaOptions, env: ReplicaEnvironment) -> ReplicaActor {
-        ReplicaActor::in_node(options, env, LocalNode::default())
-    }
-
-    pub(crate) fn in_node(
-        options: ReplicaOptions,
-        env: ReplicaEnvironment,
-        local: LocalNode,
-    ) -> ReplicaActor {
+    pub(crate) fn new(options: ReplicaOptions, env: ReplicaEnvironment) -> ReplicaActor {
         let started_ms = env.clock.unix_ms();
         let core = Core {
-            parts: env.mode.parts().clone(),
             options,
             env,
-            local,
             peers: RefCell::default(),
             cached_state: RefCell::default(),
             wakeups: Wakeups::default(),

@@ -77,7 +77,7 @@ pub struct ScrubActor {
     /// The progress of the pass, from its first step in this process.
     task: Option<Task>,
     /// The disk on which the position is kept, and the time at which it was last saved.
-    disk: Option<Arc<dyn Disk>>,
+    disk: Arc<dyn Disk>,
     last_saved: Instant,
 }
 
@@ -87,14 +87,22 @@ enum Stage {
 }
 
 impl ScrubActor {
-    /// Creates the actor. `bytes_per_second` must not be zero.
+    /// Creates the actor, which continues at the position that is on `disk`. `bytes_per_second` must not be zero.
     pub fn new(
         bytes_per_second: u64,
         storage: Addr<StorageActor>,
         log: CurrentLog,
+        disk: Arc<dyn Disk>,
         metrics: Arc<Metrics>,
     ) -> ScrubActor {
-        let (stage, pass_started) = (Stage::Store(Scrub::default()), Instant::now());
+        let position = ScrubPosition::load(&*disk);
+        let verified_bytes = position.as_ref().map_or(0, |it| it.verified_bytes);
+        let stage = match position {
+            None => Stage::Store(Scrub::default()),
+            Some(ScrubPosition { segment: 0, tree, key, .. }) => Stage::Store(Scrub::at(tree, key)),
+            Some(position) => Stage::Log(LogScrub::at(position.segment)),
+        };
+        let pass_started = Instant::now();
         ScrubActor {
             bytes_per_second,
             storage,
@@ -103,23 +111,11 @@ impl ScrubActor {
             stage,
             corruptions: 0,
             pass_started,
-            verified_bytes: 0,
+            verified_bytes,
             task: None,
-            disk: None,
+            disk,
             last_saved: pass_started,
         }
-    }
-
-    /// Makes the actor keep its position on `disk`, and continue at the one that is there.
-    pub(crate) fn resuming_on(mut self, disk: Arc<dyn Disk>) -> ScrubActor {
-        if let Some(position) = ScrubPosition::load(&*disk) {
-            self.verified_bytes = position.verified_bytes;
-            self.stage = match position.segment {
-                0 => Stage::Store(Scrub::at(position.tree, position.key)),
-                segment => Stage::Log(LogScrub::at(segment)),
-            };
-        }
-        ScrubActor { disk: Some(disk), ..self }
     }
 
     fn step(&mut self, ctx: &mut Context<Self>) {
@@ -199,14 +195,16 @@ impl ScrubActor {
 
     fn save_position(&mut self) {
         self.last_saved = Instant::now();
-        let Some(disk) = self.disk.as_ref().filter(|_| self.corruptions == 0) else { return };
+        if self.corruptions > 0 {
+            return;
+        }
         let mut position = ScrubPosition::default();
         position.verified_bytes = self.verified_bytes;
         match &self.stage {
             Stage::Store(scrub) => (position.tree, position.key) = scrub.position(),
             Stage::Log(scrub) => position.segment = scrub.segment().max(1),
         }
-        if let Err(error) = position.save(&**disk) {
+        if let Err(error) = position.save(&*self.disk) {
             log::debug!("failed to save the position of the scrub: {error}");
         }
     }
@@ -221,8 +219,8 @@ impl ScrubActor {
         }
         let delay = PASS_INTERVAL.saturating_sub(self.pass_started.elapsed()).max(MIN_STEP_DELAY);
         self.stage = Stage::Store(Scrub::default());
-        if let Some(disk) = self.disk.as_ref().filter(|_| self.corruptions == 0)
-            && let Err(error) = ScrubPosition::remove(&**disk)
+        if self.corruptions == 0
+            && let Err(error) = ScrubPosition::remove(&*self.disk)
         {
             log::debug!("failed to remove the position of the scrub: {error}");
         }

@@ -46,7 +46,6 @@ use crate::metrics::Metrics;
 use crate::storage::disk::Disk;
 use crate::storage::error::is_full;
 use crate::storage::reserve::Reserve;
-use crate::sync::Mutex;
 use crate::types::{HistoryBounds, Operation};
 
 /// When space is scarce, history is limited to the size of the reserve divided by this, because deletes add to history
@@ -68,6 +67,16 @@ pub enum SpaceState {
     Exhausted,
 }
 
+/// The limits on a node's use of its disk.
+#[derive(Clone, Copy, Default)]
+pub struct SpaceLimits {
+    pub reserve_bytes: u64,
+    /// 0 means no limit.
+    pub quota_bytes: u64,
+    /// The history limits that the operator set explicitly.
+    pub fixed_history: HistoryBounds,
+}
+
 /// The free space tracker, shared by the actors of a node.
 pub struct Space {
     pub(crate) disk: Arc<dyn Disk>,
@@ -84,8 +93,7 @@ pub struct Space {
     growth_bytes: AtomicU64,
     /// Whether a snapshot from the leader needs more space than was free.
     is_snapshot_too_large: AtomicBool,
-    /// The history limits that the operator set explicitly.
-    history_bounds: Mutex<HistoryBounds>,
+    fixed_history: HistoryBounds,
     pub(crate) quota: quota::Quota,
     pub(crate) peer_disks: peer_disks::PeerDisks,
     /// Notified when the state changes, so that a follower reports it at once.
@@ -102,12 +110,13 @@ fn spare_space(reserve: &Reserve, free_bytes: u64) -> i128 {
 }
 
 impl Space {
-    /// Allocates a reserve of `reserve_bytes`. If the disk is already full, the node starts without one.
+    /// Allocates the reserve. If the disk is already full, the node starts without one.
     pub fn open(
         disk: Arc<dyn Disk>,
-        reserve_bytes: u64,
+        limits: SpaceLimits,
         metrics: Arc<Metrics>,
     ) -> io::Result<Space> {
+        let reserve_bytes = limits.reserve_bytes;
         let mut reserve = Reserve::new(disk.clone(), reserve_bytes);
         let allocated = reserve.take();
         let space = Space {
@@ -118,8 +127,8 @@ impl Space {
             free_bytes: AtomicU64::new(u64::MAX),
             growth_bytes: AtomicU64::new(0),
             is_snapshot_too_large: AtomicBool::new(false),
-            history_bounds: Mutex::default(),
-            quota: Default::default(),
+            fixed_history: limits.fixed_history,
+            quota: Quota::new(limits.quota_bytes),
             peer_disks: Default::default(),
             is_full: Arc::default(),
             changed: Notify::new(),

@@ -28,6 +28,7 @@ mod background_reader;
 mod checkpoint_writer;
 mod checkpoints;
 mod compaction;
+#[cfg(feature = "planted-bugs")]
 mod hiding;
 #[doc(hidden)]
 pub mod observer;
@@ -58,7 +59,7 @@ pub(crate) use self::apply::LocalLog;
 pub(crate) use self::background_reader::BackgroundReader;
 pub use self::checkpoint_writer::CheckpointActor;
 pub(crate) use self::checkpoint_writer::ProbeStoreDisk;
-#[doc(hidden)]
+#[cfg(feature = "planted-bugs")]
 pub use self::hiding::HidingView;
 pub use self::published::Published;
 use self::read_results::ReadResults;
@@ -85,11 +86,25 @@ const CHECKPOINT_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The reply channel of a caller that waits for a checkpoint.
 type CheckpointReply = oneshot::Sender<Result<KvSnapshot, io::Error>>;
 
+/// The parts of a node that the storage actor uses.
+pub struct StorageEnvironment {
+    pub writer: Addr<CheckpointActor>,
+    pub background_reader: Addr<BackgroundReader>,
+    pub log: LocalLog,
+    pub published: Published,
+    pub status: Arc<StoreStatus>,
+    pub memory: MemoryPlan,
+    pub space: Arc<Space>,
+    pub metrics: Arc<Metrics>,
+    pub on_fatal: OnFatal,
+    pub fatal_cause: FatalCause,
+}
+
 /// The actor that owns the state machine.
 pub struct StorageActor {
     kv: Kv,
     writer: Addr<CheckpointActor>,
-    log: Option<LocalLog>,
+    log: LocalLog,
     published: Published,
     checkpoint_waiters: Vec<CheckpointReply>,
     receiving: Option<Receiving>,
@@ -102,8 +117,7 @@ pub struct StorageActor {
     /// The number of times that the store's file was replaced. The result of a checkpoint of a previous file is
     /// ignored.
     file_generation: u64,
-    /// Unless one is given, it is started on this thread when it is needed.
-    background_reader: Option<Addr<BackgroundReader>>,
+    background_reader: Addr<BackgroundReader>,
     warmth: Warmth,
     /// The time spent on applying since the last checkpoint began.
     apply_time: Duration,
@@ -141,19 +155,24 @@ pub struct StorageActor {
 }
 
 impl StorageActor {
-    pub fn new(
-        mut kv: Kv,
-        writer: Addr<CheckpointActor>,
-        published: Published,
-        space: Arc<Space>,
-        metrics: Arc<Metrics>,
-        on_fatal: OnFatal,
-    ) -> StorageActor {
+    pub(crate) fn new(mut kv: Kv, env: StorageEnvironment) -> StorageActor {
+        let StorageEnvironment {
+            writer,
+            background_reader,
+            log,
+            published,
+            status,
+            memory,
+            space,
+            metrics,
+            on_fatal,
+            fatal_cause,
+        } = env;
         published.publish_access_changes(&mut kv);
         StorageActor {
             kv,
             writer,
-            log: None,
+            log,
             published,
             checkpoint_waiters: Vec::new(),
             receiving: None,
@@ -162,11 +181,11 @@ impl StorageActor {
             last_transfer: 0,
             generation: 0,
             file_generation: 0,
-            background_reader: None,
+            background_reader,
             warmth: Warmth::default(),
             apply_time: Duration::ZERO,
             held_batches: Vec::new(),
-            read_results: ReadResults::new(&MemoryPlan::default()),
+            read_results: ReadResults::new(&memory),
             is_retry_scheduled: false,
             last_checkpoint_at: Instant::now(),
             last_checked_txn: 0,
@@ -179,28 +198,11 @@ impl StorageActor {
             is_compaction_step_scheduled: false,
             is_adding_totals: false,
             closing: false,
-            status: Arc::default(),
+            status,
             space,
             metrics,
             on_fatal,
-            fatal_cause: FatalCause::default(),
-        }
-    }
-
-    /// Connects the actor to the rest of its node. Changes of the access rules then wait until `log` has stored them.
-    pub(crate) fn in_node(
-        self,
-        log: LocalLog,
-        reader: Addr<BackgroundReader>,
-        status: Arc<StoreStatus>,
-        fatal_cause: FatalCause,
-    ) -> StorageActor {
-        StorageActor {
-            log: Some(log),
-            background_reader: Some(reader),
-            status,
             fatal_cause,
-            ..self
         }
     }
 
@@ -356,9 +358,7 @@ impl Handler<Close> for StorageActor {
                 );
             }
             let _ = writer.send(Close).await;
-            if let Some(reader) = reader {
-                let _ = reader.send(Close).await;
-            }
+            let _ = reader.send(Close).await;
         };
         Box::pin(closing.into_actor(self).map(|(), _, ctx| ctx.stop()))
     }

@@ -104,6 +104,7 @@ impl WatchActor {
     pub fn new(
         reader: KvReader,
         applied: watch::Receiver<u64>,
+        memory: &MemoryPlan,
         metrics: Arc<Metrics>,
     ) -> WatchActor {
         let (generation, state) = reader.snapshot_with_generation();
@@ -114,17 +115,13 @@ impl WatchActor {
             metrics,
             watchers: BTreeMap::new(),
             last_id: 0,
-            fanout: Fanout::default(),
+            fanout: Fanout::new(EventBudget::new(memory)),
             generation,
             position,
             is_round_scheduled: false,
             pacer: Pacer::default(),
             is_stall_check_scheduled: false,
         }
-    }
-
-    pub(crate) fn with_memory(self, plan: &MemoryPlan) -> WatchActor {
-        WatchActor { fanout: Fanout::new(EventBudget::new(plan)), ..self }
     }
 
     /// Schedules a round for the next applied batch.

@@ -45,10 +45,10 @@ async fn log_in(request: AuthenticateRequest, call: &Call) -> Result<String, Sta
         .map_err(login_error)?;
     trace::record_subject(&user);
     let token = tokens::generate(frontend, None);
-    let ttl_ms = call.etcd.policy.token_ttl.as_millis() as u64;
+    let ttl_ms = call.etcd.options.policy.token_ttl.as_millis() as u64;
     let add_token = AccessChange::AddToken { hash: hash_of(&token), user: user.clone(), ttl_ms };
     access_control::check_change(frontend, &add_token).map_err(login_error)?;
-    let lifetime = if call.etcd.policy.extends_tokens {
+    let lifetime = if call.etcd.options.policy.extends_tokens {
         Lifetime::Sliding { idle_ms: ttl_ms }
     } else {
         Lifetime::Fixed { ttl_ms }

@@ -18,7 +18,7 @@ use crate::metrics::Metrics;
 pub const LIMIT_BYTES: usize = 64 * 1024;
 
 thread_local! {
-    static ADMISSION: Admission = Admission::new(&Options::default(), Arc::new(Metrics::new("0")));
+    static ADMISSION: Admission = Admission::without_node(&Options::default(), Arc::new(Metrics::new("0")));
 }
 
 /// Decodes `body` as a stream of gRPC or JSON messages that arrives in chunks of `chunk_bytes`. Returns the messages up

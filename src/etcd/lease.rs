@@ -141,7 +141,7 @@ pub async fn time_to_live(
             call.set_lease_keys(keys);
         }
         // The view omits the keys that the caller may not read.
-        if call.etcd.policy.is_etcd_mode && count < lease.keys as usize {
+        if call.etcd.options.policy.is_etcd_mode && count < lease.keys as usize {
             return Err(EtcdError::PermissionDenied.into());
         }
     }
@@ -159,7 +159,7 @@ pub async fn leases(_: LeaseLeasesRequest, call: Arc<Call>) -> Result<LeaseLease
             let lease = lease.map_err(from_node_error)?;
             if is_visible(&lease).map_err(from_node_error)? {
                 leases.push(LeaseStatus { id: lease.id.number() as i64 });
-            } else if call.etcd.policy.is_etcd_mode {
+            } else if call.etcd.options.policy.is_etcd_mode {
                 return Err(EtcdError::PermissionDenied.into());
             }
             last = Some(lease.id);

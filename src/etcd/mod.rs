@@ -80,13 +80,13 @@ pub struct EtcdOptions {
     pub peers_have_tls: bool,
     /// The unit of the time for which calls and streams wait for a leader.
     pub election_timeout: Duration,
+    pub policy: Policy,
 }
 
 /// The state shared by all calls to a server.
 pub struct Etcd {
     frontend: Arc<Frontend>,
     options: EtcdOptions,
-    policy: Policy,
     slots: rpc::slots::Slots,
     write_capacity: Capacity,
     page_counts: PageCounts,
@@ -110,7 +110,7 @@ impl Etcd {
         let [closing, is_leaderless] = [(); 2].map(|()| sync::watch::Sender::new(false));
         let [calls, waiters] = [options.max_connections, frontend.options.limits.max_watchers]
             .map(|count| count.saturating_add(EXTRA_CALLS));
-        let slots = rpc::slots::Slots::new(calls, waiters, &frontend.options.memory);
+        let slots = rpc::slots::Slots::new(calls, waiters, &frontend.gateway.memory);
         let write_capacity = Capacity {
             in_flight: frontend.options.limits.max_inflight_writes,
             total: calls - RESERVED_CALLS,
@@ -120,7 +120,6 @@ impl Etcd {
         Etcd {
             frontend,
             options,
-            policy: Policy::default(),
             slots,
             write_capacity,
             page_counts: PageCounts::default(),
@@ -131,10 +130,5 @@ impl Etcd {
             tenure: tenure::Tenure::default(),
             tls,
         }
-    }
-
-    #[doc(hidden)]
-    pub fn with_policy(self, policy: Policy) -> Etcd {
-        Etcd { policy, ..self }
     }
 }

@@ -7,7 +7,6 @@ use crate::frontend::access_control::tokens;
 
 /// The options of a server.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Policy {
     /// The maximum number of items in each list of a transaction.
     pub max_txn_ops: usize,
@@ -48,7 +47,6 @@ impl Default for Policy {
 
 /// The options of one listening socket.
 #[derive(Debug, Clone, Copy, Default)]
-#[non_exhaustive]
 pub struct PortPolicy {
     /// Whether the port speaks TLS. If `None`, a server with a certificate accepts both, but plaintext only from this machine.
     pub is_tls: Option<bool>,

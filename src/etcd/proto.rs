@@ -11,8 +11,6 @@ mod cluster;
 mod concurrency;
 mod kv;
 mod lease;
-pub(super) mod snapshot;
-pub(super) mod status;
 mod watch;
 
 use prost::Message;

@@ -43,7 +43,7 @@ pub async fn watch(
 ) -> Result<(), Status> {
     let (auth, mut auth_changes) =
         (StreamAuth::capture(call.frontend()), StreamAuth::capture(call.frontend()));
-    let max_batch_bytes = call.frontend().options.memory.small_batch_bytes();
+    let max_batch_bytes = call.frontend().gateway.memory.small_batch_bytes();
     let mut watches = Watches::new(call.clone());
     let mut is_half_closed = false;
     loop {

@@ -94,7 +94,7 @@ pub fn is_auth_disabled(state: &Frontend) -> bool {
 }
 
 fn is_auth_disabled_under(access: &Access, state: &Frontend) -> bool {
-    state.options.admin_token.is_none() && access.is_open()
+    state.options.admin_token.hash().is_none() && access.is_open()
 }
 
 /// Returns whether the current request may do everything without credentials.
@@ -155,7 +155,7 @@ fn check_rate(permissions: &Permissions, state: &Frontend) -> Result<(), Refusal
         return Ok(());
     }
     state.metrics.limit_reached(Limit::Rate);
-    let how = if state.has_users_file { "in the users file" } else { "with `user rate`" };
+    let how = if state.has_users_file() { "in the users file" } else { "with `user rate`" };
     Err(Refusal::Overloaded(format!(
         "user {user} exceeded the rate limit of {rate} requests per second per node; try again later, or ask \
          an admin to raise it {how}"
@@ -186,7 +186,7 @@ pub fn authorize(
     };
     permissions.check(&operation)?;
     // The state machine does not know the rules of a file. It accepts the epoch of its own, which cannot change.
-    let epoch = if state.has_users_file {
+    let epoch = if state.has_users_file() {
         state.gateway.security.access.borrow().epoch
     } else {
         permissions.access().epoch
@@ -196,7 +196,7 @@ pub fn authorize(
         is_admin: permissions.granted().is_admin,
     };
     let request_id = request_id.map(|id| id.of_user(&caller.user));
-    let operation = match state.cluster.is_some() {
+    let operation = match state.cluster().is_some() {
         // An eventually consistent store alongside the cluster uses the cluster's users, so its own state machine
         // cannot check the auth epoch.
         true => operation,

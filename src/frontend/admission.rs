@@ -35,7 +35,7 @@ use super::reads::LongScans;
 use super::refusal::Refusal;
 use super::responses::{Reservation, ResponseBudget};
 use super::trace;
-use crate::memory::Charge;
+use crate::memory::{Charge, MemoryPlan};
 use crate::metrics::{Limit, Metrics};
 
 /// The reserve of the byte budget is one in this many bytes. The rest holds the JSON response with the largest value. The reserve
@@ -81,14 +81,17 @@ pub struct Admission {
 }
 
 impl Admission {
-    pub fn new(options: &Options, metrics: Arc<Metrics>) -> Admission {
+    pub(crate) fn new(
+        options: &Options,
+        memory: &MemoryPlan,
+        clients: ClientMemory,
+        metrics: Arc<Metrics>,
+    ) -> Admission {
         // `Semaphore::new` panics above `MAX_PERMITS`.
         let permits = |count: usize| Arc::new(Semaphore::new(count.min(Semaphore::MAX_PERMITS)));
-        let budget_bytes = options.max_body_bytes_in_flight as usize;
+        let budget_bytes = memory.body_bytes().min(options.max_body_bytes_in_flight as usize);
         let reserve_bytes = budget_bytes / RESERVE_DIVISOR / STEP_BYTES * STEP_BYTES;
         let reserved_reads = permits(options.limits.max_inflight_reads / RESERVE_DIVISOR);
-        let memory = &options.memory;
-        let clients = ClientMemory::new(memory);
         let waiting = WaitingRoom::new(memory, &clients);
         let byte_budget = |total_bytes, reserve_bytes| {
             let (uncounted_bytes, waiting) = (memory.uncounted_body_bytes(), waiting.clone());
@@ -108,12 +111,18 @@ impl Admission {
             bytes: byte_budget(budget_bytes, reserve_bytes),
             member_bytes: byte_budget(memory.replication_bytes(), 0),
             responses: ResponseBudget::new(
-                response_bytes.min(options.max_body_bytes_in_flight),
+                response_bytes.min(budget_bytes as u32),
                 metrics.clone(),
             ),
             waiting,
             metrics,
         }
+    }
+
+    /// Creates the limits of a server that has no node, for tests and fuzzing.
+    pub(crate) fn without_node(options: &Options, metrics: Arc<Metrics>) -> Admission {
+        let memory = MemoryPlan::assumed();
+        Admission::new(options, &memory, ClientMemory::new(&memory), metrics)
     }
 
     pub fn read(&self) -> Result<Permit, Refusal> {
@@ -220,7 +229,7 @@ mod tests {
         let metrics = Arc::new(Metrics::new("test"));
         let options =
             Options { max_body_bytes_in_flight: 3 * STEP_BYTES as u32, ..Default::default() };
-        let admission = Admission::new(&options, metrics.clone());
+        let admission = Admission::without_node(&options, metrics.clone());
         let mut first = admission.hold();
         assert!(first.try_grow(UNCOUNTED_BYTES) && first.held_bytes() == 0);
         assert!(first.try_grow(UNCOUNTED_BYTES + 1) && first.held_bytes() == STEP_BYTES);
@@ -239,9 +248,12 @@ mod tests {
     #[test]
     fn members_and_clients_have_separate_budgets() {
         let options = Options { max_body_bytes_in_flight: STEP_BYTES as u32, ..Default::default() };
-        let admission = Admission::new(&options, Arc::new(Metrics::new("test")));
+        let admission = Admission::without_node(&options, Arc::new(Metrics::new("test")));
         let (mut member, mut client) = (admission.member_hold(), admission.hold());
-        assert!(member.try_grow(options.memory.replication_bytes()) && client.try_grow(STEP_BYTES));
+        assert!(
+            member.try_grow(MemoryPlan::assumed().replication_bytes())
+                && client.try_grow(STEP_BYTES)
+        );
         assert!(!admission.member_hold().try_grow(STEP_BYTES));
         assert!(!admission.hold().try_grow(STEP_BYTES));
     }

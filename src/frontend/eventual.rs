@@ -69,10 +69,10 @@ pub(crate) fn check(claim: Claim, state: &Frontend) -> Result<(), Obstacle> {
             false => Obstacle::ReadOnly,
         });
     }
-    let Some(restriction) = Restriction::of(replicas.parts().state()) else { return Ok(()) };
+    let Some(restriction) = Restriction::of(replicas.local.state()) else { return Ok(()) };
     // The store alongside a Raft cluster takes writes only on the members of that cluster.
     let requires_member =
-        trace::requires_member() || claim == Claim::Write && state.cluster.is_some();
+        trace::requires_member() || claim == Claim::Write && state.cluster().is_some();
     if restriction.refuses(claim, requires_member) {
         return Err(Obstacle::NotReady(restriction.cause));
     }
@@ -81,7 +81,7 @@ pub(crate) fn check(claim: Claim, state: &Frontend) -> Result<(), Obstacle> {
 
 /// Resolves when the node has left its store, and must end the streams of clients that require a member.
 pub(crate) async fn departure(replicas: &Replicas) -> Obstacle {
-    let mut states = replicas.parts().state.subscribe();
+    let mut states = replicas.local.state.subscribe();
     loop {
         let restriction = Restriction::of(*states.borrow_and_update());
         if let Some(restriction) = restriction.filter(|it| it.refuses(Claim::Store, true)) {
@@ -100,12 +100,12 @@ pub(super) fn admit<'a>(
 ) -> Result<Option<RwLockReadGuard<'a, ()>>, RequestError> {
     let Some(replicas) = &state.gateway.replica else { return Ok(None) };
     let pass = replicas
-        .parts()
+        .local
         .write_gate
         .try_read()
         .map_err(|_| Obstacle::NotReady("is leaving its store"))?;
     // Earlier releases stored users that were created through the etcd port. They must remain manageable.
-    let has_stored_users = || !state.has_users_file && !state.security.access().users.is_empty();
+    let has_stored_users = || !state.has_users_file() && !state.security.access().users.is_empty();
     let is_access_change = matches!(operation, Operation::Access(_));
     if operation.needs_consensus() {
         return Err(Obstacle::Unsupported(NO_TXNS_OR_LEASES).into());

@@ -119,12 +119,13 @@ pub async fn write(
 ) -> Result<(Outcome, MemoryHold), Refusal> {
     trace::record_write(operation.action(), operation.plan().as_ref());
     // A renewal that has arrived in time must count, although its caller has timed out. Its order does not matter.
-    let (abandoned, is_ordered) = (&state.write_queue.abandoned, !operation.is_renewal());
+    let (abandoned, is_ordered) = (&state.gateway.write_queue.abandoned, !operation.is_renewal());
     let earlier = abandoned.until_settled(trace::connection()).filter(|_| is_ordered);
     if let Some(settled) = earlier.map(|settled| Box::pin(timeout_at(deadline, settled))) {
         trace::time_node_call(settled).await.map_err(|_| explain_unsettled_write(state))?;
     }
-    let entering = state.write_queue.enter(&operation, trace::client, Some(capacity), deadline);
+    let entering =
+        state.gateway.write_queue.enter(&operation, trace::client, Some(capacity), deadline);
     let permit = trace::time_node_call(entering).await;
     let permit = permit.map_err(|NoPermit| explain_missing_permit(state))?;
     let time_left = deadline.saturating_duration_since(Instant::now());
@@ -246,11 +247,8 @@ pub async fn catch_up(state: &Frontend) -> Result<(), Refusal> {
     let query = Read { consistency: Consistency::Linearizable, timeout, forward: true };
     let permit = state.admission.queue_auth_read(Instant::now() + timeout).await?;
     // The users of an eventually consistent store alongside a cluster are those of the cluster.
-    let gateway = state
-        .cluster
-        .as_ref()
-        .filter(|cluster| (cluster.state)().has_leader)
-        .unwrap_or(&state.gateway);
+    let gateway =
+        state.cluster().filter(|cluster| (cluster.state)().has_leader).unwrap_or(&state.gateway);
     let view = wait(gateway.read.send(query), timeout, permit, unanswered_read).await;
     Ok(view.map(drop)?)
 }
@@ -288,7 +286,7 @@ pub async fn cluster_health(state: &Frontend) -> ClusterHealth {
 pub(crate) async fn cluster_health_at(state: &Frontend, depth: Depth) -> ClusterHealth {
     let mut health = trace::time_node_call(state.gateway.health_at(depth)).await;
     let name = &state.options.node_name;
-    let is_kvs_node = state.gateway.replica.is_some() && state.cluster.is_none();
+    let is_kvs_node = state.gateway.replica.is_some() && state.cluster().is_none();
     let mut add_notice = |code: HealthCode, detail, remedy| {
         let mut notice = HealthProblem::new(code.as_str(), Severity::Notice, detail, remedy);
         notice.member = Some(name.clone());

@@ -8,19 +8,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::watch;
 
+use super::Frontend;
+use super::reads::ReadDelay;
 pub use crate::config::FollowerMode;
 use crate::config::{HostName, Limits, Timeouts, WebOrigin};
 use crate::env::{LoopbackOnly, Machine};
 use crate::logs::{Audit, LogFormat, LogSwitch};
-use crate::memory::{Demand, MemoryPlan};
-use crate::types::TokenHash;
+use crate::types::{Access, TokenHash, hash_of};
 
 /// The bytes of a request body that count as progress. A client that sends a byte now and then must not hold its memory for long.
 pub(crate) const BODY_STEP_BYTES: usize = 256 * 1024;
 
 /// The limits, timeouts and names of a node's client servers.
-#[derive(Debug, Clone)]
+#[derive(derive_more::Debug, Clone)]
 pub struct Options {
     /// The name every reply carries in `X-Conure-Served-By`.
     pub node_name: String,
@@ -31,8 +33,8 @@ pub struct Options {
     pub is_read_only: bool,
     /// Whether an eventually consistent store accepts arbitrary bytes as values, rather than only JSON.
     pub takes_any_bytes: bool,
-    /// The address of the metaStore listener, if there is one. On that listener every path is a key.
-    pub bare_addr: Option<SocketAddr>,
+    /// The addresses of the metaStore listener, on which every path is a key.
+    pub bare_addrs: Vec<SocketAddr>,
     /// The web origins whose pages may send requests to this node.
     pub origins: Vec<WebOrigin>,
     /// The host names that local clients may use, in addition to those that cannot belong to a public web page. The
@@ -46,8 +48,9 @@ pub struct Options {
     pub has_open_port: bool,
     /// Whether loopback clients may read the status of the node and its list of members without credentials.
     pub has_local_status: bool,
-    /// The hash of the token in `admin_token_file`, which grants every permission.
-    pub admin_token: Option<TokenHash>,
+    pub admin_token: AdminToken,
+    #[debug(skip)]
+    pub users: Users,
     /// Whether every request except health probes needs a client certificate.
     pub client_cert_auth: bool,
     /// Whether the web console is served at `/ui/`.
@@ -69,11 +72,15 @@ pub struct Options {
     /// The limits and timeouts from the node's settings.
     pub limits: Limits,
     pub timeouts: Timeouts,
-    /// The budgets of the process. Set it with [`Options::with_memory`].
-    #[doc(hidden)]
-    pub memory: MemoryPlan,
-    /// The budget for request and response bodies held at the same time. A larger body is admitted while at most half of it is
-    /// in use.
+    /// The file descriptors that the client connections of all servers may use together.
+    pub max_descriptors: usize,
+    /// Whether both the HTTP API and etcd's API need some of those.
+    pub serves_both_apis: bool,
+    /// Set in a simulation, whose reads wait for a simulated disk instead of a thread.
+    #[debug(skip)]
+    pub read_delay: Option<ReadDelay>,
+    /// A further limit on the budget that the node's memory plan gives to request and response bodies. A larger body is
+    /// admitted while at most half of that budget is in use.
     pub max_body_bytes_in_flight: u32,
     /// The largest response of the etcd API. gRPC clients accept at most 2 GiB.
     pub max_response_bytes: usize,
@@ -88,22 +95,44 @@ pub struct Options {
     pub keep_alive: Duration,
 }
 
+/// The source of the users and roles.
+#[derive(Clone)]
+pub enum Users {
+    OfStore,
+    /// The current rules of a users file.
+    OfFile(watch::Receiver<Arc<Access>>),
+    /// The front end of the cluster alongside which an eventually consistent store runs. They also share rate limits.
+    OfCluster(Arc<Frontend>),
+}
+
+/// The hash of the token in `admin_token_file`, which grants every permission. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct AdminToken(pub(super) watch::Sender<Option<TokenHash>>);
+
+impl AdminToken {
+    pub fn new(hash: Option<TokenHash>) -> AdminToken {
+        AdminToken(watch::Sender::new(hash))
+    }
+
+    /// Replaces the token if there is one, and ends the streams of the old one. Returns whether it has changed.
+    pub fn replace(&self, hash: TokenHash) -> bool {
+        let replace = |old: &mut TokenHash| std::mem::replace(old, hash) != hash;
+        self.0.send_if_modified(|token| token.as_mut().is_some_and(replace))
+    }
+
+    pub(super) fn hash(&self) -> Option<TokenHash> {
+        *self.0.borrow()
+    }
+
+    pub(super) fn matches(&self, token: &str) -> bool {
+        self.hash() == Some(hash_of(token))
+    }
+}
+
 impl Options {
     /// Returns whether the messages of other nodes are accepted only with a cluster secret.
     pub(crate) fn requires_secret(&self) -> bool {
         !self.node_secrets.is_empty() && !self.is_secret_mixed
-    }
-
-    /// Takes the memory limits from the plan of the process.
-    #[doc(hidden)]
-    pub fn with_memory(self, memory: MemoryPlan) -> Options {
-        let max_body_bytes_in_flight = u32::try_from(memory.body_bytes()).unwrap_or(u32::MAX);
-        Options { memory, max_body_bytes_in_flight, ..self }
-    }
-
-    /// Sets the memory limits to those of a node whose process may use `memory_bytes`.
-    pub fn fitted_to_memory(self, memory_bytes: Option<u64>) -> Options {
-        self.with_memory(MemoryPlan::new(memory_bytes, Demand::default()))
     }
 }
 
@@ -115,14 +144,15 @@ impl Default for Options {
             follower_mode: FollowerMode::Forward,
             is_read_only: false,
             takes_any_bytes: false,
-            bare_addr: None,
+            bare_addrs: Vec::new(),
             origins: Vec::new(),
             hosts: Vec::new(),
             machine: Arc::new(LoopbackOnly),
             is_open: false,
             has_open_port: false,
             has_local_status: false,
-            admin_token: None,
+            admin_token: AdminToken::default(),
+            users: Users::OfStore,
             client_cert_auth: false,
             console: true,
             node_secrets: Vec::new(),
@@ -134,7 +164,9 @@ impl Default for Options {
             lease_reads: false,
             limits: Limits::default(),
             timeouts: Timeouts::default(),
-            memory: MemoryPlan::default(),
+            max_descriptors: usize::MAX,
+            serves_both_apis: false,
+            read_delay: None,
             max_body_bytes_in_flight: 256 * 1024 * 1024,
             max_response_bytes: 2 << 30,
             barrier_timeout: Duration::from_secs(3),

@@ -97,10 +97,10 @@ async fn check_without_users(
 }
 
 fn describe_refusal(client: Option<IpAddr>, state: &Frontend) -> String {
-    let is_kvs_node = state.gateway.replica.is_some() && state.cluster.is_none();
+    let is_kvs_node = state.gateway.replica.is_some() && state.cluster().is_none();
     let create_user = if is_kvs_node {
         "create a user with `kvs add-user` and set users_file"
-    } else if state.security.access().users.is_empty() && state.options.bare_addr.is_some() {
+    } else if state.security.access().users.is_empty() && !state.options.bare_addrs.is_empty() {
         "create a user on that machine with `conuresh user add NAME --admin`, which needs the port of --http-addr"
     } else if state.security.access().users.is_empty() {
         "create a user on that machine with `conuresh user add NAME --admin`"

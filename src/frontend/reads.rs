@@ -20,12 +20,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::cursor::{BATCH_BYTES, BATCH_KEYS, Cursor, Row};
 pub(super) use self::turns::{LongScans, Scan};
-use super::admission::Admission;
 use super::options::Options;
 use super::trace;
 use crate::actors::messages::{
     Measurement, RequestError, Usage, View, without_blocking, without_large_values,
 };
+use crate::memory::MemoryPlan;
 use crate::types::{Key, Record};
 
 /// The maximum number of threads that wait for the disk: a common depth of a device's queue.
@@ -58,22 +58,22 @@ pub(crate) struct Reads {
 }
 
 impl Reads {
-    pub fn new(timeout: Duration, simulated: Option<ReadDelay>) -> Reads {
-        let large_reads = Arc::new(Semaphore::new(POOL_THREADS));
-        Reads { timeout, simulated, long_scans: Arc::default(), large_reads, scan: None }
+    pub fn new(options: &Options, memory: &MemoryPlan, long_scans: Arc<LongScans>) -> Reads {
+        let large_reads = memory.large_reads(options.limits.max_value_bytes).min(POOL_THREADS);
+        Reads {
+            timeout: options.timeouts.request,
+            simulated: options.read_delay.clone(),
+            long_scans,
+            large_reads: Arc::new(Semaphore::new(large_reads)),
+            scan: None,
+        }
     }
 
-    pub(super) fn for_frontend(
-        options: &Options,
-        admission: &Admission,
-        simulated: Option<ReadDelay>,
-    ) -> Reads {
-        let large_reads = options.memory.large_reads(options.limits.max_value_bytes);
-        Reads {
-            long_scans: admission.long_scans.clone(),
-            large_reads: Arc::new(Semaphore::new(large_reads.min(POOL_THREADS))),
-            ..Reads::new(options.timeouts.request, simulated)
-        }
+    /// Returns an executor with the default options, and this timeout and disk.
+    #[cfg(test)]
+    pub fn for_test(timeout: Duration, simulated: Option<ReadDelay>) -> Reads {
+        let reads = Reads::new(&Options::default(), &MemoryPlan::assumed(), Arc::default());
+        Reads { timeout, simulated, ..reads }
     }
 
     /// Returns an executor whose scans count for the current request, also after its handler has returned.

@@ -115,9 +115,9 @@ async fn of_member(name: &str, query: Query, state: &Frontend) -> Result<Vec<Top
     if name == state.options.node_name {
         return of_node(query, state).await.map_err(|error| error.to_string());
     }
-    let relay = state.relay.get().ok_or("this server does not relay requests")?;
     let request = NodeRequest::Top { by: query.by, duration: query.duration };
-    let document = relay.send(name, request).await.map_err(|error| error.to_string())?;
+    let document =
+        state.gateway.relay.send(name, request).await.map_err(|error| error.to_string())?;
     serde_json::from_str(&document).map_err(|error| format!("its sample is invalid: {error}"))
 }
 

@@ -76,7 +76,7 @@ macro_rules! http_service {
         threads::name(c"http");
         let (metrics, shutdown, on_connect) = ($state.metrics.clone(), $shutdown.clone(), $on_connect);
         let app = App::new().configure(configure($state.clone())).into_factory();
-        let (memory, clients) = ($state.options.memory, $state.admission.clients.clone());
+        let (memory, clients) = ($state.gateway.memory, $state.admission.clients.clone());
         let (drain, shared) = ($state.drain.clone(), $state.clone());
         let service = HttpService::build()
             .h1_write_buffer_size(memory.buffer_bytes())
@@ -135,7 +135,7 @@ pub fn server(state: State, sockets: Vec<Socket>, workers: usize) -> io::Result<
         .disable_signals();
     for Socket { listener, tls, exposure } in sockets {
         platform::set_stall_timeout(&listener, state.options.stall_timeout)?;
-        platform::limit_unsent_bytes(&listener, state.options.memory.unsent_bytes())?;
+        platform::limit_unsent_bytes(&listener, state.gateway.memory.unsent_bytes())?;
         let costs = state.admission.clients.costs;
         let cost_bytes = costs.http_connection + if tls.is_some() { costs.tls } else { 0 };
         let (state, limit, address) = (state.clone(), limit.clone(), listener.local_addr()?);

@@ -1,7 +1,7 @@
 //! The HTTP API (layer 3). It translates requests into actor messages, and results and errors into responses.
 //!
 //! This layer depends on the shared base modules (layer 0) and [`crate::actors::messages`], never on storage or the
-//! Raft library: it reaches the node only through a [`Gateway`]. The binary binds the sockets and passes them to
+//! Raft library: it reaches the node only through a [`Gateway`](crate::actors::messages::Gateway). The binary binds the sockets and passes them to
 //! [`server`]. The node's HTTP actor keeps the handle that stops the server.
 //!
 //! In reading order:
@@ -65,11 +65,7 @@ use actix_web::{HttpRequest, web};
 use bytes::Bytes;
 
 use super::frontend::access_control::ClientCertificate;
-use crate::actors::messages::relay::Relay;
-use crate::actors::messages::replica::ReplicaAdmin;
-use crate::actors::messages::{Backups, Gateway};
 use crate::frontend::{Frontend, access_control, access_log, admission, host, options, trace};
-use crate::metrics::Metrics;
 use metastore::PendingJoins;
 use scan::pins::Pins;
 
@@ -89,75 +85,26 @@ pub struct State {
     served_by: HeaderValue,
     /// The state of the eventually consistent store that runs alongside the cluster, served under `/eventual`.
     eventual: Option<Box<State>>,
-    replica_admin: Option<ReplicaAdmin>,
-    backups: Backups,
 }
 
 impl State {
-    pub fn new(gateway: Gateway, metrics: Arc<Metrics>, options: HttpOptions) -> State {
-        State::from_frontend(Arc::new(Frontend::new(gateway, metrics, options)))
-    }
-
-    /// Creates a state that shares `frontend`, and so its limits, with other protocols.
-    pub fn from_frontend(frontend: Arc<Frontend>) -> State {
+    /// Creates a state that shares `frontend`, and so its limits, with other protocols. `eventual` is the front end of an
+    /// eventually consistent store that is served under `/eventual`.
+    ///
+    /// # Panics
+    ///
+    /// Panics outside of an actix system, where it starts the actor that answers the `?node=` requests of other members.
+    pub fn new(frontend: Arc<Frontend>, eventual: Option<Arc<Frontend>>) -> State {
+        admin::relay::start_handler(&frontend);
         let Frontend { options, metrics, .. } = &*frontend;
         State {
             pinned_views: Pins::new(options.limits.max_pinned_scans, metrics.clone()),
             pending_joins: PendingJoins::default(),
             outages: watch::Outages::default(),
             served_by: node_name_header(&options.node_name),
-            eventual: None,
-            replica_admin: None,
-            backups: Backups::default(),
+            eventual: eventual.map(|frontend| Box::new(State::new(frontend, None))),
             frontend,
         }
-    }
-
-    /// Adds an eventually consistent store, served under `/eventual`.
-    pub fn with_eventual(self, eventual: Frontend) -> State {
-        let eventual = State::from_frontend(Arc::new(eventual.sharing_users_with(&self)));
-        State { eventual: Some(Box::new(eventual)), ..self }
-    }
-
-    /// Sets the actors that receive the administrative requests of eventually consistent stores. `own` is given if this
-    /// node's main store is eventually consistent. `eventual` is for the second store that [`State::with_eventual`] has
-    /// added.
-    pub fn with_replica_admins(
-        mut self,
-        own: Option<ReplicaAdmin>,
-        eventual: Option<ReplicaAdmin>,
-    ) -> State {
-        self.replica_admin = own;
-        if let Some(state) = &mut self.eventual {
-            state.replica_admin = eventual;
-        }
-        self
-    }
-
-    /// Connects the backups of this node's main store, and of the store that [`State::with_eventual`] has added.
-    #[doc(hidden)]
-    pub fn with_backups(mut self, own: Backups, eventual: Option<Backups>) -> State {
-        if let Some((state, backups)) = self.eventual.as_mut().zip(eventual) {
-            state.backups = backups;
-        }
-        State { backups: own, ..self }
-    }
-
-    /// Enables the parameter `node`: this server relays such requests to other members, and answers theirs.
-    ///
-    /// # Panics
-    ///
-    /// Panics outside of an actix system.
-    pub fn with_relay(self, relay: Relay) -> State {
-        admin::relay::start_handler(&relay, &self);
-        self.frontend.relay.get_or_init(|| relay);
-        self
-    }
-
-    /// Like [`State::with_relay`], for the store that [`State::with_eventual`] has added.
-    #[doc(hidden)]
-    pub fn with_eventual_relay(self, relay: Relay) -> State {
-        State { eventual: self.eventual.map(|state| Box::new(state.with_relay(relay))), ..self }
     }
 
     /// Returns the store that serves `path`, and the path relative to that store.

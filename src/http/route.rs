@@ -54,7 +54,7 @@ pub async fn serve(
     let started = Instant::now();
     let client_request_id = request.headers().get(REQUEST_ID).and_then(|id| id.to_str().ok());
     let context = RequestContext::new(request.peer_addr(), client_request_id, &state.request_ids);
-    let is_metastore = state.serves_bare_api_on(listener::listen_address(&request));
+    let is_metastore = state.options.bare_addrs.contains(&listener::listen_address(&request));
     let matched = if is_metastore { None } else { contract::find(path) };
     let is_console = !is_metastore && matched.is_none() && console::is_requested(path, &request);
     let mut body = RequestBody::new(&request, payload);

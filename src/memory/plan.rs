@@ -11,7 +11,7 @@ use strum::{EnumCount, IntoStaticStr, VariantArray};
 const KIB: usize = 1 << 10;
 const MIB: u64 = 1 << 20;
 
-/// The memory that is assumed if the real amount is unknown, and by a node that is given no plan.
+/// The memory that is assumed if the real amount is unknown.
 const ASSUMED_TOTAL_BYTES: u64 = 8 << 30;
 
 /// The code that is in use, the stacks, and the heaps of idle threads.
@@ -94,7 +94,7 @@ pub struct Demand {
 
 /// The memory that one client takes while it is slow, apart from large bodies and events.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ClientCosts {
+pub struct ClientCosts {
     pub http_connection: usize,
     pub etcd_connection: usize,
     /// The addition for a connection with TLS.
@@ -104,7 +104,7 @@ pub(crate) struct ClientCosts {
     pub call: usize,
 }
 
-/// The budgets of a process. The default is that of a machine with 8 GiB.
+/// The budgets of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryPlan {
     total_bytes: u64,
@@ -112,12 +112,6 @@ pub struct MemoryPlan {
     parts: [u64; Part::COUNT],
     cache_bytes: u64,
     buffer_bytes: usize,
-}
-
-impl Default for MemoryPlan {
-    fn default() -> MemoryPlan {
-        MemoryPlan::new(None, Demand::default())
-    }
 }
 
 impl MemoryPlan {
@@ -144,6 +138,11 @@ impl MemoryPlan {
         plan.size_cache(demand, divisible / 5);
         plan.size_clients(demand);
         plan
+    }
+
+    /// Returns the plan of a process whose memory is unknown, as if it had 8 GiB.
+    pub fn assumed() -> MemoryPlan {
+        MemoryPlan::new(None, Demand::default())
     }
 
     /// Gives the cache what is left, within its bounds.

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use crate::sync::Mutex;
 
-pub(crate) struct Pool {
+pub struct Pool {
     limit_bytes: usize,
     used_bytes: AtomicUsize,
     /// The number of waiters, which spares a release the lock.
@@ -34,7 +34,7 @@ struct Waiter {
 }
 
 /// Bytes of a pool, which are released on drop.
-pub(crate) struct Charge {
+pub struct Charge {
     pool: Arc<Pool>,
     len_bytes: usize,
 }

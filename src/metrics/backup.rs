@@ -7,7 +7,7 @@ use super::Metrics;
 /// The numbers are the values of `conuredb_backup_state`.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum BackupState {
+pub enum BackupState {
     /// This node is not the leader.
     #[default]
     Standby = 1,
@@ -19,7 +19,7 @@ pub(crate) enum BackupState {
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub(crate) struct BackupStatus {
+pub struct BackupStatus {
     pub state: BackupState,
     pub revision: u64,
     pub lag_ms: u64,

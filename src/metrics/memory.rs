@@ -28,7 +28,6 @@ impl MemoryMetrics {
         registry.register_with_unit("memory_budget", help, Unit::Bytes, memory.budgets.clone());
         let help = "Responses of the etcd API and watchers that wait for memory";
         registry.register("memory_waiters", help, memory.waiters.clone());
-        memory.show(&MemoryPlan::default());
         memory
     }
 

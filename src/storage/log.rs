@@ -74,7 +74,6 @@ mod tests;
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
@@ -134,8 +133,7 @@ pub struct Log {
 
 /// State shared by the handles and the writer.
 struct Shared {
-    /// The wrapper keeps [`Log`] unwind safe, as released.
-    disk: AssertUnwindSafe<Arc<dyn Disk>>,
+    disk: Arc<dyn Disk>,
     options: LogOptions,
     inner: Mutex<Inner>,
     last_corruption: LastCorruption,

@@ -214,11 +214,6 @@ impl fmt::Display for Violation {
 }
 
 impl Source {
-    /// Returns whether this file has the former names of items, which come from all layers.
-    fn only_renames(&self) -> bool {
-        self.path.ends_with("/compat/names.rs") || self.path.ends_with("/compat/methods.rs")
-    }
-
     pub fn violation(&self, line: usize, rule: String) -> Violation {
         Violation { path: self.path.clone(), line, rule }
     }
@@ -260,9 +255,6 @@ pub fn wildcard_operation_arms(source: &Source) -> Vec<Violation> {
 pub fn upward_imports(source: &Source) -> Vec<Violation> {
     let Some(module) = source.module() else { return Vec::new() };
     let Some(top) = module.first().filter(|top| *top != "bin") else { return Vec::new() };
-    if source.only_renames() {
-        return Vec::new();
-    }
     let layer = LAYERS.iter().find(|layer| layer.name == top);
     if layer.is_none() && !BASE_LAYER.contains(&top.as_str()) {
         let rule = format!("`{top}` belongs to no layer; add it to the layers in {}", file!());
@@ -295,7 +287,7 @@ pub fn upward_imports(source: &Source) -> Vec<Violation> {
 
 /// Finds uses in `source` of crates that are confined to other modules.
 pub fn misplaced_crates(source: &Source) -> Vec<Violation> {
-    let Some(module) = source.module().filter(|_| !source.only_renames()) else {
+    let Some(module) = source.module() else {
         return Vec::new();
     };
     let mut violations = Vec::new();

@@ -91,7 +91,14 @@ fn gateway(kv: &Kv) -> Gateway {
 fn serve_http(kv: &Kv, options: Options) -> impl AsyncFn(&str, &str) -> (u16, String) + use<> {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let state = State::new(gateway(kv), Arc::new(Metrics::new("test")), options);
+    let state = State::new(
+        Arc::new(conuredb::frontend::Frontend::new(
+            gateway(kv),
+            Arc::new(Metrics::new("test")),
+            options,
+        )),
+        None,
+    );
     actix_rt::spawn(
         http::server(state, vec![Socket { listener, tls: None, exposure: Default::default() }], 1)
             .unwrap(),

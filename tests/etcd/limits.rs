@@ -42,6 +42,7 @@ fn small_server(max_response_bytes: usize) -> (Server, String, Arc<Metrics>) {
     let options = Options { max_body_bytes_in_flight, max_response_bytes, ..Options::default() };
     let frontend = Arc::new(Frontend::new(fake.gateway(), metrics.clone(), options));
     let options = EtcdOptions {
+        policy: Default::default(),
         url: String::new(),
         max_connections: 8,
         peers_have_tls: false,

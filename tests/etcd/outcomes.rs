@@ -50,6 +50,7 @@ pub async fn leader_first(mut nodes: Vec<NodeProcess>) -> Vec<NodeProcess> {
 pub async fn serve(gateway: Gateway) -> (Server, Client) {
     let frontend = Frontend::new(gateway, Arc::new(Metrics::new("test")), Options::default());
     let options = EtcdOptions {
+        policy: Default::default(),
         url: String::new(),
         max_connections: 8,
         peers_have_tls: false,

@@ -42,7 +42,7 @@ pub fn use_cloud_volumes(world: &World, random: &dyn Random) {
     let mut limits = VolumeLimits::default();
     limits.requests_per_second = 200 << random.below(5);
     limits.cache_bytes *= random.below(2);
-    knobs::set_extra_slack_pages(64 << random.below(3));
+    knobs::change(|knobs| knobs.extra_slack_pages = 64 << random.below(3));
     world.use_volumes(limits);
 }
 

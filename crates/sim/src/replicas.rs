@@ -31,6 +31,7 @@ use futures_util::future::join_all;
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep};
 
+use conuredb::actors::messages::replica::JoinReplica;
 use conuredb::actors::messages::replica::{DataDigest, GetDigest};
 use conuredb::actors::peer::handshake::Secret;
 use conuredb::actors::replica::ReplicaOptions;
@@ -405,7 +406,7 @@ impl<'a> Scenario<'a> {
     async fn digest(&self, name: &str) -> Option<DataDigest> {
         let replicas = self.world.gateway(name)?.replica?;
         // `before` is set during a full resync.
-        let is_syncing = replicas.mode.is_syncing() || self.replica_state(name)?.before.is_some();
+        let is_syncing = replicas.local.is_syncing() || self.replica_state(name)?.before.is_some();
         let digest = replicas.digest.send(GetDigest).await.ok()?.ok()?;
         (!is_syncing).then_some(digest)
     }
@@ -432,3 +433,8 @@ impl<'a> Scenario<'a> {
 
 #[cfg(test)]
 mod tests;
+
+/// Returns the request with which an operator merges the store of a node into that of the recipient.
+fn join_request(name: &str) -> JoinReplica {
+    JoinReplica { name: name.into(), address: format!("{name}:{PORT}"), merges_stores: true }
+}

@@ -96,16 +96,16 @@ async fn scenario(operator: &Operator, seed: u64, plan: Plan) -> Result<(), Stri
         checkpoints::use_cloud_volumes(world, &*random_for(seed, "volume"));
     }
     if features.has(Feature::NoisyClient) {
-        knobs::set_write_cost_factor(noisy_client::COST_FACTOR);
+        knobs::change(|knobs| knobs.write_cost_factor = Some(noisy_client::COST_FACTOR));
     }
     if features.has(Feature::FileCompaction) {
-        knobs::set_compaction_shift(COMPACTION_SHIFT);
+        knobs::change(|knobs| knobs.compaction_shift = COMPACTION_SHIFT);
     }
     if features.has(Feature::InterruptedSnapshots) {
-        knobs::set_snapshot_chunk_shift(faults::snapshots::CHUNK_SHIFT);
+        knobs::change(|knobs| knobs.snapshot_chunk_shift = faults::snapshots::CHUNK_SHIFT);
     }
     if features.has(Feature::ClosedLogSegments) {
-        knobs::set_open_log_segments(1);
+        knobs::change(|knobs| knobs.open_log_segments = Some(1));
     }
     let settings = Settings::choose(*features, &*random);
     let load = random_load(*features, &plan, &settings, &*random);
@@ -168,7 +168,7 @@ async fn observe_until_violation(operator: &Operator) {
         operator.backup.observe(operator);
         if operator.features.has(Feature::LoadBalancer) {
             let gateways = operator.names().into_iter().filter_map(|name| world.gateway(&name));
-            gateways.for_each(|gateway| gateway.note_readiness_probe());
+            gateways.for_each(|gateway| gateway.drain.note_probe());
         }
         sleep(OBSERVATION_INTERVAL).await;
         world.take_overdue_calls().iter().for_each(|call| findings.violation(world, call));

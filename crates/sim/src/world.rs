@@ -82,7 +82,6 @@ struct RunningNode {
     /// `None` while it shuts down.
     node: Option<Node>,
     gateway: Gateway,
-    relay: Relay,
     reader: KvReader,
     log: CurrentLog,
     metrics: Arc<Metrics>,
@@ -317,25 +316,21 @@ impl World {
                 fatal_errors.lock().expect("mutex poisoned").push(error);
             }),
         };
-        start.replication = replica.map(|replica| {
-            Replication::new(
-                replica,
-                Arc::new(SimTransport::new(name, self, self.gateways.clone())),
-            )
+        start.replication = replica.map(|options| {
+            let transport = Arc::new(SimTransport::new(name, self, self.gateways.clone()));
+            Replication { options, transport, start_timeout: None }
         });
         let actors = LocalSet::new();
         let node = actors.run_until(Node::start_with(options, env, start)).await?;
         let (gateway, reader, log) = (node.gateway(), node.reader(), node.log_in_use());
-        let relay = node.relay();
         self.gateways.lock().expect("mutex poisoned").insert(name.into(), gateway.clone());
         let mut machines = self.machines.borrow_mut();
         let machine = machines.get_mut(name).expect("the machine was created above");
         machine.running = Some(RunningNode {
             actors,
-            servers: Servers::new(node.backups()),
+            servers: Servers::default(),
             node: Some(node),
             gateway,
-            relay,
             reader,
             log,
             metrics,
@@ -354,7 +349,7 @@ impl World {
 
     /// Returns the relay of a running node.
     pub fn relay(&self, name: &str) -> Option<Relay> {
-        Some(self.machines.borrow().get(name)?.running.as_ref()?.relay.clone())
+        Some(self.machines.borrow().get(name)?.running.as_ref()?.gateway.relay.clone())
     }
 
     /// Calls `action` on a running node, as its program would.

@@ -50,12 +50,14 @@ pub(super) fn estimate(operation: &Operation, reader: Option<&KvReader>) -> Dura
     } else if let Operation::LeaseRevoke { id } = operation.unwrapped() {
         nanos = KEY_NANOS + count_leased_keys(state.as_ref(), *id) * DELETED_KEY_NANOS;
     }
-    Duration::from_nanos(nanos.max(KEY_NANOS)) * knobs::write_cost_factor() + of_bytes(operation)
+    Duration::from_nanos(nanos.max(KEY_NANOS)) * knobs::get().write_cost_factor.unwrap_or(1)
+        + of_bytes(operation)
 }
 
 /// Returns the part of the cost that is due to the size of the request.
 pub(super) fn of_bytes(operation: &Operation) -> Duration {
-    Duration::from_nanos(operation.payload_bytes() as u64 * BYTE_NANOS) * knobs::write_cost_factor()
+    Duration::from_nanos(operation.payload_bytes() as u64 * BYTE_NANOS)
+        * knobs::get().write_cost_factor.unwrap_or(1)
 }
 
 /// Returns the cost of sending records back to a follower.

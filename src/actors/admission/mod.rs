@@ -22,4 +22,5 @@ pub(crate) use self::order::Origin;
 pub(crate) use self::shares::{ClientId, ConnectionId, Shares};
 pub(crate) use self::window::Path;
 pub(crate) use self::withdrawals::Ticket;
-pub(crate) use self::write_queue::{Capacity, Destination, NoPermit, Transit, WriteQueue};
+pub use self::write_queue::WriteQueue;
+pub(crate) use self::write_queue::{Capacity, Destination, NoPermit, Transit};

@@ -17,7 +17,7 @@ use crate::sync::Mutex;
 
 /// The writes that are abandoned and not settled. Each is or was in flight, which bounds their number.
 #[derive(Default)]
-pub(crate) struct AbandonedWrites {
+pub struct AbandonedWrites {
     /// With their numbers, which rise in the order of abandonment.
     writes: Mutex<BTreeSet<(ConnectionId, u64)>>,
     /// Whether there are any, so that the usual write takes no lock.
@@ -30,14 +30,14 @@ pub(crate) struct AbandonedWrites {
 ///
 /// A write is settled when all clones of its origin have been dropped or have [settled](Origin::settle) it.
 #[derive(Clone, Default)]
-pub(crate) struct Origin {
+pub struct Origin {
     pub connection: ConnectionId,
     write: Option<Arc<Unsettled>>,
     is_withdrawn: bool,
 }
 
 /// The guard of a caller. Dropping it abandons the write, unless that is settled.
-pub(crate) struct Caller(Weak<Unsettled>);
+pub struct Caller(Weak<Unsettled>);
 
 struct Unsettled {
     table: Arc<AbandonedWrites>,

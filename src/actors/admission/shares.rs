@@ -11,7 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 
 /// A connection of a client. The default stands for requests from this process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ConnectionId(pub u64);
+pub struct ConnectionId(pub u64);
 
 impl From<SocketAddr> for ConnectionId {
     fn from(address: SocketAddr) -> ConnectionId {
@@ -25,7 +25,7 @@ impl From<SocketAddr> for ConnectionId {
 
 /// The holder of a share: a connection of a user. All clients of a store without users count as one user.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ClientId {
+pub struct ClientId {
     pub(super) user: u64,
     pub(super) connection: u64,
 }
@@ -52,7 +52,7 @@ fn hash(value: impl Hash) -> u64 {
 }
 
 #[derive(Default)]
-pub(crate) struct Shares {
+pub struct Shares {
     total: u64,
     users: BTreeMap<u64, UserShare>,
 }

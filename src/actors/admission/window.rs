@@ -47,7 +47,7 @@ pub(super) struct Window {
 
 /// What is known of a path before any write has measured it.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Path {
+pub struct Path {
     pub latency: Duration,
     /// The part of the latency that is due to the network.
     pub round_trip: Duration,

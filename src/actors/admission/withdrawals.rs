@@ -14,10 +14,10 @@ use crate::types::NodeId;
 const MAX_REMEMBERED: usize = 65_536;
 
 /// A forwarded write: its sender, and the number that the sender gave it.
-pub(crate) type Ticket = (NodeId, u64);
+pub type Ticket = (NodeId, u64);
 
 #[derive(Default)]
-pub(crate) struct Withdrawals {
+pub struct Withdrawals {
     last_number: AtomicU64,
     waiting: Mutex<BTreeMap<Ticket, oneshot::Sender<()>>>,
     remembered: Mutex<Remembered>,

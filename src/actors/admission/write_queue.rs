@@ -57,7 +57,7 @@ const MIN_PAUSED_COST: Duration = Duration::from_micros(250);
 const MIN_WINDOWED_BYTES: u64 = 512;
 
 #[derive(Default)]
-pub(crate) struct WriteQueue {
+pub struct WriteQueue {
     reader: Option<KvReader>,
     commit_latency_micros: AtomicU64,
     /// The [`Destination`] of the last write.
@@ -71,7 +71,7 @@ pub(crate) struct WriteQueue {
 
 /// The next stage of the writes that leave the queue, which determines how many may be in flight.
 #[derive(Clone, Copy)]
-pub(crate) enum Destination {
+pub enum Destination {
     /// This node is the leader.
     OwnLog,
     /// Another node, which ranks forwarded writes by their connections.
@@ -87,7 +87,7 @@ enum Limit {
 
 /// The limits on the number of writes of this node's own clients.
 #[derive(Clone, Copy)]
-pub(crate) struct Capacity {
+pub struct Capacity {
     pub in_flight: usize,
     /// The writes that are in flight or wait. Beyond this, only light clients are accepted ([`Shares::reserve_for`]).
     pub total: usize,
@@ -97,10 +97,10 @@ pub(crate) struct Capacity {
 
 /// The error of a write that was neither proposed nor forwarded, because the queue was full or too little of its time was left.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct NoPermit;
+pub struct NoPermit;
 
 /// A write that waits or is in flight. Dropping it makes room for others.
-pub(crate) struct WritePermit {
+pub struct WritePermit {
     queue: Arc<WriteQueue>,
     load: Load,
     is_renewal: bool,
@@ -157,15 +157,12 @@ struct Waiter {
 }
 
 impl WriteQueue {
-    pub fn new(reader: KvReader, random: &dyn Random) -> WriteQueue {
+    /// Creates a queue in which further writes wait while `max_bytes` are in flight.
+    pub fn new(reader: KvReader, random: &dyn Random, max_bytes: usize) -> WriteQueue {
         let withdrawals = Withdrawals::starting_at(random.next_u64());
-        WriteQueue { reader: Some(reader), withdrawals, ..WriteQueue::default() }
-    }
-
-    /// Makes further writes wait while `max_bytes` are in flight.
-    pub fn limited_to(self, max_bytes: usize) -> WriteQueue {
-        self.lane(false).max_memory_bytes = Some(max_bytes as u64);
-        self
+        let queue = WriteQueue { reader: Some(reader), withdrawals, ..WriteQueue::default() };
+        queue.lane(false).max_memory_bytes = Some(max_bytes as u64);
+        queue
     }
 
     /// Waits for the permit of a write that must be done by `deadline`. `capacity` is `None` for a forwarded write. Dropping the

@@ -121,7 +121,7 @@ impl Session<'_> {
 
     /// Keeps the rehearsal of a recovery out of the backup of its ancestor, which still runs.
     fn refuse_rehearsal(&self) -> Result<(), ArchiveError> {
-        if !self.context.node().recovery.findings.borrow().is_rehearsal {
+        if !self.context.recovery.findings.borrow().is_rehearsal {
             return Ok(());
         }
         Err(ArchiveError::Refused(format!(

@@ -39,7 +39,7 @@ const MIN_FREE_BYTES: u64 = 128 << 20;
 const RETRY_FACTOR: u32 = 2;
 
 #[derive(Clone)]
-pub(crate) struct Restorer {
+pub struct Restorer {
     context: Arc<Context>,
     archive: Archive,
     disk: Arc<dyn Disk>,
@@ -90,8 +90,7 @@ impl Restorer {
         compression: Compression,
     ) -> Restorer {
         let scratch = Arc::new(Semaphore::new(1));
-        let scratch_options =
-            StoreOptions { cache_bytes: context.node().memory.transfer_buffer_bytes() };
+        let scratch_options = StoreOptions { cache_bytes: context.memory.transfer_buffer_bytes() };
         Restorer { context, archive, disk, raft, scratch, scratch_options, compression }
     }
 
@@ -237,7 +236,7 @@ impl Restorer {
         let report = |done: u64, total: u64| {
             let reason =
                 format!("this node is restoring {location}: {}%", done * 100 / total.max(1));
-            self.context.hindrance.refuse(Cause::Restore, ClusterId::NONE, reason);
+            self.context.not_ready.refuse(Cause::Restore, ClusterId::NONE, reason);
         };
         let rebuilt = catalog
             .plan(Target::Newest, None)?
@@ -273,7 +272,7 @@ impl Handler<BootstrapCluster> for Restorer {
         Box::pin(async move {
             let Err(error) = this.bootstrap().await else { return Ok(()) };
             let reason = format!("this node is empty and cannot restore its backup: {error}");
-            this.context.hindrance.refuse(Cause::Restore, ClusterId::NONE, reason.clone());
+            this.context.not_ready.refuse(Cause::Restore, ClusterId::NONE, reason.clone());
             if !matches!(error, RequestError::NotReady { .. }) {
                 sleep(started.elapsed() * RETRY_FACTOR).await;
             }

@@ -106,7 +106,7 @@ impl<'a> Session<'a> {
         let (claim, newest) = join(session.claim(&ids), shared.archive.newest_of(&ids)).await;
         session.begin.claimed_at_ms = claim.inspect_err(|error| {
             if matches!(error, ArchiveError::Refused(_)) {
-                context.node().backup.log_hold.keep_from(*context.applied.borrow());
+                context.backup.log_hold.keep_from(*context.applied.borrow());
             }
         })?;
         let newest = newest?;
@@ -136,7 +136,7 @@ impl<'a> Session<'a> {
         let first = fork.or_else(|| last_command(&session.log, applied_end)).unwrap_or(applied_end);
         shared.last_number.set(id.number);
         session.next_index.set(first);
-        context.node().backup.log_hold.keep_from(first);
+        context.backup.log_hold.keep_from(first);
         Ok(session)
     }
 
@@ -191,7 +191,7 @@ impl<'a> Session<'a> {
             };
         }
         // What a member has uploaded needs no comparison. The objects may become readable again.
-        Ok(end.filter(|_| self.context.node().backup.knows_writer(timeline.id.random)))
+        Ok(end.filter(|_| self.context.backup.knows_writer(timeline.id.random)))
     }
 
     /// Backs up until a new timeline is needed. Returns this one if another writer is the reason.

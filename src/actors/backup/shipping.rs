@@ -152,7 +152,7 @@ impl Session<'_> {
         self.next_index.set(range.last + 1);
         self.log_bytes.update(|bytes| bytes + body.len() as u64);
         self.log_objects.update(|count| count + 1);
-        self.context.node().backup.log_hold.keep_from(range.last);
+        self.context.backup.log_hold.keep_from(range.last);
         shipment.uploaded_at = Some(Instant::now());
 
         let (small, options) = (&mut shipment.small, &self.options);

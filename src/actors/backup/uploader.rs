@@ -38,7 +38,7 @@ const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 /// The shortest time between a follower's listings.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(5);
 
-pub(crate) struct Uploader(Rc<Shared>);
+pub struct Uploader(Rc<Shared>);
 
 pub(super) struct Shared {
     pub context: Arc<Context>,
@@ -101,7 +101,7 @@ impl Uploader {
     ) -> Uploader {
         let (progress, predecessor, ownership, last_number, snapshots_seen_at, is_closing) =
             Default::default();
-        let writer = context.node().backup.writer.expect("a node with a location has a writer");
+        let writer = context.backup.writer.expect("a node with a location has a writer");
         let probed = ProbedLocation::new(context.clone(), &options);
         Uploader(Rc::new(Shared {
             context,
@@ -189,8 +189,7 @@ impl Shared {
     /// Lets a follower purge the entries that the location has. It needs the others if it becomes the leader. `seen`
     /// is the time of the last listing, and the newest revision in it.
     async fn follow(&self, seen: &mut Option<(Instant, Revision)>) -> Result<(), ArchiveError> {
-        let (hold, applied_end) =
-            (&self.context.node().backup.log_hold, *self.context.applied.borrow());
+        let (hold, applied_end) = (&self.context.backup.log_hold, *self.context.applied.borrow());
         let (kept, now) = (hold.first_kept(), Instant::now());
         // Without writes, the location advances only when the leader uploads its ticks.
         let is_idle = seen.is_some_and(|(at, revision)| {
@@ -295,8 +294,7 @@ impl Shared {
             (self.context.reader.snapshot().revision() > newest).then_some(since);
         let lag = progress.pending_since.map_or(Duration::ZERO, |since| since.elapsed());
         let error = progress.errors.values().next();
-        let stall =
-            self.context.node().stalls.own().map(|why| format!("the leader has stalled: {why}"));
+        let stall = self.context.stalls.own().map(|why| format!("the leader has stalled: {why}"));
         let state = match error {
             Some(ArchiveError::Refused(_)) => BackupState::Refused,
             Some(_) => BackupState::Behind,

@@ -40,8 +40,7 @@ pub async fn judge(name: &str, report: &Report, admin: &Admin) -> ClusterHealth 
 
 async fn judge_old_cluster(admin: &Admin, problems: &mut Problems) -> Option<Writes> {
     let (context, deadline) = (admin.context(), Instant::now() + survey::TIMEOUT);
-    let caller =
-        context.node().recovery.foreign_caller.load_full().filter(|_| !admin.has_cluster())?;
+    let caller = context.recovery.foreign_caller.load_full().filter(|_| !admin.has_cluster())?;
     let found = timeout_at(deadline, probe(context.peers.dialer(), &caller.raft_addr, |_| true))
         .await
         .ok()?;

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use super::problems::{LAG_REMEDY, Problems, Writes, absence_remedy, count};
 use crate::actors::messages::replica::service::{Claim, Restriction};
 use crate::actors::messages::replica::{
-    JoinFailure, NodeState, ReplicaParts, ReplicaReport, SurveyedReplica, Wait,
+    JoinFailure, LocalReplica, NodeState, ReplicaReport, SurveyedReplica, Wait,
 };
 use crate::actors::raft::report::Report;
 use crate::api::health::Severity::{Critical, Notice, Warning};
@@ -20,7 +20,7 @@ const SEED_REMEDY: &str = "Start that node, and check the network, the cluster s
     If it was retired, replace it in `seed_nodes`.";
 
 /// Returns a node's judgement of itself.
-pub fn report(name: &str, storage: &Report, parts: &ReplicaParts) -> ReplicaReport {
+pub fn report(name: &str, storage: &Report, local: &LocalReplica) -> ReplicaReport {
     let mut problems = Problems::default();
     problems.add_of_member(name, storage, Critical);
     problems.add_of_quota(name, storage, Critical);
@@ -36,8 +36,8 @@ pub fn report(name: &str, storage: &Report, parts: &ReplicaParts) -> ReplicaRepo
         problems.add_alarm(Some(name), *kind);
     }
     let (state, obstacle) =
-        (parts.state(), storage.not_ready.first().or(storage.store_error.as_ref()));
-    let (visible_state, waiting_for) = parts.visible_state();
+        (local.state(), storage.not_ready.first().or(storage.store_error.as_ref()));
+    let (visible_state, waiting_for) = local.visible_state();
     let restriction = Restriction::of(state).filter(|it| it.refuses(Claim::Readiness, false));
     if let Some(reason) = obstacle {
         problems.add_not_ready(name, Critical, reason);
@@ -54,10 +54,10 @@ pub fn report(name: &str, storage: &Report, parts: &ReplicaParts) -> ReplicaRepo
                 format!("{name} is waiting for {}: it {}", awaited.join(", "), restriction.cause)
             }
         };
-        problems.of(name)(code, severity, detail, &remedy(state, name, &parts.wait.load()));
+        problems.of(name)(code, severity, detail, &remedy(state, name, &local.wait.load()));
     }
-    add_replication_problems(name, parts, &mut problems);
-    let users = parts.users_file.load();
+    add_replication_problems(name, local, &mut problems);
+    let users = local.users_file.load();
     if let Some(error) = &users.error {
         let detail = format!("{name} keeps its earlier users: {error}");
         problems.of(name)(
@@ -80,7 +80,7 @@ pub fn report(name: &str, storage: &Report, parts: &ReplicaParts) -> ReplicaRepo
         release: storage.release.clone(),
         users_digest: users.digest.clone(),
         problems: problems.into_list(),
-        lag_seconds: parts.observed.load().lag_seconds.clone(),
+        lag_seconds: local.observed.load().lag_seconds.clone(),
         is_in_service: obstacle.is_none() && restriction.is_none(),
         is_corrupt: storage.is_corrupt,
         tasks: storage.tasks.clone(),
@@ -118,9 +118,9 @@ fn remedy(state: NodeState, name: &str, wait: &Wait) -> String {
     }
 }
 
-fn add_replication_problems(name: &str, parts: &ReplicaParts, problems: &mut Problems) {
-    let (observed, mut add) = (parts.observed.load(), problems.of(name));
-    if parts.is_behind.load(Ordering::Acquire) {
+fn add_replication_problems(name: &str, local: &LocalReplica, problems: &mut Problems) {
+    let (observed, mut add) = (local.observed.load(), problems.of(name));
+    if local.is_behind.load(Ordering::Acquire) {
         let detail = format!(
             "{name} is lagging: it skipped writes of other members while its disk was full"
         );
@@ -130,12 +130,12 @@ fn add_replication_problems(name: &str, parts: &ReplicaParts, problems: &mut Pro
         let remedy = "Synchronize the clocks: the one that is ahead wins conflicts.";
         add(Code::ClockSkew, Warning, format!("The clock of {name} is off by {ms} ms"), remedy);
     }
-    for JoinFailure { address, reason, was_removed } in parts.join_failures.load().iter() {
+    for JoinFailure { address, reason, was_removed } in local.join_failures.load().iter() {
         let detail = format!("{name} cannot join the store of its seed {address}: {reason}");
         let (severity, remedy) = if *was_removed {
             (Notice, "That node was removed; replace it in `seed_nodes`.".to_owned())
-        } else if parts.state() == NodeState::Seeking {
-            let remedy = remedy(NodeState::Seeking, name, &parts.wait.load());
+        } else if local.state() == NodeState::Seeking {
+            let remedy = remedy(NodeState::Seeking, name, &local.wait.load());
             (
                 Warning,
                 format!(

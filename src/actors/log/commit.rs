@@ -4,7 +4,6 @@ use std::io;
 use std::time::Duration;
 
 use actix::prelude::*;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::LogActor;
@@ -26,11 +25,6 @@ const AVERAGED_SYNCS: u32 = 8;
 const MAX_SAMPLE: Duration = Duration::from_millis(1_500);
 
 impl LogActor {
-    /// Publishes the average duration of fsyncs through `fsyncs`.
-    pub(crate) fn with_fsyncs(self, fsyncs: watch::Sender<Duration>) -> LogActor {
-        LogActor { fsyncs, ..self }
-    }
-
     /// Records an fsync that has just completed.
     pub(super) fn note_sync(&mut self, started: Instant) {
         let now = Instant::now();

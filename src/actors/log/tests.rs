@@ -6,7 +6,7 @@ use tokio::time::sleep;
 
 use super::super::in_paused_time;
 use super::*;
-use crate::actors::identity_store::tests::identity_store;
+use crate::actors::fixture::Fixture;
 use crate::storage::disk::MemDisk;
 use crate::storage::log::LogEntry;
 use crate::types::LogId;
@@ -15,19 +15,12 @@ use crate::types::LogId;
 const RESERVE_BYTES: u64 = 16 << 10;
 
 fn open_log(memory: &MemDisk) -> (Log, LogActor) {
-    let disk: Arc<dyn Disk> = Arc::new(memory.clone());
     let options = LogOptions {
         segment_bytes: RESERVE_BYTES / 2,
         max_payload_bytes: 64 << 10,
         ..LogOptions::default()
     };
-    let (log, writer, _) = Log::open(disk.clone(), options.clone()).unwrap();
-    let metrics = Arc::new(Metrics::new("test"));
-    let space = Space::open(disk.clone(), RESERVE_BYTES, metrics.clone()).unwrap();
-    let space = Arc::new(space);
-    let on_fatal: OnFatal = Arc::new(|reason| panic!("{reason}"));
-    let identity_store = Arc::new(identity_store(disk.clone()));
-    (log, LogActor::new(writer, disk, options, identity_store, space, metrics, on_fatal))
+    Fixture::new(memory, RESERVE_BYTES).log_actor(options)
 }
 
 #[test]

@@ -19,20 +19,7 @@ use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::raft::serve::SelfJoin;
 use crate::types::{Access, AskedBy};
 
-/// See `Node::admit_nodes_without_secret`.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub(crate) struct AdmitWithoutSecret(pub AccessRules);
-
 pub(super) type AccessRules = watch::Receiver<Arc<Access>>;
-
-impl Handler<AdmitWithoutSecret> for MembershipActor {
-    type Result = ();
-
-    fn handle(&mut self, AdmitWithoutSecret(access): AdmitWithoutSecret, _: &mut Self::Context) {
-        self.access = Some(access);
-    }
-}
 
 impl Handler<SelfJoin> for MembershipActor {
     type Result = ResponseFuture<Result<(), RequestError>>;

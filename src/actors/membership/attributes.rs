@@ -6,11 +6,10 @@
 //! membership fails, so a mistake never costs the quorum. It ends when the member announces another address. A member
 //! that has not started cannot announce one, so the leader changes its address.
 
-use actix::prelude::*;
 use tokio::time::Instant;
 
-use super::{CHANGE_TIMEOUT, MembershipActor, Shared};
-use crate::actors::messages::{Member, RequestError, Write};
+use super::{CHANGE_TIMEOUT, Shared};
+use crate::actors::messages::{Member, Origin, RequestError, Write};
 use crate::actors::raft::members::admin::MemberChange;
 use crate::actors::raft::write::write;
 use crate::types::{MemberAttribute, NodeId, Operation, is_node_name};
@@ -22,19 +21,6 @@ pub fn node_name(name: &str) -> String {
     }
     let stem = name.replace(|it: char| !it.is_ascii_alphanumeric(), "-");
     format!("{stem:.47}-{:.16}", blake3::hash(name.as_bytes()).to_hex().as_str())
-}
-
-/// See `Node::list_as`.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub(crate) struct ListAs(pub String);
-
-impl Handler<ListAs> for MembershipActor {
-    type Result = ();
-
-    fn handle(&mut self, ListAs(name): ListAs, _: &mut Self::Context) {
-        self.listed_name = Some(name);
-    }
 }
 
 impl Shared {
@@ -128,6 +114,6 @@ impl Shared {
     ) -> Result<(), RequestError> {
         let operation = Operation::SetMemberAttribute { node_id, attribute: attribute.into() };
         let request = Write::internal(operation, CHANGE_TIMEOUT, true);
-        write(self.admin.context(), &request).await.map(drop)
+        write(self.admin.context(), Origin::default(), &request).await.map(drop)
     }
 }

@@ -78,12 +78,12 @@ impl Shared {
         let has_cluster = self.admin.has_cluster();
         let step = next_step(&self.targets, &results);
         if !matches!(step, Step::Wait(_)) {
-            self.admin.context().hindrance.withdraw(Cause::Discovery);
+            self.admin.context().not_ready.withdraw(Cause::Discovery);
         }
         match step {
             Step::Join(addresses) => {
                 // The node no longer needs the restore that an earlier bootstrap attempted.
-                self.admin.context().hindrance.withdraw(Cause::Restore);
+                self.admin.context().not_ready.withdraw(Cause::Restore);
                 addresses
             }
             Step::Bootstrap if !has_cluster => {
@@ -93,8 +93,8 @@ impl Shared {
                 Vec::new()
             }
             Step::Wait(reason) if !has_cluster => {
-                self.admin.context().reach.note_refusal(None);
-                self.admin.context().hindrance.refuse(
+                self.admin.context().reachability.note_refusal(None);
+                self.admin.context().not_ready.refuse(
                     Cause::Discovery,
                     ClusterId::NONE,
                     reason.clone(),

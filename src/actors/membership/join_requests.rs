@@ -73,7 +73,7 @@ pub(super) async fn contact_seeds(shared: Shared, bootstrap: Recipient<Bootstrap
         };
         match result {
             Ok(()) => {
-                shared.admin.context().reach.note_refusal(None);
+                shared.admin.context().reachability.note_refusal(None);
                 shared.seed_log.record(
                     &seed.to_string(),
                     log::Level::Info,
@@ -87,7 +87,7 @@ pub(super) async fn contact_seeds(shared: Shared, bootstrap: Recipient<Bootstrap
             Err(reason) => {
                 let refusal =
                     format!("failed to {action_text} through {seed}, will retry: {reason}");
-                shared.admin.context().reach.note_refusal(Some(refusal.clone()));
+                shared.admin.context().reachability.note_refusal(Some(refusal.clone()));
                 shared.seed_log.record(&seed.to_string(), shared.level_of_join_failure(), refusal);
             }
         }

@@ -4,13 +4,13 @@ use tokio::time::Instant;
 
 use super::Shared;
 use super::changes::find_member;
-use crate::actors::messages::{Member, Remove, RequestError, Write, request_id_for_log};
+use crate::actors::messages::{Member, Origin, Remove, RequestError, Write, request_id_for_log};
 use crate::actors::raft::members::admin::{Admin, MemberChange};
 use crate::actors::raft::rpc::Request;
 use crate::actors::raft::write::write;
 use crate::types::Operation;
 
-/// The drain may take a removal's time divided by this. That is 5 s by default, because released clients give up after 7 s.
+/// The drain may take a removal's time divided by this. That is 5 s by default, because our clients give up after 7 s.
 const DRAIN_DIVISOR: u32 = 6;
 
 impl Shared {
@@ -134,7 +134,7 @@ impl Shared {
         let operation = Operation::RetireName { name: member.name.clone() };
         let timeout = deadline.saturating_duration_since(Instant::now());
         let request = Write::internal(operation, timeout, true);
-        let written = write(self.admin.context(), &request).await;
+        let written = write(self.admin.context(), Origin::default(), &request).await;
         written.map(drop).map_err(|error| RequestError::NotReady {
             reason: format!("{} was not removed, because a write failed: {error}", member.name),
         })

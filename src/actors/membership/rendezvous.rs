@@ -314,6 +314,9 @@ fn placeholder(cluster_id: ClusterId, name: &str) -> NodeId {
     NodeId::from_le_bytes(id)
 }
 
+/// The payload that a connection may have in progress while its requests are refused.
+const MAX_REFUSED_BYTES: usize = 1 << 20;
+
 /// Returns a server that completes handshakes and refuses all requests.
 fn server(dialer: &Dialer, info: watch::Receiver<PeerInfo>) -> PeerServer {
     let Dialer { network, spawner, secret, versions, random, metrics, .. } = dialer.clone();
@@ -328,10 +331,12 @@ fn server(dialer: &Dialer, info: watch::Receiver<PeerInfo>) -> PeerServer {
         random,
         info,
         serve: Arc::new(move |_, _, _| Box::pin(std::future::ready(refusal.clone()))),
-        met: Arc::new(|_| {}),
-        parted: Arc::new(|_| {}),
-        astray: Arc::new(|_| {}),
+        on_connected: Arc::new(|_| {}),
+        on_disconnected: Arc::new(|_| {}),
+        on_misdirected: Arc::new(|_| {}),
         metrics,
+        slow_requests: Default::default(),
+        max_request_bytes: MAX_REFUSED_BYTES,
     }
 }
 

@@ -73,7 +73,7 @@ impl Shared {
             && !self.expected_nodes().is_ok_and(|nodes| nodes.is_empty())
         {
             let reason = "this node is checking that no other node in `cluster` or `seeds` serves another cluster";
-            self.admin.context().hindrance.refuse(
+            self.admin.context().not_ready.refuse(
                 Cause::Split,
                 (self.info)().cluster_id,
                 reason.to_owned(),
@@ -100,7 +100,7 @@ impl Shared {
             match self.find_rival(&own, caller, rival.as_ref(), &mut writes).await {
                 Ok(Some(found)) => self.yield_to(rival.insert(found), &own).await,
                 Ok(None) => {
-                    self.admin.context().hindrance.withdraw(Cause::Split);
+                    self.admin.context().not_ready.withdraw(Cause::Split);
                     if rival.take().is_some() {
                         log::info!("serving requests again: there is no other cluster to yield to");
                     }
@@ -135,7 +135,7 @@ impl Shared {
     }
 
     fn has_running_ancestors(&self) -> bool {
-        !self.admin.context().node().recovery.findings.borrow().running_ancestors.is_empty()
+        !self.admin.context().recovery.findings.borrow().running_ancestors.is_empty()
     }
 
     async fn find_rival(
@@ -185,7 +185,7 @@ impl Shared {
                 Verdict::NoRival => {}
             }
         }
-        let findings = &self.admin.context().node().recovery.findings;
+        let findings = &self.admin.context().recovery.findings;
         findings.send_modify(|findings| findings.running_ancestors = ancestors);
         Ok(found.or(kept.cloned()))
     }
@@ -288,7 +288,7 @@ impl Shared {
                  obsolete, stop its nodes and restart this one"
             ),
         };
-        if self.admin.context().hindrance.refuse(Cause::Split, *cluster_id, reason.clone()) {
+        if self.admin.context().not_ready.refuse(Cause::Split, *cluster_id, reason.clone()) {
             log::error!("refusing all requests: {reason}");
         }
         let Some(entry) = joins_as else { return };

@@ -51,7 +51,7 @@ pub fn format_time(unix_ms: u64) -> String {
 
 #[derive(Message)]
 #[rtype(result = "Result<Inventory, RequestError>")]
-pub(crate) struct GetInventory;
+pub struct GetInventory;
 
 /// The contents of a location.
 #[derive(Debug, Default, Serialize)]
@@ -84,14 +84,14 @@ pub struct RestorableRange {
 /// Requests an earlier state of this cluster from its location.
 #[derive(Message)]
 #[rtype(result = "Result<PastState, RequestError>")]
-pub(crate) struct RestorePast {
+pub struct RestorePast {
     pub target: Target,
     /// The cluster's revision when the request arrived.
     pub current: Revision,
 }
 
 /// A restore in progress. Dropping it cancels the restore.
-pub(crate) struct PastState {
+pub struct PastState {
     /// The downloaded and the total bytes.
     pub progress: watch::Receiver<(u64, u64)>,
     pub view: oneshot::Receiver<Result<Arc<dyn View>, RequestError>>,

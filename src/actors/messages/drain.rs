@@ -9,7 +9,6 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-use crate::config::Timeouts;
 use crate::sync::Mutex;
 
 /// The interval at which the end of a drain is checked.
@@ -35,13 +34,13 @@ const REMOVAL_LEASE: Duration = Duration::from_secs(5);
 
 /// The reason for a drain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum DrainCause {
+pub enum DrainCause {
     Removal,
     Shutdown,
 }
 
 /// A node's knowledge of its load balancers, and the drain in progress.
-pub(crate) struct Drain {
+pub struct Drain {
     /// Whether there is a `State::current`. It spares the requests the lock.
     has_begun: AtomicBool,
     beginnings: Notify,
@@ -62,21 +61,11 @@ struct Progress {
     latest_end: Instant,
 }
 
-impl Default for Drain {
-    fn default() -> Drain {
-        let state =
-            State { limit: Timeouts::default().drain, probes: VecDeque::new(), current: None };
-        Drain {
-            has_begun: AtomicBool::new(false),
-            beginnings: Notify::new(),
-            state: Mutex::new(state),
-        }
-    }
-}
-
 impl Drain {
-    pub fn set_limit(&self, limit: Duration) {
-        self.state.lock().limit = limit;
+    /// Creates the state of a node that drains for at most `limit`.
+    pub fn new(limit: Duration) -> Drain {
+        let state = Mutex::new(State { limit, probes: VecDeque::new(), current: None });
+        Drain { has_begun: AtomicBool::new(false), beginnings: Notify::new(), state }
     }
 
     /// Records that a probe has found the node ready.
@@ -175,7 +164,7 @@ mod tests {
     use super::*;
 
     async fn probed(count: usize, interval_ms: u64) -> Drain {
-        let drain = Drain::default();
+        let drain = Drain::new(crate::config::Timeouts::default().drain);
         for _ in 0..count {
             sleep(Duration::from_millis(interval_ms)).await;
             drain.note_probe();

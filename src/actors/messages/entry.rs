@@ -65,7 +65,7 @@ impl ProposalId {
 }
 
 /// The result of applying one log entry.
-pub(crate) struct AppliedEntry {
+pub struct AppliedEntry {
     pub outcomes: Vec<Outcome>,
     /// The proposal ids in the entry, each with the number of commands that precede it.
     pub proposals: Vec<(ProposalId, usize)>,

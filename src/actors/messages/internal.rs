@@ -30,17 +30,17 @@ pub struct Persist {
 /// To the log actor: like [`Persist`], for entries that only advance the lease clock.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub(crate) struct PersistTicks(pub Persist);
+pub struct PersistTicks(pub Persist);
 
 /// To the log actor: write the commit index soon, without an fsync.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub(crate) struct SaveCommitted;
+pub struct SaveCommitted;
 
 /// To the log actor: test that the disk stores data now. Returns the usual duration of an fsync.
 #[derive(Message)]
 #[rtype(result = "Result<Duration, io::Error>")]
-pub(crate) struct ProbeDisk {
+pub struct ProbeDisk {
     /// Held until the probe ends, so that probes do not accumulate in the mailbox while the disk stalls.
     pub _turn: OwnedMutexGuard<()>,
     /// The wait for the actor counts too, as it does for a vote.
@@ -56,7 +56,7 @@ pub struct WipeLog;
 /// hangs.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub(crate) struct Suspend(pub Instant);
+pub struct Suspend(pub Instant);
 
 /// To the storage actor: apply committed entries in order, normally in one commit. Refused if `life` is not the store's
 /// current generation, because an abandoned Raft instance may still have work in flight.
@@ -68,24 +68,19 @@ pub struct Apply {
     pub entries: Vec<Entry>,
 }
 
-/// Like `Apply`, for entries that are still encoded. The response has a list of outcomes per entry.
+/// Like `Apply`, for entries that are still encoded. The response has the outcomes and the proposal ids of each entry.
 #[derive(Message)]
-#[rtype(result = "Result<Vec<Vec<Outcome>>, io::Error>")]
+#[rtype(result = "Result<Vec<AppliedEntry>, io::Error>")]
 pub struct ApplyCommitted {
     /// The generation of the store that the sender belongs to.
     pub life: u64,
     pub entries: Vec<Committed>,
 }
 
-/// Like `ApplyCommitted`, but the response also has the proposal ids of each entry.
-#[derive(Message)]
-#[rtype(result = "Result<Vec<AppliedEntry>, io::Error>")]
-pub(crate) struct ApplyTracked(pub ApplyCommitted);
-
 /// To the storage actor: start the disk reads that applying this entry will need. It may never be committed.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub(crate) struct ReadAhead(pub Committed);
+pub struct ReadAhead(pub Committed);
 
 /// To the storage actor: checkpoint the current state and return it, pinned.
 #[derive(Message)]
@@ -132,7 +127,7 @@ pub struct Install {
 /// To the storage actor: atomically replace the empty state of a new node with a restored one.
 #[derive(Message)]
 #[rtype(result = "Result<(), io::Error>")]
-pub(crate) struct InstallRestored(pub Import);
+pub struct InstallRestored(pub Import);
 
 /// To the storage actor: discard a received state, if it still exists.
 #[derive(Message)]

@@ -1,12 +1,11 @@
 //! Messages to the replica actor of an eventually consistent store: queries about the node and its peers, and
 //! membership changes.
 
-mod parts;
+mod local;
 pub(crate) mod service;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use actix::prelude::*;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::parts::{JoinFailure, ObservedReplicas, ReplicaParts, UsersFileStatus, Wait};
+pub use self::local::{JoinFailure, LocalReplica, ObservedReplicas, UsersFileStatus, Wait};
 use super::RequestError;
 use super::diagnostics::Depth;
 use crate::api::health::{HealthProblem, RunningTask};
@@ -28,37 +27,24 @@ use crate::types::{ClusterId, Key};
 pub struct Replicas {
     pub exchange: Recipient<Exchange>,
     pub members: Recipient<GetReplicas>,
-    pub add: Recipient<AddReplica>,
     pub leave: Recipient<Leave>,
     pub digest: Recipient<GetDigest>,
     pub wait: Recipient<AwaitVersion>,
     /// Returns this node's origin history.
     pub lives: Recipient<GetLives>,
-    pub mode: Arc<Mode>,
-}
-
-/// The recipients of requests that concern the identity of the store.
-#[derive(Clone)]
-#[non_exhaustive]
-pub struct ReplicaAdmin {
     pub store_id: Recipient<GetStoreId>,
     pub join: Recipient<JoinReplica>,
     pub follow: Recipient<FollowCluster>,
     pub(crate) force_leave: Recipient<ForceLeave>,
     pub(crate) standalone: Recipient<DeclareStandalone>,
-}
-
-/// The state of the node.
-#[derive(Debug, Default)]
-pub struct Mode {
-    /// See [`ReplicaParts`]. This is the one private field through which [`Replicas`] reaches them.
-    parts: AssertUnwindSafe<Arc<ReplicaParts>>,
+    pub(crate) survey: Recipient<SurveyReplicas>,
+    pub local: Arc<LocalReplica>,
 }
 
 /// A member's judgement of itself. It travels as JSON, so that a later release can add fields.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ReplicaReport {
+pub struct ReplicaReport {
     pub release: String,
     pub users_digest: Option<String>,
     pub problems: Vec<HealthProblem>,
@@ -79,36 +65,14 @@ pub(crate) struct ReplicaReport {
 /// Requests the reports of the other members, by name.
 #[derive(Message)]
 #[rtype(result = "BTreeMap<String, SurveyedReplica>")]
-pub(crate) struct SurveyReplicas(pub Depth);
+pub struct SurveyReplicas(pub Depth);
 
-pub(crate) struct SurveyedReplica {
+pub struct SurveyedReplica {
     pub address: String,
     /// The error is the reason why the member did not respond.
     pub report: Result<ReplicaReport, String>,
     /// Whether a node with the member's name has responded, but does not belong to the store.
     pub is_unlinked: bool,
-}
-
-impl Replicas {
-    pub(crate) fn parts(&self) -> &Arc<ReplicaParts> {
-        self.mode.parts()
-    }
-}
-
-impl Mode {
-    pub(crate) fn new(parts: Arc<ReplicaParts>) -> Mode {
-        Mode { parts: AssertUnwindSafe(parts) }
-    }
-
-    /// Returns whether the node is in its initial sync: it is new, and accepts no writes until it has fetched the data
-    /// of its peers.
-    pub fn is_syncing(&self) -> bool {
-        self.parts.state() == NodeState::Syncing
-    }
-
-    pub(crate) fn parts(&self) -> &Arc<ReplicaParts> {
-        &self.parts
-    }
 }
 
 /// An encoded request from another node.
@@ -139,13 +103,6 @@ pub struct ReplicaMember {
     /// Whether the member has been unreachable long enough to be omitted from listings. Tombstone garbage collection
     /// still waits for it.
     pub is_missing: bool,
-}
-
-/// Adds the node at an address as a member, together with the members that it knows.
-#[derive(Debug, Clone, Message)]
-#[rtype(result = "Result<(), RequestError>")]
-pub struct AddReplica {
-    pub address: String,
 }
 
 /// Adds the node at `address` as a member, together with the members that it knows, but only if it is named `name`.
@@ -184,12 +141,12 @@ pub struct Leave {
 /// Like [`Leave`], even if writes exist only on that node.
 #[derive(Message)]
 #[rtype(result = "Result<(), RequestError>")]
-pub(crate) struct ForceLeave(pub Leave);
+pub struct ForceLeave(pub Leave);
 
 /// Declares a node without other members a store of its own.
 #[derive(Message)]
 #[rtype(result = "Result<(), RequestError>")]
-pub(crate) struct DeclareStandalone;
+pub struct DeclareStandalone;
 
 /// Requests a digest with which the data of two nodes can be compared.
 #[derive(Debug, Clone, Copy, Message)]

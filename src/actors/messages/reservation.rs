@@ -7,7 +7,7 @@ const PREFIX: &str = "unstarted-";
 
 /// A member id that is reserved for the node that starts at some address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Reservation {
+pub struct Reservation {
     pub node_id: NodeId,
     /// The only incarnation that may take the id, once one was found.
     pub claimant: Option<NodeId>,

@@ -6,7 +6,6 @@ use actix::{MailboxError, Message, Recipient};
 use futures_util::future::BoxFuture;
 
 use super::Origin;
-use super::diagnostics::Diagnostics;
 
 /// The future response to a message, or an error if its actor has stopped.
 pub type Answer<M> = BoxFuture<'static, Result<<M as Message>::Result, MailboxError>>;
@@ -15,8 +14,6 @@ pub type Answer<M> = BoxFuture<'static, Result<<M as Message>::Result, MailboxEr
 /// awaited, and dropping it cancels the work at its current point.
 pub struct Service<M: Message> {
     serve: Arc<dyn Fn(M, Origin) -> Answer<M> + Send + Sync>,
-    /// See `Gateway::with_diagnostics`.
-    pub(super) diagnostics: Option<Arc<dyn Diagnostics>>,
 }
 
 impl<M: Message> Service<M> {
@@ -28,7 +25,7 @@ impl<M: Message> Service<M> {
     pub(crate) fn with_origin(
         serve: impl Fn(M, Origin) -> Answer<M> + Send + Sync + 'static,
     ) -> Service<M> {
-        Service { serve: Arc::new(serve), diagnostics: None }
+        Service { serve: Arc::new(serve) }
     }
 
     pub fn send(&self, message: M) -> Answer<M> {
@@ -42,7 +39,7 @@ impl<M: Message> Service<M> {
 
 impl<M: Message> Clone for Service<M> {
     fn clone(&self) -> Service<M> {
-        Service { serve: self.serve.clone(), diagnostics: self.diagnostics.clone() }
+        Service { serve: self.serve.clone() }
     }
 }
 

@@ -43,14 +43,14 @@ pub struct SnapshotOffer {
 /// To the storage actor: the source is about to continue. Returns where, or `None` if all chunks have arrived.
 #[derive(Message)]
 #[rtype(result = "Result<Option<StreamPosition>, io::Error>")]
-pub(crate) struct ResumeReceive {
+pub struct ResumeReceive {
     pub transfer: u64,
 }
 
 /// To the storage actor: return the [`ReceiverState`] of this node.
 #[derive(Message)]
 #[rtype(result = "ReceiverState")]
-pub(crate) struct GetReceiverState;
+pub struct GetReceiverState;
 
 /// A node's applied state and incomplete snapshot, from which a leader can continue.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -4,22 +4,19 @@ use std::sync::Arc;
 
 use actix::Addr;
 
-use super::Protection;
 use super::arbiters::start_actor;
 use super::startup::Startup;
 use crate::actors::backup::{Archive, Restorer, Uploader};
 use crate::actors::raft::actor::RaftActor;
 use crate::actors::raft::context::Context;
-use crate::types::Compression;
 
 impl Startup {
     pub(super) fn start_backup(
         &mut self,
-        protection: &Protection,
-        compression: Compression,
         context: &Arc<Context>,
         raft: &Addr<RaftActor>,
     ) -> Option<(Addr<Uploader>, Addr<Restorer>)> {
+        let protection = &self.start.protection;
         let (options, context) = (protection.backup.clone()?, context.clone());
         let archive = Archive { location: options.location.clone(), keys: protection.keys.clone() };
         let restorer = Restorer::new(
@@ -27,7 +24,7 @@ impl Startup {
             archive.clone(),
             self.env.disk.clone(),
             raft.clone(),
-            compression,
+            self.start.compression,
         );
         let (threads, arbiters) = (&self.options.threads, &mut self.arbiters);
         let own = restorer.clone();

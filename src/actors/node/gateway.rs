@@ -8,10 +8,10 @@ use tokio::sync::watch;
 use crate::actors::health::NodeDiagnostics;
 use crate::actors::log::LogActor;
 use crate::actors::membership::MembershipActor;
-use crate::actors::messages::{Gateway, Security};
+use crate::actors::messages::{Backups, Gateway, Security};
 use crate::actors::raft::actor::RaftActor;
 use crate::actors::raft::context::Context;
-use crate::actors::raft::services;
+use crate::actors::raft::{relay, services};
 use crate::actors::storage::StorageActor;
 use crate::actors::watch::WatchActor;
 use crate::types::{Access, EtcdState, Level};
@@ -39,6 +39,7 @@ pub(super) fn gateway(
     context: &Arc<Context>,
     actors: &Actors,
     subscriptions: Subscriptions,
+    backups: Backups,
 ) -> Gateway {
     let Actors { storage, watch, raft, membership, .. } = actors;
     let (clock_context, state_context) = (context.clone(), context.clone());
@@ -63,10 +64,16 @@ pub(super) fn gateway(
             random: context.random.clone(),
         },
         state: Arc::new(move || state_context.node_state()),
+        diagnostics: Arc::new(NodeDiagnostics::new(
+            context.clone(),
+            subscriptions.access,
+            subscriptions.is_access_delayed,
+        )),
+        relay: relay::new(context),
+        backups,
+        write_queue: context.write_queue.clone(),
+        drain: context.drain.clone(),
+        memory: context.memory,
+        election_timeout: context.timing.election_timeout_max,
     }
-    .with_diagnostics(Arc::new(NodeDiagnostics::new(
-        context.clone(),
-        subscriptions.access,
-        subscriptions.is_access_delayed,
-    )))
 }

@@ -5,8 +5,6 @@
 //! staged or awaiting a response is lost without notification. A disk call in progress completes, as it would in the
 //! kernel.
 
-use std::time::Duration;
-
 use actix::prelude::*;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -23,17 +21,11 @@ impl Node {
         self.context.identity.clone()
     }
 
-    /// Sets the longest time for which this node drains before it stops or is removed.
-    #[doc(hidden)]
-    pub fn set_drain_timeout(&self, timeout: Duration) {
-        self.context.node().drain.set_limit(timeout);
-    }
-
     /// If a load balancer can send the clients to another node, reports not ready and waits until they have left.
     #[doc(hidden)]
     pub async fn drain(&self) {
         let (context, admin) = (&self.context, Admin::new(self.context.clone()));
-        let is_complete = || context.node().drain.poll(DrainCause::Shutdown);
+        let is_complete = || context.drain.poll(DrainCause::Shutdown);
         if !context.is_eventual() && context.members().members.len() < 2 || is_complete() {
             return;
         }

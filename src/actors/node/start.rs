@@ -1,33 +1,27 @@
-//! The entry points that start a node.
+//! The entry points that start a node, and the order of the steps.
 
-use super::{Environment, Node, NodeError, NodeOptions, Protection, StartOptions};
+use actix::Addr;
+
+use super::gateway::{Actors, gateway};
+use super::maintenance::check_health;
+use super::open::{self, Opened};
+use super::startup::{Startup, listen};
+use super::{Environment, Node, NodeError, NodeOptions, StartOptions};
+use crate::actors::messages::Backups;
+use crate::actors::raft::members::root_password::create_root;
+use crate::actors::raft::{replay, start_review};
+use crate::actors::space::{Space, SpaceLimits};
+use crate::actors::storage::Replayed;
+use crate::types::{HistoryBounds, OLDEST_LIVE_LEVEL};
+
+/// The size of the full-disk reserve, in log segments: one for deletes to fill, and one for either the next segment or
+/// the checkpoint that allows segments to be purged.
+const RESERVE_SEGMENTS: u64 = 2;
 
 impl Node {
     /// Starts a node. On return it responds to peers and requests; its status shows whether it is ready to serve them.
     pub async fn start(options: NodeOptions, env: Environment) -> Result<Node, NodeError> {
-        Node::start_protected(options, env, Protection::default()).await
-    }
-
-    #[doc(hidden)]
-    pub async fn start_protected(
-        options: NodeOptions,
-        env: Environment,
-        protection: Protection,
-    ) -> Result<Node, NodeError> {
-        Node::start_with_root(options, env, protection, None).await
-    }
-
-    /// Starts a node that, if it founds a cluster, creates the admin `root` with this password hash.
-    #[doc(hidden)]
-    pub async fn start_with_root(
-        options: NodeOptions,
-        env: Environment,
-        protection: Protection,
-        password_hash: Option<String>,
-    ) -> Result<Node, NodeError> {
-        let start =
-            StartOptions { protection, root_password_hash: password_hash, ..Default::default() };
-        Node::start_with(options, env, start).await
+        Node::start_with(options, env, StartOptions::default()).await
     }
 
     /// Works like [`Node::start`], with further settings.
@@ -36,25 +30,72 @@ impl Node {
         env: Environment,
         start: StartOptions,
     ) -> Result<Node, NodeError> {
-        let (clock, random) = (env.clock.clone(), env.random.clone());
-        let mut node = Node::start_actors(options, env, &start).await?;
-        node.set_quota(start.quota_bytes);
-        node.fix_history_limits(start.has_fixed_history_changes, start.has_fixed_history_bytes);
-        node.start_scrub(start.scrub_bytes_per_second);
+        if options.newest_level < OLDEST_LIVE_LEVEL {
+            let reason = "newest_level is below that of release 0.8; set it to NEWEST_LEVEL";
+            return Err(NodeError::Settings(reason.into()));
+        }
+        env.metrics.memory.show(&start.memory);
+        env.metrics.quota_bytes.set(start.quota_bytes);
+        let keys = start.protection.keys.clone();
+        if let Some(id) = keys.current_id() {
+            log::info!("data files and backups are encrypted with key {id}");
+        }
+        // Such a node does not bootstrap on opening its directory. The membership actor asks the restorer instead.
+        let restores = !options.is_eventual
+            && start.protection.backup.as_ref().is_some_and(|it| it.settings.restore_if_empty);
+        let founds = options.founds && !restores;
+        let Opened { identity, log, log_writer, mut kv } =
+            open::open_releasing_reserve(&NodeOptions { founds, ..options.clone() }, &env)?;
+        kv.set_compression(start.compression);
+        let space =
+            Space::open(env.disk.clone(), space_limits(&options, &start), env.metrics.clone())
+                .map_err(NodeError::Reserve)?;
+        let (listener, info) = listen(&options, &env, &identity).await?;
+        let raft_addr = info.raft_addr.clone();
 
-        if start.admits_nodes_without_secret {
-            node.admit_nodes_without_secret();
+        let mut startup =
+            Startup::new(options, env, start, (identity, info), log, kv.reader(), space);
+        let log = startup.start_log(log_writer);
+        let (storage, subscriptions, disks) = startup.start_storage(kv, &log);
+        let watch = startup.start_watch(&subscriptions);
+        let context = startup.start_context(&storage, &subscriptions, disks);
+        replay::run(&context).await;
+        let review = startup.start.network_review.as_ref();
+        start_review::check(&context, &context.protections, review)
+            .await
+            .map_err(NodeError::Settings)?;
+        start_review::record_protections(&context);
+        storage.do_send(Replayed);
+        startup.spawner.spawn(create_root(context.clone()));
+        let raft = startup.start_raft(&context, &log);
+        let (uploader, restorer) = startup.start_backup(&context, &raft).unzip();
+        let bootstrap =
+            restorer.clone().filter(|_| restores).map_or(raft.clone().recipient(), Addr::recipient);
+        let membership = startup.start_membership(&context, &raft, bootstrap, &subscriptions);
+        let actors = Actors { log, storage, watch, raft, membership };
+        startup.start_peer_server(listener, &context, &actors);
+
+        let inventory = restorer.clone().map(Addr::recipient);
+        let backups = Backups { keys, inventory, restore: restorer.map(Addr::recipient) };
+        let mut gateway = gateway(&context, &actors, subscriptions, backups);
+        let scrub = startup.start_scrub(&context);
+        let replica = startup.start_replica(&context, &mut gateway).await;
+        if startup.start.checks_health {
+            startup.spawner.spawn(check_health(gateway.clone()));
         }
-        if let Some(name) = start.listed_name {
-            node.list_as(name);
-        }
-        if let Some(replication) = start.replication {
-            node.start_replication(replication, clock, random).await;
-        }
-        // The health of an eventually consistent store is that of its replication.
-        if start.checks_health {
-            node.start_health_checks();
-        }
-        Ok(node)
+        let Startup { arbiters, tasks, .. } = startup;
+        Ok(Node { gateway, uploader, context, raft_addr, actors, arbiters, tasks, scrub, replica })
+    }
+}
+
+fn space_limits(options: &NodeOptions, start: &StartOptions) -> SpaceLimits {
+    SpaceLimits {
+        reserve_bytes: RESERVE_SEGMENTS * options.log.segment_bytes,
+        quota_bytes: start.quota_bytes,
+        fixed_history: HistoryBounds {
+            fixed_changes: start.has_fixed_history_changes,
+            fixed_bytes: start.has_fixed_history_bytes,
+            space_bytes: None,
+        },
     }
 }

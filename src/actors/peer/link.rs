@@ -74,7 +74,7 @@ pub enum LinkError {
 }
 
 #[derive(Default)]
-pub(crate) struct ConnectionState {
+pub struct ConnectionState {
     /// The protocol version of the connection; 0 while disconnected.
     version: AtomicU16,
     /// Whether an attempt has reached another incarnation or cluster. The reader resets it.

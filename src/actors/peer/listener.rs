@@ -1,7 +1,7 @@
 //! The server side of the peer protocol: accepts connections, authenticates peers and serves their requests.
 //!
 //! The listener holds at most [`MAX_CONNECTIONS`] connections, and limits the duration and size of a handshake. Each
-//! connection may have [`MAX_IN_FLIGHT`] requests and [`MAX_IN_FLIGHT_BYTES`] of payload in progress; at either limit
+//! connection may have [`MAX_IN_FLIGHT`] requests and a limited amount of payload in progress; at either limit
 //! it is no longer read, and TCP applies backpressure. A host whose connections are refused causes one log line
 //! per reason and [`REPEAT_AFTER`]. A connection that is idle for [`IDLE_TIMEOUT`]
 //! is considered dead, since callers close idle connections much earlier.
@@ -51,10 +51,6 @@ pub const MAX_HANDSHAKES: usize = 64;
 /// default, so that they wait in the leader's fair queue, and not in the connection.
 pub const MAX_IN_FLIGHT: usize = 4096;
 
-/// The maximum payload bytes in progress per connection, or fewer on a node with little memory. A single larger request is served
-/// alone.
-pub const MAX_IN_FLIGHT_BYTES: usize = 64 * 1024 * 1024;
-
 /// The idle time after which a caller is presumed to have vanished, as after a power failure. It is well above the time
 /// after which a live caller closes an idle connection.
 pub const IDLE_TIMEOUT: Duration = Duration::from_mins(3);
@@ -88,43 +84,29 @@ pub struct PeerServer {
     pub info: watch::Receiver<PeerInfo>,
     pub serve: Serve,
     /// Called for each new member connection.
-    pub met: Arc<dyn Fn(&PeerInfo) + Send + Sync>,
+    pub on_connected: Arc<dyn Fn(&PeerInfo) + Send + Sync>,
     /// Called when a member connection closes.
-    pub parted: Arc<dyn Fn(NodeId) + Send + Sync>,
+    pub on_disconnected: Arc<dyn Fn(NodeId) + Send + Sync>,
     /// Called for each caller that knows the secret but expected a different node or cluster.
-    pub astray: Arc<dyn Fn(PeerInfo) + Send + Sync>,
+    pub on_misdirected: Arc<dyn Fn(PeerInfo) + Send + Sync>,
     pub metrics: Arc<Metrics>,
+    /// Notes when more of a request has arrived that takes a while.
+    pub slow_requests: Progress,
+    /// The payload bytes that each connection may have in progress. A single larger request is served alone.
+    pub max_request_bytes: usize,
 }
 
 /// The state that the connections of a server share.
 struct Shared {
     permits: Semaphore,
     refusals: Refusals,
-    slow_requests: Progress,
-    max_request_bytes: usize,
 }
 
 impl PeerServer {
     /// Accepts connections until the node closes.
-    pub async fn run(self, listener: Box<dyn Listener>) {
-        self.run_reporting(listener, Progress::default(), MAX_IN_FLIGHT_BYTES).await;
-    }
-
-    /// Like `run`, and notes in `slow_requests` when more of a request has arrived that takes a while. Each connection may
-    /// have `max_request_bytes` in progress.
-    pub(crate) async fn run_reporting(
-        self,
-        mut listener: Box<dyn Listener>,
-        slow_requests: Progress,
-        max_request_bytes: usize,
-    ) {
+    pub async fn run(self, mut listener: Box<dyn Listener>) {
         let permits = Semaphore::new(MAX_CONNECTIONS);
-        let shared = Arc::new(Shared {
-            permits,
-            refusals: Refusals::default(),
-            slow_requests,
-            max_request_bytes,
-        });
+        let shared = Arc::new(Shared { permits, refusals: Refusals::default() });
         // Handshakes in progress, oldest first. Dropping a sender aborts its handshake.
         let mut handshakes: VecDeque<oneshot::Sender<()>> = VecDeque::new();
         let mut is_full = false;
@@ -203,7 +185,7 @@ impl PeerServer {
                 };
                 shared.refusals.log(level, &from, &error.to_string());
                 if let HandshakeError::Astray { caller, .. } = error {
-                    (self.astray)(*caller);
+                    (self.on_misdirected)(*caller);
                 }
                 return;
             }
@@ -213,7 +195,7 @@ impl PeerServer {
             return;
         };
         if purpose != Purpose::Introduction {
-            (self.met)(&info);
+            (self.on_connected)(&info);
         }
         let node_id = info.node_id;
         let name = info.name.clone();
@@ -234,10 +216,10 @@ impl PeerServer {
             biased;
             () = renewal_grace_expired => Err(FrameError::Closed),
             () = reset, if purpose != Purpose::Introduction => Err(FrameError::Closed),
-            result = self.serve_requests(stream, Caller { info, purpose, version }, &shared) => result,
+            result = self.serve_requests(stream, Caller { info, purpose, version }) => result,
         };
         if purpose != Purpose::Introduction {
-            (self.parted)(node_id);
+            (self.on_disconnected)(node_id);
         }
         match result {
             Ok(()) | Err(FrameError::Closed) => {
@@ -255,7 +237,6 @@ impl PeerServer {
         &self,
         stream: Box<dyn Stream>,
         Caller { info, purpose, .. }: Caller,
-        Shared { slow_requests, max_request_bytes, .. }: &Shared,
     ) -> Result<(), FrameError> {
         let progress = Progress::default();
         let (reader, mut writer) = tokio::io::split(TrackedStream::new(stream, progress.clone()));
@@ -279,7 +260,7 @@ impl PeerServer {
             Ok(())
         };
         let send_receipt = || {
-            slow_requests.note();
+            self.slow_requests.note();
             let receipt = Frame {
                 kind: Kind::Response,
                 number: frame::RECEIPT_NUMBER,
@@ -290,7 +271,7 @@ impl PeerServer {
         };
         let read = async {
             let permits = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
-            let bytes = Arc::new(Semaphore::new(*max_request_bytes));
+            let bytes = Arc::new(Semaphore::new(self.max_request_bytes));
             let mut idle_timeout =
                 if purpose == Purpose::Introduction { FIRST_REQUEST_TIMEOUT } else { IDLE_TIMEOUT };
             loop {
@@ -300,7 +281,7 @@ impl PeerServer {
                     .await
                     .map_err(|_| FrameError::Closed)??;
                 idle_timeout = IDLE_TIMEOUT;
-                let permit_bytes = frame_header.len_bytes.min(*max_request_bytes) as u32;
+                let permit_bytes = frame_header.len_bytes.min(self.max_request_bytes) as u32;
                 // Neither semaphore is ever closed.
                 let permit =
                     permits.clone().acquire_owned().await.map_err(|_| FrameError::Closed)?;

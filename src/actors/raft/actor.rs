@@ -25,12 +25,12 @@ use super::check_in;
 use super::context::Context;
 use super::leadership;
 use super::leadership::{apply_stall, fitness, heartbeats, log_stall};
-use super::log_store::LogStore;
+use super::log_store::{LogObservers, LogStore};
 use super::members::{level, removal};
 use super::monitor;
 use super::observer::{self, Event};
-use super::purge::CatchUps;
 use super::read::quorum::stored_term;
+use super::read_ahead::ReadAheadSender;
 use super::replay;
 use super::replication::network::NetworkFactory;
 use super::replication::pipeline::Signals;
@@ -58,40 +58,21 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The actor that starts, stops and resets this node's Raft instance.
-pub struct RaftActor {
-    pub context: Arc<Context>,
-    /// The node's stored identity.
-    pub place: Arc<IdentityStore>,
-    pub spawner: Spawner,
-    pub log_actor: Addr<LogActor>,
-    /// The lock held while starting, stopping or replacing the Raft instance, so that two never share a log or a store.
-    lifecycle_lock: Arc<Mutex<()>>,
-}
+#[derive(derive_more::Deref)]
+pub struct RaftActor(Shared);
 
 impl RaftActor {
     pub fn new(
         context: Arc<Context>,
         identity_store: Arc<IdentityStore>,
-        spawner: Spawner,
         log_actor: Addr<LogActor>,
     ) -> RaftActor {
-        RaftActor {
-            context,
-            place: identity_store,
-            spawner,
-            log_actor,
-            lifecycle_lock: Arc::default(),
-        }
+        let (spawner, lifecycle_lock) = (context.peers.dialer().spawner.clone(), Arc::default());
+        RaftActor(Shared { context, identity_store, spawner, log_actor, lifecycle_lock })
     }
 
     pub(super) fn shared(&self) -> Shared {
-        Shared {
-            context: self.context.clone(),
-            identity_store: self.place.clone(),
-            spawner: self.spawner.clone(),
-            log_actor: self.log_actor.clone(),
-            lifecycle_lock: self.lifecycle_lock.clone(),
-        }
+        self.0.clone()
     }
 }
 
@@ -113,13 +94,14 @@ impl Actor for RaftActor {
     }
 }
 
-/// The part of the actor's state that its futures share.
+/// The actor's state, which its futures share.
 #[derive(Clone)]
-pub(super) struct Shared {
+pub struct Shared {
     pub(super) context: Arc<Context>,
     pub(super) identity_store: Arc<IdentityStore>,
     spawner: Spawner,
     log_actor: Addr<LogActor>,
+    /// The lock held while starting, stopping or replacing the Raft instance, so that two never share a log or a store.
     pub(super) lifecycle_lock: Arc<Mutex<()>>,
 }
 
@@ -142,8 +124,6 @@ impl Shared {
         };
         observer::notify(identity.node_id, started);
         let config = Arc::new(self.config().validate().map_err(|error| error.to_string())?);
-        let snapshot_bytes_per_second = self.context.timing.snapshot_bytes_per_second;
-        let peers = self.context.peers.clone();
         let log_end = watch::Sender::new(log.state().last.map_or(0, |last| last.index + 1));
         let hurry_until = watch::Sender::new(Instant::now());
         let batch_sequence = Arc::<BatchSequence>::default();
@@ -152,34 +132,28 @@ impl Shared {
             hurry_until: hurry_until.subscribe(),
             turns: batch_sequence.clone(),
         };
-        let catch_ups = CatchUps::default();
-        let fatal_cause = self.context.node().fatal_cause.clone();
-        let log_store = LogStore::new(
-            (*log).clone(),
-            self.log_actor.clone(),
-            batch_sequence.clone(),
-            log_end.clone(),
-        )
-        .for_node()
-        .observed_by(&self.context);
-        let network = NetworkFactory::new(
-            identity.node_id,
-            peers,
-            signals,
-            catch_ups.clone(),
-            snapshot_bytes_per_second,
-            self.context.departures.clone(),
-            log_store.clone(),
-        );
+        let Context { storage, space, fatal_cause, .. } = &*self.context;
+        let observers = LogObservers {
+            read_ahead: ReadAheadSender { storage: storage.clone(), space: space.clone() },
+            apply_lag: self.context.freshness.apply_lag().clone(),
+            applied: self.context.applied.clone(),
+            fatal_cause: fatal_cause.clone(),
+        };
+        let (log_actor, sequence) = (self.log_actor.clone(), batch_sequence.clone());
+        let log_store = LogStore::new((*log).clone(), log_actor, sequence, log_end, observers);
+        let network = NetworkFactory::new(&self.context, signals, log_store.clone());
         if identity.standing == Standing::Founder {
             self.write_initial_entries(&log_store).await?;
         }
-        let store_generation = self.context.store_life.load(Ordering::Acquire);
+        let store_generation = self.context.store_generation.load(Ordering::Acquire);
         let tracker = Arc::new(ProposalTracker::new(self.context.random.next_u64()));
-        let storage = self.context.storage.clone();
-        let state_machine =
-            StateMachine::with_tracker(storage, store_generation, tracker.clone(), fatal_cause)
-                .with_log(log_store.clone());
+        let state_machine = StateMachine::new(
+            storage.clone(),
+            store_generation,
+            tracker.clone(),
+            fatal_cause.clone(),
+            log_store.clone(),
+        );
         let creating = Raft::new(identity.node_id, config, network, log_store, state_machine);
         let seed = self.context.random.next_u64();
         let seeded = DeterministicRng::<openraft::TokioRuntime>::scope(seed, creating);
@@ -188,13 +162,12 @@ impl Shared {
             created.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         // Raft has published the members in its log by the time that it handles a request.
         raft.with_raft_state(|_| ()).await.map_err(|error| error.to_string())?;
-        let write_queue = self.context.node().write_queue.clone();
-        let raft = Arc::new(RaftHandle::with_observers(
+        let write_queue = self.context.write_queue.clone();
+        let raft = Arc::new(RaftHandle::new(
             raft,
             &log,
             batch_sequence,
             hurry_until,
-            catch_ups,
             ProposalObservers { tracker, write_queue },
             &self.spawner,
         ));
@@ -272,7 +245,7 @@ impl Shared {
             identity.standing = Standing::Resetting;
         })?;
         self.stop().await;
-        self.context.hindrance.set_backlog(Backlog::Everything);
+        self.context.not_ready.set_backlog(Backlog::Everything);
         self.context.peers.forget();
         let storage_error = |reason: String| RequestError::Storage { detail: reason };
         let log =
@@ -283,10 +256,10 @@ impl Shared {
         let wiped = self.context.storage.send(WipeStore).await;
         let generation = wiped.map_err(|error| storage_error(error.to_string()))?;
         let generation = generation.map_err(|error| storage_error(error.to_string()))?;
-        self.context.store_life.store(generation, Ordering::Release);
+        self.context.store_generation.store(generation, Ordering::Release);
         self.context.freshness.forget();
-        self.context.reach.forget();
-        self.context.node().fatal_cause.forget();
+        self.context.reachability.forget();
+        self.context.fatal_cause.forget();
         self.context.log_clock.forget();
         self.context.metrics.scrub_damaged.set(0);
         self.identity_store.change(|identity| identity.standing = Standing::Invited)?;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::context::Context;
 use super::members::admin::peer_node;
-use super::replication::peers::{Channel, Lane, PeerError, Timeout};
+use super::replication::peers::{Lane, PeerError, Timeout};
 use super::rpc::{Request, Response};
 use crate::actors::messages::{Member, RequestError};
 use crate::storage::log::{LogEntry, LogError};
@@ -29,13 +29,8 @@ impl Context {
     ) -> Result<Vec<LogEntry>, PeerError> {
         let request = Request::ReadApplied { first: range.start, end: range.end };
         let node = peer_node(member, false);
-        let response = self.peers.ask_over(
-            member.node_id,
-            &node,
-            Channel::Lane(Lane::Snapshot),
-            &request,
-            TIMEOUT,
-        );
+        let response =
+            self.peers.ask_with(member.node_id, &node, Lane::Snapshot, &request, TIMEOUT);
         let Response::Entries(entries) = response.await? else { return Ok(Vec::new()) };
         let to_entry = |(index, (term, payload))| LogEntry { id: LogId { term, index }, payload };
         Ok(range.zip(entries).map(to_entry).collect())

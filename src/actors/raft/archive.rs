@@ -24,7 +24,7 @@ use crate::storage::log::LogEntry;
 use crate::types::{ClusterId, NodeId, Operation};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Leadership {
+pub struct Leadership {
     pub cluster_id: ClusterId,
     pub term: u64,
 }
@@ -90,7 +90,7 @@ pub(crate) fn is_idle_entry(entry: &LogEntry) -> bool {
 /// A request to bootstrap a cluster with a restored state, whose only member is `node_id`.
 #[derive(Message)]
 #[rtype(result = "Result<(), RequestError>")]
-pub(crate) struct BootstrapRestored {
+pub struct BootstrapRestored {
     pub import: Import,
     pub node_id: NodeId,
 }

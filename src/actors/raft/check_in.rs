@@ -68,7 +68,7 @@ async fn request_read_index(
             needed_after_snapshot: after_snapshot,
         }) => {
             context.set_full_members(raft, full_members);
-            context.node().log_needs.note_told(LogNeeds { members, after_snapshot });
+            context.log_needs.note_told(LogNeeds { members, after_snapshot });
             Some(index)
         }
         other => previous_release::accept_check_in(context, raft, other.ok()?),
@@ -91,7 +91,7 @@ pub(super) async fn serve(
     let round = timeout(context.timing.election_timeout_max, round).await;
     let index = round.map_err(|_| no_leader("the leader timed out waiting for a quorum"))??;
     let full_members = Vec::from_iter(context.full_members());
-    let LogNeeds { members, after_snapshot } = context.node().log_needs.current();
+    let LogNeeds { members, after_snapshot } = context.log_needs.current();
     Ok(Response::CheckInWithLog {
         index,
         full_members,

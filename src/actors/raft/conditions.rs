@@ -33,7 +33,7 @@ const END_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_ENDS: usize = 256;
 
 #[derive(Default)]
-pub(crate) struct Conditions(Mutex<BTreeMap<NodeId, Condition>>);
+pub struct Conditions(Mutex<BTreeMap<NodeId, Condition>>);
 
 #[derive(Default, PartialEq)]
 struct Condition {
@@ -160,8 +160,7 @@ impl Context {
             let has_work = *id != metrics.id && last_index < metrics.last_log_index;
             has_work.then_some((*id, LogPosition { term: metrics.current_term, last_index }))
         });
-        let mut delays =
-            self.node().conditions.note_waiting(&positions.collect(), metrics.last_log_index);
+        let mut delays = self.conditions.note_waiting(&positions.collect(), metrics.last_log_index);
         delays.retain(|_, delay| {
             delay.waited >= self.stuck_time() && !planted(PlantedBug::StuckLogUnnoticed)
         });

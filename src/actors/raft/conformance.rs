@@ -14,18 +14,15 @@ use openraft_rt::deterministic_rng::DeterministicRng;
 use tokio::sync::watch;
 use tokio::task::LocalSet;
 
-use super::log_store::LogStore;
+use super::log_store::{LogObservers, LogStore};
+use super::read_ahead::ReadAheadSender;
 use super::state_machine::StateMachine;
 use super::types::{EncodedBatch, Entry, TypeConfig, raft_log_id};
-use crate::actors::OnFatal;
-use crate::actors::identity_store::tests::identity_store;
-use crate::actors::log::LogActor;
-use crate::actors::space::Space;
-use crate::actors::storage::{CheckpointActor, Published, StorageActor};
-use crate::metrics::Metrics;
-use crate::storage::disk::{Disk, MemDisk};
+use crate::actors::fatal_cause::FatalCause;
+use crate::actors::fixture::Fixture;
+use crate::storage::disk::MemDisk;
 use crate::storage::kv::Kv;
-use crate::storage::log::{Log, LogOptions};
+use crate::storage::log::LogOptions;
 use crate::storage::store::StoreOptions;
 use crate::types::LogId;
 
@@ -35,28 +32,29 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
     async fn build(
         &self,
     ) -> Result<((), LogStore, StateMachine), openraft::StorageError<TypeConfig>> {
-        let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
-        let metrics = Arc::new(Metrics::new("test"));
-        let on_fatal: OnFatal = Arc::new(|reason| panic!("{reason}"));
+        let fixture = Fixture::new(&MemDisk::new(), 1 << 10);
         let options = LogOptions {
             segment_bytes: 64 << 10,
             max_payload_bytes: 16 << 10,
             ..LogOptions::default()
         };
-        let (log, writer, _) = Log::open(disk.clone(), options.clone()).unwrap();
-        let kv = Kv::open(disk.clone(), StoreOptions::default()).unwrap();
-        let space = Space::open(disk.clone(), 1 << 10, metrics.clone()).unwrap();
-        let space = Arc::new(space);
-        let identity_store = Arc::new(identity_store(disk.clone()));
-        let log_actor = {
-            let (space, metrics, on_fatal) = (space.clone(), metrics.clone(), on_fatal.clone());
-            LogActor::new(writer, disk, options, identity_store, space, metrics, on_fatal).start()
+        let (log, log_actor) = fixture.log_actor(options);
+        let kv = Kv::open(fixture.disk.clone(), StoreOptions::default()).unwrap();
+        let storage = fixture.storage_actor(kv).start();
+        let observers = LogObservers {
+            read_ahead: ReadAheadSender { storage: storage.clone(), space: fixture.space },
+            apply_lag: Arc::default(),
+            applied: watch::channel(0).1,
+            fatal_cause: FatalCause::default(),
         };
-        let (checkpoints, published) = (CheckpointActor.start(), Published::default());
-        let storage =
-            StorageActor::new(kv, checkpoints, published, space, metrics, on_fatal).start();
-        let log_store = LogStore::new(log, log_actor, Arc::default(), watch::Sender::new(0));
-        Ok(((), log_store, StateMachine::new(storage, 0)))
+        let end = watch::Sender::new(0);
+        let mut log = LogStore::new(log, log_actor.start(), Arc::default(), end, observers);
+        log.is_conformant = true;
+        Ok((
+            (),
+            log.clone(),
+            StateMachine::new(storage, 0, Arc::default(), FatalCause::default(), log),
+        ))
     }
 }
 
@@ -79,7 +77,8 @@ fn log_and_state_machine_pass_openraft_storage_suite() {
 #[test]
 fn openraft_holds_no_commands_of_the_entries_to_apply() {
     run(async {
-        let mut log = Builder.build().await.unwrap().1.for_node();
+        let mut log = Builder.build().await.unwrap().1;
+        log.is_conformant = false;
         let entries = |payload: EntryPayload<_, _>| {
             let ids = (0..6).map(|index| raft_log_id(LogId { term: index / 2, index }));
             Vec::from_iter(ids.map(|log_id| Entry { log_id, payload: payload.clone() }))

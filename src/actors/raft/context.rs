@@ -1,14 +1,15 @@
-//! The state shared by all parts of the Raft actor: the running Raft instance, its peers and this node's identity.
+//! The state that the actors and tasks of a node share. `node::startup` builds it before any of them runs.
 //!
 //! Handlers run concurrently, so they hold an `Arc<Context>` rather than a reference to the actor. There is no Raft
 //! instance while the node is starting, being reset or closed, and requests then fail with the reason.
 
 mod readiness;
+mod status;
 mod timing;
 
 use std::error::Error;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use actix::Addr;
@@ -19,29 +20,42 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
+pub use self::status::peer_progress;
 pub(crate) use self::timing::{MAX_VOTE_PROMISE, scaled};
 pub use self::timing::{RaftTiming, USUAL_CHECKPOINT_BYTES, USUAL_CHECKPOINT_ENTRIES};
 use super::batching::propose::RaftHandle;
+use super::conditions::Conditions;
 use super::freshness::Freshness;
+use super::leadership::apply_stall::Stalls;
 use super::leadership::failure_tracker::FailureTracker;
+use super::log_needs::NeedsTable;
 use super::members::not_ready::NotReadyReason;
+use super::members::root_password::RootPassword;
+use super::parts::{Backup, Disks, Elections, Recovery, Restart};
 use super::read::rounds::Rounds;
 use super::replication::peers::Peers;
 use super::replication::reachability::Reachability;
 use super::timing::clock::LogClock;
-use super::types::{Metrics, PeerNode, Raft, RaftLogId, Vote, has_one_voter, members};
-use crate::actors::messages::{Member, Members, PeerProgress, RequestError, Role, Status};
+use super::timing::pauses::Pauses;
+use super::types::{Metrics, PeerNode, Raft, Vote, has_one_voter, members};
+use crate::actors::fatal_cause::FatalCause;
+use crate::actors::messages::drain::Drain;
+use crate::actors::messages::relay::HandlerSlot;
+use crate::actors::messages::{Members, RequestError, WriteQueue};
 use crate::actors::next_tick_after;
 use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::space::Space;
 use crate::actors::storage::StorageActor;
 use crate::env::{Clock, Random};
+use crate::memory::MemoryPlan;
+use crate::protections::Protections;
 use crate::storage::identity::{Identity, Standing};
 use crate::storage::kv::KvReader;
 use crate::storage::log::Log;
+use crate::sync::Mutex;
 use crate::types::{EtcdState, NodeId, Retention};
 
-/// Shared by all handlers of a node's Raft actor.
+/// The shared state of a node, with one field for each subject.
 pub struct Context {
     pub timing: RaftTiming,
     /// This node's configured history retention. The effective retention is in the replicated state.
@@ -66,19 +80,37 @@ pub struct Context {
     pub metrics: Arc<crate::metrics::Metrics>,
     pub on_fatal: crate::actors::OnFatal,
     /// A reason, external to Raft, for which this node refuses requests.
-    pub hindrance: NotReadyReason,
+    pub not_ready: NotReadyReason,
     pub started: Instant,
     /// The generation of the store that the running Raft belongs to: see
     /// [`crate::actors::messages::internal::WipeStore`].
-    pub store_life: AtomicU64,
+    pub store_generation: AtomicU64,
     /// The last leader contact and the staleness of the applied state.
     pub freshness: Freshness,
-    /// The failure tracker: the connected members, and any leader that is known to have failed.
-    pub departures: Arc<FailureTracker>,
+    /// The connected members, and any leader that is known to have failed.
+    pub failure_tracker: Arc<FailureTracker>,
     /// The members that have connected to this node, and whether it can reach its leader.
-    pub reach: Reachability,
+    pub reachability: Reachability,
     /// The time at which this node was last elected, in milliseconds after `started`.
     pub elected_ms: AtomicU64,
+    pub elections: Elections,
+    pub disks: Disks,
+    pub stalls: Stalls,
+    pub conditions: Conditions,
+    pub pauses: Pauses,
+    pub log_needs: Arc<NeedsTable>,
+    pub backup: Backup,
+    pub recovery: Recovery,
+    pub restart: Restart,
+    pub drain: Arc<Drain>,
+    pub write_queue: Arc<WriteQueue>,
+    pub memory: MemoryPlan,
+    pub protections: Protections,
+    pub root_password: Option<RootPassword>,
+    pub fatal_cause: FatalCause,
+    pub relay_handler: HandlerSlot,
+    /// The node of the eventually consistent store that runs alongside this one, and starts after it.
+    pub eventual_store: Mutex<Weak<Context>>,
 }
 
 impl Context {
@@ -94,12 +126,12 @@ impl Context {
             return Err(RequestError::NotReady { reason });
         }
         let cluster_id = self.identity.borrow().cluster_id;
-        if let Some(reason) = self.hindrance.get(cluster_id) {
+        if let Some(reason) = self.not_ready.get(cluster_id) {
             return Err(RequestError::NotReady { reason });
         }
         if !cluster_id.is_some() {
             let remedy = || "add it through a member, or configure seeds".into();
-            let why = self.reach.refusal().unwrap_or_else(remedy);
+            let why = self.reachability.refusal().unwrap_or_else(remedy);
             let reason = format!("this node is not in a cluster yet: {why}");
             return Err(RequestError::NotReady { reason });
         }
@@ -127,7 +159,7 @@ impl Context {
 
     /// Stops the node because it has failed to do `action`.
     pub(super) fn stop_node(&self, action: &str, error: &(dyn Error + 'static)) {
-        self.node().fatal_cause.note(error);
+        self.fatal_cause.note(error);
         (self.on_fatal)(format!("failed to {action}: {error}"));
     }
 
@@ -205,7 +237,7 @@ impl Context {
     /// Records a message from the leader with this vote.
     pub(crate) fn note_message_from_leader(&self, vote: &Vote) {
         self.freshness.note_message();
-        self.departures.note_message(vote.leader_id.voted_for);
+        self.failure_tracker.note_message(vote.leader_id.voted_for);
     }
 
     /// Returns the time since the last leader contact or, on a leader, since the last quorum acknowledgement.
@@ -268,9 +300,9 @@ impl Context {
 
     /// Records an incoming connection from a member, and the address that it advertises.
     pub fn note_connection(&self, info: &PeerInfo) {
-        self.departures.note_connected(info);
+        self.failure_tracker.note_connected(info);
         self.peers.note_advertised(info);
-        self.reach.note_caller(info.node_id);
+        self.reachability.note_caller(info.node_id);
     }
 
     /// Sleeps briefly before a retry, so that a new leader can become known. Returns `false` immediately if that would
@@ -296,61 +328,6 @@ impl Context {
         let leader = members.iter().find(|member| Some(member.node_id) == leader).cloned();
         Members { leader, members }
     }
-
-    /// Returns this node's view of itself and its cluster.
-    pub fn status(&self) -> Status {
-        let identity = self.identity.borrow().clone();
-        let raft = self.raft.load_full();
-        let metrics = match &raft {
-            Some(raft) => {
-                let metrics = raft.metrics();
-                WatchReceiver::borrow_watched(&metrics).clone()
-            }
-            None => Metrics::new_initial(identity.node_id),
-        };
-        let Members { leader, members } = self.members();
-        let state = self.reader.snapshot();
-        let last = self.log.load_full().and_then(|log| log.state().last);
-        // Copy the value instead of holding the borrow. A second borrow would deadlock with a sender that waits for the
-        // first.
-        let applied = *self.applied.borrow();
-        let index = |id: &Option<RaftLogId>| id.map_or(0, |id| id.index);
-        let role = match metrics.state {
-            // A leader whose lease has expired is looking for a quorum again, like a candidate.
-            ServerState::Leader if self.leader_by(&metrics).is_some() => Role::Leader,
-            ServerState::Leader | ServerState::Candidate => Role::Candidate,
-            ServerState::Follower => Role::Follower,
-            ServerState::Learner | ServerState::Shutdown => Role::Learner,
-        };
-        let usage = self.space.store_usage.get();
-        Status {
-            role,
-            term: metrics.current_term,
-            commit_index: index(&metrics.cluster_committed).max(index(&metrics.local_committed)),
-            applied_index: applied.saturating_sub(1),
-            last_log_index: metrics.last_log_index.unwrap_or(0),
-            last_log_term: last.map_or(0, |id| id.term),
-            snapshot_index: index(&metrics.snapshot),
-            snapshot_term: metrics.snapshot.map_or(0, |id| *id.leader_id),
-            first_log_index: metrics.purged.map_or(0, |id| id.index + 1),
-            revision: state.revision(),
-            last_contact: self.last_contact(&metrics),
-            peers: peer_progress(&metrics, &members),
-            member_count: members.len(),
-            not_ready: readiness::reasons(self, &identity, &metrics, applied, leader.as_ref()),
-            leader,
-            node_name: identity.name,
-            node_id: identity.node_id,
-            cluster_id: identity.cluster_id,
-            db_file_bytes: usage.file_bytes,
-            db_live_bytes: usage.live_bytes,
-            log_bytes: self.log.load_full().map_or(0, |log| log.file_bytes()),
-            compacting: usage.is_compacting,
-            compactions: usage.compactions,
-            oldest_revision: state.oldest_revision(),
-            level: state.level(),
-        }
-    }
 }
 
 /// The error text of a node whose data is corrupt.
@@ -367,22 +344,4 @@ fn non_participation_reason(standing: Standing) -> Option<&'static str> {
         Standing::Damaged => Some(DAMAGED),
         Standing::Invited | Standing::Founder | Standing::Resetting | Standing::Restoring => None,
     }
-}
-
-/// Returns the replication progress of the other members. Empty unless this node is the leader.
-pub fn peer_progress(
-    metrics: &Metrics,
-    members: &[Member],
-) -> std::collections::BTreeMap<String, PeerProgress> {
-    let last = metrics.last_log_index.unwrap_or(0);
-    let Some(replication) = &metrics.replication else { return Default::default() };
-    members
-        .iter()
-        .filter(|member| member.node_id != metrics.id)
-        .filter_map(|member| {
-            let matched = replication.get(&member.node_id)?.as_ref().map_or(0, |id| id.index);
-            let progress = PeerProgress { match_index: matched, lag: last.saturating_sub(matched) };
-            Some((member.name.clone(), progress))
-        })
-        .collect()
 }

@@ -105,7 +105,7 @@ impl Follower<'_> {
     ) -> Result<AppendEntriesResponse, RequestError> {
         let ids = rpc.entries.iter().map(|entry| &entry.log_id);
         self.check_leader(&rpc.vote, ids.chain(&rpc.prev_log_id).chain(&rpc.leader_commit))?;
-        if self.context.departures.is_ignored(rpc.vote.leader_id.voted_for)
+        if self.context.failure_tracker.is_ignored(rpc.vote.leader_id.voted_for)
             && !planted(PlantedBug::FailedLeaderRenewsLease)
         {
             let reason = "the leader is considered failed, and its successor is being elected";

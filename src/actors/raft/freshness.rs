@@ -26,7 +26,7 @@ pub struct Freshness {
 
 /// The times at which the commit index advanced, from which follows how late the store is.
 #[derive(Default)]
-pub(crate) struct ApplyLag(Mutex<VecDeque<Commit>>);
+pub struct ApplyLag(Mutex<VecDeque<Commit>>);
 
 struct Commit {
     at: Instant,

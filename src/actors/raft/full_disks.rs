@@ -29,7 +29,7 @@ impl Context {
 
     /// Returns the members whose disk is full, including this node.
     pub(super) fn full_members(&self) -> BTreeSet<NodeId> {
-        let others = self.node().conditions.full().into_keys();
+        let others = self.conditions.full().into_keys();
         others.chain(self.is_full().then(|| self.own_id())).collect()
     }
 
@@ -55,9 +55,9 @@ impl Context {
         let voters = Voters::of(&metrics.membership_config);
         let quorum_lacks_space =
             full.keys().any(|id| voters.contains(*id)) && !voters.has_quorum(has_space);
-        if full != self.node().conditions.full() {
+        if full != self.conditions.full() {
             self.metrics.peers.set_full_peers(full.clone());
-            self.node().conditions.set_full(&full);
+            self.conditions.set_full(&full);
         }
         self.space
             .peer_disks

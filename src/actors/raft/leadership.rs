@@ -58,7 +58,7 @@ pub async fn transfer_leadership(
         );
         return Err(RequestError::NotReady { reason });
     }
-    if context.node().conditions.is_stalled(to.node_id) {
+    if context.conditions.is_stalled(to.node_id) {
         let detail = format!(
             "the store of {} has stalled, so leadership was not transferred; check its disk, or choose another node",
             to.name
@@ -148,7 +148,8 @@ pub async fn unless_replaced<T>(
     let replaced = async {
         sleep(context.timing.heartbeat_interval).await;
         let another_leads = || context.leader(raft).is_some_and(|(id, _)| id != leader);
-        while !(another_leads() && (may_abandon || context.departures.is_known_failed(leader))) {
+        while !(another_leads() && (may_abandon || context.failure_tracker.is_known_failed(leader)))
+        {
             sleep(context.timing.retry_pause()).await;
         }
     };

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::types::Metrics;
@@ -22,6 +23,9 @@ const START_GRACE: Duration = Duration::from_secs(30);
 /// The longest pause between two appends that counts in full.
 const MAX_COUNTED_PAUSE: Duration = Duration::from_secs(1);
 
+/// The lag, in entries, at which a member counts as caught up. Under load it is never zero.
+const CAUGHT_UP_ENTRIES: u64 = 128;
+
 /// The first log indexes that members need.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct LogNeeds {
@@ -31,40 +35,84 @@ pub(super) struct LogNeeds {
     pub after_snapshot: Option<u64>,
 }
 
-/// This node's view of the members' [`LogNeeds`].
+/// This node's knowledge of the members' needs. The replication clients and the task that purges share it.
 #[derive(Default)]
-pub(crate) struct KnownNeeds(Mutex<Knowledge>);
+pub struct NeedsTable(Mutex<Table>);
 
 #[derive(Default)]
-struct Knowledge {
+struct Table {
+    /// The members' rows, while this node leads.
+    rows: BTreeMap<NodeId, Row>,
+    /// The term of that leadership, and the needs that follow from the rows.
+    leadership: Option<(u64, LogNeeds)>,
     /// The needs according to an earlier or another leader, and their remaining lifetime.
     inherited: Option<(LogNeeds, Duration)>,
     /// The end of the log, and the time at which it was first seen.
     last_growth: Option<(Option<u64>, Instant)>,
-    leadership: Option<Leadership>,
+    last_transfer: u64,
 }
 
-struct Leadership {
+#[derive(Default)]
+struct Row {
+    /// If the member has acknowledged nothing in this term, the first entry of the log when that was noticed.
+    assumed_index: Option<u64>,
+    catch_up: Option<CatchUp>,
+}
+
+/// A member's way from a snapshot to the end of the log.
+struct CatchUp {
+    /// The sequence number of the transfer.
+    number: u64,
+    /// The member's name, for log messages.
+    name: String,
+    cancel: oneshot::Sender<()>,
+    /// The last index in the snapshot.
+    snapshot_index: u64,
+    /// The last index that the member has or is about to receive.
+    progress: u64,
+}
+
+/// The state of Raft from which the needs follow.
+struct Positions {
     term: u64,
-    needs: LogNeeds,
-    /// For each member that has acknowledged nothing in this term, the first entry of the log when that was noticed.
-    assumed: BTreeMap<NodeId, u64>,
+    first_index: u64,
+    last_index: u64,
+    /// For each member, the index after the last that it has acknowledged in this term. `None` unless this node leads.
+    next_indexes: Option<BTreeMap<NodeId, Option<u64>>>,
 }
 
-impl KnownNeeds {
+/// A snapshot that is being sent.
+pub(super) struct SnapshotTransfer {
+    number: u64,
+    cancelled: oneshot::Receiver<()>,
+}
+
+impl SnapshotTransfer {
+    /// Resolves when the entries after the snapshot have been purged. The member then needs another snapshot.
+    pub async fn cancelled(&mut self) {
+        if (&mut self.cancelled).await.is_err() {
+            // The member is no longer tracked, for some other reason.
+            std::future::pending().await
+        }
+    }
+}
+
+impl NeedsTable {
     /// Records the leader's response to a check-in.
     pub(super) fn note_told(&self, needs: LogNeeds) {
-        *self.0.lock() = Knowledge { inherited: Some((needs, LIFETIME)), ..Knowledge::default() };
+        let mut table = self.0.lock();
+        let (inherited, last_transfer) = (Some((needs, LIFETIME)), table.last_transfer);
+        *table = Table { inherited, last_transfer, ..Table::default() };
     }
 
     /// Returns the needs for a response to a check-in.
     pub(super) fn current(&self) -> LogNeeds {
-        let knowledge = self.0.lock();
-        knowledge.leadership.as_ref().map_or_else(|| knowledge.inherited(), |it| it.needs.clone())
+        let table = self.0.lock();
+        table.leadership.as_ref().map_or_else(|| table.inherited(), |(_, needs)| needs.clone())
     }
 
-    /// Updates the needs, and returns them. `after_snapshot` is that of this node's own transfers.
-    pub(super) fn update(&self, metrics: &Metrics, after_snapshot: Option<u64>) -> LogNeeds {
+    /// Updates the needs, and returns them.
+    pub(super) fn update(&self, metrics: &Metrics) -> LogNeeds {
         let others =
             metrics.replication.as_ref().map(|all| all.iter().filter(|(id, _)| **id != metrics.id));
         // The next snapshot will be the leader's checkpoint, which a successor can finish only if it has the log after it.
@@ -73,15 +121,46 @@ impl KnownNeeds {
             others.map(|(id, matched)| (*id, matched.map(|it| it.index + 1))).chain([own]).collect()
         });
         let first_index = metrics.purged.map_or(0, |id| id.index + 1);
-        let mut knowledge = self.0.lock();
+        let mut table = self.0.lock();
         let at_start = LogNeeds { members: Vec::new(), after_snapshot: Some(first_index) };
-        knowledge.inherited.get_or_insert((at_start, START_GRACE));
-        knowledge.age(metrics.last_log_index);
-        knowledge.update(metrics.current_term, next_indexes, first_index, after_snapshot)
+        table.inherited.get_or_insert((at_start, START_GRACE));
+        table.age(metrics.last_log_index);
+        let (term, last_index) = (metrics.current_term, metrics.last_log_index.unwrap_or(0));
+        table.update(Positions { term, first_index, last_index, next_indexes })
+    }
+
+    /// Records that a member is getting a snapshot up to `index`.
+    pub(super) fn begin_transfer(
+        &self,
+        member: NodeId,
+        name: &str,
+        index: u64,
+    ) -> SnapshotTransfer {
+        let mut table = self.0.lock();
+        table.last_transfer += 1;
+        let (number, name) = (table.last_transfer, name.to_owned());
+        let (cancel, cancelled) = oneshot::channel();
+        table.rows.entry(member).or_default().catch_up =
+            Some(CatchUp { number, name, cancel, snapshot_index: index, progress: index });
+        SnapshotTransfer { number, cancelled }
+    }
+
+    /// Records that such a member continues from `index`, if that is earlier than its snapshot.
+    pub(super) fn keep_after(&self, member: NodeId, index: u64) {
+        if let Some(Row { catch_up: Some(catch_up), .. }) = self.0.lock().rows.get_mut(&member) {
+            catch_up.progress = catch_up.progress.min(index);
+        }
+    }
+
+    /// Records that a transfer has failed. A newer one to the same member is not affected.
+    pub(super) fn abandon_transfer(&self, member: NodeId, transfer: &SnapshotTransfer) {
+        if let Some(row) = self.0.lock().rows.get_mut(&member) {
+            row.catch_up.take_if(|catch_up| catch_up.number == transfer.number);
+        }
     }
 }
 
-impl Knowledge {
+impl Table {
     fn inherited(&self) -> LogNeeds {
         let valid = self.inherited.as_ref().filter(|(_, lifetime)| !lifetime.is_zero());
         valid.map(|(needs, _)| needs.clone()).unwrap_or_default()
@@ -98,65 +177,57 @@ impl Knowledge {
         }
     }
 
-    /// `next_indexes` is `None` unless this node leads.
-    fn update(
-        &mut self,
-        term: u64,
-        next_indexes: Option<BTreeMap<NodeId, Option<u64>>>,
-        first_index: u64,
-        after_snapshot: Option<u64>,
-    ) -> LogNeeds {
-        if let Some(ended) = self.leadership.take_if(|it| it.term != term || next_indexes.is_none())
-        {
-            self.inherited = Some((ended.needs, LIFETIME));
+    fn update(&mut self, positions: Positions) -> LogNeeds {
+        let Positions { term, first_index, last_index, next_indexes } = positions;
+        let ended = self.leadership.take_if(|(led, _)| *led != term || next_indexes.is_none());
+        if let Some((_, needs)) = ended {
+            self.inherited = Some((needs, LIFETIME));
+            self.rows.values_mut().for_each(|row| row.assumed_index = None);
         }
-        let Some(next_indexes) = next_indexes else { return self.inherited() };
-        let mut assumed = self.leadership.take().map(|it| it.assumed).unwrap_or_default();
-        assumed.retain(|id, _| next_indexes.get(id) == Some(&None));
-        let members = next_indexes
-            .iter()
-            .map(|(id, next)| next.unwrap_or_else(|| *assumed.entry(*id).or_insert(first_index)));
-        let members = members.collect();
+        let Some(next_indexes) = next_indexes else {
+            self.rows.clear();
+            return self.inherited();
+        };
+        self.rows.retain(|id, _| next_indexes.contains_key(id));
+        let mut members = Vec::new();
+        for (id, next) in &next_indexes {
+            let row = self.rows.entry(*id).or_default();
+            row.follow_catch_up(next.unwrap_or(0).saturating_sub(1), first_index, last_index);
+            members.push(next.unwrap_or_else(|| *row.assumed_index.get_or_insert(first_index)));
+        }
         // A member that has not answered yet may be the one that receives a snapshot from an earlier leader.
-        if assumed.is_empty() {
+        if next_indexes.values().all(Option::is_some) {
             self.inherited = Some((LogNeeds::default(), Duration::ZERO));
         }
         let earlier = self.inherited().after_snapshot.filter(|index| *index >= first_index);
-        let needs =
-            LogNeeds { members, after_snapshot: after_snapshot.into_iter().chain(earlier).min() };
-        self.leadership = Some(Leadership { term, needs: needs.clone(), assumed });
+        let own = self.rows.values().filter_map(|row| Some(row.catch_up.as_ref()?.progress + 1));
+        let needs = LogNeeds { members, after_snapshot: own.chain(earlier).min() };
+        self.leadership = Some((term, needs.clone()));
         needs
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn new_leader_keeps_what_it_was_told_until_every_member_has_answered() {
-        let known = KnownNeeds::default();
-        let told = LogNeeds { members: vec![30], after_snapshot: Some(20) };
-        known.note_told(told.clone());
-        let lead = |next: Option<u64>, first_index| {
-            known.0.lock().update(2, Some([(7, Some(90)), (8, next)].into()), first_index, None)
-        };
-        assert_eq!(known.0.lock().update(1, None, 10, None), told);
-        assert_eq!(lead(None, 10), LogNeeds { members: vec![90, 10], after_snapshot: Some(20) });
-        assert_eq!(
-            lead(None, 50),
-            LogNeeds { members: vec![90, 10], after_snapshot: None },
-            "both were overtaken"
-        );
-        let caught_up = LogNeeds { members: vec![90, 80], after_snapshot: None };
-        assert_eq!(lead(Some(80), 10), caught_up);
-
-        assert_eq!(known.0.lock().update(3, None, 10, None), caught_up);
-        for index in 0..=LIFETIME.as_secs() {
-            assert_eq!(known.current(), caught_up, "time without appends does not count");
-            known.0.lock().age(Some(index));
-            tokio::time::advance(LIFETIME).await;
+impl Row {
+    /// Ends the member's catch-up if it has succeeded, or if the log no longer has its next entry.
+    fn follow_catch_up(&mut self, matched: u64, first_index: u64, last_index: u64) {
+        let Some(mut catch_up) = self.catch_up.take() else { return };
+        catch_up.progress = catch_up.progress.max(matched);
+        if matched >= catch_up.snapshot_index && matched + CAUGHT_UP_ENTRIES >= last_index {
+            return;
         }
-        assert_eq!(known.current(), LogNeeds::default());
+        if catch_up.progress + 1 >= first_index {
+            self.catch_up = Some(catch_up);
+            return;
+        }
+        log::warn!(
+            "{} needs another snapshot: clients write faster than it catches up, and the log retained \
+             for it exceeded its size limit. Raise raft.snapshot_bytes_per_second if it is set, or free space on this \
+             disk, since the retained log is also limited to the free space",
+            catch_up.name
+        );
+        let _ = catch_up.cancel.send(()); // the transfer may have finished
     }
 }
+
+#[cfg(test)]
+mod tests;

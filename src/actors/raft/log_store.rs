@@ -18,7 +18,6 @@ use tokio::sync::watch;
 
 use super::batching::propose::BatchSequence;
 use super::blocking::read_from_disk;
-use super::context::Context;
 use super::format;
 use super::freshness::ApplyLag;
 use super::read_ahead::ReadAheadSender;
@@ -35,20 +34,34 @@ use crate::types::LogId;
 const MAX_READ_BYTES: u64 = 4 * 1024 * 1024;
 
 /// The log as openraft sees it. Clones share the log.
+///
+/// It departs from openraft's storage contract in two points (docs/design/consensus.md, "Raft library"):
+///
+/// * The entries to apply are placeholders, because openraft would hold any amount of them in memory. The state machine
+///   must read the real ones with `LogStore::stream`.
+/// * The stored vote is reported as undecided, because openraft would delay the first election by a whole leader lease.
+///   `Context::remaining_restart_promise` protects the old leader's reads instead.
 #[derive(Clone)]
 pub struct LogStore {
     log: Log,
     actor: Addr<LogActor>,
     batch_sequence: Arc<BatchSequence>,
     end: watch::Sender<u64>,
-    read_ahead: Option<ReadAheadSender>,
-    fatal_cause: FatalCause,
-    /// The record of commits, and the applied index plus one.
-    apply_lag: Option<(Arc<ApplyLag>, watch::Receiver<u64>)>,
-    /// See [`LogStore::for_node`].
-    is_for_node: bool,
+    observers: LogObservers,
+    /// Whether it keeps openraft's contract to the letter, which only the tests of that contract ask for.
+    pub(super) is_conformant: bool,
     /// The indexes of the membership entries that were appended, until they are applied.
     membership_indexes: Arc<Mutex<BTreeSet<u64>>>,
+}
+
+/// The parts of a node that observe the appends, the commits and the errors of its log.
+#[derive(Clone)]
+pub(super) struct LogObservers {
+    pub read_ahead: ReadAheadSender,
+    pub apply_lag: Arc<ApplyLag>,
+    /// The applied index plus one.
+    pub applied: watch::Receiver<u64>,
+    pub fatal_cause: FatalCause,
 }
 
 /// Decodes the vote that a log stores.
@@ -67,44 +80,15 @@ fn encode_entries(entries: impl IntoIterator<Item = Entry>) -> io::Result<Vec<Lo
 impl LogStore {
     /// Creates a log store that notifies `batch_sequence` when appends are durable, and publishes the last index plus one to
     /// `end`.
-    pub fn new(
+    pub(super) fn new(
         log: Log,
         actor: Addr<LogActor>,
         batch_sequence: Arc<BatchSequence>,
         end: watch::Sender<u64>,
+        observers: LogObservers,
     ) -> LogStore {
-        LogStore {
-            log,
-            actor,
-            batch_sequence,
-            end,
-            read_ahead: None,
-            apply_lag: None,
-            is_for_node: false,
-            membership_indexes: Arc::default(),
-            fatal_cause: FatalCause::default(),
-        }
-    }
-
-    /// Departs from openraft's storage contract in two points (docs/design/consensus.md, "Raft library"):
-    ///
-    /// * The entries to apply are placeholders, because openraft would hold any amount of them in memory. The state machine
-    ///   must read the real ones with [`LogStore::stream`].
-    /// * The stored vote is reported as undecided, because openraft would delay the first election by a whole leader lease.
-    ///   `Context::remaining_restart_promise` protects the old leader's reads instead.
-    pub(super) fn for_node(self) -> LogStore {
-        LogStore { is_for_node: true, ..self }
-    }
-
-    /// Connects the log to the rest of a node, which observes its commits, its appends and its errors.
-    pub(super) fn observed_by(self, context: &Context) -> LogStore {
-        let (storage, space) = (context.storage.clone(), context.space.clone());
-        LogStore {
-            apply_lag: Some((context.freshness.apply_lag().clone(), context.applied.clone())),
-            read_ahead: Some(ReadAheadSender { storage, space }),
-            fatal_cause: context.node().fatal_cause.clone(),
-            ..self
-        }
+        let (is_conformant, membership_indexes) = (false, Arc::default());
+        LogStore { log, actor, batch_sequence, end, observers, is_conformant, membership_indexes }
     }
 
     /// Returns the index of the next entry.
@@ -183,7 +167,7 @@ impl LogStore {
         let entries = self
             .log
             .read(start..end, max_bytes)
-            .inspect_err(|error| self.fatal_cause.note(error))
+            .inspect_err(|error| self.observers.fatal_cause.note(error))
             .map_err(io_error)?;
         entries.iter().map(format::decode_entry).collect()
     }
@@ -221,7 +205,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
         let vote = self.log.state().vote.map(|vote| format::decode::<Vote>(&vote)).transpose()?;
-        Ok(vote.map(|vote| Vote { committed: vote.committed && !self.is_for_node, ..vote }))
+        Ok(vote.map(|vote| Vote { committed: vote.committed && self.is_conformant, ..vote }))
     }
 
     async fn limited_get_log_entries(
@@ -241,10 +225,10 @@ impl RaftLogReader<TypeConfig> for LogStore {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (start, end) = self.bounds(range);
-        if self.is_for_node {
-            stream::iter(self.placeholders(start..end)).boxed()
-        } else {
+        if self.is_conformant {
             self.stream(start..end)
+        } else {
+            stream::iter(self.placeholders(start..end)).boxed()
         }
     }
 }
@@ -276,9 +260,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     /// There is no `read_committed`, because `replay` applies the log before openraft starts.
     async fn save_committed(&mut self, id: Option<LogIdOf<TypeConfig>>) -> Result<(), io::Error> {
-        if let (Some(id), Some((lag, applied))) = (id, &self.apply_lag) {
-            let applied_end = *applied.borrow();
-            lag.note_commit(id.index + 1, applied_end);
+        if let Some(id) = id {
+            let applied_end = *self.observers.applied.borrow();
+            self.observers.apply_lag.note_commit(id.index + 1, applied_end);
         }
         if id.is_some_and(|id| self.log.set_committed(log_id(&id))) {
             self.actor.do_send(SaveCommitted);
@@ -298,8 +282,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let mut has_only_ticks = true;
         let announce = |entry: &Entry| {
             has_only_ticks &= is_tick(entry);
-            self.read_ahead.iter().for_each(|it| it.announce(entry));
-            if self.is_for_node && matches!(entry.payload, EntryPayload::Membership(_)) {
+            self.observers.read_ahead.announce(entry);
+            if matches!(entry.payload, EntryPayload::Membership(_)) {
                 self.membership_indexes.lock().insert(entry.log_id.index);
             }
         };

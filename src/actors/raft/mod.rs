@@ -6,8 +6,8 @@
 //! * [`log_store`]: openraft's log storage, on top of the log actor;
 //! * [`state_machine`]: openraft's state machine, on top of the storage actor;
 //! * `replay`: the replay of the log at startup;
-//! * `purge`: the policy for purging old log entries;
-//! * [`context`]: the state that the handlers and tasks share; `parts`: its private part;
+//! * `purge`: the policy for purging old log entries; `log_needs`: the entries that members still need;
+//! * `context`: the state that the handlers and tasks share; `parts`: some of its fields;
 //! * [`mod@write`], [`batching`] and `tracker`: the write path;
 //! * [`mod@read`] and [`freshness`]: the read path;
 //! * `check_in` and `full_disks`: what followers and the leader tell each other periodically;

@@ -60,7 +60,7 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
             let raft_metrics = changes.borrow_watched();
             let metrics = &context.metrics;
             metrics.term.set(raft_metrics.current_term);
-            context.node().elections.last_term.store(raft_metrics.current_term, Ordering::Relaxed);
+            context.elections.last_term.store(raft_metrics.current_term, Ordering::Relaxed);
             if raft_metrics.state == ServerState::Leader
                 && elected_term != Some(raft_metrics.current_term)
             {
@@ -90,7 +90,7 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
             let term = raft_metrics.current_term;
             if current_leader.is_some() && last_led_term.replace(term) != Some(term) {
                 metrics.leaders_seen.inc();
-                context.node().elections.record();
+                context.elections.record();
             }
             if current_leader != leader {
                 leader = current_leader;
@@ -252,12 +252,10 @@ pub async fn checkpoints(context: Arc<Context>, raft: Arc<RaftHandle>) {
         let upto = {
             let raft_metrics = raft.metrics();
             let raft_metrics = raft_metrics.borrow_watched();
-            let after_snapshot = raft.catch_ups().purge_limit(&raft_metrics).map(|index| index + 1);
-            let needs = context.node().log_needs.update(&raft_metrics, after_snapshot);
+            let needs = context.log_needs.update(&raft_metrics);
             purge::purge_index(&raft_metrics, &size, &needs, &log)
         };
-        let upto =
-            upto.and_then(|upto| context.node().backup.log_hold.limit(upto, size.excess_bytes()));
+        let upto = upto.and_then(|upto| context.backup.log_hold.limit(upto, size.excess_bytes()));
         if let Some(upto) = upto.filter(|_| upto > log.state().purged.map(|id| id.index))
             && raft.trigger().purge_log(upto).await.is_err()
         {

@@ -70,7 +70,7 @@ impl NextStart {
 /// It travels as JSON, so that a later release can add fields.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Outlook {
+pub struct Outlook {
     /// The voters to which the member cannot connect, and why.
     pub link_errors: BTreeMap<NodeId, String>,
     /// The voters for which its vote would come too late, and the time that it would take.
@@ -106,7 +106,7 @@ pub(super) async fn own(context: &Context, depth: Depth) -> Outlook {
         return examine(context, depth).await;
     }
     let arrived = Instant::now();
-    let mut last = context.node().restart.outlook.lock().await;
+    let mut last = context.restart.outlook.lock().await;
     if let Some((completed, outlook)) = &*last {
         let is_recent = depth == Depth::Periodic && completed.elapsed() < MAX_PERIODIC_AGE;
         if *completed > arrived || is_recent && *outlook == Outlook::default() {
@@ -156,7 +156,7 @@ impl Probes<'_> {
         has_other_members: bool,
     ) -> Result<BTreeMap<NodeId, String>, String> {
         let (peers, is_thorough) = (&self.context.peers, depth == Depth::Restart);
-        let Some(check) = self.context.node().restart.check.lock().clone() else {
+        let Some(check) = &self.context.restart.check else {
             return Ok(BTreeMap::new());
         };
         let next = match timeout(PROBE_TIMEOUT, check(is_thorough)).await {
@@ -179,8 +179,7 @@ impl Probes<'_> {
 
     async fn dial_voters(&self, dialer: &Dialer) -> Outlook {
         let results = join_all(self.voters.iter().map(|voter| self.dial(dialer, voter))).await;
-        let (mut outlook, fsync) =
-            (Outlook::default(), *self.context.node().disks.log_fsyncs.borrow());
+        let (mut outlook, fsync) = (Outlook::default(), *self.context.disks.log_fsyncs.borrow());
         for (voter, result) in self.voters.iter().zip(results) {
             match result {
                 Ok(round_trip) if round_trip + fsync < self.context.timing.vote_timeout() => {}

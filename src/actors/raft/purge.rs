@@ -12,17 +12,10 @@
 //!
 //! Every node retains these entries, not only the leader (`log_needs`). In each case, it does so only while the log is no larger than the remaining free disk space.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
-use tokio::sync::oneshot;
-
 use super::log_needs::LogNeeds;
-use super::types::{Metrics, RaftLogId};
+use super::types::Metrics;
 use crate::knobs;
 use crate::storage::log::Log;
-use crate::sync::Mutex;
-use crate::types::NodeId;
 
 /// A log larger than this multiple of the checkpoint threshold is purged up to the last checkpoint.
 const PURGE_FACTOR: u64 = 3;
@@ -40,122 +33,6 @@ const MISSED_STATE_DIVISOR: u64 = 2;
 
 /// A further limit on those entries, because a start reads the header of every segment.
 const MAX_MISSED_BYTES: u64 = 128 << 30;
-
-/// The lag, in entries, at which a follower counts as caught up. Under load it is never zero.
-const CAUGHT_UP_ENTRIES: u64 = 128;
-
-/// The followers that are catching up from a snapshot. Shared by all replication clients and the task that purges.
-#[derive(Clone, Default)]
-pub struct CatchUps(Arc<Mutex<Transfers>>);
-
-#[derive(Default)]
-struct Transfers {
-    peers: BTreeMap<NodeId, CatchUp>,
-    last_number: u64,
-}
-
-struct CatchUp {
-    /// The sequence number of this transfer.
-    number: u64,
-    /// The follower's name, for log messages.
-    name: String,
-    /// The channel that cancels the transfer once the snapshot has become useless.
-    cancel: oneshot::Sender<()>,
-    /// The last index in the snapshot.
-    snapshot_index: u64,
-    /// The last index that the follower has or is about to receive.
-    progress: u64,
-}
-
-impl CatchUp {
-    fn is_caught_up(&self, matched: u64, last: u64) -> bool {
-        matched >= self.snapshot_index && matched + CAUGHT_UP_ENTRIES >= last
-    }
-}
-
-/// A snapshot that is being sent.
-pub struct SnapshotTransfer {
-    /// The id to pass to [`CatchUps::unregister`].
-    pub number: u64,
-    cancelled: oneshot::Receiver<()>,
-}
-
-impl SnapshotTransfer {
-    /// Resolves when the transfer is cancelled because the entries after the snapshot have been purged. The follower
-    /// then needs another snapshot.
-    pub async fn cancelled(&mut self) {
-        if (&mut self.cancelled).await.is_err() {
-            // The sender was dropped: the follower is no longer tracked, for some other reason.
-            std::future::pending().await
-        }
-    }
-}
-
-impl CatchUps {
-    /// Registers the transfer of a snapshot up to `index`.
-    pub fn register(&self, peer: NodeId, name: &str, index: u64) -> SnapshotTransfer {
-        let mut transfers = self.0.lock();
-        transfers.last_number += 1;
-        let number = transfers.last_number;
-        let (cancel, cancelled) = oneshot::channel();
-        let name = name.to_owned();
-        transfers
-            .peers
-            .insert(peer, CatchUp { number, name, cancel, snapshot_index: index, progress: index });
-        SnapshotTransfer { number, cancelled }
-    }
-
-    /// Records that a registered follower continues from `index`, if that is earlier than its registered snapshot.
-    pub(super) fn keep_after(&self, peer: NodeId, index: u64) {
-        if let Some(catch_up) = self.0.lock().peers.get_mut(&peer) {
-            catch_up.progress = catch_up.progress.min(index);
-        }
-    }
-
-    /// Unregisters a failed transfer. A newer transfer to the same peer is not affected.
-    pub fn unregister(&self, peer: NodeId, number: u64) {
-        self.0.lock().peers.retain(|id, catch_up| *id != peer || catch_up.number != number);
-    }
-
-    /// Returns the index up to which no catching-up follower needs the log. `None` if there is no such follower, which
-    /// is always the case unless this node is the leader.
-    pub(super) fn purge_limit(&self, metrics: &Metrics) -> Option<u64> {
-        let last = metrics.last_log_index.unwrap_or(0);
-        let progress: BTreeMap<NodeId, u64> = metrics
-            .replication
-            .iter()
-            .flatten()
-            .map(|(peer, at): (_, &Option<RaftLogId>)| {
-                (*peer, at.as_ref().map_or(0, |id| id.index))
-            })
-            .collect();
-        self.min_needed_index(&progress, last, metrics.purged.as_ref().map_or(0, |id| id.index))
-    }
-
-    fn min_needed_index(
-        &self,
-        progress: &BTreeMap<NodeId, u64>,
-        last: u64,
-        purged: u64,
-    ) -> Option<u64> {
-        let mut transfers = self.0.lock();
-        transfers.peers.retain(|peer, catch_up| {
-            let Some(matched) = progress.get(peer).copied() else { return false };
-            catch_up.progress = matched.max(catch_up.progress);
-            !catch_up.is_caught_up(matched, last)
-        });
-        let overtaken = transfers.peers.extract_if(.., |_, catch_up| catch_up.progress < purged);
-        for (_, CatchUp { name, cancel, .. }) in overtaken {
-            log::warn!(
-                "{name} needs another snapshot: clients write faster than it catches up, and the log retained \
-                 for it exceeded its size limit. Raise raft.snapshot_bytes_per_second if it is set, or free space on this \
-                 disk, since the retained log is also limited to the free space"
-            );
-            let _ = cancel.send(()); // the transfer may have finished
-        }
-        transfers.peers.values().map(|catch_up| catch_up.progress).min()
-    }
-}
 
 /// The sizes on which the purge decision is based.
 pub struct LogSize {
@@ -234,8 +111,6 @@ fn purge_bound(checkpoint: u64, size: &LogSize, needed: Option<u64>) -> Option<u
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt;
-
     use super::*;
 
     fn size(on_disk_bytes: u64) -> LogSize {
@@ -291,88 +166,6 @@ mod tests {
             purge_bound(50, &low_on_space(501), Some(20)),
             Some(50),
             "the log exceeds the free space"
-        );
-    }
-
-    #[test]
-    fn a_follower_needs_the_log_from_its_snapshot_until_it_has_caught_up() {
-        let catch_ups = CatchUps::default();
-        let progress = |matched: u64| BTreeMap::from([(7, matched), (8, 1_000)]);
-        assert_eq!(catch_ups.min_needed_index(&progress(0), 1_000, 0), None);
-        let _first = catch_ups.register(7, "n7", 400);
-        assert_eq!(
-            catch_ups.min_needed_index(&progress(0), 1_000, 400),
-            Some(400),
-            "the snapshot is in flight"
-        );
-        assert_eq!(
-            catch_ups.min_needed_index(&progress(600), 1_200, 400),
-            Some(600),
-            "replication continues from the log"
-        );
-        let _second = catch_ups.register(8, "n8", 500);
-        assert_eq!(
-            catch_ups.min_needed_index(&progress(600), 2_000, 400),
-            Some(600),
-            "node 7 is the slowest; node 8 has matched index 1,000"
-        );
-        assert_eq!(catch_ups.min_needed_index(&progress(1_900), 2_000, 400), Some(1_000));
-        assert_eq!(
-            catch_ups.min_needed_index(&progress(1_900), 1_128, 400),
-            None,
-            "both have caught up"
-        );
-    }
-
-    #[test]
-    fn follower_is_not_caught_up_before_it_has_its_snapshot() {
-        let catch_ups = CatchUps::default();
-        let _sending = catch_ups.register(7, "n7", 50);
-        assert_eq!(catch_ups.min_needed_index(&BTreeMap::from([(7, 0)]), 60, 50), Some(50));
-        assert_eq!(catch_ups.min_needed_index(&BTreeMap::from([(7, 50)]), 60, 50), None);
-    }
-
-    #[test]
-    fn failed_transfer_does_not_unregister_a_later_one() {
-        let catch_ups = CatchUps::default();
-        let first = catch_ups.register(7, "n7", 400);
-        let _second = catch_ups.register(7, "n7", 600);
-        catch_ups.unregister(7, first.number);
-        let progress = BTreeMap::from([(7, 0)]);
-        assert_eq!(catch_ups.min_needed_index(&progress, 1_000, 400), Some(600));
-        let third = catch_ups.register(7, "n7", 800);
-        catch_ups.unregister(7, third.number);
-        assert_eq!(catch_ups.min_needed_index(&progress, 9_000, 700), None);
-    }
-
-    #[test]
-    fn transfer_is_cancelled_only_when_later_entries_are_purged() {
-        let catch_ups = CatchUps::default();
-        let progress = BTreeMap::from([(7, 0), (8, 0)]);
-        let mut sending = [catch_ups.register(7, "n7", 400), catch_ups.register(8, "n8", 700)];
-        let mut are_cancelled =
-            || sending.each_mut().map(|it| it.cancelled().now_or_never().is_some());
-        assert_eq!(catch_ups.min_needed_index(&progress, 9_000, 400), Some(400));
-        assert_eq!(are_cancelled(), [false, false]);
-        assert_eq!(catch_ups.min_needed_index(&progress, 9_000, 401), Some(700));
-        assert_eq!(are_cancelled(), [true, false]);
-        assert_eq!(
-            catch_ups.min_needed_index(&BTreeMap::new(), 9_000, 401),
-            None,
-            "another node is the leader"
-        );
-        assert!(sending[1].cancelled().now_or_never().is_none());
-    }
-
-    #[test]
-    fn follower_is_untracked_after_removal_or_leader_change() {
-        let catch_ups = CatchUps::default();
-        let _sending = catch_ups.register(7, "n7", 400);
-        assert_eq!(catch_ups.min_needed_index(&BTreeMap::new(), 1_000, 0), None);
-        assert_eq!(
-            catch_ups.min_needed_index(&BTreeMap::from([(7, 0)]), 1_000, 0),
-            None,
-            "the follower stays untracked"
         );
     }
 }

@@ -156,7 +156,7 @@ pub(super) async fn wait_applied(
 
 fn stale_read(context: &Context, max_stale: Option<Duration>) -> Result<Pinned, RequestError> {
     let cluster_id = context.identity.borrow().cluster_id;
-    if let Some(reason) = context.hindrance.get(cluster_id) {
+    if let Some(reason) = context.not_ready.get(cluster_id) {
         return Err(RequestError::NotReady { reason });
     }
     // A stale read needs no running Raft: a removed node still serves its data, unless its store could not be opened.

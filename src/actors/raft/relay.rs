@@ -24,7 +24,7 @@ pub(crate) fn new(context: &Arc<Context>) -> Relay {
         let sender = sender.clone();
         Box::pin(async move { Ok(sender.send(request).await) })
     });
-    Relay::new(outgoing, context.node().relay_handler.clone())
+    Relay::new(outgoing, context.relay_handler.clone())
 }
 
 /// Handles [`Request::Relayed`].
@@ -34,7 +34,7 @@ pub(super) async fn serve(
 ) -> Result<Response, RequestError> {
     // The caller's membership has been checked only if Raft is running.
     context.raft()?;
-    request.answer_with(&context.node().relay_handler).await.map(Response::Relayed)
+    request.answer_with(&context.relay_handler).await.map(Response::Relayed)
 }
 
 struct Sender {

@@ -46,7 +46,7 @@ pub(crate) async fn run(context: &Context) {
     });
     // An eventually consistent store has neither access rules nor a leader to wait for.
     if !context.is_eventual() {
-        context.hindrance.set_backlog(backlog);
+        context.not_ready.set_backlog(backlog);
     }
 }
 
@@ -57,7 +57,7 @@ pub(super) async fn clear_backlog(context: Arc<Context>, raft: Arc<RaftHandle>) 
         if context.staleness().is_some() {
             // The requests that have waited need the clock offset of the state that has just arrived.
             context.load_log_clock();
-            return context.hindrance.set_backlog(Backlog::Nothing);
+            return context.not_ready.set_backlog(Backlog::Nothing);
         }
         tokio::select! {
             biased;

@@ -23,7 +23,7 @@ pub(super) const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The state of one member. It travels as JSON, so that a later release can add fields.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Report {
+pub struct Report {
     pub release: String,
     /// Whether Raft runs and accepts the leader's entries.
     pub participates: bool,
@@ -86,7 +86,7 @@ pub(crate) struct Report {
 /// The part of a report that only a leader knows, or that matters only there.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Leadership {
+pub struct Leadership {
     pub voters: BTreeSet<NodeId>,
     /// Whether the voters are being changed, so that two majorities are needed.
     pub is_joint: bool,
@@ -109,7 +109,7 @@ pub(crate) struct Leadership {
 /// The state of a member for which entries have waited too long.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Lateness {
+pub struct Lateness {
     /// The committed entries that it lacks.
     pub lag: Option<u64>,
     pub waited_seconds: u64,
@@ -130,37 +130,35 @@ impl Leadership {
 impl Context {
     pub(crate) fn set_backup(&self, status: BackupStatus) {
         self.metrics.set_backup(&status);
-        *self.node().backup.status.lock() = Some(status);
+        *self.backup.status.lock() = Some(status);
     }
 
     pub(crate) fn storage_state(&self) -> StorageState {
-        let node = self.node();
         StorageState {
             oldest_revision: self.reader.snapshot().oldest_revision(),
             quota_bytes: self.space.quota.limit_bytes(),
             is_over_quota: self.space.quota.is_reached(),
             is_full: self.is_full(),
-            full_peers: node.conditions.full(),
-            backup: node.backup.status.lock().clone(),
-            key_id: node.backup.key_id.clone(),
-            compression: Some(node.disks.store.compression.lock().clone()),
+            full_peers: self.conditions.full(),
+            backup: self.backup.status.lock().clone(),
+            key_id: self.backup.key_id.clone(),
+            compression: Some(self.disks.store.compression.lock().clone()),
         }
     }
 
     /// Tests this node's disks, and describes the node. Takes at most [`PROBE_TIMEOUT`].
     pub(crate) async fn report(self: &Arc<Self>) -> Report {
-        let node = self.node();
-        let store_probe = node.disks.probe_store(&self.space.disk);
+        let store_probe = self.disks.probe_store(&self.space.disk);
         let (probe, store_disk_error, leadership) =
-            tokio::join!(biased; node.disks.probe_log(), store_probe, self.report_as_leader());
-        let (status, stall) = (self.status(), node.stalls.own());
+            tokio::join!(biased; self.disks.probe_log(), store_probe, self.report_as_leader());
+        let (status, stall) = (self.status(), self.stalls.own());
         let (quota, cluster_id) = (&self.space.quota, self.identity.borrow().cluster_id);
         let seconds_until =
             |at: u64| (at > 0).then(|| at as i64 - (self.clock.unix_ms() / 1_000) as i64);
-        let backup = node.backup.status.lock().clone();
-        let eventual = node.eventual_store.lock().upgrade();
-        let old_members = node.recovery.findings.borrow().old_members();
-        let is_recovery_provisional = node.recovery.findings.borrow().is_provisional;
+        let backup = self.backup.status.lock().clone();
+        let eventual = self.eventual_store.lock().upgrade();
+        let old_members = self.recovery.findings.borrow().old_members();
+        let is_recovery_provisional = self.recovery.findings.borrow().is_provisional;
         Report {
             release: env!("CARGO_PKG_VERSION").into(),
             participates: self.raft().is_ok(),
@@ -170,7 +168,7 @@ impl Context {
             is_behind: status.applied_index < status.commit_index,
             snapshot_bytes: self.space.store_usage.get().received_bytes,
             not_ready: status.not_ready,
-            is_stopping: node.drain.is_stopping(),
+            is_stopping: self.drain.is_stopping(),
             fsync_ms: probe.as_ref().map_or(0, |usual| usual.as_millis() as u64),
             is_stalled: probe.is_ok() && stall.is_some(),
             store_error: probe.err().or(stall.map(String::from)),
@@ -181,24 +179,22 @@ impl Context {
             used_bytes: quota.used_bytes(),
             is_quota_reached: quota.is_reached(),
             is_quota_near: quota.is_near(),
-            split: self.hindrance.get(cluster_id).filter(|_| cluster_id.is_some()),
+            split: self.not_ready.get(cluster_id).filter(|_| cluster_id.is_some()),
             old_members,
             is_recovery_provisional,
             is_corrupt: self.is_damaged(),
-            backup_location: node.backup.location.clone(),
-            backup_writer: node.backup.writer,
+            backup_location: self.backup.location.clone(),
+            backup_writer: self.backup.writer,
             standby_backup: backup.filter(|it| matches!(it.state, BackupState::Standby)),
-            key_id: node.backup.key_id.clone(),
-            eventual_backup: eventual
-                .as_ref()
-                .and_then(|it| it.node().backup.status.lock().clone()),
+            key_id: self.backup.key_id.clone(),
+            eventual_backup: eventual.as_ref().and_then(|it| it.backup.status.lock().clone()),
             is_eventual_store_corrupt: eventual.is_some_and(|it| it.is_damaged()),
             certificate_seconds: seconds_until(self.metrics.tls_expires_seconds.get()),
-            is_open_despite_password: self.hindrance.backlog() == Backlog::Nothing
-                && node.root_password.as_ref().is_some_and(|it| it.access.borrow().is_turned_off()),
+            is_open_despite_password: self.not_ready.backlog() == Backlog::Nothing
+                && self.root_password.as_ref().is_some_and(|it| it.access.borrow().is_turned_off()),
             reached_limits: self.metrics.reached_limits(Instant::now().into_std()),
             tasks: self.metrics.running_tasks(Instant::now().into_std()),
-            changed_files: node
+            changed_files: self
                 .restart
                 .changed_files
                 .lock()
@@ -217,7 +213,6 @@ impl Context {
         let acknowledges =
             |peer: &&Peer| peer.silent_for.min(self.led_for()) <= admin.response_timeout();
         let applied = wait_applied(self, status.commit_index, Instant::now() + PROBE_TIMEOUT).await;
-        let node = self.node();
         let joint_voters = self.voters().filter(|voters| voters.sets().len() > 1);
         let late = self.late_members(&self.raft.load_full()?.metrics().borrow_watched());
         let acknowledging = peers.iter().filter(acknowledges).map(|it| (it.member.node_id, it.lag));
@@ -235,8 +230,8 @@ impl Context {
             completes_writes: applied.is_ok(),
             quorum_lacks_space: self.space.peer_disks.quorum_lacks_space(),
             alarms: self.etcd.borrow().alarms.iter().map(|it| (it.kind, it.node_id)).collect(),
-            backup: node.backup.status.lock().clone(),
-            recent_elections: node.elections.count_recent(),
+            backup: self.backup.status.lock().clone(),
+            recent_elections: self.elections.count_recent(),
         };
         Some((status.term, leadership))
     }

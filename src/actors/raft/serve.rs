@@ -37,44 +37,31 @@ const MAX_REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 /// An invitation for this node to join a cluster. The reply is the incarnation with which it joins.
 #[derive(Message)]
 #[rtype(result = "Result<NodeId, RequestError>")]
-pub struct AcceptInvitation {
+pub struct Invitation {
     pub cluster_id: ClusterId,
     /// See [`Request::Invite`].
     pub replaces: Option<NodeId>,
-}
-
-/// An [`AcceptInvitation`] with its sender.
-#[derive(Message)]
-#[rtype(result = "Result<NodeId, RequestError>")]
-pub(crate) struct Invitation {
-    pub terms: AcceptInvitation,
-    pub inviter: Option<PeerInfo>,
+    pub inviter: PeerInfo,
 }
 
 /// A [`Request::SelfJoin`] with its sender.
 #[derive(Message)]
 #[rtype(result = "Result<(), RequestError>")]
-pub(crate) struct SelfJoin {
+pub struct SelfJoin {
     pub caller: PeerInfo,
     pub voter: bool,
     pub asked_by: AskedBy,
     pub is_initial: bool,
 }
 
-/// More actors for join requests. The fields of [`PeerService`] are released and cannot change.
-pub(crate) struct JoinRecipients {
-    pub invitation: Recipient<Invitation>,
-    pub assign_id: Recipient<AssignId>,
-    pub self_join: Recipient<SelfJoin>,
-}
-
 /// The handler of peer requests, with the actors that it dispatches to.
 pub struct PeerService {
     pub context: Arc<Context>,
-    pub invitation: Recipient<AcceptInvitation>,
+    pub invitation: Recipient<Invitation>,
+    pub assign_id: Recipient<AssignId>,
+    pub self_join: Recipient<SelfJoin>,
     pub removal: Recipient<NoteRemoval>,
-    /// Receives notifications that this node's log has regressed.
-    pub way_back: Recipient<NoteLogRegression>,
+    pub log_regression: Recipient<NoteLogRegression>,
     pub join: Recipient<Join>,
     pub remove: Recipient<Remove>,
     pub transfer: Recipient<Transfer>,
@@ -83,18 +70,13 @@ pub struct PeerService {
 impl PeerService {
     /// Returns the function that the peer listener calls for every request.
     pub fn into_serve(self) -> Serve {
-        self.into_serve_with(None)
-    }
-
-    pub(crate) fn into_serve_with(self, joins: Option<JoinRecipients>) -> Serve {
-        let shared = Arc::new((self, joins));
+        let service = Arc::new(self);
         Arc::new(
             move |info: PeerInfo, purpose: Purpose, payload: Bytes| -> BoxFuture<'static, Bytes> {
-                let shared = shared.clone();
+                let service = service.clone();
                 Box::pin(async move {
-                    let (service, joins) = &*shared;
                     let response = match codec::decode_shared::<Request>(&payload) {
-                        Ok(request) => service.dispatch(&info, purpose, request, joins).await,
+                        Ok(request) => service.dispatch(&info, purpose, request).await,
                         Err(error) => {
                             log::warn!(
                                 "failed to decode a request from peer {}: {error}",
@@ -115,9 +97,7 @@ impl PeerService {
         info: &PeerInfo,
         purpose: Purpose,
         request: Request,
-        joins: &Option<JoinRecipients>,
     ) -> Result<Response, RequestError> {
-        let joins = || joins.as_ref().ok_or_else(RequestError::closing);
         if purpose == Purpose::Introduction && !request.is_allowed_from_non_members() {
             let detail = "only cluster members may send this request".into();
             return Err(RequestError::Refused { detail });
@@ -156,7 +136,7 @@ impl PeerService {
             }
             Request::ReceiverState => transfer::receiver_state(&self.context.storage).await,
             Request::SnapshotSource { transfer } => Ok(Response::SnapshotSource {
-                has_it: self.context.node().snapshot_sources.has(transfer),
+                has_it: self.context.peers.snapshot_sources.has(transfer),
             }),
             Request::SnapshotPiece { transfer, sequence, piece: chunk } => {
                 let result =
@@ -187,7 +167,7 @@ impl PeerService {
                 write::serve(&self.context, source, write, &info.name).await
             }
             Request::Withdraw { number } => {
-                let withdrawals = &self.context.node().write_queue.withdrawals;
+                let withdrawals = &self.context.write_queue.withdrawals;
                 withdrawals.remember((info.node_id, number));
                 withdrawals.withdraw((info.node_id, number));
                 Ok(Response::Done)
@@ -204,9 +184,7 @@ impl PeerService {
             }
             Request::Relayed(request) => relay::serve(&self.context, request).await,
             Request::Report => to_json(&self.context.report().await).map(Response::Report),
-            Request::Protections => {
-                to_json(&self.context.node().protections).map(Response::Protections)
-            }
+            Request::Protections => to_json(&self.context.protections).map(Response::Protections),
             Request::Outlook(depth) => {
                 to_json(&outlook::own(&self.context, depth).await).map(Response::Outlook)
             }
@@ -227,20 +205,16 @@ impl PeerService {
                 send_to_actor(&self.transfer, Transfer { timeout, ..transfer }).await
             }
             Request::Invite { cluster_id, replaces } => {
-                let (terms, inviter) =
-                    (AcceptInvitation { cluster_id, replaces }, Some(info.clone()));
-                let result = match joins() {
-                    Ok(joins) => joins.invitation.send(Invitation { terms, inviter }).await,
-                    Err(_) => self.invitation.send(terms).await,
-                };
+                let invitation = Invitation { cluster_id, replaces, inviter: info.clone() };
+                let result = self.invitation.send(invitation).await;
                 Ok(Response::Invited { node_id: result.map_err(|_| RequestError::closing())?? })
             }
             Request::AssignId { claimant, node_id } => {
-                send_to_actor(&joins()?.assign_id, AssignId { claimant, node_id }).await
+                send_to_actor(&self.assign_id, AssignId { claimant, node_id }).await
             }
             Request::SelfJoin { voter, asked_by, is_initial } => {
                 let join = SelfJoin { caller: info.clone(), voter, asked_by, is_initial };
-                send_to_actor(&joins()?.self_join, join).await
+                send_to_actor(&self.self_join, join).await
             }
             Request::Members => {
                 let has_cluster = self.context.identity.borrow().cluster_id.is_some();
@@ -250,9 +224,9 @@ impl PeerService {
                 let is_self_query = info.node_id == node_id;
                 Ok(Response::Standing(self.membership_status(node_id, is_self_query).await))
             }
-            Request::Drain => Ok(Response::Drain {
-                is_complete: self.context.node().drain.poll(DrainCause::Removal),
-            }),
+            Request::Drain => {
+                Ok(Response::Drain { is_complete: self.context.drain.poll(DrainCause::Removal) })
+            }
             Request::Removed { node_id } => {
                 self.removal
                     .send(NoteRemoval { node_id })
@@ -262,7 +236,7 @@ impl PeerService {
             }
             Request::LogRegressed { node_id, acknowledged } => {
                 let note = NoteLogRegression { node_id, acknowledged };
-                self.way_back.send(note).await.map_err(|_| RequestError::closing())?;
+                self.log_regression.send(note).await.map_err(|_| RequestError::closing())?;
                 Ok(Response::Done)
             }
             Request::AskClock => Ok(Response::Clock {

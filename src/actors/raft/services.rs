@@ -20,7 +20,7 @@ use crate::metrics::InFlight;
 pub fn writes(context: &Arc<Context>, actor: &Addr<RaftActor>) -> Service<Write> {
     service(context, actor, async |context, message: Write, origin| {
         let deadline = Instant::now() + message.timeout;
-        let outcome = write::write_from(&context, origin, &message).await?;
+        let outcome = write::write(&context, origin, &message).await?;
         if !ClockOffset::applies_to(&outcome) {
             return Ok(outcome);
         }

@@ -52,7 +52,7 @@ pub(crate) async fn check(
         format!("cannot read {}: {error}", context.space.disk.locate(Marker::PROTECTIONS.name()))
     })?;
     let has_users = context.reader.snapshot().access().is_ok_and(|access| !access.is_open());
-    protections.check_restart(&earlier, has_users || context.node().root_password.is_some())?;
+    protections.check_restart(&earlier, has_users || context.root_password.is_some())?;
     match network.zip(state) {
         Some((review, state)) => review(state).await,
         None => Ok(()),
@@ -61,7 +61,7 @@ pub(crate) async fn check(
 
 /// Records the protections with which the node starts. A failure is only logged, since a node must be able to start on a full disk.
 pub(crate) fn record_protections(context: &Context) {
-    let present = &context.node().protections.present;
+    let present = &context.protections.present;
     if recorded_protections(context).is_ok_and(|recorded| recorded == *present) {
         return;
     }
@@ -93,7 +93,7 @@ fn stored_state(context: &Context) -> io::Result<StoredState> {
     };
     let was_removed = context.identity.borrow().standing == Standing::Removed;
     peers.retain(|peer| peer.name != own_name && !was_removed);
-    let has_rules = matches!(context.hindrance.backlog(), Backlog::Nothing | Backlog::Entries);
+    let has_rules = matches!(context.not_ready.backlog(), Backlog::Nothing | Backlog::Entries);
     let access = state.access().map_err(io::Error::other)?;
     Ok(StoredState { level: state.level(), peers, access: has_rules.then_some(access) })
 }

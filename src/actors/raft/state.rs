@@ -31,7 +31,7 @@ impl Context {
         let (revision, has_leftover) = (state.revision(), state.has_leftover());
         let Some(raft) = self.raft.load_full() else {
             // The node is starting or closed. Report the last known term, since terms never decrease.
-            let term = self.node().elections.last_term.load(Ordering::Relaxed);
+            let term = self.elections.last_term.load(Ordering::Relaxed);
             let (has_leader, is_learner) = (false, false);
             return NodeState {
                 cluster_id,

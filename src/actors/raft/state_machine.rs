@@ -26,7 +26,7 @@ use crate::actors::fatal_cause::FatalCause;
 use crate::actors::messages::Member;
 use crate::actors::messages::entry::{AppliedEntry, Committed};
 use crate::actors::messages::internal::{
-    ApplyCommitted, ApplyTracked, GetReader, Install, LastSnapshot, TakeSnapshot,
+    ApplyCommitted, GetReader, Install, LastSnapshot, TakeSnapshot,
 };
 use crate::actors::storage::{PrepareBacklog, StorageActor};
 use crate::storage::kv::{self, KvSnapshot, Payload};
@@ -50,8 +50,8 @@ pub struct StateMachine {
     generation: u64,
     tracker: Arc<ProposalTracker>,
     fatal_cause: FatalCause,
-    /// The source of the entries, if openraft passes only placeholders.
-    log: Option<LogStore>,
+    /// The source of the entries, for which openraft passes only placeholders.
+    log: LogStore,
 }
 
 fn actor_stopped(_: MailboxError) -> io::Error {
@@ -63,24 +63,15 @@ fn io_error(error: impl std::error::Error + Send + Sync + 'static) -> io::Error 
 }
 
 impl StateMachine {
-    pub fn new(storage: Addr<StorageActor>, generation: u64) -> StateMachine {
-        StateMachine::with_tracker(storage, generation, Arc::default(), FatalCause::default())
-    }
-
     /// Creates a state machine that reports the entries that it applies or skips to `tracker`.
-    pub(super) fn with_tracker(
+    pub(super) fn new(
         storage: Addr<StorageActor>,
         generation: u64,
         tracker: Arc<ProposalTracker>,
         fatal_cause: FatalCause,
+        log: LogStore,
     ) -> StateMachine {
-        StateMachine { storage, generation, tracker, fatal_cause, log: None }
-    }
-
-    /// Reads the entries to apply from `log`: see [`LogStore::for_node`].
-    pub(super) fn with_log(mut self, log: LogStore) -> StateMachine {
-        self.log = Some(log);
-        self
+        StateMachine { storage, generation, tracker, fatal_cause, log }
     }
 
     async fn apply_in_batches(
@@ -103,7 +94,7 @@ impl StateMachine {
             }
             let applied_end = batch[0].0.log_id.index + batch.len() as u64;
             self.apply_batch(batch).await?;
-            let log_end = self.log.as_ref().map_or(applied_end, LogStore::next_index);
+            let log_end = self.log.next_index();
             // A backlog consists of large entries, or of many.
             if len_bytes >= APPLY_BYTES || log_end > applied_end + MAX_LAG {
                 let remaining = applied_end..log_end;
@@ -121,7 +112,7 @@ impl StateMachine {
             responders.push((log_id(&entry.log_id).term, responder));
             entries.push(committed(entry)?);
         }
-        let message = ApplyTracked(ApplyCommitted { life: self.generation, entries });
+        let message = ApplyCommitted { life: self.generation, entries };
         let applied = self.storage.send(message).await.map_err(actor_stopped)??;
         assert_eq!(applied.len(), responders.len(), "the store applies the whole batch");
         for ((term, responder), entry) in responders.into_iter().zip(applied) {
@@ -213,10 +204,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let Some(log) = &self.log else { return self.apply_in_batches(entries).await };
+        if self.log.is_conformant {
+            return self.apply_in_batches(entries).await;
+        }
         let placeholders: Vec<_> = entries.try_collect().await?;
         let start = placeholders.first().map_or(0, |(first, _)| first.log_id.index);
-        let stored = log
+        let stored = self
+            .log
             .stream(start..start + placeholders.len() as u64)
             .map(Some)
             .chain(stream::repeat_with(|| None));

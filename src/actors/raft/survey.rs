@@ -32,7 +32,7 @@ pub(super) const ROUND_TRIPS: u32 = 5;
 pub(crate) const MAX_LAG: u64 = 64;
 
 /// The result of asking one member.
-pub(crate) enum Answer {
+pub enum Answer {
     Report(Box<Report>),
     /// Its port refuses connections.
     Down,
@@ -43,7 +43,7 @@ pub(crate) enum Answer {
 }
 
 /// The members that this node knows, and their answers.
-pub(crate) struct Survey {
+pub struct Survey {
     pub own_id: NodeId,
     pub members: Vec<Member>,
     /// The voters according to this node's Raft, if that runs.
@@ -73,7 +73,7 @@ impl Survey {
             if let Answer::Report(report) = &answer
                 && let Some(writer) = report.backup_writer
             {
-                context.node().backup.note_writer(writer);
+                context.backup.note_writer(writer);
             }
             if let Answer::Report(report) = &answer
                 && let Some(unix_ms) = report.unix_ms

@@ -21,7 +21,7 @@ use crate::types::Outcome;
 /// The pending proposals of one Raft instance. Each belongs to a request in flight or to an uncommitted entry, which
 /// bounds their number.
 #[derive(Default)]
-pub(crate) struct ProposalTracker {
+pub struct ProposalTracker {
     /// A random number that distinguishes these proposals from those of other nodes and of earlier processes.
     origin: u64,
     state: Mutex<State>,
@@ -29,13 +29,13 @@ pub(crate) struct ProposalTracker {
 
 /// The id of a tracked proposal, and the only term in which it may be appended.
 #[derive(Clone, Copy)]
-pub(crate) struct ProposalTag {
+pub struct ProposalTag {
     pub id: ProposalId,
     pub term: u64,
 }
 
 /// A pending proposal. Dropping it ends the tracking.
-pub(crate) struct TrackedProposal {
+pub struct TrackedProposal {
     pub tag: ProposalTag,
     tracker: Arc<ProposalTracker>,
     resolution: oneshot::Receiver<Resolution>,
@@ -43,7 +43,7 @@ pub(crate) struct TrackedProposal {
 
 /// The state of a proposal according to this node's log.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Resolution {
+pub enum Resolution {
     /// The proposal was applied, with these outcomes of its commands.
     Applied(Vec<Outcome>),
     /// The proposal was not committed and never will be.

@@ -14,7 +14,7 @@ pub(crate) fn majority_of(count: usize) -> usize {
 
 /// The sets of voters, of each of which a quorum needs a majority.
 #[derive(Clone)]
-pub(crate) struct Voters<'a>(Cow<'a, [BTreeSet<NodeId>]>);
+pub struct Voters<'a>(Cow<'a, [BTreeSet<NodeId>]>);
 
 impl<'a> Voters<'a> {
     pub fn new(sets: impl Into<Cow<'a, [BTreeSet<NodeId>]>>) -> Voters<'a> {

@@ -49,12 +49,7 @@ impl Attempt {
 }
 
 /// Executes a client write, with retries, within its timeout.
-pub async fn write(context: &Context, write: &Write) -> Result<Outcome, RequestError> {
-    write_from(context, Origin::default(), write).await
-}
-
-/// Like [`write()`], for a write of a known client.
-pub(super) async fn write_from(
+pub(crate) async fn write(
     context: &Context,
     mut origin: Origin,
     write: &Write,
@@ -175,7 +170,7 @@ async fn propose(
     {
         return Attempt::NotTaken { reason };
     }
-    context.node().write_queue.set_destination(Destination::OwnLog);
+    context.write_queue.set_destination(Destination::OwnLog);
     let has_alarm = context.etcd.borrow().has_no_space();
     if let Some(refusal) = context.space.refuses(&write.operation, has_alarm) {
         return Attempt::Refused(refusal);
@@ -191,7 +186,7 @@ async fn propose(
     let command = super::planted::alter_command(context, command);
     let proposed = Instant::now();
     let _pending = InFlight::new(&context.metrics.proposals_pending);
-    let queue = &context.node().write_queue;
+    let queue = &context.write_queue;
     let transit = queue.begin_transit(&write.operation, || {
         let round_trip = context.peers.longest_round_trip(&context.timing);
         Path { latency: queue.commit_latency(), round_trip }

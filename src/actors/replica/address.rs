@@ -68,7 +68,7 @@ impl Core {
     /// Returns the address from which this machine sends to another one, or `None` if `to` is on this machine.
     pub async fn source_ip(&self, to: &Destination) -> Option<IpAddr> {
         let address = to.via.map_or(to.address.clone(), |via| via.to_string());
-        self.env.courier.source_ip(&address).await.filter(|ip| !ip.is_loopback())
+        self.env.transport.source_ip(&address).await.filter(|ip| !ip.is_loopback())
     }
 
     /// Lists this node at the address from which it sends to `to`, if it learns its address.

@@ -254,7 +254,7 @@ impl Core {
             sizer.record_latency(requested_at.elapsed());
             if bytes > max_bytes / 2 {
                 let (serving, syncing) = self.options.piece_pause;
-                let delay = if self.env.mode.is_syncing() { syncing } else { serving };
+                let delay = if self.env.local.is_syncing() { syncing } else { serving };
                 sleep(delay.mul_f64(max_bytes as f64 / self.options.piece_bytes as f64)).await;
             }
         }

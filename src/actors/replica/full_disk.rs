@@ -13,7 +13,7 @@ use crate::eventual::step::{Content, ReplicatedRecord};
 
 impl Core {
     pub(super) fn is_disk_full(&self) -> bool {
-        self.parts.is_disk_full.load(Ordering::Acquire)
+        self.env.local.is_disk_full.load(Ordering::Acquire)
     }
 
     /// Removes all records but the deletes that free space, if the disk is full and some record has a value. Returns
@@ -23,7 +23,7 @@ impl Core {
             return false;
         }
         self.keep_only_deletes(records);
-        if !self.parts.is_behind.swap(true, Ordering::AcqRel) {
+        if !self.env.local.is_behind.swap(true, Ordering::AcqRel) {
             log::warn!(
                 "this node is behind the other members: its disk is full, so it takes only their deletes. Delete keys \
                  or free disk space; it then catches up automatically"
@@ -39,7 +39,7 @@ impl Core {
     }
 
     pub(super) fn note_caught_up(&self) {
-        if self.parts.is_behind.swap(false, Ordering::AcqRel) {
+        if self.env.local.is_behind.swap(false, Ordering::AcqRel) {
             log::info!("this node has caught up with the other members");
         }
     }

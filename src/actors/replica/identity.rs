@@ -79,7 +79,7 @@ impl Core {
 
     /// Refuses to merge with the store of `name` if either node would get data that it protects less than the other does.
     fn check_protections(&self, name: &str, theirs: &Protections) -> Result<(), String> {
-        let ours = &self.env.mode.parts().protections;
+        let ours = &self.env.local.protections;
         let checked = ours
             .check_new_member(name, theirs, false)
             .and_then(|()| theirs.check_new_member(&self.options.name, ours, false));

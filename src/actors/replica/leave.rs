@@ -81,7 +81,7 @@ impl Core {
         }
         if gate.is_none() {
             log::warn!("leaving by force: the other members may lack writes of this node");
-            gate = timeout(limit, self.parts.write_gate.clone().write_owned()).await.ok();
+            gate = timeout(limit, self.env.local.write_gate.clone().write_owned()).await.ok();
         }
         let result = self.separate().await;
         drop(gate);
@@ -105,7 +105,7 @@ impl Core {
     }
 
     async fn attempt_handover(&self) -> Option<ClosedGate> {
-        let gate = self.parts.write_gate.clone().write_owned().await;
+        let gate = self.env.local.write_gate.clone().write_owned().await;
         // A write that has timed out may still be in the log. This step is applied after it.
         self.commit_step(Step::Members(Members::default())).await.ok()?;
         // During a full resync, the version vector omits writes that this node has.
@@ -215,7 +215,7 @@ impl Core {
             CallError::Refused { name: found, .. } | CallError::OtherMember { name: found } => {
                 found == name || reached_at.as_ref() == Some(&member.address)
             }
-            _ => self.env.courier.is_down(&member.address).await,
+            _ => self.env.transport.is_down(&member.address).await,
         };
         let (_, replica) = self.state().map_err(not_ready)?;
         let last_known = self.peers.borrow().get(name).map(|peer| peer.sync_state.vector.clone());

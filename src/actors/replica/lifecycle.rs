@@ -142,7 +142,7 @@ impl Core {
     }
 
     pub fn publish_state(&self, replica: &Replica) {
-        self.parts.set_state(match self.lifecycle.node_state.get() {
+        self.env.local.set_state(match self.lifecycle.node_state.get() {
             state @ (Syncing | Standalone) => state,
             _ if replica.is_apart => Left,
             Alone if self.may_be_wiped() && self.started.elapsed() < FOUNDING_TIME => Founding,
@@ -157,7 +157,7 @@ impl Core {
 
     /// Returns whether this node is fetching its first copy of the store.
     pub fn is_fetching(&self) -> bool {
-        matches!(self.parts.state(), Syncing | Fetching)
+        matches!(self.env.local.state(), Syncing | Fetching)
     }
 
     /// Returns whether this node had a store, and is fetching the keys of one that was merged with it.
@@ -200,7 +200,7 @@ impl Core {
         ours: &StoreIds,
         theirs: &StoreIds,
     ) -> Result<(), String> {
-        if self.parts.state() == Member && ours == theirs {
+        if self.env.local.state() == Member && ours == theirs {
             return Ok(());
         }
         let _transition = self.lifecycle.transition.lock().await;
@@ -233,7 +233,7 @@ impl Core {
             state => state,
         };
         let had_store = matches!(state, Member | Standalone)
-            || self.parts.state() == Alone && replica.standing != Default::default();
+            || self.env.local.state() == Alone && replica.standing != Default::default();
         if had_store && next != state {
             self.lifecycle.merge_progress_at.set(Some(Instant::now()));
         }
@@ -263,7 +263,7 @@ impl Core {
         let is_replacement = is_older_store
             && self.now_ms().saturating_sub(self.joined_ms.get()) < REPLACEMENT_AGE_MS
             && self.raft_cluster_id.get().is_none();
-        let is_unlinked = match self.parts.state() {
+        let is_unlinked = match self.env.local.state() {
             Alone | Founding => is_replacement || self.may_be_wiped(),
             Member => is_replacement,
             _ => false,
@@ -296,7 +296,7 @@ impl Core {
         let has_members = self.other_names(&replica).next().is_some();
         let state = self.lifecycle.node_state.get();
         let awaits_only_seeds =
-            matches!(state, Syncing | Fetching) && self.parts.wait.load().is_only_for_seeds();
+            matches!(state, Syncing | Fetching) && self.env.local.wait.load().is_only_for_seeds();
         if has_members && !matches!(state, Unlinked | Seeking) && !awaits_only_seeds {
             let detail = format!(
                 "{name} shares its store with other members; run `conuresh remove {name}` first"
@@ -318,7 +318,7 @@ impl Core {
                 false if has_reached_any => SeedsReached::Some,
                 false => SeedsReached::None,
             };
-        self.parts.join_failures.store(failures.into());
+        self.env.local.join_failures.store(failures.into());
         self.advance_state().await;
     }
 

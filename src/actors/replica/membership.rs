@@ -71,18 +71,18 @@ impl Core {
         self.peers.borrow_mut().retain(|name| members.has(name));
     }
 
-    /// Adds the node at `address` and the members that it knows. If `name` is given and that node has another name,
+    /// Adds the node at `address` and the members that it knows. If that node has another name,
     /// nothing is added.
     pub async fn add_member(
         &self,
-        name: Option<String>,
+        name: String,
         address: &str,
         merge: Merge,
     ) -> Result<(), RequestError> {
         let call = async || {
             let (_, replica) = self.state()?;
             let list = Some(replica.members.clone());
-            let options = SendOptions { list, merge, expected_name: name.clone() };
+            let options = SendOptions { list, merge, expected_name: Some(name.clone()) };
             self.send_with_state(
                 &replica,
                 &Destination::at(address),
@@ -102,14 +102,15 @@ impl Core {
             Err(CallError::Refused { name, .. }) => (name, None),
             Err(error) => return Err(not_ready(format!("no response from {address}: {error}"))),
         };
-        let detail = if let Some(name) = name.filter(|name| *name != found) {
+        let detail = if name != found {
             format!("the node at {address} is {found}, not {name}; correct the id or the address")
         } else if found == self.options.name && origin != Some(replica.origin) {
             format!(
                 "duplicate node name: the node at {address} is named {found} as well; give each node a unique node_id"
             )
         } else if found == self.options.name
-            && Restriction::of(self.parts.state()).is_some_and(|it| it.refuses(Claim::Store, true))
+            && Restriction::of(self.env.local.state())
+                .is_some_and(|it| it.refuses(Claim::Store, true))
         {
             let detail = format!(
                 "{found} cannot add itself to a store; send this request to a member of that store"
@@ -132,8 +133,7 @@ impl Core {
         let absent = members.into_iter().filter(|(name, _)| !self.is_reachable(&replica, name));
         let additions = absent.map(async |(name, address)| {
             let is_member = replica.members.has(&name);
-            let error =
-                self.add_member(Some(name), &address, Merge::Cluster(cluster.0)).await.err()?;
+            let error = self.add_member(name, &address, Merge::Cluster(cluster.0)).await.err()?;
             log::debug!("failed to add a member of the Raft cluster, will retry: {error}");
             (!is_member).then(|| JoinFailure {
                 address,

@@ -89,7 +89,7 @@ impl Core {
             offset_ms(self.peers.borrow().ready().map(|(_, peer)| peer.clock_ahead_ms()));
         self.observe_clock(observer, offset_ms);
         let clock_skew_ms = observer.has_warned.then_some(offset_ms);
-        self.parts.observed.store(ObservedReplicas { lag_seconds, clock_skew_ms }.into());
+        self.env.local.observed.store(ObservedReplicas { lag_seconds, clock_skew_ms }.into());
     }
 
     fn observe_lag(

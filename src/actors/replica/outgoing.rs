@@ -241,7 +241,7 @@ impl Core {
         encoded: Bytes,
         limit: Duration,
     ) -> Result<Bytes, String> {
-        let (transport, metrics) = (&self.env.courier, &self.env.metrics);
+        let (transport, metrics) = (&self.env.transport, &self.env.metrics);
         metrics.replica_sent_bytes.inc_by(encoded.len() as u64);
         transport.prepare(&to.address).await;
         let progress = Progress::default();

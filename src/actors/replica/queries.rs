@@ -47,15 +47,13 @@ impl Core {
     /// Handles [`SyncRequestBody::Report`]. The caller must take the state for its reply without yielding, because a
     /// handover relies on the two being simultaneous.
     pub async fn report(&self, depth: Depth) -> String {
-        let mut report = match &self.local.diagnostics {
-            Some(node) => node.clone().replica_report(self.parts.clone(), depth).await,
-            None => ReplicaReport::default(),
-        };
+        let diagnostics = self.env.diagnostics.clone();
+        let mut report = diagnostics.replica_report(self.env.local.clone(), depth).await;
         let has_left = self.state().is_ok_and(|(_, replica)| replica.is_apart);
         report.is_leaving = has_left
             || self.departure.is_leaving.get()
-            || self.parts.write_gate.try_read().is_err();
-        report.may_lack_keys = self.parts.state() != NodeState::Member;
+            || self.env.local.write_gate.try_read().is_err();
+        report.may_lack_keys = self.env.local.state() != NodeState::Member;
         serde_json::json!(report).to_string()
     }
 
@@ -78,6 +76,6 @@ impl Core {
 
     /// Handles [`SyncRequestBody::Relayed`].
     pub async fn serve_relayed(&self, request: NodeRequest) -> Result<String, RequestError> {
-        request.answer_with(&self.local.relay_handler).await
+        request.answer_with(&self.env.relay_handler).await
     }
 }

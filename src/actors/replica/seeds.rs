@@ -45,8 +45,8 @@ impl Core {
             contacts.retain(|to, _| targets.contains(to));
             self.call_seeds(&targets, &mut contacts).await;
             self.publish_contacts(&targets, &contacts).await;
-            let awaits_seed = self.parts.state() != NodeState::Member
-                && !self.parts.join_failures.load().is_empty();
+            let awaits_seed = self.env.local.state() != NodeState::Member
+                && !self.env.local.join_failures.load().is_empty();
             tokio::select! {
                 biased;
                 () = sleep(backoff) => {}
@@ -63,7 +63,7 @@ impl Core {
     async fn resolve(&self, seed: &str) -> Vec<Destination> {
         let mut addresses = Vec::new();
         if seed.parse::<SocketAddr>().is_err() {
-            addresses = self.env.courier.resolve(seed).await;
+            addresses = self.env.transport.resolve(seed).await;
         }
         if addresses.is_empty() {
             return vec![Destination::at(seed)];
@@ -87,7 +87,7 @@ impl Core {
         let calls = due.map(async |to| {
             let result = self.call_seed(&replica, to).await;
             let address = to.via.map_or(to.address.clone(), |via| via.to_string());
-            let is_down = result.is_err() && self.env.courier.is_down(&address).await;
+            let is_down = result.is_err() && self.env.transport.is_down(&address).await;
             (to, result, is_down)
         });
         for (to, result, is_down) in join_all(calls).await {

@@ -11,8 +11,8 @@ use crate::actors::messages::RequestError;
 use crate::actors::messages::internal::Close;
 use crate::actors::messages::relay::{RelayError, RelayRequest};
 use crate::actors::messages::replica::{
-    AddReplica, AwaitVersion, DataDigest, DeclareStandalone, Exchange, FollowCluster, ForceLeave,
-    GetDigest, GetLives, GetReplicas, GetStoreId, JoinReplica, Leave, SurveyReplicas,
+    AwaitVersion, DataDigest, DeclareStandalone, Exchange, FollowCluster, ForceLeave, GetDigest,
+    GetLives, GetReplicas, GetStoreId, JoinReplica, Leave, SurveyReplicas,
 };
 use crate::eventual::{OriginHistory, StoreId};
 use crate::storage::kv::replica::Digest;
@@ -34,26 +34,13 @@ impl Handler<GetReplicas> for ReplicaActor {
     }
 }
 
-impl Handler<AddReplica> for ReplicaActor {
-    type Result = ResponseFuture<Result<(), RequestError>>;
-
-    fn handle(
-        &mut self,
-        AddReplica { address }: AddReplica,
-        _: &mut Self::Context,
-    ) -> Self::Result {
-        let core = self.core.clone();
-        Box::pin(async move { core.add_member(None, &address, Merge::Join).await })
-    }
-}
-
 impl Handler<JoinReplica> for ReplicaActor {
     type Result = ResponseFuture<Result<(), RequestError>>;
 
     fn handle(&mut self, join: JoinReplica, _: &mut Self::Context) -> Self::Result {
         let core = self.core.clone();
         let merge = if join.merges_stores { Merge::Join } else { Merge::Never };
-        Box::pin(async move { core.add_member(Some(join.name), &join.address, merge).await })
+        Box::pin(async move { core.add_member(join.name, &join.address, merge).await })
     }
 }
 

@@ -59,7 +59,7 @@ struct Progress {
 
 impl Core {
     pub async fn run_verification(self: Rc<Self>) {
-        let saved = self.local.disk.as_deref().and_then(ReplicaChecks::load).unwrap_or_default();
+        let saved = ReplicaChecks::load(&*self.env.disk).unwrap_or_default();
         let mut progress = Progress { current: saved.clone(), saved, saved_at: Instant::now() };
         let (mut orphans, mut next_search) = (BTreeSet::new(), Instant::now());
         let mut is_comparison_due = progress.current.is_comparing;
@@ -119,10 +119,10 @@ impl Core {
     }
 
     async fn save(&self, progress: &mut Progress) {
-        let Some(disk) = self.local.disk.clone().filter(|_| progress.current != progress.saved)
-        else {
+        if progress.current == progress.saved {
             return;
-        };
+        }
+        let disk = self.env.disk.clone();
         let (checks, may_block) =
             (progress.current.clone(), self.env.reader.snapshot().may_block());
         match read_from_disk(may_block, move || checks.save(&*disk)).await {

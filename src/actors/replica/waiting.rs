@@ -15,7 +15,7 @@ impl Core {
             address: Some(address.clone()).filter(|it| wildcard_port(it).is_none()),
             ..Wait::default()
         };
-        let state = self.parts.state();
+        let state = self.env.local.state();
         if matches!(state, NodeState::Syncing | NodeState::Fetching) {
             let peers = self.peers.borrow();
             let is_silent = |name: &&String| {
@@ -26,10 +26,10 @@ impl Core {
             wait.sources = ahead.filter(|name| !is_silent(name)).cloned().collect();
         }
         if matches!(state, NodeState::Syncing | NodeState::Fetching | NodeState::Seeking) {
-            let failures = self.parts.join_failures.load();
+            let failures = self.env.local.join_failures.load();
             wait.seeds =
                 failures.iter().filter(|it| !it.was_removed).map(|it| it.address.clone()).collect();
         }
-        self.parts.wait.store(Arc::new(wait));
+        self.env.local.wait.store(Arc::new(wait));
     }
 }

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::*;
+use crate::actors::fixture::Fixture;
+use crate::actors::in_paused_time;
 use crate::actors::messages::internal::{Apply, TakeSnapshot};
-use crate::actors::space::Space;
-use crate::actors::storage::{CheckpointActor, Published};
-use crate::actors::{OnFatal, in_paused_time};
 use crate::storage::disk::{Disk, MemDisk};
 use crate::storage::kv::{Entry, FILE, Kv, Payload};
 use crate::storage::log::{LogEntry, LogOptions};
@@ -43,14 +42,9 @@ async fn run_scrub_restarting(
         LogOptions { segment_bytes: 64 << 10, max_payload_bytes: 9_000, ..LogOptions::default() };
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let (log, mut writer, _) = Log::open(shared.clone(), options).unwrap();
-    let metrics = Arc::new(Metrics::new("test"));
-    let on_fatal: OnFatal = Arc::new(|reason| panic!("{reason}"));
     let kv = Kv::open(shared.clone(), StoreOptions { cache_bytes: 64 << 20 }).unwrap();
-    let space = Space::open(shared, 1 << 10, metrics.clone()).unwrap();
-    let (checkpoints, published) = (CheckpointActor.start(), Published::default());
-    let space = Arc::new(space);
-    let storage =
-        StorageActor::new(kv, checkpoints, published, space, metrics.clone(), on_fatal).start();
+    let fixture = Fixture::new(&disk, 1 << 10);
+    let (storage, metrics) = (fixture.storage_actor(kv).start(), fixture.metrics);
     for index in 1..=300 {
         let payload = vec![index as u8; 1_000].into();
         log.append(vec![LogEntry { id: LogId { term: 1, index }, payload }]).unwrap();
@@ -65,8 +59,14 @@ async fn run_scrub_restarting(
     let current: CurrentLog = Arc::new(move || Some(log.clone()));
     let restarts = async {
         loop {
-            let scrub = ScrubActor::new(RATE, storage.clone(), current.clone(), metrics.clone());
-            let scrub = scrub.resuming_on(Arc::new(disk.clone())).start();
+            let scrub = ScrubActor::new(
+                RATE,
+                storage.clone(),
+                current.clone(),
+                shared.clone(),
+                metrics.clone(),
+            )
+            .start();
             tokio::time::sleep(interval.unwrap_or(9 * PASS_INTERVAL)).await;
             scrub.send(Close).await.unwrap();
             metrics.scrub_damaged.set(0);

@@ -25,12 +25,6 @@ impl Space {
         self.is_scarce() || self.peer_disks.quorum_lacks_space()
     }
 
-    /// Records which limits the operator set explicitly.
-    pub(crate) fn set_explicit_history_limits(&self, fixed_changes: bool, fixed_bytes: bool) {
-        let bounds = HistoryBounds { fixed_changes, fixed_bytes, space_bytes: None };
-        *self.history_bounds.lock() = bounds;
-    }
-
     /// Returns the bounds that a leader enforces now, given its `configured` retention, the `current` bounds and the
     /// size of history.
     ///
@@ -60,7 +54,7 @@ impl Space {
             Some(bound) if (bound..bound.saturating_mul(4)).contains(&target) => Some(bound),
             Some(_) => Some(target),
         };
-        let fixed = *self.history_bounds.lock();
+        let fixed = self.fixed_history;
         let default = Retention::default();
         HistoryBounds {
             fixed_changes: fixed.fixed_changes && configured.changes == default.changes,
@@ -74,17 +68,14 @@ impl Space {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
-    use crate::metrics::Metrics;
+    use crate::actors::fixture::Fixture;
     use crate::storage::disk::MemDisk;
 
     #[test]
     fn history_is_bounded_before_it_fills_the_disk() {
         let disk = MemDisk::new();
-        let metrics = Arc::new(Metrics::new("test"));
-        let space = Space::open(Arc::new(disk.clone()), 128, metrics).unwrap();
+        let space = Fixture::new(&disk, 128).space;
         let mut bounds = HistoryBounds::default();
         let mut bound = |free_bytes: u64, history_bytes| {
             disk.set_capacity(Some(128 + free_bytes));

@@ -7,7 +7,7 @@ use crate::types::Operation;
 
 /// The names of the members whose disk is full, while every quorum that responds includes one.
 #[derive(Default)]
-pub(crate) struct PeerDisks(ArcSwapOption<String>);
+pub struct PeerDisks(ArcSwapOption<String>);
 
 impl PeerDisks {
     pub fn quorum_lacks_space(&self) -> bool {

@@ -27,7 +27,7 @@ pub fn is_near_quota(used_bytes: u64, quota_bytes: u64) -> bool {
 
 /// The quota of a store, and its use.
 #[derive(Default)]
-pub(crate) struct Quota {
+pub struct Quota {
     /// 0 means no limit.
     limit_bytes: AtomicU64,
     used_bytes: AtomicU64,
@@ -37,6 +37,10 @@ pub(crate) struct Quota {
 }
 
 impl Quota {
+    pub fn new(limit_bytes: u64) -> Quota {
+        Quota { limit_bytes: limit_bytes.into(), ..Quota::default() }
+    }
+
     pub fn set_limit(&self, bytes: u64) {
         self.limit_bytes.store(bytes, Ordering::Relaxed);
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::sync::Mutex;
 
 #[derive(Clone, Copy, Default)]
-pub(crate) struct StoreUsage {
+pub struct StoreUsage {
     pub file_bytes: u64,
     pub live_bytes: u64,
     pub dirty_bytes: u64,
@@ -24,7 +24,7 @@ pub(crate) struct StoreUsage {
 
 /// The usage, which the storage actor updates and others read.
 #[derive(Default)]
-pub(crate) struct SharedUsage(Mutex<StoreUsage>);
+pub struct SharedUsage(Mutex<StoreUsage>);
 
 impl SharedUsage {
     pub fn get(&self) -> StoreUsage {

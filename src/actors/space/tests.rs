@@ -6,7 +6,12 @@ use crate::types::{Condition, Key, KeyRange, LeaseId, Lifetime, Retention, Txn, 
 
 fn space(disk: &MemDisk) -> Space {
     let metrics = Arc::new(Metrics::new("test"));
-    Space::open(Arc::new(disk.clone()), 100, metrics).unwrap()
+    Space::open(
+        Arc::new(disk.clone()),
+        SpaceLimits { reserve_bytes: 100, ..SpaceLimits::default() },
+        metrics,
+    )
+    .unwrap()
 }
 
 fn refused(space: &Space, has_alarm: bool) -> [bool; 7] {

@@ -9,12 +9,10 @@ use futures_util::TryFutureExt;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::read_results::ReadResults;
 use super::{StorageActor, observer};
 use crate::actors::log::{LogActor, persist};
 use crate::actors::messages::entry::{AppliedEntry, changes_access};
-use crate::actors::messages::internal::{Apply, ApplyCommitted, ApplyTracked, ReadAhead, Suspend};
-use crate::memory::MemoryPlan;
+use crate::actors::messages::internal::{Apply, ApplyCommitted, ReadAhead, Suspend};
 use crate::metrics::SLOW_APPLY_MS;
 use crate::types::Outcome;
 
@@ -39,26 +37,17 @@ const MAX_ACCESS_DELAY: Duration = Duration::from_millis(50);
 
 /// This node's log, for which a change of the access rules waits.
 #[derive(Clone)]
-pub(crate) struct LocalLog {
+pub struct LocalLog {
     pub actor: Addr<LogActor>,
     /// Whether such a change is overdue. Neither the old nor the new rules may then be applied to clients.
     pub delays_access_change: watch::Sender<bool>,
 }
 
 impl Handler<ApplyCommitted> for StorageActor {
-    type Result = ResponseFuture<Result<Vec<Vec<Outcome>>, io::Error>>;
-
-    fn handle(&mut self, message: ApplyCommitted, ctx: &mut Self::Context) -> Self::Result {
-        let applied = self.handle(ApplyTracked(message), ctx);
-        Box::pin(applied.map_ok(|entries| entries.into_iter().map(|it| it.outcomes).collect()))
-    }
-}
-
-impl Handler<ApplyTracked> for StorageActor {
     type Result = ResponseFuture<Result<Vec<AppliedEntry>, io::Error>>;
 
-    fn handle(&mut self, message: ApplyTracked, ctx: &mut Self::Context) -> Self::Result {
-        let ApplyCommitted { life, entries: committed } = message.0;
+    fn handle(&mut self, message: ApplyCommitted, ctx: &mut Self::Context) -> Self::Result {
+        let ApplyCommitted { life, entries: committed } = message;
         let (mut entries, mut opened) = (Vec::new(), Vec::with_capacity(committed.len()));
         for entry in committed {
             let mut proposals = Vec::new();
@@ -142,11 +131,6 @@ impl Handler<ReadAhead> for StorageActor {
 }
 
 impl StorageActor {
-    pub(crate) fn with_memory(mut self, plan: &MemoryPlan) -> StorageActor {
-        self.read_results = ReadResults::new(plan);
-        self
-    }
-
     /// Applies a batch, but a change of the access rules only once this node's own log has it. The other voters can
     /// commit an entry first, and a crash would then bring the old rules back without a trace.
     ///
@@ -156,9 +140,10 @@ impl StorageActor {
         batch: Apply,
         ctx: &mut Context<Self>,
     ) -> ResponseFuture<Result<Vec<Outcome>, io::Error>> {
-        let log = self.log.as_ref().filter(|_| batch.entries.iter().any(changes_access));
-        let Some(log) = log.cloned() else { return self.handle(batch, ctx) };
-        let storage = ctx.address();
+        if !batch.entries.iter().any(changes_access) {
+            return self.handle(batch, ctx);
+        }
+        let (log, storage) = (self.log.clone(), ctx.address());
         Box::pin(async move {
             let mut applied = pin!(async {
                 persist(&log.actor).await?;

@@ -4,7 +4,7 @@ use actix::prelude::*;
 
 use crate::actors::messages::internal::Close;
 
-pub(crate) struct BackgroundReader;
+pub struct BackgroundReader;
 
 /// A short step that reads the store.
 pub(super) struct ReadStore<T>(pub Box<dyn FnOnce() -> T + Send>);

@@ -31,7 +31,7 @@ pub(super) struct WriteCheckpoint {
 /// A request to test the store's disk, which is overdue after `limit`.
 #[derive(Message)]
 #[rtype(result = "io::Result<()>")]
-pub(crate) struct ProbeStoreDisk {
+pub struct ProbeStoreDisk {
     pub disk: Arc<dyn Disk>,
     pub status: Arc<StoreStatus>,
     pub limit: Duration,

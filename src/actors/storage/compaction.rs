@@ -65,7 +65,7 @@ impl StorageActor {
 
     fn is_compaction_due(&self) -> bool {
         let has_waited = self.sparse_time
-            >= SPARSE_TIME_UNDER_LOAD / (1 << knobs::compaction_shift())
+            >= SPARSE_TIME_UNDER_LOAD / (1 << knobs::get().compaction_shift)
             || !self.kv.can_compaction_wait();
         self.kv.wants_compaction() && has_waited || self.needs_compaction()
     }

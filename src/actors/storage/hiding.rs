@@ -1,8 +1,6 @@
 //! A planted bug: a view that hides records whose deadline has passed by the reading node's clock. The same revision
 //! then has different contents on different nodes and at different times
 //! ([`PlantedBug::ExpiryByLocalClock`](crate::planted_bugs::PlantedBug)).
-//!
-//! Only the feature `planted-bugs` uses it. It is compiled without the feature too, because it is released public API.
 
 use std::sync::Arc;
 

@@ -10,7 +10,7 @@ use super::StorageActor;
 /// Sets the quota, once the exempt part has been measured.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub(crate) struct SetQuota {
+pub struct SetQuota {
     pub bytes: u64,
 }
 

@@ -125,7 +125,7 @@ impl Receiving {
         }
         if let Some(Resumable { offer, saved_at, saved_bytes, task, .. }) = &mut self.resumable {
             task.set(self.bytes, offer.expected_bytes);
-            if saved_at.elapsed() >= SAVE_INTERVAL / (1 << knobs::snapshot_chunk_shift())
+            if saved_at.elapsed() >= SAVE_INTERVAL / (1 << knobs::get().snapshot_chunk_shift)
                 || self.bytes - *saved_bytes
                     >= MIN_SAVED_BYTES.max(offer.expected_bytes / SAVED_DIVISOR)
             {

@@ -158,7 +158,7 @@ impl StorageActor {
         let max_bytes = match self.space.is_scarce() {
             true => SCARCE_CHECKPOINT_BYTES,
             false => CHECKPOINT_BYTES.min(self.kv.pool_bytes() / 4),
-        } >> knobs::compaction_shift();
+        } >> knobs::get().compaction_shift;
         let Some(job) = job else {
             self.recompression = None;
             self.kv.restart_compaction();

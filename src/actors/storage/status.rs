@@ -11,7 +11,7 @@ use crate::sync::Mutex;
 /// The status of the compression, and the watchdog of the store's disk. A call that hangs returns no error, so other threads
 /// must see that it is overdue.
 #[derive(Default)]
-pub(crate) struct StoreStatus {
+pub struct StoreStatus {
     pub compression: Mutex<CompressionStatus>,
     /// Noted while a large request of a peer arrives. It may be the next chunk of a snapshot.
     pub slow_requests: Progress,

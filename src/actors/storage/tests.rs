@@ -9,9 +9,10 @@ use actix::Actor;
 use bytes::Bytes;
 
 use super::*;
+use crate::actors::fixture::Fixture;
 use crate::actors::in_paused_time;
 use crate::actors::messages::internal::Apply;
-use crate::storage::disk::{Disk, MemDisk};
+use crate::storage::disk::MemDisk;
 use crate::storage::kv::{Entry, Payload};
 use crate::storage::store::StoreOptions;
 use crate::types::{Command, Condition, Key, KeyRange, Lifetime, LogId, Operation, Retention};
@@ -31,14 +32,9 @@ fn command(index: u64, operation: Operation) -> Entry {
 
 /// Starts an actor on an empty disk.
 fn start(cache_bytes: usize, metrics: Arc<Metrics>) -> Addr<StorageActor> {
-    let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
-    let on_fatal: OnFatal = Arc::new(|reason| panic!("{reason}"));
-    let options = StoreOptions { cache_bytes };
-    let kv = Kv::open(disk.clone(), options).unwrap();
-    let space = Space::open(disk, 1 << 10, metrics.clone()).unwrap();
-    let (writer, published) = (CheckpointActor.start(), Published::default());
-    let space = Arc::new(space);
-    StorageActor::new(kv, writer, published, space, metrics, on_fatal).start()
+    let fixture = Fixture { metrics, ..Fixture::new(&MemDisk::new(), 1 << 10) };
+    let kv = Kv::open(fixture.disk.clone(), StoreOptions { cache_bytes }).unwrap();
+    fixture.storage_actor(kv).start()
 }
 
 /// Even if Raft requests no checkpoint, one must start before dirty pages fill the cache.

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::StorageActor;
-use super::background_reader::{BackgroundReader, ReadStore};
+use super::background_reader::ReadStore;
 use crate::knobs;
 use crate::metrics::SLOW_APPLY_MS;
 use crate::storage::WarmUp;
@@ -102,7 +102,7 @@ impl Warmth {
 /// about when they would have been applied without a warm-up. Later writes and reads would wait that long anyway, even on a leader.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub(crate) struct PrepareBacklog(pub Range<u64>);
+pub struct PrepareBacklog(pub Range<u64>);
 
 impl Handler<PrepareBacklog> for StorageActor {
     type Result = ResponseFuture<()>;
@@ -126,7 +126,7 @@ impl Handler<PrepareBacklog> for StorageActor {
 /// The notice that the replay has ended.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub(crate) struct Replayed;
+pub struct Replayed;
 
 impl Handler<Replayed> for StorageActor {
     type Result = ();
@@ -224,9 +224,8 @@ impl StorageActor {
         ctx: &mut Context<Self>,
         then: fn(&mut StorageActor, T, &mut Context<Self>),
     ) {
-        let reader = self.background_reader.get_or_insert_with(|| BackgroundReader.start());
         let (running, file_generation) =
-            (reader.send(ReadStore(Box::new(step))), self.file_generation);
+            (self.background_reader.send(ReadStore(Box::new(step))), self.file_generation);
         ctx.spawn(running.into_actor(self).map(move |result, _, ctx| {
             let Ok(result) = result else { return };
             ctx.run_later(STEP_DELAY, move |actor, ctx| {

@@ -42,12 +42,6 @@ pub(super) struct EventBudget {
 /// An event's share of the budget, released on drop.
 pub struct Share(pub(super) Charge);
 
-impl Default for EventBudget {
-    fn default() -> EventBudget {
-        EventBudget::new(&MemoryPlan::default())
-    }
-}
-
 impl EventBudget {
     pub fn new(plan: &MemoryPlan) -> EventBudget {
         EventBudget { pool: Pool::new(plan.event_bytes()), small_bytes: plan.small_batch_bytes() }

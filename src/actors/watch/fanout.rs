@@ -52,7 +52,6 @@ struct Group {
 type GroupId = u64;
 
 /// All groups.
-#[derive(Default)]
 pub struct Fanout {
     index: RangeIndex<GroupId>,
     groups: BTreeMap<GroupId, Group>,
@@ -89,7 +88,14 @@ struct Round<'a> {
 
 impl Fanout {
     pub fn new(memory: EventBudget) -> Fanout {
-        Fanout { memory, ..Fanout::default() }
+        Fanout {
+            index: RangeIndex::default(),
+            groups: BTreeMap::new(),
+            last_group: 0,
+            members_wanting_previous: 0,
+            memory,
+            members_with_spans: BTreeMap::new(),
+        }
     }
 
     pub fn budget(&self) -> &EventBudget {
@@ -134,7 +140,7 @@ impl Fanout {
         let members = self.groups.values().flat_map(|group| group.members.values());
         members.for_each(|member| member.mailbox.end(reason.clone()));
         let (memory, last_group) = (self.memory.clone(), self.last_group);
-        *self = Fanout { memory, last_group, ..Fanout::default() };
+        *self = Fanout { last_group, ..Fanout::new(memory) };
     }
 
     /// Disconnects the members that have kept a span for too long, and returns their number.

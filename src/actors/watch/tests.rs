@@ -41,7 +41,8 @@ impl Fixture {
         let kv = Kv::open(disk, StoreOptions { cache_bytes: 16 << 20 }).unwrap();
         let (applied, changes) = watch::channel(0);
         let metrics = Arc::new(Metrics::new("test"));
-        let actor = WatchActor::new(kv.reader(), changes, metrics.clone()).start();
+        let actor =
+            WatchActor::new(kv.reader(), changes, &MemoryPlan::assumed(), metrics.clone()).start();
         Fixture { kv, next_index: 0, applied, metrics, actor }
     }
 

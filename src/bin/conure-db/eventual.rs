@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use actix::Arbiter;
 use conuredb::actors::messages::GetMembers;
-use conuredb::actors::messages::replica::{
-    FollowCluster, GetReplicas, Leave, ReplicaAdmin, Replicas,
-};
+use conuredb::actors::messages::replica::{FollowCluster, GetReplicas, Leave, Replicas};
 use conuredb::actors::messages::{Gateway, Members};
 use conuredb::actors::node::{Environment, Node, NodeOptions, Protection, Replication};
 use conuredb::actors::peer::handshake::Secret;
@@ -17,6 +15,8 @@ use conuredb::actors::replica::ReplicaOptions;
 use conuredb::actors::replica::transport::ReplicaTransport;
 use conuredb::config::kvs::KvsConfig;
 use conuredb::config::{Config, HttpAddr};
+use conuredb::frontend::Frontend;
+use conuredb::frontend::options::{Options, Users};
 use conuredb::metrics::Metrics;
 use conuredb::os::process;
 use conuredb::os::replica_transport::HttpTransport;
@@ -94,9 +94,7 @@ impl EventualSettings {
             Some(transport) => transport,
             None => Arc::new(HttpTransport::new(sync_path, tls)?.announcing(protections)),
         };
-        let mut replication = Replication::new(options, transport);
-        replication.start_timeout = Some(START_TIMEOUT);
-        Ok(replication)
+        Ok(Replication { options, transport, start_timeout: Some(START_TIMEOUT) })
     }
 }
 
@@ -114,7 +112,7 @@ pub fn single_node_options(mut options: NodeOptions) -> NodeOptions {
 /// The eventually consistent store that runs alongside a Raft node.
 pub struct CompanionStore {
     pub node: Node,
-    pub metrics: Arc<Metrics>,
+    metrics: Arc<Metrics>,
     consensus: Arbiter,
 }
 
@@ -159,15 +157,17 @@ impl CompanionStore {
                  store is copied from the other members"
             ))?;
         cluster.report_on_eventual_store(&node);
-        if let Some((replicas, admin)) = node.gateway().replica.zip(node.replica_admin()) {
-            actix::spawn(follow_membership(
-                cluster.gateway(),
-                replicas,
-                admin,
-                config.node_id.clone(),
-            ));
+        if let Some(replicas) = node.gateway().replica {
+            actix::spawn(follow_membership(cluster.gateway(), replicas, config.node_id.clone()));
         }
         Ok(CompanionStore { node, metrics, consensus })
+    }
+
+    /// Creates the store's front end, which has the users of the cluster's.
+    pub fn frontend(&self, options: Options, cluster: Arc<Frontend>) -> Arc<Frontend> {
+        let (users, bare_addrs) = (Users::OfCluster(cluster), Vec::new());
+        let options = Options { takes_any_bytes: true, users, bare_addrs, ..options };
+        Arc::new(Frontend::new(self.node.gateway(), self.metrics.clone(), options))
     }
 
     pub async fn close(self) {
@@ -182,12 +182,7 @@ pub fn replica_address(address: &HttpAddr) -> String {
 }
 
 /// Keeps the store's membership equal to that of the Raft cluster.
-async fn follow_membership(
-    cluster: Gateway,
-    replicas: Replicas,
-    admin: ReplicaAdmin,
-    own_name: String,
-) {
+async fn follow_membership(cluster: Gateway, replicas: Replicas, own_name: String) {
     let mut absent_polls = std::collections::BTreeMap::new();
     let mut interval = JOINING_POLL_INTERVAL;
     loop {
@@ -208,7 +203,7 @@ async fn follow_membership(
             Some((member.name.clone(), replica_address(&member.http_addr.parse().ok()?)))
         });
         let cluster = (cluster.state)().cluster_id;
-        let _ = admin.follow.send(FollowCluster { cluster, members: others.collect() }).await;
+        let _ = replicas.follow.send(FollowCluster { cluster, members: others.collect() }).await;
         if leader.is_none_or(|leader| leader.name != own_name) {
             absent_polls.clear();
             continue;

@@ -269,8 +269,9 @@ impl EtcdApi {
             // Clients expect the waits that follow from etcd's default of one second.
             election_timeout: Duration::from_secs(1)
                 .clamp(config.raft.election_timeout_min, config.raft.election_timeout_max),
+            policy: self.policy.clone(),
         };
-        let etcd = Etcd::new(frontend, options, self.tls.clone()).with_policy(self.policy.clone());
+        let etcd = Etcd::new(frontend, options, self.tls.clone());
         let server = Server::start_on_all(etcd, sockets, config.workers);
         let server = server.map_err(|error| format!("etcd_addr: {error}"))?;
         log::info!("{} serves the etcd API on {addr}, advertised as {url}", config.node_id);

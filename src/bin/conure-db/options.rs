@@ -13,6 +13,7 @@ use conuredb::codec::MAX_ENCODED_BYTES;
 use conuredb::config::{self, Config};
 use conuredb::env::{Machine, Random};
 use conuredb::frontend::hash_password;
+use conuredb::frontend::options::AdminToken;
 use conuredb::http;
 use conuredb::logs::LogSwitch;
 use conuredb::os::OsRandom;
@@ -38,7 +39,7 @@ pub fn http_options(config: &Config, log: LogSwitch) -> http::HttpOptions {
         is_open: config.open,
         has_local_status: config.local_status,
         is_secret_mixed: config.cluster_secret_mixed,
-        admin_token: config.admin_token.as_ref().map(admin_token_hash),
+        admin_token: AdminToken::new(config.admin_token.as_ref().map(admin_token_hash)),
         client_cert_auth: config.client_cert_auth,
         console: config.console,
         node_secrets: [&config.cluster_secret, &config.former_cluster_secret]
@@ -53,7 +54,6 @@ pub fn http_options(config: &Config, log: LogSwitch) -> http::HttpOptions {
         barrier_timeout: config.barrier_timeout,
         ..http::HttpOptions::default()
     }
-    .with_memory(memory_plan(config))
 }
 
 pub fn machine(config: &Config) -> Arc<dyn Machine> {
@@ -133,17 +133,18 @@ pub fn node_options(config: &Config, consensus: ArbiterHandle) -> NodeOptions {
 
 /// Returns the settings that apply to every store of a process.
 pub fn start_options(config: &Config, protection: Protection) -> StartOptions {
-    let mut start = StartOptions::default();
-    start.protection = protection;
-    start.compression = config.compression;
-    start.quota_bytes = config.quota_bytes;
-    start.has_fixed_history_changes = config.origins.contains_key("storage.history_max_changes");
-    start.has_fixed_history_bytes = config.origins.contains_key("storage.history_max_bytes");
-    start.scrub_bytes_per_second = config.storage.scrub_bytes_per_second;
-    start.checks_health = true;
-    start.memory = memory_plan(config);
-    start.admits_nodes_without_secret = config.admin_token.is_none() && !config.client_cert_auth;
-    start
+    StartOptions {
+        protection,
+        compression: config.compression,
+        quota_bytes: config.quota_bytes,
+        has_fixed_history_changes: config.origins.contains_key("storage.history_max_changes"),
+        has_fixed_history_bytes: config.origins.contains_key("storage.history_max_bytes"),
+        scrub_bytes_per_second: config.storage.scrub_bytes_per_second,
+        checks_health: true,
+        drain_timeout: config.timeouts.drain,
+        admits_nodes_without_secret: config.admin_token.is_none() && !config.client_cert_auth,
+        ..StartOptions::new(memory_plan(config))
+    }
 }
 
 /// Returns the options for importing an etcd snapshot with its users.

@@ -166,7 +166,6 @@ impl RunningNode {
         let started = Node::start_with(options, env.clone(), start).await;
         let node = started.map_err(|error| to_message(&error))?;
         exposure::log_ports(config, mode, &ports, &node.gateway());
-        node.set_drain_timeout(config.timeouts.drain);
         let companion = match setup.companion_disk {
             Some(disk) => Some(
                 CompanionStore::start(
@@ -186,22 +185,20 @@ impl RunningNode {
         if let Some(tls) = &setup.tls {
             actix::spawn(tls.clone().follow(metrics.clone()));
         }
-        let bare_addr = setup.listeners.bare_addrs.first().copied();
         let has_open_port = !config.client_cert_auth && ports.iter().any(|port| port.is_open);
-        let options = http::HttpOptions {
-            bare_addr,
+        let mut options = http::HttpOptions {
+            bare_addrs: setup.listeners.bare_addrs,
             is_read_only,
             has_open_port,
+            max_descriptors: workers::connections(config.workers, files::raise()),
+            serves_both_apis: setup.listeners.etcd.is_some() && !setup.listeners.http.is_empty(),
             ..http_options(config, setup.log)
         };
-        let serves_both_apis = setup.listeners.etcd.is_some() && !setup.listeners.http.is_empty();
-        let descriptors = workers::connections(config.workers, files::raise());
-        let mut frontend = Frontend::new(node.gateway(), metrics.clone(), options.clone())
-            .with_descriptor_budget(descriptors, serves_both_apis)
-            .with_bare_addrs(setup.listeners.bare_addrs);
-        users_file.map(|file| file.install(&mut frontend)).transpose()?;
-        let frontend = Arc::new(frontend);
-        actix::spawn(secret_files.follow(Arc::downgrade(&frontend)));
+        if let Some((file, replicas)) = users_file.zip(node.gateway().replica) {
+            options.users = file.follow(&replicas, &options)?;
+        }
+        actix::spawn(secret_files.follow(options.admin_token.clone(), node.gateway()));
+        let frontend = Arc::new(Frontend::new(node.gateway(), metrics.clone(), options.clone()));
         let etcd = setup.listeners.etcd.map(|(sockets, api)| {
             let (config, frontend) = (config.clone(), frontend.clone());
             EtcdPort::open(sockets, node.identity(), move |sockets| {
@@ -209,7 +206,8 @@ impl RunningNode {
             })
         });
         let etcd = etcd.transpose()?;
-        let state = http_state(frontend, options, &node, companion.as_ref());
+        let eventual = companion.as_ref().map(|store| store.frontend(options, frontend.clone()));
+        let state = http::State::new(frontend, eventual);
         let sockets = Some(setup.listeners.http).filter(|sockets| !sockets.is_empty());
         let server = sockets.map(|sockets| http::server(state, sockets, config.workers));
         let http = server.transpose().map_err(|error| to_message(&error))?.map(HttpServer::spawn);
@@ -256,30 +254,6 @@ impl RunningNode {
             let _ = thread.join();
         }
     }
-}
-
-/// Connects the HTTP API to a node, and to the store that runs alongside it.
-fn http_state(
-    frontend: Arc<Frontend>,
-    options: http::HttpOptions,
-    node: &Node,
-    companion: Option<&CompanionStore>,
-) -> http::State {
-    let state = http::State::from_frontend(frontend);
-    let state = match companion {
-        None => {
-            state.with_replica_admins(node.replica_admin(), None).with_backups(node.backups(), None)
-        }
-        Some(CompanionStore { node: second, metrics, .. }) => {
-            let options = http::HttpOptions { takes_any_bytes: true, bare_addr: None, ..options };
-            state
-                .with_eventual(Frontend::new(second.gateway(), metrics.clone(), options))
-                .with_replica_admins(node.replica_admin(), second.replica_admin())
-                .with_backups(node.backups(), Some(second.backups()))
-                .with_eventual_relay(second.relay())
-        }
-    };
-    state.with_relay(node.relay())
 }
 
 struct HttpServer {

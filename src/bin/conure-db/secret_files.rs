@@ -5,11 +5,12 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
+use conuredb::actors::messages::Gateway;
 use conuredb::config::Config;
-use conuredb::frontend::Frontend;
+use conuredb::frontend::options::AdminToken;
 use conuredb::types::TokenHash;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -33,17 +34,17 @@ impl SecretFiles {
         Arc::new(SecretFiles { config: config.clone(), fixed: fixed.collect() })
     }
 
-    /// Runs until the front end is dropped.
-    pub async fn follow(self: Arc<Self>, frontend: Weak<Frontend>) {
+    /// Runs until the node stops.
+    pub async fn follow(self: Arc<Self>, admin_token: AdminToken, gateway: Gateway) {
         let (mut last_error, mut last_changed) = (None, Vec::new());
         while !self.fixed.is_empty() || self.config.admin_token_file.is_some() {
             sleep(INTERVAL).await;
             // A file system may hang.
             let files = self.clone();
             let read = spawn_blocking(move || (files.admin_token(), files.changed())).await;
-            let (Ok((token, changed)), Some(frontend)) = (read, frontend.upgrade()) else { return };
+            let (Ok((token, changed)), true) = (read, gateway.status.connected()) else { return };
             match &token {
-                Ok(Some(hash)) if frontend.replace_admin_token(*hash) => {
+                Ok(Some(hash)) if admin_token.replace(*hash) => {
                     log::info!("reloaded admin_token_file; the previous token is no longer valid");
                 }
                 Err(error) if last_error.as_ref() != Some(error) => {
@@ -54,7 +55,7 @@ impl SecretFiles {
             for setting in changed.iter().filter(|it| !last_changed.contains(*it)) {
                 log::warn!("{setting} has changed, which takes effect only after a restart");
             }
-            frontend.report_changed_files(&changed);
+            gateway.diagnostics.set_changed_files(&changed);
             (last_error, last_changed) = (token.err(), changed);
         }
     }

@@ -36,7 +36,7 @@ pub async fn enable(_: AuthRequest, call: Arc<Call>) -> RpcResult<AuthResponse> 
     let mut outcome = write(AccessChange::Account(AccountChange::Enable)).await?;
     let has_certificate =
         trace::with_certificate(|certificate| certificate.user().is_some()) == Some(true);
-    if (has_certificate || call.etcd.policy.is_etcd_mode)
+    if (has_certificate || call.etcd.options.policy.is_etcd_mode)
         && outcome == Outcome::AccessRefused(AccessRefusal::NoRootPassword)
     {
         // `Enable` was refused because `root` has no password. `SetUser` has no such check, and enables authentication

@@ -9,11 +9,11 @@ use tonic::Status;
 use crate::actors::messages::Members;
 use crate::etcd::error::{self, EtcdError, failed_precondition, from_rejected_write};
 use crate::etcd::maintenance::http_endpoints::has_parameter;
-use crate::etcd::proto::status::{DowngradeInfo, StatusResponse};
 use crate::etcd::proto::{
     AlarmMember, AlarmRequest, AlarmResponse, HealthCheckRequest, HealthCheckResponse, Member,
     MemberListRequest, MemberListResponse, StatusRequest,
 };
+use crate::etcd::proto::{DowngradeInfo, StatusResponse};
 use crate::etcd::rpc::call::Call;
 use crate::frontend::eventual::{self, Claim};
 use crate::frontend::node;
@@ -69,18 +69,14 @@ pub async fn list_members(call: &Call) -> Result<Vec<Member>, Status> {
         members = local_membership(call).await?.members;
     }
     let (options, own_id) = (&call.etcd.options, call.state().node_id);
-    let mut table = call
-        .frontend()
-        .gateway
-        .member_attributes()
-        .map_err(error::from_node_error)?
-        .unwrap_or_default();
+    let mut table =
+        call.frontend().gateway.diagnostics.member_attributes().map_err(error::from_node_error)?;
     let etcd_state = call.frontend().gateway.etcd.borrow().clone();
     let split = |urls: Option<&String>| {
         urls.iter().flat_map(|it| it.split(',')).map(String::from).collect()
     };
     // This node knows its own name and URLs before it has published them to the cluster.
-    if let Some(name) = &call.etcd.policy.member_name {
+    if let Some(name) = &call.etcd.options.policy.member_name {
         table.entry(own_id).or_default().name = Some(name.clone());
     }
     let converted = members.into_iter().map(|member| {
@@ -129,7 +125,7 @@ pub async fn status(_: StatusRequest, call: Arc<Call>) -> Result<StatusResponse,
         db_size_in_use: status.db_live_bytes as i64,
         is_learner: call.state().is_learner,
         storage_version: CLUSTER_VERSION.to_owned(),
-        db_size_quota: call.frontend().gateway.storage().quota_bytes as i64,
+        db_size_quota: call.frontend().gateway.diagnostics.storage().quota_bytes as i64,
         downgrade_info: Some(DowngradeInfo {}),
     })
 }
@@ -138,7 +134,7 @@ pub async fn status(_: StatusRequest, call: Arc<Call>) -> Result<StatusResponse,
 pub fn alarms(call: &Call) -> BTreeSet<Alarm> {
     let frontend = call.frontend();
     let mut alarms = frontend.gateway.etcd.borrow().alarms.clone();
-    let storage = frontend.gateway.storage();
+    let storage = frontend.gateway.diagnostics.storage();
     if storage.is_full || storage.is_over_quota {
         alarms.insert(Alarm { kind: AlarmKind::NoSpace, node_id: call.state().node_id });
     }
@@ -147,7 +143,7 @@ pub fn alarms(call: &Call) -> BTreeSet<Alarm> {
 
 /// Returns [`alarms`], plus `NOSPACE` for each other member whose disk is full. Those do not affect this node's health.
 fn cluster_alarms(call: &Call) -> BTreeSet<Alarm> {
-    let full_peers = call.frontend().gateway.storage().full_peers.into_keys();
+    let full_peers = call.frontend().gateway.diagnostics.storage().full_peers.into_keys();
     let of_peers = full_peers.map(|node_id| Alarm { kind: AlarmKind::NoSpace, node_id });
     alarms(call).into_iter().chain(of_peers).collect()
 }

@@ -131,7 +131,7 @@ pub async fn add(request: MemberAddRequest, call: Arc<Call>) -> Result<MemberAdd
     // list if this node lost contact with the leader before it received the change.
     let mut member = member.ok_or(EtcdError::LeaderFailed)?;
     // Tools read this field to learn whether they must promote the member, which a new voter does not need.
-    member.is_learner &= request.is_learner || !call.etcd.policy.is_etcd_mode;
+    member.is_learner &= request.is_learner || !call.etcd.options.policy.is_etcd_mode;
     Ok(MemberAddResponse { header: call.header(0), member: Some(member), members })
 }
 
@@ -204,7 +204,7 @@ pub async fn update(
     if is_updated(&members) {
         return Ok(MembersResponse { header: call.header(0), members });
     }
-    if !call.etcd.policy.is_etcd_mode {
+    if !call.etcd.options.policy.is_etcd_mode {
         return Err(failed_precondition(
             "outside etcd mode, a member announces its own peer URL; restart that node \
              with the new --raft-advertise-addr or --initial-advertise-peer-urls. Remove a member that has not started, and add it again",

@@ -192,7 +192,7 @@ impl<A: Message + Json + 'static> StreamEncoder<A> {
     fn batch(&mut self, first: &A, len_bytes: usize) -> Bytes {
         let mut out = self.format.allocate_buffer(len_bytes);
         self.format.write(first, len_bytes, &mut out);
-        let max_bytes = self.call.frontend().options.memory.buffer_bytes();
+        let max_bytes = self.call.frontend().gateway.memory.buffer_bytes();
         while let Some(Some(response)) = self.responses.next().now_or_never() {
             let len_bytes = response.as_ref().map_or(0, Message::encoded_len);
             match response {

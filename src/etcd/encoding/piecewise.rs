@@ -40,7 +40,7 @@ pub fn body(outline: Outline, format: Format, slot: Slot, call: Arc<Call>) -> Bo
     trace::record_bytes(outline.len_bytes);
     let (pieces, mut receiver) = mpsc::channel(1);
     let options = &call.frontend().options;
-    let piece_bytes = 2 * options.memory.buffer_bytes();
+    let piece_bytes = 2 * call.frontend().gateway.memory.buffer_bytes();
     let mut output = Output {
         pieces,
         format,

@@ -72,7 +72,7 @@ fn from_range(request: &RangeRequest) -> Result<TxnPart, Status> {
 }
 
 pub fn from_txn(request: &TxnRequest, call: &Call) -> Result<TxnPart, Status> {
-    let txn = TxnPart::Txn(to_nested_txn(request, call.etcd.policy.max_txn_ops, call)?);
+    let txn = TxnPart::Txn(to_nested_txn(request, call.etcd.options.policy.max_txn_ops, call)?);
     if total_items(request) > MAX_TOTAL_ITEMS {
         return Err(too_many_in_total());
     }

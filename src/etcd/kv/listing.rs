@@ -127,7 +127,7 @@ impl Listing {
 
     /// Reduces the size of a sorted listing from that of all matches to that of the first ones.
     async fn apply_limit(&mut self, call: &Call) -> Result<(), Status> {
-        let max_bytes = call.frontend().options.memory.sorted_result_bytes();
+        let max_bytes = call.frontend().gateway.memory.sorted_result_bytes();
         let check = |size: Size| {
             let len_bytes = size.sorted_bytes - size.records * ROW_BYTES / 2;
             if len_bytes as u64 > max_bytes {
@@ -297,7 +297,7 @@ impl Reader<'_> {
     async fn next_round(&mut self, limit: usize) -> Result<Vec<Row>, Status> {
         let Listing { query, size, max_record_bytes, .. } = self.listing;
         self.round = Vec::new().into_iter();
-        let max_bytes = self.call.frontend().options.memory.response_bytes().min(size.sorted_bytes);
+        let max_bytes = self.call.frontend().gateway.memory.response_bytes().min(size.sorted_bytes);
         // The previous round's last row, and the bound of this one, may have a value each.
         self.call
             .wait_for_memory(max_bytes + 2 * max_record_bytes + self.listing.batch_bytes())

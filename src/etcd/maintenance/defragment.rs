@@ -32,7 +32,8 @@ pub async fn defragment(
         call.check_deadline()?;
         sleep(POLL_INTERVAL).await;
     }
-    if let Some(cause) = frontend.gateway.storage().compression.as_ref().and_then(|it| it.failure())
+    if let Some(cause) =
+        frontend.gateway.diagnostics.storage().compression.as_ref().and_then(|it| it.failure())
     {
         let detail = format!("the compaction left some values as they were: {cause}");
         return Err(error::from_node_error(RequestError::Refused { detail }));

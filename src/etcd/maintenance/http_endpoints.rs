@@ -99,7 +99,7 @@ pub async fn serve(request: &Parts, call: Arc<Call>) -> Response<Body> {
         _ if call.client.is_for_monitoring => {
             text(StatusCode::NOT_FOUND, "not found: this port serves only /metrics and the probes")
         }
-        _ if !call.etcd.policy.has_json_gateway => {
+        _ if !call.etcd.options.policy.has_json_gateway => {
             text(StatusCode::NOT_FOUND, "not found: the JSON gateway is disabled; use gRPC")
         }
         _ => text(

@@ -16,7 +16,7 @@ use crate::actors::messages::{Consistency, EtcdFile, Read, unless_cancelled};
 use crate::etcd::cluster::members::CLUSTER_VERSION;
 use crate::etcd::error::{self, EtcdError, from_node_error};
 use crate::etcd::proto::SnapshotRequest;
-use crate::etcd::proto::snapshot::SnapshotResponse;
+use crate::etcd::proto::SnapshotResponse;
 use crate::etcd::rpc::call::Call;
 use crate::etcd::rpc::stream::{RequestStream, ResponseSender};
 use crate::frontend::{access_control, node};

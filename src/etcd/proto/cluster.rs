@@ -107,7 +107,17 @@ messages! {
         pub db_size_in_use: i64,
         #[prost(bool, tag = "10")]
         pub is_learner: bool,
+        #[prost(string, tag = "11")]
+        pub storage_version: String,
+        #[prost(int64, tag = "12")]
+        pub db_size_quota: i64,
+        #[prost(message, optional, tag = "13")]
+        pub downgrade_info: Option<DowngradeInfo>,
     }
+
+    /// Empty, which means that no downgrade is in progress.
+    #[derive(Clone, PartialEq, Message)]
+    pub struct DowngradeInfo {}
 
     #[derive(Clone, PartialEq, Message)]
     pub struct AlarmRequest {
@@ -171,13 +181,13 @@ messages! {
 
     #[derive(Clone, PartialEq, Message)]
     pub struct SnapshotResponse {
-        #[prost(message, optional, tag = "1")]
-        pub header: Option<ResponseHeader>,
         /// The bytes of the file that remain after this chunk.
         #[prost(uint64, tag = "2")]
         pub remaining_bytes: u64,
         #[prost(bytes = "bytes", tag = "3")]
         pub blob: Bytes,
+        #[prost(string, tag = "4")]
+        pub version: String,
     }
 
     #[derive(Clone, PartialEq, Message)]

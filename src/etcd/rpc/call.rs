@@ -140,7 +140,9 @@ impl Call {
     /// Fails if the response is too large to be built in this node's memory, or if other responses are using that.
     pub fn reserve(&self, len_bytes: usize) -> Result<(), Status> {
         let options = &self.frontend().options;
-        let max_bytes = options.max_response_bytes.min(options.memory.buffered_response_bytes());
+        let max_bytes = options
+            .max_response_bytes
+            .min(self.frontend().gateway.memory.buffered_response_bytes());
         if self.finished_bytes() + len_bytes > max_bytes {
             return Err(error::response_too_large(max_bytes));
         }
@@ -351,7 +353,7 @@ impl Call {
     pub async fn write(&self, operation: Operation) -> Result<Outcome, Status> {
         // Renewals are batched by this server, not by a client.
         let is_renewal = matches!(operation, Operation::LeaseKeepAliveBatch { .. });
-        if operation.payload_bytes() > self.etcd.policy.max_write_bytes && !is_renewal {
+        if operation.payload_bytes() > self.etcd.options.policy.max_write_bytes && !is_renewal {
             return Err(EtcdError::TooLarge.into());
         }
         let frontend = self.frontend();

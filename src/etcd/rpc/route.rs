@@ -75,7 +75,7 @@ pub async fn serve(
         RequestContext::new(Some(client.address), client_request_id, &frontend.request_ids),
         client_request_id.is_some(),
     );
-    let required = endpoint.required_permission(&etcd.policy);
+    let required = endpoint.required_permission(&etcd.options.policy);
     // The load balancer gives the client's next connection to another node.
     if frontend.drain.note_request(required == RequiredPermission::Keys) {
         client.reconnect.notify_one();
@@ -151,7 +151,7 @@ fn select_endpoint(request: &Request<RequestBody>, client: &Client, etcd: &Etcd)
         return Endpoint::Plain;
     }
     let is_disabled = client.is_for_monitoring
-        || !etcd.policy.has_json_gateway && gateway::is_gateway_request(request);
+        || !etcd.options.policy.has_json_gateway && gateway::is_gateway_request(request);
     match Endpoint::from_path(request.version(), request.uri().path()) {
         endpoint @ (Endpoint::Metrics | Endpoint::ClusterHealth) => endpoint,
         endpoint @ Endpoint::ClusterTop if !client.is_for_monitoring => endpoint,
@@ -300,7 +300,7 @@ async fn admit(
 ) -> Result<(), Status> {
     check_browser_request(request, endpoint, client, call).await.map_err(error::from_refusal)?;
     let headers = request.headers();
-    let required = endpoint.required_permission(&call.etcd.policy);
+    let required = endpoint.required_permission(&call.etcd.options.policy);
     if client.restrictions.lacks_required_tls && endpoint != Endpoint::Plain {
         let message = "this node requires TLS: connect with https:// and the certificate of its CA";
         return Err(Status::failed_precondition(message));
@@ -328,10 +328,12 @@ async fn admit(
             _ => Status::unauthenticated(refusal.to_string()),
         })?;
     }
-    if endpoint == Endpoint::Metrics && call.etcd.policy.has_open_metrics {
+    if endpoint == Endpoint::Metrics && call.etcd.options.policy.has_open_metrics {
         return Ok(());
     }
-    if endpoint.needs_current_state() && call.frontend().gateway.backlog() != Backlog::Nothing {
+    if endpoint.needs_current_state()
+        && call.frontend().gateway.diagnostics.backlog() != Backlog::Nothing
+    {
         let timeout = call.frontend().options.barrier_timeout.min(call.time_left() * 9 / 10);
         let caught_up =
             Box::pin(access_control::startup::wait_for_backlog(timeout, call.frontend())).await;

@@ -38,6 +38,7 @@ use super::throttle::Throttle;
 use crate::etcd::Etcd;
 use crate::etcd::coalescing::CoalescingWriter;
 use crate::etcd::rpc::route::{self, Client};
+use crate::frontend::Frontend;
 use crate::frontend::admission::WaitingRoom;
 use crate::frontend::options::Options;
 use crate::frontend::stall_timeout::StallTimeout;
@@ -83,8 +84,7 @@ pub async fn serve<S>(
     let read_budget = socket.read_budget();
     let socket = Throttle::new(CoalescingWriter::new(socket));
     let backlog = socket.backlog();
-    let handshake =
-        builder(options, &etcd.frontend.admission.waiting).handshake::<_, Bytes>(socket);
+    let handshake = builder(&etcd.frontend).handshake::<_, Bytes>(socket);
     let Ok(Ok(mut connection)) = timeout(options.timeouts.request, handshake).await else { return };
     let pings = connection.ping_pong().expect("the ping handle is taken only once");
     let mut closing = pin!(closing.fuse());
@@ -149,8 +149,9 @@ impl Output<'_> {
     }
 }
 
-fn builder(options: &Options, waiting_room: &WaitingRoom) -> Builder {
-    let waiting_bytes = options.memory.waiting_bytes();
+fn builder(frontend: &Frontend) -> Builder {
+    let (options, waiting_room) = (&frontend.options, &frontend.admission.waiting);
+    let waiting_bytes = frontend.gateway.memory.waiting_bytes();
     let stream_window =
         (waiting_bytes / WAITING_STREAMS).clamp(MIN_STREAM_WINDOW_BYTES, MAX_STREAM_WINDOW_BYTES);
     let mut builder = Builder::new();

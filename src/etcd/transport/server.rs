@@ -80,7 +80,7 @@ impl Server {
         let mut ports = Vec::new();
         for (socket, policy) in sockets {
             platform::set_stall_timeout(&socket, etcd.frontend.options.stall_timeout)?;
-            platform::limit_unsent_bytes(&socket, etcd.frontend.options.memory.unsent_bytes())?;
+            platform::limit_unsent_bytes(&socket, etcd.frontend.gateway.memory.unsent_bytes())?;
             socket.set_nonblocking(true)?;
             let _runtime_guard = workers.first().enter();
             let limit =
@@ -256,7 +256,7 @@ async fn serve(
     {
         Ok(Ok(stream)) => {
             let certificate = certificate_of(stream.get_ref().1.peer_certificates(), verifier);
-            let certificate = certificate.filter(|_| etcd.policy.certificates_name_users);
+            let certificate = certificate.filter(|_| etcd.options.policy.certificates_name_users);
             serve_requests(stream, client(certificate, false), shutdown_watcher, &etcd).await;
         }
         // An error of the TLS protocol, as opposed to a client that has left.
@@ -290,7 +290,9 @@ async fn serve_requests(
         }
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(options.timeouts.request);
-        builder.max_buf_size(options.limits.max_header_bytes + 4 * options.memory.buffer_bytes());
+        builder.max_buf_size(
+            options.limits.max_header_bytes + 4 * etcd.frontend.gateway.memory.buffer_bytes(),
+        );
         let service = service_fn(|request: Request<Incoming>| {
             let request = request.map(RequestBody::Http1);
             // Boxed, so that the future is freed when the response begins. A response may last for days.

@@ -115,7 +115,8 @@ impl Watcher {
         permit: WatchPermit,
         waker: Waker,
     ) -> Watcher {
-        let progress_every = create.progress_notify.then_some(call.etcd.policy.progress_interval);
+        let progress_every =
+            create.progress_notify.then_some(call.etcd.options.policy.progress_interval);
         let request = Watch { range, from, previous: create.prev_kv, progress_every };
         Watcher {
             waker,
@@ -250,7 +251,7 @@ impl Watcher {
                 }
                 Poll::Ready(Some(Ok(batch))) => {
                     self.buffer_events(&batch);
-                    let small_bytes = call.frontend().options.memory.small_batch_bytes();
+                    let small_bytes = call.frontend().gateway.memory.small_batch_bytes();
                     self.batch = Some(batch).filter(|batch| batch.len_bytes() > small_bytes);
                     is_collecting = self.batch.is_none() && self.buffer_bytes < small_bytes / 2;
                 }

@@ -183,7 +183,7 @@ impl Watches {
         if self.current.is_some_and(|id| self.is_fragmenting(id)) {
             return Vec::new();
         }
-        let oldest = self.call.frontend().gateway.storage().oldest_revision;
+        let oldest = self.call.frontend().gateway.diagnostics.storage().oldest_revision;
         let allowed = self.highest_sent..=self.call.state().revision;
         let confirmed = self.watchers.iter().filter(|(id, _)| !self.unconfirmed.contains(id));
         let due = confirmed.filter(|(_, watcher)| {

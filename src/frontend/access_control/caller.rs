@@ -82,8 +82,8 @@ impl StreamAuth {
             access: state.security.access.clone(),
             caller: trace::caller(),
             certificate: trace::with_certificate(Arc::clone),
-            admin_token: state.admin_token.subscribe(),
-            first_admin_token: *state.admin_token.borrow(),
+            admin_token: state.options.admin_token.0.subscribe(),
+            first_admin_token: state.options.admin_token.hash(),
             requires_credentials: trace::requires_credentials(),
             checked_at: Instant::now(),
         }

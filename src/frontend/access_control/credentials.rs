@@ -46,7 +46,9 @@ impl Credentials<'_> {
         let header = self.authorization.and_then(|header| std::str::from_utf8(header).ok());
         match header.and_then(|header| header.split_once(' ')) {
             // A store with users is closed to everyone at a node that has left it.
-            Some(("Bearer", token)) => state.is_admin_token(token) && !startup::is_cut_off(state),
+            Some(("Bearer", token)) => {
+                state.options.admin_token.matches(token) && !startup::is_cut_off(state)
+            }
             Some((proof::SCHEME, proof)) => {
                 matches!(
                     required,
@@ -146,7 +148,7 @@ async fn authenticate_token(token: &str, state: &Frontend) -> Result<Permissions
     if let Some(permissions) = lookup().or_else(|| permissions_while_pending(token, state)) {
         return Ok(permissions);
     }
-    if state.is_admin_token(token) {
+    if state.options.admin_token.matches(token) {
         return Ok(resolve_permissions(Principal::AdminToken.into(), state));
     }
     // Another node may have just created the token.

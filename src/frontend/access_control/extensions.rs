@@ -65,7 +65,7 @@ pub(super) fn record_use(caller: &AuthenticatedCaller, state: &Frontend) {
     // The task also ends if the runtime of the worker that started it does.
     if pending.task.as_ref().is_none_or(JoinHandle::is_finished) {
         let queue = Arc::downgrade(&state.token_extensions);
-        let gateway = state.cluster.as_ref().unwrap_or(&state.gateway).clone();
+        let gateway = state.cluster().unwrap_or(&state.gateway).clone();
         pending.task = Some(tokio::spawn(propose_all(queue, gateway, state.metrics.clone())));
     }
 }

@@ -12,8 +12,9 @@ use rcgen::KeyPair;
 use tokio::sync::watch;
 
 use super::tokens::{key_from_seed, table_key};
-use crate::actors::messages::replica::{ReplicaParts, UsersFileStatus};
+use crate::actors::messages::replica::{LocalReplica, Replicas, UsersFileStatus};
 use crate::frontend::Frontend;
+use crate::frontend::options::{Options, Users};
 use crate::types::{Access, Token, TokenHash, TokenKind, User};
 
 const KEY_CONTEXT: &str = "ConureDB login key of a users file 1";
@@ -23,23 +24,23 @@ pub struct FileUsers {
     rules: watch::Sender<Arc<Access>>,
     /// The current cluster secret, and the previous one during a rotation.
     secrets: Vec<Bytes>,
-    parts: Arc<ReplicaParts>,
-}
-
-impl Frontend {
-    /// Replaces the access rules of the store with those of a file.
-    #[doc(hidden)]
-    pub fn use_file_users(&mut self, rules: Access) -> FileUsers {
-        let secrets = secrets_of(self);
-        let parts = self.gateway.replica.as_ref().map(|it| it.parts().clone()).unwrap_or_default();
-        let users = FileUsers { rules: watch::Sender::default(), secrets, parts };
-        users.apply(rules);
-        (self.security.access, self.has_users_file) = (users.rules.subscribe(), true);
-        users
-    }
+    local: Arc<LocalReplica>,
 }
 
 impl FileUsers {
+    /// Puts the first rules of a file in force, for a server of `replicas` that has these options.
+    pub fn new(rules: Access, replicas: &Replicas, options: &Options) -> FileUsers {
+        let (secrets, local) = (secrets_of(options), replicas.local.clone());
+        let users = FileUsers { rules: watch::Sender::default(), secrets, local };
+        users.apply(rules);
+        users
+    }
+
+    /// Returns the value of [`Options::users`] with which a front end follows the file.
+    pub fn users(&self) -> Users {
+        Users::OfFile(self.rules.subscribe())
+    }
+
     /// Puts new rules in force.
     pub fn apply(&self, mut rules: Access) {
         let hashes = token_hashes(&rules);
@@ -55,21 +56,21 @@ impl FileUsers {
         }
         rules.epoch = self.rules.borrow().epoch + 1;
         self.rules.send_replace(Arc::new(rules));
-        self.parts
+        self.local
             .users_file
             .store(UsersFileStatus { digest, ..UsersFileStatus::default() }.into());
     }
 
     /// Keeps the rules, and reports in the node's health that the file is invalid.
     pub fn report_error(&self, error: String) {
-        let status = UsersFileStatus::clone(&self.parts.users_file.load());
-        self.parts.users_file.store(UsersFileStatus { error: Some(error), ..status }.into());
+        let status = UsersFileStatus::clone(&self.local.users_file.load());
+        self.local.users_file.store(UsersFileStatus { error: Some(error), ..status }.into());
     }
 
     /// Reports the probable mistakes of the rules in force in the node's health.
     pub fn report_warnings(&self, warnings: Vec<String>) {
-        let status = UsersFileStatus::clone(&self.parts.users_file.load());
-        self.parts.users_file.store(UsersFileStatus { warnings, ..status }.into());
+        let status = UsersFileStatus::clone(&self.local.users_file.load());
+        self.local.users_file.store(UsersFileStatus { warnings, ..status }.into());
     }
 }
 
@@ -78,11 +79,11 @@ pub(super) fn signing_keys(name: &str, rules: &Access, state: &Frontend) -> Vec<
     let hashes = token_hashes(rules);
     let derive =
         |secret: &Bytes| derive_key(secret, name, rules.users.get(name)?, hashes.get(name));
-    secrets_of(state).iter().filter_map(derive).collect()
+    secrets_of(&state.options).iter().filter_map(derive).collect()
 }
 
-fn secrets_of(state: &Frontend) -> Vec<Bytes> {
-    let secrets = &state.options.node_secrets;
+fn secrets_of(options: &Options) -> Vec<Bytes> {
+    let secrets = &options.node_secrets;
     if secrets.is_empty() { vec![Bytes::new()] } else { secrets.clone() }
 }
 

@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Returns whether the node's access rules may be too old for a request that needs `required`.
 pub(crate) fn lacks_rules(required: RequiredPermission, state: &Frontend) -> bool {
-    match source_of_rules(state).backlog() {
+    match source_of_rules(state).diagnostics.backlog() {
         Backlog::Nothing | Backlog::Entries => false,
         Backlog::AccessChange => required != RequiredPermission::Nothing,
         // Operators must be able to follow a join or a repair, as on a node that has no cluster yet.
@@ -43,7 +43,7 @@ pub(crate) async fn wait_for_backlog(
 ) -> Result<(), RequestError> {
     let (gateway, deadline) = (source_of_rules(state), Instant::now() + timeout);
     let lacking = loop {
-        match gateway.backlog() {
+        match gateway.diagnostics.backlog() {
             Backlog::Nothing => return Ok(()),
             Backlog::Endless => return Err(cut_off_error()),
             _ if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
@@ -67,7 +67,7 @@ pub(crate) async fn wait_for_backlog(
 
 /// Returns whether the store has users, and this node no longer learns of revocations.
 pub(super) fn is_cut_off(state: &Frontend) -> bool {
-    source_of_rules(state).backlog() == Backlog::Endless
+    source_of_rules(state).diagnostics.backlog() == Backlog::Endless
 }
 
 fn cut_off_error() -> RequestError {
@@ -81,7 +81,7 @@ pub(crate) fn has_cluster(state: &Frontend) -> bool {
 }
 
 fn source_of_rules(state: &Frontend) -> &Gateway {
-    state.cluster.as_ref().unwrap_or(&state.gateway)
+    state.cluster().unwrap_or(&state.gateway)
 }
 
 /// Returns whether a request with credentials has to call [`catch_up`] before it is authenticated.
@@ -91,7 +91,7 @@ fn source_of_rules(state: &Frontend) -> &Gateway {
 pub(crate) fn must_catch_up(required: RequiredPermission, state: &Frontend) -> bool {
     required == RequiredPermission::Keys
         && !state.has_caught_up.load(Ordering::Acquire)
-        && state.cluster.is_none()
+        && state.cluster().is_none()
 }
 
 /// Waits until the node has applied all changes of users and roles that were acknowledged before the call.

@@ -118,7 +118,7 @@ pub async fn sign(
         return Ok(Err(AccessRefusal::NoUser(user.to_owned())));
     }
     if parent.is_some()
-        && !state.has_users_file
+        && !state.has_users_file()
         && node::status(state).await?.level < since::DELEGATED_TOKENS
     {
         return Ok(Ok(None));
@@ -137,7 +137,7 @@ pub async fn sign(
         let expires_at_ms = lifetime.expiry(now_ms);
         let ttl_ms = expires_at_ms - now_ms;
         permissions.check_change(&add_token_change(TokenHash::default(), user, ttl_ms))?;
-        if state.has_users_file {
+        if state.has_users_file() {
             let keys = file_users::signing_keys(user, permissions.access(), state);
             if keys.is_empty() {
                 let detail = format!(

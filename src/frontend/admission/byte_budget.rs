@@ -280,7 +280,7 @@ mod tests {
 
     #[tokio::test]
     async fn reserve_is_left_to_a_client_that_holds_little() {
-        let plan = MemoryPlan::default();
+        let plan = MemoryPlan::assumed();
         let budget = ByteBudget::new(
             16 * STEP_BYTES,
             4 * STEP_BYTES,

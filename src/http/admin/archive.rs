@@ -29,7 +29,7 @@ const CHUNK_BYTES: usize = 64 * 1024;
 
 pub async fn inventory(state: &State) -> HandlerResult {
     let _permit = state.admission.backup()?;
-    let inventory = match &state.backups.inventory {
+    let inventory = match &state.gateway.backups.inventory {
         Some(restorer) => {
             restorer.send(GetInventory).await.unwrap_or_else(|_| Err(RequestError::closing()))
         }
@@ -126,7 +126,7 @@ async fn find_source(
             )
         });
     }
-    let Some(restorer) = &state.backups.restore else {
+    let Some(restorer) = &state.gateway.backups.restore else {
         let detail = match choices {
             Some(choices) => format!(
                 "the history's times are too coarse for {target}, and backup_to is not set; {choices}"

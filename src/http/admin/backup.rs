@@ -44,7 +44,7 @@ pub async fn get(params: Params, request: &HttpRequest, state: &State) -> Handle
         .await
         .map_err(|error| Problem::from_node(error, request))?;
     let Backup { cluster_id, revision, applied, chunks } = backup;
-    let chunks = if is_plain { chunks } else { state.backups.encrypt(chunks) };
+    let chunks = if is_plain { chunks } else { state.gateway.backups.encrypt(chunks) };
     let reply = match *request.method() {
         Method::HEAD => Reply::new(StatusCode::OK, MEDIA_TYPE, Bytes::new()),
         _ => Reply::stream(MEDIA_TYPE, {
@@ -200,7 +200,8 @@ mod tests {
 
     #[actix_web::test]
     async fn permit_is_released_before_the_body_ends() {
-        let admission = Admission::new(&HttpOptions::default(), Arc::new(Metrics::new("test")));
+        let admission =
+            Admission::without_node(&HttpOptions::default(), Arc::new(Metrics::new("test")));
         for _ in 0..300 {
             let mut body = stream(1, &admission);
             while poll_fn(|context| Pin::new(&mut body).poll_next(context)).await.is_some() {}
@@ -210,7 +211,8 @@ mod tests {
 
     #[actix_web::test]
     async fn one_thread_reads_all_chunks_and_stops_on_disconnect() {
-        let admission = Admission::new(&HttpOptions::default(), Arc::new(Metrics::new("test")));
+        let admission =
+            Admission::without_node(&HttpOptions::default(), Arc::new(Metrics::new("test")));
         let mut body = stream(100, &admission);
         let mut threads = BTreeSet::new();
         let mut count = 0;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::actors::messages::replica::{GetStoreId, ReplicaAdmin};
+use crate::actors::messages::replica::GetStoreId;
 use crate::actors::messages::{
     Join, Member, PeerProgress, Remove, RequestError, Role, Status, Transfer,
 };
@@ -36,20 +36,17 @@ pub const MAX_BODY_BYTES: usize = 64 * 1024;
 const MAX_NAME_BYTES: usize = 256;
 
 /// Returns the document of `GET /status`.
-pub async fn status(
-    state: &Frontend,
-    replica_admin: Option<&ReplicaAdmin>,
-) -> Result<Value, RequestError> {
+pub async fn status(state: &Frontend) -> Result<Value, RequestError> {
     let status = node::status(state).await?;
     let (role, leader) = role_and_leader(&status, state);
     let leader_field = |field: fn(&Member) -> &String| leader.as_ref().map(field).cloned();
-    let cluster_id = match replica_admin {
-        Some(admin) => {
-            admin.store_id.send(GetStoreId).await.ok().flatten().map(|id| id.to_string())
+    let cluster_id = match &state.gateway.replica {
+        Some(replicas) => {
+            replicas.store_id.send(GetStoreId).await.ok().flatten().map(|id| id.to_string())
         }
         None => status.cluster_id.is_some().then(|| status.cluster_id.to_string()),
     };
-    let storage = state.gateway.storage();
+    let storage = state.gateway.diagnostics.storage();
     let mut full_members = Vec::from_iter(storage.full_peers.into_values());
     full_members.extend(storage.is_full.then(|| status.node_name.clone()));
     full_members.sort();
@@ -78,7 +75,7 @@ pub async fn status(
         document["full_members"] = json!(full_members);
     }
     if let Some(replicas) = &state.gateway.replica {
-        let (name, waiting_for) = replicas.parts().visible_state();
+        let (name, waiting_for) = replicas.local.visible_state();
         document["state"] = json!(name);
         document["waiting_for"] = json!(waiting_for);
     }

@@ -35,7 +35,7 @@ pub async fn readyz(params: Params, request: &HttpRequest, state: &State) -> Han
             .with("reasons", status.not_ready);
         // Members that have all moved find each other through this address.
         if status.leader.is_none()
-            && let Some(address) = state.gateway.diagnostics().and_then(|node| node.moved_to())
+            && let Some(address) = state.gateway.diagnostics.moved_to()
         {
             problem = problem.with("moved_to", address);
         }

@@ -9,8 +9,7 @@ use actix::{Actor, Context, Handler, ResponseFuture};
 
 use super::{cluster, compact, health, log_level};
 use crate::actors::messages::RequestError;
-use crate::actors::messages::relay::{NodeRequest, Relay, RelayError};
-use crate::actors::messages::replica::ReplicaAdmin;
+use crate::actors::messages::relay::{NodeRequest, RelayError};
 use crate::frontend::{Frontend, top};
 use crate::http::error::{Code, HandlerResult, Problem};
 use crate::http::protocol::reply::Reply;
@@ -24,17 +23,13 @@ pub async fn execute(
     state: &State,
 ) -> Result<String, Problem> {
     let Some(name) = params.bytes("node").filter(|name| *name != state.options.node_name) else {
-        let document = execute_here(request, state, state.replica_admin.as_ref()).await;
+        let document = execute_here(request, state).await;
         return document.map_err(Problem::without_request);
     };
     let name = String::from_utf8_lossy(&name);
-    let Some(relay) = state.relay.get() else {
-        let detail = "this server does not relay requests; ask that node directly";
-        return Err(Problem::parameter("node", detail));
-    };
     trace::record_subject(&name);
     let is_change = matches!(request, NodeRequest::Compact | NodeRequest::SetLogFilter(_));
-    relay.send(&name, request).await.map_err(|error| match error {
+    state.gateway.relay.send(&name, request).await.map_err(|error| match error {
         RelayError::Failed(error) => Problem::without_request(error),
         RelayError::Unreachable { reason, was_sent } => {
             let detail = format!("{} cannot query {name}: {reason}", state.options.node_name);
@@ -50,21 +45,14 @@ pub async fn json(request: NodeRequest, params: Params, state: &State) -> Handle
 }
 
 /// Starts the actor that answers other members, in the current actix system.
-pub fn start_handler(relay: &Relay, state: &State) {
-    let actor = RelayActor {
-        frontend: Arc::downgrade(&state.frontend),
-        replica_admin: state.replica_admin.clone(),
-    };
-    relay.set_handler(actor.start().recipient().into());
+pub fn start_handler(frontend: &Arc<Frontend>) {
+    let actor = RelayActor { frontend: Arc::downgrade(frontend) };
+    frontend.gateway.relay.set_handler(actor.start().recipient().into());
 }
 
-async fn execute_here(
-    request: NodeRequest,
-    state: &Frontend,
-    replica_admin: Option<&ReplicaAdmin>,
-) -> Result<String, RequestError> {
+async fn execute_here(request: NodeRequest, state: &Frontend) -> Result<String, RequestError> {
     Ok(match request {
-        NodeRequest::Status => cluster::status(state, replica_admin).await?.to_string(),
+        NodeRequest::Status => cluster::status(state).await?.to_string(),
         NodeRequest::Stats => cluster::stats(state).await?.to_string(),
         NodeRequest::Health => match &state.gateway.replica {
             Some(replicas) => kvs::health(replicas, state).await?,
@@ -85,7 +73,6 @@ async fn execute_here(
 /// which owns this actor's address.
 struct RelayActor {
     frontend: Weak<Frontend>,
-    replica_admin: Option<ReplicaAdmin>,
 }
 
 impl Actor for RelayActor {
@@ -96,8 +83,7 @@ impl Handler<NodeRequest> for RelayActor {
     type Result = ResponseFuture<Result<String, RequestError>>;
 
     fn handle(&mut self, request: NodeRequest, _: &mut Self::Context) -> Self::Result {
-        let replica_admin = self.replica_admin.clone();
         let frontend = self.frontend.upgrade().ok_or_else(RequestError::closing);
-        Box::pin(async move { execute_here(request, &*frontend?, replica_admin.as_ref()).await })
+        Box::pin(async move { execute_here(request, &*frontend?).await })
     }
 }

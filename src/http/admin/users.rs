@@ -87,7 +87,7 @@ async fn issue_token(
     let now_ms = (state.security.log_ms)();
     // A TTL of 0 means that the token never expires. Such a token is always stored.
     if ttl_ms != 0
-        && (state.has_users_file || !state.security.access().has_token_quota(user, now_ms))
+        && (state.has_users_file() || !state.security.access().has_token_quota(user, now_ms))
         && let Some(issued) = sign().await?
     {
         return Ok(issued);

@@ -12,8 +12,8 @@ use crate::actors::messages::diagnostics::Depth;
 use crate::actors::messages::relay::NodeRequest;
 use crate::actors::messages::replica::service::Restriction;
 use crate::actors::messages::replica::{
-    AddReplica, DeclareStandalone, Exchange, ForceLeave, GetDigest, GetReplicas, JoinReplica,
-    Leave, ReplicaMember, Replicas,
+    DeclareStandalone, Exchange, ForceLeave, GetDigest, GetReplicas, JoinReplica, Leave,
+    ReplicaMember, Replicas,
 };
 use crate::actors::messages::{GetMembers, RequestError};
 use crate::codec::MAX_ENCODED_BYTES;
@@ -104,7 +104,7 @@ pub async fn handle(
             list_members(replicas).await
         }
         ("leave", _, true) => leave(&params, replicas, request, body, state).await,
-        ("standalone", _, true) => declare_standalone(request, body, state).await,
+        ("standalone", _, true) => declare_standalone(replicas, request, body, state).await,
         ("gossip", _, true) => {
             let gossiped: Vec<Member> =
                 read_json(body, state, r#"[{"id":"node2","address":"127.0.0.1:8082"}]"#).await?;
@@ -149,7 +149,7 @@ async fn list_members(replicas: &Replicas) -> HandlerResult {
 }
 
 pub fn mode_name(replicas: &Replicas, state: &Frontend) -> &'static str {
-    match (replicas.mode.is_syncing(), state.options.is_read_only) {
+    match (replicas.local.is_syncing(), state.options.is_read_only) {
         (true, _) => "syncing",
         (false, true) => "read-only",
         (false, false) => "normal",
@@ -167,11 +167,11 @@ pub async fn health(replicas: &Replicas, state: &Frontend) -> Result<String, Req
     let mode = mode_name(replicas, state);
     let member_count = members(replicas).await.map_err(|_| RequestError::closing())?.len().max(1);
     let node_id = &state.options.node_name;
-    let (status, cause) = match Restriction::of(replicas.parts().state())
+    let (status, cause) = match Restriction::of(replicas.local.state())
         .filter(|it| it.status != "ok")
     {
         Some(restriction) => (restriction.status, Some(restriction.cause)),
-        None if replicas.parts().is_behind.load(Ordering::Acquire) => (
+        None if replicas.local.is_behind.load(Ordering::Acquire) => (
             "behind",
             Some(
                 "is missing writes of other members because its disk was full; it catches up once it has space",
@@ -196,16 +196,8 @@ async fn add(
         None => parse_address("address", &member.address)?,
     };
     let (timeout, permit) = (state.options.join_timeout, state.admission.admin()?);
-    let added = match &state.replica_admin {
-        Some(admin) => {
-            let join = JoinReplica { name: member.id.clone(), address, merges_stores };
-            node::call(&admin.join, join, timeout, permit, outcome_unknown).await
-        }
-        None => {
-            node::call(&replicas.add, AddReplica { address }, timeout, permit, outcome_unknown)
-                .await
-        }
-    };
+    let join = JoinReplica { name: member.id.clone(), address, merges_stores };
+    let added = node::call(&replicas.join, join, timeout, permit, outcome_unknown).await;
     added.map(drop).map_err(|error| Problem::from_node(error, request))
 }
 
@@ -233,18 +225,17 @@ async fn leave(
     // The request to another member alone may take as long as a join.
     let (timeout, permit) = (2 * state.options.join_timeout, state.admission.admin()?);
     let leave = Leave { name };
-    let result = match state.replica_admin.as_ref().filter(|_| is_forced) {
-        Some(admin) => {
-            node::call(&admin.force_leave, ForceLeave(leave), timeout, permit, outcome_unknown)
-                .await
-        }
-        None => node::call(&replicas.leave, leave, timeout, permit, outcome_unknown).await,
+    let result = if is_forced {
+        node::call(&replicas.force_leave, ForceLeave(leave), timeout, permit, outcome_unknown).await
+    } else {
+        node::call(&replicas.leave, leave, timeout, permit, outcome_unknown).await
     };
     result.map(|_| Reply::no_content()).map_err(|error| Problem::from_node(error, request))
 }
 
 /// `POST /members/standalone`. The body names the node, so that a failover or a load balancer cannot select another one.
 async fn declare_standalone(
+    replicas: &Replicas,
     request: &HttpRequest,
     body: &mut RequestBody,
     state: &State,
@@ -260,10 +251,9 @@ async fn declare_standalone(
             format!("this node is {name}, not {id:?}; send the request to that node alone");
         return Err(Problem::new(Code::Refused, detail));
     }
-    let admin = state.replica_admin.as_ref().ok_or_else(shutting_down)?;
     let (timeout, permit) = (state.options.join_timeout, state.admission.admin()?);
     let result =
-        node::call(&admin.standalone, DeclareStandalone, timeout, permit, outcome_unknown).await;
+        node::call(&replicas.standalone, DeclareStandalone, timeout, permit, outcome_unknown).await;
     result.map(|_| Reply::no_content()).map_err(|error| Problem::from_node(error, request))
 }
 
@@ -281,7 +271,7 @@ async fn check_reachable(name: &str, state: &State) -> Result<(), Problem> {
 
 /// Refuses the leave of a member of the Raft cluster, which would be added again at once.
 async fn check_not_in_cluster(name: &str, state: &State) -> Result<(), Problem> {
-    let Some(cluster) = &state.cluster else { return Ok(()) };
+    let Some(cluster) = state.cluster() else { return Ok(()) };
     let members = cluster.members.send(GetMembers).await.map_err(|_| shutting_down())?.members;
     if members.iter().any(|member| member.name == name) {
         let detail = format!(

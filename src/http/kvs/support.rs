@@ -36,7 +36,7 @@ pub enum Store {
 
 impl Store {
     pub fn of(state: &State) -> Store {
-        if state.cluster.is_some() { Store::AlongsideCluster } else { Store::Standalone }
+        if state.cluster().is_some() { Store::AlongsideCluster } else { Store::Standalone }
     }
 }
 

@@ -188,7 +188,7 @@ async fn read_local_version(
 ) -> Result<LocalVersion, Problem> {
     // A KVS node commits writes to its own log, so its applied state includes every write that it has acknowledged,
     // unless the node is still starting.
-    let consistency = match replicas.mode.is_syncing() {
+    let consistency = match replicas.local.is_syncing() {
         true => Consistency::Linearizable,
         false => Consistency::Stale { max_stale: None },
     };

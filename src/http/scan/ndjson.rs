@@ -291,7 +291,8 @@ mod tests {
     use crate::types::{Expiry, Record};
 
     fn lines(view: Arc<dyn View>) -> NdjsonStream {
-        let admission = Admission::new(&HttpOptions::default(), Arc::new(Metrics::new("test")));
+        let admission =
+            Admission::without_node(&HttpOptions::default(), Arc::new(Metrics::new("test")));
         let plan = ScanPlan {
             substring: None,
             usage: false,
@@ -302,7 +303,7 @@ mod tests {
             prefix_len: 0,
         };
         let permit = admission.read().expect("a permit is available");
-        let reads = Reads::new(STALL_TIMEOUT, None);
+        let reads = Reads::for_test(STALL_TIMEOUT, None);
         NdjsonStream::new(reads, view, plan, None, Box::pin(pending()), admission.hold(), permit)
     }
 

@@ -289,9 +289,9 @@ pub mod tests {
     /// Collects the entries of all pages of a scan. Common prefixes are marked with `+`.
     async fn collect_pages(view: MapView, mut plan: ScanPlan, limit: usize) -> Vec<String> {
         let metrics = Arc::new(Metrics::new("test"));
-        let admission = Admission::new(&HttpOptions::default(), metrics);
+        let admission = Admission::without_node(&HttpOptions::default(), metrics);
         let deadline = Instant::now() + Duration::from_mins(1);
-        let reads = Reads::new(Duration::from_mins(1), None);
+        let reads = Reads::for_test(Duration::from_mins(1), None);
         let view: Arc<dyn View> = Arc::new(view);
         let mut entries = Vec::new();
         loop {

@@ -26,12 +26,11 @@ impl Outages {
         if let Some(replicas) = gateway.replica.as_ref().filter(|_| requires_member) {
             return eventual::departure(replicas).await.into();
         }
-        let Some(interval) = gateway.election_timeout().filter(|_| gateway.replica.is_none())
-        else {
+        if gateway.replica.is_some() {
             return std::future::pending().await;
-        };
+        }
         loop {
-            let mut causes = self.subscribe(&frontend, interval);
+            let mut causes = self.subscribe(&frontend, gateway.election_timeout);
             // This fails if the monitor was just stopping.
             if causes.changed().await.is_ok() {
                 let causes = &*causes.borrow();

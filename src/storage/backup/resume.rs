@@ -169,7 +169,7 @@ impl Export {
     /// Continues the stream of `state` after `position`. Each chunk is the same as without the interruption.
     pub fn resume(state: KvSnapshot, position: &StreamPosition) -> Export {
         let mut export = Export::new(state);
-        export.chunk_bytes = CHUNK_BYTES >> knobs::snapshot_chunk_shift();
+        export.chunk_bytes = CHUNK_BYTES >> knobs::get().snapshot_chunk_shift;
         if position.chunks == 0 {
             return export;
         }

@@ -170,59 +170,7 @@ pub enum PlantedBug {
 }
 
 impl PlantedBug {
-    /// The first variants, up to [`PlantedBug::FollowerTermIsQuorum`]. The length is released, so later ones have lists of their own.
-    pub const ALL: [PlantedBug; 45] =
-        *<PlantedBug as strum::VariantArray>::VARIANTS.first_chunk().unwrap();
-
-    /// The bugs of the continuous backup and of encryption, in addition to [`PlantedBug::ALL`].
-    pub const OF_BACKUPS: &[PlantedBug] = &[
-        PlantedBug::BackupLeaderUnconfirmed,
-        PlantedBug::ParentChosenByTerm,
-        PlantedBug::TimelineWithoutTerm,
-        PlantedBug::UncommittedUploaded,
-        PlantedBug::DeleteBeforeReadBack,
-        PlantedBug::HistoryDroppedBeforeReplay,
-        PlantedBug::ObjectEndsWithBlank,
-        PlantedBug::SingleMark,
-        PlantedBug::WrongKeyIsCorruption,
-    ];
-
-    /// The bugs of the tree's totals, in addition to [`PlantedBug::ALL`].
-    pub const OF_TOTALS: &[PlantedBug] = &[PlantedBug::TombstonesCounted];
-
-    /// The bugs of writing in runs, in addition to [`PlantedBug::ALL`].
-    pub const OF_RUNS: &[PlantedBug] = &[PlantedBug::GapNotPreserved];
-
-    /// The bugs in the guards around the Raft library, in addition to [`PlantedBug::ALL`].
-    pub const OF_CONSENSUS: &[PlantedBug] = &[
-        PlantedBug::IncarnationNotChecked,
-        PlantedBug::FailedLeaderRenewsLease,
-        PlantedBug::OutdatedMetricsTrusted,
-        PlantedBug::ConflictHintCounted,
-    ];
-
-    /// The faults that ConureDB has really had, in addition to [`PlantedBug::ALL`].
-    pub const OF_RELEASES: &[PlantedBug] = &[
-        PlantedBug::GuardSeesOverdueKey,
-        PlantedBug::StalledStoreKeepsLeading,
-        PlantedBug::RecoveredNodeYields,
-        PlantedBug::DenialTakenForDamage,
-        PlantedBug::EmptyMemberUnreachable,
-        PlantedBug::WritesWaitInOrder,
-        PlantedBug::ExpensiveWriteStarves,
-        PlantedBug::MissingLogTakenForEmpty,
-        PlantedBug::FetchingNodeDeniesKeys,
-        PlantedBug::LeftNodeKeepsClients,
-        PlantedBug::WritesWaitInConnection,
-        PlantedBug::TrimmedByStoredLength,
-        PlantedBug::AppendTimesOutWhileMoving,
-        PlantedBug::LookupCountsAsConnecting,
-        PlantedBug::StuckLogUnnoticed,
-        PlantedBug::AbandonedWriteOvertaken,
-        PlantedBug::AdmissionConfirmsNothing,
-        PlantedBug::ClosedTakenForRejected,
-        PlantedBug::ResumedAtWrongKey,
-    ];
+    pub const ALL: &[PlantedBug] = <PlantedBug as strum::VariantArray>::VARIANTS;
 
     /// Returns whether the bug is in the eventually consistent store.
     pub fn is_of_replicas(self) -> bool {

@@ -92,7 +92,7 @@ impl ScannedSegment {
 
 /// Returns the number of segments that stay open, including the active one.
 pub(super) fn max_open_segments() -> usize {
-    knobs::open_log_segments().unwrap_or(MAX_OPEN_SEGMENTS)
+    knobs::get().open_log_segments.unwrap_or(MAX_OPEN_SEGMENTS)
 }
 
 impl Inner {
@@ -135,7 +135,7 @@ impl Shared {
         drop(inner);
         let segment = match open {
             Some(segment) => segment,
-            None => Arc::new(Segment::open(&**self.disk, sequence)?.0),
+            None => Arc::new(Segment::open(&*self.disk, sequence)?.0),
         };
         Ok(Some((segment, end_lsn)))
     }

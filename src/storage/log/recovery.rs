@@ -28,7 +28,6 @@
 //! A crash may interrupt any step, which is then simply repeated: nothing is acknowledged before the mark.
 
 use std::collections::VecDeque;
-use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -366,8 +365,7 @@ impl LogParts {
         };
         inner.close_old_segments();
         let (inner, last_corruption) = (Mutex::new(inner), LastCorruption::default());
-        let shared =
-            Arc::new(Shared { disk: AssertUnwindSafe(disk), options, inner, last_corruption });
+        let shared = Arc::new(Shared { disk, options, inner, last_corruption });
         let writer = LogWriter {
             shared: shared.clone(),
             nonce,

@@ -4,7 +4,6 @@
 //! segment is still being written, and every startup reads it. A segment may be recycled during the scrub; errors in it
 //! are then not corruption.
 
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -27,8 +26,7 @@ pub struct LogScrub {
 /// The position within the segment being scrubbed.
 #[derive(Debug)]
 struct SegmentCursor {
-    /// The wrapper keeps [`LogScrub`] unwind safe, as released.
-    segment: AssertUnwindSafe<Arc<Segment>>,
+    segment: Arc<Segment>,
     offset: u64,
     next_lsn: Lsn,
     /// LSN of the next segment's first record.
@@ -95,7 +93,7 @@ impl LogScrub {
                     return Ok(true);
                 };
                 let next_lsn = read_header(&segment, read_bytes)?.first_lsn;
-                let (segment, offset) = (AssertUnwindSafe(segment), SEGMENT_HEADER_BYTES as u64);
+                let offset = SEGMENT_HEADER_BYTES as u64;
                 self.cursor.insert(SegmentCursor { segment, offset, next_lsn, end_lsn })
             }
         };

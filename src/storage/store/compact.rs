@@ -67,7 +67,7 @@ const MAX_TRUNCATION_CHECKPOINTS: u32 = 3;
 
 /// Scales a threshold down to the size of a simulated store.
 pub(super) fn scaled(pages: u64) -> u64 {
-    pages >> knobs::compaction_shift()
+    pages >> knobs::get().compaction_shift
 }
 
 /// The outcome of a compaction step.

@@ -12,11 +12,13 @@ use actix::prelude::*;
 use bytes::Bytes;
 use conuredb::actors::messages::*;
 use conuredb::env::{Clock, Random};
+use conuredb::memory::MemoryPlan;
 use conuredb::types::*;
 use futures_util::Stream;
 use tokio::sync::{mpsc, watch};
 
 mod store;
+mod surroundings;
 mod view;
 
 use store::Store;
@@ -162,6 +164,14 @@ impl Fake {
             etcd_file: node.clone().recipient(),
             compact: node.recipient(),
             replica: None,
+            diagnostics: Arc::new(surroundings::NoDiagnostics),
+            relay: surroundings::relay(),
+            backups: Backups::default(),
+            write_queue: Arc::default(),
+            drain: Arc::new(drain::Drain::new(Duration::ZERO)),
+            memory: MemoryPlan::assumed(),
+            // No watch of a test lasts until the check of its node.
+            election_timeout: Duration::from_hours(1),
             etcd: watch::Sender::default().subscribe(),
             security: Security {
                 access: self.access.subscribe(),

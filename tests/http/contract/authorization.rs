@@ -418,7 +418,8 @@ async fn invalid_credentials_do_not_fall_back_to_anonymous() {
 
 #[actix_web::test]
 async fn admin_token_authenticates_before_first_user() {
-    let admin_token = Some(hash_of("a long admin token"));
+    let admin_token =
+        conuredb::frontend::options::AdminToken::new(Some(hash_of("a long admin token")));
     let server = Server::with_options(HttpOptions { admin_token, ..HttpOptions::default() });
     server.get("/kv/k").await.assert_problem(401, "unauthorized");
     let reply = request_as(&server, "a long admin token", "GET /whoami", None).await;

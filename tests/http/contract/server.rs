@@ -4,8 +4,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
 use actix_web::dev::ServerHandle;
-use conuredb::actors::messages::relay::{Relay, RelayError, RelayRequest};
-use conuredb::actors::messages::{RequestError, Service};
+use conuredb::frontend::Frontend;
 use conuredb::http::{self, HttpOptions, Socket, State};
 use conuredb::metrics::Metrics;
 
@@ -37,7 +36,8 @@ impl Server {
         let metrics = Arc::new(Metrics::new("test"));
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let state = State::new(fake.gateway(), metrics.clone(), options).with_relay(fake_relay());
+        let state =
+            State::new(Arc::new(Frontend::new(fake.gateway(), metrics.clone(), options)), None);
         let server = http::server(
             state,
             vec![Socket { listener, tls: None, exposure: Default::default() }],
@@ -86,19 +86,4 @@ impl Server {
         client.send(&request(method, target, headers, body)).await;
         client.reply_to(method).await
     }
-}
-
-/// Returns a relay on which `node2` echoes the request, and a member named after an error code causes that error.
-fn fake_relay() -> Relay {
-    let outgoing = Service::new(|RelayRequest { node, request, .. }| {
-        let reason = "a reason".to_owned();
-        let result = match node.as_str() {
-            "node2" => Ok(format!("{request:?}")),
-            "node_unreachable" => Err(RelayError::Unreachable { reason, was_sent: true }),
-            "not_ready" => Err(RequestError::NotReady { reason }.into()),
-            _ => Err(RequestError::UnknownNode { name: node, members: reason }.into()),
-        };
-        Box::pin(async { Ok(result) })
-    });
-    Relay::new(outgoing, Default::default())
 }

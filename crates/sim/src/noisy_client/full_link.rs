@@ -39,7 +39,7 @@ pub(super) async fn check(operator: &Operator) -> Result<(), String> {
         (world.random.pick(&operator.names()), world.random.pick(&WRITE_BYTES));
     world.trace(format_args!("writes of {write_bytes} bytes at {node} fill the links"));
     // With the raised cost, a follower would forward only one write at a time.
-    knobs::set_write_cost_factor(1);
+    knobs::change(|knobs| knobs.write_cost_factor = Some(1));
     world.network.set_bandwidth(Some(BYTES_PER_SECOND));
     let is_loaded = Cell::new(true);
     let noisy = async {
@@ -56,7 +56,7 @@ pub(super) async fn check(operator: &Operator) -> Result<(), String> {
     };
     let (noisy, quiet): (_, Result<(), String>) = join(noisy, quiet).await;
     world.network.set_bandwidth(None);
-    knobs::set_write_cost_factor(COST_FACTOR);
+    knobs::change(|knobs| knobs.write_cost_factor = Some(COST_FACTOR));
     quiet.and(noisy).map_err(|fault| format!("with a full link at {node}, {fault}"))
 }
 

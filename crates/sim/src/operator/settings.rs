@@ -173,8 +173,7 @@ impl Operator {
     /// Configures the client APIs of a node that has started.
     pub(super) fn configure_servers(&self, name: &str, lease_reads: bool) {
         let settings = self.settings(name);
-        let mut options = Options { node_name: name.to_owned(), lease_reads, ..Options::default() }
-            .with_memory(self.memory_plan(name));
+        let mut options = Options { node_name: name.to_owned(), lease_reads, ..Options::default() };
         options.timeouts.write = REQUEST_TIMEOUT;
         if settings.has_small_limits {
             let limits = &mut options.limits;

@@ -8,12 +8,12 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use conuredb::actors::messages::replica::{AddReplica, Leave};
+use conuredb::actors::messages::replica::Leave;
 use conuredb::storage::kv::replica::Replica;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{LONG_EVICTION_TIMEOUT, PORT, options};
+use super::{LONG_EVICTION_TIMEOUT, PORT, join_request, options};
 use crate::client::key_of;
 use crate::grpc::Caller;
 use crate::http::{Method, Reply, Request};
@@ -341,9 +341,7 @@ impl Phase<'_> {
             return;
         };
         self.left.borrow_mut().remove(name);
-        let result =
-            timeout(TIMEOUT, replicas.add.send(AddReplica { address: format!("{name}:{PORT}") }))
-                .await;
+        let result = timeout(TIMEOUT, replicas.join.send(join_request(name))).await;
         self.world.trace(format_args!("join of {name}: {result:?}"));
         if !matches!(result, Ok(Ok(Ok(())))) {
             self.invited.borrow_mut().insert(name.into());

@@ -103,7 +103,7 @@ impl<'a> Load<'a> {
 
     async fn write(&self, node: String, key: Key, is_delete: bool) {
         let Some(gateway) = self.world.gateway(&node) else { return };
-        if gateway.replica.as_ref().is_none_or(|replicas| replicas.mode.is_syncing()) {
+        if gateway.replica.as_ref().is_none_or(|replicas| replicas.local.is_syncing()) {
             return;
         }
         self.value_counter.set(self.value_counter.get() + 1);

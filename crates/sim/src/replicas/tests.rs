@@ -75,7 +75,7 @@ fn crash_before_first_checkpoint_keeps_membership_and_join_time() {
         world.crash("n2");
         start(&world, "n2", LONG_EVICTION_TIMEOUT).await;
         sleep(Duration::from_secs(1)).await;
-        assert!(!replicas(&world, "n2").mode.is_syncing());
+        assert!(!replicas(&world, "n2").local.is_syncing());
         assert_eq!(members(&world, "n2").await[1].joined_ms, joined_ms);
     });
 }

@@ -116,10 +116,10 @@ impl World {
             > Some(Instant::now())
     }
 
-    /// Sets what a running node finds when it reads its settings again.
+    /// Sets what a node finds when it reads its settings again, from its next start on.
     pub fn set_next_start(&self, name: &str, next: Result<NextStart, String>) {
-        self.with_node(name, |node| {
-            node.set_start_check(Arc::new(move |_| Box::pin(std::future::ready(next.clone()))))
+        self.change_start_options(name, |start| {
+            start.start_check = Some(Arc::new(move |_| Box::pin(std::future::ready(next.clone()))));
         });
     }
 

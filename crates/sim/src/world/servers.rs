@@ -14,7 +14,6 @@ use tokio::time::{Instant, timeout};
 
 use super::{RunningNode, World};
 use crate::environment::options;
-use conuredb::actors::messages::Backups;
 use conuredb::etcd::{Etcd, EtcdOptions, Policy};
 use conuredb::frontend::Frontend;
 use conuredb::frontend::options::Options;
@@ -31,7 +30,6 @@ pub(super) struct Servers {
     pub tasks: LocalSet,
     /// The last time at which the process was found hanging.
     pub hung_at: Option<Instant>,
-    backups: Backups,
     options: Options,
     /// Created with the first connection.
     apis: OnceCell<Apis>,
@@ -40,12 +38,6 @@ pub(super) struct Servers {
 struct Apis {
     etcd: Arc<Etcd>,
     http: Data<State>,
-}
-
-impl Servers {
-    pub fn new(backups: Backups) -> Servers {
-        Servers { backups, ..Servers::default() }
-    }
 }
 
 impl World {
@@ -106,29 +98,28 @@ impl World {
     }
 
     fn apis<'a>(&self, name: &str, running: &'a RunningNode) -> &'a Apis {
-        let Servers { backups, options: server_options, apis, .. } = &running.servers;
+        let Servers { options: server_options, apis, .. } = &running.servers;
         apis.get_or_init(|| {
             let (gateway, metrics) = (running.gateway.clone(), running.metrics.clone());
             let (slow_reads, random) = (running.slow_reads.clone(), self.random.clone());
-            let frontend = Frontend::new(
-                gateway,
-                metrics,
-                Options { is_open: true, ..server_options.clone() },
-            )
-            .with_simulated_reads(Arc::new(move || slow_reads.next_delay(&*random)));
-            let frontend = Arc::new(frontend);
+            let read_delay = Some(Arc::new(move || slow_reads.next_delay(&*random)) as _);
+            let server_options = Options { is_open: true, read_delay, ..server_options.clone() };
+            let frontend = Arc::new(Frontend::new(gateway, metrics, server_options));
             let options = EtcdOptions {
                 url: format!("http://{name}:2379"),
                 max_connections: usize::MAX,
                 peers_have_tls: false,
                 election_timeout: options(name, &[]).timing.election_timeout_max,
+                policy: Policy {
+                    extends_tokens: true,
+                    token_ttl: TOKEN_IDLE_TIME,
+                    ..Policy::default()
+                },
             };
-            let mut policy = Policy::default();
-            (policy.extends_tokens, policy.token_ttl) = (true, TOKEN_IDLE_TIME);
-            Apis {
-                etcd: Arc::new(Etcd::new(frontend.clone(), options, None).with_policy(policy)),
-                http: Data::new(State::from_frontend(frontend).with_backups(backups.clone(), None)),
-            }
+            let etcd = Arc::new(Etcd::new(frontend.clone(), options, None));
+            // The server's actor belongs to the node's process.
+            let _process = running.servers.tasks.enter();
+            Apis { etcd, http: Data::new(State::new(frontend, None)) }
         })
     }
 }

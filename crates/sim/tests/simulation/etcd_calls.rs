@@ -44,7 +44,7 @@ fn cancelled_write_is_withdrawn_from_the_queue_of_the_leader() {
     World::run(1, |world| async move {
         start_two_nodes(&world).await;
         // The leader then keeps one write in flight.
-        knobs::set_write_cost_factor(10_000);
+        knobs::change(|knobs| knobs.write_cost_factor = Some(10_000));
         let put = async |node, key: &'static str, after_ms| {
             sleep(Duration::from_millis(after_ms)).await;
             let (caller, path) =
@@ -67,7 +67,7 @@ fn new_leader_does_not_keep_the_limit_of_a_follower() {
     World::run(1, |world| async move {
         start_two_nodes(&world).await;
         // A leader then keeps one write in flight, and a follower all of them.
-        knobs::set_write_cost_factor(10_000);
+        knobs::change(|knobs| knobs.write_cost_factor = Some(10_000));
         let put = async || {
             let request = PutRequest { key: "k".into(), ..Default::default() };
             let caller = Caller { authorization: String::new(), host: 1 };

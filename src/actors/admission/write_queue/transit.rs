@@ -28,7 +28,7 @@ pub(super) struct WindowedBytes {
 }
 
 /// A write that counts against the window. It must be dropped when the attempt ends.
-pub(crate) struct Transit<'a> {
+pub struct Transit<'a> {
     queue: &'a WriteQueue,
     bytes: WindowedBytes,
     departure: Departure,

@@ -169,7 +169,7 @@ impl Confirmation {
         }
         self.publish(|findings| *findings = Findings::default());
         if self.predecessors.is_empty() {
-            self.admin.context().hindrance.withdraw(Cause::Recovery);
+            self.admin.context().not_ready.withdraw(Cause::Recovery);
             return;
         }
         self.hold(CHECKING.into());
@@ -247,7 +247,7 @@ impl Confirmation {
             findings.is_rehearsal = role.is_rehearsal();
         });
         if role.takes_over() {
-            self.admin.context().hindrance.withdraw(Cause::Recovery);
+            self.admin.context().not_ready.withdraw(Cause::Recovery);
         }
     }
 
@@ -274,14 +274,14 @@ impl Confirmation {
                 "{cause}, and has the address of one of its members. For a rehearsal, restart this node with other \
                  addresses. {TAKEOVER_REMEDY}"
             );
-            if self.admin.context().hindrance.refuse(
+            if self.admin.context().not_ready.refuse(
                 Cause::Recovery,
                 self.cluster_id,
                 reason.clone(),
             ) {
                 log::error!("refusing all requests: {reason}");
             }
-        } else if self.admin.context().hindrance.withdraw(Cause::Recovery) {
+        } else if self.admin.context().not_ready.withdraw(Cause::Recovery) {
             log::warn!("{cause}, so it serves as a rehearsal. {TAKEOVER_REMEDY}");
         }
     }
@@ -289,7 +289,7 @@ impl Confirmation {
     /// Refuses requests, unless other members depend on this one.
     fn hold(&self, reason: String) {
         if is_alone(&self.admin) {
-            self.admin.context().hindrance.refuse(Cause::Recovery, self.admin.cluster_id(), reason);
+            self.admin.context().not_ready.refuse(Cause::Recovery, self.admin.cluster_id(), reason);
         }
     }
 
@@ -298,7 +298,7 @@ impl Confirmation {
     }
 
     fn publish(&self, change: impl FnOnce(&mut Findings)) {
-        self.admin.context().node().recovery.findings.send_modify(change);
+        self.admin.context().recovery.findings.send_modify(change);
     }
 }
 

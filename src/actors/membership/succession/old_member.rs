@@ -21,7 +21,7 @@ impl SuccessorWatch {
     /// Stops the node when it finds a successor.
     pub async fn until_superseded(&self) {
         let context = self.admin.context();
-        let mut successor = context.node().recovery.successor.subscribe();
+        let mut successor = context.recovery.successor.subscribe();
         let evidence = loop {
             if let Some(evidence) = successor.borrow_and_update().clone() {
                 break evidence;
@@ -33,7 +33,7 @@ impl SuccessorWatch {
             }
         };
         let message = describe(&*self.disk, &evidence);
-        self.admin.context().hindrance.refuse(
+        self.admin.context().not_ready.refuse(
             Cause::Superseded,
             self.admin.cluster_id(),
             message.clone(),

@@ -6,7 +6,7 @@ use crate::planted_bugs::{PlantedBug, planted};
 
 /// A kind of request, by the claim that its response makes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Claim {
+pub enum Claim {
     /// The node describes or administers its store.
     Store,
     /// A key has had this value.
@@ -24,7 +24,7 @@ pub(crate) enum Claim {
 }
 
 /// The limits of a node that does not have its store.
-pub(crate) struct Restriction {
+pub struct Restriction {
     /// The `status` in `GET /health`.
     pub status: &'static str,
     /// The cause, as a predicate of the node.

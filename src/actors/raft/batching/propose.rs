@@ -34,7 +34,6 @@ use super::proposer::{Proposer, Queued};
 use super::queue;
 use crate::actors::messages::{RequestError, WriteQueue};
 use crate::actors::peer::Spawner;
-use crate::actors::raft::purge::CatchUps;
 use crate::actors::raft::tracker::{ProposalTag, ProposalTracker, TrackedProposal};
 use crate::actors::raft::types::Raft;
 use crate::actors::raft::write::Attempt;
@@ -56,13 +55,11 @@ pub struct RaftHandle {
     proposals: queue::Sender<Queued>,
     tracker: Arc<ProposalTracker>,
     hurry_until: watch::Sender<Instant>,
-    catch_ups: CatchUps,
     sequence: Arc<BatchSequence>,
 }
 
 /// The parts of a node that follow its proposals.
-#[derive(Default)]
-pub(crate) struct ProposalObservers {
+pub struct ProposalObservers {
     /// The state machine reports to it.
     pub tracker: Arc<ProposalTracker>,
     /// Its limit follows the commit latency.
@@ -71,26 +68,12 @@ pub(crate) struct ProposalObservers {
 
 impl RaftHandle {
     /// Wraps `raft` and spawns its proposer. Its log store reports flushes to `sequence`. Its network layer observes
-    /// `hurry_until` and updates `catch_ups`.
-    pub fn new(
+    /// `hurry_until`.
+    pub(crate) fn new(
         raft: Raft,
         log: &Log,
         sequence: Arc<BatchSequence>,
         hurry_until: watch::Sender<Instant>,
-        catch_ups: CatchUps,
-        spawner: &Spawner,
-    ) -> RaftHandle {
-        let observers = ProposalObservers::default();
-        Self::with_observers(raft, log, sequence, hurry_until, catch_ups, observers, spawner)
-    }
-
-    /// Like `new`, for a node that follows its proposals.
-    pub(crate) fn with_observers(
-        raft: Raft,
-        log: &Log,
-        sequence: Arc<BatchSequence>,
-        hurry_until: watch::Sender<Instant>,
-        catch_ups: CatchUps,
         observers: ProposalObservers,
         spawner: &Spawner,
     ) -> RaftHandle {
@@ -98,7 +81,7 @@ impl RaftHandle {
         let tracker = observers.tracker.clone();
         let proposer = Proposer::new(raft.clone(), log.clone(), queue, sequence.clone(), observers);
         spawner.spawn(proposer.run());
-        RaftHandle { raft, proposals, tracker, hurry_until, catch_ups, sequence }
+        RaftHandle { raft, proposals, tracker, hurry_until, sequence }
     }
 
     /// Returns this node's current term. It may lag behind the stored vote.
@@ -116,11 +99,6 @@ impl RaftHandle {
     /// Starts tracking a proposal for the current term.
     pub(crate) fn track(&self) -> TrackedProposal {
         self.tracker.track(self.term())
-    }
-
-    /// Returns the followers for which the log is retained while they catch up.
-    pub fn catch_ups(&self) -> &CatchUps {
-        &self.catch_ups
     }
 
     /// Temporarily disables the delay on commit index updates, because reads are waiting for them.

@@ -18,10 +18,10 @@ pub(super) fn reasons(
 ) -> Vec<String> {
     let mut reasons = Vec::new();
     reasons.extend(non_participation_reason(identity.standing).map(str::to_owned));
-    reasons.extend(context.hindrance.get(identity.cluster_id));
+    reasons.extend(context.not_ready.get(identity.cluster_id));
     reasons.extend(context.outdated_level());
-    reasons.extend(context.node().drain.reason().map(str::to_owned));
-    reasons.extend(context.node().stalls.own().map(|why| format!("this node has stalled: {why}")));
+    reasons.extend(context.drain.reason().map(str::to_owned));
+    reasons.extend(context.stalls.own().map(|why| format!("this node has stalled: {why}")));
     if context.reader.has_corrupt_dictionary() {
         reasons.push(
             "a compression dictionary is corrupt, so this node cannot read the values that need it"
@@ -39,7 +39,7 @@ pub(super) fn reasons(
         reasons.push("this node is starting or shutting down".to_string());
     }
     if !identity.cluster_id.is_some() {
-        reasons.extend(context.reach.refusal());
+        reasons.extend(context.reachability.refusal());
     }
     match leader {
         None => {
@@ -49,7 +49,7 @@ pub(super) fn reasons(
             }
         }
         Some(leader) if leader.node_id == identity.node_id => {}
-        Some(leader) => reasons.extend(context.reach.not_ready_reason(leader.node_id)),
+        Some(leader) => reasons.extend(context.reachability.not_ready_reason(leader.node_id)),
     }
     // A new node whose snapshot predates its join has an outdated membership. If it reported ready, an operator
     // might consider the cluster healthy and take the next node down.

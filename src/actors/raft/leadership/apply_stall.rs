@@ -37,7 +37,7 @@ const REASON: &str = "its store has stopped applying committed entries";
 
 /// The stalls of this node.
 #[derive(Default)]
-pub(crate) struct Stalls {
+pub struct Stalls {
     is_own: AtomicBool,
     /// The position at which `log_stall` has last found this node's log stalled.
     pub(super) log_stalled_at: ArcSwapOption<Lsn>,
@@ -114,7 +114,7 @@ pub fn serve(
     is_stalled: bool,
 ) -> Result<Response, RequestError> {
     let end = Position::of(context, &*context.raft()?).completed_end;
-    context.node().conditions.note_stall(caller, is_stalled);
+    context.conditions.note_stall(caller, is_stalled);
     Ok(Response::Applied { end })
 }
 
@@ -135,7 +135,7 @@ impl Wait<'_> {
 
     async fn becomes_stall(&self, committed_end: u64) -> bool {
         let context = self.task.context;
-        let disks = &context.node().disks;
+        let disks = &context.disks;
         let min_delay = MIN_DELAY.max(context.timing.contact_timeout());
         let mut time_of_peer = None::<Duration>;
         while self.continues().await {
@@ -154,7 +154,7 @@ impl Wait<'_> {
 
     /// Reports the stall until the wait ends.
     async fn report_stall(&self) {
-        let stalls = &self.task.context.node().stalls;
+        let stalls = &self.task.context.stalls;
         knobs::probe("store_stalled");
         log::warn!("this node has stalled: {REASON}; check the disk of its data directory");
         stalls.is_own.store(true, Ordering::Relaxed);
@@ -172,7 +172,7 @@ impl Wait<'_> {
     /// Tells the other members whether this node is stalled, and returns the furthest position among them.
     async fn ask_members(&self) -> u64 {
         let context = self.task.context;
-        let request = Request::AskApplied { is_stalled: context.node().stalls.own().is_some() };
+        let request = Request::AskApplied { is_stalled: context.stalls.own().is_some() };
         let members = self.task.other_members();
         let queries = members.map(async |member| {
             let link = context.peers.monitoring_link(member.node_id, &peer_node(&member, false));

@@ -81,7 +81,7 @@ impl<'a> Detector<'a> {
         on_disconnect: impl Fn(&FollowedLeader) -> T,
     ) -> (FollowedLeader, T) {
         loop {
-            let disconnected = self.context.departures.next_disconnects().await;
+            let disconnected = self.context.failure_tracker.next_disconnects().await;
             if let Some(followed) = FollowedLeader::current(self.raft)
                 && let Some(address) = disconnected.get(&followed.leader)
             {
@@ -131,7 +131,7 @@ impl<'a> Detector<'a> {
             // After a longer time without contact, leave the failover to the normal election.
             if elapsed < self.context.timing.election_timeout_max
                 && let Some(followed) = FollowedLeader::current(self.raft)
-                && !self.context.departures.is_known_failed(followed.leader)
+                && !self.context.failure_tracker.is_known_failed(followed.leader)
                 && let Some(node) =
                     followed.metrics_before.membership_config.get_node(&followed.leader)
             {

@@ -55,13 +55,13 @@ pub(super) enum Fitness {
 
 impl Fitness {
     pub fn own(context: &Context) -> Fitness {
-        let (stalls, is_full) = (&context.node().stalls, context.is_full());
+        let (stalls, is_full) = (&context.stalls, context.is_full());
         // The log of a full disk may be waiting for space.
         Fitness::new(stalls.own().is_some() || log_stall::is_stalled(context) && !is_full, is_full)
     }
 
     pub fn of_member(context: &Context, id: NodeId) -> Fitness {
-        Fitness::new(context.node().conditions.is_stalled(id), context.full_members().contains(&id))
+        Fitness::new(context.conditions.is_stalled(id), context.full_members().contains(&id))
     }
 
     fn new(is_stalled: bool, is_full: bool) -> Fitness {

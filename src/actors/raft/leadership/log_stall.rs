@@ -46,7 +46,7 @@ impl StallDetector {
 /// does not hand over.
 pub(super) fn is_stalled(context: &Context) -> bool {
     let durable = || context.log.load().as_ref().map(|log| log.durable());
-    context.node().stalls.log_stalled_at.load().as_deref().is_some_and(|at| durable() == Some(*at))
+    context.stalls.log_stalled_at.load().as_deref().is_some_and(|at| durable() == Some(*at))
 }
 
 /// Monitors log flushes until this Raft instance stops.
@@ -57,7 +57,7 @@ pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
         let durable = log.durable();
         let is_stalled =
             detector.stalled_for(log.staged_bytes() > 0, durable, Instant::now()) >= stall_timeout;
-        context.node().stalls.log_stalled_at.store(is_stalled.then(|| Arc::new(durable)));
+        context.stalls.log_stalled_at.store(is_stalled.then(|| Arc::new(durable)));
         if is_stalled && !context.space.is_full() {
             log::warn!(
                 "this node's disk has stalled, so it acknowledges no writes; check the disk of its log"

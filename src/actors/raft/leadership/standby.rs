@@ -16,7 +16,7 @@ use super::takeover::query_voter_leases;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::replication::network::APPEND_STALL_TIMEOUT;
-use crate::actors::raft::replication::peers::{Channel, Lane, Timeout};
+use crate::actors::raft::replication::peers::{Lane, Timeout};
 use crate::actors::raft::rpc::Request;
 use crate::actors::raft::types::{Metrics, PeerNode};
 use crate::types::NodeId;
@@ -46,7 +46,7 @@ pub(super) async fn keep_connections_open(context: &Arc<Context>, raft: &Arc<Raf
         }
         // A restarted peer opens its standby connections to this node, so a new incoming connection signals a restart.
         let membership = *raft.metrics().borrow_watched().membership_config.log_id();
-        let seen = Some((membership, raft.term(), context.departures.connections_accepted()));
+        let seen = Some((membership, raft.term(), context.failure_tracker.connections_accepted()));
         if std::mem::replace(&mut last_seen, seen) != seen {
             interval = CHECK_INTERVAL;
         } else if Instant::now() < due {
@@ -75,16 +75,16 @@ fn standby_peers(metrics: &Metrics) -> Vec<(NodeId, &PeerNode)> {
 }
 
 async fn send_keepalives(context: &Context, metrics: &Metrics) {
-    let lanes = [Lane::Forward, Lane::Raft, Lane::Heartbeat].map(Channel::Lane);
+    let lanes = [Lane::Forward, Lane::Raft, Lane::Heartbeat];
     let standby =
         standby_peers(metrics).into_iter().flat_map(|(id, node)| lanes.map(|it| (id, node, it)));
     // A first burst of large writes must not wait for a handshake.
     let leader = metrics.current_leader.filter(|id| *id != metrics.id);
     let bulk =
-        leader.and_then(|id| Some((id, metrics.membership_config.get_node(&id)?, Channel::Bulk)));
+        leader.and_then(|id| Some((id, metrics.membership_config.get_node(&id)?, Lane::Bulk)));
     let timeout = Timeout::Stall(KEEPALIVE_TIMEOUT);
-    let requests = standby.chain(bulk).map(|(id, node, channel)| {
-        context.peers.ask_over(id, node, channel, &Request::AskLease, timeout)
+    let requests = standby.chain(bulk).map(|(id, node, lane)| {
+        context.peers.ask_with(id, node, lane, &Request::AskLease, timeout)
     });
     // The links log their own failures.
     join_all(requests).await;

@@ -65,7 +65,7 @@ async fn replace_failed_leaders(context: &Arc<Context>, raft: &Arc<RaftHandle>) 
         Detector::new(context, raft).next_failure(query).await
     {
         log::info!("leader {} has failed: {signal}", leader_name(&metrics_before, leader));
-        context.departures.note_failed(leader, signal);
+        context.failure_tracker.note_failed(leader, signal);
         let successor = match early_choice {
             Some(choice) => choice.await.ok().flatten(),
             None => None,
@@ -123,7 +123,7 @@ pub async fn query_voter_leases(context: Arc<Context>, metrics: Metrics) {
     });
     let without_lease: Vec<NodeId> = join_all(requests).await.into_iter().flatten().collect();
     if metrics.current_leader.is_some_and(|leader| without_lease.contains(&leader)) {
-        context.departures.note_without_lease(metrics.vote);
+        context.failure_tracker.note_without_lease(metrics.vote);
     }
 }
 
@@ -142,7 +142,7 @@ async fn run_takeover(
             None => choose_successor(context, leader, metrics_before).await,
         };
         let has_vote_changed = changes.borrow_watched().vote != metrics_before.vote;
-        if has_vote_changed || !context.departures.is_known_failed(leader) {
+        if has_vote_changed || !context.failure_tracker.is_known_failed(leader) {
             return;
         }
         // Reject the old leader's messages until the vote changes or this attempt times out.
@@ -156,7 +156,7 @@ async fn run_takeover(
                 "starting an election to replace the failed leader {}",
                 leader_name(metrics_before, leader)
             );
-            context.departures.note_candidacy(metrics_before.vote.leader_id.term + 1, leader);
+            context.failure_tracker.note_candidacy(metrics_before.vote.leader_id.term + 1, leader);
             let request = TransferLeaderRequest::new(metrics_before.vote, metrics_before.id, None);
             if !matches!(raft.handle_transfer_leader(request).await, Ok(Ok(()))) {
                 return;
@@ -214,7 +214,7 @@ async fn wait_for_lease_expiry<'a>(
     vote: &Vote,
 ) -> Option<IgnoreGuard<'a>> {
     let may_serve_lease_reads =
-        !context.departures.is_without_lease(vote) && !planted(PlantedBug::LeaseNotAwaited);
+        !context.failure_tracker.is_without_lease(vote) && !planted(PlantedBug::LeaseNotAwaited);
     let remaining = || {
         if !may_serve_lease_reads {
             return Duration::ZERO;
@@ -225,10 +225,10 @@ async fn wait_for_lease_expiry<'a>(
     };
     for _ in 0..MAX_ATTEMPTS {
         // Take the guard first, so that every message accepted before it is included in `remaining`.
-        let ignoring = context.departures.ignore(leader);
+        let ignoring = context.failure_tracker.ignore(leader);
         let remaining = remaining();
         if remaining.is_zero() {
-            let ignoring = context.departures.is_known_failed(leader).then_some(ignoring)?;
+            let ignoring = context.failure_tracker.is_known_failed(leader).then_some(ignoring)?;
             observer::delay(DelayPoint::Takeover).await;
             return Some(ignoring);
         }
@@ -247,7 +247,7 @@ pub async fn handle_failure_query(
     context: &Context,
     leader: NodeId,
 ) -> Result<Response, RequestError> {
-    match context.departures.wait_until_failed(leader, detection_timeout(context)).await {
+    match context.failure_tracker.wait_until_failed(leader, detection_timeout(context)).await {
         true if prefers_another(context) => {
             Ok(Response::GoneAndFull { last: last_log_id(context) })
         }
@@ -264,7 +264,8 @@ pub async fn vote(
     request: VoteRequest<TypeConfig>,
 ) -> Result<VoteResponse<TypeConfig>, RequestError> {
     let raft = context.raft()?;
-    let has_failed = context.departures.wait_until_failed(leader, detection_timeout(context)).await;
+    let has_failed =
+        context.failure_tracker.wait_until_failed(leader, detection_timeout(context)).await;
     let followed = raft.metrics().borrow_watched().vote;
     let is_next_term = request.vote.leader_id.term == followed.leader_id.term + 1;
     if !has_failed || !is_next_term || followed.leader_id.voted_for != leader {

@@ -218,7 +218,7 @@ impl Admin {
                     .get(&id)
                     .and_then(|matched| matched.as_ref())
                     .map(|matched| committed.saturating_sub(matched.index)),
-                calls: leads || self.context.reach.is_called_by(id),
+                calls: leads || self.context.reachability.is_called_by(id),
                 silent_for: match leads {
                     true => Duration::ZERO,
                     false => since_response.unwrap_or(Duration::MAX),

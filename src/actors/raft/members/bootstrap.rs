@@ -93,8 +93,7 @@ impl Shared {
         };
         let level = self.context.peers.dialer().versions.newest();
         let mut operations = vec![Operation::Raise { level }];
-        operations
-            .extend(self.context.node().root_password.iter().flat_map(RootPassword::operations));
+        operations.extend(self.context.root_password.iter().flat_map(RootPassword::operations));
         let mut commands = Vec::new();
         for operation in operations {
             // The time is 0 because the log clock starts only with the first leader.

@@ -14,7 +14,7 @@ use crate::types::{AccessChange, Operation};
 
 /// A search that reads each entry once.
 #[derive(Default)]
-pub(crate) struct ClientWrites {
+pub struct ClientWrites {
     next_index: u64,
     /// The last entry that may have changed a key.
     last_key_write: Option<u64>,

@@ -57,7 +57,7 @@ pub fn find_fault(disk: Arc<dyn Disk>) -> io::Result<Option<Finding>> {
 }
 
 /// An examined directory, with those of its files that are intact.
-pub(crate) struct Directory {
+pub struct Directory {
     pub contents: Contents,
     pub log: Option<(Log, LogWriter, Recovery)>,
     pub kv: Option<Kv>,
@@ -67,7 +67,7 @@ pub(crate) struct Directory {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum DirectoryError {
+pub enum DirectoryError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error(transparent)]

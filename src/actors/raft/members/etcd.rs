@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::admin::Admin;
-use crate::actors::messages::{RequestError, Write};
+use crate::actors::messages::{Origin, RequestError, Write};
 use crate::actors::raft::context::Context;
 use crate::actors::raft::write::write;
 use crate::types::{MemberAttributes, NodeId, Operation};
@@ -44,7 +44,7 @@ impl Admin {
         }
         let operation = Operation::EtcdUrl { node_id, url: url.cloned() };
         let request = Write::internal(operation, PUBLISH_TIMEOUT, true);
-        if let Err(error) = write(context, &request).await {
+        if let Err(error) = write(context, Origin::default(), &request).await {
             log::debug!("failed to publish this node's etcd client URL, will retry: {error}");
         }
     }

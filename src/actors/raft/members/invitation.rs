@@ -18,7 +18,7 @@ use crate::actors::messages::RequestError;
 use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::raft::actor::{RaftActor, Shared};
 use crate::actors::raft::rpc::MemberStanding;
-use crate::actors::raft::serve::{AcceptInvitation, Invitation};
+use crate::actors::raft::serve::Invitation;
 use crate::storage::identity::{Identity, Standing};
 use crate::types::{ClusterId, NodeId};
 
@@ -39,18 +39,10 @@ impl Handler<Invitation> for RaftActor {
     }
 }
 
-impl Handler<AcceptInvitation> for RaftActor {
-    type Result = ResponseActFuture<Self, Result<NodeId, RequestError>>;
-
-    fn handle(&mut self, terms: AcceptInvitation, ctx: &mut Self::Context) -> Self::Result {
-        self.handle(Invitation { terms, inviter: None }, ctx)
-    }
-}
-
 impl Shared {
     /// Accepts or refuses an invitation. Returns the incarnation that joins.
     async fn accept(self, invitation: Invitation) -> Result<NodeId, RequestError> {
-        let Invitation { terms: AcceptInvitation { cluster_id, replaces }, inviter } = invitation;
+        let Invitation { cluster_id, replaces, inviter } = invitation;
         let _guard = self.lifecycle_lock.lock().await;
         let identity = self.identity_store.identity();
         let status = identity.standing;
@@ -85,14 +77,11 @@ impl Shared {
     async fn refuse_unless_non_member(
         &self,
         identity: &Identity,
-        inviter: Option<PeerInfo>,
+        inviter: PeerInfo,
     ) -> Result<(), RequestError> {
         let admin = Admin::new(self.context.clone());
         // The members that this node knows may all have left or moved.
-        let mut standing = MemberStanding::Unknown;
-        if let Some(inviter) = inviter {
-            standing = admin.query_own_membership_at(&inviter).await;
-        }
+        let mut standing = admin.query_own_membership_at(&inviter).await;
         if standing == MemberStanding::Unknown {
             standing = admin.query_own_membership().await;
         }
@@ -119,8 +108,8 @@ impl Shared {
         // Evaluate the state only now, so that writes made during the wait are included.
         let status = self.context.status();
         // A cluster that was created closed is in use, unless it refuses all requests or shares a secret with the inviter.
-        let is_closed = self.context.node().root_password.is_some()
-            && self.context.hindrance.get(identity.cluster_id).is_none()
+        let is_closed = self.context.root_password.is_some()
+            && self.context.not_ready.get(identity.cluster_id).is_none()
             && !self.context.peers.dialer().secret.is_required();
         let is_empty = !Admin::new(self.context.clone()).holds_data() && status.member_count <= 1;
         if is_empty && is_closed {

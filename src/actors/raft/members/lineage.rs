@@ -8,7 +8,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 
 use super::probe::{Probe, probe};
-use crate::actors::messages::{Member, Members, RequestError, Write};
+use crate::actors::messages::{Member, Members, Origin, RequestError, Write};
 use crate::actors::raft::context::Context;
 use crate::actors::raft::state_machine::stored_members;
 use crate::actors::raft::write::write;
@@ -22,7 +22,7 @@ const MAX_PREDECESSORS: usize = 16;
 
 /// A cluster from which this one was recovered.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Predecessor {
+pub struct Predecessor {
     pub cluster_id: ClusterId,
     /// The last revision that both clusters have.
     pub revision: Revision,
@@ -35,7 +35,7 @@ pub(crate) struct Predecessor {
 
 /// What a node tells the nodes of other clusters. It travels as JSON, so that a later release can add fields.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Lineage {
+pub struct Lineage {
     pub cluster_id: ClusterId,
     pub predecessors: Vec<Predecessor>,
     /// Whether this node has confirmed that the predecessors were lost.
@@ -47,7 +47,7 @@ pub(crate) struct Lineage {
 
 /// What this node has found out about the predecessors of its cluster.
 #[derive(Default)]
-pub(crate) struct Findings {
+pub struct Findings {
     /// This node's cluster, once that is known to replace the predecessors.
     pub confirmed_for: Option<ClusterId>,
     /// Whether one of them may still be in service instead.
@@ -110,6 +110,7 @@ impl Context {
         if decided < Some(is_successor) {
             write(
                 self,
+                Origin::default(),
                 &Write::internal(Operation::DecideRecovery { is_successor }, timeout, true),
             )
             .await?;
@@ -123,7 +124,7 @@ impl Context {
         timeout: Duration,
     ) -> Result<(), RequestError> {
         let Findings { confirmed_for, is_rehearsal, is_provisional, .. } =
-            *self.node().recovery.findings.borrow();
+            *self.recovery.findings.borrow();
         let takes_over = is_provisional && !planted(PlantedBug::AdmissionConfirmsNothing)
             || confirmed_for == Some(self.identity.borrow().cluster_id);
         if takes_over || is_rehearsal {
@@ -134,7 +135,7 @@ impl Context {
 
     pub(crate) fn lineage(&self) -> io::Result<Lineage> {
         let Identity { cluster_id, standing, .. } = *self.identity.borrow();
-        let Findings { confirmed_for, .. } = *self.node().recovery.findings.borrow();
+        let Findings { confirmed_for, .. } = *self.recovery.findings.borrow();
         let Members { leader, mut members } = self.members();
         if members.is_empty() && standing.takes_part() {
             // Raft is about to start.
@@ -171,7 +172,7 @@ impl Context {
         let mut queries: FuturesUnordered<_> = members.into_iter().map(ask).collect();
         while let Some(evidence) = queries.next().await {
             if evidence.is_some() && self.takes_part() && self.own_id() == own_id {
-                self.node().recovery.successor.send_replace(evidence);
+                self.recovery.successor.send_replace(evidence);
                 return true;
             }
         }

@@ -14,7 +14,7 @@ use crate::types::ClusterId;
 
 /// The checks that can keep a node from serving, in the order in which they are reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Cause {
+pub enum Cause {
     /// A recovered cluster has replaced this one.
     Superseded,
     /// This node was recovered, and may not take the place of its old cluster.

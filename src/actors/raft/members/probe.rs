@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The result of asking an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Probe<T = Box<FoundNode>> {
+pub enum Probe<T = Box<FoundNode>> {
     Answered(T),
     /// The machine refuses the connection, so no node listens there.
     Nobody,
@@ -32,7 +32,7 @@ pub(crate) enum Probe<T = Box<FoundNode>> {
 
 /// The reason why a probe has no result, with its error message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Doubt {
+pub enum Doubt {
     /// Nothing came back: the machine is gone, hangs or cannot be reached, or the connection closed without a byte.
     Silent(String),
     /// A program runs there, but the handshake failed, as with another secret or certificate.
@@ -40,7 +40,7 @@ pub(crate) enum Doubt {
 }
 
 /// An authenticated node.
-pub(crate) struct FoundNode {
+pub struct FoundNode {
     /// The address at which it was found.
     pub address: String,
     pub info: PeerInfo,

@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::actors::messages::Write;
 use crate::actors::messages::diagnostics::Backlog;
+use crate::actors::messages::{Origin, Write};
 use crate::actors::raft::context::Context;
 use crate::actors::raft::write;
 use crate::types::{Access, AccessChange, AccountChange, Operation, ROOT};
 
 /// The password of `root`.
-pub(crate) struct RootPassword {
+pub struct RootPassword {
     pub hash: String,
     /// The rules that are in force.
     pub access: watch::Receiver<Arc<Access>>,
@@ -36,15 +36,15 @@ impl RootPassword {
 
 /// Creates `root` whenever the store has no users, until the node stops.
 pub(crate) async fn create_root(context: Arc<Context>) {
-    let Some(password) = &context.node().root_password else { return };
+    let Some(password) = &context.root_password else { return };
     let mut access = password.access.clone();
     while access.wait_for(|access| access.users.is_empty()).await.is_ok() {
-        if context.hindrance.backlog() == Backlog::Nothing && context.takes_part() {
+        if context.not_ready.backlog() == Backlog::Nothing && context.takes_part() {
             for operation in password.operations() {
                 let timeout = context.timing.no_leader_timeout();
                 let request =
                     Write { operation, request_id: None, timeout, forward: true, trace: None };
-                if let Err(error) = write::write(&context, &request).await {
+                if let Err(error) = write::write(&context, Origin::default(), &request).await {
                     log::debug!("failed to create the user {ROOT}, retrying: {error}");
                     break;
                 }

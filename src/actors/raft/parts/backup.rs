@@ -14,7 +14,7 @@ const MAX_WRITERS: usize = 256;
 
 /// The backup of one store.
 #[derive(Default)]
-pub(crate) struct Backup {
+pub struct Backup {
     /// The id of the key that encrypts the backups and the files.
     pub key_id: Option<String>,
     pub location: Option<String>,

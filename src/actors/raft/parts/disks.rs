@@ -12,14 +12,13 @@ use crate::actors::raft::report::PROBE_TIMEOUT;
 use crate::actors::storage::{ProbeStoreDisk, StoreStatus};
 use crate::storage::disk::Disk;
 
-/// A node's disks. The default belongs to no node, and fails its probe of the log.
-#[derive(Default)]
-pub(crate) struct Disks {
+/// A node's disks.
+pub struct Disks {
     /// The average duration of the log's recent fsyncs, published after each.
     pub log_fsyncs: watch::Sender<Duration>,
     pub store: Arc<StoreStatus>,
-    log_probes: Option<Recipient<ProbeDisk>>,
-    store_probes: Option<Recipient<ProbeStoreDisk>>,
+    log_probes: Recipient<ProbeDisk>,
+    store_probes: Recipient<ProbeStoreDisk>,
     log_turn: Arc<Mutex<()>>,
     store_turn: Arc<Mutex<()>>,
 }
@@ -31,8 +30,8 @@ impl Disks {
         store_probes: Recipient<ProbeStoreDisk>,
         store: Arc<StoreStatus>,
     ) -> Disks {
-        let (log_probes, store_probes) = (Some(log_probes), Some(store_probes));
-        Disks { log_fsyncs, store, log_probes, store_probes, ..Disks::default() }
+        let (log_turn, store_turn) = Default::default();
+        Disks { log_fsyncs, store, log_probes, store_probes, log_turn, store_turn }
     }
 
     /// Waits for an fsync of the log's disk. Any counts, since the one that this requests may queue behind several.
@@ -40,7 +39,7 @@ impl Disks {
         let mut fsyncs = self.log_fsyncs.subscribe();
         let requested = async {
             let _turn = self.log_turn.clone().lock_owned().await;
-            self.log_probes.as_ref()?.send(ProbeDisk { _turn, sent_at: Instant::now() }).await.ok()
+            self.log_probes.send(ProbeDisk { _turn, sent_at: Instant::now() }).await.ok()
         };
         let probe = async {
             tokio::select! {
@@ -67,8 +66,10 @@ impl Disks {
                 limit: PROBE_TIMEOUT * 9 / 10,
                 _turn,
             };
-            let actor = self.store_probes.as_ref().filter(|_| !self.store.is_disk_busy())?;
-            actor.send(message).await.ok()?.err()
+            if self.store.is_disk_busy() {
+                return None;
+            }
+            self.store_probes.send(message).await.ok()?.err()
         };
         let error =
             timeout(PROBE_TIMEOUT, probe).await.ok().flatten().map(|error| error.to_string());

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 #[derive(Default)]
-pub(crate) struct LogHold {
+pub struct LogHold {
     /// The size by which the hold may grow the log; 0 without a backup.
     max_bytes: u64,
     first_kept: AtomicU64,

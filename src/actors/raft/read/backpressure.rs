@@ -65,7 +65,7 @@ pub(crate) fn serve(context: &Context, index: u64) -> Result<Response, RequestEr
     let raft = context.raft()?;
     if context.leads(&raft) && *context.applied.borrow() > index {
         knobs::probe("follower_read_delayed");
-        context.node().write_queue.pause_expensive_writes();
+        context.write_queue.pause_expensive_writes();
     }
     Ok(Response::Done)
 }

@@ -21,7 +21,7 @@ use crate::types::NodeId;
 
 /// A voter's promise to the leader of `term`.
 #[derive(Clone, Copy)]
-pub(crate) struct Promise {
+pub struct Promise {
     pub term: u64,
     /// The time at which the leader sent the heartbeat.
     pub since: Instant,
@@ -29,7 +29,7 @@ pub(crate) struct Promise {
 }
 
 /// The last promise of each member.
-pub(crate) type Promises = BTreeMap<NodeId, Promise>;
+pub type Promises = BTreeMap<NodeId, Promise>;
 
 impl Context {
     /// Returns how much longer this node must neither vote nor campaign, because it may have made a promise just before

@@ -46,7 +46,7 @@ pub struct Quorum {
 
 /// The term of a follower's stored vote, at a time after its waiting reads began.
 #[derive(Clone, Copy)]
-pub(crate) struct TermReport {
+pub struct TermReport {
     pub node_id: NodeId,
     pub term: u64,
 }

@@ -263,7 +263,7 @@ async fn run_round(context: &Context) -> Round {
                 Err(PeerError::Failed(error @ RequestError::NoLeader { .. })) => Err(error),
                 Err(error) => {
                     if error.surely_unsent() {
-                        context.reach.require_recheck();
+                        context.reachability.require_recheck();
                     }
                     Err(no_leader(&error.to_string()))
                 }

@@ -25,14 +25,16 @@ use openraft::type_config::TypeConfigExt;
 use openraft::{OptionalSend, RaftNetworkV2, StorageError};
 use tokio::time::Instant;
 
-use super::peers::{Channel, Lane, PeerError, Peers, Timeout};
+use super::peers::{Lane, PeerError, Peers, Timeout};
 use super::pipeline::{self, EMPTY_REQUEST_DELAY, Signals};
 use super::transfer::{self, Pace, SendError};
+use crate::actors::fatal_cause::FatalCause;
 use crate::actors::peer::link::LinkError;
+use crate::actors::raft::context::Context;
 use crate::actors::raft::leadership::failure_tracker::FailureTracker;
+use crate::actors::raft::log_needs::NeedsTable;
 use crate::actors::raft::log_store::LogStore;
 use crate::actors::raft::observer::{self, Event};
-use crate::actors::raft::purge::CatchUps;
 use crate::actors::raft::read::lease::Promise;
 use crate::actors::raft::rpc::{self, AppendEntriesResponse, Request, Response};
 use crate::actors::raft::state_machine::SnapshotData;
@@ -41,17 +43,20 @@ use crate::planted_bugs::{PlantedBug, planted};
 use crate::sync::Mutex;
 use crate::types::NodeId;
 
-/// The factory that creates a client for each peer.
+/// The state that the clients of all peers share.
+#[derive(Clone)]
 pub struct NetworkFactory {
-    own_id: NodeId,
-    peers: Peers,
+    pub(super) own_id: NodeId,
+    pub(super) peers: Peers,
+    pub(super) log: LogStore,
+    pub(super) log_needs: Arc<NeedsTable>,
+    pub(super) fatal_cause: FatalCause,
     acknowledged: Acknowledged,
     signals: Signals,
-    catch_ups: CatchUps,
     /// The rate limit for snapshots to each peer; 0 means unlimited.
     snapshot_bytes_per_second: u64,
+    max_window_bytes: usize,
     failure_tracker: Arc<FailureTracker>,
-    log: LogStore,
 }
 
 /// The highest log index that each peer has acknowledged, with the leader vote under which it did so. Shared by all
@@ -77,25 +82,19 @@ impl Acknowledged {
 }
 
 impl NetworkFactory {
-    pub fn new(
-        own_id: NodeId,
-        peers: Peers,
-        signals: Signals,
-        catch_ups: CatchUps,
-        snapshot_bytes_per_second: u64,
-        failure_tracker: Arc<FailureTracker>,
-        log: LogStore,
-    ) -> NetworkFactory {
-        let acknowledged = Acknowledged::default();
+    /// Copies its parts of `context`. A reference to the whole would keep the Raft instance of a killed node alive.
+    pub(crate) fn new(context: &Context, signals: Signals, log: LogStore) -> NetworkFactory {
         NetworkFactory {
-            own_id,
-            peers,
-            acknowledged,
-            signals,
-            catch_ups,
-            snapshot_bytes_per_second,
-            failure_tracker,
+            own_id: context.own_id(),
+            peers: context.peers.clone(),
             log,
+            log_needs: context.log_needs.clone(),
+            fatal_cause: context.fatal_cause.clone(),
+            acknowledged: Acknowledged::default(),
+            signals,
+            snapshot_bytes_per_second: context.timing.snapshot_bytes_per_second,
+            max_window_bytes: context.memory.transfer_buffer_bytes(),
+            failure_tracker: context.failure_tracker.clone(),
         }
     }
 }
@@ -104,19 +103,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     type Network = PeerClient;
 
     async fn new_client(&mut self, target: NodeId, node: &PeerNode) -> PeerClient {
-        PeerClient {
-            own_id: self.own_id,
-            target,
-            node: node.clone(),
-            peers: self.peers.clone(),
-            acknowledged: self.acknowledged.clone(),
-            signals: self.signals.clone(),
-            catch_ups: self.catch_ups.clone(),
-            lane: Lane::Raft,
-            snapshot_bytes_per_second: self.snapshot_bytes_per_second,
-            failure_tracker: self.failure_tracker.clone(),
-            log: self.log.clone(),
-        }
+        PeerClient { shared: self.clone(), target, node: node.clone(), lane: Lane::Raft }
     }
 
     async fn new_heartbeat_client(&mut self, target: NodeId, node: &PeerNode) -> PeerClient {
@@ -125,18 +112,13 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
 }
 
 /// The client for Raft RPCs to one peer.
+#[derive(derive_more::Deref)]
 pub struct PeerClient {
-    pub(super) own_id: NodeId,
+    #[deref]
+    shared: NetworkFactory,
     pub(super) target: NodeId,
     pub(super) node: PeerNode,
-    pub(super) peers: Peers,
-    acknowledged: Acknowledged,
-    signals: Signals,
-    pub(super) catch_ups: CatchUps,
-    pub(super) log: LogStore,
     lane: Lane,
-    snapshot_bytes_per_second: u64,
-    failure_tracker: Arc<FailureTracker>,
 }
 
 /// The time for which an append with entries may make no progress: well above the slowest fsync. openraft's own timeout is
@@ -156,10 +138,7 @@ impl PeerClient {
         let limit = if is_replication { Timeout::Stall(timeout) } else { Timeout::total(timeout) };
         // A leader may be handing over because its entries block their connection.
         let lane = if action == RPCTypes::TransferLeader { Lane::Heartbeat } else { self.lane };
-        let result = self
-            .peers
-            .ask_over(self.target, &self.node, Channel::Lane(lane), &request, limit)
-            .await;
+        let result = self.peers.ask_with(self.target, &self.node, lane, &request, limit).await;
         result.map_err(|error| self.rpc_error(error, action, timeout))
     }
 
@@ -395,12 +374,15 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let pace =
-            Pace { timeout: option.soft_ttl(), bytes_per_second: self.snapshot_bytes_per_second };
+        let pace = Pace {
+            timeout: option.soft_ttl(),
+            bytes_per_second: self.snapshot_bytes_per_second,
+            max_window_bytes: self.max_window_bytes,
+        };
         let metrics = self.peers.dialer().metrics.clone();
         let started = Instant::now();
         let upto = snapshot.meta.last_log_id.as_ref().map_or(0, |id| id.index);
-        let mut catch_up = self.catch_ups.register(self.target, &self.node.name, upto);
+        let mut catch_up = self.log_needs.begin_transfer(self.target, &self.node.name, upto);
         let sending = async {
             let response = transfer::send(self, vote, snapshot, pace).await?;
             let is_valid = response.vote == vote || self.supersedes(response.vote, vote);
@@ -420,7 +402,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 // Report a storage error: a leader that cannot read its own state would prevent the follower from ever
                 // catching up.
                 SendError::Own(error) => {
-                    self.peers.node().fatal_cause.note(&error);
+                    self.fatal_cause.note(&error);
                     StorageError::read_snapshot(None, TypeConfig::err_from_error(&error)).into()
                 }
             }),
@@ -433,7 +415,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 metrics.snapshot_send.observe(started.elapsed());
             }
             Err(_) => {
-                self.catch_ups.unregister(self.target, catch_up.number);
+                self.log_needs.abandon_transfer(self.target, &catch_up);
                 metrics.snapshot_send_failures.inc();
             }
         }

@@ -16,12 +16,12 @@ use tokio::time::Instant;
 
 use super::addresses::Addresses;
 use super::round_trips::RoundTrips;
+use super::transfer::Sources;
 use crate::actors::messages::RequestError;
 use crate::actors::peer::dial::Dialer;
 use crate::actors::peer::handshake::{PeerInfo, Purpose};
 use crate::actors::peer::link::{Link, LinkError};
 use crate::actors::raft::context::RaftTiming;
-use crate::actors::raft::parts::NodeParts;
 use crate::actors::raft::read::lease::Promises;
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::types::PeerNode;
@@ -37,28 +37,14 @@ pub enum Lane {
     Raft,
     Forward,
     Snapshot,
-}
-
-/// One of the connections to a member. [`Lane`] is released, and cannot get further variants.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Channel {
-    Lane(Lane),
     /// A second connection for forwarded writes, which takes the large ones.
+    #[strum(serialize = "forward")]
     Bulk,
-}
-
-impl Channel {
-    fn lane(self) -> Lane {
-        match self {
-            Channel::Lane(lane) => lane,
-            Channel::Bulk => Lane::Forward,
-        }
-    }
 }
 
 /// The limit on the wait for a response.
 #[derive(Clone, Copy)]
-pub(crate) enum Timeout {
+pub enum Timeout {
     /// The caller's own deadline. The request is withdrawn if it is unsent after `send_within` for lack of a connection.
     Total { limit: Duration, send_within: Option<Duration> },
     /// The time for which nothing may move on the connection. This suits whatever may be large, or wait behind something large.
@@ -75,13 +61,13 @@ impl Timeout {
 #[derive(Clone)]
 pub struct Peers {
     dialer: Dialer,
-    links: Arc<Mutex<BTreeMap<(NodeId, Channel), Link>>>,
+    links: Arc<Mutex<BTreeMap<(NodeId, Lane), Link>>>,
     monitoring_links: Arc<Mutex<BTreeMap<NodeId, Link>>>,
     addresses: Arc<Mutex<Addresses>>,
     round_trips: Arc<Mutex<RoundTrips>>,
     promises: Arc<Mutex<Promises>>,
-    /// See [`NodeParts`]. This is the one private field through which `Context` reaches them.
-    node: Arc<NodeParts>,
+    /// The snapshots that this node is sending.
+    pub snapshot_sources: Arc<Sources>,
 }
 
 /// The error of a peer request.
@@ -108,10 +94,6 @@ impl PeerError {
 
 impl Peers {
     pub fn new(dialer: Dialer) -> Peers {
-        Peers::of_node(dialer, Arc::default())
-    }
-
-    pub(crate) fn of_node(dialer: Dialer, node: Arc<NodeParts>) -> Peers {
         Peers {
             dialer,
             links: Arc::default(),
@@ -119,12 +101,8 @@ impl Peers {
             addresses: Arc::default(),
             round_trips: Arc::default(),
             promises: Arc::default(),
-            node,
+            snapshot_sources: Arc::default(),
         }
-    }
-
-    pub(in crate::actors::raft) fn node(&self) -> &NodeParts {
-        &self.node
     }
 
     /// Returns the address at which to dial a member.
@@ -134,18 +112,14 @@ impl Peers {
 
     /// Returns the link to a member. Opens a new one if the address has changed.
     pub fn link(&self, node_id: NodeId, node: &PeerNode, lane: Lane) -> Link {
-        self.link_for(node_id, node, Channel::Lane(lane))
-    }
-
-    pub(crate) fn link_for(&self, node_id: NodeId, node: &PeerNode, channel: Channel) -> Link {
         let address = self.address(node_id, node);
         let mut links = self.links.lock();
-        match links.get(&(node_id, channel)) {
+        match links.get(&(node_id, lane)) {
             Some(link) if link.address() == address => link.clone(),
             _ => {
                 let purpose = Purpose::Member { expect: node_id };
                 let link = Link::open(self.dialer.clone(), &address, purpose);
-                links.insert((node_id, channel), link.clone());
+                links.insert((node_id, lane), link.clone());
                 link
             }
         }
@@ -185,7 +159,7 @@ impl Peers {
     /// Returns the protocol version of the heartbeat connection to a member, or `None` if there is none.
     pub fn version(&self, node_id: NodeId) -> Option<Level> {
         let links = self.links.lock();
-        links.get(&(node_id, Channel::Lane(Lane::Heartbeat)))?.version()
+        links.get(&(node_id, Lane::Heartbeat))?.version()
     }
 
     /// Returns whether any link to a member has an open connection.
@@ -197,7 +171,7 @@ impl Peers {
     /// Returns the bytes of entries and snapshot chunks that are on their way to a member, if it has sent a receipt within `period`.
     pub(crate) fn arriving_bytes(&self, node_id: NodeId, period: Duration) -> Option<u64> {
         let links = self.links.lock();
-        let state = |lane| Some(&links.get(&(node_id, Channel::Lane(lane)))?.state);
+        let state = |lane| Some(&links.get(&(node_id, lane))?.state);
         let moving = [Lane::Raft, Lane::Snapshot]
             .into_iter()
             .filter_map(state)
@@ -215,10 +189,10 @@ impl Peers {
     /// Removes the links of a lane, so that the next request opens a new one. An old link closes after its last request.
     pub fn close(&self, node_id: NodeId, lane: Lane) -> Option<Link> {
         let mut links = self.links.lock();
-        if lane == Channel::Bulk.lane() {
-            links.remove(&(node_id, Channel::Bulk));
+        if lane == Lane::Forward {
+            links.remove(&(node_id, Lane::Bulk));
         }
-        links.remove(&(node_id, Channel::Lane(lane)))
+        links.remove(&(node_id, lane))
     }
 
     /// Records the members' current addresses and drops the links to non-members.
@@ -227,7 +201,7 @@ impl Peers {
         links.retain(|(node_id, _), _| members.contains_key(node_id));
         self.monitoring_links.lock().retain(|node_id, _| members.contains_key(node_id));
         self.round_trips.lock().retain(|node_id| members.contains_key(node_id));
-        self.node.snapshot_sources.retain(|node_id| members.contains_key(&node_id));
+        self.snapshot_sources.retain(|node_id| members.contains_key(&node_id));
         self.promises().retain(|node_id, _| members.contains_key(node_id));
         self.addresses.lock().remember(members);
     }
@@ -284,20 +258,20 @@ impl Peers {
         request: &Request,
         timeout: Duration,
     ) -> Result<Response, PeerError> {
-        self.ask_over(node_id, node, Channel::Lane(lane), request, Timeout::total(timeout)).await
+        self.ask_with(node_id, node, lane, request, Timeout::total(timeout)).await
     }
 
-    /// Like `ask`, over any channel and with any kind of timeout.
-    pub(crate) async fn ask_over(
+    /// Like `ask`, with any kind of timeout.
+    pub(crate) async fn ask_with(
         &self,
         node_id: NodeId,
         node: &PeerNode,
-        channel: Channel,
+        lane: Lane,
         request: &Request,
         timeout: Timeout,
     ) -> Result<Response, PeerError> {
-        let (started, lane) = (Instant::now(), channel.lane());
-        let link = self.link_for(node_id, node, channel);
+        let started = Instant::now();
+        let link = self.link(node_id, node, lane);
         // These requests wait for neither a disk nor another node, so on an open connection they take one round trip.
         let is_immediate = matches!(request, Request::AskLease | Request::AskClock);
         let was_connected = link.version().is_some();

@@ -21,7 +21,7 @@ const LASTING_SAMPLES: usize = 3;
 
 /// The recent round-trip times to each member.
 #[derive(Default)]
-pub(crate) struct RoundTrips {
+pub struct RoundTrips {
     peers: BTreeMap<NodeId, Samples>,
     leader_changed_at: Option<Instant>,
 }

@@ -63,13 +63,15 @@ const MAX_BURST: Duration = Duration::from_millis(100);
 /// longer.
 const MAX_CHUNK_INTERVAL: Duration = Duration::from_secs(8);
 
-/// The timeout and rate limit of a snapshot transfer.
+/// The timeout and the limits of a snapshot transfer.
 #[derive(Debug, Clone, Copy)]
 pub struct Pace {
     /// The time for which a chunk may make no progress.
     pub timeout: Duration,
     /// The average rate, enforced by sleeping between chunks; 0 means unlimited.
     pub bytes_per_second: u64,
+    /// The limit on the chunks that wait for their acknowledgement.
+    pub max_window_bytes: usize,
 }
 
 impl Pace {
@@ -92,7 +94,7 @@ pub(super) async fn send(
     pace: Pace,
 ) -> Result<SnapshotResponse<TypeConfig>, SendError> {
     let last = snapshot.meta.last_log_id.ok_or_else(abandoned)?;
-    CatchUp::new(client, &client.log, vote, pace, log_id(&last), snapshot).run().await
+    CatchUp::new(client, vote, pace, log_id(&last), snapshot).run().await
 }
 
 /// Sends all chunks at the configured rate and waits until they are acknowledged. Returns their number.

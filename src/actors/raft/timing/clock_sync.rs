@@ -59,7 +59,7 @@ impl Context {
     /// Returns the offset that converts deadlines to wall-clock time.
     pub(crate) fn clock_offset(&self) -> ClockOffset {
         // On a node that is starting or catching up, the periodic check may not have seen the cluster's offset yet.
-        if !self.log_clock.is_synchronized() || self.hindrance.backlog() != Backlog::Nothing {
+        if !self.log_clock.is_synchronized() || self.not_ready.backlog() != Backlog::Nothing {
             self.load_log_clock();
         }
         let recorded_ms = self.log_clock.ahead_ms();
@@ -74,7 +74,7 @@ impl Context {
 
     /// Returns whether the cluster's offset may be among the entries that this node has yet to apply after its start.
     pub(crate) fn may_lack_clock_offset(&self) -> bool {
-        match self.hindrance.backlog() {
+        match self.not_ready.backlog() {
             Backlog::Nothing => false,
             Backlog::Everything | Backlog::Endless => true,
             // A power cut can take back an offset. If the node's own clocks confirm its offset, renewals need not wait.

@@ -265,8 +265,7 @@ impl Term<'_> {
         }
         let grace = if is_new_leader { GRACE.max(ack_age) } else { ack_age };
         // A renewal that is still waiting for its permit may have arrived in time.
-        let grace_ms =
-            grace.max(self.context.node().write_queue.renewal_delay()).as_millis() as u64;
+        let grace_ms = grace.max(self.context.write_queue.renewal_delay()).as_millis() as u64;
         let expire = Operation::ExpireWithGrace { grace_ms };
         self.task.has_passed(|state| state.next_deadline_with_grace_ms(grace_ms)).then_some(expire)
     }

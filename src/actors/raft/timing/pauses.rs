@@ -18,7 +18,7 @@ const MIN_PAUSE: Duration = Duration::from_millis(10);
 const MAX_PAUSES: usize = 16;
 
 #[derive(Default)]
-pub(crate) struct Pauses(Mutex<State>);
+pub struct Pauses(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -51,7 +51,7 @@ impl Pauses {
 impl Context {
     /// Returns the most real time that `age` on the monotonic clock can stand for.
     pub(in crate::actors::raft) fn with_pauses(&self, age: Duration) -> Duration {
-        self.node().pauses.added_to(age, || self.clock.unix_ms())
+        self.pauses.added_to(age, || self.clock.unix_ms())
     }
 
     /// Compares the clocks. Unless that happens regularly, a pause is noticed late, and is added to ages that began after it.

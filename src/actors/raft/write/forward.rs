@@ -12,7 +12,7 @@ use crate::actors::messages::{Destination, Origin, RequestError, Transit, Write}
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
 use crate::actors::raft::leadership::unless_replaced;
-use crate::actors::raft::replication::peers::{self, Channel, Lane, PeerError, Timeout};
+use crate::actors::raft::replication::peers::{self, Lane, PeerError, Timeout};
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::tracker::{ProposalTag, Resolution, TrackedProposal};
 use crate::actors::raft::types::PeerNode;
@@ -20,7 +20,7 @@ use crate::codec::CodecError;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::NodeId;
 
-/// The size of a write and its response from which it takes the bulk channel. The window leaves the other one responsive, but cannot
+/// The size of a write and its response from which it takes the bulk lane. The window leaves the other one responsive, but cannot
 /// divide a large write.
 const MIN_BULK_BYTES: u64 = 32 * 1024;
 
@@ -29,7 +29,7 @@ const MIN_BULK_BYTES: u64 = 32 * 1024;
 struct Route<'a> {
     leader: NodeId,
     node: &'a PeerNode,
-    channel: Channel,
+    lane: Lane,
 }
 
 /// Sends a write to the leader once, and finds out what became of it.
@@ -42,12 +42,12 @@ pub(super) async fn forward(
     write: &Write,
     deadline: Instant,
 ) -> Attempt {
-    context.node().write_queue.set_destination(Destination::Leader);
+    context.write_queue.set_destination(Destination::Leader);
     // A write with a request id needs no tracking, but a withdrawal relies on its term.
     let is_withdrawable = origin.is_unsettled();
     let tracked = (!is_repeatable(write) || is_withdrawable).then(|| raft.track());
     let tag = tracked.as_ref().map(|tracked| tracked.tag);
-    let number = context.node().write_queue.withdrawals.next_number();
+    let number = context.write_queue.withdrawals.next_number();
     let timeout = inner_timeout(deadline.saturating_duration_since(Instant::now()));
     let request = Request::ClientWrite {
         operation: write.operation.clone(),
@@ -63,14 +63,14 @@ pub(super) async fn forward(
         let round_trip = context.peers.round_trip(leader, &context.timing);
         Path { latency: round_trip, round_trip }
     };
-    let mut transit = context.node().write_queue.begin_transit(&write.operation, path);
+    let mut transit = context.write_queue.begin_transit(&write.operation, path);
     let is_bulk = transit.as_ref().is_some_and(|transit| transit.len_bytes() >= MIN_BULK_BYTES);
-    let channel = if is_bulk { Channel::Bulk } else { Channel::Lane(Lane::Forward) };
-    let route = Route { leader, node, channel };
+    let lane = if is_bulk { Lane::Bulk } else { Lane::Forward };
+    let route = Route { leader, node, lane };
     let sent = tag.filter(|_| is_withdrawable).map(|ProposalTag { term, .. }| SentWrite {
         leader,
         node,
-        channel,
+        lane,
         number,
         term,
     });
@@ -119,14 +119,14 @@ pub(super) async fn forward(
 /// that, because it also waits in the leader's queue.
 async fn confirm_receipt(
     context: &Context,
-    Route { leader, node, channel }: Route<'_>,
+    Route { leader, node, lane }: Route<'_>,
     transit: Option<&mut Transit<'_>>,
     deadline: Instant,
 ) -> Infallible {
     if let Some(transit) = transit.filter(|transit| transit.needs_receipt) {
         let timeout = deadline.saturating_duration_since(Instant::now());
         // `Peers::ask` would take the time for a round trip.
-        let link = context.peers.link_for(leader, node, channel);
+        let link = context.peers.link(leader, node, lane);
         if peers::ask(&link, &Request::AskLease, timeout).await.is_ok() {
             transit.note_received();
         }
@@ -166,7 +166,7 @@ async fn resolve(
 async fn send(
     context: &Context,
     raft: &RaftHandle,
-    Route { leader, node, channel }: Route<'_>,
+    Route { leader, node, lane }: Route<'_>,
     request: &Request,
     may_abandon: bool,
     deadline: Instant,
@@ -175,11 +175,9 @@ async fn send(
     // Connecting to a dead machine hangs instead of failing, and a new leader may be elected in the meantime.
     let send_within = Some(context.timing.heartbeat_interval);
     let timeout = Timeout::Total { limit: timeout, send_within };
-    let response = context.peers.ask_over(leader, node, channel, request, timeout);
-    let is_late_on_open_connection = || {
-        Instant::now() >= deadline
-            && context.peers.link_for(leader, node, channel).version().is_some()
-    };
+    let response = context.peers.ask_with(leader, node, lane, request, timeout);
+    let is_late_on_open_connection =
+        || Instant::now() >= deadline && context.peers.link(leader, node, lane).version().is_some();
     match unless_replaced(context, raft, leader, may_abandon, response).await {
         Ok(Response::Written(outcome)) => Attempt::Done(outcome),
         Ok(_) => Attempt::Unknown { reason: PeerError::Mismatch.to_string() },

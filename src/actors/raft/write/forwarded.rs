@@ -67,7 +67,7 @@ async fn propose_forwarded(
         None
     };
     let client = || ClientId::new(user, connection);
-    let queue = &context.node().write_queue;
+    let queue = &context.write_queue;
     let permit = tokio::select! {
         biased;
         permit = queue.enter(&write.operation, client, None, deadline) => permit,

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use super::Attempt;
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
-use crate::actors::raft::replication::peers::{self, Channel, Lane};
+use crate::actors::raft::replication::peers::{self, Lane};
 use crate::actors::raft::rpc::Request;
 use crate::knobs;
 use crate::types::Operation;
@@ -21,7 +21,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs until this Raft instance stops.
 pub(in crate::actors::raft) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
-    let queue = &context.node().write_queue;
+    let queue = &context.write_queue;
     while context.is_running(&raft) {
         tokio::select! {
             biased;
@@ -43,8 +43,8 @@ async fn round_trip(context: &Context, raft: &Arc<RaftHandle>) -> bool {
         );
     }
     let Some((leader, node)) = context.leader(raft) else { return false };
-    let links = [Channel::Lane(Lane::Forward), Channel::Bulk]
-        .map(|channel| context.peers.link_for(leader, &node, channel));
+    let links =
+        [Lane::Forward, Lane::Bulk].map(|channel| context.peers.link(leader, &node, channel));
     let requests = links.iter().map(|link| peers::ask(link, &Request::AskLease, REQUEST_TIMEOUT));
     join_all(requests).await.iter().all(Result::is_ok)
 }

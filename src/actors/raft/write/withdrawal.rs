@@ -8,17 +8,17 @@ use tokio::time::sleep;
 
 use crate::actors::raft::batching::propose::RaftHandle;
 use crate::actors::raft::context::Context;
-use crate::actors::raft::replication::peers::{Channel, Lane, Timeout};
+use crate::actors::raft::replication::peers::{Lane, Timeout};
 use crate::actors::raft::rpc::Request;
 use crate::actors::raft::types::PeerNode;
 use crate::types::NodeId;
 
-/// A write that was sent to `leader` over `channel`.
+/// A write that was sent to `leader` over `lane`.
 #[derive(Clone, Copy)]
 pub(super) struct SentWrite<'a> {
     pub leader: NodeId,
     pub node: &'a PeerNode,
-    pub channel: Channel,
+    pub lane: Lane,
     pub number: u64,
     pub term: u64,
 }
@@ -30,17 +30,17 @@ impl SentWrite<'_> {
         context: &Context,
         raft: &RaftHandle,
     ) -> impl Future<Output = ()> + use<> {
-        SentWrite { channel: Channel::Lane(Lane::Forward), ..self }.settle(context, raft)
+        SentWrite { lane: Lane::Forward, ..self }.settle(context, raft)
     }
 
     /// Works like `withdraw`, but the request follows the write. A write that only needs more time on a slow link thus commits.
     pub fn settle(self, context: &Context, raft: &RaftHandle) -> impl Future<Output = ()> + use<> {
-        let SentWrite { leader, channel, number, term, .. } = self;
+        let SentWrite { leader, lane, number, term, .. } = self;
         let limit = context.timing.contact_timeout();
         let (peers, node, timing) = (context.peers.clone(), self.node.clone(), context.timing);
         let answered = async move {
             let (request, timeout) = (Request::Withdraw { number }, Timeout::Stall(limit));
-            while peers.ask_over(leader, &node, channel, &request, timeout).await.is_err() {
+            while peers.ask_with(leader, &node, lane, &request, timeout).await.is_err() {
                 sleep(timing.heartbeat_interval).await;
             }
         };

@@ -23,20 +23,10 @@ impl Fixture {
     }
 
     fn open(disk: &MemDisk, setting: Compression, next_index: u64) -> Fixture {
-        let (disk, metrics): (Arc<dyn Disk>, _) =
-            (Arc::new(disk.clone()), Arc::new(Metrics::new("test")));
-        let mut kv = Kv::open(disk.clone(), StoreOptions::default()).unwrap();
+        let node = crate::actors::fixture::Fixture::new(disk, 1 << 20);
+        let mut kv = Kv::open(node.disk.clone(), StoreOptions::default()).unwrap();
         kv.set_compression(setting);
-        let space = Arc::new(Space::open(disk, 1 << 20, metrics.clone()).unwrap());
-        let on_fatal: OnFatal = Arc::new(|reason| panic!("{reason}"));
-        let actor = StorageActor::new(
-            kv,
-            CheckpointActor.start(),
-            Published::default(),
-            space.clone(),
-            metrics,
-            on_fatal,
-        );
+        let (actor, space) = (node.storage_actor(kv), node.space);
         let status = actor.status.clone();
         Fixture { actor: actor.start(), space, status, next_index }
     }

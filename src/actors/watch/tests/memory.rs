@@ -8,7 +8,7 @@ fn total_queued_bytes_are_bounded() {
     in_paused_time(async {
         let mut fixture = Fixture::new();
         let value = Bytes::from(vec![b'v'; 1 << 20]);
-        let count = EventBudget::default().max_queued_bytes() / value.len() + 10;
+        let count = EventBudget::new(&MemoryPlan::assumed()).max_queued_bytes() / value.len() + 10;
         let mut feeds = Vec::new();
         for n in 0..count {
             let mut feed = fixture.watch(KeyRange::prefix(format!("{n:04}")), None).await;
@@ -44,7 +44,10 @@ fn feeds_wait_for_the_memory_of_history_but_small_events_pass() {
                 Some(batch) => held.push(batch.unwrap().unwrap()),
                 None => break feed,
             }
-            assert!(held.len() * value.len() <= EventBudget::default().pool.limit_bytes());
+            assert!(
+                held.len() * value.len()
+                    <= EventBudget::new(&MemoryPlan::assumed()).pool.limit_bytes()
+            );
         };
         let mut quiet = fixture.watch(KeyRange::prefix("small"), Some(1)).await;
         assert_eq!(quiet.next().await.unwrap().unwrap().events.len(), 1);

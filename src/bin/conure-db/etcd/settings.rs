@@ -88,13 +88,15 @@ pub fn config(values: &Values) -> Result<Config, String> {
 
 /// Returns the options of the etcd API.
 pub fn policy(values: &Values, config: &mut Config) -> Result<Policy, String> {
-    let mut policy = Policy::default();
-    policy.max_write_bytes = config.limits.max_value_bytes;
-    policy.has_open_metrics = true;
-    policy.is_etcd_mode = true;
-    policy.member_name = Some(values.text("name").unwrap_or(&config.node_id).to_owned());
-    policy.has_json_gateway = values.text("enable-grpc-gateway") != Some("false");
-    policy.certificates_name_users = values.is_on("client-cert-auth");
+    let mut policy = Policy {
+        max_write_bytes: config.limits.max_value_bytes,
+        has_open_metrics: true,
+        is_etcd_mode: true,
+        member_name: Some(values.text("name").unwrap_or(&config.node_id).to_owned()),
+        has_json_gateway: values.text("enable-grpc-gateway") != Some("false"),
+        certificates_name_users: values.is_on("client-cert-auth"),
+        ..Policy::default()
+    };
     if let Some(value) = values.get("max-txn-ops") {
         policy.max_txn_ops = value.number()? as usize;
     }

@@ -6,8 +6,10 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
+use conuredb::actors::messages::replica::Replicas;
 use conuredb::config::kvs::users;
-use conuredb::frontend::{FileUsers, Frontend};
+use conuredb::frontend::FileUsers;
+use conuredb::frontend::options::{Options, Users};
 use conuredb::text;
 use conuredb::types::Access;
 
@@ -43,14 +45,15 @@ impl UsersFile {
     }
 
     /// Puts the rules in force, and follows the file for as long as the process runs.
-    pub fn install(self, frontend: &mut Frontend) -> Result<(), String> {
+    pub fn follow(self, replicas: &Replicas, options: &Options) -> Result<Users, String> {
         let UsersFile { path, rules, warnings, text, accepts_certificates } = self;
-        let users = frontend.use_file_users(rules);
+        let users = FileUsers::new(rules, replicas, options);
+        let source = users.users();
         users.report_warnings(warnings);
         let thread = thread::Builder::new()
             .name("users-file".into())
             .spawn(move || follow(&path, text, accepts_certificates, &users));
-        thread.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
+        thread.map(|_| source).map_err(|error| format!("cannot start a thread: {error}"))
     }
 }
 

@@ -8,7 +8,7 @@ use prost::Message;
 
 use super::{RequestStream, ResponseStream};
 use crate::etcd::encoding::json::Json;
-use crate::etcd::proto::snapshot::SnapshotResponse;
+use crate::etcd::proto::SnapshotResponse;
 use crate::etcd::proto::{
     HealthCheckResponse, LeaderResponse, LeaseKeepAliveResponse, RangeStreamResponse, WatchResponse,
 };

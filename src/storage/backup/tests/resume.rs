@@ -11,7 +11,7 @@ const LABEL: Bytes = Bytes::from_static(b"label");
 
 fn chunks_after(state: &KvSnapshot, position: &StreamPosition) -> Vec<Bytes> {
     // A chunk then has a few records.
-    knobs::set_snapshot_chunk_shift(9);
+    knobs::change(|knobs| knobs.snapshot_chunk_shift = 9);
     let mut export = Export::resume(state.clone(), position);
     std::iter::from_fn(|| export.next_chunk().unwrap().map(Bytes::from)).collect()
 }

@@ -283,7 +283,7 @@ impl Scan {
         state: &KvSnapshot,
         mut visit: impl FnMut(&EntryRef<'_>) -> Result<usize, StorageError>,
     ) -> Result<bool, StorageError> {
-        let mut budget = STEP_BYTES >> knobs::compaction_shift();
+        let mut budget = STEP_BYTES >> knobs::get().compaction_shift;
         let last = state.snapshot.range(self.tree, self.remaining.clone()).visit(|entry| {
             match visit(&entry) {
                 Ok(cost) if cost < budget => {

@@ -71,7 +71,7 @@ impl Sampler {
         let mean_bytes = self.value_bytes.checked_div(self.value_count)?;
         let value_count = self.value_count + self.history_bytes / mean_bytes;
         // A simulated store has too few values for a dictionary, so each counts several times.
-        let copies = 1 + knobs::compaction_shift() as usize;
+        let copies = 1 + knobs::get().compaction_shift as usize;
         let samples =
             Vec::from_iter(self.samples.iter().cycle().take(copies * self.samples.len()).cloned());
         training::train(&samples, copies as u64 * value_count, id)

@@ -298,7 +298,7 @@ fn durable_records_survive_random_operations_and_crashes() {
 
 #[test]
 fn closed_segments_keep_their_entries_through_random_operations_and_crashes() {
-    knobs::set_open_log_segments(1);
+    knobs::change(|knobs| knobs.open_log_segments = Some(1));
     for is_lazy in [false, true] {
         IS_LAZY.set(is_lazy);
         (0..150).for_each(run_seed);

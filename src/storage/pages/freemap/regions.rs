@@ -117,7 +117,7 @@ impl Freemap {
         span: u32,
         pages: &impl MapPages,
     ) -> Result<u64, StorageError> {
-        let is_small = self.end <= SMALL_FILE_PAGES && knobs::extra_slack_pages() == 0;
+        let is_small = self.end <= SMALL_FILE_PAGES && knobs::get().extra_slack_pages == 0;
         // `recently_freed` has pages only if no region could be found for them.
         if span > MAX_SPAN || is_small || span == 1 && !self.recently_freed.is_empty() {
             return self.allocate(span, pages);
@@ -210,7 +210,7 @@ impl Freemap {
         self.note_peak();
         let (region, peak) = (self.end.div_ceil(REGION_PAGES), self.peak_used_pages);
         let end = (region + 1) * REGION_PAGES;
-        if end > peak + peak / slack_divisor + knobs::extra_slack_pages() {
+        if end > peak + peak / slack_divisor + knobs::get().extra_slack_pages {
             return Ok(None);
         }
         self.load(locate(self.end - 1).0, pages)?;

@@ -35,16 +35,7 @@ mod built {
     use crate::worker::Scenario;
 
     fn all() -> impl Iterator<Item = PlantedBug> {
-        [
-            &PlantedBug::ALL,
-            PlantedBug::OF_BACKUPS,
-            PlantedBug::OF_TOTALS,
-            PlantedBug::OF_RUNS,
-            PlantedBug::OF_CONSENSUS,
-            PlantedBug::OF_RELEASES,
-        ]
-        .concat()
-        .into_iter()
+        PlantedBug::ALL.iter().copied()
     }
 
     fn find_bug(name: &str) -> io::Result<PlantedBug> {
@@ -131,7 +122,12 @@ mod built {
             PlantedBug::TimelineWithoutTerm
             | PlantedBug::DeleteBeforeReadBack
             | PlantedBug::SingleMark => with("backup_script"),
-            _ if PlantedBug::OF_BACKUPS.contains(&bug) => with("backup"),
+            PlantedBug::BackupLeaderUnconfirmed
+            | PlantedBug::ParentChosenByTerm
+            | PlantedBug::UncommittedUploaded
+            | PlantedBug::HistoryDroppedBeforeReplay
+            | PlantedBug::ObjectEndsWithBlank
+            | PlantedBug::WrongKeyIsCorruption => with("backup"),
             PlantedBug::WritesWaitInConnection => with("noisy_client"),
             PlantedBug::AppendTimesOutWhileMoving
             | PlantedBug::LookupCountsAsConnecting

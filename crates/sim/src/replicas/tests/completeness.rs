@@ -1,6 +1,6 @@
 //! A node neither leaves with writes that only it has, nor passes for complete without the writes of the others.
 
-use conuredb::actors::messages::replica::{AddReplica, Leave};
+use conuredb::actors::messages::replica::Leave;
 
 use super::*;
 use crate::grpc::Caller;
@@ -74,10 +74,10 @@ fn restart_does_not_end_the_initial_sync() {
             world.crash("n2");
             start(&world, "n2", LONG_EVICTION_TIMEOUT).await;
             sleep(Duration::from_secs(4)).await;
-            assert!(replicas(&world, "n2").mode.is_syncing());
+            assert!(replicas(&world, "n2").local.is_syncing());
         }
         sleep(MINUTE).await;
-        assert!(!replicas(&world, "n2").mode.is_syncing() && has_key(&world, "n2", "streamed"));
+        assert!(!replicas(&world, "n2").local.is_syncing() && has_key(&world, "n2", "streamed"));
     });
 }
 
@@ -87,12 +87,7 @@ fn health_shows_another_member_that_lacks_keys_or_has_a_wrong_clock() {
         start_with_keys(&world).await;
         world.start_replica("n2", options("n2", &[], LONG_EVICTION_TIMEOUT)).await;
         sleep(Duration::from_secs(1)).await;
-        replicas(&world, "n1")
-            .add
-            .send(AddReplica { address: format!("n2:{PORT}") })
-            .await
-            .unwrap()
-            .unwrap();
+        replicas(&world, "n1").join.send(join_request("n2")).await.unwrap().unwrap();
         put(&world, "n2", "own").await;
         sleep(Duration::from_secs(3)).await;
         world.crash("n2");
@@ -124,12 +119,7 @@ fn earlier_handover_does_not_count_after_a_rejoin() {
         start_both(&world, LONG_EVICTION_TIMEOUT).await;
         put(&world, "n1", "k").await;
         leave(&world, "n1", "n1").await.unwrap();
-        replicas(&world, "n2")
-            .add
-            .send(AddReplica { address: format!("n1:{PORT}") })
-            .await
-            .unwrap()
-            .unwrap();
+        replicas(&world, "n2").join.send(join_request("n1")).await.unwrap().unwrap();
         sleep(CONVERGENCE_TIMEOUT).await;
         leave(&world, "n2", "n2").await.unwrap();
         assert!(leave(&world, "n1", "n1").await.unwrap_err().contains("only member"));

@@ -1,6 +1,6 @@
 //! Store IDs, seeds with several addresses, and nodes that change their address.
 
-use conuredb::actors::messages::replica::{AddReplica, Leave};
+use conuredb::actors::messages::replica::Leave;
 
 use super::*;
 
@@ -12,7 +12,7 @@ async fn start_with_seeds(world: &World, name: &str, seeds: &[&str]) {
 }
 
 async fn join(world: &World, at: &str, other: &str) {
-    let added = replicas(world, at).add.send(AddReplica { address: format!("{other}:{PORT}") });
+    let added = replicas(world, at).join.send(join_request(other));
     assert_eq!(added.await.expect("the node is not running"), Ok(()));
 }
 
@@ -171,7 +171,7 @@ fn seed_name_is_resolved_again() {
         }
         sleep(Duration::from_secs(1)).await;
         assert!(
-            !replicas(&world, "n1").mode.is_syncing(),
+            !replicas(&world, "n1").local.is_syncing(),
             "a node whose only seed is itself must not wait to sync"
         );
         sleep(MINUTE).await;

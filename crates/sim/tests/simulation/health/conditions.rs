@@ -119,6 +119,19 @@ impl Site {
 
     async fn bring_about(&self) {
         let (world, bucket) = (&self.world, &self.bucket);
+        match self.condition {
+            SecretChanged => world.set_next_start(
+                "n3",
+                Ok(NextStart::new(Secret::new("other"), world.network.host("n3"))),
+            ),
+            Forced => {
+                let mut next =
+                    NextStart::new(listed_options("n3", false).secret, world.network.host("n3"));
+                next.drops_other_members = true;
+                world.set_next_start("n3", Ok(next));
+            }
+            _ => {}
+        }
         for name in NAMES {
             self.start(name).await;
         }
@@ -158,16 +171,6 @@ impl Site {
                     world.lose_disk(name);
                     self.start(name).await;
                 }
-            }
-            SecretChanged => world.set_next_start(
-                "n3",
-                Ok(NextStart::new(Secret::new("other"), world.network.host("n3"))),
-            ),
-            Forced => {
-                let mut next =
-                    NextStart::new(listed_options("n3", false).secret, world.network.host("n3"));
-                next.drops_other_members = true;
-                world.set_next_start("n3", Ok(next));
             }
             FollowerHasOtherDirectory => {
                 for leader in ["n3", "n1"] {
@@ -216,11 +219,11 @@ impl Site {
             }
             CertificateLeft { days } => {
                 let now = world.clock("n3").unwrap().unix_ms() / 1_000;
-                world
-                    .metrics("n3")
-                    .unwrap()
-                    .tls_expires_seconds
-                    .set(now.saturating_add_signed(days * 86_400));
+                let (metrics, in_days) = (world.metrics("n3").unwrap(), |days: i64| {
+                    now.saturating_add_signed(days * 86_400)
+                });
+                metrics.tls_expires_seconds.set(in_days(days));
+                metrics.tls_renew_by_seconds.set(in_days(days - 30));
             }
             SlowDisks { .. } => {
                 let measure = async {
@@ -231,7 +234,7 @@ impl Site {
                 };
                 tokio::select! { () = measure => {}, () = self.maintain() => {} }
             }
-            Intact | OtherKey => {}
+            Intact | OtherKey | SecretChanged | Forced => {}
         }
     }
 

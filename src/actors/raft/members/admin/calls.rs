@@ -71,7 +71,7 @@ impl Admin {
         let request = Request::Standing { node_id: self.context.own_id() };
         // Only the resulting connection matters, not the response.
         let _ = self.send_to_member(member, &request, RPC_TIMEOUT).await;
-        self.context.reach.is_called_by(member.node_id)
+        self.context.reachability.is_called_by(member.node_id)
     }
 
     /// Checks that this node can reach its leader, unless that has already been confirmed.
@@ -80,7 +80,7 @@ impl Admin {
         let leader = context.raft().ok().and_then(|raft| context.leader(&raft));
         let Some((leader, node)) = leader.filter(|(leader, _)| *leader != own) else { return };
         // The first snapshot of a restored cluster predates its leader's address.
-        if !context.reach.is_check_due(leader) || node.raft_addr.is_empty() {
+        if !context.reachability.is_check_due(leader) || node.raft_addr.is_empty() {
             return;
         }
         let request = Request::Standing { node_id: own };
@@ -103,8 +103,8 @@ impl Admin {
             Err(PeerError::Link(_)) => return, // the leader may just be slow
             _ => None,
         };
-        if context.reach.note_leader(leader, failure) {
-            log::warn!("{}", context.reach.not_ready_reason(leader).unwrap_or_default());
+        if context.reachability.note_leader(leader, failure) {
+            log::warn!("{}", context.reachability.not_ready_reason(leader).unwrap_or_default());
         }
     }
 
@@ -126,7 +126,7 @@ impl Admin {
     /// Refuses a node that would hold the data with fewer protections than this one. Until the first write, it also refuses one that has more, because
     /// the setting may have been forgotten on the founder. Release 0.8 cannot be asked.
     async fn check_protections(&self, address: &str) -> Result<(), RequestError> {
-        let own = &self.context.node().protections;
+        let own = &self.context.protections;
         let is_new_store = self.context.reader.snapshot().revision() <= 1;
         if own.shared().next().is_none() && !is_new_store {
             return Ok(());

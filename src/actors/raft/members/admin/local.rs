@@ -42,7 +42,7 @@ impl Admin {
     /// Returns whether this node's store has ever had a key, or has a lease, or has accounts that its settings have not created.
     pub(crate) fn holds_data(&self) -> bool {
         let state = self.context.reader.snapshot();
-        let initial = usize::from(self.context.node().root_password.is_some());
+        let initial = usize::from(self.context.root_password.is_some());
         let has_accounts = |access: Arc<Access>| {
             access.users.len() > initial || access.roles.keys().any(|name| name != ROOT)
         };

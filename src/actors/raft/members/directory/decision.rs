@@ -7,7 +7,7 @@ use crate::types::LogId;
 
 /// The facts about the directories of a node. A read error is not among them: it ends the examination.
 #[derive(Debug, Clone)]
-pub(crate) struct Contents {
+pub struct Contents {
     /// `None` if the identity file is missing.
     pub standing: Option<Standing>,
     pub has_cluster: bool,
@@ -20,7 +20,7 @@ pub(crate) struct Contents {
 
 /// The condition of the log or of the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Part<T> {
+pub enum Part<T> {
     Missing,
     Corrupt,
     /// It is valid, but does not belong to the identity.
@@ -29,7 +29,7 @@ pub(crate) enum Part<T> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Decision {
+pub enum Decision {
     /// The incarnation is new and has acknowledged nothing, so its missing files are created.
     Create,
     /// The files have everything that the node acknowledged. A missing store is rebuilt from the log.
@@ -41,7 +41,7 @@ pub(crate) enum Decision {
 
 /// The reason why a node cannot use its files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub enum Fault {
     IdentityMissing,
     /// Neither the log nor the store can be that of this identity.
     IdentityForeign,

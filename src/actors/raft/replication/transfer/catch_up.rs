@@ -17,9 +17,8 @@ use super::{Pace, SendError, abandoned, is_transient};
 use crate::actors::messages::RequestError;
 use crate::actors::messages::snapshot::{PendingSnapshot, ReceiverState, SnapshotOffer, keep_time};
 use crate::actors::raft::format;
-use crate::actors::raft::log_store::LogStore;
 use crate::actors::raft::replication::network::PeerClient;
-use crate::actors::raft::replication::peers::{Channel, Lane, PeerError, Timeout, ask_with};
+use crate::actors::raft::replication::peers::{Lane, PeerError, Timeout, ask_with};
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::state_machine::SnapshotData;
 use crate::actors::raft::types::{
@@ -48,7 +47,6 @@ type Reply = SnapshotResponse<TypeConfig>;
 /// One attempt to bring a member up to `target`.
 pub(super) struct CatchUp<'a> {
     client: &'a PeerClient,
-    log: &'a LogStore,
     vote: Vote,
     pace: Pace,
     target: LogId,
@@ -65,7 +63,6 @@ pub(super) struct CatchUp<'a> {
 impl<'a> CatchUp<'a> {
     pub fn new(
         client: &'a PeerClient,
-        log: &'a LogStore,
         vote: Vote,
         pace: Pace,
         target: LogId,
@@ -74,7 +71,6 @@ impl<'a> CatchUp<'a> {
         let (own_snapshot, kept_until) = (Some(snapshot), Instant::now());
         CatchUp {
             client,
-            log,
             vote,
             pace,
             target,
@@ -92,11 +88,7 @@ impl<'a> CatchUp<'a> {
             match self.step().await {
                 Ok(Some(reply)) => {
                     if reply.vote == self.vote {
-                        self.client
-                            .peers
-                            .node()
-                            .snapshot_sources
-                            .retain(|id| id != self.client.target);
+                        self.client.peers.snapshot_sources.retain(|id| id != self.client.target);
                     }
                     return Ok(reply);
                 }
@@ -144,17 +136,17 @@ impl<'a> CatchUp<'a> {
 
     /// Returns whether this node can lead a member from the committed entry `id` to the target, and beyond.
     fn can_continue(&self, id: LogId) -> bool {
-        id == self.target || !self.is_log_unreadable && self.log.contains(id)
+        id == self.target || !self.is_log_unreadable && self.client.log.contains(id)
     }
 
     fn keep_log_after(&self, id: LogId) {
-        self.client.catch_ups.keep_after(self.client.target, id.index);
+        self.client.log_needs.keep_after(self.client.target, id.index);
     }
 
     async fn is_worth_waiting_for(&self, pending: &PendingSnapshot) -> bool {
         let (peers, SnapshotOffer { transfer, source, .. }) = (&self.client.peers, &pending.offer);
         if *source == self.client.own_id {
-            return peers.node().snapshot_sources.has(*transfer);
+            return peers.snapshot_sources.has(*transfer);
         }
         let idle = Duration::from_millis(pending.idle_ms);
         if idle < QUIET_TIME {
@@ -189,11 +181,11 @@ impl<'a> CatchUp<'a> {
         else {
             return Err(abandoned());
         };
-        let PeerClient { own_id, target, node, peers, .. } = self.client;
+        let (PeerClient { target, node, .. }, peers) = (self.client, &self.client.peers);
         let transfer = peers.dialer().random.next_u64();
         let offer = SnapshotOffer {
             transfer,
-            source: *own_id,
+            source: self.client.own_id,
             term: self.vote.leader_id.term,
             last: self.target,
             meta: format::encode(&meta)?,
@@ -234,7 +226,7 @@ impl<'a> CatchUp<'a> {
     async fn append_after(&mut self, from: LogId) -> Result<Option<Reply>, PeerError> {
         knobs::probe("snapshot_continued_from_log");
         let mut previous = if from.index < self.target.index { from } else { self.target };
-        let mut stored = self.log.stream(previous.index + 1..self.target.index + 1);
+        let mut stored = self.client.log.stream(previous.index + 1..self.target.index + 1);
         loop {
             let (mut entries, mut last, mut bytes) = (Vec::new(), previous, 0);
             while last != self.target && bytes < APPEND_BYTES {
@@ -265,15 +257,7 @@ impl<'a> CatchUp<'a> {
 
     /// Sends a request over the connection for entries, which is idle while the chunks fill their own.
     async fn ask(&self, request: &Request) -> Result<Response, PeerError> {
-        let PeerClient { peers, target, node, .. } = self.client;
-        peers
-            .ask_over(
-                *target,
-                node,
-                Channel::Lane(Lane::Raft),
-                request,
-                Timeout::Stall(self.pace.timeout),
-            )
-            .await
+        let (client, timeout) = (self.client, Timeout::Stall(self.pace.timeout));
+        client.peers.ask_with(client.target, &client.node, Lane::Raft, request, timeout).await
     }
 }

@@ -26,7 +26,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The transfers of which this node is the source, at most one to each member. Removing one stops its task.
 #[derive(Default)]
-pub(crate) struct Sources(Mutex<BTreeMap<NodeId, (u64, oneshot::Sender<()>)>>);
+pub struct Sources(Mutex<BTreeMap<NodeId, (u64, oneshot::Sender<()>)>>);
 
 /// The task of one transfer.
 pub(super) struct Source {
@@ -56,7 +56,7 @@ impl Source {
     /// Starts sending a snapshot that the receiver has accepted, in place of any other to the same member.
     pub fn spawn(self) -> Results {
         let ((stop, stopped), (sender, results)) = (oneshot::channel(), mpsc::channel(2));
-        self.peers.node().snapshot_sources.0.lock().insert(self.target, (self.transfer, stop));
+        self.peers.snapshot_sources.0.lock().insert(self.target, (self.transfer, stop));
         self.peers.dialer().spawner.clone().spawn(async move {
             tokio::select! {
                 biased;
@@ -72,7 +72,7 @@ impl Source {
         let (mut sent_bytes, mut moved_at) = (0, Instant::now());
         loop {
             if let Some(position) = position.take() {
-                let max_bytes = self.peers.node().memory.transfer_buffer_bytes();
+                let max_bytes = self.pace.max_window_bytes;
                 let mut window =
                     Window::new(self.link(), self.transfer, self.pace.timeout, max_bytes)
                         .starting_at(position.chunks);

@@ -55,7 +55,7 @@ impl Subject for StoreFile {
     ) -> Result<(), Failure> {
         knobs::set(Knobs { checkpoint_chunk_bytes: Some(CHUNK_BYTES), ..Knobs::default() });
         // Half of the workloads allocate by region.
-        knobs::set_extra_slack_pages(if rng.random() { 128 } else { 0 });
+        knobs::change(|knobs| knobs.extra_slack_pages = if rng.random() { 128 } else { 0 });
         StoreWorkload { store: open(&disk)?, trees: Trees::default(), pinned: Vec::new(), rng }
             .run(history)
     }

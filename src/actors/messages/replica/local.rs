@@ -1,22 +1,20 @@
-//! The private state of a node of an eventually consistent store.
+//! The shared state of a node of an eventually consistent store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use actix::Recipient;
 use arc_swap::ArcSwap;
 use tokio::sync::{RwLock, watch};
 
-use super::{NodeState, SurveyReplicas};
+use super::NodeState;
 use crate::protections::Protections;
 
-/// The state that the replica actor, the client APIs and the health checks share. The default belongs to no node.
+/// The state that the replica actor, the client APIs and the health checks share.
 #[derive(Debug, Default)]
-pub(crate) struct ReplicaParts {
+pub struct LocalReplica {
     /// The name of this member.
     pub name: String,
-    pub survey: Option<Recipient<SurveyReplicas>>,
     pub is_disk_full: Arc<AtomicBool>,
     pub state: watch::Sender<NodeState>,
     /// Whether the node has skipped writes of its peers because its disk was full, and has not caught up yet.
@@ -32,7 +30,7 @@ pub(crate) struct ReplicaParts {
 
 /// This node's latest observation of the other members.
 #[derive(Debug, Default)]
-pub(crate) struct ObservedReplicas {
+pub struct ObservedReplicas {
     /// For each, the age of the oldest change that it lacks.
     pub lag_seconds: BTreeMap<String, u64>,
     /// The offset of this node's clock from the members' median, if it is large and lasting.
@@ -41,7 +39,7 @@ pub(crate) struct ObservedReplicas {
 
 /// The nodes that this one waits for before it has its store.
 #[derive(Debug, Default)]
-pub(crate) struct Wait {
+pub struct Wait {
     /// This node's own address, unless it has yet to learn it.
     pub address: Option<String>,
     /// The members from which it fetches.
@@ -59,7 +57,7 @@ impl Wait {
 
 /// A seed, or a member of the Raft cluster, with which this node does not share a store.
 #[derive(Debug)]
-pub(crate) struct JoinFailure {
+pub struct JoinFailure {
     pub address: String,
     pub reason: String,
     /// Whether that node is a former member.
@@ -67,7 +65,7 @@ pub(crate) struct JoinFailure {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct UsersFileStatus {
+pub struct UsersFileStatus {
     /// A hash of the rules in force. `None` if the node has no users file.
     pub digest: Option<String>,
     /// The reason why the file's current contents are not in force.
@@ -76,9 +74,15 @@ pub(crate) struct UsersFileStatus {
     pub warnings: Vec<String>,
 }
 
-impl ReplicaParts {
+impl LocalReplica {
     pub fn state(&self) -> NodeState {
         *self.state.borrow()
+    }
+
+    /// Returns whether the node is in its initial sync: it is new, and accepts no writes until it has fetched the data
+    /// of its peers.
+    pub fn is_syncing(&self) -> bool {
+        self.state() == NodeState::Syncing
     }
 
     /// Returns the state that users see, and the members and seeds that a waiting node waits for.
