@@ -50,7 +50,7 @@ impl Fixture {
 
     /// Creates the actor of a store on this disk, whose log is on another one.
     pub fn storage_actor(&self, kv: Kv) -> StorageActor {
-        let options = LogOptions { segment_bytes: 4 << 10, ..LogOptions::default() };
+        let options = LogOptions { segment_bytes: 64 << 10, ..LogOptions::default() };
         let (_, log) = Fixture::new(&MemDisk::new(), 1 << 10).log_actor(options);
         let env = StorageEnvironment {
             writer: CheckpointActor.start(),

@@ -49,6 +49,7 @@ pub mod scrub;
 pub mod space;
 #[doc(hidden)]
 pub mod storage;
+mod transfer_timeouts;
 #[doc(hidden)]
 pub mod watch;
 

@@ -27,7 +27,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 use self::byte_budget::ByteBudget;
-pub use self::byte_budget::{MemoryHold, STEP_BYTES, UNCOUNTED_BYTES};
+pub use self::byte_budget::{ArrivingBody, MemoryHold, STEP_BYTES, UNCOUNTED_BYTES};
 pub(crate) use self::clients::{ClientMemory, Subscription};
 pub(crate) use self::waiting_room::WaitingRoom;
 use super::options::Options;
@@ -97,7 +97,6 @@ impl Admission {
             let (uncounted_bytes, waiting) = (memory.uncounted_body_bytes(), waiting.clone());
             ByteBudget::new(total_bytes, reserve_bytes, uncounted_bytes, waiting, metrics.clone())
         };
-        let response_bytes = u32::try_from(memory.response_bytes()).unwrap_or(u32::MAX);
         Admission {
             reads: permits(options.limits.max_inflight_reads),
             read_reserve: reserved_reads.available_permits(),
@@ -111,7 +110,8 @@ impl Admission {
             bytes: byte_budget(budget_bytes, reserve_bytes),
             member_bytes: byte_budget(memory.replication_bytes(), 0),
             responses: ResponseBudget::new(
-                response_bytes.min(budget_bytes as u32),
+                memory.response_bytes().min(budget_bytes),
+                memory.small_response_bytes().min(budget_bytes / 4),
                 metrics.clone(),
             ),
             waiting,

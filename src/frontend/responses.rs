@@ -14,14 +14,10 @@ use std::future::pending;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::admission::{STEP_BYTES, UNCOUNTED_BYTES};
-use crate::memory;
+use crate::memory::{self, Charge, Pool};
 use crate::metrics::{Limit, Metrics};
-
-/// The pool for small responses is this many times smaller than the general one.
-const SMALL_POOL_DIVISOR: usize = 4;
 
 /// A reservation may use the pool for small responses only if this many reservations of its size would fit into that
 /// pool.
@@ -32,9 +28,10 @@ const USUAL_RESERVATION_BYTES: usize = 1 << 20;
 
 /// The memory for the responses of one node.
 pub struct ResponseBudget {
-    small: Pool,
-    general: Pool,
-    overflow: Pool,
+    small: Arc<Pool>,
+    general: Arc<Pool>,
+    /// It has room for one byte, which stands for a response of any size.
+    overflow: Arc<Pool>,
     metrics: Arc<Metrics>,
 }
 
@@ -46,26 +43,14 @@ enum Tier {
     Overflow,
 }
 
-struct Pool {
-    permits: Arc<Semaphore>,
-    max_reservation_bytes: usize,
-}
-
 impl ResponseBudget {
-    pub fn new(pool_bytes: u32, metrics: Arc<Metrics>) -> Arc<ResponseBudget> {
-        let pool = |permits: usize, max_reservation_bytes| Pool {
-            permits: Arc::new(Semaphore::new(permits.min(Semaphore::MAX_PERMITS))),
-            max_reservation_bytes,
-        };
-        let general_bytes = pool_bytes as usize;
-        let small_bytes = general_bytes / SMALL_POOL_DIVISOR;
-        let usual_bytes = USUAL_RESERVATION_BYTES.min(small_bytes / 4);
-        Arc::new(ResponseBudget {
-            small: pool(small_bytes, usual_bytes.max(small_bytes / MIN_SMALL_RESERVATIONS)),
-            general: pool(general_bytes, general_bytes),
-            overflow: pool(1, usize::MAX),
-            metrics,
-        })
+    pub fn new(
+        general_bytes: usize,
+        small_bytes: usize,
+        metrics: Arc<Metrics>,
+    ) -> Arc<ResponseBudget> {
+        let [small, general, overflow] = [small_bytes, general_bytes, 1].map(Pool::new);
+        Arc::new(ResponseBudget { small, general, overflow, metrics })
     }
 
     /// Creates an empty reservation.
@@ -73,28 +58,29 @@ impl ResponseBudget {
         Reservation { budget: self.clone(), share: None, len_bytes: 0 }
     }
 
-    /// Returns the semaphore of `tier` and the permits that `len_bytes` cost there, or `None` if the tier is too small.
-    fn cost(&self, tier: Tier, len_bytes: usize) -> Option<(Arc<Semaphore>, u32)> {
-        let (pool, permits) = match tier {
-            Tier::Small => (&self.small, len_bytes),
-            Tier::General => (&self.general, len_bytes),
-            Tier::Overflow => (&self.overflow, 1),
+    /// Returns the pool of `tier` and what `len_bytes` cost there, or `None` if the tier is too small.
+    fn cost(&self, tier: Tier, len_bytes: usize) -> Option<(&Arc<Pool>, usize)> {
+        let small_bytes = self.small.limit_bytes();
+        let usual_bytes = USUAL_RESERVATION_BYTES.min(small_bytes / 4);
+        let (pool, max_bytes) = match tier {
+            Tier::Small => (&self.small, usual_bytes.max(small_bytes / MIN_SMALL_RESERVATIONS)),
+            Tier::General => (&self.general, self.general.limit_bytes()),
+            Tier::Overflow => return Some((&self.overflow, 1)),
         };
-        let permits = u32::try_from(permits).ok()?;
-        (len_bytes <= pool.max_reservation_bytes).then(|| (pool.permits.clone(), permits))
+        (len_bytes <= max_bytes).then_some((pool, len_bytes))
     }
 
     /// Waits for `len_bytes` in `tier`; never resolves if the tier is too small.
-    async fn acquire(&self, tier: Tier, len_bytes: usize) -> (Tier, OwnedSemaphorePermit) {
-        let Some((semaphore, permits)) = self.cost(tier, len_bytes) else { return pending().await };
-        (tier, semaphore.acquire_many_owned(permits).await.expect("the pools are never closed"))
+    async fn acquire(&self, tier: Tier, len_bytes: usize) -> (Tier, Charge) {
+        let Some((pool, cost)) = self.cost(tier, len_bytes) else { return pending().await };
+        (tier, pool.take_strictly(cost).await)
     }
 }
 
 /// The memory reserved for one response. Dropping it returns the memory to the budget.
 pub struct Reservation {
     budget: Arc<ResponseBudget>,
-    share: Option<(Tier, OwnedSemaphorePermit)>,
+    share: Option<(Tier, Charge)>,
     len_bytes: usize,
 }
 
@@ -176,22 +162,17 @@ impl Reservation {
 
     /// Reserves exactly `len_bytes` in `tier` in place of the current share, if that needs no waiting.
     fn try_move(&mut self, tier: Tier, len_bytes: usize) -> bool {
-        let Some((semaphore, permits)) = self.budget.cost(tier, len_bytes) else { return false };
-        match &mut self.share {
-            Some((current, held)) if *current == tier => {
-                let count = held.num_permits();
-                if count >= permits as usize {
-                    drop(held.split(count - permits as usize));
-                } else if let Ok(more) = semaphore.try_acquire_many_owned(permits - count as u32) {
-                    held.merge(more);
-                } else {
-                    return false;
-                }
+        let Some((pool, cost)) = self.budget.cost(tier, len_bytes) else { return false };
+        match self.share.as_mut().filter(|(current, _)| *current == tier) {
+            Some((_, held)) if held.len_bytes() >= cost => held.shrink_to(cost),
+            Some((_, held)) => {
+                let Some(more) = pool.try_take(cost - held.len_bytes()) else { return false };
+                held.merge(more);
             }
-            _ => match semaphore.try_acquire_many_owned(permits) {
-                Ok(permit) => self.share = Some((tier, permit)),
-                Err(_) => return false,
-            },
+            None => {
+                let Some(charge) = pool.try_take(cost) else { return false };
+                self.share = Some((tier, charge));
+            }
         }
         self.set_len(len_bytes);
         true
@@ -221,7 +202,7 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     fn budget() -> Arc<ResponseBudget> {
-        ResponseBudget::new(64 * MIB as u32, Arc::new(Metrics::new("test")))
+        ResponseBudget::new(64 * MIB, 16 * MIB, Arc::new(Metrics::new("test")))
     }
 
     #[tokio::test(start_paused = true)]

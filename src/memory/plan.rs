@@ -248,14 +248,19 @@ impl MemoryPlan {
         self.fraction(Part::Responses, 2)
     }
 
+    /// Returns the size of the pool that only small responses of the etcd API may use.
+    pub(crate) fn small_response_bytes(&self) -> usize {
+        self.response_bytes() / 4
+    }
+
     /// Returns the size of the largest result that is sorted. It takes one scan for each [`MemoryPlan::response_bytes`].
     pub(crate) fn sorted_result_bytes(&self) -> u64 {
         (self.total_bytes / 4).max(128 * MIB)
     }
 
-    /// Returns the size of the largest response that must be built in memory, such as a list of leases.
+    /// Returns the memory of the largest response that must be built whole, such as a list of leases: what the pools leave.
     pub(crate) fn buffered_response_bytes(&self) -> usize {
-        usize::try_from(self.total_bytes / 6).unwrap_or(usize::MAX)
+        self.fraction(Part::Responses, 1) - self.response_bytes() - self.small_response_bytes()
     }
 
     /// Returns how many large values may be read from the disk at once. They count as responses only afterwards.
@@ -420,5 +425,15 @@ mod tests {
         assert!(MemoryPlan::new(Some(256 * MIB), few).planned_bytes() <= 256 * MIB);
         let crowded = with(Demand { connections: 50_000, watches: 1 << 20, ..Demand::default() });
         assert!(crowded.connections() >= 50_000 && crowded.watches() >= 1 << 20, "{crowded}");
+    }
+
+    #[test]
+    fn all_responses_fit_into_their_part() {
+        for plan in [256 * MIB, 1 << 30, 64 << 30].map(plan) {
+            let sum = plan.response_bytes()
+                + plan.small_response_bytes()
+                + plan.buffered_response_bytes();
+            assert!(sum as u64 <= plan.bytes(Part::Responses), "{plan}");
+        }
     }
 }

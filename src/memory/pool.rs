@@ -1,8 +1,11 @@
-//! A budget of bytes for which work can wait.
+//! A budget of bytes for which work can wait. All byte budgets of a node are pools.
 //!
-//! Waiters are served in order. One that does not fit is served once the pool is at most half full, so a request of any size makes
-//! progress, and the pool holds at most its limit, or half of it plus the largest request. A holder may wait for more without
-//! causing a deadlock if it got what it has while the pool was at most half full ([`Pool::is_half_empty_after`]).
+//! Waiters are served in order, and a request of any size makes progress:
+//!
+//! * With [`Pool::take`], one that does not fit is served once the pool is at most half full. The pool then holds at most its limit,
+//!   or half of it plus the largest request. A holder may wait for more without causing a deadlock if it got what it has while the
+//!   pool was at most half full ([`Pool::is_half_empty_after`]).
+//! * With [`Pool::take_strictly`], one that exceeds the limit is served alone. A holder must not depend on that wait.
 
 use std::collections::BTreeMap;
 use std::mem::DropGuard;
@@ -30,6 +33,8 @@ struct Queue {
 
 struct Waiter {
     len_bytes: usize,
+    /// The most that the pool may hold once this waiter is served.
+    max_bytes: usize,
     grant: oneshot::Sender<Charge>,
 }
 
@@ -80,16 +85,29 @@ impl Pool {
 
     /// Waits for `len_bytes`. Dropping the future gives up its place.
     pub async fn take(self: Arc<Self>, len_bytes: usize) -> Charge {
+        let max_bytes = self.limit_bytes.max(len_bytes.saturating_add(self.limit_bytes / 2));
+        self.wait(len_bytes, max_bytes).await
+    }
+
+    /// Waits for `len_bytes` within the limit, or for the empty pool if they exceed it.
+    pub async fn take_strictly(self: &Arc<Self>, len_bytes: usize) -> Charge {
+        match self.try_take(len_bytes) {
+            Some(charge) => charge,
+            None => self.wait(len_bytes, self.limit_bytes.max(len_bytes)).await,
+        }
+    }
+
+    async fn wait(self: &Arc<Self>, len_bytes: usize, max_bytes: usize) -> Charge {
         let (grant, granted) = oneshot::channel();
         let number = {
             let mut queue = self.queue.lock();
             queue.last_number += 1;
             let number = queue.last_number;
-            queue.waiters.insert(number, Waiter { len_bytes, grant });
+            queue.waiters.insert(number, Waiter { len_bytes, max_bytes, grant });
             self.waiting.store(queue.waiters.len(), SeqCst);
             number
         };
-        let _place = DropGuard::new(&self, |pool| {
+        let _place = DropGuard::new(self, |pool| {
             pool.queue.lock().waiters.remove(&number);
             pool.serve_waiters();
         });
@@ -101,8 +119,7 @@ impl Pool {
         let mut unwanted = Vec::new();
         let mut queue = self.queue.lock();
         while let Some(first) = queue.waiters.first_entry() {
-            let len_bytes = first.get().len_bytes;
-            let max_bytes = self.limit_bytes.max(len_bytes.saturating_add(self.limit_bytes / 2));
+            let Waiter { len_bytes, max_bytes, .. } = *first.get();
             let Some(charge) = self.take_within(len_bytes, max_bytes) else { break };
             unwanted.extend(first.remove().grant.send(charge).err());
         }
@@ -187,5 +204,17 @@ mod tests {
         assert_eq!(pool.used_bytes(), 95);
         drop(small);
         assert!(pool.used_bytes() == 90 && pool.try_take(10).is_some());
+    }
+
+    #[tokio::test]
+    async fn strict_waiter_exceeds_the_limit_only_alone() {
+        use futures_util::FutureExt;
+        let pool = Pool::new(100);
+        let first = pool.take_strictly(10).await;
+        let mut large = Box::pin(pool.take_strictly(150));
+        assert!(large.as_mut().now_or_never().is_none() && pool.try_take(1).is_none());
+        drop(first);
+        let _large = large.now_or_never().expect("the pool is empty");
+        assert_eq!(pool.used_bytes(), 150);
     }
 }

@@ -15,9 +15,9 @@ use tokio::time::{Instant, sleep};
 
 use super::archive::{Archive, ArchiveError, push_frame};
 use super::names::{Name, SnapshotEnd, TimelineId};
-use crate::actors::messages::snapshot::keep_time;
 use crate::actors::raft::archive::Leadership;
 use crate::actors::raft::context::Context;
+use crate::actors::transfer_timeouts::keep_time;
 use crate::knobs;
 use crate::metrics::TaskKind;
 use crate::storage::backup::{Export, StreamPosition};

@@ -1,7 +1,6 @@
 //! The messages of a snapshot transfer that can be resumed (`raft::replication::transfer`).
 
 use std::io;
-use std::time::Duration;
 
 use actix::Message;
 use bytes::Bytes;
@@ -9,17 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::storage::backup::StreamPosition;
 use crate::types::{LogId, NodeId};
-
-/// An interrupted transfer is kept this long, plus the time that its bytes would take at the rate, up to the maximum.
-const MIN_KEEP_TIME: Duration = Duration::from_secs(20);
-const KEEP_BYTES_PER_SECOND: u64 = 8 << 20;
-const MAX_KEEP_TIME: Duration = Duration::from_hours(1);
-
-/// Returns how long the source and the receiver keep a transfer that has stalled after `bytes`. Keeping it costs disk space on both
-/// nodes, so the time grows with the work that would otherwise be repeated.
-pub(crate) fn keep_time(bytes: u64) -> Duration {
-    (MIN_KEEP_TIME + Duration::from_secs(bytes / KEEP_BYTES_PER_SECOND)).min(MAX_KEEP_TIME)
-}
 
 /// To the storage actor: start receiving this snapshot, abandoning any transfer in progress.
 #[derive(Clone, Debug, Message, Serialize, Deserialize)]

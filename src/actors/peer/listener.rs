@@ -35,6 +35,7 @@ use super::refusals::Refusals;
 use super::tracked::TrackedStream;
 use super::versions::Versions;
 use crate::env::Random;
+use crate::memory::Pool;
 use crate::metrics::{InFlight, Limit, Metrics};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::progress::Progress;
@@ -271,7 +272,7 @@ impl PeerServer {
         };
         let read = async {
             let permits = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
-            let bytes = Arc::new(Semaphore::new(self.max_request_bytes));
+            let bytes = Pool::new(self.max_request_bytes);
             let mut idle_timeout =
                 if purpose == Purpose::Introduction { FIRST_REQUEST_TIMEOUT } else { IDLE_TIMEOUT };
             loop {
@@ -281,15 +282,10 @@ impl PeerServer {
                     .await
                     .map_err(|_| FrameError::Closed)??;
                 idle_timeout = IDLE_TIMEOUT;
-                let permit_bytes = frame_header.len_bytes.min(self.max_request_bytes) as u32;
-                // Neither semaphore is ever closed.
+                // The semaphore is never closed.
                 let permit =
                     permits.clone().acquire_owned().await.map_err(|_| FrameError::Closed)?;
-                let bytes_permit = bytes
-                    .clone()
-                    .acquire_many_owned(permit_bytes)
-                    .await
-                    .map_err(|_| FrameError::Closed)?;
+                let charge = bytes.take_strictly(frame_header.len_bytes).await;
                 let payload = frame::read_payload(&mut reader, frame_header);
                 let frame = while_arriving(payload, &progress, send_receipt).await?;
                 if frame.kind != Kind::Request {
@@ -310,7 +306,7 @@ impl PeerServer {
                     let _ = responses
                         .send(Frame { kind: Kind::Response, number: frame.number, payload })
                         .await;
-                    drop((permit, bytes_permit, in_flight));
+                    drop((permit, charge, in_flight));
                 });
             }
         };

@@ -21,16 +21,14 @@ use crate::actors::messages::internal::{
     BeginReceive, DropReceived, FinishReceive, Install, InstallRestored, Receive,
 };
 use crate::actors::messages::snapshot::{
-    GetReceiverState, PendingSnapshot, ReceiverState, ResumeReceive, SnapshotOffer, keep_time,
+    GetReceiverState, PendingSnapshot, ReceiverState, ResumeReceive, SnapshotOffer,
 };
+use crate::actors::transfer_timeouts::{USUAL_SILENCE, keep_time};
 use crate::metrics::{Metrics, Task, TaskKind};
 use crate::storage::backup::{Import, ImportError, StreamPosition};
 use crate::storage::error::StorageError;
 use crate::storage::kv::{AppliedState, Kv};
 use crate::{codec, knobs};
-
-/// The time without progress after which a transfer is abandoned. It exceeds the time for which a sender reconnects.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The interval at which a resumable transfer saves its position. A restart repeats at most that much of it.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -165,7 +163,7 @@ impl StorageActor {
     /// Returns the time for which nothing of the transfer has arrived, not even a part of a chunk.
     fn idle_time(&self, receiving: &Receiving) -> Duration {
         let since_chunk = receiving.last_chunk_at.elapsed();
-        let is_moving = self.status.slow_requests.has_moved_within(since_chunk.min(IDLE_TIMEOUT));
+        let is_moving = self.status.slow_requests.has_moved_within(since_chunk.min(USUAL_SILENCE));
         if is_moving { Duration::ZERO } else { since_chunk }
     }
 
@@ -215,12 +213,12 @@ impl StorageActor {
             {
                 log::info!("deleting an incomplete snapshot: this node has caught up without it");
                 self.abort_receiving();
-            } else if idle >= offer.map_or(IDLE_TIMEOUT, |_| keep_time(receiving.bytes)) {
+            } else if idle >= offer.map_or(USUAL_SILENCE, |_| keep_time(receiving.bytes)) {
                 log::info!("deleting an incomplete snapshot: no data has arrived for {idle:.0?}");
                 self.abort_receiving();
             }
         }
-        let is_stale = |shortage: &Shortage| shortage.requested_at.elapsed() >= IDLE_TIMEOUT;
+        let is_stale = |shortage: &Shortage| shortage.requested_at.elapsed() >= USUAL_SILENCE;
         if self.receiving.is_none() && self.shortage.as_ref().is_some_and(is_stale) {
             self.set_shortage(None);
         }

@@ -20,7 +20,7 @@ use super::wire;
 use crate::etcd::error::{self, EtcdError};
 use crate::etcd::kv::convert::{self, MAX_TOTAL_ITEMS};
 use crate::etcd::rpc::gateway;
-use crate::frontend::admission::MemoryHold;
+use crate::frontend::admission::{ArrivingBody, MemoryHold};
 use crate::frontend::json_shape::JsonShape;
 
 /// The prefix of a gRPC message: a compression flag and a 32-bit length.
@@ -81,6 +81,8 @@ pub struct Decoder {
     limit: usize,
     /// The incomplete message.
     buffer: Vec<u8>,
+    /// The memory of that, and of the last complete message.
+    arriving: ArrivingBody,
     hold: MemoryHold,
     /// The memory for which the reader must wait before it passes more of the message.
     awaited_bytes: Option<usize>,
@@ -103,7 +105,16 @@ enum Encoding {
 
 impl Decoder {
     pub fn new(framing: Framing, limit: usize, hold: MemoryHold) -> Decoder {
-        Decoder { framing, limit, buffer: Vec::new(), hold, awaited_bytes: None, deferred: None }
+        let arriving = ArrivingBody::new(&hold);
+        Decoder {
+            framing,
+            limit,
+            buffer: Vec::new(),
+            arriving,
+            hold,
+            awaited_bytes: None,
+            deferred: None,
+        }
     }
 
     /// Creates the decoder for the body of a streaming call.
@@ -181,9 +192,9 @@ impl Decoder {
         if len_bytes > self.buffer.capacity() {
             let mut capacity =
                 (GROWTH_FACTOR * self.buffer.capacity()).min(max_bytes).max(len_bytes);
-            if self.hold.held_bytes() >= peak_bytes {
+            if self.arriving.held_bytes() >= peak_bytes {
                 capacity = max_bytes;
-            } else if !self.hold.try_grow_partly(capacity) {
+            } else if !self.arriving.try_cover_part(capacity) {
                 (capacity, self.awaited_bytes) = (len_bytes, Some(peak_bytes));
             }
             self.buffer.reserve_exact(capacity - self.buffer.len());
@@ -204,7 +215,7 @@ impl Decoder {
     where
         Q: Message + Json + Default + 'static,
     {
-        self.awaited_bytes = None;
+        (self.awaited_bytes, self.hold) = (None, self.arriving.finish());
         let bytes = std::mem::take(&mut self.buffer);
         self.parse(bytes.into(), encoding)
     }

@@ -7,6 +7,9 @@
 //!
 //! A request that finds the budget exhausted waits, in order ([`Pool`]). Its connection holds a little meanwhile, which the
 //! [`WaitingRoom`] counts. Only when that is full too are requests refused.
+//!
+//! Two types rule out a deadlock. A [`MemoryHold`] may take the last bytes, so it gives up what it has before it waits. An
+//! [`ArrivingBody`] keeps what it has during a wait, so it takes parts only from the first half of the budget.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,7 +87,7 @@ impl ByteBudget {
     }
 }
 
-/// A share of the byte budget, released on drop.
+/// A share of the byte budget, released on drop. It holds nothing while it waits.
 pub struct MemoryHold {
     budget: Arc<ByteBudget>,
     client: ClientId,
@@ -166,25 +169,18 @@ impl MemoryHold {
         len_bytes <= 2 * budget_bytes && self.grow(len_bytes).is_ok()
     }
 
-    /// Grows the share for a part of a body, but only so far that the holder may still wait for the rest.
-    pub fn try_grow_partly(&mut self, len_bytes: usize) -> bool {
-        let missing_bytes = self.missing_bytes(len_bytes);
-        missing_bytes.is_none_or(|missing| self.budget.common.is_half_empty_after(missing))
-            && self.try_grow(len_bytes)
-    }
-
-    /// Waits until the share covers a whole body of `len_bytes`, which may exceed the budget. The share must be empty, or have grown
-    /// only by [`MemoryHold::try_grow_partly`].
+    /// Waits until the share covers a body of `len_bytes`, which may exceed the budget. What it had moves to the waiting room
+    /// meanwhile.
     pub async fn wait_for(&mut self, len_bytes: usize, deadline: Instant) -> Result<(), Refusal> {
         if self.try_grow(len_bytes) {
             return Ok(());
         }
-        let place = self.budget.waiting.try_take(WAITER_BYTES.min(len_bytes));
-        self.wait_in(place, len_bytes, deadline).await
+        self.wait_empty(WAITER_BYTES.min(len_bytes).max(self.held_bytes()), len_bytes, deadline)
+            .await
     }
 
-    /// Like [`MemoryHold::wait_for`], for any share. The caller has `present_bytes` of the body in memory already, which move to the
-    /// waiting room meanwhile.
+    /// Works like [`MemoryHold::wait_for`], for a caller that has `present_bytes` of the body in memory already. Like
+    /// [`MemoryHold::grow`], it may go before those that wait.
     pub(crate) async fn wait_with(
         &mut self,
         present_bytes: usize,
@@ -195,6 +191,15 @@ impl MemoryHold {
             return Ok(());
         }
         self.refused_bytes = None;
+        self.wait_empty(present_bytes, len_bytes, deadline).await
+    }
+
+    async fn wait_empty(
+        &mut self,
+        present_bytes: usize,
+        len_bytes: usize,
+        deadline: Instant,
+    ) -> Result<(), Refusal> {
         let place = self.budget.waiting.try_take(present_bytes);
         if place.is_some() {
             self.release();
@@ -220,7 +225,7 @@ impl MemoryHold {
         Ok(())
     }
 
-    /// Returns the result of `read` once the share, which must be empty, covers its `size`. A result for which there is no memory
+    /// Returns the result of `read` once the share covers its `size`. A result for which there is no memory
     /// is dropped, and read again after the wait. If it has grown meanwhile, the excess is not counted.
     pub async fn read_within<T, E: From<Refusal>>(
         &mut self,
@@ -260,6 +265,48 @@ impl MemoryHold {
     pub fn release(&mut self) {
         self.shrink(0);
         self.charge = None;
+    }
+}
+
+/// The share of a request body that has not arrived completely. It may wait for the rest while it holds a part.
+pub struct ArrivingBody(MemoryHold);
+
+impl ArrivingBody {
+    /// Creates an empty share of the budget of `hold`.
+    pub fn new(hold: &MemoryHold) -> ArrivingBody {
+        ArrivingBody(hold.new_empty())
+    }
+
+    pub fn held_bytes(&self) -> usize {
+        self.0.held_bytes()
+    }
+
+    /// Grows the share to cover the first `len_bytes`, unless that would fill more than half of the budget.
+    pub fn try_cover_part(&mut self, len_bytes: usize) -> bool {
+        let missing_bytes = self.0.missing_bytes(len_bytes);
+        missing_bytes.is_none_or(|missing| self.0.budget.common.is_half_empty_after(missing))
+            && self.0.try_grow(len_bytes)
+    }
+
+    /// Waits until the share covers the most that the body can take, so that it never waits again. `on_wait` runs before a wait,
+    /// and its result is dropped afterwards.
+    pub async fn cover_all<T>(
+        &mut self,
+        max_bytes: usize,
+        timeout: Duration,
+        on_wait: impl FnOnce() -> T,
+    ) -> Result<(), Refusal> {
+        if self.0.try_grow(max_bytes) {
+            return Ok(());
+        }
+        let (_waiting, place) =
+            (on_wait(), self.0.budget.waiting.try_take(WAITER_BYTES.min(max_bytes)));
+        Box::pin(self.0.wait_in(place, max_bytes, Instant::now() + timeout)).await
+    }
+
+    /// Moves out the share of the complete body, leaving an empty one.
+    pub fn finish(&mut self) -> MemoryHold {
+        self.0.take()
     }
 }
 

@@ -14,11 +14,10 @@ use actix_web::http::header;
 use actix_web::web::Payload;
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
-use tokio::time::Instant;
 
 use super::connection::{Control, InProgress};
 use crate::frontend::options::BODY_STEP_BYTES;
-use crate::http::admission::MemoryHold;
+use crate::http::admission::{ArrivingBody, MemoryHold};
 use crate::http::error::{Code, Problem};
 use crate::http::{HttpOptions, trace};
 use crate::progress::Progress;
@@ -79,7 +78,8 @@ impl RequestBody {
             Some(Ok(announced)) if announced <= limit.bytes => announced,
             Some(_) => return Err(limit.exceeded()),
         };
-        self.wait_for_memory(announced, timeout, hold).await?;
+        let mut share = ArrivingBody::new(hold);
+        self.wait_for_memory(announced, timeout, &mut share).await?;
         let progress = Progress::default();
         let receive = async {
             let mut body = BytesMut::with_capacity(announced);
@@ -91,10 +91,10 @@ impl RequestBody {
                 if len_bytes > limit.bytes {
                     return Err(limit.exceeded());
                 }
-                if !hold.try_grow_partly(len_bytes) {
+                if !share.try_cover_part(len_bytes) {
                     progress.note();
                     // The wait must end first, so that it is not blamed on the client.
-                    self.wait_for_memory(limit.bytes, timeout / 2, hold).await?;
+                    self.wait_for_memory(limit.bytes, timeout / 2, &mut share).await?;
                     progress.note();
                 }
                 if len_bytes / BODY_STEP_BYTES > body.len() / BODY_STEP_BYTES {
@@ -103,6 +103,7 @@ impl RequestBody {
                 body.extend_from_slice(&chunk);
             }
             trace::record_bytes(body.len());
+            *hold = share.finish();
             hold.shrink(body.len());
             Ok(body.freeze())
         };
@@ -120,13 +121,10 @@ impl RequestBody {
         &self,
         len_bytes: usize,
         timeout: Duration,
-        hold: &mut MemoryHold,
+        share: &mut ArrivingBody,
     ) -> Result<(), Problem> {
-        if !hold.try_grow(len_bytes) {
-            let _paused = self.control.as_ref().map(Control::pause_reading);
-            Box::pin(hold.wait_for(len_bytes, Instant::now() + timeout)).await?;
-        }
-        Ok(())
+        let pause = || self.control.as_ref().map(Control::pause_reading);
+        Ok(share.cover_all(len_bytes, timeout, pause).await?)
     }
 
     /// Drains the rest of a small body, so that a refusal does not cost the client its connection.

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::{other_nodes, put_eventually};
 
-const FOUNDERS: [&str; 3] = ["n1", "n2", "n3"];
+pub const FOUNDERS: [&str; 3] = ["n1", "n2", "n3"];
 const VALUES: u64 = 256;
 const VALUE_BYTES: usize = 32 << 10;
 const STORE_BYTES: u64 = VALUES * VALUE_BYTES as u64;
@@ -23,14 +23,14 @@ const MIN_SENT_BYTES: u64 = STORE_BYTES * 4 / 5;
 /// A whole transfer takes 21 s.
 const RATE: u64 = 384 << 10;
 
-async fn start(world: &World, name: &str) {
+pub async fn start(world: &World, name: &str) {
     let defaults = options(name, if name == "n1" { &[] } else { &FOUNDERS });
     let timing = RaftTiming { snapshot_bytes_per_second: RATE, ..defaults.timing };
     world.try_start(name, NodeOptions { timing, ..defaults }).await.expect("node failed to start");
 }
 
 /// Starts three nodes with a store whose log is purged.
-async fn start_cluster(world: &World) {
+pub async fn start_cluster(world: &World) {
     for name in FOUNDERS {
         start(world, name).await;
     }
@@ -43,7 +43,7 @@ async fn start_cluster(world: &World) {
 }
 
 /// Writes enough small values through `via` for two checkpoints, and waits for the purge.
-async fn write_past_checkpoints(world: &World, via: &str) {
+pub async fn write_past_checkpoints(world: &World, via: &str) {
     for number in 0..100_u8 {
         put_eventually(world, via, "counter", &[number]).await;
     }

@@ -1,6 +1,7 @@
 //! Scripted scenarios on simulated clusters. Randomized runs use `conure-sim`, and are tested in
 //! `crates/sim/tests/conure_sim.rs`.
 
+mod abandoned_snapshots;
 mod addresses;
 mod autopilot;
 mod bad_links;

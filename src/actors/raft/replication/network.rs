@@ -402,7 +402,6 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 // Report a storage error: a leader that cannot read its own state would prevent the follower from ever
                 // catching up.
                 SendError::Own(error) => {
-                    self.fatal_cause.note(&error);
                     StorageError::read_snapshot(None, TypeConfig::err_from_error(&error)).into()
                 }
             }),

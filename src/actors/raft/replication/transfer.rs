@@ -5,11 +5,11 @@
 //! disk's pacer puts the log first, which leaves capacity for client writes. A configured rate ([`Pace`]) is a further cap. The receiver builds a new store next to the current one and installs
 //! it with one rename (`crate::storage::backup`).
 //!
-//! If the connection breaks, the sender reconnects for up to ten seconds and resumes from the oldest unacknowledged
+//! If the connection breaks, the sender reconnects and resumes from the oldest unacknowledged
 //! chunk; the receiver ignores duplicates.
 //!
 //! A transfer also survives longer outages, a restart of the receiver and a change of leader. Its `source` sends the chunks, and the
-//! current leader (`catch_up`) completes it.
+//! current leader (`catch_up`) completes it. `actors::transfer_timeouts` says when each of them gives up.
 
 mod catch_up;
 mod source;
@@ -39,6 +39,7 @@ use crate::actors::raft::rpc::Response;
 use crate::actors::raft::state_machine::SnapshotData;
 use crate::actors::raft::types::{Raft, SnapshotMeta, TypeConfig, Vote, log_id, raft_log_id};
 use crate::actors::storage::StorageActor;
+use crate::actors::transfer_timeouts::MAX_CHUNK_INTERVAL;
 use crate::metrics::Metrics;
 use crate::storage::backup::Export;
 use crate::storage::error::StorageError;
@@ -58,10 +59,6 @@ pub enum SendError {
 /// The maximum delay that the sender makes up for by exceeding the rate limit. Without this allowance, every late timer
 /// and every pause of the receiver would lower the average rate.
 const MAX_BURST: Duration = Duration::from_millis(100);
-
-/// The longest pause between two chunks, however low the rate limit. The receiver deletes a transfer that is silent for
-/// longer.
-const MAX_CHUNK_INTERVAL: Duration = Duration::from_secs(8);
 
 /// The timeout and the limits of a snapshot transfer.
 #[derive(Debug, Clone, Copy)]

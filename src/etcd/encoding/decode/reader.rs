@@ -52,6 +52,7 @@ impl Reader {
     pub async fn discard(&mut self) {
         self.decoder.buffer = Vec::new();
         self.decoder.hold.release();
+        drop(self.decoder.arriving.finish());
         while !self.is_finished && self.read_chunk().await.is_ok() {}
     }
 
@@ -81,8 +82,8 @@ impl Reader {
             }
             if let Some(len_bytes) = self.decoder.awaited_bytes.take() {
                 on_progress();
-                let waiting = self.decoder.hold.wait_for(len_bytes, Instant::now() + self.max_wait);
-                Box::pin(waiting).await.map_err(error::from_refusal)?;
+                let waiting = self.decoder.arriving.cover_all(len_bytes, self.max_wait, || ());
+                waiting.await.map_err(error::from_refusal)?;
                 on_progress();
             }
             self.read_chunk().await?;

@@ -5,6 +5,7 @@
 //! a new one. It has the member install a complete snapshot under the leader's own vote, and then appends the entries up to the
 //! checkpoint. Those are ordinary Raft messages, so a transfer adds nothing to what Raft's safety depends on.
 
+use std::io;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -15,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::source::{Results, Source};
 use super::{Pace, SendError, abandoned, is_transient};
 use crate::actors::messages::RequestError;
-use crate::actors::messages::snapshot::{PendingSnapshot, ReceiverState, SnapshotOffer, keep_time};
+use crate::actors::messages::snapshot::{PendingSnapshot, ReceiverState, SnapshotOffer};
 use crate::actors::raft::format;
 use crate::actors::raft::replication::network::PeerClient;
 use crate::actors::raft::replication::peers::{Lane, PeerError, Timeout, ask_with};
@@ -24,20 +25,12 @@ use crate::actors::raft::state_machine::SnapshotData;
 use crate::actors::raft::types::{
     SnapshotMeta, TypeConfig, Vote, expected_bytes, log_id, raft_log_id,
 };
+use crate::actors::transfer_timeouts::{QUIET_TIME, keep_time, wait_time};
 use crate::knobs;
 use crate::storage::backup::Export;
 use crate::types::LogId;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-
-/// The time without a chunk from which the source is asked whether it can continue, and the time that it has to answer.
-const QUIET_TIME: Duration = Duration::from_secs(1);
-
-/// A silent transfer is replaced after the time that its bytes would take at this rate, up to the maximum. The wait thus adds a
-/// fraction to the time of a new transfer. If the source says that it continues, the wait exceeds its longest pause between chunks.
-const WAIT_BYTES_PER_SECOND: u64 = 256 << 20;
-const MAX_WAIT: Duration = Duration::from_mins(10);
-const MIN_WAIT_FOR_LIVE_SOURCE: Duration = Duration::from_secs(12);
 
 /// The size from which no further entry joins an append.
 const APPEND_BYTES: usize = 1 << 20;
@@ -154,22 +147,15 @@ impl<'a> CatchUp<'a> {
         }
         let Some(link) = peers.member_link(*source, Lane::Snapshot) else { return false };
         let request = Request::SnapshotSource { transfer: *transfer };
-        let wait =
-            Duration::from_secs(pending.received_bytes / WAIT_BYTES_PER_SECOND).min(MAX_WAIT);
-        match ask_with(
-            &link,
-            &request,
-            Timeout::Stall(QUIET_TIME + 4 * peers.lasting_round_trip(*source)),
-        )
-        .await
-        {
+        let limit = Timeout::Stall(QUIET_TIME + 4 * peers.lasting_round_trip(*source));
+        match ask_with(&link, &request, limit).await {
             Ok(Response::SnapshotSource { has_it }) => {
                 // While the member was cut off, the source had no chance to send.
                 let reachable =
                     self.reachable_since.map_or(Duration::ZERO, |since| since.elapsed());
-                has_it && idle.min(reachable) < wait.max(MIN_WAIT_FOR_LIVE_SOURCE)
+                has_it && idle.min(reachable) < wait_time(pending.received_bytes, true)
             }
-            _ => idle < wait,
+            _ => idle < wait_time(pending.received_bytes, false),
         }
     }
 
@@ -195,10 +181,19 @@ impl<'a> CatchUp<'a> {
             (peers.link(*target, node, Lane::Snapshot), Request::SnapshotOffer(offer));
         ask_with(&link, &request, Timeout::Stall(self.pace.timeout)).await?;
         self.kept_until = Instant::now() + keep_time(0);
-        let (peers, node) = (peers.clone(), node.clone());
+        let (peers, node, fatal_cause) =
+            (peers.clone(), node.clone(), self.client.fatal_cause.clone());
         self.own_source = Some(
-            Source { peers, target: *target, node, transfer, state: *state, pace: self.pace }
-                .spawn(),
+            Source {
+                peers,
+                target: *target,
+                node,
+                transfer,
+                state: *state,
+                pace: self.pace,
+                fatal_cause,
+            }
+            .spawn(),
         );
         Ok(())
     }
@@ -227,10 +222,14 @@ impl<'a> CatchUp<'a> {
         knobs::probe("snapshot_continued_from_log");
         let mut previous = if from.index < self.target.index { from } else { self.target };
         let mut stored = self.client.log.stream(previous.index + 1..self.target.index + 1);
+        let name = &self.client.node.name;
+        let report = |error: &io::Error| {
+            log::warn!("{name} gets another snapshot, because reading the log has failed: {error}");
+        };
         loop {
             let (mut entries, mut last, mut bytes) = (Vec::new(), previous, 0);
             while last != self.target && bytes < APPEND_BYTES {
-                let next = stored.next().await.and_then(Result::ok);
+                let next = stored.next().await.and_then(|read| read.inspect_err(report).ok());
                 let Some(entry) = next.filter(|entry| entry.log_id.index == last.index + 1) else {
                     self.is_log_unreadable = true;
                     return Ok(None);

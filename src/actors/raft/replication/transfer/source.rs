@@ -10,11 +10,12 @@ use tokio::time::{Instant, sleep};
 
 use super::window::Window;
 use super::{Pace, SendError, abandoned, is_transient, send_chunks};
-use crate::actors::messages::snapshot::keep_time;
+use crate::actors::fatal_cause::FatalCause;
 use crate::actors::peer::link::Link;
 use crate::actors::raft::replication::peers::{Lane, PeerError, Peers, Timeout, ask_with};
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::raft::types::PeerNode;
+use crate::actors::transfer_timeouts::keep_time;
 use crate::knobs;
 use crate::storage::backup::{Export, StreamPosition};
 use crate::storage::kv::KvSnapshot;
@@ -36,6 +37,7 @@ pub(super) struct Source {
     pub transfer: u64,
     pub state: KvSnapshot,
     pub pace: Pace,
+    pub fatal_cause: FatalCause,
 }
 
 /// The results of a source: `Ok` when the receiver has all chunks, and the error with which it has ended.
@@ -72,10 +74,8 @@ impl Source {
         let (mut sent_bytes, mut moved_at) = (0, Instant::now());
         loop {
             if let Some(position) = position.take() {
-                let max_bytes = self.pace.max_window_bytes;
                 let mut window =
-                    Window::new(self.link(), self.transfer, self.pace.timeout, max_bytes)
-                        .starting_at(position.chunks);
+                    Window::new(self.link(), self.transfer, position.chunks, self.pace);
                 let (export, metrics) =
                     (Export::resume(self.state.clone(), &position), &self.peers.dialer().metrics);
                 let sent =
@@ -91,7 +91,12 @@ impl Source {
                         let _ = results.try_send(Ok(()));
                     }
                     Err(SendError::Peer(error)) => last_error = Some(error),
-                    Err(error) => return Err(error),
+                    // Nobody reads the result once this node has lost the leadership.
+                    Err(SendError::Own(error)) => {
+                        log::error!("failed to read the snapshot for {}: {error}", self.node.name);
+                        self.fatal_cause.note(&error);
+                        return Err(error.into());
+                    }
                 }
             }
             // A receiver that restarts before it has installed the snapshot needs its end again.
@@ -101,6 +106,13 @@ impl Source {
                 Err(error) if is_transient(&error) => {}
                 Err(error) => return Err(last_error.unwrap_or(error).into()),
             }
+            // Chunks may have arrived whose acknowledgements were lost.
+            if let Some(position) = position.as_ref().filter(|it| it.bytes > sent_bytes) {
+                (sent_bytes, moved_at) = (position.bytes, Instant::now());
+            }
+            if moved_at.elapsed() >= keep_time(sent_bytes) {
+                return Err(abandoned().into());
+            }
             if let Some(position) = &position {
                 knobs::probe("snapshot_resumed");
                 log::info!(
@@ -108,8 +120,6 @@ impl Source {
                     self.node.name,
                     position.bytes >> 20
                 );
-            } else if moved_at.elapsed() >= keep_time(sent_bytes) {
-                return Err(abandoned().into());
             }
         }
     }

@@ -14,10 +14,12 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesOrdered;
 use tokio::time::{Instant, sleep};
 
+use super::Pace;
 use crate::actors::peer::link::{Link, LinkError};
 use crate::actors::raft::replication::peers::{PeerError, Timeout, ask_with};
 use crate::actors::raft::rpc::{Request, Response};
 use crate::actors::storage::reorder::MAX_WINDOW_BYTES;
+use crate::actors::transfer_timeouts::RECONNECT_TIME;
 use crate::metrics::Metrics;
 
 /// The limit after the first timely acknowledgement on a connection.
@@ -30,10 +32,7 @@ const JITTER_DIVISOR: u32 = 8;
 /// The acknowledgements of smaller chunks say nothing about the time that a usual one takes without a queue.
 const MIN_MEASURED_BYTES: usize = 128 * 1024;
 
-/// The time for which the sender reconnects after a failure, unless a chunk is acknowledged.
-const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The delay between those attempts.
+/// The delay between the attempts to reconnect.
 const RESUME_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The unacknowledged chunks of one transfer.
@@ -61,26 +60,22 @@ pub(super) struct Window {
 }
 
 impl Window {
-    pub(super) fn new(link: Link, transfer: u64, timeout: Duration, max_bytes: usize) -> Window {
+    /// Creates a window whose first chunk has the sequence number `sequence`.
+    pub(super) fn new(link: Link, transfer: u64, sequence: u64, pace: Pace) -> Window {
         Window {
             link,
             transfer,
-            timeout,
+            timeout: pace.timeout,
             chunks: VecDeque::new(),
-            oldest_sequence: 0,
+            oldest_sequence: sequence,
             in_flight: FuturesOrdered::new(),
             bytes_in_flight: 0,
             limit_bytes: 0,
-            max_bytes: max_bytes.clamp(INITIAL_WINDOW_BYTES, MAX_WINDOW_BYTES),
+            max_bytes: pace.max_window_bytes.clamp(INITIAL_WINDOW_BYTES, MAX_WINDOW_BYTES),
             interrupted_at: None,
             base_latency: None,
             acknowledged_bytes: 0,
         }
-    }
-
-    /// Makes the first chunk have the sequence number `sequence`.
-    pub(super) fn starting_at(self, sequence: u64) -> Window {
-        Window { oldest_sequence: sequence, ..self }
     }
 
     pub(super) fn acknowledged_bytes(&self) -> u64 {
@@ -111,7 +106,7 @@ impl Window {
     ///
     /// # Errors
     ///
-    /// Fails if the receiver refuses a chunk, or cannot be reached for `RESUME_TIMEOUT`.
+    /// Fails if the receiver refuses a chunk, or cannot be reached for `RECONNECT_TIME`.
     pub(super) async fn advance(&mut self, metrics: &Metrics) -> Result<(), PeerError> {
         match self.in_flight.next().await {
             Some(Ok(latency)) => self.acknowledge_oldest(latency, metrics),
@@ -198,10 +193,10 @@ impl Window {
     }
 
     /// Abandons the requests in flight, so that sending resumes with the oldest chunk alone. Returns `error` if the
-    /// transfer has been interrupted for `RESUME_TIMEOUT`.
+    /// transfer has been interrupted for `RECONNECT_TIME`.
     fn rewind(&mut self, error: LinkError) -> Result<(), LinkError> {
         match self.interrupted_at {
-            Some(since) if since.elapsed() >= RESUME_TIMEOUT => return Err(error),
+            Some(since) if since.elapsed() >= RECONNECT_TIME => return Err(error),
             Some(_) => {}
             None => {
                 log::info!("snapshot transfer interrupted, retrying: {error}");
