@@ -133,8 +133,6 @@ fn read_secret(
     let set_by = format!("{file_key} ({origin})");
     let hint = "; encode a binary secret as text, for example with base64";
     let text = read(&path.to_string_lossy(), &set_by, hint)?;
-    // Nodes of every peer protocol version strip trailing line breaks from a secret file, so even the verbatim form of
-    // the secret (`Secret::expose_literal`) excludes them.
     let text = text.trim_end_matches(['\r', '\n']);
     if text.is_empty() {
         return Err(ConfigError::BadValue {
@@ -212,7 +210,7 @@ fn read(path: &str, origin: &str, hint: &'static str) -> Result<String, ConfigEr
         Ok(bytes) => bytes,
         Err(source) => return Err(ConfigError::Unreadable { path, origin, source }),
     };
-    match text::decode_saved(&bytes) {
+    match text::decode(&bytes) {
         Ok(text) => Ok(text.into_owned()),
         Err(source) => Err(ConfigError::NotText { path, origin, source, hint }),
     }

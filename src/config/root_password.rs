@@ -1,7 +1,7 @@
 //! The password with which a store without users gets the user `root`.
 
 use super::error::ConfigError;
-use super::password_file::PasswordFile;
+use super::password_file;
 use super::{Config, Secret};
 
 const KEY: &str = "root_password_file";
@@ -16,17 +16,13 @@ impl Config {
     pub(super) fn read_root_password(&mut self) -> Result<(), ConfigError> {
         let Some(path) = self.root_password_file.clone() else { return Ok(()) };
         let origin = self.origin(KEY);
-        let (shown, set_by) = (|| path.display().to_string(), || format!("{KEY} ({origin})"));
-        let file = PasswordFile::open(&path).map_err(|source| ConfigError::Unreadable {
-            path: shown(),
-            origin: set_by(),
+        #[allow(clippy::disallowed_methods, reason = "the user names the file")]
+        let lines =
+            std::fs::File::open(&path).and_then(|file| password_file::lines(file).collect());
+        let lines: Vec<String> = lines.map_err(|source| ConfigError::Unreadable {
+            path: path.display().to_string(),
+            origin: format!("{KEY} ({origin})"),
             source,
-        })?;
-        let lines = file.lines().map_err(|source| ConfigError::NotText {
-            path: shown(),
-            origin: set_by(),
-            source,
-            hint: "",
         })?;
         self.set_root_password(&lines.join("\n")).map_err(|problem| ConfigError::BadValue {
             key: KEY,

@@ -23,7 +23,7 @@ impl Secret {
         }
     }
 
-    /// Returns the untrimmed text, which version 6 of the peer protocol uses.
+    /// Returns the untrimmed text, as the root password needs it.
     pub fn expose_literal(&self) -> &[u8] {
         self.0.as_bytes()
     }

@@ -249,7 +249,6 @@ pub fn compression(raw: &ValueKind) -> Result<Compression, Problem> {
 /// Parses a secret. No error message contains the text, even if it is invalid.
 pub fn secret(raw: &ValueKind) -> Result<Secret, Problem> {
     match raw {
-        // Keep the text untrimmed: see `Secret::expose_literal`.
         ValueKind::String(text) if !text.is_empty() => Ok(Secret::new(text.as_str())),
         ValueKind::String(_) | ValueKind::Nil => Err("is empty".to_owned()),
         _ => Err("is not quoted text".to_owned()),

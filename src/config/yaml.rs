@@ -6,7 +6,6 @@ use config::{FileFormat, Format, Map, Value};
 
 /// Parses a file of `key: value` lines.
 pub fn parse_yaml(text: &str) -> Result<Map<String, Value>, Box<dyn Error + Send + Sync>> {
-    let text = text.trim_prefix('\u{feff}');
     // YAML 1.2, section 5.4: CRLF and CR are line breaks, and are normalized to a line feed.
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     // The parser requires a table, so treat a file with only comments as an empty one.
@@ -24,9 +23,8 @@ pub fn parse_yaml(text: &str) -> Result<Map<String, Value>, Box<dyn Error + Send
             }
         })
     };
-    // The parser refuses tabs between a key and its value, although YAML allows them. Lines copied from a web page may
-    // have non-breaking spaces there.
-    let parsed = parse(&text).or_else(|error| match text.contains(['\t', NO_BREAK_SPACE]) {
+    // The parser refuses tabs between a key and its value, although YAML allows them.
+    let parsed = parse(&text).or_else(|error| match text.contains('\t') {
         true => parse(&normalize_key_separators(&text)),
         false => Err(error),
     });
@@ -34,26 +32,25 @@ pub fn parse_yaml(text: &str) -> Result<Map<String, Value>, Box<dyn Error + Send
     // reports an error on the following line. Point to the line that is really at fault.
     let first = (1..).zip(text.lines()).find(|(_, line)| !is_blank(line));
     let title = first.filter(|(_, line)| !line.contains([':', '{']));
-    parsed.map_err(|error| match title {
-        Some((number, _)) => {
+    // Lines that were copied from a web page may have non-breaking spaces, which look like others.
+    let copied = (1..).zip(text.lines()).find(|(_, line)| line.contains('\u{a0}'));
+    parsed.map_err(|error| match (copied, title) {
+        (Some((number, _)), _) => {
+            format!("{error}; replace the non-breaking space in line {number}").into()
+        }
+        (None, Some((number, _))) => {
             format!("{error}; line {number} has no key: remove it, or comment it out with #").into()
         }
-        None => error,
+        (None, None) => error,
     })
 }
-
-const NO_BREAK_SPACE: char = '\u{a0}';
 
 fn normalize_key_separators(text: &str) -> String {
     let is_key =
         |name: &str| name.bytes().all(|byte| byte.is_ascii_alphabetic() || b" ._-".contains(&byte));
     let line = |line: &str| match line.split_once(':') {
-        Some((name, value)) if value.starts_with(['\t', NO_BREAK_SPACE, ' ']) => {
-            let name = name.replace(NO_BREAK_SPACE, " ");
-            match is_key(&name) {
-                true => format!("{name}: {}\n", value.trim_start()),
-                false => format!("{line}\n"),
-            }
+        Some((name, value)) if is_key(name) && value.starts_with(['\t', ' ']) => {
+            format!("{name}: {}\n", value.trim_start())
         }
         _ => format!("{line}\n"),
     };

@@ -16,7 +16,8 @@ use super::run::{Mode, Session};
 use super::{password, print, tokens};
 use crate::api::access::{Access as AccessRules, Change, RangePermission, Role, Token, User};
 use crate::client::Credentials;
-use crate::config::password_file::PasswordFile;
+use crate::config::password_file::first_line;
+use crate::text::trimmed;
 use crate::types::{hash_of, token_id};
 
 impl Session {
@@ -164,8 +165,7 @@ impl Session {
 
     fn current_password(&self, name: &str, file: Option<FileArg>) -> Result<String, Failure> {
         if let Some(file) = file {
-            let password = self.read_password_file(&file)?.password();
-            return password.map_err(|error| unreadable_password(&file, error));
+            return Ok(trimmed(&self.read_password_file(&file)?).to_owned());
         }
         let missing = "only an admin may set a password without the current one; type it at a terminal, or use \
                        --current-password-file";
@@ -223,14 +223,15 @@ impl Session {
     }
 
     async fn log_in_with_file(&mut self, user: &str, file: &FileArg) -> Result<(), Failure> {
-        let (contents, mut result) = (self.read_password_file(file)?, Ok(()));
-        for password in contents.candidates() {
-            result = self.log_in_with_password(user, password).await;
-            if !matches!(&result, Err(Failure::Client(error)) if error.is_code("unauthorized")) {
-                return result;
+        let line = self.read_password_file(file)?;
+        let password = trimmed(&line);
+        match self.log_in_with_password(user, password.to_owned()).await {
+            // `root_password_file` keeps the spaces around the password.
+            Err(Failure::Client(error)) if error.is_code("unauthorized") && password != line => {
+                self.log_in_with_password(user, line).await
             }
+            result => result,
         }
-        contents.password().map_err(|error| unreadable_password(file, error)).and(result)
     }
 
     /// Exchanges a password for a token, and stores the token.
@@ -245,14 +246,15 @@ impl Session {
         tokens::save(&self.client.servers(), Some(token))
     }
 
-    fn read_password_file(&self, file: &FileArg) -> Result<PasswordFile, Failure> {
+    #[allow(clippy::disallowed_methods, reason = "the user names the file")]
+    fn read_password_file(&self, file: &FileArg) -> Result<String, Failure> {
         if matches!(file, FileArg::Stdio) && self.mode == Mode::Pipe {
             let (by, instead) = ("--password-file -", "give a file name");
             return Err(Failure::StdinTaken { by, instead });
         }
         let contents = match file {
-            FileArg::Stdio => PasswordFile::from_stream(std::io::stdin().lock()),
-            FileArg::File(path) => PasswordFile::open(path),
+            FileArg::Stdio => first_line(std::io::stdin().lock()),
+            FileArg::File(path) => std::fs::File::open(path).and_then(first_line),
         };
         contents.map_err(|error| unreadable_password(file, error))
     }
@@ -264,10 +266,7 @@ impl Session {
         password_file: Option<FileArg>,
     ) -> Result<Password, Failure> {
         if let Some(file) = password_file {
-            let text = self
-                .read_password_file(&file)?
-                .password()
-                .map_err(|error| unreadable_password(&file, error))?;
+            let text = trimmed(&self.read_password_file(&file)?).to_owned();
             return Ok(Password { text, is_generated: false });
         }
         if self.mode == Mode::OneShot {

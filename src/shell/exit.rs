@@ -8,7 +8,6 @@ use super::command::UsageError;
 use super::lexer::{SplitError, quote};
 use crate::causes;
 use crate::client::{Applied, ClientError, LeaseLost, RecipeError};
-use crate::text::NotText;
 use crate::types::LeaseId;
 
 /// The exit codes, as `--help` shows them.
@@ -57,8 +56,6 @@ pub enum Failure {
     File { doing: &'static str, path: PathBuf, source: io::Error },
     #[error("cannot read standard input: {0}")]
     Stdin(io::Error),
-    #[error("cannot read {what}: {why}")]
-    NotText { what: String, why: NotText },
     #[error("value too large: {what} exceeds the limit of {limit_bytes} bytes")]
     TooLong { what: String, limit_bytes: u64 },
     #[error(

@@ -167,7 +167,7 @@ pub type Put = (Key, Bytes, Option<u64>);
 impl Document {
     pub fn decode(document: &[u8]) -> Result<Document, String> {
         let text = text::decode(document).map_err(|why| why.to_string())?;
-        serde_json::from_str(text).map_err(|error| {
+        serde_json::from_str(&text).map_err(|error| {
             let message = error.to_string();
             let position = format!(" at line {} column {}", error.line(), error.column());
             let message = message.trim_suffix(&position);

@@ -23,7 +23,6 @@ use serde_json::value::RawValue;
 use self::lines::Lines;
 use super::export_format::{Document, Line};
 use super::files::{FileArg, Input};
-use crate::text;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
@@ -78,7 +77,7 @@ pub type Reading = Box<dyn Fn(&Input) -> Box<dyn Reader>>;
 
 /// Returns whether `document` is one that [`Document`] is meant to read, as opposed to an object of keys and values.
 pub fn is_record(document: &[u8]) -> bool {
-    let fields = serde_json::from_slice::<BTreeMap<String, &RawValue>>(text::strip_bom(document));
+    let fields = serde_json::from_slice::<BTreeMap<String, &RawValue>>(document);
     let fields = fields.unwrap_or_default();
     let has = |names: [&str; 2]| names.iter().any(|name| fields.contains_key(*name));
     let is_from_etcd =

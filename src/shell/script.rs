@@ -8,12 +8,12 @@
 //!
 //! Interactive mode and pipe mode both use this module, so they agree on where a command ends.
 
-use std::io::BufRead;
+use std::io::{BufReader, Read};
 
 use super::exit::Failure;
 use super::lexer::{Lexer, SplitError, Word};
 use super::{command, files};
-use crate::text::{self, NotText};
+use crate::text;
 
 /// Maximum length of a command: the largest value with every byte written as a four-byte escape (`\xNN`), plus room for
 /// the other words.
@@ -31,8 +31,8 @@ fn is_open(lexer: &Lexer) -> bool {
 }
 
 /// The commands of a pipe or file.
-pub struct Script<R> {
-    reader: R,
+pub struct Script<'a> {
+    reader: BufReader<Box<dyn Read + 'a>>,
     /// Number of lines read.
     lines: u64,
     /// Whether the last command ended with CR LF. In such a file, CR LF within a quote also means a newline.
@@ -46,9 +46,13 @@ pub struct RawCommand {
     pub words: Result<Vec<Word>, SplitError>,
 }
 
-impl<R: BufRead> Script<R> {
-    pub fn new(reader: R) -> Script<R> {
-        Script { reader, lines: 0, is_crlf: false }
+impl<'a> Script<'a> {
+    pub fn new(source: impl Read + 'a) -> Script<'a> {
+        Script {
+            reader: BufReader::new(Box::new(text::decode_stream(source))),
+            lines: 0,
+            is_crlf: false,
+        }
     }
 
     /// Returns the next command, or `None` at the end. An error, which includes its line number, ends the script.
@@ -65,14 +69,6 @@ impl<R: BufRead> Script<R> {
                 let typed = RawCommand { line, words: lexer.finish() };
                 return Ok((self.lines >= first_line).then_some(typed));
             };
-            if self.lines == 0
-                && let Err(why @ (NotText::Utf16 | NotText::Gzip)) = text::decode(&read)
-            {
-                return Err((
-                    first_line,
-                    Failure::NotText { what: "standard input".to_owned(), why },
-                ));
-            }
             self.lines += 1;
             remaining_bytes = remaining_bytes.saturating_sub(read.len() as u64);
             let is_crlf = match read.ends_with(b"\n") {
@@ -82,9 +78,7 @@ impl<R: BufRead> Script<R> {
                     self.is_crlf
                 }
             };
-            // Strip a byte order mark before every command, since several files may be concatenated.
-            let is_first = self.lines == first_line;
-            lexer.feed(if is_first { text::strip_bom(&read) } else { &read });
+            lexer.feed(&read);
             if !is_open(&lexer) {
                 self.is_crlf = is_crlf;
                 if is_crlf {
@@ -182,14 +176,11 @@ mod tests {
     }
 
     #[test]
-    fn byte_order_mark_is_skipped() {
-        let expected = [words(1, &["get", "a"]), words(2, &["get", "b"])];
-        assert_eq!(read("\u{feff}get a\n\u{feff}get b\n".as_bytes()), expected);
-        for (text, expected) in [(&b"\xff\xfeg\0e\0t\0"[..], "UTF-16"), (b"\x1f\x8b\x08\0", "gzip")]
-        {
-            let (line, why) = Script::new(text).next().map(drop).unwrap_err();
-            assert!(line == 1 && why.to_string().contains(expected), "{why}");
-        }
+    fn script_may_have_any_encoding_with_a_mark() {
+        let (text, expected) =
+            ("\u{feff}get ä\r\nget b", [words(1, &["get", "ä"]), words(2, &["get", "b"])]);
+        assert_eq!(read(text.as_bytes()), expected);
+        assert_eq!(read(&Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes))), expected);
     }
 
     #[test]

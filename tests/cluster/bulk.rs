@@ -176,17 +176,12 @@ async fn etcd_and_consul_exports_are_imported() {
         combined_output(&shell(&node, &["import", path, "--from-line", "2"]).await),
         "OK 1 line stored\n"
     );
-    for (bytes, reason) in [
-        (&b"{\0}\0"[..], "the input is UTF-16 text"),
-        (b"\x1f\x8b\x08", "the input is compressed with gzip"),
-    ] {
+    for (bytes, reason) in
+        [(&b"{\0}\0"[..], "line 1 is not UTF-8 text"), (b"\x1f\x8b\x08", "without compression")]
+    {
         fs::write(path, bytes).unwrap();
         let refused = shell(&node, &["import", path]).await;
-        assert!(
-            combined_output(&refused).contains(&format!("cannot read {path}: {reason}")),
-            "{}",
-            combined_output(&refused)
-        );
+        assert!(combined_output(&refused).contains(reason), "{}", combined_output(&refused));
     }
 }
 

@@ -19,10 +19,10 @@ use conuredb::os::{OsClock, OsRandom};
 use conuredb::storage::TreeId;
 use conuredb::storage::backup::file::{BackupError, BackupHeader, Contents, verify};
 use conuredb::storage::backup::restore::{NewNode, Predecessors, RestoreError, restore_with};
+use conuredb::storage::bolt::read::{BoltError, GZIP_MAGIC};
 use conuredb::storage::encryption::Keyring;
 use conuredb::storage::encryption::stream::{self, Decryptor};
 use conuredb::storage::store::StoreOptions;
-use conuredb::text::{self, NotText};
 use conuredb::types::{ClusterId, MAX_NODE_NAME_BYTES};
 use serde_json::{Value, json};
 
@@ -296,12 +296,12 @@ fn open(path: &Path, keys: &Keyring) -> io::Result<Input> {
         0 => error,
         offset => io::Error::other(format!("{error} at byte {offset}")),
     })?;
-    match text::decode(&first_bytes[..first_bytes.len().min(2)]) {
-        Err(why @ NotText::Gzip) => Err(io::Error::other(why)),
-        _ if first_bytes == stream::MAGIC => {
-            Ok(Input::Encrypted(Decryptor::new(reader, keys.clone())))
-        }
-        _ => Ok(Input::Plain(Box::new(io::Cursor::new(first_bytes).chain(reader)))),
+    if first_bytes.starts_with(GZIP_MAGIC) {
+        Err(io::Error::other(BoltError::Packed))
+    } else if first_bytes == stream::MAGIC {
+        Ok(Input::Encrypted(Decryptor::new(reader, keys.clone())))
+    } else {
+        Ok(Input::Plain(Box::new(io::Cursor::new(first_bytes).chain(reader))))
     }
 }
 

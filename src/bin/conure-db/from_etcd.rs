@@ -44,7 +44,7 @@ pub fn run(args: &RestoreArgs, source: &Path, out: &mut dyn Write) -> Result<Ver
         {
             let is_other_format = matches!(
                 error,
-                EtcdError::OfConure | EtcdError::File(BoltError::Foreign | BoltError::Packed(_))
+                EtcdError::OfConure | EtcdError::File(BoltError::Foreign | BoltError::Packed)
             );
             report_bad_input(args, &format_finding(&path, &error, is_other_format), out)
         }

@@ -305,7 +305,7 @@ fn lock(dir: &Path, profile: &Profile) -> Result<File, InitError> {
 
 fn read_text(path: &Path) -> Result<String, InitError> {
     let bytes = fs::read(path).map_err(io_error("read", path))?;
-    let text = text::decode_saved(&bytes).map_err(|error| InitError::Unusable {
+    let text = text::decode(&bytes).map_err(|error| InitError::Unusable {
         path: path.to_owned(),
         problem: error.to_string(),
     })?;

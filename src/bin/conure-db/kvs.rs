@@ -151,8 +151,7 @@ fn read(Args { file: path, check_config, .. }: &Args) -> Result<Option<String>, 
         Err(error) if error.kind() == ErrorKind::NotFound && !check_config => return Ok(None),
         result => result.map_err(|error| format!("cannot read {path}: {error}"))?,
     };
-    let text =
-        text::decode_saved(&bytes).map_err(|error| format!("cannot read {path}: {error}"))?;
+    let text = text::decode(&bytes).map_err(|error| format!("cannot read {path}: {error}"))?;
     Ok(Some(text.into_owned()))
 }
 

@@ -30,9 +30,8 @@ pub fn find(
 
 /// Reads a text file as an editor may have saved it.
 pub fn read_text(path: &Path) -> Result<String, Failure> {
-    let read = std::fs::read(path).and_then(|bytes| {
-        text::decode_saved(&bytes).map(String::from).map_err(std::io::Error::other)
-    });
+    let read = std::fs::read(path)
+        .and_then(|bytes| text::decode(&bytes).map(String::from).map_err(std::io::Error::other));
     read.map_err(|source| Failure::File { doing: "read", path: path.to_owned(), source })
 }
 

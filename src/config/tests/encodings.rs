@@ -105,22 +105,24 @@ fn settings_file_tolerates_encodings_and_line_endings() {
         b"# my node\rnode_id: n2\rlimits:\r  max_connections: 7\r",
         b"# my node\nnode_id:\tn2\nlimits:\n  max_connections: \t 7",
         b"\xef\xbb\xbfnode_id: n2\nlimits.max_connections:\t\t7",
-        b"node_id:\xc2\xa0n2\nlimits:\n\xc2\xa0 max_connections: 7\n",
         &utf16,
     ] {
         let config =
             load_file(bytes).unwrap_or_else(|why| panic!("{}: {why}", bytes.escape_ascii()));
         assert_eq!((config.node_id.as_str(), config.limits.max_connections), ("n2", 7));
     }
+    let copied =
+        load_file("limits:\n  max_connections: 7\nnode_id:\u{a0}n2\n".as_bytes()).unwrap_err();
+    assert!(copied.to_string().contains("non-breaking space in line 3"), "{copied}");
 }
 
 #[test]
 fn non_utf8_file_reports_its_encoding() {
     let utf16: Vec<u8> = "node_id: n2".encode_utf16().flat_map(u16::to_le_bytes).collect();
     for (bytes, expected) in [
-        (&utf16[..], "the input is UTF-16 text; save it as UTF-8"),
-        (b"# B\xfcro\nnode_id: n2\n", "the input has invalid UTF-8 at byte 3"),
-        (b"\x1f\x8b\x08\x00", "the input is compressed with gzip; decompress it first"),
+        (&utf16[..], "line 1 is not UTF-8 text; save the file as UTF-8"),
+        (b"# B\xfcro\nnode_id: n2\n", "line 1 is not UTF-8 text"),
+        (b"\x1f\x8b\x08\x00", "without compression"),
     ] {
         let message = load_file(bytes).unwrap_err().to_string();
         assert!(message.contains(expected), "{message}");

@@ -261,8 +261,8 @@ fn read_settings_file(source: &TlsSource) -> Result<[String; 4], TlsError> {
     let path = &source.certificate;
     let bad = |problem| TlsError::Bad { path: path.clone(), problem };
     let bytes = std::fs::read(path).map_err(|error| bad(format!("cannot be read: {error}")))?;
-    let text = text::decode_saved(&bytes)
-        .map_err(|source| TlsError::NotText { path: path.clone(), source })?;
+    let text =
+        text::decode(&bytes).map_err(|source| TlsError::NotText { path: path.clone(), source })?;
     read_tls_section(&path.to_string_lossy(), &text)
         .map_err(|errors| bad(format!("is invalid: {errors}")))
 }
@@ -285,7 +285,7 @@ fn read(files: &TlsSource, path: &Path) -> Result<String, TlsError> {
 
 /// Decodes a file as text and trims each line.
 pub(super) fn decode_text(bytes: &[u8], path: &Path) -> Result<String, TlsError> {
-    let text = text::decode_saved(bytes);
+    let text = text::decode(bytes);
     let text = text.map_err(|source| TlsError::NotText { path: path.to_owned(), source })?;
     Ok(text.lines().map(text::trimmed).collect::<Vec<_>>().join("\n"))
 }

@@ -14,6 +14,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::{BUFFER_BYTES, FileArg, InFile, MAX_IMPORT_LINE_BYTES};
 use crate::shell::exit::Failure;
+use crate::text;
 
 /// The limits on reading ahead in a pipe. JSON Lines may be endless, so an import then starts to store them.
 const LOOKAHEAD_TIME: Duration = Duration::from_secs(5);
@@ -74,16 +75,9 @@ impl Input {
         }
     }
 
-    /// Converts UTF-16 with a byte-order mark to UTF-8. Returns false if the input is not that.
-    pub fn transcode_utf16(&mut self) -> Result<bool, Failure> {
-        self.complete()?;
-        let utf8 = utf16_to_utf8(self.reader()).map_err(|error| self.failure(error))?;
-        Ok(utf8.map(|contents| self.contents = contents).is_some())
-    }
-
-    /// Reads from the start, up to what has been copied.
+    /// Reads the text from the start, up to what has been copied.
     pub fn reader(&self) -> impl BufRead + Send + use<> {
-        BufReader::with_capacity(BUFFER_BYTES, self.contents.clone())
+        BufReader::with_capacity(BUFFER_BYTES, text::decode_stream(self.contents.clone()))
     }
 
     /// Like [`Input::reader`], by lines.
@@ -93,12 +87,10 @@ impl Input {
 
     /// Reads from the start to the end of a pipe.
     pub fn into_lines(self) -> InFile {
-        let copied = self.lines();
-        let Some(pipe) = self.pipe else { return copied };
-        InFile {
-            reader: Box::new(copied.reader.chain(BufReader::with_capacity(BUFFER_BYTES, pipe))),
-            ..copied
-        }
+        let Some(pipe) = self.pipe else { return self.lines() };
+        let reader =
+            BufReader::with_capacity(BUFFER_BYTES, text::decode_stream(self.contents.chain(pipe)));
+        InFile { reader: Box::new(reader), path: self.path, read_bytes: 0 }
     }
 
     pub fn failure(&self, source: io::Error) -> Failure {
@@ -144,24 +136,6 @@ fn becomes_readable(pipe: &File, deadline: Instant) -> bool {
         .checked_duration_since(Instant::now())
         .and_then(|left| Timespec::try_from(left).ok());
     timeout.is_some() && poll(&mut [PollFd::new(pipe, PollFlags::IN)], timeout.as_ref()) == Ok(1)
-}
-
-fn utf16_to_utf8(mut reader: impl BufRead) -> io::Result<Option<Contents>> {
-    let Some((encoding, _)) = encoding_rs::Encoding::for_bom(reader.fill_buf()?) else {
-        return Ok(None);
-    };
-    let (mut decoder, mut utf8) = (encoding.new_decoder(), Contents::default());
-    let mut buffer = vec![0; BUFFER_BYTES];
-    loop {
-        let chunk = reader.fill_buf()?;
-        let is_last = chunk.is_empty();
-        let (_, read, written, is_malformed) = decoder.decode_to_utf8(chunk, &mut buffer, is_last);
-        reader.consume(read);
-        utf8.append(&buffer[..written])?;
-        if is_malformed || is_last {
-            return Ok((!is_malformed).then_some(utf8));
-        }
-    }
 }
 
 impl Contents {

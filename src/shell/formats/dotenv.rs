@@ -25,10 +25,7 @@ pub fn has_escapes_of_properties(input: &Input) -> bool {
 impl Reader for Dotenv {
     fn next(&mut self) -> Result<Option<(u64, Line)>, String> {
         while let Some(line) = self.lines.next()? {
-            let (number, line) = (
-                self.lines.number,
-                line.trim_start_matches(|c: char| c.is_whitespace() || c == '\u{feff}'),
-            );
+            let (number, line) = (self.lines.number, line.trim_start());
             if line.is_empty() || line.starts_with('#') {
                 continue;
             }

@@ -10,14 +10,13 @@ const MAX_TEXT_BYTES: usize = 2 * MAX_VALUE_BYTES as usize;
 
 pub struct Lines {
     reader: Box<dyn BufRead + Send>,
-    offset: usize,
     /// The number of the last line.
     pub number: u64,
 }
 
 impl Lines {
     pub fn new(input: &Input) -> Lines {
-        Lines { reader: Box::new(input.reader()), offset: 0, number: 0 }
+        Lines { reader: Box::new(input.reader()), number: 0 }
     }
 
     /// Returns the next line without its ending.
@@ -40,15 +39,10 @@ impl Lines {
             self.reader.consume(len);
             check_length(line.len())?;
         }
-        let (start, is_end) = (self.offset, line.is_empty());
-        (self.offset, self.number) = (start + line.len(), self.number + 1);
-        let mut line = String::from_utf8(line).map_err(|error| {
-            NotText::NotUtf8 { at: start + error.utf8_error().valid_up_to() }.to_string()
-        })?;
-        if start == 0 && line.starts_with('\u{feff}') {
-            line.remove(0);
-        }
-        Ok((!is_end).then_some(line))
+        self.number += 1;
+        let line =
+            String::from_utf8(line).map_err(|_| NotText { line: self.number }.to_string())?;
+        Ok(Some(line).filter(|line| !line.is_empty()))
     }
 }
 
@@ -69,5 +63,5 @@ pub fn with_text<T>(
 ) -> Result<T, String> {
     let mut bytes = Vec::with_capacity(input.len_bytes().unwrap_or_default() as usize);
     input.reader().read_to_end(&mut bytes).map_err(|error| error.to_string())?;
-    parse(text::decode(&bytes).map_err(|why| why.to_string())?)
+    parse(&text::decode(&bytes).map_err(|why| why.to_string())?)
 }

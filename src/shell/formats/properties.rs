@@ -18,8 +18,7 @@ pub struct Properties {
 impl Reader for Properties {
     fn next(&mut self) -> Result<Option<(u64, Line)>, String> {
         while let Some(line) = self.lines.next()? {
-            let (number, line) =
-                (self.lines.number, line.trim_start_matches('\u{feff}').trim_start_matches(BLANKS));
+            let (number, line) = (self.lines.number, line.trim_start_matches(BLANKS));
             if !line.is_empty() && !line.starts_with(['#', '!']) {
                 let entry = self.join(line).and_then(|text| parse_entry(&text));
                 let entry = entry.map_err(|why| format!("line {number}: {why}"))?;

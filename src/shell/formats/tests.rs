@@ -169,7 +169,7 @@ proptest! {
                 expected.push((item.key, item.value.unwrap(), expires_at_ms));
             }
             file.extend(writer.end());
-            let text = text::decode(&file).unwrap();
+            let text = str::from_utf8(&file).unwrap();
             let puts = parse(text, Some(format), Layout::default()).unwrap();
             let puts = puts.into_iter().filter_map(|(_, put)| put).map(|(key, value, ttl)| (key.into_bytes(), value, ttl));
             prop_assert_eq!(Vec::from_iter(puts), expected);

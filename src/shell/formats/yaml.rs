@@ -26,14 +26,9 @@ pub fn may_start_with(line: &str) -> Option<bool> {
 }
 
 pub fn parse(text: &str) -> Result<Rc<Node>, String> {
-    // The parser would take a NUL for the end of the file, and a byte-order mark for a part of a name.
-    if let Some(index) =
-        text.lines().position(|line| line.contains('\0') || line.starts_with('\u{feff}'))
-    {
-        return Err(format!(
-            "line {}: YAML allows no NUL, and no byte-order mark here; remove it",
-            index + 1
-        ));
+    // The parser would take a byte-order mark for a part of a name.
+    if let Some(index) = text.lines().position(|line| line.starts_with('\u{feff}')) {
+        return Err(format!("line {}: YAML allows no byte-order mark here; remove it", index + 1));
     }
     let mut reader = Reader {
         // Without the marker, an empty block scalar at the end would get a line break.

@@ -5,7 +5,6 @@ use std::vec::IntoIter;
 use crate::shell::exit::Failure;
 use crate::shell::export_format::{Document, Line, Put};
 use crate::shell::files::InFile;
-use crate::text;
 
 use super::{ImportOptions, unix_ms};
 
@@ -31,7 +30,7 @@ impl Records<'_> {
             let bad_line = |problem| Failure::BadLine { number, problem };
             if self.document.len() == 0 {
                 let Some(mut text) = self.file.read_line()? else { return Ok(None) };
-                let start = text::strip_bom(&text).trim_ascii();
+                let start = text.trim_ascii();
                 if start.is_empty() {
                     continue;
                 }

@@ -1,6 +1,6 @@
-//! Opening the input of an import: its encoding, and its format.
+//! Opening the input of an import: the choice of its format.
 
-use std::io::BufRead;
+use std::io::Read;
 
 use serde::de::IgnoredAny;
 
@@ -9,23 +9,24 @@ use crate::shell::exit::Failure;
 use crate::shell::files::Input;
 use crate::shell::formats::table::Layout;
 use crate::shell::formats::{self, Format, Reading};
-use crate::text::{self, NotText};
+use crate::text::NotText;
+
+/// The length of the beginning from which a format is recognized.
+const HEAD_BYTES: u64 = 64 * 1024;
 
 /// The most lines that are searched for a record, if `--from-line` skips lines of another kind.
 const MAX_SKIPPED_LINES: u64 = 1_000;
 
 /// Returns the input, and its interpretation unless it is JSON Lines.
 pub fn open(options: &ImportOptions) -> Result<(Input, Option<Reading>), Failure> {
-    let not_text = |why| Failure::NotText { what: options.file.to_string(), why };
     let mut input = Input::open(&options.file)?;
     let head = head(&input)?;
-    match text::decode(&head) {
-        _ if head.starts_with(b"PK\x03\x04") => {
-            return Err(options.refusal("it is a workbook or a ZIP archive; save the sheet as CSV"));
-        }
-        Err(NotText::Gzip) => return Err(not_text(NotText::Gzip)),
-        Err(NotText::Utf16) if !input.transcode_utf16()? => return Err(not_text(NotText::Utf16)),
-        _ => {}
+    if head.starts_with(b"PK\x03\x04") {
+        return Err(options.refusal("it is a workbook or a ZIP archive; save the sheet as CSV"));
+    }
+    // Values may have a NUL, so no parser would refuse UTF-16 without a byte-order mark.
+    if head.iter().take(2).any(|byte| *byte == 0) {
+        return Err(options.refusal(&NotText { line: 1 }.to_string()));
     }
     let table = (options.layout != Layout::default()).then_some(Format::Csv);
     let implied = table.or(Format::of_file(&options.file));
@@ -37,7 +38,7 @@ pub fn open(options: &ImportOptions) -> Result<(Input, Option<Reading>), Failure
     };
     // Only one record per line can be stored before a pipe has ended.
     if input.len_bytes().is_none()
-        && (text::strip_bom(&head).trim_ascii().starts_with(b"[") || !is_json_lines(&input)?)
+        && (head.trim_ascii().starts_with(b"[") || !is_json_lines(&input)?)
     {
         input.complete()?;
     }
@@ -50,21 +51,21 @@ pub fn open(options: &ImportOptions) -> Result<(Input, Option<Reading>), Failure
 }
 
 fn head(input: &Input) -> Result<Vec<u8>, Failure> {
-    input.reader().fill_buf().map(<[u8]>::to_vec).map_err(|error| input.failure(error))
+    let mut head = Vec::new();
+    input.reader().take(HEAD_BYTES).read_to_end(&mut head).map_err(|error| input.failure(error))?;
+    Ok(head)
 }
 
 /// Returns whether the input, as far as it has arrived, consists of records.
 fn has_records(input: &Input, from_line: u64) -> Result<bool, Failure> {
     // With CR as the line ending, a whole table would be read as one line.
-    if from_line <= 1
-        && !matches!(text::strip_bom(&head(input)?).trim_ascii(), [] | [b'{' | b'[', ..])
-    {
+    if from_line <= 1 && !matches!(head(input)?.trim_ascii(), [] | [b'{' | b'[', ..]) {
         return Ok(false);
     }
     let mut file = input.lines();
     let mut next_line = || -> Result<Vec<u8>, Failure> {
         while let Some(line) = file.read_line()? {
-            let line = text::strip_bom(&line).trim_ascii();
+            let line = line.trim_ascii();
             if !line.is_empty() {
                 return Ok(line.to_vec());
             }

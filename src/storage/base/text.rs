@@ -4,21 +4,16 @@
 //! This does not apply to the values of keys, which are stored byte for byte.
 
 use std::borrow::Cow;
+use std::io::Read;
 use std::time::Duration;
 
-/// The byte-order mark that Windows editors put before UTF-8 text. YAML 1.2, section 5.2, and RFC 8259, section 8.1,
-/// allow a parser to skip it.
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+use encoding_rs_io::DecodeReaderBytesBuilder;
 
-/// The reason why bytes cannot be decoded as text.
+/// The error for bytes that are not text, such as Latin-1, gzip, or UTF-16 without a byte-order mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum NotText {
-    #[error("the input is UTF-16 text; save it as UTF-8")]
-    Utf16,
-    #[error("the input is compressed with gzip; decompress it first")]
-    Gzip,
-    #[error("the input has invalid UTF-8 at byte {at}; save it as UTF-8")]
-    NotUtf8 { at: usize },
+#[error("line {line} is not UTF-8 text; save the file as UTF-8, without compression")]
+pub struct NotText {
+    pub line: u64,
 }
 
 /// The error for an invalid duration.
@@ -40,39 +35,27 @@ fn explain(error: &humantime::DurationError) -> String {
     }
 }
 
-/// Strips a leading UTF-8 byte-order mark.
+/// Strips the byte-order mark that RFC 8259, section 8.1, allows before the body of a request.
 pub fn strip_bom(bytes: &[u8]) -> &[u8] {
-    bytes.trim_prefix(BYTE_ORDER_MARK)
+    bytes.trim_prefix("\u{feff}".as_bytes())
 }
 
-/// Decodes a whole file, or its first line, as UTF-8 and strips the byte-order mark.
-pub fn decode(bytes: &[u8]) -> Result<&str, NotText> {
-    match bytes {
-        // UTF-16: either byte-order mark, or no mark and a leading ASCII character.
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [1..=255, 0, ..] | [0, 1..=255, ..] => {
-            Err(NotText::Utf16)
-        }
-        [0x1f, 0x8b, ..] => Err(NotText::Gzip),
-        _ => std::str::from_utf8(strip_bom(bytes)).map_err(|error| {
-            let mark = bytes.len() - strip_bom(bytes).len();
-            NotText::NotUtf8 { at: mark + error.valid_up_to() }
-        }),
+/// Decodes a whole file: UTF-8, or UTF-16 with a byte-order mark. The result has no mark.
+///
+/// # Errors
+///
+/// Fails on an invalid byte, and on a NUL.
+pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    match text.find(|it| it == '\0' || is_malformed && it == char::REPLACEMENT_CHARACTER) {
+        Some(at) => Err(NotText { line: text[..at].split('\n').count() as u64 }),
+        None => Ok(text),
     }
 }
 
-/// Decodes like [`decode`], but also accepts UTF-16 with a byte-order mark, which PowerShell writes and Notepad calls
-/// Unicode. A UTF-8 byte-order mark is kept.
-pub fn decode_saved(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
-    let units = |join: fn([u8; 2]) -> u16| {
-        let units = bytes[2..].chunks(2).map(|unit| <[u8; 2]>::try_from(unit).map(join));
-        let units = units.collect::<Result<Vec<u16>, _>>().map_err(|_| NotText::Utf16)?;
-        String::from_utf16(&units).map(Cow::Owned).map_err(|_| NotText::Utf16)
-    };
-    match bytes {
-        [0xff, 0xfe, ..] => units(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => units(u16::from_be_bytes),
-        _ => decode(bytes).map(|_| String::from_utf8_lossy(bytes)),
-    }
+/// Reads a file in one of the same encodings as UTF-8 without a mark. Other bytes pass unchanged, for its parser to judge.
+pub fn decode_stream<R: Read>(source: R) -> impl Read + use<R> {
+    DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(source)
 }
 
 /// Strips surrounding whitespace, line breaks and byte-order marks from a name, path or secret.
@@ -135,37 +118,24 @@ mod tests {
     }
 
     #[test]
-    fn decode_strips_bom_and_identifies_other_encodings() {
-        let utf16: Vec<u8> = "\u{feff}a: 1".encode_utf16().flat_map(u16::to_le_bytes).collect();
-        let cases: [(&[u8], Result<&str, NotText>); 9] = [
-            (b"a: 1\r\n", Ok("a: 1\r\n")),
-            (b"\xef\xbb\xbfa: 1", Ok("a: 1")),
-            (b"", Ok("")),
-            (b"\xef\xbb\xbf", Ok("")),
-            (&utf16, Err(NotText::Utf16)),
-            (&utf16[2..], Err(NotText::Utf16)),
-            (b"\x1f\x8b\x08\x00", Err(NotText::Gzip)),
-            (b"caf\xe9", Err(NotText::NotUtf8 { at: 3 })),
-            (b"\xef\xbb\xbfcaf\xe9", Err(NotText::NotUtf8 { at: 6 })),
-        ];
-        for (bytes, expected) in cases {
-            assert_eq!(decode(bytes), expected, "{}", bytes.escape_ascii());
+    fn every_encoding_with_a_mark_gives_the_same_text() {
+        let (text, marked) = ("a: ü\r\n\u{fffd}", "\u{feff}a: ü\r\n\u{fffd}");
+        let utf16 =
+            |order: fn(u16) -> [u8; 2]| Vec::from_iter(marked.encode_utf16().flat_map(order));
+        for bytes in [text.into(), marked.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)]
+        {
+            assert_eq!(decode(&bytes).as_deref(), Ok(text));
+            assert_eq!(std::io::read_to_string(decode_stream(&bytes[..])).unwrap(), text);
         }
     }
 
     #[test]
-    fn utf16_with_bom_is_decoded() {
-        let units: Vec<u16> = "a: ü\n".encode_utf16().collect();
-        let saved = |mark: [u8; 2], split: fn(u16) -> [u8; 2]| {
-            [mark.to_vec(), units.iter().copied().flat_map(split).collect()].concat()
-        };
-        let (little, big) =
-            (saved([0xff, 0xfe], u16::to_le_bytes), saved([0xfe, 0xff], u16::to_be_bytes));
-        assert_eq!(decode_saved(&little).as_deref(), Ok("a: ü\n"));
-        assert_eq!(decode_saved(&big).as_deref(), Ok("a: ü\n"));
-        assert_eq!(decode_saved(&little[..5]), Err(NotText::Utf16), "truncated");
-        assert_eq!(decode_saved(&little[2..]), Err(NotText::Utf16), "no byte-order mark");
-        assert_eq!(decode_saved(b"\xef\xbb\xbfa").as_deref(), Ok("\u{feff}a"));
+    fn other_bytes_are_an_error_with_their_line() {
+        let cases: [(&[u8], u64); 4] =
+            [(b"a\0:\0", 1), (b"\xff\xfea\0b", 1), (b"\x1f\x8b\x08", 1), (b"a\ncaf\xe9", 2)];
+        for (bytes, line) in cases {
+            assert_eq!(decode(bytes), Err(NotText { line }), "{}", bytes.escape_ascii());
+        }
     }
 
     #[test]

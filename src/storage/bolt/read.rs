@@ -12,7 +12,9 @@ use super::page::{
     self, BRANCH, BranchElement, Bucket, Header, IS_BUCKET, LEAF, LeafElement, Meta,
 };
 use super::walk::Walk;
-use crate::text::{self, NotText};
+
+/// The first bytes of a file that gzip has compressed.
+pub const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 
 /// Buffer size for sequential reads.
 const READ_BUFFER_BYTES: usize = 256 * 1024;
@@ -34,9 +36,8 @@ const MAX_KEY_BYTES: u32 = 32_768;
 pub enum BoltError {
     #[error("cannot read the snapshot at byte {offset}: {source}")]
     Read { offset: u64, source: io::Error },
-    /// The file is compressed.
-    #[error("{0}")]
-    Packed(NotText),
+    #[error("the input is compressed with gzip; decompress it first")]
+    Packed,
     #[error(
         "not an etcd snapshot: no valid bbolt meta page found; use the file that `etcdctl snapshot save` wrote"
     )]
@@ -117,8 +118,8 @@ impl<F: Read + Seek> BoltFile<F> {
             window,
             window_offset,
         };
-        if let Err(reason @ NotText::Gzip) = text::decode(file.read_slice(0, bytes.min(2))?) {
-            return Err(BoltError::Packed(reason));
+        if file.read_slice(0, bytes.min(2))? == GZIP_MAGIC {
+            return Err(BoltError::Packed);
         }
         file.meta = file.find_meta()?;
         file.page_bytes = file.meta.page_bytes.get().into();

@@ -75,7 +75,7 @@ impl Keyring {
         input: &[u8],
         salts: impl Fn() -> Salt + Send + Sync + 'static,
     ) -> Result<Keyring, String> {
-        let input = text::decode_saved(input)
+        let input = text::decode(input)
             .map_err(|_| format!("expected text in hexadecimal or base64; {REMEDY}"))?;
         let (mut keys, mut is_turned_off) = (Vec::new(), false);
         for (number, line) in (1..).zip(input.replace("\r\n", "\n").split(['\r', '\n'])) {

@@ -187,7 +187,7 @@ impl Values {
         let path = &file.text;
         let unreadable = |why: &dyn Display| format!("{}: cannot read {path}: {why}", file.origin);
         let bytes = std::fs::read(path).map_err(|error| unreadable(&error))?;
-        let text = text::decode_saved(&bytes).map_err(|error| unreadable(&error))?;
+        let text = text::decode(&bytes).map_err(|error| unreadable(&error))?;
         let table = parse_yaml(&text).map_err(|error| unreadable(&error))?;
         if table.is_empty() {
             self.warnings.push(format!("configuration file {path} is empty"));

@@ -6,7 +6,7 @@ use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 use conuredb::config::kvs::users;
-use conuredb::config::password_file::PasswordFile;
+use conuredb::config::password_file::first_line;
 use conuredb::frontend::{MIN_PASSWORD_CHARS, hash_password};
 use conuredb::types::{ACCOUNT_NAME_RULE, ADMIN, Access, hash_of, is_account_name};
 use conuredb::{shell, text};
@@ -133,12 +133,12 @@ fn credential(args: &Args) -> Result<Credential, String> {
 }
 
 fn read_password(path: &Path) -> Result<String, String> {
-    let file = if path == Path::new("-") {
-        PasswordFile::from_stream(io::stdin().lock())
+    let line = if path == Path::new("-") {
+        first_line(io::stdin().lock())
     } else {
-        PasswordFile::open(path)
+        std::fs::File::open(path).and_then(first_line)
     };
-    file.and_then(|file| file.password())
+    line.map(|line| conuredb::text::trimmed(&line).to_owned())
         .map_err(|error| format!("cannot read the password from {}: {error}", path.display()))
 }
 

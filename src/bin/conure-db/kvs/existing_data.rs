@@ -75,8 +75,7 @@ fn is_configuration(path: &Path) -> bool {
         fs::metadata(path).is_ok_and(|it| it.is_file() && it.len() <= MAX_CONFIGURATION_BYTES);
     let is_valid = |text: &str| text.contains(':') && KvsConfig::parse("", text, "").is_ok();
     is_small
-        && fs::read(path)
-            .is_ok_and(|bytes| text::decode_saved(&bytes).is_ok_and(|text| is_valid(&text)))
+        && fs::read(path).is_ok_and(|bytes| text::decode(&bytes).is_ok_and(|text| is_valid(&text)))
 }
 
 /// Looks for data that `data_dir` narrowly misses.

@@ -94,7 +94,7 @@ pub fn read(path: &Path) -> Result<String, String> {
     if len.map_err(|error| failed(&error))? as u64 > limit {
         return Err(failed(&format_args!("it is larger than {MAX_FILE_MIB} MiB")));
     }
-    text::decode_saved(&bytes).map(String::from).map_err(|error| failed(&error))
+    text::decode(&bytes).map(String::from).map_err(|error| failed(&error))
 }
 
 pub fn invalid(path: &Path, problem: &str) -> String {

@@ -43,8 +43,8 @@ pub fn warnings(text: &str, rules: &Access, accepts_certificates: bool) -> Vec<S
 /// Describes each name that YAML takes for a number or a boolean with another spelling, such as `007`.
 pub fn misread_names(text: &str) -> Vec<String> {
     let (mut warnings, mut follows_key_token) = (Vec::new(), false);
-    let characters = text.chars().map(|it| if matches!(it, '\t' | '\u{a0}') { ' ' } else { it });
-    for Token(position, token) in Scanner::new(characters.filter(|it| *it != '\u{feff}')) {
+    let characters = text.chars().map(|it| if it == '\t' { ' ' } else { it });
+    for Token(position, token) in Scanner::new(characters) {
         let is_key = std::mem::replace(&mut follows_key_token, token == TokenType::Key);
         let (true, TokenType::Scalar(TScalarStyle::Plain, written)) = (is_key, token) else {
             continue;
