@@ -52,8 +52,7 @@
 //! | Read settings as `conure-db` does | [`config`] |
 //! | Observe a node | [`metrics`], [`logs`] |
 //!
-//! The other modules are hidden from this documentation. They are public for the binaries, the simulator and the
-//! tests, and new programs should not use them. `docs/COMPATIBILITY.md` states what a release may change.
+//! `docs/COMPATIBILITY.md` states what a release may change.
 //!
 //! # Cargo features
 //!
@@ -63,55 +62,80 @@
 //!
 //! # Layers
 //!
-//! A module never imports from a higher layer; `tests/architecture` enforces this.
+//! A module never imports from a higher layer. The compiler enforces that between crates, and `tests/architecture` within them.
 //!
 //! ```text
-//! outside  os · src/bin              the operating system, and the binaries that wire everything together
-//!          crates/                   simulator, soak test, benchmark, and the harness that they share with the tests
-//! layer 3  http · etcd               translate requests to messages, and results and errors to responses
-//!          frontend                  shared by all client protocols: authorization, limits, request ids, access log
-//!          client · shell            the client side; depends on layer 0 only
-//! layer 2  actors                    messages · node · storage · log · peer · raft · membership · watch · http
-//! layer 1  storage                   disk · the B-tree file · kv · log · backup · identity; synchronous
-//! layer 0  types · text · api · causes · codec · config · env · eventual · health_code · knobs · logs ·
-//!          metrics · planted_bugs · platform · proof · protections · sync · threads
+//! conuredb        src/bin · os            the binaries that wire everything together, and the operating system
+//!                 http · etcd             translate requests to messages, and results and errors to responses
+//!                 frontend                shared by all client protocols: authorization, limits, request ids, access log
+//! conure-shell    shell                   the commands of conuresh; needs no node
+//! conure-node     actors                  messages · node · storage · log · peer · raft · membership · watch · http
+//! conure-base     config · env · logs · memory · metrics · platform
+//! conure-storage  storage                 disk · the B-tree file · kv · log · backup · identity · migrate; synchronous
+//!                 types · codec · text    and the other modules that it shares with all layers above
+//! conure-client   client                  the client library; conure-types has what it shares with the server
 //! ```
-//!
-//! Some modules are compiled as separate crates and re-exported here: `client` as `conure-client`, `storage` and the
-//! parts of layer 0 that it needs as `conure-storage`, and `api` and the client's part of `types` as `conure-types`.
 //!
 //! `docs/ARCHITECTURE.md` follows a write and a read through these layers, and `docs/DESIGN.md` explains the design.
 
+#![warn(unreachable_pub)]
+
+pub use conure_base::{env, logs, metrics};
+use conure_base::{health_code, memory, platform, proof, protections, threads};
 pub use conure_client as client;
 pub use conure_client::api;
 use conure_client::progress;
-use conure_storage::sync;
-#[doc(hidden)]
-pub use conure_storage::{codec, eventual, knobs, planted_bugs, text};
-#[doc(inline)]
-pub use conure_storage::{storage, types};
+pub use conure_storage::types;
+use conure_storage::{codec, eventual, knobs, planted_bugs, sync, text};
 
-pub mod actors;
-mod causes;
-pub mod config;
-pub mod env;
+pub mod actors {
+    //! A node, and the messages that it answers.
+
+    pub mod node {
+        //! Starting and stopping a node.
+
+        pub use conure_node::actors::node::{
+            Environment, LogOptions, Node, NodeError, NodeOptions, RaftTiming, Rules, Secret,
+            Seeds, StartOptions, StoreOptions, Threads, USUAL_CHECKPOINT_ENTRIES,
+        };
+    }
+
+    pub mod messages {
+        //! The requests that a node's [`Gateway`] takes, and their responses.
+
+        pub use conure_node::actors::messages::{
+            Applied, Backup, Batch, ChangeId, ChangeKind, Chunks, Compact, Compacting, Consistency,
+            EtcdFile, Event, Feed, Gateway, GetMembers, GetStatus, History, Join, KeyValue,
+            LeaseKeys, Leases, Member, Members, NodeState, NotKept, PeerProgress, Read, ReadView,
+            Remove, RequestError, Role, Scan, Security, Service, Status, TakeBackup, TakeEtcdFile,
+            Trace, Transfer, Version, View, Watch, WatchStream, Watching, Write,
+        };
+    }
+
+    pub mod peer {
+        //! The connections between nodes.
+
+        pub use conure_node::actors::peer::net;
+    }
+}
+
+pub mod config {
+    //! The settings of `conure-db`.
+
+    pub use conure_base::config::{
+        AddrError, Audit, BackupLocation, BackupSettings, Cli, Config, ConfigError, ConfigErrors,
+        FollowerMode, HostName, HostPort, HttpAddr, Limits, LogFormat, MembershipSettings,
+        RaftSettings, Secret, StorageSettings, Timeouts, WebOrigin,
+    };
+}
+
+pub mod storage {
+    //! The disk of a node, and the errors of its store.
+
+    pub use conure_storage::storage::{disk, error};
+}
+
 pub mod etcd;
 pub mod frontend;
-#[doc(hidden)]
-pub mod health_code;
 pub mod http;
-pub mod logs;
-#[doc(hidden)]
-pub mod memory;
-pub mod metrics;
 pub mod os;
-#[doc(hidden)]
-pub mod platform;
-#[doc(hidden)]
-pub mod proof;
-#[doc(hidden)]
-pub mod protections;
-#[doc(hidden)]
-pub mod shell;
-#[doc(hidden)]
-pub mod threads;

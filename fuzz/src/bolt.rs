@@ -4,12 +4,12 @@ use std::io::Cursor;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use conuredb::storage::backup::etcd::restore_etcd;
-use conuredb::storage::backup::restore::NewNode;
-use conuredb::storage::bolt::page::{Header, Meta};
-use conuredb::storage::disk::{Disk, MemDisk};
-use conuredb::storage::kv::Kv;
-use conuredb::storage::store::StoreOptions;
+use conure_storage::storage::backup::etcd::{EtcdImportOptions, import_etcd};
+use conure_storage::storage::backup::restore::NewNode;
+use conure_storage::storage::bolt::page::{Header, Meta};
+use conure_storage::storage::disk::{Disk, MemDisk};
+use conure_storage::storage::kv::Kv;
+use conure_storage::storage::store::StoreOptions;
 use conuredb::types::ClusterId;
 
 use super::patch::patches;
@@ -45,7 +45,14 @@ pub fn decode(input: &[u8]) {
         membership: Bytes::new(),
         now_ms: 1_800_000_000_000,
     };
-    if restore_etcd(&disk, options.clone(), &node, Cursor::new(file)).is_ok() {
+    if import_etcd(
+        &disk,
+        EtcdImportOptions { store: options.clone(), ..Default::default() },
+        &node,
+        Cursor::new(file),
+    )
+    .is_ok()
+    {
         let kv = Kv::open(disk, options).expect("failed to open the restored store");
         read_all(&kv.reader().snapshot());
     }

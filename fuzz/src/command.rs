@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use conuredb::actors::messages::entry::{Committed, EncodedBatch};
-use conuredb::codec;
-use conuredb::storage::disk::MemDisk;
-use conuredb::storage::kv::{Entry, Kv, Payload};
-use conuredb::storage::store::StoreOptions;
+use conure_node::actors::messages::entry::{Committed, EncodedBatch};
+use conure_storage::codec;
+use conure_storage::storage::disk::MemDisk;
+use conure_storage::storage::kv::{Entry, Kv, Payload};
+use conure_storage::storage::store::StoreOptions;
 use conuredb::types::{Command, LogId};
 
 use super::store::read_all;

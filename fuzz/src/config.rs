@@ -1,6 +1,6 @@
 //! Configuration parsing: file, environment variables and flags.
 
-use conuredb::config::{Cli, Config};
+use conure_base::config::{Cli, Config};
 
 /// Splits the input at NUL bytes into a configuration file, environment variables and flags, the latter two one per
 /// line.

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use conuredb::actors::peer::frame::{self, Frame, Kind};
-use conuredb::actors::peer::handshake::{self, PeerInfo, Purpose, Secret};
-use conuredb::actors::peer::net::Opened;
-use conuredb::actors::peer::versions::Versions;
-use conuredb::actors::raft::rpc::{Request, Response};
-use conuredb::codec;
+use conure_node::actors::peer::frame::{self, Frame, Kind};
+use conure_node::actors::peer::handshake::{self, PeerInfo, Purpose, Secret};
+use conure_node::actors::peer::net::Opened;
+use conure_node::actors::peer::versions::Versions;
+use conure_node::actors::raft::rpc::{Request, Response};
+use conure_storage::codec;
 use conuredb::types::{ClusterId, NEWEST_LEVEL, OLDEST_LIVE_LEVEL};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;

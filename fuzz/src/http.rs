@@ -10,7 +10,7 @@ use actix_web::http::header::{HeaderName, HeaderValue};
 use actix_web::http::{Method, Uri, header};
 use actix_web::{App, test, web};
 use bytes::Bytes;
-use conuredb::config::Limits;
+use conure_base::config::Limits;
 use conuredb::frontend::Frontend;
 use conuredb::http::{self, HttpOptions, State};
 use conuredb::metrics::Metrics;

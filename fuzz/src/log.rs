@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use conuredb::storage::disk::{Disk, MemDisk};
-use conuredb::storage::log::{Log, LogEntry, LogOptions, inspect};
+use conure_storage::storage::disk::{Disk, MemDisk};
+use conure_storage::storage::log::{Log, LogEntry, LogOptions, inspect};
 use conuredb::types::LogId;
 
 use super::patch::patches;

@@ -1,8 +1,8 @@
 //! Key files, encrypted backup files, and the objects of a backup: real ones, patched, with a recomputed checksum.
 
-use conuredb::storage::encryption::Keyring;
-use conuredb::storage::encryption::object::{Object, seal};
-use conuredb::storage::encryption::stream::Decryptor;
+use conure_storage::storage::encryption::Keyring;
+use conure_storage::storage::encryption::object::{Object, seal};
+use conure_storage::storage::encryption::stream::Decryptor;
 
 use super::patch::patches;
 

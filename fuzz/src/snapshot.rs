@@ -3,10 +3,10 @@
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use conuredb::storage::backup::{Export, Import};
-use conuredb::storage::disk::MemDisk;
-use conuredb::storage::kv::{Kv, KvSnapshot};
-use conuredb::storage::store::StoreOptions;
+use conure_storage::storage::backup::{Export, Import};
+use conure_storage::storage::disk::MemDisk;
+use conure_storage::storage::kv::{Kv, KvSnapshot};
+use conure_storage::storage::store::StoreOptions;
 
 use super::patch::patches;
 use super::store::{populated_store, read_all};

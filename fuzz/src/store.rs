@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use conuredb::storage::backup::Export;
-use conuredb::storage::disk::{Disk, MemDisk};
-use conuredb::storage::inspect::survey::survey;
-use conuredb::storage::kv::{self, ChangeId, Entry, Kv, KvSnapshot, Payload};
-use conuredb::storage::store::StoreOptions;
+use conure_storage::storage::backup::Export;
+use conure_storage::storage::disk::{Disk, MemDisk};
+use conure_storage::storage::inspect::survey::survey;
+use conure_storage::storage::kv::{self, ChangeId, Entry, Kv, KvSnapshot, Payload};
+use conure_storage::storage::store::StoreOptions;
 use conuredb::types::{Command, Condition, Key, KeyRange, Lifetime, LogId, Operation, RequestId};
 
 use super::patch::patches;

@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, LazyLock};
 
-use conuredb::storage::disk::MemDisk;
-use conuredb::storage::kv::{Entry, Kv};
-use conuredb::storage::store::StoreOptions;
+use conure_storage::storage::disk::MemDisk;
+use conure_storage::storage::kv::{Entry, Kv};
+use conure_storage::storage::store::StoreOptions;
 use conuredb::types::{
     Command, Compression, Condition, Key, Lifetime, LogId, NEWEST_LEVEL, Operation,
 };

@@ -74,7 +74,6 @@ pub(super) use self::uploader::Uploader;
 use crate::config::BackupSettings;
 
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct BackupOptions {
     pub location: Arc<dyn Location>,
     pub settings: BackupSettings,

@@ -27,7 +27,7 @@ impl FatalCause {
         }
     }
 
-    pub fn is_corruption(&self) -> bool {
+    pub(crate) fn is_corruption(&self) -> bool {
         self.is_corruption.load(Ordering::Acquire)
     }
 

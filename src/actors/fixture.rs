@@ -26,7 +26,7 @@ pub(super) struct Fixture {
 }
 
 impl Fixture {
-    pub fn new(disk: &MemDisk, reserve_bytes: u64) -> Fixture {
+    pub(crate) fn new(disk: &MemDisk, reserve_bytes: u64) -> Fixture {
         let (disk, metrics): (Arc<dyn Disk>, _) =
             (Arc::new(disk.clone()), Arc::new(Metrics::new("test")));
         let limits = SpaceLimits { reserve_bytes, ..SpaceLimits::default() };
@@ -34,7 +34,7 @@ impl Fixture {
         Fixture { disk, space, metrics }
     }
 
-    pub fn log_actor(&self, options: LogOptions) -> (Log, LogActor) {
+    pub(crate) fn log_actor(&self, options: LogOptions) -> (Log, LogActor) {
         let (log, writer, _) = Log::open(self.disk.clone(), options.clone()).unwrap();
         let env = LogEnvironment {
             disk: self.disk.clone(),
@@ -49,7 +49,7 @@ impl Fixture {
     }
 
     /// Creates the actor of a store on this disk, whose log is on another one.
-    pub fn storage_actor(&self, kv: Kv) -> StorageActor {
+    pub(crate) fn storage_actor(&self, kv: Kv) -> StorageActor {
         let options = LogOptions { segment_bytes: 64 << 10, ..LogOptions::default() };
         let (_, log) = Fixture::new(&MemDisk::new(), 1 << 10).log_actor(options);
         let env = StorageEnvironment {

@@ -50,7 +50,7 @@ pub(super) struct NodeDiagnostics {
 }
 
 impl NodeDiagnostics {
-    pub fn new(
+    pub(crate) fn new(
         context: Arc<Context>,
         access: watch::Receiver<Arc<Access>>,
         is_access_delayed: watch::Receiver<bool>,

@@ -68,7 +68,7 @@ impl IdentityStore {
     }
 
     /// Like [`IdentityStore::check_directory`], for several segments.
-    pub(crate) fn check_files(&self, segments: &[String]) -> Result<(), String> {
+    pub fn check_files(&self, segments: &[String]) -> Result<(), String> {
         if planted(PlantedBug::LostDirectoryUnnoticed) {
             return Ok(());
         }
@@ -109,7 +109,7 @@ impl IdentityStore {
 }
 
 #[cfg(test)]
-pub mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::storage::disk::{FileDisk, MemDisk};
     use crate::types::ClusterId;
@@ -122,7 +122,7 @@ pub mod tests {
     }
 
     /// Creates the identity and the files of a node that bootstrapped a cluster.
-    pub fn identity_store(disk: Arc<dyn Disk>) -> IdentityStore {
+    pub(crate) fn identity_store(disk: Arc<dyn Disk>) -> IdentityStore {
         identity(1).store(&disk).unwrap();
         for name in [kv::FILE, SEGMENT] {
             disk.open(name).unwrap();

@@ -5,24 +5,18 @@
 //! within it. The error of a write that timed out reports whether the write was definitely not applied
 //! ([`RequestError::applied`]).
 
-#[doc(hidden)]
 pub mod archive;
 mod backup;
 pub mod diagnostics;
 pub mod drain;
-#[doc(hidden)]
 pub mod entry;
-#[doc(hidden)]
 pub mod internal;
-#[doc(hidden)]
 pub mod relay;
-#[doc(hidden)]
 pub mod replica;
 mod reservation;
 mod security;
 mod service;
-#[doc(hidden)]
-pub mod snapshot;
+pub(crate) mod snapshot;
 mod state;
 mod view;
 mod watch;
@@ -36,22 +30,21 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch::Receiver;
 use tokio::time::Instant;
 
-#[doc(hidden)]
 pub use self::backup::Backups;
 pub use self::backup::{Backup, Chunks, EtcdFile, TakeBackup, TakeEtcdFile};
-pub(crate) use self::reservation::Reservation;
+pub use self::reservation::Reservation;
 pub use self::security::Security;
 pub use self::service::Service;
 pub use self::state::NodeState;
 pub use self::view::{
     ChangeId, ChangeKind, History, KeyValue, LeaseKeys, Leases, NotKept, Scan, Version, View,
 };
-pub(crate) use self::view::{
+pub use self::view::{
     LengthScan, Measurement, Usage, unless_cancelled, without_blocking, without_large_values,
 };
 pub use self::watch::{Batch, Event, Feed, Watch, WatchStream, Watching};
 pub use super::admission::WriteQueue;
-pub(crate) use super::admission::{
+pub use super::admission::{
     Capacity, ClientId, ConnectionId, Destination, NoPermit, Origin, Shares, Ticket, Transit,
 };
 pub use crate::api::problem::Applied;
@@ -166,7 +159,7 @@ impl RequestError {
 pub type Trace = Option<Arc<str>>;
 
 /// Returns the request id as it appears in log lines: `none` if there is no id.
-pub fn request_id_for_log(trace: &Trace) -> &str {
+pub(crate) fn request_id_for_log(trace: &Trace) -> &str {
     trace.as_deref().unwrap_or("none")
 }
 
@@ -186,7 +179,7 @@ pub struct Write {
 
 impl Write {
     /// Returns a write of the node itself, which has no request id and is not traced.
-    pub(crate) fn internal(operation: Operation, timeout: Duration, forward: bool) -> Write {
+    pub fn internal(operation: Operation, timeout: Duration, forward: bool) -> Write {
         Write { operation, request_id: None, timeout, forward, trace: None }
     }
 }

@@ -22,36 +22,25 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 mod admission;
-#[doc(hidden)]
 pub mod backup;
 mod fatal_cause;
 #[cfg(test)]
 mod fixture;
 mod health;
-#[doc(hidden)]
 pub mod http;
-#[doc(hidden)]
-pub mod identity_store;
-#[doc(hidden)]
-pub mod log;
-#[doc(hidden)]
+pub(crate) mod identity_store;
+pub(crate) mod log;
 pub mod membership;
 pub mod messages;
 pub mod node;
 pub mod peer;
-#[doc(hidden)]
 pub mod raft;
-#[doc(hidden)]
 pub mod replica;
-#[doc(hidden)]
 pub mod scrub;
-#[doc(hidden)]
 pub mod space;
-#[doc(hidden)]
 pub mod storage;
 mod transfer_timeouts;
-#[doc(hidden)]
-pub mod watch;
+pub(crate) mod watch;
 
 /// The callback for an error that breaks the node's guarantees: a failed write or fsync, or corruption. A real process
 /// exits rather than continue partially working.

@@ -31,7 +31,6 @@ use actix::prelude::*;
 
 pub use self::arbiters::Threads;
 pub use self::environment::Environment;
-#[doc(hidden)]
 pub use self::replica::Replication;
 use super::backup::{BackupOptions, Uploader};
 use super::messages::Gateway;
@@ -55,9 +54,7 @@ pub use super::membership::autopilot::Rules;
 pub use super::membership::seeds::Seeds;
 pub use super::peer::handshake::Secret;
 pub use super::raft::context::{RaftTiming, USUAL_CHECKPOINT_ENTRIES};
-#[doc(hidden)]
 pub use super::raft::outlook::{NextStart, StartCheck};
-#[doc(hidden)]
 pub use super::raft::start_review::{NetworkReview, StoredPeer, StoredState};
 pub use crate::storage::log::LogOptions;
 pub use crate::storage::store::StoreOptions;
@@ -96,7 +93,6 @@ pub struct NodeOptions {
 }
 
 /// The means by which a node protects its data outside the cluster.
-#[doc(hidden)]
 #[derive(Clone, Default)]
 pub struct Protection {
     /// The keys of backups. [`Environment::disk`] must use the same.

@@ -58,7 +58,7 @@ pub mod transport;
 mod verify;
 mod waiting;
 mod warnings;
-pub mod wire;
+pub(crate) mod wire;
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -186,7 +186,7 @@ struct Wakeups {
 }
 
 impl ReplicaActor {
-    pub(crate) fn new(options: ReplicaOptions, env: ReplicaEnvironment) -> ReplicaActor {
+    pub fn new(options: ReplicaOptions, env: ReplicaEnvironment) -> ReplicaActor {
         let started_ms = env.clock.unix_ms();
         let core = Core {
             options,

@@ -38,8 +38,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use tokio::sync::Notify;
 
-pub(crate) use self::quota::Quota;
-#[doc(hidden)]
+pub use self::quota::Quota;
 pub use self::quota::is_near_quota;
 use super::messages::RequestError;
 use crate::metrics::Metrics;
@@ -79,14 +78,14 @@ pub struct SpaceLimits {
 
 /// The free space tracker, shared by the actors of a node.
 pub struct Space {
-    pub(crate) disk: Arc<dyn Disk>,
+    pub disk: Arc<dyn Disk>,
     /// Locked while files are created or removed, by actors that block on the disk anyway.
     reserve: std::sync::Mutex<Reserve>,
     reserve_bytes: u64,
     /// A [`SpaceState`].
     state: AtomicU8,
     /// Whether the state is not `Enough`, for the replica actor.
-    pub(crate) is_full: Arc<AtomicBool>,
+    pub is_full: Arc<AtomicBool>,
     /// The free space at the last check, excluding the reserve and the growth.
     free_bytes: AtomicU64,
     /// The number of bytes by which the next checkpoint extends the tree's file.
@@ -94,11 +93,11 @@ pub struct Space {
     /// Whether a snapshot from the leader needs more space than was free.
     is_snapshot_too_large: AtomicBool,
     fixed_history: HistoryBounds,
-    pub(crate) quota: quota::Quota,
-    pub(crate) peer_disks: peer_disks::PeerDisks,
+    pub quota: quota::Quota,
+    pub peer_disks: peer_disks::PeerDisks,
     /// Notified when the state changes, so that a follower reports it at once.
-    pub(crate) changed: Notify,
-    pub(crate) store_usage: store_usage::SharedUsage,
+    pub changed: Notify,
+    pub store_usage: store_usage::SharedUsage,
     metrics: Arc<Metrics>,
 }
 
@@ -145,7 +144,7 @@ impl Space {
     }
 
     /// Returns whether the disk is full, apart from the reserve.
-    pub(crate) fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         self.state() != SpaceState::Enough
     }
 
@@ -172,7 +171,7 @@ impl Space {
     }
 
     /// Returns the free space that the file system reports now, or 0 if it reports none.
-    pub(crate) fn disk_free_bytes(&self) -> u64 {
+    pub fn disk_free_bytes(&self) -> u64 {
         self.disk.free_bytes().unwrap_or(0)
     }
 
@@ -215,7 +214,7 @@ impl Space {
 
     /// Records that a call found the disk full, and releases the reserve. Returns whether that freed space, so that the
     /// call can be retried immediately.
-    pub fn note_full(&self, error: &dyn std::fmt::Display) -> bool {
+    pub(crate) fn note_full(&self, error: &dyn std::fmt::Display) -> bool {
         let mut reserve = self.lock();
         if self.state() == SpaceState::Enough {
             self.refuse_puts(&reserve, error);
@@ -227,7 +226,7 @@ impl Space {
     }
 
     /// Records that the log cannot be written even after the reserve was released.
-    pub fn note_exhausted(&self, error: &dyn std::fmt::Display) {
+    pub(crate) fn note_exhausted(&self, error: &dyn std::fmt::Display) {
         if self.state() != SpaceState::Exhausted {
             self.set_state(SpaceState::Exhausted);
             log::error!(
@@ -239,7 +238,7 @@ impl Space {
     }
 
     /// Records a successful log write.
-    pub fn note_written(&self) {
+    pub(crate) fn note_written(&self) {
         if self.state() == SpaceState::Exhausted {
             self.set_state(SpaceState::Reserve);
             log::info!("log writes resumed: deletes are accepted again");
@@ -247,13 +246,13 @@ impl Space {
     }
 
     /// Records by how much the next checkpoint will extend the tree's file. The storage actor calls this.
-    pub fn note_growth(&self, growth_bytes: u64) {
+    pub(crate) fn note_growth(&self, growth_bytes: u64) {
         self.growth_bytes.store(growth_bytes, Ordering::Release);
     }
 
     /// Returns whether the free space beyond the reserve and the growth is less than the size of the reserve.
     /// Checkpoints should then be taken early and the log kept short.
-    pub fn is_scarce(&self) -> bool {
+    pub(crate) fn is_scarce(&self) -> bool {
         self.free_bytes() < self.reserve_bytes
     }
 
@@ -265,7 +264,7 @@ impl Space {
     }
 
     /// Returns the limit on dirty pages, which applies only while the disk is full.
-    pub fn max_dirty_bytes(&self) -> u64 {
+    pub(crate) fn max_dirty_bytes(&self) -> u64 {
         match self.state() {
             SpaceState::Enough => u64::MAX,
             SpaceState::Reserve | SpaceState::Exhausted => self.reserve_bytes,
@@ -273,7 +272,7 @@ impl Space {
     }
 
     /// Returns whether the disk is full and shrinking the tree's file by `reclaimable_bytes` would resolve that.
-    pub fn would_suffice(&self, reclaimable_bytes: u64) -> bool {
+    pub(crate) fn would_suffice(&self, reclaimable_bytes: u64) -> bool {
         let reserve = self.lock();
         let spare_bytes =
             self.disk.free_bytes().map(|free_bytes| spare_space(&reserve, free_bytes));

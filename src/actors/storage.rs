@@ -30,7 +30,6 @@ mod checkpoints;
 mod compaction;
 #[cfg(feature = "planted-bugs")]
 mod hiding;
-#[doc(hidden)]
 pub mod observer;
 mod published;
 pub(crate) mod quota;
@@ -55,20 +54,20 @@ use actix::prelude::*;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-pub(crate) use self::apply::LocalLog;
-pub(crate) use self::background_reader::BackgroundReader;
+pub use self::apply::LocalLog;
+pub use self::background_reader::BackgroundReader;
 pub use self::checkpoint_writer::CheckpointActor;
-pub(crate) use self::checkpoint_writer::ProbeStoreDisk;
+pub use self::checkpoint_writer::ProbeStoreDisk;
 #[cfg(feature = "planted-bugs")]
 pub use self::hiding::HidingView;
 pub use self::published::Published;
 use self::read_results::ReadResults;
 use self::receive::{Receiving, Shortage};
-pub(crate) use self::status::StoreStatus;
+pub use self::status::StoreStatus;
 pub use self::view::PinnedView;
 pub use self::wall_clock::ClockOffset;
 use self::warm_up::Warmth;
-pub(crate) use self::warm_up::{PrepareBacklog, Replayed};
+pub use self::warm_up::{PrepareBacklog, Replayed};
 use super::OnFatal;
 use super::fatal_cause::FatalCause;
 use super::messages::internal::{Close, GetReader, LastSnapshot, TakeSnapshot, WipeStore};
@@ -155,7 +154,7 @@ pub struct StorageActor {
 }
 
 impl StorageActor {
-    pub(crate) fn new(mut kv: Kv, env: StorageEnvironment) -> StorageActor {
+    pub fn new(mut kv: Kv, env: StorageEnvironment) -> StorageActor {
         let StorageEnvironment {
             writer,
             background_reader,

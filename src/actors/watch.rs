@@ -46,7 +46,7 @@ use actix::prelude::*;
 use tokio::sync::watch;
 
 use self::budget::EventBudget;
-pub use self::budget::Share;
+pub(crate) use self::budget::Share;
 use self::fanout::Fanout;
 use self::feed::WatcherFeed;
 use self::mailbox::{Mailbox, STALL_TIMEOUT};
@@ -82,7 +82,7 @@ struct Watcher {
 }
 
 /// Serves all watches of a node.
-pub struct WatchActor {
+pub(crate) struct WatchActor {
     reader: KvReader,
     /// The applied index, which the storage actor publishes after every batch.
     applied: watch::Receiver<u64>,
@@ -101,7 +101,7 @@ pub struct WatchActor {
 }
 
 impl WatchActor {
-    pub fn new(
+    pub(crate) fn new(
         reader: KvReader,
         applied: watch::Receiver<u64>,
         memory: &MemoryPlan,

@@ -17,7 +17,7 @@ use crate::types::{AccessChange, AccessRefusal, Operation, Outcome, hash_of};
 
 /// Issues a signed token, which is verified by its signature and is not stored. etcd's Go client (client/v3) logs in
 /// for every process and every stream, too often to store each token.
-pub async fn authenticate(
+pub(crate) async fn authenticate(
     request: AuthenticateRequest,
     call: Arc<Call>,
 ) -> Result<AuthenticateResponse, Status> {

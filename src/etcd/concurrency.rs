@@ -21,11 +21,11 @@ use super::proto::{
 use super::rpc::call::Call;
 use super::rpc::stream::{RequestStream, ResponseSender};
 use super::{kv, lease};
-use crate::actors::messages::RequestError;
 use crate::frontend::access_control;
 use crate::frontend::admission::Subscription;
 use crate::memory;
 use crate::types::{Key, KeyRange, LeaseId, Lifetime, Revision, TxnOp};
+use conure_node::actors::messages::RequestError;
 use queue::{Queue, Waiter, is_created_at, is_resumable, stored_key, transact, watch_changes};
 
 /// The TTL of the lease that the server grants if the client specifies none.
@@ -48,21 +48,24 @@ async fn lease_or_grant(id: i64, call: &Call) -> Result<LeaseId, Status> {
     }
 }
 
-pub async fn lock(request: LockRequest, call: Arc<Call>) -> Result<LockResponse, Status> {
+pub(crate) async fn lock(request: LockRequest, call: Arc<Call>) -> Result<LockResponse, Status> {
     let lease = lease_or_grant(request.lease, &call).await?;
     let (waiter, _) = Waiter::join(Queue::new(&request.name), lease, Bytes::new(), &call).await?;
     let revision = waiter.wait(&call).await?.ok_or(Status::unknown(EXPIRED))?;
     Ok(LockResponse { header: call.header(revision), key: waiter.key.into_bytes() })
 }
 
-pub async fn unlock(request: UnlockRequest, call: Arc<Call>) -> Result<UnlockResponse, Status> {
+pub(crate) async fn unlock(
+    request: UnlockRequest,
+    call: Arc<Call>,
+) -> Result<UnlockResponse, Status> {
     let delete = DeleteRangeRequest { key: request.key, ..DeleteRangeRequest::default() };
     let deleted = kv::delete_range(delete, call).await?;
     Ok(UnlockResponse { header: deleted.header })
 }
 
 /// Waits until the client is the leader. If it is already the leader or a candidate, its value is updated.
-pub async fn campaign(
+pub(crate) async fn campaign(
     request: CampaignRequest,
     call: Arc<Call>,
 ) -> Result<CampaignResponse, Status> {
@@ -111,7 +114,7 @@ fn leader_key(leader: &LeaderKey) -> Result<Key, Status> {
     Key::new(leader.key.clone()).map_err(|_| EtcdError::EmptyKey.into())
 }
 
-pub async fn proclaim(
+pub(crate) async fn proclaim(
     request: ProclaimRequest,
     call: Arc<Call>,
 ) -> Result<ProclaimResponse, Status> {
@@ -122,7 +125,10 @@ pub async fn proclaim(
 }
 
 /// Gives up leadership. Succeeds even if it was already lost.
-pub async fn resign(request: ResignRequest, call: Arc<Call>) -> Result<ResignResponse, Status> {
+pub(crate) async fn resign(
+    request: ResignRequest,
+    call: Arc<Call>,
+) -> Result<ResignResponse, Status> {
     let leader = request.leader.ok_or(Status::unknown(MISSING_LEADER_KEY))?;
     let key = leader_key(&leader)?;
     let delete = TxnOp::Delete { range: KeyRange::only(&key) };
@@ -131,7 +137,10 @@ pub async fn resign(request: ResignRequest, call: Arc<Call>) -> Result<ResignRes
     Ok(ResignResponse { header: call.header(revision) })
 }
 
-pub async fn leader(request: LeaderRequest, call: Arc<Call>) -> Result<LeaderResponse, Status> {
+pub(crate) async fn leader(
+    request: LeaderRequest,
+    call: Arc<Call>,
+) -> Result<LeaderResponse, Status> {
     let (state, _permit) = call.read(false).await?;
     let first = Queue::new(&request.name).holder(&state.view, &call).await?;
     let kv = first.ok_or(Status::unknown(NO_LEADER))?;
@@ -140,7 +149,7 @@ pub async fn leader(request: LeaderRequest, call: Arc<Call>) -> Result<LeaderRes
 
 /// Streams the election's leader (the client at the head of the queue): the current one, each new one, and each update
 /// of its value.
-pub async fn observe(
+pub(crate) async fn observe(
     mut requests: RequestStream<LeaderRequest>,
     responses: ResponseSender<LeaderResponse>,
     call: Arc<Call>,

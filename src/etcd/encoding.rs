@@ -3,6 +3,6 @@
 pub(crate) mod decode;
 pub(crate) mod encode;
 pub(crate) mod json;
-pub mod outline;
+pub(crate) mod outline;
 pub(crate) mod piecewise;
 pub(crate) mod wire;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use tonic::{Code, Status};
 
-use crate::actors::messages::{NotKept, RequestError};
 use crate::frontend::refusal::Refusal;
 use crate::metrics::{Limit, Metrics};
 use crate::types::{AccessRefusal, Outcome, PartRefusal};
+use conure_node::actors::messages::{NotKept, RequestError};
 
 /// The errors for which etcd defines a text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -173,17 +173,17 @@ fn prefixed_status(code: Code, message: impl std::fmt::Display) -> Status {
 }
 
 /// Reports an invalid argument for which etcd has no error.
-pub fn invalid(message: impl std::fmt::Display) -> Status {
+pub(crate) fn invalid(message: impl std::fmt::Display) -> Status {
     prefixed_status(Code::InvalidArgument, message)
 }
 
 /// Reports a failed precondition for which etcd has no error.
-pub fn failed_precondition(message: impl std::fmt::Display) -> Status {
+pub(crate) fn failed_precondition(message: impl std::fmt::Display) -> Status {
     prefixed_status(Code::FailedPrecondition, message)
 }
 
 /// Reports a response that exceeds `max_bytes`. Repeating the request cannot help.
-pub fn response_too_large(max_bytes: usize) -> Status {
+pub(crate) fn response_too_large(max_bytes: usize) -> Status {
     let status = prefixed_status(
         Code::ResourceExhausted,
         format_args!(
@@ -196,7 +196,7 @@ pub fn response_too_large(max_bytes: usize) -> Status {
 }
 
 /// Reports a result that is too large to be sorted in this node's memory.
-pub fn too_large_to_sort(max_bytes: u64) -> Status {
+pub(crate) fn too_large_to_sort(max_bytes: u64) -> Status {
     let status = prefixed_status(
         Code::ResourceExhausted,
         format_args!(
@@ -209,24 +209,24 @@ pub fn too_large_to_sort(max_bytes: u64) -> Status {
 }
 
 /// Reports that a response was abandoned because its client had stopped reading.
-pub fn client_stalled() -> Status {
+pub(crate) fn client_stalled() -> Status {
     let message =
         "timed out waiting for the client to read the response; retry with a smaller range";
     prefixed_status(Code::Aborted, message)
 }
 
 /// Reports a gRPC message that exceeds the limit.
-pub fn message_too_large(text: String) -> Status {
+pub(crate) fn message_too_large(text: String) -> Status {
     caused_by(Limit::RequestSize, Status::resource_exhausted(text))
 }
 
 /// Marks an error for [`report_limit`].
-pub fn caused_by(limit: Limit, status: Status) -> Status {
+pub(crate) fn caused_by(limit: Limit, status: Status) -> Status {
     Cause { limit: Some(limit), ..Cause::of(&status) }.attach_to(status)
 }
 
 /// Reports the limit that caused the final error of a call, if one did.
-pub fn report_limit(status: &Status, metrics: &Metrics) {
+pub(crate) fn report_limit(status: &Status, metrics: &Metrics) {
     if let Some(limit) = Cause::of(status).limit {
         metrics.limit_reached(limit);
     }
@@ -234,7 +234,7 @@ pub fn report_limit(status: &Status, metrics: &Metrics) {
 
 /// Converts an error that occurred while building the response to a write that was already applied. The returned status
 /// never suggests that the write was refused.
-pub fn from_error_after_write(error: &Status) -> Status {
+pub(crate) fn from_error_after_write(error: &Status) -> Status {
     if error.code() != Code::ResourceExhausted {
         return EtcdError::LeaderFailed.into();
     }
@@ -258,7 +258,7 @@ impl From<EtcdError> for Status {
 }
 
 /// Converts an error of the node to its etcd equivalent.
-pub fn from_node_error(error: RequestError) -> Status {
+pub(crate) fn from_node_error(error: RequestError) -> Status {
     match error {
         RequestError::NoLeader { .. }
         | RequestError::NotReady { .. }
@@ -278,7 +278,7 @@ pub fn from_node_error(error: RequestError) -> Status {
     }
 }
 
-pub fn from_refusal(refusal: Refusal) -> Status {
+pub(crate) fn from_refusal(refusal: Refusal) -> Status {
     match refusal {
         Refusal::Unauthorized(_) => EtcdError::InvalidAuthToken.into(),
         Refusal::Overloaded(_) => EtcdError::TooManyRequests.into(),
@@ -292,7 +292,7 @@ pub fn from_refusal(refusal: Refusal) -> Status {
 
 /// Converts a refusal that ends a stream. The code `Unavailable` makes clients open a new stream, here or at another
 /// member.
-pub fn from_stream_refusal(refusal: Refusal) -> Status {
+pub(crate) fn from_stream_refusal(refusal: Refusal) -> Status {
     prefixed_status(
         Code::Unavailable,
         from_refusal(refusal).message().trim_start_matches("etcdserver: "),
@@ -308,7 +308,7 @@ pub(crate) fn asks_for_login(refusal: &Status) -> bool {
 
 /// Converts an authentication failure. The error depends on whether `authorization` is absent, a password or a token.
 /// Clients recognize the texts of these errors and authenticate again.
-pub fn from_auth_failure(refusal: Refusal, authorization: Option<&[u8]>) -> Status {
+pub(crate) fn from_auth_failure(refusal: Refusal, authorization: Option<&[u8]>) -> Status {
     let is_password = |authorization: &[u8]| {
         authorization.len() > 6 && authorization[..6].eq_ignore_ascii_case(b"basic ")
     };
@@ -321,7 +321,7 @@ pub fn from_auth_failure(refusal: Refusal, authorization: Option<&[u8]>) -> Stat
     }
 }
 
-pub fn from_history_error(error: NotKept) -> Status {
+pub(crate) fn from_history_error(error: NotKept) -> Status {
     match error {
         NotKept::Trimmed { .. } => EtcdError::Compacted.into(),
         NotKept::Future { .. } => EtcdError::FutureRevision.into(),
@@ -329,7 +329,7 @@ pub fn from_history_error(error: NotKept) -> Status {
 }
 
 /// Converts the outcome of a write that was committed but rejected by the state machine.
-pub fn from_rejected_write(outcome: Outcome) -> Status {
+pub(crate) fn from_rejected_write(outcome: Outcome) -> Status {
     match outcome {
         Outcome::NoLease(_) => EtcdError::LeaseNotFound.into(),
         Outcome::LeaseLimit(limit) => prefixed_status(Code::ResourceExhausted, limit),
@@ -372,7 +372,7 @@ fn from_access_refusal(refusal: AccessRefusal) -> Status {
 }
 
 /// Maps a gRPC code to an HTTP status, as etcd's gateway does.
-pub fn gateway_status(code: Code) -> u16 {
+pub(crate) fn gateway_status(code: Code) -> u16 {
     match code {
         Code::Ok => 200,
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => 400,
@@ -391,7 +391,7 @@ pub fn gateway_status(code: Code) -> u16 {
 
 /// Maps a status to an HTTP status for metrics and logs. Unlike in the gateway, authentication failures become 401,
 /// which operators search for.
-pub fn http_status(status: &Status) -> u16 {
+pub(crate) fn http_status(status: &Status) -> u16 {
     match EtcdError::of(status) {
         Some(EtcdError::UserEmpty | EtcdError::AuthFailed) => 401,
         _ => gateway_status(status.code()),

@@ -29,7 +29,7 @@ use txn::ResponseBuilder;
 
 /// Returns the range of a request: only `key` if `end` is empty, all keys from `key` on if `end` is a zero byte, and
 /// `key..end` otherwise.
-pub fn key_range(key: &Bytes, end: &Bytes) -> Result<KeyRange, Status> {
+pub(crate) fn key_range(key: &Bytes, end: &Bytes) -> Result<KeyRange, Status> {
     // A bound never needs to be longer than the successor of the longest key. The check also limits the size of the
     // log entry.
     if key.len().max(end.len()) > MAX_KEY_BYTES + 1 {
@@ -44,12 +44,12 @@ pub fn key_range(key: &Bytes, end: &Bytes) -> Result<KeyRange, Status> {
     Ok(KeyRange { start: key.clone(), end })
 }
 
-pub async fn range(request: RangeRequest, call: Arc<Call>) -> Result<RangeResponse, Status> {
+pub(crate) async fn range(request: RangeRequest, call: Arc<Call>) -> Result<RangeResponse, Status> {
     trace::record_key(&request.key);
     ResponseBuilder::for_read(request.serializable, &call).await?.range(&request).await
 }
 
-pub async fn put(request: PutRequest, call: Arc<Call>) -> Result<PutResponse, Status> {
+pub(crate) async fn put(request: PutRequest, call: Arc<Call>) -> Result<PutResponse, Status> {
     trace::record_key(&request.key);
     match convert::from_put(&request, &call)? {
         TxnPart::Put {
@@ -75,7 +75,7 @@ pub async fn put(request: PutRequest, call: Arc<Call>) -> Result<PutResponse, St
     }
 }
 
-pub async fn delete_range(
+pub(crate) async fn delete_range(
     request: DeleteRangeRequest,
     call: Arc<Call>,
 ) -> Result<DeleteRangeResponse, Status> {

@@ -15,11 +15,11 @@ use super::proto::{
     LeaseTimeToLiveResponse,
 };
 use super::rpc::call::Call;
-use crate::actors::messages::View;
 use crate::frontend::access_control::lease_filter;
 use crate::frontend::admission::UNCOUNTED_BYTES;
 use crate::frontend::trace;
 use crate::types::{ETCD_MAX_TTL_S, Key, Lease, LeaseId, Operation, Outcome};
+use conure_node::actors::messages::View;
 
 /// The minimum TTL. Shorter ones are raised to it, as in etcd.
 const MIN_TTL_S: i64 = 2;
@@ -30,7 +30,7 @@ const BATCH_LEASES: usize = 1_024;
 /// The maximum size of a lease in a list response.
 const LIST_ENTRY_BYTES: usize = 16;
 
-pub async fn grant(
+pub(crate) async fn grant(
     request: LeaseGrantRequest,
     call: Arc<Call>,
 ) -> Result<LeaseGrantResponse, Status> {
@@ -44,7 +44,11 @@ pub async fn grant(
 }
 
 /// Grants a lease. The store allocates the id if `id` is `None`.
-pub async fn new_lease(id: Option<LeaseId>, ttl_s: u64, call: &Call) -> Result<LeaseId, Status> {
+pub(crate) async fn new_lease(
+    id: Option<LeaseId>,
+    ttl_s: u64,
+    call: &Call,
+) -> Result<LeaseId, Status> {
     let ttl_ms = ttl_s * 1_000;
     let operation = match id {
         // `LeaseGrantAs` grants a lease with the ID that the client chose.
@@ -58,7 +62,7 @@ pub async fn new_lease(id: Option<LeaseId>, ttl_s: u64, call: &Call) -> Result<L
     }
 }
 
-pub async fn revoke(
+pub(crate) async fn revoke(
     request: LeaseRevokeRequest,
     call: Arc<Call>,
 ) -> Result<LeaseRevokeResponse, Status> {
@@ -73,13 +77,13 @@ pub async fn revoke(
 }
 
 /// The tag of `LeaseTimeToLiveResponse::keys`.
-pub const KEYS_TAG: u32 = 5;
+pub(crate) const KEYS_TAG: u32 = 5;
 
 /// The size at which a batch of a lease's keys ends.
 const BATCH_KEY_BYTES: usize = 4 << 10;
 
 /// The keys of a lease, which are read again while they are sent, as the records of a listing are.
-pub struct LeaseKeys {
+pub(crate) struct LeaseKeys {
     view: Arc<dyn View>,
     id: LeaseId,
     /// Their length in protobuf.
@@ -88,7 +92,10 @@ pub struct LeaseKeys {
 
 impl LeaseKeys {
     /// Returns some of the keys after `last`, and advances that. Returns `None` at the end.
-    pub async fn next_batch(&self, last: &mut Option<Key>) -> Result<Option<Vec<Bytes>>, Status> {
+    pub(crate) async fn next_batch(
+        &self,
+        last: &mut Option<Key>,
+    ) -> Result<Option<Vec<Bytes>>, Status> {
         if last.is_some() {
             yield_now().await;
         }
@@ -106,7 +113,7 @@ impl LeaseKeys {
 }
 
 /// Returns the remaining TTL of a lease. A missing lease has a TTL of -1 and is not an error.
-pub async fn time_to_live(
+pub(crate) async fn time_to_live(
     request: LeaseTimeToLiveRequest,
     call: Arc<Call>,
 ) -> Result<LeaseTimeToLiveResponse, Status> {
@@ -149,7 +156,10 @@ pub async fn time_to_live(
 }
 
 /// Lists the leases whose keys the caller may read. etcd mode refuses the call if there are others, as etcd does.
-pub async fn leases(_: LeaseLeasesRequest, call: Arc<Call>) -> Result<LeaseLeasesResponse, Status> {
+pub(crate) async fn leases(
+    _: LeaseLeasesRequest,
+    call: Arc<Call>,
+) -> Result<LeaseLeasesResponse, Status> {
     let (state, _permit) = call.read(false).await?;
     let is_visible = lease_filter(call.frontend(), &*state.view);
     let (mut leases, mut last) = (Vec::new(), None);

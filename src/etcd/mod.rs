@@ -49,16 +49,15 @@ use std::time::Duration;
 use tokio::sync;
 use tokio_rustls::TlsAcceptor;
 
-use crate::actors::messages::Capacity;
 use crate::frontend::Frontend;
 use crate::frontend::tls::{ClientTls, ClientVerifier};
 use crate::metrics::GrpcMetrics;
+use conure_node::actors::messages::Capacity;
 use kv::page_counts::PageCounts;
 use rpc::consistency::AcknowledgedRevision;
 
 #[doc(hidden)]
 pub use cluster::members::VERSION;
-#[doc(hidden)]
 pub use policy::{Policy, PortPolicy};
 pub use transport::server::Server;
 

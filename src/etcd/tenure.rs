@@ -2,8 +2,8 @@
 
 use tokio::time::Instant;
 
-use crate::actors::messages::NodeState;
 use crate::sync::Mutex;
+use conure_node::actors::messages::NodeState;
 
 #[derive(Default)]
 pub(super) struct Tenure {
@@ -18,7 +18,7 @@ struct Leadership {
 
 impl Tenure {
     /// Records the current state. Returns the time since which its leader has been seen, or `None` if it has none.
-    pub fn observe(&self, state: &NodeState) -> Option<Instant> {
+    pub(crate) fn observe(&self, state: &NodeState) -> Option<Instant> {
         let mut leadership = self.leadership.lock();
         let known = leadership.filter(|known| known.term == state.term);
         let new = Leadership { term: state.term, first_seen: Instant::now() };

@@ -36,7 +36,7 @@ use super::rpc::stream::{RequestStream, ResponseSender};
 use crate::frontend::access_control::StreamAuth;
 
 /// Serves the watches of one stream until the client disconnects.
-pub async fn watch(
+pub(crate) async fn watch(
     mut requests: RequestStream<WatchRequest>,
     responses: ResponseSender<WatchResponse>,
     call: Arc<Call>,
@@ -78,7 +78,7 @@ pub async fn watch(
 
 /// Serves the stream of a client that is not logged in. As in etcd, each of its watches is refused by a response, on which
 /// the Java client logs in again. The stream ends after the timeout of a request.
-pub async fn refuse_all(
+pub(crate) async fn refuse_all(
     mut requests: RequestStream<WatchRequest>,
     responses: ResponseSender<WatchResponse>,
     call: Arc<Call>,

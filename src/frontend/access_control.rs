@@ -17,38 +17,38 @@ mod certificate;
 mod credentials;
 pub(crate) mod delegation;
 pub(crate) mod extensions;
-pub mod file_users;
+pub(crate) mod file_users;
 mod password_cache;
-pub mod passwords;
+pub(crate) mod passwords;
 mod permissions;
-pub mod rates;
+pub(crate) mod rates;
 pub(crate) mod startup;
 mod token_cache;
 mod token_origin;
-pub mod tokens;
+pub(crate) mod tokens;
 mod view;
 
 use std::sync::Arc;
 
 use super::refusal::Refusal;
 use super::{Frontend, trace};
-use crate::actors::messages::{ReadView, RequestError};
 use crate::metrics::Limit;
 use crate::types::{
     Access, AccessChange, AuthorizedOperation, Caller, KeyRange, Operation, RequestId, TxnPart,
 };
+use conure_node::actors::messages::{ReadView, RequestError};
 
-pub use self::caller::{
+pub(crate) use self::caller::{
     AuthenticatedCaller, StreamAuth, backup_revocation, credential_revocation, revocation,
 };
-pub use self::certificate::{CertificateRefusal, ClientCertificate, check_certificate};
-pub use self::credentials::{Credentials, log_in, refresh_rules};
+pub(crate) use self::certificate::{CertificateRefusal, ClientCertificate, check_certificate};
+pub(crate) use self::credentials::{Credentials, log_in, refresh_rules};
 pub use self::permissions::Permissions;
 pub(crate) use self::view::lease_filter;
 
 /// The permission that a request requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RequiredPermission {
+pub(crate) enum RequiredPermission {
     /// No authentication is required.
     Nothing,
     /// Any authenticated caller.
@@ -89,7 +89,7 @@ impl Principal {
 }
 
 /// Returns whether authentication is off: the access rules do not require it, and this node has no admin token.
-pub fn is_auth_disabled(state: &Frontend) -> bool {
+pub(crate) fn is_auth_disabled(state: &Frontend) -> bool {
     is_auth_disabled_under(&state.security.access.borrow(), state)
 }
 
@@ -103,7 +103,7 @@ fn is_unrestricted(access: &Access, state: &Frontend) -> bool {
 }
 
 /// Authenticates the caller and checks that it satisfies `required`.
-pub async fn authenticate<'a>(
+pub(crate) async fn authenticate<'a>(
     credentials: impl Fn() -> Credentials<'a>,
     required: RequiredPermission,
     state: &Frontend,
@@ -141,7 +141,7 @@ pub async fn authenticate<'a>(
 
 /// Authorizes a change of users or tokens before any work is spent on it. The change counts against the caller's rate
 /// limit, except for admins, who must remain able to change rate limits.
-pub fn check_change(state: &Frontend, change: &AccessChange) -> Result<(), Refusal> {
+pub(crate) fn check_change(state: &Frontend, change: &AccessChange) -> Result<(), Refusal> {
     let Some(permissions) = Permissions::current(state) else { return Ok(()) };
     permissions.check_change(change)?;
     if permissions.granted().is_admin { Ok(()) } else { check_rate(&permissions, state) }
@@ -163,7 +163,7 @@ fn check_rate(permissions: &Permissions, state: &Frontend) -> Result<(), Refusal
 }
 
 /// An authorized write, ready to be sent to the node.
-pub struct AuthorizedWrite {
+pub(crate) struct AuthorizedWrite {
     pub operation: Operation,
     pub request_id: Option<RequestId>,
     /// The auth epoch under which the write was authorized.
@@ -171,7 +171,7 @@ pub struct AuthorizedWrite {
 }
 
 /// Checks that the caller may perform `operation`, and tags it with the current auth epoch.
-pub fn authorize(
+pub(crate) fn authorize(
     state: &Frontend,
     operation: Operation,
     request_id: Option<RequestId>,
@@ -207,7 +207,10 @@ pub fn authorize(
 }
 
 /// Authorizes a request again after its body has arrived, for changes that do not pass through [`authorize`].
-pub fn reauthorize(state: &Frontend, required: RequiredPermission) -> Result<(), RequestError> {
+pub(crate) fn reauthorize(
+    state: &Frontend,
+    required: RequiredPermission,
+) -> Result<(), RequestError> {
     check_certificate_not_revoked()?;
     Permissions::current(state).map_or(Ok(()), |permissions| permissions.check_required(required))
 }
@@ -217,7 +220,7 @@ fn check_certificate_not_revoked() -> Result<(), RequestError> {
 }
 
 /// Restricts a view to the keys that the caller may read.
-pub fn restrict_view(state: &Frontend, read: ReadView) -> ReadView {
+pub(crate) fn restrict_view(state: &Frontend, read: ReadView) -> ReadView {
     match Permissions::current(state) {
         None => read,
         Some(permissions) => {
@@ -227,14 +230,14 @@ pub fn restrict_view(state: &Frontend, read: ReadView) -> ReadView {
 }
 
 /// Authorizes a read-only transaction, which does not pass through the write path's check.
-pub fn check_txn(state: &Frontend, part: &TxnPart) -> Result<(), RequestError> {
+pub(crate) fn check_txn(state: &Frontend, part: &TxnPart) -> Result<(), RequestError> {
     let plan = part.plan();
     trace::record_write("txn", Some(&plan));
     Permissions::current(state).map_or(Ok(()), |permissions| permissions.check_plan(&plan))
 }
 
 /// Checks that the caller is an admin.
-pub fn check_admin(state: &Frontend) -> Result<(), RequestError> {
+pub(crate) fn check_admin(state: &Frontend) -> Result<(), RequestError> {
     Permissions::current(state).map_or(Ok(()), |permissions| {
         permissions
             .require(permissions.granted().is_admin, || "view other users and roles".to_owned())
@@ -242,6 +245,6 @@ pub fn check_admin(state: &Frontend) -> Result<(), RequestError> {
 }
 
 /// Checks that the caller may read `range`, before the response begins.
-pub fn check_read(state: &Frontend, range: &KeyRange) -> Result<(), RequestError> {
+pub(crate) fn check_read(state: &Frontend, range: &KeyRange) -> Result<(), RequestError> {
     Permissions::current(state).map_or(Ok(()), |permissions| permissions.read(range))
 }

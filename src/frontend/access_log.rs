@@ -49,7 +49,7 @@ const ACCESS_TARGET: &str = "conuredb::http::access";
 const SLOW_TARGET: &str = "conuredb::http::slow";
 
 /// The properties of a request that are known before it is handled.
-pub struct RequestInfo<'a> {
+pub(crate) struct RequestInfo<'a> {
     pub context: &'a Arc<RequestContext>,
     pub started: Instant,
     pub method: &'static str,
@@ -68,7 +68,7 @@ pub struct RequestInfo<'a> {
 ///
 /// A server drops the handler's future when the client disconnects. A tracker that is dropped before
 /// [`RequestTracker::finish`] therefore logs the status [`CLIENT_CLOSED_REQUEST`].
-pub struct RequestTracker<'a> {
+pub(crate) struct RequestTracker<'a> {
     request: RequestInfo<'a>,
     frontend: &'a Frontend,
     is_finished: bool,
@@ -77,7 +77,7 @@ pub struct RequestTracker<'a> {
 }
 
 impl<'a> RequestTracker<'a> {
-    pub fn start(frontend: &'a Frontend, request: RequestInfo<'a>) -> Self {
+    pub(crate) fn start(frontend: &'a Frontend, request: RequestInfo<'a>) -> Self {
         let _in_flight = InFlight::new(&frontend.metrics.http_in_flight);
         let _registration = (!SAMPLE_ROUTES.contains(&request.route)).then(|| {
             frontend.sampler.register(OpenRequest {
@@ -90,7 +90,7 @@ impl<'a> RequestTracker<'a> {
     }
 
     /// Records the response in the metrics and the logs.
-    pub fn finish(mut self, status: u16, elapsed: Duration) {
+    pub(crate) fn finish(mut self, status: u16, elapsed: Duration) {
         self.is_finished = true;
         let request = &self.request;
         let elapsed = elapsed.saturating_sub(request.context.sampling_time());
@@ -216,26 +216,26 @@ impl FinishedRequest<'_> {
 }
 
 /// The key or range prefix of a request, truncated and escaped for the log.
-pub struct LogField {
+pub(crate) struct LogField {
     text: String,
     len_bytes: usize,
 }
 
 impl LogField {
     /// Formats a raw key.
-    pub fn from_bytes(key: &[u8]) -> LogField {
+    pub(crate) fn from_bytes(key: &[u8]) -> LogField {
         let ellipsis = if key.len() > MAX_KEY_CHARS { "…" } else { "" };
         let text = format!("{}{ellipsis}", key[..key.len().min(MAX_KEY_CHARS)].escape_ascii());
         // A space would start another field of the line.
         LogField { text: text.replace(' ', r"\x20"), len_bytes: key.len() }
     }
 
-    pub fn into_text(self) -> String {
+    pub(crate) fn into_text(self) -> String {
         self.text
     }
 
     /// Truncates and escapes client-supplied text so that it is a single field value.
-    pub fn sanitize(text: &str) -> Box<str> {
+    pub(crate) fn sanitize(text: &str) -> Box<str> {
         let mut field = String::new();
         for character in text.chars().take(MAX_TEXT_CHARS) {
             match character {
@@ -267,7 +267,7 @@ impl LogField {
 
 /// A per-second limit on log lines.
 #[derive(Default)]
-pub struct LineLimiter(Mutex<Window>);
+pub(crate) struct LineLimiter(Mutex<Window>);
 
 #[derive(Default)]
 struct Window {

@@ -27,7 +27,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 use self::byte_budget::ByteBudget;
-pub use self::byte_budget::{ArrivingBody, MemoryHold, STEP_BYTES, UNCOUNTED_BYTES};
+pub(crate) use self::byte_budget::{ArrivingBody, MemoryHold, STEP_BYTES, UNCOUNTED_BYTES};
 pub(crate) use self::clients::{ClientMemory, Subscription};
 pub(crate) use self::waiting_room::WaitingRoom;
 use super::options::Options;
@@ -54,16 +54,16 @@ const MAX_BACKUPS: usize = 2;
 const MAX_AUTH_READS: usize = 256;
 
 /// A slot for one request of a kind, released on drop.
-pub type Permit = OwnedSemaphorePermit;
+pub(crate) type Permit = OwnedSemaphorePermit;
 
 /// The slot and the memory of one watch, released on drop.
-pub struct WatchPermit {
+pub(crate) struct WatchPermit {
     _slot: Permit,
     _memory: Charge,
 }
 
 /// The permits and the byte budget of one server, shared by its workers.
-pub struct Admission {
+pub(crate) struct Admission {
     reads: Arc<Semaphore>,
     reserved_reads: Arc<Semaphore>,
     read_reserve: usize,
@@ -125,12 +125,12 @@ impl Admission {
         Admission::new(options, &memory, ClientMemory::new(&memory), metrics)
     }
 
-    pub fn read(&self) -> Result<Permit, Refusal> {
+    pub(crate) fn read(&self) -> Result<Permit, Refusal> {
         self.try_read().ok_or_else(|| self.overloaded(Limit::Reads))
     }
 
     /// Waits in FIFO order for a read permit, at most until `deadline`. The caller must limit the number of waiters.
-    pub async fn queue_read(&self, deadline: Instant) -> Result<Permit, Refusal> {
+    pub(crate) async fn queue_read(&self, deadline: Instant) -> Result<Permit, Refusal> {
         match self.try_read() {
             Some(permit) => Ok(permit),
             None => self.queue(&self.reads, Limit::Reads, deadline).await,
@@ -146,16 +146,16 @@ impl Admission {
     }
 
     /// Waits in FIFO order for a permit for an authentication read, at most until `deadline`.
-    pub async fn queue_auth_read(&self, deadline: Instant) -> Result<Permit, Refusal> {
+    pub(crate) async fn queue_auth_read(&self, deadline: Instant) -> Result<Permit, Refusal> {
         self.queue(&self.auth_reads, Limit::Logins, deadline).await
     }
 
-    pub fn admin(&self) -> Result<Permit, Refusal> {
+    pub(crate) fn admin(&self) -> Result<Permit, Refusal> {
         self.permit(&self.admin, Limit::Admin)
     }
 
     /// Acquires a permit for the lifetime of a watch.
-    pub fn watcher(&self) -> Result<WatchPermit, Refusal> {
+    pub(crate) fn watcher(&self) -> Result<WatchPermit, Refusal> {
         self.watcher_of(0)
     }
 
@@ -172,7 +172,7 @@ impl Admission {
     }
 
     /// Acquires a permit for the duration of a backup transfer.
-    pub fn backup(&self) -> Result<Permit, Refusal> {
+    pub(crate) fn backup(&self) -> Result<Permit, Refusal> {
         self.permit(&self.backups, Limit::Backups)
     }
 
@@ -205,17 +205,17 @@ impl Admission {
     }
 
     /// Creates an empty share of the byte budget, which grows with a body.
-    pub fn hold(&self) -> MemoryHold {
+    pub(crate) fn hold(&self) -> MemoryHold {
         self.bytes.hold()
     }
 
     /// Creates an empty reservation in the response budget of the etcd API ([`super::responses`]).
-    pub fn reservation(&self) -> Reservation {
+    pub(crate) fn reservation(&self) -> Reservation {
         self.responses.reservation()
     }
 
     /// Creates an empty share of the byte budget for replication requests.
-    pub fn member_hold(&self) -> MemoryHold {
+    pub(crate) fn member_hold(&self) -> MemoryHold {
         self.member_bytes.hold()
     }
 }

@@ -33,7 +33,7 @@ pub(crate) struct DescriptorBudget {
 }
 
 impl DescriptorBudget {
-    pub fn new(descriptors: usize, serves_both_apis: bool) -> DescriptorBudget {
+    pub(crate) fn new(descriptors: usize, serves_both_apis: bool) -> DescriptorBudget {
         let left = if serves_both_apis { LEFT_TO_OTHER_API.min(descriptors / 4) } else { 0 };
         DescriptorBudget {
             shared: Pool::new(descriptors, Limit::OpenFiles),
@@ -60,7 +60,7 @@ pub(crate) struct ConnectionPermit {
 }
 
 impl ConnectionLimit {
-    pub fn of_api(frontend: &Frontend, max_connections: usize) -> ConnectionLimit {
+    pub(crate) fn of_api(frontend: &Frontend, max_connections: usize) -> ConnectionLimit {
         let DescriptorBudget { shared, max_per_api } = &frontend.descriptors;
         let own = if max_connections < *max_per_api {
             Pool::new(max_connections, Limit::Connections)
@@ -77,19 +77,19 @@ impl ConnectionLimit {
     }
 
     /// Creates a limit outside the budget, so that probes pass when clients have used that up.
-    pub fn for_monitoring(frontend: &Frontend, max_connections: usize) -> ConnectionLimit {
+    pub(crate) fn for_monitoring(frontend: &Frontend, max_connections: usize) -> ConnectionLimit {
         let pools = vec![Pool::new(max_connections, Limit::MonitoringConnections)];
         let (exempt, metrics) = (Arc::new(Semaphore::new(0)), frontend.metrics.clone());
         ConnectionLimit { pools, memory: None, exempt, metrics }
     }
 
     /// Returns the most connections that can be open.
-    pub fn capacity(&self) -> usize {
+    pub(crate) fn capacity(&self) -> usize {
         self.pools[0].capacity
     }
 
     /// Waits until one more connection, which takes `cost_bytes` of memory, may be served.
-    pub async fn acquire(&self, cost_bytes: usize) -> ConnectionPermit {
+    pub(crate) async fn acquire(&self, cost_bytes: usize) -> ConnectionPermit {
         let mut slots = Vec::with_capacity(self.pools.len());
         for pool in &self.pools {
             slots.push(pool.acquire(&self.metrics).await);

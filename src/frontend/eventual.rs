@@ -6,11 +6,11 @@
 use tokio::sync::RwLockReadGuard;
 
 use super::{Frontend, trace};
-use crate::actors::messages::RequestError;
-use crate::actors::messages::replica::Replicas;
-pub(crate) use crate::actors::messages::replica::service::Claim;
-use crate::actors::messages::replica::service::Restriction;
 use crate::types::{Condition, Operation};
+use conure_node::actors::messages::RequestError;
+use conure_node::actors::messages::replica::Replicas;
+pub(crate) use conure_node::actors::messages::replica::service::Claim;
+use conure_node::actors::messages::replica::service::Restriction;
 
 pub(crate) const NO_LEADER: &str = "a KVS node has no leader and no Raft members; see /members/";
 pub(crate) const NO_TXNS_OR_LEASES: &str = "a KVS node does not support transactions, range deletes or leases: each key is replicated independently";
@@ -46,7 +46,7 @@ pub(crate) enum Obstacle {
 
 impl Need {
     /// Checks that this node can provide the need. A node of a Raft cluster always can.
-    pub fn check(self, state: &Frontend) -> Result<(), Obstacle> {
+    pub(crate) fn check(self, state: &Frontend) -> Result<(), Obstacle> {
         match self {
             Need::Claim(claim) => check(claim, state),
             Need::Update => check(Claim::Write, state).and(check(Claim::Absence, state)),

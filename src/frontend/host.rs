@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use super::protected_mode::Restrictions;
 use super::refusal::Refusal;
 use super::{Frontend, access_control, node};
-use crate::config::{HostPort, HttpAddr};
+use conure_base::config::{HostPort, HttpAddr};
 
 /// Domains that cannot be registered publicly.
 const PRIVATE_DOMAINS: [&str; 9] = [
@@ -30,7 +30,7 @@ pub(crate) const NON_ASCII_HOST: &str = "?.?";
 
 /// Refuses a local request whose host name may be controlled by an attacker. `hosts` lists the hosts in the request;
 /// browsers always send one.
-pub async fn check(
+pub(crate) async fn check(
     restrictions: Restrictions,
     hosts: impl IntoIterator<Item = &str>,
     state: &Frontend,

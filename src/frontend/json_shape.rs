@@ -5,7 +5,7 @@
 
 /// The size of the JSON value scanned so far.
 #[derive(Debug, Default)]
-pub struct JsonShape {
+pub(crate) struct JsonShape {
     pub objects: usize,
     /// Elements of arrays and members of objects, at all levels.
     pub values: usize,
@@ -17,14 +17,14 @@ pub struct JsonShape {
 
 impl JsonShape {
     /// Measures the first value of `text`.
-    pub fn measure(text: &[u8]) -> JsonShape {
+    pub(crate) fn measure(text: &[u8]) -> JsonShape {
         let mut shape = JsonShape::default();
         shape.scan(text);
         shape
     }
 
     /// Scans the next chunk. If the outermost object or array ends in it, stops there and returns the bytes consumed.
-    pub fn scan(&mut self, chunk: &[u8]) -> Option<usize> {
+    pub(crate) fn scan(&mut self, chunk: &[u8]) -> Option<usize> {
         let mut at = 0;
         while at < chunk.len() {
             if self.is_in_string && !self.is_escaped {

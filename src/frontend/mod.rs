@@ -46,8 +46,6 @@ mod write_summary;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use crate::actors::messages::drain::Drain;
-use crate::actors::messages::{Gateway, Security};
 use crate::logs::RejectionLog;
 use crate::metrics::Metrics;
 pub use access_control::Permissions;
@@ -62,6 +60,8 @@ use access_control::tokens::SigningKeys;
 use access_log::LineLimiter;
 use admission::{Admission, ClientMemory};
 use connections::DescriptorBudget;
+use conure_node::actors::messages::drain::Drain;
+use conure_node::actors::messages::{Gateway, Security};
 use options::{Options, Users};
 use reads::Reads;
 use top::Sampler;

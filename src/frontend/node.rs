@@ -18,16 +18,16 @@ use super::access_control::{self, AuthorizedWrite};
 use super::admission::{MemoryHold, Permit};
 use super::refusal::Refusal;
 use super::{Frontend, eventual, trace};
-use crate::actors::messages::diagnostics::Depth;
-use crate::actors::messages::replica::{GetLives, OriginHistory};
-use crate::actors::messages::{
-    Backup, Capacity, Consistency, EtcdFile, GetMembers, GetStatus, Members, NoPermit, Origin,
-    Read, ReadView, RequestError, Status, TakeBackup, TakeEtcdFile, Watch, Watching, Write,
-};
 use crate::api::health::{ClusterHealth, HealthProblem, Severity};
 use crate::health_code::HealthCode;
 use crate::metrics::Limit;
 use crate::types::{AccessRefusal, LeaseLimit, Operation, Outcome, RequestId};
+use conure_node::actors::messages::diagnostics::Depth;
+use conure_node::actors::messages::replica::{GetLives, OriginHistory};
+use conure_node::actors::messages::{
+    Backup, Capacity, Consistency, EtcdFile, GetMembers, GetStatus, Members, NoPermit, Origin,
+    Read, ReadView, RequestError, Status, TakeBackup, TakeEtcdFile, Watch, Watching, Write,
+};
 
 /// The extra time that the node gets to respond after a message's timeout.
 const RESPONSE_GRACE_PERIOD: Duration = Duration::from_secs(1);
@@ -37,7 +37,7 @@ const LOCAL_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends `message` and waits for the response. `held`, such as a permit, is kept alive until then and returned with the
 /// response. `no_response` builds the error if the node does not respond.
-pub async fn call<M, T, H>(
+pub(crate) async fn call<M, T, H>(
     recipient: &Recipient<M>,
     message: M,
     timeout: Duration,
@@ -84,12 +84,12 @@ fn unanswered_read(reason: String) -> RequestError {
 
 /// Builds the "outcome unknown" error for a write or administrative request that got no response. The request was
 /// delivered, so it may have been applied.
-pub fn outcome_unknown(reason: String) -> RequestError {
+pub(crate) fn outcome_unknown(reason: String) -> RequestError {
     RequestError::OutcomeUnknown { reason }
 }
 
 /// The terms on which a protocol submits a write.
-pub struct WriteTerms {
+pub(crate) struct WriteTerms {
     /// Whether a follower forwards the write to the leader.
     pub forward: bool,
     /// The time by which the write must be done, including the wait for its permit.
@@ -99,7 +99,7 @@ pub struct WriteTerms {
 
 impl WriteTerms {
     /// Returns the terms for clients that expect an overloaded node to refuse them.
-    pub fn with_short_queue(state: &Frontend, forward: bool) -> WriteTerms {
+    pub(crate) fn with_short_queue(state: &Frontend, forward: bool) -> WriteTerms {
         let in_flight = state.options.limits.max_inflight_writes;
         // A few writes must be able to wait, because they show which clients are heavy.
         let total = in_flight.saturating_add(in_flight / 16);
@@ -110,7 +110,7 @@ impl WriteTerms {
 
 /// Waits for the permit of a write, authorizes and proposes it, and waits for its outcome. `hold` covers the value's bytes, and is
 /// returned for a caller that still has them.
-pub async fn write(
+pub(crate) async fn write(
     state: &Frontend,
     mut operation: Operation,
     mut request_id: Option<RequestId>,
@@ -221,7 +221,7 @@ pub(crate) fn log_range_delete(keys: u64, revision: u64) {
 }
 
 /// Returns a view restricted to the caller's permissions. The permit is kept until the response is built.
-pub async fn read(
+pub(crate) async fn read(
     query: Read,
     permit: Permit,
     state: &Frontend,
@@ -232,7 +232,7 @@ pub async fn read(
 }
 
 /// Returns an unrestricted view, for responses that reveal no key and for views that are kept for other requests.
-pub async fn read_unrestricted(
+pub(crate) async fn read_unrestricted(
     query: Read,
     permit: Permit,
     state: &Frontend,
@@ -242,7 +242,7 @@ pub async fn read_unrestricted(
 
 /// Waits until this node has applied every write acknowledged before the call, on behalf of a client that is not
 /// authenticated yet.
-pub async fn catch_up(state: &Frontend) -> Result<(), Refusal> {
+pub(crate) async fn catch_up(state: &Frontend) -> Result<(), Refusal> {
     let timeout = state.options.barrier_timeout;
     let query = Read { consistency: Consistency::Linearizable, timeout, forward: true };
     let permit = state.admission.queue_auth_read(Instant::now() + timeout).await?;
@@ -254,7 +254,7 @@ pub async fn catch_up(state: &Frontend) -> Result<(), Refusal> {
 }
 
 /// Starts a backup for streaming to the client.
-pub async fn take_backup(
+pub(crate) async fn take_backup(
     read: Read,
     permit: Permit,
     state: &Frontend,
@@ -265,7 +265,7 @@ pub async fn take_backup(
 
 /// Starts a backup in etcd's snapshot format. The returned `EtcdFile` is a function that produces the file's length and
 /// chunks.
-pub async fn start_etcd_snapshot(
+pub(crate) async fn start_etcd_snapshot(
     read: Read,
     permit: Permit,
     state: &Frontend,
@@ -274,12 +274,12 @@ pub async fn start_etcd_snapshot(
     call(&state.gateway.etcd_file, message, read.timeout, permit, unanswered_read).await
 }
 
-pub async fn status(state: &Frontend) -> Result<Status, RequestError> {
+pub(crate) async fn status(state: &Frontend) -> Result<Status, RequestError> {
     query_local(&state.gateway.status, GetStatus).await
 }
 
 /// Returns the health of the cluster, with the notices that only the front end knows.
-pub async fn cluster_health(state: &Frontend) -> ClusterHealth {
+pub(crate) async fn cluster_health(state: &Frontend) -> ClusterHealth {
     cluster_health_at(state, Depth::Current).await
 }
 
@@ -318,12 +318,12 @@ pub(crate) async fn cluster_health_at(state: &Frontend, depth: Depth) -> Cluster
 }
 
 /// Returns this node's member list, which is empty while it does not participate in its cluster.
-pub async fn members(state: &Frontend) -> Result<Members, RequestError> {
+pub(crate) async fn members(state: &Frontend) -> Result<Members, RequestError> {
     query_local(&state.gateway.members, GetMembers).await
 }
 
 /// Starts a watch. There is no timeout, because the watch actor may be busy with a large write.
-pub async fn watch(watch: Watch, state: &Frontend) -> Result<Watching, RequestError> {
+pub(crate) async fn watch(watch: Watch, state: &Frontend) -> Result<Watching, RequestError> {
     access_control::check_read(state, &watch.range)?;
     let watching = trace::time_node_call(state.gateway.watch.send(watch)).await;
     watching.map_err(|_| unanswered_read("the node is shutting down".to_owned()))?
@@ -331,7 +331,7 @@ pub async fn watch(watch: Watch, state: &Frontend) -> Result<Watching, RequestEr
 
 /// Returns the current and previous origins of this node of an eventually consistent store, whose revisions are local
 /// to the node. Returns `None` on a Raft node.
-pub async fn origins(state: &Frontend) -> Result<Option<OriginHistory>, RequestError> {
+pub(crate) async fn origins(state: &Frontend) -> Result<Option<OriginHistory>, RequestError> {
     let Some(replicas) = &state.gateway.replica else { return Ok(None) };
     query_local(&replicas.lives, GetLives).await?.map(Some)
 }

@@ -12,11 +12,11 @@ use tokio::sync::watch;
 
 use super::Frontend;
 use super::reads::ReadDelay;
-pub use crate::config::FollowerMode;
-use crate::config::{HostName, Limits, Timeouts, WebOrigin};
 use crate::env::{LoopbackOnly, Machine};
 use crate::logs::{Audit, LogFormat, LogSwitch};
 use crate::types::{Access, TokenHash, hash_of};
+pub use conure_base::config::FollowerMode;
+use conure_base::config::{HostName, Limits, Timeouts, WebOrigin};
 
 /// The bytes of a request body that count as progress. A client that sends a byte now and then must not hold its memory for long.
 pub(crate) const BODY_STEP_BYTES: usize = 256 * 1024;

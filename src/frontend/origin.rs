@@ -11,7 +11,7 @@ use super::refusal::Refusal;
 
 /// Refuses a cross-site request. `header` looks up a header, and `is_get` is whether the method is one that a link
 /// could use.
-pub fn check<'a>(
+pub(crate) fn check<'a>(
     is_get: bool,
     header: impl Fn(&'static str) -> Option<&'a str>,
 ) -> Result<(), Refusal> {

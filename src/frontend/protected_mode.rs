@@ -13,8 +13,8 @@ use super::access_control::{self, Credentials, RequiredPermission, startup};
 use super::options::Options;
 use super::refusal::Refusal;
 use super::{Frontend, trace};
-use crate::actors::messages::RequestError;
 use crate::env::Locality;
+use conure_node::actors::messages::RequestError;
 
 /// What a port offers to other machines.
 #[derive(Debug, Clone, Copy, Default)]
@@ -36,7 +36,7 @@ pub(crate) struct Restrictions {
 }
 
 impl Restrictions {
-    pub fn of(client: IpAddr, port: Exposure, options: &Options) -> Restrictions {
+    pub(crate) fn of(client: IpAddr, port: Exposure, options: &Options) -> Restrictions {
         let locality = options.machine.locate(client);
         let is_remote = locality == Locality::OtherMachine;
         // A client certificate is a credential too.

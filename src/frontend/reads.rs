@@ -22,11 +22,11 @@ pub(crate) use self::cursor::{BATCH_BYTES, BATCH_KEYS, Cursor, Row};
 pub(super) use self::turns::{LongScans, Scan};
 use super::options::Options;
 use super::trace;
-use crate::actors::messages::{
-    Measurement, RequestError, Usage, View, without_blocking, without_large_values,
-};
 use crate::memory::MemoryPlan;
 use crate::types::{Key, Record};
+use conure_node::actors::messages::{
+    Measurement, RequestError, Usage, View, without_blocking, without_large_values,
+};
 
 /// The maximum number of threads that wait for the disk: a common depth of a device's queue.
 const POOL_THREADS: usize = 32;
@@ -41,7 +41,7 @@ static POOL: LazyLock<Runtime> = LazyLock::new(|| {
 static FREE_THREADS: Semaphore = Semaphore::const_new(POOL_THREADS);
 
 /// A simulated disk: returns the time that the next read waits, if any.
-pub type ReadDelay = Arc<dyn Fn() -> Option<Duration> + Send + Sync>;
+pub(crate) type ReadDelay = Arc<dyn Fn() -> Option<Duration> + Send + Sync>;
 
 /// The executor of a front end's reads.
 #[derive(Clone)]
@@ -58,7 +58,7 @@ pub(crate) struct Reads {
 }
 
 impl Reads {
-    pub fn new(options: &Options, memory: &MemoryPlan, long_scans: Arc<LongScans>) -> Reads {
+    pub(crate) fn new(options: &Options, memory: &MemoryPlan, long_scans: Arc<LongScans>) -> Reads {
         let large_reads = memory.large_reads(options.limits.max_value_bytes).min(POOL_THREADS);
         Reads {
             timeout: options.timeouts.request,
@@ -71,23 +71,23 @@ impl Reads {
 
     /// Returns an executor with the default options, and this timeout and disk.
     #[cfg(test)]
-    pub fn for_test(timeout: Duration, simulated: Option<ReadDelay>) -> Reads {
+    pub(crate) fn for_test(timeout: Duration, simulated: Option<ReadDelay>) -> Reads {
         let reads = Reads::new(&Options::default(), &MemoryPlan::assumed(), Arc::default());
         Reads { timeout, simulated, ..reads }
     }
 
     /// Returns an executor whose scans count for the current request, also after its handler has returned.
-    pub fn for_current_request(&self) -> Reads {
+    pub(crate) fn for_current_request(&self) -> Reads {
         Reads { scan: Some(self.current_scan()), ..self.clone() }
     }
 
     /// Records the time at which the scans of the current request fail.
-    pub fn set_deadline(&self, deadline: Instant) {
+    pub(crate) fn set_deadline(&self, deadline: Instant) {
         self.current_scan().set_deadline(deadline);
     }
 
     /// Lets other tasks run after a batch of point reads, as a scan does.
-    pub async fn pause_after_batch(&self) {
+    pub(crate) async fn pause_after_batch(&self) {
         let scan = self.current_scan();
         scan.add_keys(BATCH_KEYS);
         drop(scan.pause_if_due().await);
@@ -99,7 +99,7 @@ impl Reads {
     }
 
     /// Returns the record of `key`.
-    pub async fn get(
+    pub(crate) async fn get(
         &self,
         view: &Arc<dyn View>,
         key: &Key,
@@ -108,7 +108,7 @@ impl Reads {
     }
 
     /// Advances a measurement. If there is no result yet, the caller should call again.
-    pub async fn measure(
+    pub(crate) async fn measure(
         &self,
         view: &Arc<dyn View>,
         measurement: &mut Measurement,
@@ -133,7 +133,7 @@ impl Reads {
     ///
     /// # Errors
     /// Fails as `read` does, or with `TimedOut` if the disk does not respond.
-    pub async fn run<I: Clone + Send + Sync + 'static, T: Send + 'static>(
+    pub(crate) async fn run<I: Clone + Send + Sync + 'static, T: Send + 'static>(
         &self,
         view: &Arc<dyn View>,
         input: &I,

@@ -1,10 +1,10 @@
 //! The protocol-independent errors of the front end, which each protocol maps to its own codes.
 
-use crate::actors::messages::RequestError;
+use conure_node::actors::messages::RequestError;
 
 /// The reason why a request failed. The messages include what to do next.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub(crate) enum Refusal {
     /// Credentials are missing or invalid.
     #[error("{0}")]
     Unauthorized(String),

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 
 /// A key in the form in which it arrived.
-pub enum RequestKey {
+pub(crate) enum RequestKey {
     Raw(Bytes),
     /// Percent-encoded.
     InPath(Box<str>),
@@ -14,7 +14,7 @@ pub enum RequestKey {
 
 impl RequestKey {
     /// Returns the key in the path of an HTTP request, or else the key, prefix or start of a range in its query string.
-    pub fn from_target(in_path: Option<&str>, query: Option<&str>) -> Option<RequestKey> {
+    pub(crate) fn from_target(in_path: Option<&str>, query: Option<&str>) -> Option<RequestKey> {
         if let Some(raw) = in_path {
             return Some(RequestKey::InPath(raw.into()));
         }
@@ -23,7 +23,7 @@ impl RequestKey {
         Some(RequestKey::InQuery(raw.into()))
     }
 
-    pub fn decode(&self) -> Bytes {
+    pub(crate) fn decode(&self) -> Bytes {
         match self {
             RequestKey::Raw(key) => key.clone(),
             RequestKey::InPath(raw) => percent_decode_str(raw).collect(),

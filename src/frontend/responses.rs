@@ -27,7 +27,7 @@ const MIN_SMALL_RESERVATIONS: usize = 16;
 const USUAL_RESERVATION_BYTES: usize = 1 << 20;
 
 /// The memory for the responses of one node.
-pub struct ResponseBudget {
+pub(crate) struct ResponseBudget {
     small: Arc<Pool>,
     general: Arc<Pool>,
     /// It has room for one byte, which stands for a response of any size.
@@ -44,7 +44,7 @@ enum Tier {
 }
 
 impl ResponseBudget {
-    pub fn new(
+    pub(crate) fn new(
         general_bytes: usize,
         small_bytes: usize,
         metrics: Arc<Metrics>,
@@ -54,7 +54,7 @@ impl ResponseBudget {
     }
 
     /// Creates an empty reservation.
-    pub fn reservation(self: &Arc<Self>) -> Reservation {
+    pub(crate) fn reservation(self: &Arc<Self>) -> Reservation {
         Reservation { budget: self.clone(), share: None, len_bytes: 0 }
     }
 
@@ -78,7 +78,7 @@ impl ResponseBudget {
 }
 
 /// The memory reserved for one response. Dropping it returns the memory to the budget.
-pub struct Reservation {
+pub(crate) struct Reservation {
     budget: Arc<ResponseBudget>,
     share: Option<(Tier, Charge)>,
     len_bytes: usize,
@@ -86,7 +86,7 @@ pub struct Reservation {
 
 impl Reservation {
     /// Grows to at least `len_bytes` if that needs no waiting, and returns whether it did.
-    pub fn try_grow(&mut self, len_bytes: usize) -> bool {
+    pub(crate) fn try_grow(&mut self, len_bytes: usize) -> bool {
         if len_bytes <= UNCOUNTED_BYTES.max(self.len_bytes) {
             return true;
         }
@@ -96,7 +96,7 @@ impl Reservation {
     }
 
     /// Grows to at least `len_bytes`, waiting for other responses to be sent if necessary.
-    pub async fn grow(&mut self, len_bytes: usize) {
+    pub(crate) async fn grow(&mut self, len_bytes: usize) {
         if self.try_grow(len_bytes) {
             return;
         }
@@ -129,7 +129,7 @@ impl Reservation {
 
     /// Shrinks the reservation to `len_bytes`, and returns the rest to the budget. A reservation in the overflow slot
     /// moves to a pool if one has enough free space.
-    pub fn shrink(&mut self, len_bytes: usize) {
+    pub(crate) fn shrink(&mut self, len_bytes: usize) {
         if len_bytes <= UNCOUNTED_BYTES {
             self.share = None;
             self.set_len(0);
@@ -140,18 +140,18 @@ impl Reservation {
     }
 
     /// Moves the reservation out, leaving an empty one.
-    pub fn take(&mut self) -> Reservation {
+    pub(crate) fn take(&mut self) -> Reservation {
         let empty = self.budget.reservation();
         std::mem::replace(self, empty)
     }
 
     /// Returns whether this reservation occupies memory that large responses may be waiting for.
-    pub fn is_large(&self) -> bool {
+    pub(crate) fn is_large(&self) -> bool {
         self.share.as_ref().is_some_and(|(tier, _)| *tier != Tier::Small)
     }
 
     /// Ties the reservation to the encoded response: it is released when the last slice of the result is dropped.
-    pub fn attach(mut self, mut response: Vec<u8>) -> Bytes {
+    pub(crate) fn attach(mut self, mut response: Vec<u8>) -> Bytes {
         self.shrink(response.len());
         if self.share.is_none() {
             return response.into();

@@ -20,14 +20,14 @@ pub(crate) struct StallTimeout {
 }
 
 impl StallTimeout {
-    pub fn new(frontend: &Frontend) -> StallTimeout {
+    pub(crate) fn new(frontend: &Frontend) -> StallTimeout {
         let waiters = frontend.metrics.memory.waiters.clone();
         StallTimeout { longest: frontend.options.stall_timeout, waiters }
     }
 
     /// Resolves when a watcher whose output is blocked must be disconnected. `progress` counts the output of its whole connection.
     /// While that moves, the link may merely be slow, and the watcher gets the whole stall timeout.
-    pub async fn elapsed(self, progress: impl Fn() -> u64) {
+    pub(crate) async fn elapsed(self, progress: impl Fn() -> u64) {
         for check in 1_u64.. {
             let before = progress();
             sleep(self.longest / CHECKS).await;

@@ -24,7 +24,7 @@ pub struct ClientTls {
 }
 
 /// Describes the certificate chain that the handshake has verified, if the client presented one.
-pub fn certificate_of(
+pub(crate) fn certificate_of(
     chain: Option<&[CertificateDer<'static>]>,
     verifier: &Arc<ClientVerifier>,
 ) -> Option<Arc<ClientCertificate>> {

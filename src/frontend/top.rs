@@ -23,11 +23,11 @@ pub(super) use self::sampler::{OpenRequest, Registration, Sampler};
 use self::totals::Totals;
 use super::trace::RequestContext;
 use super::{Frontend, node, trace};
-use crate::actors::messages::RequestError;
-use crate::actors::messages::relay::NodeRequest;
-use crate::actors::messages::replica::GetReplicas;
 use crate::api::top::{Grouping, MissingMember, Top, TopEntry};
 use crate::text;
+use conure_node::actors::messages::RequestError;
+use conure_node::actors::messages::relay::NodeRequest;
+use conure_node::actors::messages::replica::GetReplicas;
 
 /// The number of entries that a member reports for each measure. It exceeds [`LISTED_ENTRIES`], because an entry may lead
 /// in the cluster without leading on any member.
@@ -36,14 +36,16 @@ const LISTED_ENTRIES: usize = 20;
 
 /// The parameters of a request.
 #[derive(Clone, Copy)]
-pub struct Query {
+pub(crate) struct Query {
     pub by: Grouping,
     pub duration: Duration,
 }
 
 impl Query {
     /// Parses the parameters that `lookup` finds. Fails with the name of a parameter and its problem.
-    pub fn parse(lookup: impl Fn(&str) -> Option<String>) -> Result<Query, (&'static str, String)> {
+    pub(crate) fn parse(
+        lookup: impl Fn(&str) -> Option<String>,
+    ) -> Result<Query, (&'static str, String)> {
         let by = lookup("by").map_or(Some(Grouping::default()), |it| Grouping::from_name(&it));
         let by = by.ok_or(("by", format!("must be one of {}", Grouping::NAMES.join(", "))))?;
         let (min, max) = (Top::MIN_DURATION, Top::MAX_DURATION);
@@ -75,7 +77,7 @@ pub(crate) fn count_stream(
 }
 
 /// Samples the requests of all members at the same time, and adds them up.
-pub async fn of_cluster(query: Query, state: &Frontend) -> Top {
+pub(crate) async fn of_cluster(query: Query, state: &Frontend) -> Top {
     let own = &state.options.node_name;
     let (mut top, mut totals) = (Top::default(), Totals::default());
     let mut names = member_names(state).await;
@@ -105,7 +107,7 @@ pub async fn of_cluster(query: Query, state: &Frontend) -> Top {
 }
 
 /// Samples the requests of this node.
-pub async fn of_node(query: Query, state: &Frontend) -> Result<Vec<TopEntry>, RequestError> {
+pub(crate) async fn of_node(query: Query, state: &Frontend) -> Result<Vec<TopEntry>, RequestError> {
     let sample = state.sampler.start(query.by)?;
     tokio::time::sleep(query.duration.min(Top::MAX_DURATION)).await;
     Ok(sample.finish().leaders(REPORTED_ENTRIES))

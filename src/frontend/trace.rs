@@ -20,8 +20,8 @@ use super::access_log::LogField;
 use super::reads::Scan;
 use super::request_key::RequestKey;
 use super::write_summary::WriteSummary;
-use crate::actors::messages::{ClientId, ConnectionId};
 use crate::types::Plan;
+use conure_node::actors::messages::{ClientId, ConnectionId};
 
 /// The maximum length of a client-supplied request id.
 const MAX_ID_BYTES: usize = 128;
@@ -32,14 +32,14 @@ tokio::task_local! {
 
 /// The generator of request ids. A counter makes them unique within the process, and a random prefix chosen at startup
 /// makes them unique across processes.
-pub struct RequestIds {
+pub(crate) struct RequestIds {
     /// The random prefix in hexadecimal.
     prefix: String,
     last: AtomicU64,
 }
 
 impl RequestIds {
-    pub fn new(prefix: u64) -> RequestIds {
+    pub(crate) fn new(prefix: u64) -> RequestIds {
         RequestIds { prefix: format!("{prefix:016x}-"), last: AtomicU64::new(0) }
     }
 
@@ -53,7 +53,7 @@ impl RequestIds {
 }
 
 /// The context of a request in progress.
-pub struct RequestContext {
+pub(crate) struct RequestContext {
     pub id: Arc<str>,
     pub(super) client: Option<SocketAddr>,
     body: PhaseTime,
@@ -93,7 +93,7 @@ impl PhaseTime {
 impl RequestContext {
     /// Creates a context with the request id that the client sent, or with a generated one if that is missing or
     /// invalid.
-    pub fn new(
+    pub(crate) fn new(
         client: Option<SocketAddr>,
         client_request_id: Option<&str>,
         ids: &RequestIds,
@@ -120,12 +120,12 @@ impl RequestContext {
     }
 
     /// Returns the time spent receiving the body.
-    pub fn body_time(&self) -> Duration {
+    pub(crate) fn body_time(&self) -> Duration {
         self.body.total()
     }
 
     /// Returns the time spent waiting for the node.
-    pub fn node_time(&self) -> Duration {
+    pub(crate) fn node_time(&self) -> Duration {
         self.node.total()
     }
 
@@ -134,7 +134,7 @@ impl RequestContext {
         self.sampling.total()
     }
 
-    pub fn add_bytes(&self, len_bytes: usize) {
+    pub(crate) fn add_bytes(&self, len_bytes: usize) {
         self.bytes.fetch_add(len_bytes as u64, Ordering::Relaxed);
     }
 
@@ -143,12 +143,12 @@ impl RequestContext {
     }
 
     /// Returns the caller, which is unauthenticated until one has been recorded.
-    pub fn caller(&self) -> Arc<AuthenticatedCaller> {
+    pub(crate) fn caller(&self) -> Arc<AuthenticatedCaller> {
         self.caller.get().map(|permissions| permissions.caller().clone()).unwrap_or_default()
     }
 
     /// Runs `future` with this as the current request.
-    pub fn scope<F: Future>(
+    pub(crate) fn scope<F: Future>(
         self: Arc<RequestContext>,
         future: F,
     ) -> impl Future<Output = F::Output> {
@@ -171,12 +171,12 @@ pub(crate) fn current() -> Arc<RequestContext> {
 }
 
 /// Attaches the current request's context to `work`, so that it can run in another task.
-pub fn with_current_context<F: Future>(work: F) -> impl Future<Output = F::Output> {
+pub(crate) fn with_current_context<F: Future>(work: F) -> impl Future<Output = F::Output> {
     CURRENT.scope(current(), work)
 }
 
 /// Returns the id of the current request.
-pub fn id() -> Option<Arc<str>> {
+pub(crate) fn id() -> Option<Arc<str>> {
     CURRENT.try_with(|context| context.id.clone()).ok()
 }
 
@@ -217,62 +217,62 @@ pub(super) fn requires_credentials() -> bool {
 }
 
 /// Records the caller, which is authenticated once per request.
-pub fn record_caller(permissions: Permissions) {
+pub(crate) fn record_caller(permissions: Permissions) {
     let _ = CURRENT.try_with(|context| context.caller.set(permissions));
 }
 
 /// Records the client certificate of the request's connection.
-pub fn record_certificate(certificate: Arc<ClientCertificate>) {
+pub(crate) fn record_certificate(certificate: Arc<ClientCertificate>) {
     let _ = CURRENT.try_with(|context| context.certificate.set(certificate));
 }
 
 /// Applies `read` to the client certificate of the request's connection, if there is one.
-pub fn with_certificate<T>(read: impl FnOnce(&Arc<ClientCertificate>) -> T) -> Option<T> {
+pub(crate) fn with_certificate<T>(read: impl FnOnce(&Arc<ClientCertificate>) -> T) -> Option<T> {
     CURRENT.try_with(|context| context.certificate.get().map(read)).ok().flatten()
 }
 
 /// Records which member, user, role or lease the request changes.
-pub fn record_subject(subject: &str) {
+pub(crate) fn record_subject(subject: &str) {
     let _ = CURRENT.try_with(|context| context.subject.set(LogField::sanitize(subject)));
 }
 
 /// Records the action and the keys of a write, which may yet be refused.
-pub fn record_write(action: &'static str, plan: Option<&Plan<'_>>) {
+pub(crate) fn record_write(action: &'static str, plan: Option<&Plan<'_>>) {
     let _ = CURRENT.try_with(|context| context.write.set(WriteSummary::new(action, plan)).is_ok());
 }
 
 /// Records the key of the request, or the start of its range.
-pub fn record_key(key: &Bytes) {
+pub(crate) fn record_key(key: &Bytes) {
     let _ = CURRENT.try_with(|context| context.key.set(RequestKey::Raw(key.clone())).is_ok());
 }
 
 /// Adds to the size of the current request and its response.
-pub fn record_bytes(len_bytes: usize) {
+pub(crate) fn record_bytes(len_bytes: usize) {
     let _ = CURRENT.try_with(|context| context.add_bytes(len_bytes));
 }
 
 /// Records the user name of a password login, which may yet fail.
-pub fn record_login_user(name: &str) {
+pub(crate) fn record_login_user(name: &str) {
     let _ = CURRENT.try_with(|context| context.login_user.set(LogField::sanitize(name)));
 }
 
 /// Returns the caller's permissions as of the start of the request.
-pub fn permissions() -> Option<Permissions> {
+pub(crate) fn permissions() -> Option<Permissions> {
     CURRENT.try_with(|context| context.caller.get().cloned()).ok().flatten()
 }
 
 /// Returns the caller, which is unauthenticated until one has been recorded.
-pub fn caller() -> Arc<AuthenticatedCaller> {
+pub(crate) fn caller() -> Arc<AuthenticatedCaller> {
     CURRENT.try_with(|context| context.caller()).unwrap_or_default()
 }
 
 /// Awaits a call to the node, and adds the wait to the request's node time.
-pub async fn time_node_call<F: Future>(call: F) -> F::Output {
+pub(crate) async fn time_node_call<F: Future>(call: F) -> F::Output {
     timed(call, |context| &context.node).await
 }
 
 /// Awaits the request's body, and adds the wait to its body time.
-pub async fn time_body_read<F: Future>(body: F) -> F::Output {
+pub(crate) async fn time_body_read<F: Future>(body: F) -> F::Output {
     timed(body, |context| &context.body).await
 }
 

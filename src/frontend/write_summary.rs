@@ -9,7 +9,7 @@ use crate::types::{Key, KeyRange, Keys, Plan};
 const MAX_LISTED_KEYS: usize = 3 * 128;
 
 /// The footprint of a write. It is formatted only if a line is written.
-pub struct WriteSummary {
+pub(crate) struct WriteSummary {
     action: &'static str,
     /// The keys of the guards and steps that do not write.
     reads: Vec<OwnedKeys>,
@@ -24,7 +24,7 @@ enum OwnedKeys {
 }
 
 impl WriteSummary {
-    pub fn new(action: &'static str, plan: Option<&Plan<'_>>) -> WriteSummary {
+    pub(crate) fn new(action: &'static str, plan: Option<&Plan<'_>>) -> WriteSummary {
         let mut summary =
             WriteSummary { action, reads: Vec::new(), writes: Vec::new(), omitted: 0 };
         let Some(plan) = plan else { return summary };
@@ -40,7 +40,7 @@ impl WriteSummary {
     }
 
     /// Returns the keys and the starts of the ranges, first those that are written.
-    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.writes.iter().chain(&self.reads).map(|keys| keys.borrow().start())
     }
 }

@@ -93,14 +93,14 @@ static ETAG: LazyLock<String> = LazyLock::new(|| {
 });
 
 /// Returns whether a request is for the console. `/` is, if it comes from a browser.
-pub fn is_requested(path: &str, request: &HttpRequest) -> bool {
+pub(crate) fn is_requested(path: &str, request: &HttpRequest) -> bool {
     path == "/ui"
         || path.starts_with("/ui/")
         || (path == "/" && headers::wants(request, "text/html"))
 }
 
 /// Responds with a file, or redirects to the page.
-pub fn serve(path: &str, request: &HttpRequest, state: &State) -> HandlerResult {
+pub(crate) fn serve(path: &str, request: &HttpRequest, state: &State) -> HandlerResult {
     if !state.options.console {
         let detail = "the web console is turned off on this node; set console to true to enable it";
         return Err(Problem::new(Code::NotFound, detail));

@@ -17,8 +17,8 @@
 //! | `schemas` | the JSON schemas of bodies |
 //! | `openapi` | the contract as OpenAPI 3.1 |
 
-pub mod openapi;
-pub mod parameters;
+pub(crate) mod openapi;
+pub(crate) mod parameters;
 mod schemas;
 mod table;
 
@@ -34,7 +34,7 @@ use super::protocol::target::Params;
 
 /// The handler that the router calls for an operation.
 #[derive(Clone, Copy)]
-pub enum Endpoint {
+pub(crate) enum Endpoint {
     /// An endpoint without a request body. Its entry in `table` gives the required permission and the handler.
     Plain(RequiredPermission, Handler),
     Read,
@@ -57,12 +57,12 @@ pub enum Endpoint {
 }
 
 /// A function that handles a request, given its query parsed with the operation's parameter lists.
-pub type Handler =
+pub(crate) type Handler =
     for<'a> fn(Params, &'a HttpRequest, &'a State) -> LocalBoxFuture<'a, HandlerResult>;
 
 impl Endpoint {
     /// Returns the required permission. The match has no `_` arm, so that a new endpoint must declare one.
-    pub fn required_permission(self) -> RequiredPermission {
+    pub(crate) fn required_permission(self) -> RequiredPermission {
         match self {
             Endpoint::Plain(required, _) => required,
             Endpoint::Login
@@ -88,7 +88,7 @@ impl Endpoint {
 
 /// The path pattern of a resource, matched against the raw path of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Path {
+pub(crate) enum Path {
     Exact(&'static str),
     /// Everything between `prefix` and `suffix` is the parameter, including slashes.
     Parameterized {
@@ -111,7 +111,7 @@ impl Path {
 
     /// Returns the name under which the access log records what a request addresses: the name of the path parameter, or
     /// `key` if the path has none.
-    pub fn key_field(self) -> &'static str {
+    pub(crate) fn key_field(self) -> &'static str {
         match self {
             Path::Exact(_) => "key",
             Path::Parameterized { parameter, .. } => parameter.name,
@@ -130,7 +130,7 @@ impl Path {
 }
 
 /// A resource and its operations.
-pub struct Resource {
+pub(crate) struct Resource {
     pub path: Path,
     /// The route label in metrics.
     pub label: &'static str,
@@ -161,7 +161,7 @@ impl Verb {
 }
 
 /// One HTTP method on a resource: its handler, its inputs and its possible responses.
-pub struct Operation {
+pub(crate) struct Operation {
     pub endpoint: Endpoint,
     pub verb: Verb,
     /// The OpenAPI `operationId`, used by generated clients.
@@ -180,7 +180,7 @@ pub struct Operation {
 
 impl Operation {
     /// Returns all error codes that the operation may produce.
-    pub fn codes(&self) -> Vec<Code> {
+    pub(crate) fn codes(&self) -> Vec<Code> {
         let auth_codes: &[Code] = match self.endpoint.required_permission() {
             RequiredPermission::Nothing => &[],
             RequiredPermission::Login => &[Code::Unauthorized, Code::LocalOnly],
@@ -196,7 +196,7 @@ impl Operation {
 }
 
 /// The body of a request.
-pub struct Body {
+pub(crate) struct Body {
     pub description: &'static str,
     pub is_required: bool,
     /// Media types, each with the name of its schema.
@@ -204,7 +204,7 @@ pub struct Body {
 }
 
 /// A response other than a problem document.
-pub struct Success {
+pub(crate) struct Success {
     pub status: u16,
     pub description: &'static str,
     pub headers: &'static [Header],
@@ -212,7 +212,7 @@ pub struct Success {
 }
 
 /// One representation of a response body.
-pub struct Content {
+pub(crate) struct Content {
     pub media_type: &'static str,
     pub schema: &'static str,
     /// For a stream, the schema of one line or of one event's data.
@@ -220,24 +220,24 @@ pub struct Content {
 }
 
 /// Returns the resource at a raw path, and the value of its path parameter.
-pub fn find(path: &str) -> Option<(&'static Resource, Option<&str>)> {
+pub(crate) fn find(path: &str) -> Option<(&'static Resource, Option<&str>)> {
     table::resources()
         .find_map(|resource| resource.path.matches(path).map(|path_param| (resource, path_param)))
 }
 
 #[cfg(test)]
-pub fn operations() -> impl Iterator<Item = &'static Operation> {
+pub(crate) fn operations() -> impl Iterator<Item = &'static Operation> {
     table::resources().flat_map(|resource| resource.operations)
 }
 
 impl Resource {
-    pub fn operation(&self, method: &Method) -> Option<&'static Operation> {
+    pub(crate) fn operation(&self, method: &Method) -> Option<&'static Operation> {
         let verb = Verb::from_method(method)?;
         self.operations.iter().find(|operation| operation.verb == verb)
     }
 
     /// Returns the value of the `Allow` header.
-    pub fn allowed_methods(&self) -> String {
+    pub(crate) fn allowed_methods(&self) -> String {
         let names = self.operations.iter().map(|operation| match operation.verb {
             Verb::Get => "GET, HEAD",
             Verb::Put => "PUT",

@@ -20,15 +20,15 @@ use actix_web::http::header::{self, HeaderName, HeaderValue};
 use actix_web::http::uri::PathAndQuery;
 use serde_json::{Map, Value, json};
 
-pub use self::code::Code;
+pub(crate) use self::code::Code;
 use super::protocol::headers;
 use super::protocol::reply::Reply;
-use crate::actors::messages::RequestError;
 use crate::api::problem::{self as api, Applied};
 use crate::frontend::access_control::StreamAuth;
 use crate::frontend::refusal::Refusal;
 use crate::metrics::Limit;
 use crate::types::{KeyError, Revision};
+use conure_node::actors::messages::RequestError;
 
 /// The `Retry-After` of a 429, 503 or 507. An election takes about this long, and a full disk is checked at this
 /// interval.
@@ -36,7 +36,7 @@ const RETRY_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("1");
 
 /// A builder for an error response.
 #[derive(Debug)]
-pub struct Problem {
+pub(crate) struct Problem {
     code: Code,
     /// The location of the error: a parameter, a header, or a field of the body such as `success[0].ttl`.
     location: String,
@@ -49,10 +49,10 @@ pub struct Problem {
 }
 
 /// The result of a handler.
-pub type HandlerResult = Result<Reply, Problem>;
+pub(crate) type HandlerResult = Result<Reply, Problem>;
 
 impl Problem {
-    pub fn new(code: Code, detail: impl Into<String>) -> Problem {
+    pub(crate) fn new(code: Code, detail: impl Into<String>) -> Problem {
         Problem {
             code,
             location: String::new(),
@@ -65,21 +65,21 @@ impl Problem {
     }
 
     /// Creates the error for an invalid parameter or header. `allowed` describes the valid values.
-    pub fn parameter(name: &str, allowed: impl std::fmt::Display) -> Problem {
+    pub(crate) fn parameter(name: &str, allowed: impl std::fmt::Display) -> Problem {
         Problem::new(Code::BadParameter, allowed.to_string()).at(name)
     }
 
     #[cfg(test)]
-    pub fn code(&self) -> Code {
+    pub(crate) fn code(&self) -> Code {
         self.code
     }
 
-    pub fn is(&self, code: Code) -> bool {
+    pub(crate) fn is(&self, code: Code) -> bool {
         self.code == code
     }
 
     /// Returns the limit that the request's own size exceeds, if that is the problem.
-    pub fn exceeded_limit(&self) -> Option<Limit> {
+    pub(crate) fn exceeded_limit(&self) -> Option<Limit> {
         match self.code {
             Code::KeyTooLong => Some(Limit::KeySize),
             Code::ValueTooLarge => Some(Limit::RequestSize),
@@ -89,18 +89,18 @@ impl Problem {
         }
     }
 
-    pub fn is_retryable(&self) -> bool {
+    pub(crate) fn is_retryable(&self) -> bool {
         self.retryable
     }
 
     /// Adds a field to the document.
-    pub fn with(mut self, name: &str, value: impl Into<Value>) -> Problem {
+    pub(crate) fn with(mut self, name: &str, value: impl Into<Value>) -> Problem {
         self.members.insert(name.to_owned(), value.into());
         self
     }
 
     /// Prepends `location` to the error's location. Call it for the innermost location first.
-    pub fn at(mut self, location: &str) -> Problem {
+    pub(crate) fn at(mut self, location: &str) -> Problem {
         self.location = match self.location.is_empty() {
             true => location.to_owned(),
             false => format!("{location}.{}", self.location),
@@ -109,18 +109,18 @@ impl Problem {
     }
 
     /// Appends a remedy to the detail.
-    pub fn hint(mut self, remedy: &str) -> Problem {
+    pub(crate) fn hint(mut self, remedy: &str) -> Problem {
         self.detail = format!("{}; {remedy}", self.detail);
         self
     }
 
-    pub fn header(mut self, name: HeaderName, value: HeaderValue) -> Problem {
+    pub(crate) fn header(mut self, name: HeaderName, value: HeaderValue) -> Problem {
         self.headers.push((name, value));
         self
     }
 
     /// Marks the request as possibly applied, and so not retryable.
-    pub fn outcome_unknown(mut self) -> Problem {
+    pub(crate) fn outcome_unknown(mut self) -> Problem {
         self.applied = Applied::Unknown;
         self.retryable = false;
         self
@@ -135,20 +135,20 @@ impl Problem {
     }
 
     /// Reports that this attempt was refused, but that an earlier one with the same `Idempotency-Key` was processed.
-    pub fn applied_earlier(mut self) -> Problem {
+    pub(crate) fn applied_earlier(mut self) -> Problem {
         self.applied = Applied::Unknown;
         self.hint("an earlier request with this Idempotency-Key was processed")
     }
 
     /// Records that the request carried an `Idempotency-Key`. It is then applied at most once, so a timeout is
     /// retryable.
-    pub fn idempotent(mut self) -> Problem {
+    pub(crate) fn idempotent(mut self) -> Problem {
         self.retryable |= self.code == Code::Timeout;
         self
     }
 
     /// Returns the detail, prefixed with the location.
-    pub fn detail(&self) -> String {
+    pub(crate) fn detail(&self) -> String {
         match self.location.is_empty() {
             true => self.detail.clone(),
             false => format!("{}: {}", self.location, self.detail),
@@ -156,7 +156,7 @@ impl Problem {
     }
 
     /// Returns the problem document as JSON.
-    pub fn document(&self) -> Value {
+    pub(crate) fn document(&self) -> Value {
         let (status, name, title) = self.code.definition();
         let problem = api::Problem {
             status,
@@ -172,13 +172,13 @@ impl Problem {
     }
 
     /// Converts the problem to a response with its status, headers and document.
-    pub fn into_reply(self) -> Reply {
+    pub(crate) fn into_reply(self) -> Reply {
         let document = format!("{}\n", self.document());
         self.with_body("application/problem+json", document)
     }
 
     /// Converts the problem to a plain-text response: `summary`, followed by the detail if `with_reason` is set.
-    pub fn into_text(self, summary: &str, with_reason: bool) -> Reply {
+    pub(crate) fn into_text(self, summary: &str, with_reason: bool) -> Reply {
         let line = match with_reason {
             true => format!("{summary}: {}\n", self.detail()),
             false => format!("{summary}\n"),
@@ -226,7 +226,7 @@ impl Problem {
 
     /// Converts an error that the node returned for `request`. A redirect to the leader keeps the request's path and
     /// query.
-    pub fn from_node(error: RequestError, request: &HttpRequest) -> Problem {
+    pub(crate) fn from_node(error: RequestError, request: &HttpRequest) -> Problem {
         Problem::from_request_error(
             error,
             request.uri().path_and_query().map_or("/", PathAndQuery::as_str),
@@ -235,17 +235,17 @@ impl Problem {
 
     /// Converts an error of the node where the request is not available, as in a response stream. A redirect points to
     /// the path `/` on the leader.
-    pub fn without_request(error: RequestError) -> Problem {
+    pub(crate) fn without_request(error: RequestError) -> Problem {
         Problem::from_request_error(error, "/")
     }
 
     /// Returns the error for a caller who has to authenticate again, if that is the case.
-    pub fn of_lapse(auth: &StreamAuth) -> Option<Problem> {
+    pub(crate) fn of_lapse(auth: &StreamAuth) -> Option<Problem> {
         Some(Problem::from(auth.lapse()?).with("revoked", auth.permissions().is_err()))
     }
 
     /// Converts the refusal that ends a stream, or the lapse that has caused it.
-    pub fn of_stream(refusal: RequestError, auth: &StreamAuth) -> Problem {
+    pub(crate) fn of_stream(refusal: RequestError, auth: &StreamAuth) -> Problem {
         Problem::of_lapse(auth).unwrap_or_else(|| Problem::without_request(refusal))
     }
 
@@ -284,14 +284,14 @@ impl Problem {
     }
 
     /// Creates the error for a request that names neither a key nor a range.
-    pub fn missing_key() -> Problem {
+    pub(crate) fn missing_key() -> Problem {
         let detail = "missing key: specify a key with key=, or a range with prefix= (empty for all keys), start= or end=";
         Problem::new(Code::MissingKey, detail)
     }
 
     /// Creates the error for a failed precondition. `current` is the key's `mod_revision`, or `None` if the key does
     /// not exist. `revision` is the store's revision.
-    pub fn condition_failed(current: Option<Revision>, revision: Revision) -> Problem {
+    pub(crate) fn condition_failed(current: Option<Revision>, revision: Revision) -> Problem {
         let detail = match current {
             Some(current) => format!("the key was last modified at revision {current}"),
             None => "the key does not exist".to_owned(),

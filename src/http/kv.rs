@@ -19,10 +19,10 @@ use super::contract::parameters::{DELETE_KEY, ONE_KEY, PUT_KEY, Parameter, READ_
 use super::error::{Code, HandlerResult, Problem};
 use super::protocol::body::{RequestBody, SizeLimit};
 use super::protocol::headers::{self, DELETED, Representation};
-use crate::actors::messages::View;
 use crate::api::write::DeletedRange;
 use crate::frontend::eventual::{self, Claim};
 use crate::types::Record;
+use conure_node::actors::messages::View;
 
 use super::protocol::reply::Reply;
 use super::protocol::target::{self, Params};
@@ -33,7 +33,11 @@ use crate::types::{
 };
 
 /// `GET`: returns the value, or its record as JSON.
-pub async fn get(request: &HttpRequest, in_path: Option<&str>, state: &State) -> HandlerResult {
+pub(crate) async fn get(
+    request: &HttpRequest,
+    in_path: Option<&str>,
+    state: &State,
+) -> HandlerResult {
     let (key, params) = parse_key_and_params(request, in_path, READ_KEY)?;
     if params.flag("history")? {
         return Box::pin(history::history(&key, &params, request, state)).await;
@@ -74,7 +78,7 @@ pub async fn get(request: &HttpRequest, in_path: Option<&str>, state: &State) ->
 }
 
 /// Reads a record, and returns it with the memory for its response.
-pub async fn read_record(
+pub(crate) async fn read_record(
     view: &Arc<dyn View>,
     key: &Key,
     representation: Representation,
@@ -115,14 +119,14 @@ fn record_reply(
 }
 
 /// Returns the error for a key that has no value at `revision`.
-pub fn not_found(revision: Revision) -> Problem {
+pub(crate) fn not_found(revision: Revision) -> Problem {
     Problem::new(Code::KeyNotFound, "key not found")
         .header(headers::REVISION, revision.into())
         .with("revision", revision)
 }
 
 /// `PUT`: stores the body, or the `value` of the query when there is no body.
-pub async fn put(
+pub(crate) async fn put(
     request: &HttpRequest,
     in_path: Option<&str>,
     body: &mut RequestBody,
@@ -158,7 +162,11 @@ fn put_reply(outcome: Outcome, request: &HttpRequest) -> HandlerResult {
 }
 
 /// `DELETE`: removes the key if it exists.
-pub async fn delete(request: &HttpRequest, in_path: Option<&str>, state: &State) -> HandlerResult {
+pub(crate) async fn delete(
+    request: &HttpRequest,
+    in_path: Option<&str>,
+    state: &State,
+) -> HandlerResult {
     let (key, params) = parse_key_and_params(request, in_path, DELETE_KEY)?;
     let condition = headers::write_condition(request.headers())?;
     let request_id = headers::idempotency_key(request.headers())?;
@@ -172,7 +180,7 @@ pub async fn delete(request: &HttpRequest, in_path: Option<&str>, state: &State)
 }
 
 /// Executes a delete and returns its result.
-pub async fn execute_delete(
+pub(crate) async fn execute_delete(
     operation: Operation,
     request_id: Option<RequestId>,
     params: &Params,
@@ -185,7 +193,7 @@ pub async fn execute_delete(
 }
 
 /// Works like [`execute_delete`], and also reports whether a limit has left keys.
-pub async fn execute_range_delete(
+pub(crate) async fn execute_range_delete(
     operation: Operation,
     request_id: Option<RequestId>,
     params: &Params,
@@ -203,7 +211,7 @@ pub async fn execute_range_delete(
 }
 
 /// The parsed parts of a PUT, except its key and condition.
-pub struct PutRequest {
+pub(crate) struct PutRequest {
     /// `None` keeps the key's expiry.
     pub lifetime: Option<Lifetime>,
     pub request_id: Option<RequestId>,
@@ -211,7 +219,7 @@ pub struct PutRequest {
     pub hold: MemoryHold,
 }
 
-pub fn put_operation(
+pub(crate) fn put_operation(
     key: Key,
     value: Bytes,
     condition: Condition,
@@ -223,7 +231,7 @@ pub fn put_operation(
     }
 }
 
-pub async fn receive_put(
+pub(crate) async fn receive_put(
     params: &Params,
     request: &HttpRequest,
     body: &mut RequestBody,
@@ -240,7 +248,7 @@ pub async fn receive_put(
 /// Sends a write to the node and returns its outcome. `hold` is the share of the byte budget that covers the write's
 /// values. If the write fails and has an idempotency key, returns the stored outcome of an earlier attempt, if there is
 /// one.
-pub async fn execute_write(
+pub(crate) async fn execute_write(
     operation: Operation,
     request_id: Option<RequestId>,
     forward: bool,
@@ -302,7 +310,7 @@ fn select_value(
 }
 
 /// Returns the error for a write that was committed to the log but changed nothing.
-pub fn outcome_to_problem(outcome: Outcome) -> Problem {
+pub(crate) fn outcome_to_problem(outcome: Outcome) -> Problem {
     match outcome {
         Outcome::ConditionFailed { current, revision } => {
             Problem::condition_failed(current, revision)

@@ -28,7 +28,7 @@ use super::protocol::body::RequestBody;
 use super::protocol::reply::Reply;
 use super::route::method_not_allowed;
 use super::{State, client_certificate};
-use crate::actors::messages::replica::Replicas;
+use conure_node::actors::messages::replica::Replicas;
 
 /// A resource that this API handles itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +52,7 @@ fn find(path: &str) -> Option<Resource<'_>> {
 }
 
 /// Returns the permission that a request requires, or `None` if it is not part of this API.
-pub fn required_permission(path: &str, method: &Method) -> Option<RequiredPermission> {
+pub(crate) fn required_permission(path: &str, method: &Method) -> Option<RequiredPermission> {
     Some(match find(path)? {
         Resource::Value(_) => RequiredPermission::Keys,
         // Messages between nodes are authenticated with the cluster secret.
@@ -67,7 +67,11 @@ pub fn required_permission(path: &str, method: &Method) -> Option<RequiredPermis
 }
 
 /// Returns whether this is a message of another node, which has a node's certificate or will have to prove the cluster secret.
-pub fn is_authenticated_replication(path: &str, request: &HttpRequest, state: &State) -> bool {
+pub(crate) fn is_authenticated_replication(
+    path: &str,
+    request: &HttpRequest,
+    state: &State,
+) -> bool {
     state.gateway.replica.is_some()
         && find(path) == Some(Resource::Members("sync"))
         && (state.options.requires_secret()
@@ -75,12 +79,12 @@ pub fn is_authenticated_replication(path: &str, request: &HttpRequest, state: &S
 }
 
 /// Returns the metrics label of a route that exists only in this API.
-pub fn label(path: &str) -> &'static str {
+pub(crate) fn label(path: &str) -> &'static str {
     if matches!(find(path), Some(Resource::Members(_))) { "members" } else { "none" }
 }
 
 /// Handles a request of the KVS API, or returns `None` if the native API must handle it.
-pub async fn handle(
+pub(crate) async fn handle(
     path: &str,
     replicas: &Replicas,
     request: &HttpRequest,

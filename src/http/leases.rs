@@ -26,12 +26,12 @@ use super::protocol::reply::Reply;
 use super::protocol::target::{self, Params};
 use super::scan::page::{ENTRIES_PER_YIELD, MAX_PAGE_BYTES, PageError, append};
 use super::{State, node};
-use crate::actors::messages::RequestError;
 use crate::api::item::Entry;
 use crate::api::lease as api;
 use crate::frontend::access_control::lease_filter;
 use crate::text;
 use crate::types::{Key, Lease, LeaseId, MIN_LEASE_TTL_MS, Operation, Outcome};
+use conure_node::actors::messages::RequestError;
 
 /// The page size if the request has no `limit`.
 const DEFAULT_LIMIT: usize = 100;
@@ -40,7 +40,11 @@ const DEFAULT_LIMIT: usize = 100;
 const MAX_BODY_BYTES: usize = 4 * 1024;
 
 /// `POST /leases`: grants a lease.
-pub async fn grant(request: &HttpRequest, body: &mut RequestBody, state: &State) -> HandlerResult {
+pub(crate) async fn grant(
+    request: &HttpRequest,
+    body: &mut RequestBody,
+    state: &State,
+) -> HandlerResult {
     let params = Params::parse(request.uri().query(), &[parameters::GRANT])?;
     let mut hold = state.admission.hold();
     let bytes = body
@@ -75,7 +79,7 @@ fn parse_ttl(body: &[u8]) -> Result<Duration, Problem> {
 }
 
 /// `POST /leases/{id}/keepalive`: renews a lease for its full TTL.
-pub async fn keep_alive(request: &HttpRequest, id: &str, state: &State) -> HandlerResult {
+pub(crate) async fn keep_alive(request: &HttpRequest, id: &str, state: &State) -> HandlerResult {
     let params = Params::parse(request.uri().query(), &[parameters::CHANGE_LEASE])?;
     let id = target::lease_id(id)?;
     execute_lease_write(Operation::LeaseKeepAlive { id }, &params, request, state).await
@@ -100,7 +104,7 @@ async fn execute_lease_write(
 }
 
 /// `DELETE /leases/{id}`: revokes a lease and deletes its keys.
-pub async fn revoke(request: &HttpRequest, id: &str, state: &State) -> HandlerResult {
+pub(crate) async fn revoke(request: &HttpRequest, id: &str, state: &State) -> HandlerResult {
     let params = Params::parse(request.uri().query(), &[parameters::CHANGE_LEASE])?;
     let operation = Operation::LeaseRevoke { id: target::lease_id(id)? };
     let request_id = headers::idempotency_key(request.headers())?;
@@ -111,7 +115,7 @@ pub async fn revoke(request: &HttpRequest, id: &str, state: &State) -> HandlerRe
 }
 
 /// `GET /leases`: returns a page of the leases whose keys the caller may read.
-pub async fn list(request: &HttpRequest, state: &State) -> HandlerResult {
+pub(crate) async fn list(request: &HttpRequest, state: &State) -> HandlerResult {
     let params = read_params(request)?;
     let after = params
         .bytes("cursor")
@@ -132,7 +136,7 @@ pub async fn list(request: &HttpRequest, state: &State) -> HandlerResult {
 }
 
 /// `GET /leases/{id}`: returns a lease and a page of its keys.
-pub async fn show(request: &HttpRequest, id: &str, state: &State) -> HandlerResult {
+pub(crate) async fn show(request: &HttpRequest, id: &str, state: &State) -> HandlerResult {
     let params = read_params(request)?;
     let id = target::lease_id(id)?;
     let after =

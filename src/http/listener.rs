@@ -38,7 +38,6 @@ const MAX_CLOCK_LAG: Duration = Duration::from_millis(500);
 const UNKNOWN_CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::BROADCAST);
 
 /// The workers have one slot for this many permitted connections. The binary reserves the descriptors for them.
-#[doc(hidden)]
 pub const CONNECTIONS_PER_SLOT: usize = 64;
 
 /// A bound listening socket.

@@ -33,11 +33,11 @@ use super::protocol::reply::Reply;
 use super::protocol::target;
 use super::route::method_label;
 use super::{State, kv, node, trace};
-use crate::actors::messages::{Consistency, Join, Read, Remove, RequestError};
 use crate::frontend::eventual::{self, Claim, NO_LEADER, Need};
 use crate::sync::Mutex;
 use crate::text;
 use crate::types::{AskedBy, Condition, Key, Lifetime, Operation, Outcome};
+use conure_node::actors::messages::{Consistency, Join, Read, Remove, RequestError};
 
 /// The methods that this listener accepts.
 const METHODS: HeaderValue = HeaderValue::from_static("PUT, GET, POST, DELETE");
@@ -50,7 +50,7 @@ const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_PENDING_JOINS: usize = 64;
 
 /// Returns the permission that a request requires. A request that does not access a key changes the membership.
-pub fn required_permission(request: &HttpRequest) -> RequiredPermission {
+pub(crate) fn required_permission(request: &HttpRequest) -> RequiredPermission {
     match *request.method() {
         Method::GET | Method::HEAD | Method::PUT => RequiredPermission::Keys,
         Method::POST if raw_target(request) == "join" => RequiredPermission::Join,
@@ -59,7 +59,11 @@ pub fn required_permission(request: &HttpRequest) -> RequiredPermission {
 }
 
 /// Handles a request.
-pub async fn handle(request: &HttpRequest, body: &mut RequestBody, state: &State) -> HandlerResult {
+pub(crate) async fn handle(
+    request: &HttpRequest,
+    body: &mut RequestBody,
+    state: &State,
+) -> HandlerResult {
     let target = raw_target(request);
     match *request.method() {
         Method::PUT => eventual::check(Claim::Write, state)?,
@@ -81,13 +85,13 @@ pub async fn handle(request: &HttpRequest, body: &mut RequestBody, state: &State
 }
 
 /// Returns the request's path and query without the leading slash: a key or a node number.
-pub fn raw_target(request: &HttpRequest) -> &str {
+pub(crate) fn raw_target(request: &HttpRequest) -> &str {
     let target = request.uri().path_and_query().map_or("", PathAndQuery::as_str);
     target.trim_prefix('/')
 }
 
 /// Formats an error in metaStore's wording, followed by the reason.
-pub fn error_reply(problem: Problem, request: &HttpRequest) -> Reply {
+pub(crate) fn error_reply(problem: Problem, request: &HttpRequest) -> Reply {
     match *request.method() {
         Method::GET | Method::HEAD if problem.is(Code::KeyNotFound) => {
             problem.into_text("Failed to GET", false)
@@ -203,7 +207,7 @@ fn parse_peer_address(body: &Bytes) -> Result<String, Problem> {
 
 /// The nodes that were added before they started, by name, each with the deadline for retrying its join.
 #[derive(Clone, Default)]
-pub struct PendingJoins(Arc<Mutex<BTreeMap<String, Instant>>>);
+pub(crate) struct PendingJoins(Arc<Mutex<BTreeMap<String, Instant>>>);
 
 impl PendingJoins {
     /// Keeps trying to add the node in the background until it responds.

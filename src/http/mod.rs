@@ -1,7 +1,7 @@
 //! The HTTP API (layer 3). It translates requests into actor messages, and results and errors into responses.
 //!
-//! This layer depends on the shared base modules (layer 0) and [`crate::actors::messages`], never on storage or the
-//! Raft library: it reaches the node only through a [`Gateway`](crate::actors::messages::Gateway). The binary binds the sockets and passes them to
+//! This layer depends on the shared base modules (layer 0) and [`conure_node::actors::messages`], never on storage or the
+//! Raft library: it reaches the node only through a [`Gateway`](conure_node::actors::messages::Gateway). The binary binds the sockets and passes them to
 //! [`server`]. The node's HTTP actor keeps the handle that stops the server.
 //!
 //! In reading order:

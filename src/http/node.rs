@@ -6,14 +6,14 @@ use super::admission::{MemoryHold, Permit};
 use super::error::Problem;
 use super::protocol::target::Params;
 use super::{State, access_control};
-use crate::actors::messages::{Consistency, Read, ReadView};
 use crate::frontend::node;
-pub use crate::frontend::node::*;
+pub(crate) use crate::frontend::node::*;
 use crate::frontend::refusal::Refusal;
 use crate::types::{Operation, Outcome, RequestId};
+use conure_node::actors::messages::{Consistency, Read, ReadView};
 
 /// Builds a read request from the parameters `consistency`, `stale`, `max_stale` and `redirect`.
-pub fn read_request(params: &Params, state: &State) -> Result<Read, Problem> {
+pub(crate) fn read_request(params: &Params, state: &State) -> Result<Read, Problem> {
     let consistency = consistency(params, state.options.lease_reads)?;
     let forward = state.should_forward(params.flag("redirect")?);
     Ok(Read { consistency, timeout: state.options.barrier_timeout, forward })
@@ -40,7 +40,7 @@ fn consistency(params: &Params, lease_reads: bool) -> Result<Consistency, Proble
 }
 
 /// Proposes a write, and waits for its outcome up to the configured write timeout.
-pub async fn write(
+pub(crate) async fn write(
     state: &State,
     operation: Operation,
     request_id: Option<RequestId>,
@@ -57,7 +57,7 @@ pub async fn write(
 }
 
 /// Returns a view of the keys that the caller may read, and a read permit to hold until the response is built.
-pub async fn read(
+pub(crate) async fn read(
     query: Read,
     request: &HttpRequest,
     state: &State,
@@ -68,7 +68,7 @@ pub async fn read(
 
 /// Returns a view of all keys, regardless of the caller. [`access_control::restrict_view`] restricts it to those that
 /// the caller may read.
-pub async fn read_unrestricted(
+pub(crate) async fn read_unrestricted(
     query: Read,
     request: &HttpRequest,
     state: &State,

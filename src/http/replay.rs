@@ -16,10 +16,10 @@ use super::contract::Endpoint;
 use super::error::{Code, Problem};
 use super::protocol::headers;
 use super::{State, access_control, trace};
-use crate::actors::messages::{Consistency, Read};
 use crate::frontend::node;
 use crate::frontend::refusal::Refusal;
 use crate::types::{Operation, Outcome, RequestId};
+use conure_node::actors::messages::{Consistency, Read};
 
 /// A request extension that marks a write as over its user's rate limit. The write is still parsed, so that the outcome
 /// of an earlier attempt can be looked up, but it is never proposed.
@@ -27,7 +27,7 @@ struct RateLimited(Refusal);
 
 /// Postpones the rate-limit refusal of a write with an idempotency key until [`check_deferred_refusal`]. Returns any
 /// other refusal at once.
-pub fn defer_rate_limit(
+pub(crate) fn defer_rate_limit(
     refusal: Refusal,
     endpoint: Option<Endpoint>,
     request: &HttpRequest,
@@ -49,12 +49,12 @@ pub fn defer_rate_limit(
 }
 
 /// Returns the refusal that [`defer_rate_limit`] has postponed, if any.
-pub fn check_deferred_refusal(request: &HttpRequest) -> Result<(), Refusal> {
+pub(crate) fn check_deferred_refusal(request: &HttpRequest) -> Result<(), Refusal> {
     request.extensions().get::<RateLimited>().map_or(Ok(()), |limited| Err(limited.0.clone()))
 }
 
 /// Returns the outcome of an earlier attempt of a write that has just failed with `problem`.
-pub async fn stored_outcome(
+pub(crate) async fn stored_outcome(
     problem: &Problem,
     operation: &Operation,
     request: &HttpRequest,
@@ -81,7 +81,7 @@ pub async fn stored_outcome(
 }
 
 /// Reports the outcome of a refused write as unknown if this node has applied a write with its idempotency key.
-pub async fn mark_if_applied_earlier(
+pub(crate) async fn mark_if_applied_earlier(
     problem: Problem,
     request: &HttpRequest,
     state: &State,

@@ -45,7 +45,7 @@ const NEEDS_TLS: &str = "this node has TLS, so it serves plain HTTP only to its 
     plain_http (CONURE_PLAIN_HTTP=true) on the node";
 
 /// Handles a request. This is the server's only service.
-pub async fn serve(
+pub(crate) async fn serve(
     request: HttpRequest,
     payload: web::Payload,
     root_state: web::Data<State>,
@@ -352,7 +352,7 @@ async fn dispatch(
 }
 
 /// Returns a 405 error that lists the resource's `allowed` methods.
-pub fn method_not_allowed(allowed: &str) -> Problem {
+pub(crate) fn method_not_allowed(allowed: &str) -> Problem {
     let header = HeaderValue::from_str(allowed).expect("names of methods are visible ASCII");
     Problem::new(Code::MethodNotAllowed, format!("allowed methods: {allowed}"))
         .header(header::ALLOW, header)
@@ -375,7 +375,7 @@ fn check_header_size(request: &HttpRequest, max_bytes: usize) -> Result<(), Prob
 }
 
 /// Returns a method's name for metrics and logs.
-pub fn method_label(method: &Method) -> &'static str {
+pub(crate) fn method_label(method: &Method) -> &'static str {
     match *method {
         Method::GET => "GET",
         Method::HEAD => "HEAD",

@@ -28,10 +28,10 @@ use super::protocol::headers;
 use super::protocol::reply::Reply;
 use super::protocol::target::{self, Params};
 use super::{State, access_control, node};
-use crate::actors::messages::ReadView;
 use crate::api::write::{DeletedBatch, DeletedRange};
 use crate::frontend::node::log_range_delete;
 use crate::types::{Condition, KeyRange, Operation, Revision};
+use conure_node::actors::messages::ReadView;
 use cursor::{Cursor, ScanPlan};
 use ndjson::NdjsonStream;
 use page::Page;
@@ -44,14 +44,14 @@ const DEFAULT_LIMIT: usize = 100;
 const MAX_DELIMITER_BYTES: usize = u8::MAX as usize;
 
 /// Returns whether a request to `/kv` is a range request.
-pub fn is_range_request(request: &HttpRequest) -> bool {
+pub(crate) fn is_range_request(request: &HttpRequest) -> bool {
     let names = || target::names(request.uri().query());
     names().any(|name| RANGE.iter().any(|range| range.name == name))
         && names().all(|name| name != "key")
 }
 
 /// `GET`: returns a page of a range, the whole range as NDJSON, its key count or its usage.
-pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
+pub(crate) async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
     let params = Params::parse(request.uri().query(), &[RANGE, READ_RANGE])?;
     let deadline = Instant::now() + state.options.timeouts.request;
     if params.flag("count_only")? {
@@ -132,7 +132,7 @@ pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
 }
 
 /// `DELETE`: removes the keys of a range, or the first `limit`, in one write.
-pub async fn delete(request: &HttpRequest, state: &State) -> HandlerResult {
+pub(crate) async fn delete(request: &HttpRequest, state: &State) -> HandlerResult {
     let params = Params::parse(request.uri().query(), &[DELETE_RANGE])?;
     let range = parse_plan(&params)?.range;
     if headers::write_condition(request.headers())? != Condition::None {
@@ -196,7 +196,7 @@ fn page_reply(page: Page, next: Option<String>, revision: Revision) -> Reply {
 }
 
 /// Returns the range that `prefix`, `start` and `end` specify together.
-pub fn parse_range(params: &Params) -> Result<KeyRange, Problem> {
+pub(crate) fn parse_range(params: &Params) -> Result<KeyRange, Problem> {
     let (start, end) = (params.bound("start")?, params.bound("end")?);
     let prefix = params.bound("prefix")?;
     if prefix.is_none() && start.is_none() && end.is_none() {

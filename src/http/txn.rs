@@ -44,7 +44,11 @@ const MAX_VALUES: usize = LISTS.len() * (MAX_TXN_OPS + 1) * 16;
 const EXAMPLE: &str = r#"{"compare":[{"key":"a","version":1}],"success":[{"op":"put","key":"a","value":"1"}],"failure":[{"op":"get","key":"a"}]}"#;
 
 /// Parses and executes a transaction.
-pub async fn post(request: &HttpRequest, body: &mut RequestBody, state: &State) -> HandlerResult {
+pub(crate) async fn post(
+    request: &HttpRequest,
+    body: &mut RequestBody,
+    state: &State,
+) -> HandlerResult {
     let params = Params::parse(request.uri().query(), &[parameters::TXN])?;
     let forward = state.should_forward(params.flag("redirect")?);
     let request_id = headers::idempotency_key(request.headers())?;

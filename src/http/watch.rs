@@ -35,7 +35,7 @@ use actix_web::http::header::{HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use bytes::Bytes;
 
-pub use self::outage::Outages;
+pub(crate) use self::outage::Outages;
 use self::position::Position;
 use self::stream::EventStream;
 use super::contract::parameters;
@@ -45,10 +45,10 @@ use super::protocol::headers::CLUSTER_ID;
 use super::protocol::reply::Reply;
 use super::protocol::target::Params;
 use super::{State, node, scan};
-use crate::actors::messages::Watch;
-use crate::actors::messages::replica::{Origin, OriginHistory};
 use crate::frontend::stall_timeout::StallTimeout;
 use crate::types::{ClusterId, Key, KeyRange, Revision};
+use conure_node::actors::messages::Watch;
+use conure_node::actors::messages::replica::{Origin, OriginHistory};
 
 /// The idle time after which a heartbeat is sent. Proxies close connections that are idle for a minute.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
@@ -61,7 +61,7 @@ const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 const UNBUFFERED: (HeaderName, HeaderValue) =
     (HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));
 
-pub async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
+pub(crate) async fn get(request: &HttpRequest, state: &State) -> HandlerResult {
     if let Some(connection) = request.conn_data::<Control>() {
         connection.set_stall_timeout(StallTimeout::new(state));
     }
@@ -108,7 +108,7 @@ fn stream_reply(events: EventStream, revision: Revision, cluster_id: Option<Head
 
 /// Turns the refusal of a resumed watch into a stream that ends at once, if the node has no leader (see [`outage`]). It
 /// needs one to reject an expired token, and the client needs one to get a new token.
-pub fn postpone(problem: Problem, request: &HttpRequest) -> HandlerResult {
+pub(crate) fn postpone(problem: Problem, request: &HttpRequest) -> HandlerResult {
     let needs_leader = problem.is(Code::NoLeader) || problem.is(Code::Timeout);
     match parse_last_event_id(request) {
         Ok(Some(last)) if needs_leader => {

@@ -12,14 +12,14 @@ const PREFACE: [u8; 14] = *b"PRI * HTTP/2.0";
 
 /// Logs the first HTTP/2 connection of a socket.
 #[derive(Default)]
-pub struct Detector {
+pub(crate) struct Detector {
     has_logged: AtomicBool,
 }
 
 impl Detector {
     /// Checks whether a new connection starts with the HTTP/2 preface. It sees only the bytes that have already
     /// arrived, so it may miss a connection, but gRPC clients reconnect.
-    pub fn check(&self, stream: &TcpStream) {
+    pub(crate) fn check(&self, stream: &TcpStream) {
         if self.has_logged.load(Ordering::Relaxed) || !starts_with_preface(stream) {
             return;
         }

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use crate::actors::peer::handshake;
-use crate::actors::peer::net::{Incoming, Listener, Network, Stream};
 use crate::env::{Locality, Machine};
+use conure_node::actors::peer::handshake;
+use conure_node::actors::peer::net::{Incoming, Listener, Network, Stream};
 
 const REFUSAL: &str = "the Raft port admits other machines only with a cluster secret or TLS; set the same \
     cluster_secret_file on all nodes, or set `open` (--open, CONURE_OPEN=true) to admit anyone";

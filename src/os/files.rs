@@ -5,7 +5,7 @@
 
 use rustix::process::{Resource, getrlimit};
 
-use crate::actors::peer::listener::{MAX_CONNECTIONS, MAX_HANDSHAKES};
+use conure_node::actors::peer::listener::{MAX_CONNECTIONS, MAX_HANDSHAKES};
 
 /// The descriptors reserved for the store, the log and its spare files, checkpoints, snapshots, threads and listeners.
 /// An idle node has 50 open.

@@ -15,7 +15,6 @@ pub fn ignore_empty_variables(command: Command) -> Command {
 }
 
 /// Gives a word a second dash if it is one of these flags with a single dash, which Go programs accept.
-#[doc(hidden)]
 pub fn with_two_dashes(word: OsString, names: &[&str]) -> OsString {
     let flag = word.as_encoded_bytes().strip_prefix(b"-").unwrap_or_default();
     let name = flag.split(|byte| *byte == b'=').next().unwrap_or_default();

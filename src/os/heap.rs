@@ -20,7 +20,6 @@ use std::ffi::{c_int, c_long, c_void};
 
 pub use mimalloc::MiMalloc as Allocator;
 
-#[doc(hidden)]
 pub use self::large::NodeAllocator;
 use crate::platform;
 
@@ -57,7 +56,6 @@ pub fn keep_freed_memory() {
 const MIN_MEMORY_FOR_PURGE_DELAY: u64 = 512 << 20;
 
 /// Adapts the [`NodeAllocator`] to the memory that the process may use. Must be called before other threads allocate.
-#[doc(hidden)]
 pub fn fit_into(total_bytes: u64) {
     NodeAllocator::set_memory_bytes(total_bytes);
     if total_bytes < MIN_MEMORY_FOR_PURGE_DELAY {
@@ -67,7 +65,6 @@ pub fn fit_into(total_bytes: u64) {
 }
 
 /// Returns the memory that this thread has freed to the system. The allocator does that only while a thread is busy.
-#[doc(hidden)]
 pub fn release_freed_memory() {
     mi_collect(true);
 }

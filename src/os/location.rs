@@ -11,8 +11,8 @@ use bytes::Bytes;
 use futures_util::TryFutureExt;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::actors::backup::{Location, LocationError, Pending, Request};
-use crate::config::{BackupLocation, Place};
+use conure_base::config::{BackupLocation, Place};
+use conure_node::actors::backup::{Location, LocationError, Pending, Request};
 
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
     let runtime =

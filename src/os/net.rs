@@ -12,10 +12,10 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::time::timeout;
 
-use crate::actors::peer::net::{Incoming, Listener, Network, Stream};
 use crate::client::resolver::Resolver;
-use crate::config::{HostPort, HttpAddr};
 use crate::platform;
+use conure_base::config::{HostPort, HttpAddr};
+use conure_node::actors::peer::net::{Incoming, Listener, Network, Stream};
 
 /// The listen backlog, which the kernel caps at `net.core.somaxconn`. All clients of a failed node reconnect at once,
 /// and a connection that finds the backlog full is retried only a second later.
@@ -28,7 +28,6 @@ pub fn bind(address: &str) -> io::Result<std::net::TcpListener> {
 }
 
 /// Listens on all addresses of `host:port` that this machine has. They share the port, also if the system chooses it.
-#[doc(hidden)]
 pub fn bind_all(address: &str) -> io::Result<Vec<std::net::TcpListener>> {
     bind_each(address.to_socket_addrs()?)
 }
@@ -110,17 +109,12 @@ pub(super) async fn resolve(address: String) -> Vec<SocketAddr> {
     distinct.into_iter().take(MAX_ADDRESSES).collect()
 }
 
-/// Listens on `host:port`. An empty host means all interfaces: dual-stack IPv6 if available, and otherwise IPv4.
-pub async fn listen_at(address: &str) -> io::Result<TcpListener> {
-    Ok(Sockets::bind(address).await?.0.swap_remove(0))
-}
-
 /// The listening sockets of one address, which has several if it is a name.
 pub(super) struct Sockets(Vec<TcpListener>);
 
 impl Sockets {
-    /// Like [`listen_at`], for all addresses of the host.
-    pub async fn bind(address: &str) -> io::Result<Sockets> {
+    /// Listens on all addresses of `host:port`. An empty host means all interfaces: dual-stack IPv6 if available, and otherwise IPv4.
+    pub(crate) async fn bind(address: &str) -> io::Result<Sockets> {
         Sockets::from_std(match address.strip_prefix(':') {
             Some(port) => bind_all(&format!("[::]:{port}"))
                 .or_else(|_| bind_all(&format!("0.0.0.0:{port}")))?,
@@ -128,7 +122,7 @@ impl Sockets {
         })
     }
 
-    pub fn from_std(sockets: Vec<std::net::TcpListener>) -> io::Result<Sockets> {
+    pub(crate) fn from_std(sockets: Vec<std::net::TcpListener>) -> io::Result<Sockets> {
         let register = |socket: std::net::TcpListener| {
             socket.set_nonblocking(true)?;
             TcpListener::from_std(socket)
@@ -136,12 +130,12 @@ impl Sockets {
         sockets.into_iter().map(register).collect::<io::Result<_>>().map(Sockets)
     }
 
-    pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+    pub(crate) async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         let accepting = self.0.iter().map(|socket| Box::pin(socket.accept()));
         select_all(accepting).await.0
     }
 
-    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+    pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
         self.0[0].local_addr()
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::metrics::{Sample, Sampler};
 use crate::platform;
-use crate::storage::disk::Disk;
+use conure_storage::storage::disk::Disk;
 
 /// Creates a sampler of process metrics and free disk space. The current time is recorded as the process start time.
 pub fn sampler(disk: Arc<dyn Disk>) -> Sampler {

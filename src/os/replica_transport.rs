@@ -11,12 +11,12 @@ use reqwest::Client;
 
 use super::tls::{Tls, no_tls};
 use super::{machine, net};
-use crate::actors::replica::transport::ReplicaTransport;
 use crate::client::resolver::HttpResolver;
 use crate::codec::MAX_ENCODED_BYTES;
-use crate::config::HttpAddr;
 use crate::progress::Progress;
 use crate::protections::{self, Protections};
+use conure_base::config::HttpAddr;
+use conure_node::actors::replica::transport::ReplicaTransport;
 
 /// The connect timeout. A running node accepts at once.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,8 +37,13 @@ pub struct HttpTransport {
 }
 
 impl HttpTransport {
-    /// Creates a transport. `tls` provides this node's certificate and trusted CAs, if it has TLS.
-    pub fn new(path: &'static str, tls: Option<&Arc<Tls>>) -> Result<HttpTransport, String> {
+    /// Creates a transport. `tls` provides this node's certificate and trusted CAs, if it has TLS. It tells the other nodes
+    /// about any `protections`, so that they can refuse to share a store with this one.
+    pub fn new(
+        path: &'static str,
+        tls: Option<&Arc<Tls>>,
+        protections: Option<&Protections>,
+    ) -> Result<HttpTransport, String> {
         let is_secure = tls.is_some_and(|tls| tls.must_present_certificate());
         let scheme = if is_secure { "https://" } else { "http://" };
         Ok(HttpTransport {
@@ -46,16 +51,8 @@ impl HttpTransport {
             path,
             scheme,
             tls: tls.cloned(),
-            protections: None,
-        })
-    }
-
-    /// Tells the other nodes about this node's protections, so that they can refuse to share a store with it.
-    pub fn announcing(self, protections: Option<&Protections>) -> HttpTransport {
-        HttpTransport {
             protections: protections.and_then(|it| serde_json::to_string(it).ok()),
-            ..self
-        }
+        })
     }
 
     fn post(
@@ -95,10 +92,6 @@ impl HttpTransport {
 }
 
 impl ReplicaTransport for HttpTransport {
-    fn ask(&self, address: &str, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
-        self.exchange(address, None, request, Progress::default())
-    }
-
     fn prepare(&self, address: &str) -> BoxFuture<'static, ()> {
         net::prepare(address)
     }
@@ -118,15 +111,6 @@ impl ReplicaTransport for HttpTransport {
             let connected = tokio::time::timeout(REFUSAL_TIMEOUT, net::connect(&address)).await;
             matches!(connected, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
         })
-    }
-
-    fn ask_via(
-        &self,
-        address: &str,
-        via: SocketAddr,
-        request: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, String>> {
-        self.exchange(address, Some(via), request, Progress::default())
     }
 
     fn exchange(

@@ -9,13 +9,13 @@ use futures_util::future::{BoxFuture, join_all};
 
 use super::tls::Tls;
 use super::{OsClock, net};
-use crate::actors::membership::seeds::{Cluster, ClusterMember, Seeds};
-use crate::actors::peer::handshake::PeerInfo;
 use crate::client::{self, Client, ClientError, ClientOptions, Credentials, Join};
-use crate::config::HttpAddr;
 use crate::env::Clock;
 use crate::proof;
 use crate::types::AskedBy;
+use conure_base::config::HttpAddr;
+use conure_node::actors::membership::seeds::{Cluster, ClusterMember, Seeds};
+use conure_node::actors::peer::handshake::PeerInfo;
 
 /// The timeout of a request to one seed. If a join takes longer, the cluster still completes it, and this node finds
 /// out when it receives the new membership.

@@ -37,7 +37,6 @@ pub(crate) use self::files::read_certificates;
 use self::files::{Files, Lifetime, Names};
 pub use self::net::TlsNetwork;
 pub use self::socket::Socket;
-#[doc(hidden)]
 pub use self::source::TlsSource;
 pub use self::trust::NODE_URN;
 use self::trust::{CertRole, is_server_only};
@@ -82,7 +81,6 @@ impl Tls {
     }
 
     /// Like [`Tls::open`], with a policy for node certificates on client ports.
-    #[doc(hidden)]
     pub fn open_with(
         source: TlsSource,
         hosts: Vec<String>,
@@ -94,7 +92,6 @@ impl Tls {
     }
 
     /// Loads separate files. With `peer_host`, the certificate is for the peer port, and must be trusted for that host.
-    #[doc(hidden)]
     pub fn open_files(source: TlsSource, peer_host: Option<&str>) -> Result<Arc<Tls>, TlsError> {
         let names = peer_host
             .filter(|_| !source.trusts_anyone)
@@ -120,7 +117,6 @@ impl Tls {
     }
 
     /// Like [`Tls::follow`], for a node with several certificates. The metrics show the one that expires first.
-    #[doc(hidden)]
     pub async fn follow_all(all: Vec<Arc<Tls>>, metrics: Arc<Metrics>) {
         join_all(all.iter().map(|tls| tls.follow_among(&all, &metrics))).await;
     }
@@ -206,7 +202,8 @@ impl Tls {
     }
 
     /// Returns whether a client's chain would be accepted now.
-    pub fn takes_client(&self, chain: &[CertificateDer<'_>]) -> bool {
+    #[cfg(test)]
+    fn takes_client(&self, chain: &[CertificateDer<'_>]) -> bool {
         self.files.load().trust.check(chain, CertRole::Client).is_ok()
     }
 

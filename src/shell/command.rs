@@ -1,12 +1,12 @@
 //! Parses words into a command, validating as much as possible without a server.
 
-pub mod access;
-pub mod args;
-pub mod leases;
-pub mod parsers;
+pub(crate) mod access;
+pub(crate) mod args;
+pub(crate) mod leases;
+pub(crate) mod parsers;
 #[cfg(test)]
 mod tests;
-pub mod txn;
+pub(crate) mod txn;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use std::time::Duration;
 use glob::Pattern;
 
 use self::args::CommandArgs;
-pub use self::leases::Lease;
+pub(crate) use self::leases::Lease;
 use super::files::FileArg;
 use super::formats::writer::Writer;
 use super::import::ImportOptions;
@@ -216,7 +216,7 @@ pub enum GetOutput {
 }
 
 /// Returns whether the words are an incomplete command that continues on the next line.
-pub fn is_incomplete(words: &[Word]) -> bool {
+pub(crate) fn is_incomplete(words: &[Word]) -> bool {
     txn::is_incomplete(words)
 }
 
@@ -259,7 +259,7 @@ impl UsageError {
 }
 
 /// Parses `words` as a command. Returns `None` if there are no words.
-pub fn parse(words: Vec<Word>) -> Result<Option<Command>, UsageError> {
+pub(crate) fn parse(words: Vec<Word>) -> Result<Option<Command>, UsageError> {
     let mut words = words.into_iter();
     let Some(name) = words.next() else { return Ok(None) };
     let name = escape(&name.bytes);

@@ -32,7 +32,7 @@ const STALE: Opt = flag("--stale", "read the node's local state, which may be ou
 macro_rules! commands {
     [$(($parser:expr, $spec:expr)),* $(,)?] => {
         pub static COMMANDS: &[Spec] = &[$($spec),*];
-        pub static PARSERS: &[Parser] = &[$($parser),*];
+        pub(crate) static PARSERS: &[Parser] = &[$($parser),*];
     };
 }
 

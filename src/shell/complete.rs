@@ -28,7 +28,7 @@ const MAX_KEYS: usize = 50;
 const TXN_OPERATIONS: [&str; 4] = ["put", "get", "delete", "scan"];
 
 /// A source of completions from the cluster.
-pub trait CompletionSource: Send {
+pub(crate) trait CompletionSource: Send {
     /// Returns keys that begin with `prefix`, in order.
     fn keys(&self, prefix: &[u8]) -> Vec<Vec<u8>>;
 
@@ -37,13 +37,13 @@ pub trait CompletionSource: Send {
 }
 
 /// Fetches completions from the shell's server.
-pub struct ServerSource {
+pub(crate) struct ServerSource {
     client: Client,
     runtime: Handle,
 }
 
 impl ServerSource {
-    pub fn new(client: Client, runtime: Handle) -> ServerSource {
+    pub(crate) fn new(client: Client, runtime: Handle) -> ServerSource {
         ServerSource { client, runtime }
     }
 }
@@ -73,7 +73,7 @@ impl CompletionSource for ServerSource {
 }
 
 /// The completer of the prompt.
-pub struct Completions<K> {
+pub(crate) struct Completions<K> {
     pub vocabulary: Vocabulary,
     pub source: K,
 }

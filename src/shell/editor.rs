@@ -23,18 +23,18 @@ const MENU: &str = "completion";
 const HISTORY_LINES: usize = 5_000;
 
 /// The state of the connected node, as the prompt shows it.
-pub struct NodeState {
+pub(crate) struct NodeState {
     pub status: Status,
     /// A node that has lost its quorum still names its last leader, but is not ready.
     pub is_ready: bool,
 }
 
-pub struct Editor {
+pub(crate) struct Editor {
     reedline: Reedline,
 }
 
 impl Editor {
-    pub fn new(vocabulary: Vocabulary, source: ServerSource) -> Result<Editor, Failure> {
+    pub(crate) fn new(vocabulary: Vocabulary, source: ServerSource) -> Result<Editor, Failure> {
         let mut keybindings = default_emacs_keybindings();
         let complete = vec![ReedlineEvent::Menu(MENU.to_owned()), ReedlineEvent::MenuNext];
         keybindings.add_binding(
@@ -72,7 +72,7 @@ impl Editor {
 
     /// Reads the next line, or returns `None` on Ctrl-D. `status` is what the prompt shows: the current server's
     /// status, or a label that says why there is none.
-    pub fn read_line(
+    pub(crate) fn read_line(
         &mut self,
         status: Result<NodeState, &'static str>,
     ) -> Result<Option<String>, Failure> {
@@ -121,7 +121,7 @@ impl Editor {
 }
 
 /// Prompts the user for a reply. Ctrl-C and Ctrl-D yield an empty reply.
-pub fn prompt_line(question: &str) -> Result<String, Failure> {
+pub(crate) fn prompt_line(question: &str) -> Result<String, Failure> {
     if let Some(Line { text, is_complete: true }) = type_ahead::next() {
         print::note(&format!("{question}{text}"));
         return Ok(text.trim().to_owned());

@@ -229,7 +229,7 @@ impl Failure {
     }
 
     /// Returns the server's error code, if the server refused the request.
-    pub fn server_code(&self) -> Option<&str> {
+    pub(crate) fn server_code(&self) -> Option<&str> {
         match self {
             Failure::Client(error) => error.problem().map(|problem| problem.code.as_str()),
             _ => None,
@@ -302,7 +302,7 @@ impl Failure {
         })
     }
 
-    pub fn is_broken_pipe(&self) -> bool {
+    pub(crate) fn is_broken_pipe(&self) -> bool {
         matches!(self, Failure::Output(why) if why.kind() == io::ErrorKind::BrokenPipe)
     }
 }

@@ -28,7 +28,7 @@ use crate::types::{Key, MAX_TTL_MS};
 
 /// One line of an export. Bytes that are not text are base64-encoded.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Line {
+pub(crate) struct Line {
     pub key: Option<String>,
     pub key_base64: Option<String>,
     pub value: Option<String>,
@@ -48,7 +48,7 @@ const MARKER_FIELDS: [&str; 4] = ["key", "create_revision", "mod_revision", "fla
 
 /// One JSON document of the input: a line, an array of lines, or a page of a range.
 #[derive(Default)]
-pub struct Document {
+pub(crate) struct Document {
     pub lines: Vec<Line>,
     /// Whether this is a page that is followed by more pages.
     pub has_more: bool,
@@ -132,7 +132,7 @@ impl<'de> Visitor<'de> for DocumentVisitor {
 }
 
 /// Writes the line for a record, including the newline.
-pub fn write(item: &Item, to: &mut Vec<u8>) {
+pub(crate) fn write(item: &Item, to: &mut Vec<u8>) {
     to.push(b'{');
     write_bytes(to, "key", &item.key);
     to.push(b',');
@@ -146,7 +146,7 @@ pub fn write(item: &Item, to: &mut Vec<u8>) {
 /// Fast path of `write`: copies a line from the API without parsing it, and drops the revision fields at its end.
 /// Returns false and writes nothing unless the line ends with exactly those fields. Text inside a JSON string cannot be
 /// mistaken for them, because quotes are escaped there.
-pub fn copy(api_line: &[u8], to: &mut Vec<u8>) -> bool {
+pub(crate) fn copy(api_line: &[u8], to: &mut Vec<u8>) -> bool {
     const REVISION_FIELDS: [&[u8]; 3] =
         [b",\"mod_revision\":", b",\"create_revision\":", b",\"version\":"];
     let stripped = api_line.strip_suffix(b"}").and_then(|fields| {
@@ -162,10 +162,10 @@ pub fn copy(api_line: &[u8], to: &mut Vec<u8>) -> bool {
 }
 
 /// The put for a line: key, value and TTL in milliseconds.
-pub type Put = (Key, Bytes, Option<u64>);
+pub(crate) type Put = (Key, Bytes, Option<u64>);
 
 impl Document {
-    pub fn decode(document: &[u8]) -> Result<Document, String> {
+    pub(crate) fn decode(document: &[u8]) -> Result<Document, String> {
         let text = text::decode(document).map_err(|why| why.to_string())?;
         serde_json::from_str(&text).map_err(|error| {
             let message = error.to_string();
@@ -186,13 +186,13 @@ impl Document {
 }
 
 impl Line {
-    pub fn text(key: String, value: String) -> Line {
+    pub(crate) fn text(key: String, value: String) -> Line {
         Line { key: Some(key), value: Some(value), ..Line::default() }
     }
 
     /// Converts the line to a put, with its remaining TTL as of `now_ms`. Returns `None` if the key has expired, or if
     /// it is attached to a lease of the source store: without that lease, an imported lock key would never be released.
-    pub fn into_put(self, prefix: &[u8], now_ms: u64) -> Result<Option<Put>, String> {
+    pub(crate) fn into_put(self, prefix: &[u8], now_ms: u64) -> Result<Option<Put>, String> {
         let key = decode_field("key", self.key, self.key_base64)?;
         let value = decode_field("value", self.value, self.value_base64)?;
         let key =

@@ -46,7 +46,7 @@ pub struct Invocation {
 
 impl Invocation {
     /// Returns whether the command starts another program, which then uses the terminal.
-    pub fn runs_a_program(&self) -> bool {
+    pub(crate) fn runs_a_program(&self) -> bool {
         matches!(self.action, Action::BuiltIn(Command::Lock { .. }))
     }
 }

@@ -16,14 +16,14 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::exit::Failure;
-pub use input::Input;
-pub use out::OutFile;
+pub(crate) use input::Input;
+pub(crate) use out::OutFile;
 
 /// Maximum size of a value read from a file: the highest limit that a server can be configured with.
-pub const MAX_VALUE_BYTES: u64 = 64 * 1024 * 1024;
+pub(crate) const MAX_VALUE_BYTES: u64 = 64 * 1024 * 1024;
 
 /// Reads a value from a file.
-pub fn read_value(path: &Path) -> Result<Bytes, Failure> {
+pub(crate) fn read_value(path: &Path) -> Result<Bytes, Failure> {
     let to_failure = |source| Failure::File { doing: "read", path: path.to_owned(), source };
     #[allow(clippy::disallowed_methods, reason = "the shell's user names a file to store")]
     let file = std::fs::File::open(path).map_err(to_failure)?;
@@ -31,7 +31,7 @@ pub fn read_value(path: &Path) -> Result<Bytes, Failure> {
 }
 
 /// Reads all of standard input as a value.
-pub fn read_stdin() -> Result<Bytes, Failure> {
+pub(crate) fn read_stdin() -> Result<Bytes, Failure> {
     read_bounded(io::stdin().lock(), "standard input")?.map_err(Failure::Stdin)
 }
 
@@ -48,7 +48,7 @@ fn read_bounded(reader: impl Read, what: &str) -> Result<io::Result<Bytes>, Fail
 
 /// Writes a value to a file, replacing its contents. A new file is readable only by its owner.
 #[allow(clippy::disallowed_methods, reason = "the shell's user names a file for the value")]
-pub fn write_value(path: &Path, value: &[u8]) -> Result<(), Failure> {
+pub(crate) fn write_value(path: &Path, value: &[u8]) -> Result<(), Failure> {
     let to_failure = |source| Failure::File { doing: "write", path: path.to_owned(), source };
     let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path);
     let write = |mut file: std::fs::File| {
@@ -59,7 +59,10 @@ pub fn write_value(path: &Path, value: &[u8]) -> Result<(), Failure> {
 }
 
 /// Reads the next line of standard input, including its terminator. Returns `None` at the end.
-pub fn read_line(reader: &mut impl BufRead, limit_bytes: u64) -> Result<Option<Vec<u8>>, Failure> {
+pub(crate) fn read_line(
+    reader: &mut impl BufRead,
+    limit_bytes: u64,
+) -> Result<Option<Vec<u8>>, Failure> {
     read_bounded_line(reader, limit_bytes, Failure::Stdin)
 }
 
@@ -78,7 +81,7 @@ fn read_bounded_line(
 
 /// Maximum length of an import line: the largest value with every byte written as a six-byte JSON escape (`\u00XX`),
 /// plus its key.
-pub const MAX_IMPORT_LINE_BYTES: u64 = 6 * MAX_VALUE_BYTES + 64 * 1024;
+pub(crate) const MAX_IMPORT_LINE_BYTES: u64 = 6 * MAX_VALUE_BYTES + 64 * 1024;
 
 /// Buffer size for reads and writes.
 const BUFFER_BYTES: usize = 256 * 1024;
@@ -93,7 +96,7 @@ pub enum FileArg {
 }
 
 /// A line reader for a file or standard input.
-pub struct InFile {
+pub(crate) struct InFile {
     reader: Box<dyn BufRead + Send>,
     /// `None` for standard input.
     path: Option<PathBuf>,
@@ -101,12 +104,12 @@ pub struct InFile {
 }
 
 impl InFile {
-    pub fn read_bytes(&self) -> u64 {
+    pub(crate) fn read_bytes(&self) -> u64 {
         self.read_bytes
     }
 
     /// Reads the next line, including its terminator. Returns `None` at the end.
-    pub fn read_line(&mut self) -> Result<Option<Vec<u8>>, Failure> {
+    pub(crate) fn read_line(&mut self) -> Result<Option<Vec<u8>>, Failure> {
         let line =
             read_bounded_line(&mut self.reader, MAX_IMPORT_LINE_BYTES, |source| {
                 match &self.path {
@@ -119,7 +122,7 @@ impl InFile {
     }
 
     /// Appends the rest of the input to `line`.
-    pub fn read_rest(&mut self, line: &mut Vec<u8>) -> Result<(), Failure> {
+    pub(crate) fn read_rest(&mut self, line: &mut Vec<u8>) -> Result<(), Failure> {
         while let Some(next) = self.read_line()? {
             line.extend(next);
             if line.len() as u64 > MAX_IMPORT_LINE_BYTES {
@@ -131,7 +134,7 @@ impl InFile {
 }
 
 /// Returns the path of the history file in the user's state directory, or `None` if there is no home directory.
-pub fn history_path() -> Option<PathBuf> {
+pub(crate) fn history_path() -> Option<PathBuf> {
     let absolute =
         |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let state =
@@ -142,7 +145,7 @@ pub fn history_path() -> Option<PathBuf> {
 /// Creates the file if necessary, and makes it and its directory accessible only to their owner. The history contains
 /// the values typed at the prompt, and the token file contains credentials.
 #[allow(clippy::disallowed_methods, reason = "the history is the shell's own file")]
-pub fn make_private(path: &Path) -> io::Result<()> {
+pub(crate) fn make_private(path: &Path) -> io::Result<()> {
     let restrict = |path: &Path, mode: u32| {
         let is_shared = std::fs::metadata(path)?.permissions().mode() & 0o077 != 0;
         if is_shared {

@@ -7,13 +7,13 @@ mod dotenv;
 mod lines;
 mod object;
 mod properties;
-pub mod puts;
+pub(crate) mod puts;
 mod rows;
 mod scan;
-pub mod table;
+pub(crate) mod table;
 #[cfg(test)]
 mod tests;
-pub mod writer;
+pub(crate) mod writer;
 mod yaml;
 
 use std::collections::BTreeMap;
@@ -62,7 +62,7 @@ impl Format {
 }
 
 /// One pass over a file.
-pub trait Reader {
+pub(crate) trait Reader {
     /// Returns the next key with its line or, in JSON and YAML, its ordinal number.
     fn next(&mut self) -> Result<Option<(u64, Line)>, String>;
 
@@ -73,10 +73,10 @@ pub trait Reader {
 }
 
 /// An interpretation of a file, which starts any number of passes.
-pub type Reading = Box<dyn Fn(&Input) -> Box<dyn Reader>>;
+pub(crate) type Reading = Box<dyn Fn(&Input) -> Box<dyn Reader>>;
 
 /// Returns whether `document` is one that [`Document`] is meant to read, as opposed to an object of keys and values.
-pub fn is_record(document: &[u8]) -> bool {
+pub(crate) fn is_record(document: &[u8]) -> bool {
     let fields = serde_json::from_slice::<BTreeMap<String, &RawValue>>(document);
     let fields = fields.unwrap_or_default();
     let has = |names: [&str; 2]| names.iter().any(|name| fields.contains_key(*name));
@@ -88,7 +88,7 @@ pub fn is_record(document: &[u8]) -> bool {
 
 /// Interprets a file in the format that the user has `chosen`, or else that its name has `implied`. Without either,
 /// exactly one must fit.
-pub fn interpret(
+pub(crate) fn interpret(
     input: &Input,
     chosen: Option<Format>,
     implied: Option<Format>,

@@ -26,7 +26,7 @@ pub fn command_index() -> String {
 }
 
 /// Returns the commands by task, each with a summary. `help COMMAND` describes one in full.
-pub fn overview(commands: impl Iterator<Item = &'static Spec>) -> String {
+pub(crate) fn overview(commands: impl Iterator<Item = &'static Spec>) -> String {
     let mut remaining = Vec::from_iter(commands);
     let mut text = String::new();
     for (task, names) in GROUPS {
@@ -63,7 +63,7 @@ fn summary(about: &str) -> &str {
 }
 
 /// Describes one command: usage, options and examples.
-pub fn describe(spec: &Spec) -> String {
+pub(crate) fn describe(spec: &Spec) -> String {
     let mut text = String::new();
     wrap(&mut text, "", spec.about);
     text.push('\n');

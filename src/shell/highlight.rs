@@ -10,9 +10,9 @@ use super::lexer::spans;
 use super::spec::Spec;
 
 /// The keywords of a transaction.
-pub const TXN_WORDS: [&str; 4] = ["if", "then", "else", "commit"];
+pub(crate) const TXN_WORDS: [&str; 4] = ["if", "then", "else", "commit"];
 
-pub struct SyntaxHighlighter {
+pub(crate) struct SyntaxHighlighter {
     pub vocabulary: Vocabulary,
 }
 

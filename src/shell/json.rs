@@ -11,7 +11,7 @@ use crate::api::cluster::CompressionStatus;
 use crate::api::item::Entry;
 use crate::client::{Event, ExtendedTxnDone, Item, LogLevel, Members};
 
-pub fn event(event: &Event) -> Value {
+pub(crate) fn event(event: &Event) -> Value {
     let mut object = json!(event.item);
     object["kind"] = json!(event.kind.name());
     if let Some(previous) = &event.previous {
@@ -21,13 +21,13 @@ pub fn event(event: &Event) -> Value {
 }
 
 /// Formats a changed key with its old and new record, each null if the key did not exist.
-pub fn change(key: &[u8], before: Option<&Item>, after: Option<&Item>) -> Value {
+pub(crate) fn change(key: &[u8], before: Option<&Item>, after: Option<&Item>) -> Value {
     let mut object = json!(Entry::of_key(key));
     (object["before"], object["after"]) = (json!(before), json!(after));
     object
 }
 
-pub fn log_level(level: &LogLevel) -> Value {
+pub(crate) fn log_level(level: &LogLevel) -> Value {
     json!({ "node_id": level.node, "filter": level.filter })
 }
 
@@ -50,7 +50,7 @@ pub(super) fn with_compression(
     document
 }
 
-pub fn members(members: &Members, probe_errors: &[Option<String>]) -> Value {
+pub(crate) fn members(members: &Members, probe_errors: &[Option<String>]) -> Value {
     let servers: Vec<Value> = members
         .servers
         .iter()
@@ -71,7 +71,7 @@ pub fn members(members: &Members, probe_errors: &[Option<String>]) -> Value {
     json!({ "leader": members.leader, "servers": servers })
 }
 
-pub fn txn(response: &ExtendedTxnDone) -> Value {
+pub(crate) fn txn(response: &ExtendedTxnDone) -> Value {
     let mut document = json!(response);
     for op_result in document["results"].as_array_mut().into_iter().flatten() {
         // The server omits unused fields; add defaults so that scripts always find every field.
@@ -88,7 +88,7 @@ pub fn txn(response: &ExtendedTxnDone) -> Value {
     document
 }
 
-pub fn command(spec: &Spec) -> Value {
+pub(crate) fn command(spec: &Spec) -> Value {
     let options: Vec<Value> = spec
         .options
         .iter()
@@ -100,7 +100,7 @@ pub fn command(spec: &Spec) -> Value {
     })
 }
 
-pub fn failure(failure: &Failure, line: Option<u64>) -> Value {
+pub(crate) fn failure(failure: &Failure, line: Option<u64>) -> Value {
     let mut object = json!({ "error": failure.to_string(), "exit_code": failure.code() });
     if let Some(code) = failure.server_code() {
         object["code"] = json!(code);

@@ -49,7 +49,7 @@ pub enum SplitError {
 /// An incremental lexer that is fed whole lines. It continues after an invalid escape, so that it still finds the
 /// closing quote and thus the start of the next command.
 #[derive(Default)]
-pub struct Lexer {
+pub(crate) struct Lexer {
     words: Vec<Word>,
     /// The byte range of each word in the text.
     spans: Vec<Range<usize>>,
@@ -72,12 +72,12 @@ pub struct Lexer {
 }
 
 impl Lexer {
-    pub fn new() -> Lexer {
+    pub(crate) fn new() -> Lexer {
         Lexer { is_new_line: true, ..Lexer::default() }
     }
 
     /// Consumes lines including their terminators. The last line may lack one.
-    pub fn feed(&mut self, lines: &[u8]) {
+    pub(crate) fn feed(&mut self, lines: &[u8]) {
         self.ends_with_backslash = false;
         let mut rest = lines;
         while let Some((&byte, after)) = rest.split_first() {
@@ -178,23 +178,23 @@ impl Lexer {
     }
 
     /// Returns whether the input continues on the next line: a quote is open, or the last line ends with a backslash.
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.quote.is_some() || self.ends_with_backslash
     }
 
     /// Returns the completed words. After a whole line these are all words, unless the input continues on the next
     /// line.
-    pub fn words(&self) -> &[Word] {
+    pub(crate) fn words(&self) -> &[Word] {
         &self.words
     }
 
     /// Returns the line on which the open quote began, counted from 0.
-    pub fn open_quote_line(&self) -> Option<u64> {
+    pub(crate) fn open_quote_line(&self) -> Option<u64> {
         self.quote.map(|(_, line)| line)
     }
 
     /// Converts CR LF within quotes to newlines.
-    pub fn normalize_crlf(&mut self) {
+    pub(crate) fn normalize_crlf(&mut self) {
         let mut carriage_returns =
             std::mem::take(&mut self.carriage_returns).into_iter().peekable();
         for (number, word) in self.words.iter_mut().chain(&mut self.word).enumerate() {
@@ -209,7 +209,7 @@ impl Lexer {
     }
 
     /// Returns all words, or the error in the input.
-    pub fn finish(mut self) -> Result<Vec<Word>, SplitError> {
+    pub(crate) fn finish(mut self) -> Result<Vec<Word>, SplitError> {
         if let Some((quote, _)) = self.quote {
             return Err(SplitError::OpenQuote(quote.into()));
         }
@@ -222,20 +222,20 @@ impl Lexer {
 }
 
 /// Parses two hexadecimal digits.
-pub fn parse_hex_byte(digits: &[u8]) -> Option<u8> {
+pub(crate) fn parse_hex_byte(digits: &[u8]) -> Option<u8> {
     let digits = digits.get(..2).filter(|digits| digits.iter().all(u8::is_ascii_hexdigit))?;
     u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
 }
 
 /// Splits `text`, one line or several, into words.
-pub fn split(text: &[u8]) -> Result<Vec<Word>, SplitError> {
+pub(crate) fn split(text: &[u8]) -> Result<Vec<Word>, SplitError> {
     let mut lexer = Lexer::new();
     lexer.feed(text);
     lexer.finish()
 }
 
 /// Returns the byte ranges of the words in a partially typed line. An open quote extends to the end.
-pub fn spans(line: &str) -> Vec<Range<usize>> {
+pub(crate) fn spans(line: &str) -> Vec<Range<usize>> {
     let mut lexer = Lexer::new();
     lexer.feed(line.as_bytes());
     lexer.end_word(line.len());
@@ -243,7 +243,7 @@ pub fn spans(line: &str) -> Vec<Range<usize>> {
 }
 
 /// Parses a single, possibly incomplete word, closing an open quote. Returns `None` if it ends inside an escape.
-pub fn parse_partial(text: &str) -> Option<Word> {
+pub(crate) fn parse_partial(text: &str) -> Option<Word> {
     // Unlike `Lexer::new`, `default` does not start at the beginning of a line, so `#` is an ordinary character.
     let mut lexer = Lexer::default();
     lexer.feed(text.as_bytes());
@@ -254,7 +254,7 @@ pub fn parse_partial(text: &str) -> Option<Word> {
 }
 
 /// Quotes `bytes` as one word that [`split`] reads back as the same bytes, and that is not taken for an option.
-pub fn quote(bytes: &[u8]) -> String {
+pub(crate) fn quote(bytes: &[u8]) -> String {
     let plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"._/:@%+=,-".contains(byte);
     match std::str::from_utf8(bytes) {
         Ok(text) if !text.is_empty() && !text.starts_with('-') && bytes.iter().all(plain) => {
@@ -265,7 +265,7 @@ pub fn quote(bytes: &[u8]) -> String {
 }
 
 /// Formats `bytes` as a single line that is safe on a terminal, escaping everything that is not a printable character.
-pub fn escape(bytes: &[u8]) -> String {
+pub(crate) fn escape(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     let as_hex = |text: &mut String, bytes: &[u8]| {
         for byte in bytes {
@@ -289,7 +289,7 @@ pub fn escape(bytes: &[u8]) -> String {
 }
 
 /// Returns whether a terminal merely displays the character.
-pub fn is_safe(character: char) -> bool {
+pub(crate) fn is_safe(character: char) -> bool {
     crate::text::is_displayable(character)
 }
 

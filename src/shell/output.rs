@@ -28,12 +28,12 @@ pub enum Output {
 }
 
 /// The format names, as completion offers them.
-pub const NAMES: [&str; 3] = ["json", "table", "plain"];
+pub(crate) const NAMES: [&str; 3] = ["json", "table", "plain"];
 
 /// Removes `-o FORMAT`, `--output FORMAT` and `--output=FORMAT` from the words of a command, up to a `--`, and returns the
 /// format. If `takes_any_words` is set, the command accepts arbitrary words, and the option is recognized only directly
 /// after the command's name.
-pub fn extract_option(
+pub(crate) fn extract_option(
     words: &mut Vec<Word>,
     takes_any_words: bool,
 ) -> Result<Option<Output>, UsageError> {

@@ -18,7 +18,7 @@ const BACKSPACE: [u8; 2] = [8, 127];
 ///
 /// Input is read in raw mode, where Ctrl-C is an ordinary byte. In the terminal's canonical (line-buffered) mode,
 /// Ctrl-C would not end the read, and the next command that the user types would be taken as the password.
-pub fn prompt_password(prompt: &str) -> Result<Option<String>, Failure> {
+pub(crate) fn prompt_password(prompt: &str) -> Result<Option<String>, Failure> {
     if !io::stdin().is_terminal() {
         return Ok(None);
     }

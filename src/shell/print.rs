@@ -21,7 +21,7 @@ const MAX_SHOWN_VALUE_BYTES: usize = 64 * 1024;
 const MAX_SHOWN_LINE_BYTES: usize = 200;
 
 /// Formats a value for a terminal: text as it is, binary data escaped and followed by its length.
-pub fn value(bytes: &[u8]) -> String {
+pub(crate) fn value(bytes: &[u8]) -> String {
     let shown = truncate(bytes, MAX_SHOWN_VALUE_BYTES);
     let safe = |text: &str| text.chars().all(|c| is_safe(c) || c == '\n' || c == '\t');
     let mut text = match std::str::from_utf8(shown) {
@@ -44,7 +44,7 @@ pub fn value(bytes: &[u8]) -> String {
 }
 
 /// Formats a line of a scan. On a terminal, a long value is truncated and followed by its length.
-pub fn item(item: &Item, terminal: bool) -> String {
+pub(crate) fn item(item: &Item, terminal: bool) -> String {
     let mut line = escape(&item.key);
     push_value(&mut line, item.value.as_deref(), terminal);
     line.push('\n');
@@ -52,14 +52,14 @@ pub fn item(item: &Item, terminal: bool) -> String {
 }
 
 /// Returns the cells of a scan row: the key, and the value if there is one.
-pub fn item_cells(item: &Item) -> Vec<String> {
+pub(crate) fn item_cells(item: &Item) -> Vec<String> {
     let mut cells = vec![escape(&item.key)];
     cells.extend(item.value.as_deref().map(cell));
     cells
 }
 
 /// Returns the cells of a history row: the revision, the kind of change, and the value if there is one.
-pub fn version_cells(version: &Version) -> Vec<String> {
+pub(crate) fn version_cells(version: &Version) -> Vec<String> {
     let mut cells = vec![version.revision.to_string(), version.kind.name().to_owned()];
     cells.extend(version.value.as_deref().map(cell));
     cells
@@ -73,7 +73,7 @@ fn cell(value: &[u8]) -> String {
 }
 
 /// Formats a line of a history.
-pub fn version(version: &Version, terminal: bool) -> String {
+pub(crate) fn version(version: &Version, terminal: bool) -> String {
     let kind = version.kind.name();
     let mut line = format!("{}\t{kind}", version.revision);
     push_value(&mut line, version.value.as_deref(), terminal);
@@ -100,7 +100,7 @@ fn push_escaped(line: &mut String, value: &[u8], terminal: bool) {
 
 /// Formats a watch event: revision, kind of change, key, the value if there is one, and finally the previous value if
 /// it was requested.
-pub fn event(event: &Event, terminal: bool) -> String {
+pub(crate) fn event(event: &Event, terminal: bool) -> String {
     let Event { kind, item, previous } = event;
     let mut line = format!("{}\t{}\t{}", item.mod_revision, kind.name(), escape(&item.key));
     push_value(&mut line, item.value.as_deref(), terminal);
@@ -123,7 +123,7 @@ fn truncate(bytes: &[u8], max_bytes: usize) -> &[u8] {
 }
 
 /// Formats the metadata of a key, for `get --meta`.
-pub fn record(item: &Item) -> String {
+pub(crate) fn record(item: &Item) -> String {
     let value = item.value.as_deref().unwrap_or_default();
     let lease = item.lease.map(|id| format!("lease            {id}\n")).unwrap_or_default();
     format!(
@@ -136,7 +136,7 @@ pub fn record(item: &Item) -> String {
     )
 }
 
-pub fn status(status: &Status) -> String {
+pub(crate) fn status(status: &Status) -> String {
     let unknown = || "(unknown)".to_owned();
     let leader = status.leader_id.clone().or_else(|| Some(status.leader.clone()));
     let mut rows = vec![
@@ -218,7 +218,7 @@ pub(super) fn full_disks(members: &[String]) -> String {
 }
 
 /// Formats the members as a table, with the reason for each that does not respond.
-pub fn members(members: &Members, probe_errors: &[Option<String>]) -> String {
+pub(crate) fn members(members: &Members, probe_errors: &[Option<String>]) -> String {
     let text = |text: &str| escape(text.as_bytes());
     let row = |(member, probe_error): (&Member, &Option<String>)| -> Vec<String> {
         let Member { id, address, http_address, suffrage } = member;
@@ -237,7 +237,7 @@ pub fn members(members: &Members, probe_errors: &[Option<String>]) -> String {
 }
 
 /// Formats leases, one per line: id, granted TTL, remaining TTL, number of keys.
-pub fn leases(leases: &[LeaseInfo]) -> String {
+pub(crate) fn leases(leases: &[LeaseInfo]) -> String {
     let line = |lease: &LeaseInfo| {
         let [ttl, left] = [lease.ttl, lease.left].map(humantime::format_duration);
         format!("{}\tttl {ttl}\tleft {left}\tkeys {}\n", lease.id, lease.keys)
@@ -247,7 +247,7 @@ pub fn leases(leases: &[LeaseInfo]) -> String {
 
 /// Prints a failure to standard error, with its line number if it has one. A broken pipe is not reported, nor is
 /// the exit code of `doctor` in a script.
-pub fn failure(failure: &Failure, line: Option<u64>, output: Option<Output>) {
+pub(crate) fn failure(failure: &Failure, line: Option<u64>, output: Option<Output>) {
     if failure.is_broken_pipe() || line.is_some() && matches!(failure, Failure::Program { .. }) {
         return;
     }
@@ -266,7 +266,7 @@ pub fn failure(failure: &Failure, line: Option<u64>, output: Option<Output>) {
 }
 
 /// Prints a message to standard error.
-pub fn note(text: &str) {
+pub(crate) fn note(text: &str) {
     write_error(&escape_controls(text));
 }
 
@@ -277,12 +277,12 @@ pub(super) fn write_error(text: &str) {
 }
 
 /// Formats a number with a noun in the singular or plural.
-pub fn count(number: u64, noun: &str) -> String {
+pub(crate) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 /// Warns if `prefix` ends in `*`, which users may take for a wildcard.
-pub fn note_wildcard(prefix: &[u8]) {
+pub(crate) fn note_wildcard(prefix: &[u8]) {
     if let Some(literal_prefix) = prefix.strip_suffix(b"*") {
         let literal_prefix = super::lexer::quote(literal_prefix);
         note(&format!(
@@ -291,7 +291,7 @@ pub fn note_wildcard(prefix: &[u8]) {
     }
 }
 
-pub fn welcome() {
+pub(crate) fn welcome() {
     note(&format!(
         "conuresh {}. Type `help` to list the commands, or press Ctrl-D to exit.",
         env!("CARGO_PKG_VERSION")
@@ -309,7 +309,7 @@ pub(super) fn for_terminal(bytes: &[u8]) -> String {
 }
 
 /// Returns whether the user has disabled colours (<https://no-color.org>).
-pub fn no_color() -> bool {
+pub(crate) fn no_color() -> bool {
     std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
 }
 

@@ -39,14 +39,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const NOTICE_DELAY: Duration = Duration::from_secs(2);
 
 /// A running program and its descendants. Dropping it terminates them.
-pub struct ProcessTree {
+pub(crate) struct ProcessTree {
     guard: Child,
     has_exited: bool,
 }
 
 impl ProcessTree {
     /// Starts a program. On termination, its processes get `grace` between SIGTERM and SIGKILL.
-    pub fn start(
+    pub(crate) fn start(
         program: &[Vec<u8>],
         variables: [(&str, OsString); 2],
         grace: Duration,
@@ -59,19 +59,19 @@ impl ProcessTree {
     }
 
     /// Waits until all processes have exited, and returns the program's exit status.
-    pub async fn wait(&mut self) -> io::Result<ExitStatus> {
+    pub(crate) async fn wait(&mut self) -> io::Result<ExitStatus> {
         let status = self.guard.wait().await?;
         self.has_exited = true;
         Ok(status)
     }
 
     /// Sends a signal to the guard, which forwards it to every process once the program is running.
-    pub fn signal(&self, signal: Signal) {
+    pub(crate) fn signal(&self, signal: Signal) {
         self.guard_pid().into_iter().for_each(|guard| send(guard, signal));
     }
 
     /// Starts terminating all processes, by force if necessary. [`ProcessTree::wait`] waits for the result.
-    pub fn terminate(&self) {
+    pub(crate) fn terminate(&self) {
         self.signal(Signal::USR1);
     }
 

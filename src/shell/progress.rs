@@ -19,7 +19,7 @@ impl Progress {
     }
 
     /// Works like `new`, but counts keys.
-    pub fn of_keys(label: &'static str, total_keys: Option<u64>) -> Progress {
+    pub(crate) fn of_keys(label: &'static str, total_keys: Option<u64>) -> Progress {
         let (bar, template) = match total_keys {
             Some(total) => (
                 ProgressBar::new(total),

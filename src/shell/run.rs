@@ -26,7 +26,7 @@ const PROMPT_STATUS_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The source of commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
+pub(crate) enum Mode {
     /// One command, from the process arguments.
     OneShot,
     /// Commands from standard input, which is a pipe or a file.
@@ -36,7 +36,7 @@ pub enum Mode {
 }
 
 /// A shell session: a client and its output settings.
-pub struct Session {
+pub(crate) struct Session {
     pub(super) client: Client,
     /// The calls of `client` that have no result yet.
     pub(super) pending: PendingCalls,
@@ -55,7 +55,7 @@ pub struct Session {
 }
 
 impl Session {
-    pub fn new(
+    pub(crate) fn new(
         client: Client,
         mode: Mode,
         default_output: Option<Output>,
@@ -81,7 +81,7 @@ impl Session {
     }
 
     /// Returns the server's status for the prompt if it arrives quickly, or else a label for the connection state.
-    pub async fn prompt_status(&self) -> Result<NodeState, &'static str> {
+    pub(crate) async fn prompt_status(&self) -> Result<NodeState, &'static str> {
         let response = tokio::time::timeout(PROMPT_STATUS_TIMEOUT, self.client.status()).await;
         let status = response.map_err(|_| "no server")?.map_err(|error| {
             if error.is_code("unauthorized") || error.is_code("local_only") {
@@ -101,7 +101,7 @@ impl Session {
     }
 
     /// Runs a command until it completes or Ctrl-C is pressed.
-    pub async fn run_until_ctrl_c(&mut self, invocation: Invocation) -> Result<(), Failure> {
+    pub(crate) async fn run_until_ctrl_c(&mut self, invocation: Invocation) -> Result<(), Failure> {
         if let Action::BuiltIn(Command::Lock { .. } | Command::Campaign { .. }) = invocation.action
         {
             // These commands handle Ctrl-C themselves, so that they can release the lock or the leadership.
@@ -166,7 +166,7 @@ impl Session {
     }
 
     /// Runs a command and prints its result in the requested format.
-    pub async fn execute(&mut self, invocation: Invocation) -> Result<(), Failure> {
+    pub(crate) async fn execute(&mut self, invocation: Invocation) -> Result<(), Failure> {
         self.output = invocation.output.unwrap_or(self.default_output);
         match invocation.action {
             // These draw the whole screen, and show the members that do not respond.

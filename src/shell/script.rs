@@ -20,7 +20,7 @@ use crate::text;
 const MAX_COMMAND_BYTES: u64 = 4 * files::MAX_VALUE_BYTES + 64 * 1024;
 
 /// Returns whether the input continues on the next line.
-pub fn is_incomplete(typed: &str) -> bool {
+pub(crate) fn is_incomplete(typed: &str) -> bool {
     let mut lexer = Lexer::new();
     lexer.feed(format!("{typed}\n").as_bytes());
     is_open(&lexer)
@@ -31,7 +31,7 @@ fn is_open(lexer: &Lexer) -> bool {
 }
 
 /// The commands of a pipe or file.
-pub struct Script<'a> {
+pub(crate) struct Script<'a> {
     reader: BufReader<Box<dyn Read + 'a>>,
     /// Number of lines read.
     lines: u64,
@@ -40,14 +40,14 @@ pub struct Script<'a> {
 }
 
 /// A command split into words, not yet parsed.
-pub struct RawCommand {
+pub(crate) struct RawCommand {
     /// The number of its first line, from 1. For an unclosed quote, the line on which the quote opens.
     pub line: u64,
     pub words: Result<Vec<Word>, SplitError>,
 }
 
 impl<'a> Script<'a> {
-    pub fn new(source: impl Read + 'a) -> Script<'a> {
+    pub(crate) fn new(source: impl Read + 'a) -> Script<'a> {
         Script {
             reader: BufReader::new(Box::new(text::decode_stream(source))),
             lines: 0,
@@ -56,7 +56,7 @@ impl<'a> Script<'a> {
     }
 
     /// Returns the next command, or `None` at the end. An error, which includes its line number, ends the script.
-    pub fn next(&mut self) -> Result<Option<RawCommand>, (u64, Failure)> {
+    pub(crate) fn next(&mut self) -> Result<Option<RawCommand>, (u64, Failure)> {
         let mut lexer = Lexer::new();
         let mut remaining_bytes = MAX_COMMAND_BYTES;
         let first_line = self.lines + 1;

@@ -33,7 +33,7 @@ pub struct Opt {
 
 /// The parser for the words after a command's name.
 #[derive(Clone, Copy)]
-pub enum Parser {
+pub(crate) enum Parser {
     /// Takes arguments and options, split according to the command's [`Spec`].
     Args(fn(&mut CommandArgs) -> Result<Command, UsageError>),
     /// Takes the raw words.
@@ -41,23 +41,23 @@ pub enum Parser {
 }
 
 impl Spec {
-    pub fn is_called(&self, name: &str) -> bool {
+    pub(crate) fn is_called(&self, name: &str) -> bool {
         self.name == name || self.aliases.contains(&name)
     }
 
     /// Returns whether the command accepts any number of arbitrary words, which `]…` in its usage indicates.
-    pub fn takes_anything(&self) -> bool {
+    pub(crate) fn takes_anything(&self) -> bool {
         self.usage.contains("]…")
     }
 }
 
 /// Returns the command with this name or alias.
-pub fn find(name: &str) -> Option<&'static Spec> {
+pub(crate) fn find(name: &str) -> Option<&'static Spec> {
     find_with_parser(name).map(|(spec, _)| spec)
 }
 
 /// Like `find`, but also returns the command's parser.
-pub fn find_with_parser(name: &str) -> Option<(&'static Spec, Parser)> {
+pub(crate) fn find_with_parser(name: &str) -> Option<(&'static Spec, Parser)> {
     let index = COMMANDS.iter().position(|spec| spec.is_called(name))?;
     Some((&COMMANDS[index], PARSERS[index]))
 }
@@ -92,7 +92,7 @@ const COUNTERPARTS: &[(&[&str], &str)] = &[
 ];
 
 /// Returns the counterpart of another store's command, or else the command closest to a misspelled name.
-pub fn suggest(name: &str) -> Option<&'static str> {
+pub(crate) fn suggest(name: &str) -> Option<&'static str> {
     let name = name.to_lowercase();
     if let Some((_, command)) = COUNTERPARTS.iter().find(|(words, _)| words.contains(&&*name)) {
         return Some(command);

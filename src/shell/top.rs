@@ -37,7 +37,7 @@ use super::run::Session;
 use super::{columns, health, membership};
 use crate::api::cluster::REPLICA_ROLE;
 use sample::{ClusterSample, Row};
-pub use sample::{reason_for_listing, serves_only_keys};
+pub(crate) use sample::{reason_for_listing, serves_only_keys};
 
 /// Timeout for a member's response: longer than a stall of a busy machine, but short enough for a user to wait.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -155,7 +155,7 @@ fn terminal_error(why: io::Error) -> Failure {
 }
 
 /// Restores the terminal. Does nothing if it was not changed or if there is no terminal.
-pub fn leave_screen() {
+pub(crate) fn leave_screen() {
     if terminal::is_raw_mode_enabled().unwrap_or(false) {
         let _ = execute!(io::stdout(), LeaveAlternateScreen, Show);
         let _ = disable_raw_mode();

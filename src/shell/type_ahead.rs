@@ -26,18 +26,18 @@ static ORIGINAL_MODES: Mutex<Option<Termios>> = Mutex::new(None);
 static CANONICAL_BYTES: AtomicU64 = AtomicU64::new(0);
 
 /// Keeps the terminal in type-ahead mode between prompts, until dropped.
-pub struct TypeAhead(());
+pub(crate) struct TypeAhead(());
 
 impl TypeAhead {
     /// Enters type-ahead mode. Does nothing if standard input is not a terminal.
-    pub fn enable() -> TypeAhead {
+    pub(crate) fn enable() -> TypeAhead {
         *ORIGINAL_MODES.lock() = tcgetattr(io::stdin()).ok();
         set_type_ahead_modes();
         TypeAhead(())
     }
 
     /// Restores the original terminal modes until the returned guard is dropped.
-    pub fn suspend(&mut self) -> Suspended<'_> {
+    pub(crate) fn suspend(&mut self) -> Suspended<'_> {
         ORIGINAL_MODES.lock().iter().for_each(set_modes);
         Suspended(PhantomData)
     }
@@ -50,7 +50,7 @@ impl Drop for TypeAhead {
 }
 
 /// The guard returned by [`TypeAhead::suspend`].
-pub struct Suspended<'a>(PhantomData<&'a mut TypeAhead>);
+pub(crate) struct Suspended<'a>(PhantomData<&'a mut TypeAhead>);
 
 impl Drop for Suspended<'_> {
     fn drop(&mut self) {
@@ -69,14 +69,14 @@ fn set_type_ahead_modes() {
 }
 
 /// A line of input that was typed in canonical mode.
-pub struct Line {
+pub(crate) struct Line {
     pub text: String,
     /// Whether it was terminated by Enter. If not, editing continues at the prompt.
     pub is_complete: bool,
 }
 
 /// Returns the next line that was typed in canonical mode, if there is one. Never blocks.
-pub fn next() -> Option<Line> {
+pub(crate) fn next() -> Option<Line> {
     let mut line = Vec::new();
     let mut is_complete = false;
     while !is_complete && CANONICAL_BYTES.load(Ordering::Relaxed) > 0 {
@@ -120,7 +120,7 @@ fn strip_control_sequences(line: &[u8]) -> String {
 }
 
 /// Restores the original terminal modes, if they were changed.
-pub fn restore_modes() {
+pub(crate) fn restore_modes() {
     ORIGINAL_MODES.lock().take().iter().for_each(set_modes);
 }
 

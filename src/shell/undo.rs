@@ -3,7 +3,7 @@
 //! The earlier and the current keys are merged in key order, so memory does not depend on their number. Each write is
 //! conditional, so a concurrent write wins. The command is not atomic, and can be repeated.
 
-pub mod key;
+pub(crate) mod key;
 
 use std::cell::Cell;
 use std::collections::VecDeque;

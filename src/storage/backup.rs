@@ -119,7 +119,6 @@ impl Export {
     }
 
     /// Estimates the length of the stream of `state`, for showing progress. Returns `u64::MAX` if that is unknown.
-    #[doc(hidden)]
     pub fn expected_bytes(state: &KvSnapshot) -> u64 {
         let size = state.data_size().ok().flatten();
         size.map_or(u64::MAX, |size| size.stored_bytes + state.entry_count() * ENTRY_OVERHEAD_BYTES)
@@ -205,7 +204,6 @@ struct Record<'p> {
 
 /// Validates a stream: chunks must be in order, hold whole records, and match the checksum in the last one.
 #[derive(Default)]
-#[doc(hidden)]
 pub struct StreamValidator {
     version: u8,
     sequence: u64,

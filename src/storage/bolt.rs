@@ -12,7 +12,7 @@
 
 pub(crate) mod auth;
 #[cfg(test)]
-pub mod fixtures;
+pub(crate) mod fixtures;
 mod message;
 pub mod page;
 pub mod read;
@@ -37,7 +37,7 @@ pub(crate) struct Extension {
 }
 
 /// Returns whether `bytes` are the start of a bbolt file.
-pub fn has_magic(bytes: &[u8]) -> bool {
+pub(crate) fn has_magic(bytes: &[u8]) -> bool {
     let meta = bytes.get(size_of::<page::Header>()..);
     meta.is_some_and(|meta| meta.starts_with(&page::MAGIC.to_le_bytes()))
 }

@@ -24,7 +24,8 @@ pub(crate) mod totals;
 
 use std::cell::OnceCell;
 
-pub use self::prefetch::{PREFETCH_KEYS, prefetch, read_ahead};
+pub use self::prefetch::PREFETCH_KEYS;
+pub(crate) use self::prefetch::{prefetch, read_ahead};
 use crate::storage::btree::append::{Edge, append, is_after_last_key};
 use crate::storage::btree::node::{
     Cell, MAX_INLINE_VALUE_BYTES, MAX_TREE_KEY_BYTES, MAX_VALUE_HEAD_BYTES, Node, NodeMut, Payload,
@@ -42,7 +43,7 @@ use crate::storage::store::root::Tree;
 
 /// One step of a descent: a branch, and the slot of the child that was followed.
 #[derive(Clone, Copy)]
-pub struct PathStep {
+pub(crate) struct PathStep {
     at: PageRef,
     slot: usize,
     child: PageRef,
@@ -50,7 +51,7 @@ pub struct PathStep {
 }
 
 /// Finds `key` and passes the payload of its cell to `read`.
-pub fn find<T>(
+pub(crate) fn find<T>(
     pages: &impl Pages,
     tree: Tree,
     key: &[u8],
@@ -74,7 +75,11 @@ pub fn find<T>(
 
 /// Returns the leaf under `root` that `key` belongs in.
 #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
-pub fn find_leaf(pages: &impl Pages, root: PageRef, key: &[u8]) -> Result<PageRef, StorageError> {
+pub(crate) fn find_leaf(
+    pages: &impl Pages,
+    root: PageRef,
+    key: &[u8],
+) -> Result<PageRef, StorageError> {
     let guard = &pin();
     let (mut at, mut page) = (root, pages.node(root, guard)?);
     while let node = Node::new(&page)
@@ -87,7 +92,7 @@ pub fn find_leaf(pages: &impl Pages, root: PageRef, key: &[u8]) -> Result<PageRe
 }
 
 /// Returns the value of `key`.
-pub fn get(
+pub(crate) fn get(
     pages: &impl Pages,
     tree: Tree,
     key: &[u8],
@@ -97,7 +102,7 @@ pub fn get(
 }
 
 /// Calls `read` with the part of the value of `key` that is stored in its leaf.
-pub fn read_head<T>(
+pub(crate) fn read_head<T>(
     pages: &impl Pages,
     tree: Tree,
     key: &[u8],
@@ -107,7 +112,7 @@ pub fn read_head<T>(
 }
 
 /// Calls `read` with the value of `key`. An inline value is borrowed; one with an overflow page is assembled first.
-pub fn read<T>(
+pub(crate) fn read<T>(
     pages: &impl Pages,
     tree: Tree,
     key: &[u8],
@@ -121,7 +126,7 @@ pub fn read<T>(
 }
 
 /// Rejects an entry that is too large for a tree. Called before anything is modified.
-pub fn check_size(key: &[u8], head: &[u8], body_bytes: usize) -> Result<(), StorageError> {
+pub(crate) fn check_size(key: &[u8], head: &[u8], body_bytes: usize) -> Result<(), StorageError> {
     if key.len() > MAX_TREE_KEY_BYTES {
         return Err(StorageError::KeyTooLong { len_bytes: key.len() });
     }
@@ -136,7 +141,7 @@ pub fn check_size(key: &[u8], head: &[u8], body_bytes: usize) -> Result<(), Stor
 /// vector, to which it appends the new head. If `decide` returns `false`, nothing changes and the result is `None`.
 ///
 /// The head has at most [`MAX_VALUE_HEAD_BYTES`] and stays in the leaf even if the value is too large to be inline.
-pub fn replace(
+pub(crate) fn replace(
     draft: &mut Draft,
     tree: &mut Tree,
     key: &[u8],
@@ -230,7 +235,7 @@ fn put_at(
 }
 
 /// Removes `key` and returns whether it existed.
-pub fn remove(draft: &mut Draft, tree: &mut Tree, key: &[u8]) -> Result<bool, StorageError> {
+pub(crate) fn remove(draft: &mut Draft, tree: &mut Tree, key: &[u8]) -> Result<bool, StorageError> {
     let Some(root) = tree.root else { return Ok(false) };
     let guard = &pin();
     let position = find_position(draft, root, key, guard)?;
@@ -240,7 +245,7 @@ pub fn remove(draft: &mut Draft, tree: &mut Tree, key: &[u8]) -> Result<bool, St
 }
 
 /// Discards all pages of the tree.
-pub fn clear(draft: &mut Draft, tree: &mut Tree) -> Result<(), StorageError> {
+pub(crate) fn clear(draft: &mut Draft, tree: &mut Tree) -> Result<(), StorageError> {
     let mut nodes: Vec<(PageRef, Option<u8>)> =
         tree.root.map(|root| (root, None)).into_iter().collect();
     while let Some((at, level)) = nodes.pop() {
@@ -414,7 +419,7 @@ fn try_edit_leaf(
 }
 
 /// Returns the overflow page of a cell's value, if it has one.
-pub fn overflow_page(payload: Payload<'_>) -> Option<PageRef> {
+pub(crate) fn overflow_page(payload: Payload<'_>) -> Option<PageRef> {
     match payload {
         Payload::Overflow { page, .. } => Some(page),
         Payload::Inline(_) | Payload::Child(..) => None,

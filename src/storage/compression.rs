@@ -19,7 +19,7 @@ use super::record_head::PLAIN_LEN_BYTES;
 
 /// The lengths of the values that are compressed. Shorter ones gain little, and longer ones would hold up applying. The upper
 /// limit is part of the format: it bounds what a reader allocates.
-pub const VALUE_BYTES: RangeInclusive<usize> = 128..=2 << 20;
+pub(crate) const VALUE_BYTES: RangeInclusive<usize> = 128..=2 << 20;
 
 /// The levels of zstd without and with a dictionary. docs/design/storage.md compares the alternatives.
 const LEVEL: i32 = 1;
@@ -33,31 +33,31 @@ const FAILURES_BEFORE_BACKOFF: u8 = 16;
 const BACKOFF_INTERVAL: u64 = 32;
 
 /// The most dictionaries in a store. It has more than one only if compactions were interrupted.
-pub const MAX_DICTIONARIES: usize = 16;
+pub(crate) const MAX_DICTIONARIES: usize = 16;
 
 /// The id of a dictionary. A file never uses one twice.
-pub type DictionaryId = NonZeroU32;
+pub(crate) type DictionaryId = NonZeroU32;
 
 /// A value as it is stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct EncodedValue {
+pub(crate) struct EncodedValue {
     pub bytes: Bytes,
     /// The length of the client's value, if `bytes` is a frame.
     pub plain_len: Option<u32>,
 }
 
 impl EncodedValue {
-    pub fn plain(bytes: Bytes) -> EncodedValue {
+    pub(crate) fn plain(bytes: Bytes) -> EncodedValue {
         EncodedValue { bytes, plain_len: None }
     }
 
     /// Returns the dictionary that decoding needs.
-    pub fn dictionary(&self) -> Option<DictionaryId> {
+    pub(crate) fn dictionary(&self) -> Option<DictionaryId> {
         self.plain_len.and_then(|_| zstd_safe::get_dict_id_from_frame(&self.bytes))
     }
 
     /// Returns the space that the value takes in its record.
-    pub fn stored_bytes(&self) -> usize {
+    pub(crate) fn stored_bytes(&self) -> usize {
         self.bytes.len() + self.plain_len.map_or(0, |_| PLAIN_LEN_BYTES)
     }
 
@@ -65,7 +65,7 @@ impl EncodedValue {
     ///
     /// # Errors
     /// Fails with a description of what was found, unless the frame yields exactly the plain length.
-    pub fn decode(self, dictionary: Option<&Dictionary>) -> Result<Bytes, &'static str> {
+    pub(crate) fn decode(self, dictionary: Option<&Dictionary>) -> Result<Bytes, &'static str> {
         thread_local! {
             static CONTEXT: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
         }
@@ -89,14 +89,14 @@ impl EncodedValue {
 }
 
 /// A dictionary that is prepared for decoding.
-pub struct Dictionary {
+pub(crate) struct Dictionary {
     id: DictionaryId,
     decoder: DDict<'static>,
 }
 
 impl Dictionary {
     /// Prepares a stored dictionary. Returns `None` if it is malformed or has another id.
-    pub fn new(id: DictionaryId, bytes: &[u8]) -> Option<Dictionary> {
+    pub(crate) fn new(id: DictionaryId, bytes: &[u8]) -> Option<Dictionary> {
         let decoder = DDict::try_create(bytes).filter(|it| it.get_dict_id() == Some(id))?;
         Some(Dictionary { id, decoder })
     }
@@ -104,7 +104,7 @@ impl Dictionary {
 
 /// The dictionaries of one file that were prepared last. Reading takes no lock.
 #[derive(Default)]
-pub struct DictionaryCache {
+pub(crate) struct DictionaryCache {
     prepared: ArcSwap<Vec<Arc<Dictionary>>>,
     /// The id of a dictionary that is corrupt, or 0.
     corrupt_id: AtomicU32,
@@ -112,7 +112,7 @@ pub struct DictionaryCache {
 
 impl DictionaryCache {
     /// Calls `read` with a dictionary, which comes from `load` unless it is cached.
-    pub fn with<T, E>(
+    pub(crate) fn with<T, E>(
         &self,
         id: DictionaryId,
         load: impl FnOnce() -> Result<Dictionary, E>,
@@ -130,23 +130,23 @@ impl DictionaryCache {
         Ok(read(&loaded))
     }
 
-    pub fn record_corruption(&self, id: DictionaryId) {
+    pub(crate) fn record_corruption(&self, id: DictionaryId) {
         self.corrupt_id.store(id.get(), Ordering::Relaxed);
     }
 
     /// Records that a dictionary could be read after all, or was removed.
-    pub fn forget_corruption(&self, id: DictionaryId) {
+    pub(crate) fn forget_corruption(&self, id: DictionaryId) {
         let _ = self.corrupt_id.compare_exchange(id.get(), 0, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    pub fn has_corruption(&self) -> bool {
+    pub(crate) fn has_corruption(&self) -> bool {
         self.corrupt_id.load(Ordering::Relaxed) != 0
     }
 }
 
 /// The state for compressing values. It allocates its memory for the first one.
 #[derive(Default)]
-pub struct Compressor {
+pub(crate) struct Compressor {
     context: Option<CCtx<'static>>,
     dictionary: Option<CDict<'static>>,
     frame: Vec<u8>,
@@ -158,25 +158,25 @@ pub struct Compressor {
 
 impl Compressor {
     /// Returns a compressor that uses a dictionary, or `None` if that is malformed.
-    pub fn with_dictionary(bytes: &[u8]) -> Option<Compressor> {
+    pub(crate) fn with_dictionary(bytes: &[u8]) -> Option<Compressor> {
         Some(Compressor {
             dictionary: Some(CDict::try_create(bytes, DICTIONARY_LEVEL)?),
             ..Compressor::default()
         })
     }
 
-    pub fn dictionary(&self) -> Option<DictionaryId> {
+    pub(crate) fn dictionary(&self) -> Option<DictionaryId> {
         self.dictionary.as_ref()?.get_dict_id()
     }
 
     /// Returns the frame of `value`, if it is worth storing.
-    pub fn compress(&mut self, value: &[u8]) -> Option<&[u8]> {
+    pub(crate) fn compress(&mut self, value: &[u8]) -> Option<&[u8]> {
         self.fill_frame(value).then_some(&self.frame)
     }
 
     /// Works like [`Compressor::compress`], but skips most values while similar ones fail, as encrypted data does.
     #[inline]
-    pub fn compress_with_backoff(&mut self, value: &[u8]) -> Option<&[u8]> {
+    pub(crate) fn compress_with_backoff(&mut self, value: &[u8]) -> Option<&[u8]> {
         if !VALUE_BYTES.contains(&value.len()) {
             return None;
         }
@@ -191,7 +191,7 @@ impl Compressor {
     }
 
     /// Returns `value` in the form in which it should be stored.
-    pub fn encode(&mut self, value: Bytes) -> EncodedValue {
+    pub(crate) fn encode(&mut self, value: Bytes) -> EncodedValue {
         match self.compress(&value) {
             Some(frame) => EncodedValue {
                 bytes: Bytes::copy_from_slice(frame),

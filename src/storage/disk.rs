@@ -29,18 +29,14 @@ mod volume;
 use std::io;
 use std::sync::Arc;
 
-#[doc(hidden)]
 pub use device::{Device, Requests};
 pub use file::FileDisk;
-#[doc(hidden)]
 pub use file::set_memory_bytes;
 pub use memory::{Calls, Fault, MemDisk, PowerCut};
 pub use overlay::OverlayDisk;
 pub(super) use replace::replace_file;
-#[doc(hidden)]
 pub use replace::replace_path;
 pub use split::{SplitDisk, open_node, open_node_read_only};
-#[doc(hidden)]
 pub use volume::{VolumeDisk, VolumeLimits};
 
 use super::node_file::LOCK;
@@ -105,18 +101,15 @@ pub trait DiskFile: Send + Sync {
     fn read_ahead(&self, _offset: u64, _len: u64) {}
 
     /// Sets whether the kernel may read more than it is asked to, which it does at first. This is only a hint.
-    #[doc(hidden)]
     fn allow_kernel_read_ahead(&self, _is_allowed: bool) {}
 
     /// Submits all writes to the device and waits for them, where the system supports that. It makes nothing durable. An error
     /// means the same as one of [`DiskFile::sync_data`], which may not report it again.
-    #[doc(hidden)]
     fn write_back(&self) -> io::Result<()> {
         Ok(())
     }
 
     /// Returns the device that holds the file.
-    #[doc(hidden)]
     fn device(&self) -> Option<&Arc<Device>> {
         None
     }

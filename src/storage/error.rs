@@ -108,7 +108,7 @@ impl StorageError {
     }
 
     /// Returns whether the store must be closed because its durable state is unknown.
-    pub fn is_fatal(&self) -> bool {
+    pub(crate) fn is_fatal(&self) -> bool {
         matches!(self, StorageError::DurabilityUnknown { .. } | StorageError::Stopped { .. })
     }
 }
@@ -139,11 +139,11 @@ fn at_byte(offset: u64) -> String {
 pub(in crate::storage) struct LastCorruption(Mutex<Option<String>>);
 
 impl LastCorruption {
-    pub fn note(&self, error: &impl fmt::Display) {
+    pub(crate) fn note(&self, error: &impl fmt::Display) {
         *self.0.lock() = Some(error.to_string());
     }
 
-    pub fn get(&self) -> Option<String> {
+    pub(crate) fn get(&self) -> Option<String> {
         self.0.lock().clone()
     }
 }

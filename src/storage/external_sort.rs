@@ -42,7 +42,7 @@ pub(super) struct SortSpace {
 
 impl SortSpace {
     /// Returns the most disk space that sorting entries of this size takes.
-    pub fn peak_bytes(&self, bytes: u64) -> u64 {
+    pub(crate) fn peak_bytes(&self, bytes: u64) -> u64 {
         let runs = bytes.div_ceil(self.memory_bytes as u64);
         if runs > self.max_runs() as u64 { 2 * bytes } else { bytes }
     }
@@ -66,7 +66,7 @@ pub(super) struct ExternalSorter {
 pub(super) type Entry = (Vec<u8>, Vec<u8>);
 
 impl ExternalSorter {
-    pub fn new(space: SortSpace) -> Result<ExternalSorter, StorageError> {
+    pub(crate) fn new(space: SortSpace) -> Result<ExternalSorter, StorageError> {
         let file = ScratchFile::create(space)?;
         Ok(ExternalSorter { file, runs: Vec::new(), entries: Vec::new(), offsets: Vec::new() })
     }
@@ -75,7 +75,7 @@ impl ExternalSorter {
     ///
     /// # Panics
     /// If the entry is longer than 8 KiB.
-    pub fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
+    pub(crate) fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), StorageError> {
         assert!(key.len() + value.len() <= MAX_PAIR_BYTES, "the entry is too long");
         self.offsets.push(self.entries.len() as u32);
         encode(&mut self.entries, key, value);
@@ -84,7 +84,7 @@ impl ExternalSorter {
     }
 
     /// Returns the newest entry of each key, in key order.
-    pub fn into_sorted(mut self) -> Result<SortedEntries, StorageError> {
+    pub(crate) fn into_sorted(mut self) -> Result<SortedEntries, StorageError> {
         self.write_run()?;
         let ExternalSorter { mut file, mut runs, entries, offsets } = self;
         drop((entries, offsets));
@@ -128,12 +128,12 @@ pub(super) struct SortedEntries {
 }
 
 impl SortedEntries {
-    pub fn next(&mut self) -> Result<Option<Entry>, StorageError> {
+    pub(crate) fn next(&mut self) -> Result<Option<Entry>, StorageError> {
         self.merge.next(&self.file)
     }
 
     /// Starts again from the first entry.
-    pub fn rewind(&mut self) -> Result<(), StorageError> {
+    pub(crate) fn rewind(&mut self) -> Result<(), StorageError> {
         // Free the chunks of the old merge first, so that only one set is in memory.
         self.merge = Merge::default();
         self.merge = Merge::new(&self.file, &self.runs)?;

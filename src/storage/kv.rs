@@ -41,11 +41,10 @@
 mod access;
 mod ancestors;
 mod batch;
-pub mod by_change;
+pub(crate) mod by_change;
 pub(super) mod change;
 mod changes;
 mod clock_offset;
-#[doc(hidden)]
 pub mod clock_steps;
 mod commit;
 mod deadlines;
@@ -54,7 +53,7 @@ mod evaluate;
 mod file_compaction;
 mod historical_read;
 mod history;
-pub mod incarnations;
+pub(crate) mod incarnations;
 pub mod layout;
 mod lease_clock;
 mod leases;
@@ -100,7 +99,6 @@ pub(crate) use self::history::is_history_entry;
 pub use self::layout::BadBytes;
 use self::replica::Replica;
 use self::retention::Policy;
-#[doc(hidden)]
 pub use self::tombstones::TombstoneScan;
 use self::tombstones::Tombstones;
 pub use self::usage::{Measurement, Usage};
@@ -350,13 +348,11 @@ impl Kv {
     }
 
     /// Sets whether the disk is so low on space that every free page of the file must be used before it grows.
-    #[doc(hidden)]
     pub fn set_space_low(&mut self, is_low: bool) {
         self.store.set_space_low(is_low);
     }
 
     /// Estimates the time for the reads of a replay from the newest checkpoint, without a warm-up.
-    #[doc(hidden)]
     pub fn replay_read_time(&self) -> Duration {
         self.store.replay_read_time()
     }

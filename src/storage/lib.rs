@@ -4,9 +4,9 @@
 //! library, so `cargo test -p conure-storage` does not compile the server. All its sources are in this directory,
 //! because `cargo vendor` copies nothing from outside a package.
 //!
-//! Applications use it through `conuredb`, which re-exports each module under the same name. A path such as
-//! `crate::storage::kv` therefore means the same in both crates. An item that only the server needs is `pub` and
-//! `#[doc(hidden)]`.
+//! Applications use it through `conuredb`, and its other names may change in any release.
+
+#![warn(unreachable_pub)]
 
 use conure_types::api;
 
@@ -20,7 +20,6 @@ pub mod knobs;
 pub mod planted_bugs;
 #[path = "mod.rs"]
 pub mod storage;
-#[doc(hidden)]
 #[path = "base/sync.rs"]
 pub mod sync;
 #[path = "base/text.rs"]

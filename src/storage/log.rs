@@ -80,7 +80,6 @@ use bytes::Bytes;
 
 pub use self::error::LogError;
 pub use self::options::LogOptions;
-#[doc(hidden)]
 pub use self::reader::ColdEntries;
 pub use self::recovery::{Recovery, TornTail};
 pub(super) use self::segment::VERSION as LOG_VERSION;
@@ -98,7 +97,7 @@ use crate::types::LogId;
 
 /// Maximum size of an encoded vote. A vote (two numbers and a flag) needs only 17 bytes. The limit ensures that it fits
 /// into a segment header.
-pub const MAX_VOTE_BYTES: usize = 1024;
+pub(crate) const MAX_VOTE_BYTES: usize = 1024;
 
 /// The closed segments, or parts of them with one term, that a purge should remove at once.
 const PURGED_RUNS: usize = 8;
@@ -176,7 +175,6 @@ impl Log {
 
     /// Like [`Log::open`], but reads only the headers of the old segments of a long log. The log must have Raft's log matching
     /// property: an id determines its entry and all earlier ones.
-    #[doc(hidden)]
     pub fn open_lazily(
         disk: Arc<dyn Disk>,
         options: LogOptions,
@@ -185,7 +183,6 @@ impl Log {
     }
 
     /// Verifies those entries from `index` on that [`Log::open_lazily`] may have skipped.
-    #[doc(hidden)]
     pub fn verify_from(&self, mut index: u64) -> Result<(), LogError> {
         let end = self.shared.lock().view.first_located_index();
         while let Some(last) = self.read(index..end, VERIFIED_BATCH_BYTES)?.pop() {
@@ -215,7 +212,6 @@ impl Log {
     }
 
     /// Returns about how many bytes the entries from `index` on take, or `None` if the first of them is purged.
-    #[doc(hidden)]
     pub fn bytes_from(&self, index: u64) -> Option<u64> {
         let inner = self.shared.lock();
         if index < inner.view.first_index() {
@@ -243,7 +239,6 @@ impl Log {
     }
 
     /// Returns the index up to which one purge should go, if the log is so long that removing all its files would delay a flush.
-    #[doc(hidden)]
     pub fn max_purge_step(&self) -> Option<u64> {
         self.shared.lock().view.end_of_closed_run(PURGED_RUNS).map(|end| end - 1)
     }
@@ -360,7 +355,6 @@ impl Log {
     }
 
     /// Returns the entries for which [`Log::read`] would have to wait for the disk, if any.
-    #[doc(hidden)]
     pub fn cold_entries(&self, range: Range<u64>, max_bytes: u64) -> Option<ColdEntries> {
         ColdEntries::find(&self.shared, range, max_bytes)
     }

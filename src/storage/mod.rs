@@ -74,58 +74,40 @@
 //! versions        version numbers of all stored formats
 //! ```
 
-#[doc(hidden)]
 pub mod backup;
-#[doc(hidden)]
 pub mod bolt;
 mod btree;
-#[doc(hidden)]
 pub mod cancellation;
 mod compression;
 pub mod disk;
-#[doc(hidden)]
 pub mod encryption;
-#[doc(hidden)]
 pub mod engine;
 pub mod error;
 mod external_sort;
-#[doc(hidden)]
 pub mod identity;
-#[doc(hidden)]
 pub mod inspect;
-#[doc(hidden)]
 pub mod kv;
-#[doc(hidden)]
 pub mod log;
-#[doc(hidden)]
 pub mod marker;
 pub mod migrate;
-#[doc(hidden)]
 pub mod node_file;
 mod pages;
 mod platform;
 mod record_head;
-#[doc(hidden)]
 pub mod reserve;
 #[cfg(feature = "rocksdb")]
 mod rocks;
-#[doc(hidden)]
 pub mod store;
-#[doc(hidden)]
 pub mod verify;
-#[doc(hidden)]
 pub mod versions;
 
 pub use btree::node::MAX_TREE_KEY_BYTES;
 pub use pages::cache::KEPT_CACHE_BYTES;
-#[doc(hidden)]
 pub use pages::large_reads::without_large_values;
-#[doc(hidden)]
 pub use pages::nonblocking::without_blocking;
 pub use pages::page::TxnId;
 pub use pages::pager::StoredValue;
 pub use store::root::{METADATA_BYTES, Metadata, TreeId};
-#[doc(hidden)]
 pub use store::warm_up::WarmUp;
 
 #[cfg(test)]

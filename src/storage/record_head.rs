@@ -3,21 +3,21 @@
 
 use crate::types::Revision;
 
-pub const FLAG_EXPIRES: u8 = 1;
-pub const FLAG_DELETED: u8 = 2;
-pub const FLAG_ORDINAL: u8 = 4;
-pub const FLAG_LEASE: u8 = 8;
-pub const FLAG_STAMP: u8 = 0x10;
-pub const FLAG_REISSUED: u8 = 0x20;
-pub const FLAG_COMPRESSED: u8 = 0x40;
-pub const FLAG_WIDE: u8 = 0x80;
+pub(crate) const FLAG_EXPIRES: u8 = 1;
+pub(crate) const FLAG_DELETED: u8 = 2;
+pub(crate) const FLAG_ORDINAL: u8 = 4;
+pub(crate) const FLAG_LEASE: u8 = 8;
+pub(crate) const FLAG_STAMP: u8 = 0x10;
+pub(crate) const FLAG_REISSUED: u8 = 0x20;
+pub(crate) const FLAG_COMPRESSED: u8 = 0x40;
+pub(crate) const FLAG_WIDE: u8 = 0x80;
 
 /// The length of the two revisions and the version, without and with [`FLAG_WIDE`].
-pub const NARROW_BYTES: usize = 6 + 4 + 2;
-pub const WIDE_BYTES: usize = 3 * 8;
+pub(crate) const NARROW_BYTES: usize = 6 + 4 + 2;
+pub(crate) const WIDE_BYTES: usize = 3 * 8;
 
 /// The length of the field that ends the head of a compressed record.
-pub const PLAIN_LEN_BYTES: usize = 4;
+pub(crate) const PLAIN_LEN_BYTES: usize = 4;
 
 const DOT_BYTES: usize = 8 + 6 + 2;
 
@@ -28,7 +28,7 @@ pub const fn stamp_len(is_reissued: bool) -> usize {
 
 /// Returns the length of a record head that begins with `flags`.
 #[inline]
-pub fn head_len(flags: u8) -> usize {
+pub(crate) fn head_len(flags: u8) -> usize {
     // A table, because a commit calls this for every record of every leaf that it has modified.
     const LENGTHS: [u8; 256] = {
         let (mut lengths, mut flags) = ([0; 256], 0);
@@ -52,7 +52,7 @@ const fn compute_head_len(flags: u8) -> usize {
 
 /// Returns the length of the client's value, if the record that begins with `head` is compressed.
 #[inline]
-pub fn plain_len(head: &[u8]) -> Option<u32> {
+pub(crate) fn plain_len(head: &[u8]) -> Option<u32> {
     let flags = head.first().filter(|flags| *flags & FLAG_COMPRESSED != 0)?;
     Some(u32::from_le_bytes(*head.get(head_len(*flags) - PLAIN_LEN_BYTES..)?.first_chunk()?))
 }
@@ -60,7 +60,7 @@ pub fn plain_len(head: &[u8]) -> Option<u32> {
 /// Returns by how much a record of `stored_len` bytes would be longer without compression. Replicated decisions must add this
 /// to every stored length, because each node compresses on its own.
 #[inline]
-pub fn saved_bytes(head: &[u8], stored_len: usize) -> usize {
+pub(crate) fn saved_bytes(head: &[u8], stored_len: usize) -> usize {
     plain_len(head).map_or(0, |plain_len| {
         (head_len(head[0]) - PLAIN_LEN_BYTES + plain_len as usize).saturating_sub(stored_len)
     })
@@ -68,7 +68,7 @@ pub fn saved_bytes(head: &[u8], stored_len: usize) -> usize {
 
 /// Returns the length of the client's value in `stored_len` bytes that begin with `head`, or `None` for a tombstone.
 #[inline]
-pub fn value_len(head: &[u8], stored_len: usize) -> Option<usize> {
+pub(crate) fn value_len(head: &[u8], stored_len: usize) -> Option<usize> {
     let flags = head.first().copied().unwrap_or_default();
     if flags & (FLAG_DELETED | FLAG_COMPRESSED) == 0 {
         return Some(stored_len.saturating_sub(head_len(flags)));
@@ -78,7 +78,7 @@ pub fn value_len(head: &[u8], stored_len: usize) -> Option<usize> {
 
 /// Returns the revision of the delete that left `tombstone`, or `None` if it is truncated.
 #[inline]
-pub fn delete_revision(tombstone: &[u8]) -> Option<Revision> {
+pub(crate) fn delete_revision(tombstone: &[u8]) -> Option<Revision> {
     let (flags, numbers) = tombstone.split_first()?;
     if flags & FLAG_WIDE != 0 {
         return Some(u64::from_le_bytes(*numbers.get(8..)?.first_chunk()?));

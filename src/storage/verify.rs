@@ -1,7 +1,7 @@
 //! Verification of the B-tree file: a full traversal, and incremental scrubbing.
 
-pub mod check;
+pub(crate) mod check;
 mod claims;
 pub mod position;
-pub mod scrub;
+pub(crate) mod scrub;
 pub(crate) mod walk;

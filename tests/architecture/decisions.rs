@@ -6,7 +6,7 @@ use crate::rules::Violation;
 
 /// The paths that may read metrics, because they only report them.
 const METRIC_READERS: &[&str] =
-    &["src/metrics", "src/actors/raft/report.rs", "src/actors/scrub.rs"];
+    &["src/base/metrics", "src/actors/raft/report.rs", "src/actors/scrub.rs"];
 
 const LEVEL_TABLES: &[&str] =
     &["src/storage/base/types/level.rs", "src/storage/base/types/since.rs"];

@@ -15,7 +15,16 @@ pub struct Import {
 
 /// The first segments that denote the crate root: `crate`, the library's name as the binaries use it, and the crates
 /// whose modules the library re-exports.
-const ROOTS: [&str; 5] = ["crate", "conuredb", "conure_client", "conure_storage", "conure_types"];
+const ROOTS: [&str; 8] = [
+    "crate",
+    "conuredb",
+    "conure_base",
+    "conure_client",
+    "conure_node",
+    "conure_shell",
+    "conure_storage",
+    "conure_types",
+];
 
 /// Returns the crate paths referenced by `text`, the source of `module`.
 pub fn imports(module: &[String], text: &str) -> Vec<Import> {

@@ -30,12 +30,12 @@ impl Source {
     /// elsewhere. `src/actors/raft/mod.rs` is `actors::raft`, a binary is `bin::<name>`, and a crate root has an empty
     /// path.
     ///
-    /// The modules of the types crate and of `src/storage/base` count as top-level modules. Those of the client crate
+    /// The modules of the types crate, of `src/base` and of `src/storage/base` count as top-level modules. Those of the client crate
     /// count as submodules of `client`, unless they are listed in `rules::BASE_LAYER`.
     pub fn module(&self) -> Option<Vec<String>> {
         let path = self.path.strip_suffix(".rs")?;
         let in_client = path.strip_prefix("crates/client/src/");
-        let roots = ["crates/types/src/", "src/storage/base/", "src/"];
+        let roots = ["crates/types/src/", "src/storage/base/", "src/base/", "src/"];
         let relative = in_client.or(roots.iter().find_map(|root| path.strip_prefix(root)))?;
         let mut names: Vec<String> = relative.split('/').map(str::to_owned).collect();
         match names.last().map(String::as_str) {
@@ -165,7 +165,7 @@ fn file_path_maps_to_module() {
     assert_eq!(names("src/lib.rs").as_deref(), Some(""));
     assert_eq!(names("src/storage/lib.rs").as_deref(), Some(""));
     assert_eq!(names("src/storage/base/types/mod.rs").as_deref(), Some("types"));
-    assert_eq!(names("src/shell.rs").as_deref(), Some("shell"));
+    assert_eq!(names("src/base/logs.rs").as_deref(), Some("logs"));
     assert_eq!(names("src/actors/mod.rs").as_deref(), Some("actors"));
     assert_eq!(names("src/actors/raft/read.rs").as_deref(), Some("actors::raft::read"));
     assert_eq!(names("src/bin/conure-db.rs").as_deref(), Some("bin::conure-db"));

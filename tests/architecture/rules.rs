@@ -123,10 +123,19 @@ const CONFINED_CRATES: &[ConfinedCrate] = &[
     ConfinedCrate {
         prefix: "tokio",
         modules: &[
-            "actors", "frontend", "http", "etcd", "client", "shell", "os", "bin", "progress",
+            "actors",
+            "frontend",
+            "http",
+            "etcd",
+            "client",
+            "shell",
+            "os",
+            "bin",
+            "progress",
             "memory",
+            "metrics::limits",
         ],
-        reason: "storage and the base layer are synchronous, apart from the timeouts of `progress` and the waits of `memory`",
+        reason: "storage and the base layer are synchronous, apart from the timeouts of `progress`, the waits of `memory` and the clock of the limits",
     },
     ConfinedCrate {
         prefix: "reqwest",
@@ -176,7 +185,10 @@ pub const OVERSIZED: &[(&str, &str)] = &[];
 pub const UNSAFE: &[(&str, &str)] = &[
     ("src/os/heap.rs", "page size and purge delay of the allocator, which have no safe API"),
     ("src/os/heap/large.rs", "a global allocator, whose trait is unsafe"),
-    ("src/platform/linux.rs", "advice on memory and resizing a mapping, which have no safe API"),
+    (
+        "src/base/platform/linux.rs",
+        "advice on memory and resizing a mapping, which have no safe API",
+    ),
     ("src/storage/platform/linux.rs", "advice on memory, which has no safe API"),
     ("src/storage/platform/portable.rs", "replacing a mapping, which has no safe API"),
     (

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use conure_harness::incompressible;
+use conure_storage::storage::disk::{Disk, FileDisk};
+use conure_storage::storage::engine::IS_ROCKSDB;
+use conure_storage::storage::identity::{Identity, Standing};
 use conuredb::client::Client;
-use conuredb::storage::disk::{Disk, FileDisk};
-use conuredb::storage::engine::IS_ROCKSDB;
-use conuredb::storage::identity::{Identity, Standing};
 use conuredb::types::{ClusterId, Condition};
 use reqwest::Method;
 use serde_json::Value;

@@ -5,7 +5,7 @@ mod eventual;
 mod strict_s3;
 mod undo;
 
-use conuredb::actors::messages::archive::format_time;
+use conure_node::actors::messages::archive::format_time;
 use conuredb::env::Clock;
 use conuredb::os::OsClock;
 use serde_json::{Value, json};

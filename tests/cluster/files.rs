@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use conuredb::storage::node_file::NodeFile;
+use conure_storage::storage::node_file::NodeFile;
 
 use crate::cluster::tools::{Scratch, assert_exit, outcome, tool};
 use crate::harness::process::{Node, conuresh};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use conuredb::storage::engine::IS_ROCKSDB;
+use conure_storage::storage::engine::IS_ROCKSDB;
 use conuredb::types::Condition;
 
 use crate::cluster::tools::{Scratch, assert_exit, files_in, outcome, tool};

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use conuredb::storage::disk::{Disk, FileDisk};
-use conuredb::storage::kv::FILE;
-use conuredb::storage::store::{Store, StoreOptions};
+use conure_storage::storage::disk::{Disk, FileDisk};
+use conure_storage::storage::kv::FILE;
+use conure_storage::storage::store::{Store, StoreOptions};
 
 use crate::compatibility::archives::{RELEASE_0_4, extract};
 use crate::compatibility::stored::{NAME, assert_opens, check_offline, expected_records};

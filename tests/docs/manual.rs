@@ -6,9 +6,9 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use conuredb::config::{Cli, Config};
+use conure_base::config::{Cli, Config};
+use conure_storage::storage::versions::{self, Versions};
 use conuredb::metrics::Metrics;
-use conuredb::storage::versions::{self, Versions};
 use settings::WITHOUT_DEFAULT;
 
 use super::settings;

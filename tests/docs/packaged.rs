@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use clap::Parser;
-use conuredb::config::{Cli, Config};
+use conure_base::config::{Cli, Config};
 use settings::WITHOUT_DEFAULT;
 
 use super::settings;

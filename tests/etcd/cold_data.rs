@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use conure_harness::{DEFAULT_TIMEOUT, until};
-use conuredb::actors::messages::{Gateway, ReadView, Service};
-use conuredb::actors::storage::PinnedView;
+use conure_node::actors::messages::{Gateway, ReadView, Service};
+use conure_node::actors::storage::PinnedView;
+use conure_storage::storage::kv::{Entry, Kv};
+use conure_storage::storage::store::StoreOptions;
 use conuredb::etcd::proto::*;
 use conuredb::frontend::options::Options;
 use conuredb::http::{self, Socket, State};
 use conuredb::metrics::Metrics;
-use conuredb::storage::kv::{Entry, Kv};
-use conuredb::storage::store::StoreOptions;
 use conuredb::types::{
     Command, Condition, Key, KeyRange, Lifetime, LogId, NestedTxn, Operation, Txn, TxnOp, TxnPart,
 };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use conure_harness::{DEFAULT_TIMEOUT, NodeProcess, until};
-use conuredb::codec::{self, CodecError, MAX_ENCODED_BYTES};
+use conure_storage::codec::{self, CodecError, MAX_ENCODED_BYTES};
 use conuredb::etcd::proto::*;
 use conuredb::etcd::{Etcd, EtcdOptions, Server};
 use conuredb::frontend::Frontend;
@@ -50,7 +50,8 @@ fn small_server(max_response_bytes: usize) -> (Server, String, Arc<Metrics>) {
     };
     let socket = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap().to_string();
-    let server = Server::start(Etcd::new(frontend, options, None), socket, 1);
+    let server =
+        Server::start(Etcd::new(frontend, options, None), vec![(socket, Default::default())], 1);
     (server.unwrap(), address, metrics)
 }
 

@@ -6,14 +6,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use conure_harness::node::clean_command;
-use conuredb::actors::raft::members::bootstrap::membership_of_one;
+use conure_node::actors::raft::members::bootstrap::membership_of_one;
+use conure_storage::storage::backup::etcd::{EtcdImportOptions, import_etcd};
+use conure_storage::storage::backup::restore::NewNode;
+use conure_storage::storage::disk::{Disk, FileDisk};
 use conuredb::env::Clock;
 use conuredb::etcd::proto::*;
 use conuredb::os::OsClock;
-use conuredb::storage::backup::etcd::restore_etcd;
-use conuredb::storage::backup::restore::NewNode;
-use conuredb::storage::disk::{Disk, FileDisk};
-use conuredb::storage::store::StoreOptions;
 use conuredb::types::ClusterId;
 use tempfile::TempDir;
 use tonic::Code;
@@ -110,7 +109,8 @@ async fn imported_lease_restarts_its_ttl_at_startup() {
         let membership = membership_of_one(node_id, &name).unwrap();
         let now_ms = OsClock.unix_ms() - 24 * 3_600 * 1_000;
         let node = NewNode { name, node_id, cluster_id: ClusterId(7), membership, now_ms };
-        restore_etcd(&disk, StoreOptions::default(), &node, Cursor::new(snapshot_bytes())).unwrap();
+        import_etcd(&disk, EtcdImportOptions::default(), &node, Cursor::new(snapshot_bytes()))
+            .unwrap();
     }
     let mut node = server::node("node1", &[]).with_data_dir(&data);
     node.start().await.unwrap_or_else(|error| panic!("{error}"));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use conure_harness::node::clean_command;
 use conure_harness::{DEFAULT_TIMEOUT, NodeProcess, until};
-use conuredb::actors::messages::{Consistency, Gateway, Read, RequestError, Service};
+use conure_node::actors::messages::{Consistency, Gateway, Read, RequestError, Service};
 use conuredb::api::access::Role;
 use conuredb::etcd::proto::*;
 use conuredb::etcd::{Etcd, EtcdOptions, Server};
@@ -58,7 +58,11 @@ pub async fn serve(gateway: Gateway) -> (Server, Client) {
     };
     let socket = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap().to_string();
-    let server = Server::start(Etcd::new(Arc::new(frontend), options, None), socket, 1);
+    let server = Server::start(
+        Etcd::new(Arc::new(frontend), options, None),
+        vec![(socket, Default::default())],
+        1,
+    );
     (server.unwrap(), Client::connect(&address).await)
 }
 

@@ -76,7 +76,9 @@ static ALLOCATOR: Allocator = Allocator;
 fn main() -> ExitCode {
     heap::begin_with_small_pages(1);
     heap::keep_freed_memory();
-    conuredb::storage::disk::set_memory_bytes(conuredb::os::process::memory_bytes().unwrap_or(0));
+    conure_storage::storage::disk::set_memory_bytes(
+        conuredb::os::process::memory_bytes().unwrap_or(0),
+    );
     let result = match Cli::parse().command {
         Command::Storage(args) => storage::run(&args),
         Command::Cluster(args) => cluster::run(&args).map_err(BenchError::Cluster),

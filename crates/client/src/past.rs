@@ -79,14 +79,13 @@ impl Client {
         self.open_past("prefix", prefix, moment).await
     }
 
-    /// Like [`Client::past_keys`] for one key, so that writes to other keys do not make a time ambiguous. A server of a release
-    /// before 0.8 also returns the keys that begin with it.
-    #[doc(hidden)]
+    /// Like [`Client::past_keys`] for one key, so that writes to other keys do not make a time ambiguous.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Client::past_keys`].
     pub async fn past_key(&self, key: &[u8], moment: &Moment) -> Result<PastKeys, ClientError> {
-        match self.open_past("key", key, moment).await {
-            Err(error) if error.is_code("bad_parameter") => self.past_keys(key, moment).await,
-            result => result,
-        }
+        self.open_past("key", key, moment).await
     }
 
     async fn open_past(

@@ -16,39 +16,34 @@ use crate::api::cluster::Member;
 /// The time within which a server completes or refuses a leave.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(65);
 
+#[doc(hidden)]
 impl Client {
     /// Returns the names and addresses of the members that were seen recently.
-    #[doc(hidden)]
     pub async fn replicas(&self) -> Result<Vec<Member>, ClientError> {
         self.call(&Call::get("/members/")).await?.json()
     }
 
     /// Returns a document that is equal on nodes with equal data.
-    #[doc(hidden)]
     pub async fn replica_digest(&self) -> Result<serde_json::Value, ClientError> {
         self.call(&Call::get("/members/digest")).await?.json()
     }
 
     /// Adds the node `id` at `address`, and merges its store with this one.
-    #[doc(hidden)]
     pub async fn join_replica(&self, id: &str, address: &str) -> Result<(), ClientError> {
         self.post("/members/join", json!({ "id": id, "address": address }), Retry::Always).await
     }
 
     /// Declares the server, which must be the node `id`, a store of its own.
-    #[doc(hidden)]
     pub async fn declare_standalone(&self, id: &str) -> Result<(), ClientError> {
         self.post("/members/standalone", json!({ "id": id }), Retry::Always).await
     }
 
     /// Makes the node `id` leave, in one attempt through the current server.
-    #[doc(hidden)]
     pub async fn remove_replica(&self, id: &str, is_forced: bool) -> Result<(), ClientError> {
         self.request_leave(id, if is_forced { "?force=true" } else { "" }).await
     }
 
     /// Like [`Client::remove_replica`], but fails if the node is unreachable.
-    #[doc(hidden)]
     pub async fn remove_reachable_replica(&self, id: &str) -> Result<(), ClientError> {
         self.request_leave(id, "?handover=true").await
     }

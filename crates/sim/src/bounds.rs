@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use conuredb::storage::disk::MemDisk;
+use conure_storage::storage::disk::MemDisk;
 use tokio::time::{Instant, sleep};
 
 use super::environment::options;

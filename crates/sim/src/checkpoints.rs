@@ -15,10 +15,10 @@ use super::features::{Feature, Features};
 use super::operator::Operator;
 use super::timeline::Timeline;
 use super::world::World;
-use conuredb::actors::raft::context::{RaftTiming, USUAL_CHECKPOINT_BYTES};
+use conure_node::actors::raft::context::{RaftTiming, USUAL_CHECKPOINT_BYTES};
+use conure_storage::knobs::{self, Knobs};
+use conure_storage::storage::disk::VolumeLimits;
 use conuredb::env::Random;
-use conuredb::knobs::{self, Knobs};
-use conuredb::storage::disk::VolumeLimits;
 
 /// The number of puts in the final burst. Each writes a tenth of the log bytes after which a checkpoint is normally
 /// due.

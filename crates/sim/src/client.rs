@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::environment::raft_addr;
 use super::grpc;
 use super::world::World;
-use conuredb::actors::messages::{
+use conure_node::actors::messages::{
     Consistency, GetMembers, GetStatus, Join, Member, Read, ReadView, Remove, RequestError,
     Service, Status, Transfer, Watch, Watching, Write,
 };

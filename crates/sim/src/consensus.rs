@@ -12,7 +12,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use conuredb::actors::raft::observer::{self, DelayPoint, Event, Observer};
+use conure_node::actors::raft::observer::{self, DelayPoint, Event, Observer};
 use conuredb::types::NodeId;
 use tokio::time::{Duration, Instant};
 
@@ -170,7 +170,6 @@ impl Cluster {
                     "a lease overlaps a later leader",
                 )?;
             }
-            _ => return Err("the simulator does not know this event"),
         }
         Ok(())
     }
@@ -178,9 +177,9 @@ impl Cluster {
 
 #[cfg(test)]
 mod tests {
-    use conuredb::actors::node::NodeOptions;
-    use conuredb::actors::raft::context::RaftTiming;
-    use conuredb::storage::disk::Disk;
+    use conure_node::actors::node::NodeOptions;
+    use conure_node::actors::raft::context::RaftTiming;
+    use conure_storage::storage::disk::Disk;
     use tokio::time::sleep;
 
     use super::*;

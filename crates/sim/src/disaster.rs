@@ -6,9 +6,9 @@
 
 use std::cell::RefCell;
 
-use conuredb::actors::messages::Consistency;
+use conure_node::actors::messages::Consistency;
+use conure_storage::storage::kv::model::State;
 use conuredb::api::health::Verdict;
-use conuredb::storage::kv::model::State;
 use conuredb::types::{ClusterId, Expiry, NEWEST_LEVEL};
 use tokio::time::{Duration, sleep};
 

@@ -10,17 +10,17 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep, timeout};
 
-use conuredb::actors::membership::autopilot::Rules;
-use conuredb::actors::membership::seeds::{Cluster, ClusterMember, Seeds};
-use conuredb::actors::messages::{Gateway, GetMembers, GetStatus, Join, Member};
-use conuredb::actors::node::{NodeOptions, Threads};
-use conuredb::actors::peer::handshake::{PeerInfo, Secret};
-use conuredb::actors::raft::context::RaftTiming;
-use conuredb::config::Config;
+use conure_base::config::Config;
+use conure_node::actors::membership::autopilot::Rules;
+use conure_node::actors::membership::seeds::{Cluster, ClusterMember, Seeds};
+use conure_node::actors::messages::{Gateway, GetMembers, GetStatus, Join, Member};
+use conure_node::actors::node::{NodeOptions, Threads};
+use conure_node::actors::peer::handshake::{PeerInfo, Secret};
+use conure_node::actors::raft::context::RaftTiming;
+use conure_storage::storage::encryption::Keyring;
+use conure_storage::storage::log::LogOptions;
+use conure_storage::storage::store::StoreOptions;
 use conuredb::env::{Clock, Random};
-use conuredb::storage::encryption::Keyring;
-use conuredb::storage::log::LogOptions;
-use conuredb::storage::store::StoreOptions;
 use conuredb::types::{AskedBy, NEWEST_LEVEL, Retention};
 
 use crate::net::SimNetwork;

@@ -27,8 +27,8 @@ use super::net::LinkFaults;
 use super::operator::settings::Settings;
 use super::operator::{Operator, changes, etcd_admin};
 use super::world::World;
+use conure_storage::storage::disk::{Calls, Fault as DiskFault, MemDisk};
 use conuredb::env::Random;
-use conuredb::storage::disk::{Calls, Fault as DiskFault, MemDisk};
 use conuredb::types::NEWEST_LEVEL;
 
 /// The interval at which the simulated operator checks the machines.

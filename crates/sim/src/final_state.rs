@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use conuredb::actors::messages::Consistency;
-use conuredb::storage::kv::model::State;
+use conure_node::actors::messages::Consistency;
+use conure_storage::storage::kv::model::State;
 use memchr::memmem;
 use tokio::time::{Duration, Instant, sleep};
 

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 pub use self::host::HostNetwork;
 use self::latency::delay_line;
 pub(crate) use self::link_faults::LinkFaults;
-use conuredb::actors::peer::net::Stream;
+use conure_node::actors::peer::net::Stream;
 use conuredb::env::Random;
 
 /// Bytes a direction of a connection holds before its writer waits.

@@ -36,8 +36,8 @@ use super::exemptions::LOST_IDENTITY;
 use super::features::{Choose, Features};
 use super::report::Findings;
 use super::world::{World, limit_free_space};
-use conuredb::storage::disk::MemDisk;
-use conuredb::storage::identity::{Identity, Standing};
+use conure_storage::storage::disk::MemDisk;
+use conure_storage::storage::identity::{Identity, Standing};
 use conuredb::types::{Level, NodeId};
 
 /// The delay before a node that exited is restarted.

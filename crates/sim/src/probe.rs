@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use conuredb::actors::messages::Consistency;
+use conure_node::actors::messages::Consistency;
 use conuredb::api::health::ClusterHealth;
 use conuredb::etcd::proto::{RangeRequest, RangeResponse};
 use conuredb::types::Revision;

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use conuredb::actors::raft::members::bootstrap::membership_of_one;
-use conuredb::actors::raft::members::recover::Survivor;
+use conure_node::actors::raft::members::bootstrap::membership_of_one;
+use conure_node::actors::raft::members::recover::Survivor;
+use conure_storage::storage::backup::restore::{self, NewNode};
+use conure_storage::storage::disk::{Disk, MemDisk};
 use conuredb::env::Clock;
-use conuredb::storage::backup::restore::{self, NewNode};
-use conuredb::storage::disk::{Disk, MemDisk};
 use conuredb::types::ClusterId;
 
 use crate::world::World;
@@ -20,8 +20,10 @@ pub fn recover(world: &World, from: &str, to: &str) -> Result<(), String> {
 
 /// Replaces the files of a stopped machine by a plain restore of their state.
 pub fn restore(world: &World, name: &str) -> Result<(), Box<dyn std::error::Error>> {
-    let (survivor, node) =
-        (Survivor::open(&world.copy_files(name)?)?, new_node(world, name, name)?);
+    let (survivor, node) = (
+        Survivor::open(&world.copy_files(name)?, Default::default())?,
+        new_node(world, name, name)?,
+    );
     world.lose_disk(name);
     restore::restore(
         &world.open_files(name)?,
@@ -34,7 +36,7 @@ pub fn restore(world: &World, name: &str) -> Result<(), Box<dyn std::error::Erro
 
 /// Recovers the files of a survivor onto a machine with empty disks.
 pub(crate) fn recover_onto(world: &World, files: &Arc<dyn Disk>, to: &str) -> Result<(), String> {
-    let survivor = Survivor::open(files).map_err(|error| error.to_string())?;
+    let survivor = Survivor::open(files, Default::default()).map_err(|error| error.to_string())?;
     let node = new_node(world, to, &survivor.identity.name)?;
     world.trace(format_args!("recover {} on {to}", node.name));
     let disk = world.open_files(to).map_err(|error| error.to_string())?;

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use conuredb::actors::storage::observer;
-use conuredb::storage::kv::model::{Model, State};
-use conuredb::storage::kv::{Change, ChangeKind, Entry, KvSnapshot, Payload};
+use conure_node::actors::storage::observer;
+use conure_storage::storage::kv::model::{Model, State};
+use conure_storage::storage::kv::{Change, ChangeKind, Entry, KvSnapshot, Payload};
 use conuredb::types::{
     Command, Modification, Operation, Outcome, PartRefusal, RequestId, Revision,
 };

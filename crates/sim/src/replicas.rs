@@ -31,13 +31,13 @@ use futures_util::future::join_all;
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep};
 
-use conuredb::actors::messages::replica::JoinReplica;
-use conuredb::actors::messages::replica::{DataDigest, GetDigest};
-use conuredb::actors::peer::handshake::Secret;
-use conuredb::actors::replica::ReplicaOptions;
-use conuredb::eventual::StoreId;
-use conuredb::storage::disk::MemDisk;
-use conuredb::storage::kv::replica::Replica;
+use conure_node::actors::messages::replica::JoinReplica;
+use conure_node::actors::messages::replica::{DataDigest, GetDigest};
+use conure_node::actors::peer::handshake::Secret;
+use conure_node::actors::replica::ReplicaOptions;
+use conure_storage::eventual::StoreId;
+use conure_storage::storage::disk::MemDisk;
+use conure_storage::storage::kv::replica::Replica;
 
 use self::addresses::PORT;
 use self::load::Load;
@@ -424,8 +424,10 @@ impl<'a> Scenario<'a> {
         else {
             return true;
         };
-        let limits =
-            conuredb::storage::kv::replica::Limits { bytes: usize::MAX, looked_at: usize::MAX };
+        let limits = conure_storage::storage::kv::replica::Limits {
+            bytes: usize::MAX,
+            looked_at: usize::MAX,
+        };
         let all = state.all_versions(&replica, &None, &replica.standing.vector, limits);
         all.is_ok_and(|scan| scan.records.iter().any(|record| record.is_deleted()))
     }

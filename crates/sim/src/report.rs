@@ -11,7 +11,7 @@ use super::coverage::{Condition, Coverage};
 use super::exemptions::Exemption;
 use super::features::Feature;
 use super::world::World;
-use conuredb::knobs;
+use conure_storage::knobs;
 
 /// A longer description of a violation consists mostly of values.
 const MAX_MESSAGE_CHARS: usize = 2_000;

@@ -18,9 +18,9 @@ use super::recovery::new_node;
 use super::timeline::{RecordInfo, Timeline};
 use super::values;
 use super::world::World;
-use conuredb::actors::messages::{Consistency, NotKept, RequestError, Watch};
-use conuredb::storage::backup::file::Backup;
-use conuredb::storage::backup::restore::restore;
+use conure_node::actors::messages::{Consistency, NotKept, RequestError, Watch};
+use conure_storage::storage::backup::file::Backup;
+use conure_storage::storage::backup::restore::restore;
 use conuredb::types::{
     Condition, Expiry, Key, KeyRange, Lifetime, Operation, Outcome, Record, Revision,
 };

@@ -3,7 +3,7 @@
 //! Nodes are maps of a few keys. Messages are values that may be lost, duplicated, delayed and reordered. Links are
 //! cut in one or both directions. Nodes crash, start from older copies or another node's directory, lose their disks,
 //! leave, join, and are evicted while alive. Clock jumps are long enough to span many writes. Nodes make their
-//! decisions with the production code in [`conuredb::eventual`].
+//! decisions with the production code in [`conure_storage::eventual`].
 //!
 //! ```text
 //! disk          the persistent state of a node
@@ -31,7 +31,7 @@ mod store;
 use std::collections::BTreeMap;
 
 use clap::ValueEnum;
-use conuredb::eventual::{GcHorizon, HybridTimestamp, Origin, SyncState, Vector};
+use conure_storage::eventual::{GcHorizon, HybridTimestamp, Origin, SyncState, Vector};
 use conuredb::types::Revision;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};

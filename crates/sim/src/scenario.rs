@@ -35,8 +35,8 @@ use super::world::{TraceListener, World, join_tasks};
 use super::{
     bad_network, bounds, checkpoints, faults, final_state, noisy_client, slow_links, trial,
 };
+use conure_storage::knobs::{self, Knobs};
 use conuredb::env::Random;
-use conuredb::knobs::{self, Knobs};
 
 /// The time for which the load continues after the last fault.
 const LOAD_AFTER_FAULTS: Duration = Duration::from_millis(500);

@@ -12,7 +12,7 @@ use super::client::status;
 use super::environment::{options, with_default_timeouts};
 use super::operator::Operator;
 use super::world::World;
-use conuredb::actors::raft::context::RaftTiming;
+use conure_node::actors::raft::context::RaftTiming;
 
 const ROUND_TRIPS: [Duration; 2] = [Duration::from_millis(100), Duration::from_millis(300)];
 

@@ -9,8 +9,8 @@ use std::ops::Bound;
 
 use super::history::{ObservedRecord, ValueId};
 use super::values;
-use conuredb::storage::error::StorageError;
-use conuredb::storage::kv::{Change, ChangeId, ChangeKind, HistoryError, KvSnapshot};
+use conure_storage::storage::error::StorageError;
+use conure_storage::storage::kv::{Change, ChangeId, ChangeKind, HistoryError, KvSnapshot};
 use conuredb::types::{Expiry, Key, KeyRange, Lease, LeaseId, Record, Revision};
 
 /// A record whose bytes are represented by their value ID.

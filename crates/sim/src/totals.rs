@@ -1,7 +1,7 @@
 //! The check that the tree's totals agree with its records.
 
-use conuredb::actors::messages::{RequestError, View};
-use conuredb::storage::kv::{Measurement, Usage};
+use conure_node::actors::messages::{RequestError, View};
+use conure_storage::storage::kv::{Measurement, Usage};
 use conuredb::types::KeyRange;
 
 /// Describes the difference between a measurement and a scan of `range`, if there is one.

@@ -6,7 +6,7 @@
 
 mod lasting;
 
-use conuredb::actors::raft::write::inner_timeout;
+use conure_node::actors::raft::write::inner_timeout;
 use conuredb::api::health::{ClusterHealth, Verdict};
 use conuredb::types::Revision;
 use futures_util::FutureExt;

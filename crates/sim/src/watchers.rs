@@ -21,7 +21,7 @@ use super::report::Findings;
 use super::timeline::{KeyChange, Timeline};
 use super::workload::WorkloadOptions;
 use super::world::World;
-use conuredb::actors::messages::{Batch, RequestError, Watch};
+use conure_node::actors::messages::{Batch, RequestError, Watch};
 use conuredb::types::{KeyRange, Revision};
 
 /// The interval at which a watcher checks that its node is still running.

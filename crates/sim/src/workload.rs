@@ -58,7 +58,7 @@ use super::reference::Reference;
 use super::report::Findings;
 use super::timeline::RecordInfo;
 use super::world::{World, join_tasks};
-use conuredb::actors::messages::ChangeKind;
+use conure_node::actors::messages::ChangeKind;
 use conuredb::types::{Key, LeaseId, NodeId, Record, RequestId, Revision};
 use futures_util::FutureExt;
 

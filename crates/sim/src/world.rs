@@ -32,19 +32,21 @@ use super::features::Choose;
 use super::net::SimNetwork;
 use super::replicas::addresses::Addresses;
 use super::replicas::transport::SimTransport;
-use conuredb::actors::messages::Gateway;
-use conuredb::actors::messages::relay::Relay;
-use conuredb::actors::node::Replication;
-use conuredb::actors::node::{Environment, Node, NodeError, NodeOptions, Protection, StartOptions};
-use conuredb::actors::peer::net::NoNetwork;
-use conuredb::actors::replica::ReplicaOptions;
-use conuredb::actors::scrub::CurrentLog;
+use conure_node::actors::messages::Gateway;
+use conure_node::actors::messages::relay::Relay;
+use conure_node::actors::node::Replication;
+use conure_node::actors::node::{
+    Environment, Node, NodeError, NodeOptions, Protection, StartOptions,
+};
+use conure_node::actors::peer::net::NoNetwork;
+use conure_node::actors::replica::ReplicaOptions;
+use conure_node::actors::scrub::CurrentLog;
+use conure_storage::knobs::{self, Knobs};
+use conure_storage::storage::disk::{MemDisk, VolumeLimits};
+use conure_storage::storage::identity::IdentityError;
+use conure_storage::storage::kv::KvReader;
 use conuredb::env::Random;
-use conuredb::knobs::{self, Knobs};
 use conuredb::metrics::Metrics;
-use conuredb::storage::disk::{MemDisk, VolumeLimits};
-use conuredb::storage::identity::IdentityError;
-use conuredb::storage::kv::KvReader;
 use conuredb::types::Compression;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 

@@ -76,7 +76,7 @@ struct Position {
 
 impl<Q: Queue> FairQueue<Q> {
     /// Lets `change` add to the flow of `key`, or remove from it.
-    pub fn update<T>(&mut self, key: u64, change: impl FnOnce(&mut Q) -> T) -> T {
+    pub(crate) fn update<T>(&mut self, key: u64, change: impl FnOnce(&mut Q) -> T) -> T {
         let mut flow =
             self.remove(key).unwrap_or_else(|| self.new_flow(Q::default(), self.virtual_time));
         let result = change(&mut flow.queue);
@@ -84,7 +84,7 @@ impl<Q: Queue> FairQueue<Q> {
         result
     }
 
-    pub fn flows(&self) -> impl Iterator<Item = &Q> {
+    pub(crate) fn flows(&self) -> impl Iterator<Item = &Q> {
         self.flows.values().map(|flow| &flow.queue)
     }
 

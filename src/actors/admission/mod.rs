@@ -18,9 +18,9 @@ mod window;
 mod withdrawals;
 mod write_queue;
 
-pub(crate) use self::order::Origin;
-pub(crate) use self::shares::{ClientId, ConnectionId, Shares};
+pub use self::order::Origin;
+pub use self::shares::{ClientId, ConnectionId, Shares};
 pub(crate) use self::window::Path;
-pub(crate) use self::withdrawals::Ticket;
+pub use self::withdrawals::Ticket;
 pub use self::write_queue::WriteQueue;
-pub(crate) use self::write_queue::{Capacity, Destination, NoPermit, Transit};
+pub use self::write_queue::{Capacity, Destination, NoPermit, Transit};

@@ -86,7 +86,7 @@ impl Origin {
     }
 
     /// Waits until the caller has gone. Never completes for a write that is settled.
-    pub async fn until_gone(&self) {
+    pub(crate) async fn until_gone(&self) {
         let Some(write) = &self.write else { return pending().await };
         let abandoned = write.abandoned.notified();
         if !write.is_abandoned() {
@@ -95,7 +95,7 @@ impl Origin {
     }
 
     /// Returns whether a later write of the connection would wait for this one.
-    pub fn is_unsettled(&self) -> bool {
+    pub(crate) fn is_unsettled(&self) -> bool {
         self.write.is_some()
     }
 

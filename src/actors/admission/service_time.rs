@@ -34,7 +34,7 @@ struct Sample {
 
 impl ServiceTime {
     /// Records that a write has just ended. `has_waited_long` shows that there was an overload before it started.
-    pub fn record(&mut self, start: Start, has_waited_long: bool) {
+    pub(crate) fn record(&mut self, start: Start, has_waited_long: bool) {
         let now = Instant::now();
         let sample = Sample { cost_in_flight: start.cost_in_flight, time: now - start.at };
         if Some(start.at) >= self.sampled_at {
@@ -47,7 +47,7 @@ impl ServiceTime {
     }
 
     /// Returns the time that a write must have left at its start, after it has waited for `waited`.
-    pub fn required(&self, start: Start, waited: Duration) -> Duration {
+    pub(crate) fn required(&self, start: Start, waited: Duration) -> Duration {
         let [newer, older] = self.samples.map(|sample| sample.scaled_to(start));
         let (usual, slowest) = (newer.min(older), self.recent_slowest().scaled_to(start));
         // The write of a light client waits only for those in flight, and is refused only if it has no chance.

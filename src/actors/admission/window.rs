@@ -47,7 +47,7 @@ pub(super) struct Window {
 
 /// What is known of a path before any write has measured it.
 #[derive(Clone, Copy, Default)]
-pub struct Path {
+pub(crate) struct Path {
     pub latency: Duration,
     /// The part of the latency that is due to the network.
     pub round_trip: Duration,
@@ -62,14 +62,14 @@ pub(super) struct Departure {
 
 impl Window {
     /// Returns whether another write may follow `transit_bytes`.
-    pub fn has_room_after(&self, transit_bytes: u64) -> bool {
+    pub(crate) fn has_room_after(&self, transit_bytes: u64) -> bool {
         let min_bytes = MIN_WINDOW_BYTES as f64 * self.target().div_duration_f64(TARGET_DELAY);
         !self.is_probing
             && (transit_bytes < min_bytes as u64 || transit_bytes < self.current_estimate_bytes())
     }
 
     /// Records that a write leaves. `path` is asked only after a time without samples.
-    pub fn depart(&mut self, path: impl FnOnce() -> Path) -> Departure {
+    pub(crate) fn depart(&mut self, path: impl FnOnce() -> Path) -> Departure {
         let now = Instant::now();
         let was_idle = self.departed_at.replace(now).is_none_or(|at| now - at >= MAX_SAMPLE_AGE);
         if !self.has_current_sample() {
@@ -82,12 +82,12 @@ impl Window {
         Departure { at: now, arrived_bytes: self.arrived_bytes }
     }
 
-    pub fn was_in_slow_start(&self, at: Instant) -> bool {
+    pub(crate) fn was_in_slow_start(&self, at: Instant) -> bool {
         self.slow_start_ends_at.is_some_and(|end| at < end)
     }
 
     /// Records the arrival of a write. Returns whether it has met a queue, or a higher latency than was known.
-    pub fn arrive(&mut self, departure: Departure, len_bytes: u64) -> bool {
+    pub(crate) fn arrive(&mut self, departure: Departure, len_bytes: u64) -> bool {
         let delay = departure.at.elapsed();
         self.arrived_bytes += len_bytes;
         self.latency = self.latency.min(delay);
@@ -105,7 +105,7 @@ impl Window {
     }
 
     /// Returns `true` at most once in each [`PROBE_INTERVAL`].
-    pub fn take_turn_to_probe(&mut self) -> bool {
+    pub(crate) fn take_turn_to_probe(&mut self) -> bool {
         let is_due = self.last_probe.is_none_or(|at| at.elapsed() >= PROBE_INTERVAL);
         if is_due {
             self.last_probe = Some(Instant::now());
@@ -114,17 +114,17 @@ impl Window {
     }
 
     /// Closes the window until the end of the probe.
-    pub fn begin_probe(&mut self) {
+    pub(crate) fn begin_probe(&mut self) {
         self.is_probing = true;
     }
 
-    pub fn end_probe(&mut self, latency: Option<Duration>) {
+    pub(crate) fn end_probe(&mut self, latency: Option<Duration>) {
         self.is_probing = false;
         self.latency = latency.unwrap_or(self.latency);
     }
 
     /// Returns to the minimum, because the path has changed.
-    pub fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         (self.sampled_at, self.departed_at, self.latency) = (None, None, Duration::ZERO);
     }
 

@@ -56,14 +56,14 @@ impl Withdrawals {
     }
 
     /// Ends the wait of a write for its permit.
-    pub fn withdraw(&self, ticket: Ticket) {
+    pub(crate) fn withdraw(&self, ticket: Ticket) {
         if let Some(sender) = self.waiting.lock().remove(&ticket) {
             let _ = sender.send(());
         }
     }
 
     /// Remembers a withdrawal, in case its write has not arrived yet.
-    pub fn remember(&self, ticket: Ticket) {
+    pub(crate) fn remember(&self, ticket: Ticket) {
         let Remembered { tickets, oldest_first } = &mut *self.remembered.lock();
         if tickets.insert(ticket) {
             oldest_first.push_back(ticket);
@@ -75,7 +75,7 @@ impl Withdrawals {
         }
     }
 
-    pub fn is_remembered(&self, ticket: Ticket) -> bool {
+    pub(crate) fn is_remembered(&self, ticket: Ticket) -> bool {
         self.remembered.lock().tickets.contains(&ticket)
     }
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
-pub(crate) use self::transit::Transit;
+pub use self::transit::Transit;
 use super::cost;
 use super::fair_queue::{FairQueue, Fifo, Queue};
 use super::order::AbandonedWrites;
@@ -193,12 +193,12 @@ impl WriteQueue {
     }
 
     /// Records the time in which this node's entries commit if they wait for no others.
-    pub fn set_commit_latency(&self, latency: Duration) {
+    pub(crate) fn set_commit_latency(&self, latency: Duration) {
         self.commit_latency_micros.store(latency.as_micros() as u64, Ordering::Relaxed);
     }
 
     /// Records where a write is being sent. Each write reports that, so the limit follows the role of the node.
-    pub fn set_destination(&self, destination: Destination) {
+    pub(crate) fn set_destination(&self, destination: Destination) {
         if self.has_destination(destination) {
             return;
         }
@@ -211,7 +211,7 @@ impl WriteQueue {
 
     /// Holds back expensive writes for a moment, so that a follower can catch up. A pause is never extended, and begins only
     /// in an overload, when writes are already waiting.
-    pub fn pause_expensive_writes(self: &Arc<Self>) {
+    pub(crate) fn pause_expensive_writes(self: &Arc<Self>) {
         let mut lane = self.lane(false);
         if lane.is_paused || lane.shares.total() == 0 {
             return;
@@ -227,7 +227,7 @@ impl WriteQueue {
     }
 
     /// Returns the longest time for which a renewal has been waiting.
-    pub fn renewal_delay(&self) -> Duration {
+    pub(crate) fn renewal_delay(&self) -> Duration {
         let lane = self.lane(true);
         let connections = lane.waiting.flows().flat_map(FairQueue::flows);
         let oldest = connections.filter_map(|fifo| Some(fifo.peek()?.1.since)).min();
@@ -281,7 +281,7 @@ impl WriteQueue {
         }
     }
 
-    pub fn commit_latency(&self) -> Duration {
+    pub(crate) fn commit_latency(&self) -> Duration {
         Duration::from_micros(self.commit_latency_micros.load(Ordering::Relaxed))
     }
 

@@ -32,7 +32,6 @@ const READ_AHEAD_BYTES: u64 = 16 << 20;
 const MIN_PACED_BYTES: u64 = 64 << 10;
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ArchiveError {
     /// A request failed, and may succeed later.
     #[error("{0}")]
@@ -289,11 +288,11 @@ pub(super) struct Downloads<'a> {
 
 impl Downloads<'_> {
     /// Limits the rate, and downloads one object at a time.
-    pub fn paced(self, bytes_per_second: Option<u64>) -> Self {
+    pub(crate) fn paced(self, bytes_per_second: Option<u64>) -> Self {
         Downloads { bytes_per_second, ..self }
     }
 
-    pub async fn next(&mut self) -> Result<Option<Download>, ArchiveError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Download>, ArchiveError> {
         if let Some(rate) = self.bytes_per_second
             && let Some(object) = self.waiting.pop_front()
         {
@@ -322,22 +321,22 @@ pub(super) struct Download {
 }
 
 impl Download {
-    pub fn len_bytes(&self) -> u64 {
+    pub(crate) fn len_bytes(&self) -> u64 {
         self.bytes.as_ref().map_or(0, |bytes| bytes.len() as u64)
     }
 
-    pub fn corrupt(&self, problem: impl fmt::Display) -> ArchiveError {
+    pub(crate) fn corrupt(&self, problem: impl fmt::Display) -> ArchiveError {
         ArchiveError::Corrupt(format!("{} is corrupt: {problem}", self.name))
     }
 
-    pub fn parse(&self) -> Result<Object<'_>, ArchiveError> {
+    pub(crate) fn parse(&self) -> Result<Object<'_>, ArchiveError> {
         let missing = || ArchiveError::Corrupt(format!("{} is missing", self.name));
         let parsed = Object::parse(&self.name, self.bytes.as_ref().ok_or_else(missing)?);
         parsed.map_err(|error| ArchiveError::of_object(&self.name, error))
     }
 
     /// Returns the object's key and its label, which is authenticated if that key is among `keys`.
-    pub fn label<T: serde::de::DeserializeOwned + Default>(
+    pub(crate) fn label<T: serde::de::DeserializeOwned + Default>(
         &self,
         keys: &Keyring,
     ) -> Result<(Option<KeyId>, T), ArchiveError> {
@@ -354,7 +353,10 @@ impl Download {
     }
 
     /// Returns the object's key, and the log entries or snapshot chunks in it.
-    pub fn frames(&self, keys: &Keyring) -> Result<(Option<KeyId>, Vec<Bytes>), ArchiveError> {
+    pub(crate) fn frames(
+        &self,
+        keys: &Keyring,
+    ) -> Result<(Option<KeyId>, Vec<Bytes>), ArchiveError> {
         let object = self.parse()?;
         let mut body =
             object.open(keys).map_err(|error| ArchiveError::of_object(&self.name, error))?;

@@ -28,7 +28,7 @@ pub(super) struct Damage {
 
 impl Session<'_> {
     /// Runs until the other writers of the location change. Returns whether one has overtaken this timeline.
-    pub async fn audit(&self) -> bool {
+    pub(crate) async fn audit(&self) -> bool {
         while self.begin.shared_at_ms.is_none_or(|ms| self.is_recent(ms)) {
             sleep(MIN_INTERVAL).await;
             let interval = self.within_retention(self.options.rival_interval);
@@ -73,14 +73,14 @@ impl Session<'_> {
     }
 
     /// Returns a newer timeline, if there is one although this node still leads.
-    pub async fn rival(&self, ids: &[TimelineId]) -> Result<Option<Timeline>, ArchiveError> {
+    pub(crate) async fn rival(&self, ids: &[TimelineId]) -> Result<Option<Timeline>, ArchiveError> {
         let rival =
             self.archive.newest_of(&ids[ids.partition_point(|id| *id <= self.id)..]).await?;
         self.confirm_leadership().await.map(|()| rival)
     }
 
     /// Lists the newest snapshot and the log after it. Returns `None` before the first snapshot.
-    pub async fn restorable_span(&self) -> Result<Option<Span>, ArchiveError> {
+    pub(crate) async fn restorable_span(&self) -> Result<Option<Span>, ArchiveError> {
         let list = async || {
             let (base, uploaded_end) = (self.base.get(), self.next_index.get());
             let Some((timeline, base)) = base else {
@@ -110,7 +110,7 @@ impl Session<'_> {
     }
 
     /// Returns the span that has every entry before `uploaded_end`, or what is missing.
-    pub fn span_up_to(&self, catalog: &Catalog, uploaded_end: u64) -> Result<Span, String> {
+    pub(crate) fn span_up_to(&self, catalog: &Catalog, uploaded_end: u64) -> Result<Span, String> {
         if let Some(problem) =
             catalog.timelines.get(&self.id).and_then(|own| own.header.problem.clone())
         {
@@ -121,12 +121,12 @@ impl Session<'_> {
         is_whole.then_some(span).ok_or_else(|| format!("the end of {}/log is missing", self.id))
     }
 
-    pub fn is_damaged(&self) -> bool {
+    pub(crate) fn is_damaged(&self) -> bool {
         self.progress.borrow().damage.as_ref().is_some_and(|it| it.timeline == self.id)
     }
 
     /// Reports that the newest state cannot be restored, and ends this timeline.
-    pub fn report_damage(&self, error: &ArchiveError) {
+    pub(crate) fn report_damage(&self, error: &ArchiveError) {
         if self.is_damaged() {
             return;
         }
@@ -142,7 +142,7 @@ impl Session<'_> {
         self.damaged.notify_one();
     }
 
-    pub fn note_loss(&self, error: &ArchiveError) {
+    pub(crate) fn note_loss(&self, error: &ArchiveError) {
         self.context.metrics.backup_gaps.inc();
         log::warn!(
             "the backup in {} has lost data: {error}; check its lifecycle rules and permissions",
@@ -150,14 +150,14 @@ impl Session<'_> {
         );
     }
 
-    pub async fn until_repair_is_due(&self) {
+    pub(crate) async fn until_repair_is_due(&self) {
         self.damaged.notified().await;
         let failures = self.progress.borrow().damage.as_ref().map_or(0, |it| it.failed_repairs);
         sleep(MAX_REPAIR_DELAY.min(Duration::from_secs(2u64.saturating_pow(failures) - 1))).await;
     }
 
     /// Shortens the interval of a check, so that it runs several times within a short retention.
-    pub fn within_retention(&self, interval: Duration) -> Duration {
+    pub(crate) fn within_retention(&self, interval: Duration) -> Duration {
         match self.options.settings.retention {
             Duration::ZERO => interval,
             retention => interval.min(retention / 10),

@@ -12,12 +12,12 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Session<'_> {
     /// Returns the index of the first entry that this node has not purged.
-    pub fn first_kept_index(&self) -> u64 {
+    pub(crate) fn first_kept_index(&self) -> u64 {
         self.log.state().purged.map_or(0, |purged| purged.index + 1)
     }
 
     /// Reads purged entries from `first` on from another member. Returns none if no member can provide all of them.
-    pub async fn borrow_entries(&self, first: u64) -> Vec<LogEntry> {
+    pub(crate) async fn borrow_entries(&self, first: u64) -> Vec<LogEntry> {
         let (context, range) = (&self.context, first..self.first_kept_index());
         while !range.is_empty() {
             let failures = |id| self.progress.borrow().failed_reads.get(&id).copied().unwrap_or(0);

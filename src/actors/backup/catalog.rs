@@ -45,16 +45,16 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
-    pub fn folder(&self) -> String {
+    pub(crate) fn folder(&self) -> String {
         format!("{}/{}", self.timeline, self.end.id)
     }
 
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.parts.iter().map(|part| part.bytes).sum()
     }
 
     /// Names the first part that no longer exists.
-    pub fn missing_part(&self) -> Option<String> {
+    pub(crate) fn missing_part(&self) -> Option<String> {
         let mut present = self.parts.iter().map(|part| &part.name);
         let mut expected =
             (0..self.end.parts).map(|number| self.timeline.path(Name::Part(self.end.id, number)));
@@ -63,14 +63,14 @@ impl Snapshot {
 }
 
 impl Timeline {
-    pub fn logs(&self) -> impl DoubleEndedIterator<Item = (LogRange, &Listed)> {
+    pub(crate) fn logs(&self) -> impl DoubleEndedIterator<Item = (LogRange, &Listed)> {
         self.objects.iter().filter_map(|(name, object)| match name {
             Name::Log(range) => Some((*range, object)),
             _ => None,
         })
     }
 
-    pub fn snapshots(&self) -> impl Iterator<Item = Snapshot> {
+    pub(crate) fn snapshots(&self) -> impl Iterator<Item = Snapshot> {
         self.objects.iter().enumerate().filter_map(|(position, (name, _))| {
             let Name::End(end) = *name else { return None };
             let is_other =
@@ -85,7 +85,7 @@ impl Timeline {
     }
 
     /// Returns the last index in the log or in a snapshot. A timeline without one has no effect on a restore.
-    pub fn last_index(&self) -> Option<u64> {
+    pub(crate) fn last_index(&self) -> Option<u64> {
         self.objects.iter().filter_map(|(name, _)| name.index()).max()
     }
 
@@ -105,7 +105,7 @@ impl Timeline {
     }
 
     /// Adds those of the objects whose names are known.
-    pub fn add(&mut self, listed: Vec<Listed>) {
+    pub(crate) fn add(&mut self, listed: Vec<Listed>) {
         self.objects
             .extend(listed.into_iter().filter_map(|it| Some((Name::of_path(&it.name)?, it))));
         self.objects.sort_by(|(_, a), (_, b)| a.name.cmp(&b.name));
@@ -114,7 +114,7 @@ impl Timeline {
 
 impl Header {
     /// Returns whether this timeline is known to be of another store than the one with this claim.
-    pub fn is_unrelated_to(&self, claimed_at_ms: Option<u64>) -> bool {
+    pub(crate) fn is_unrelated_to(&self, claimed_at_ms: Option<u64>) -> bool {
         self.claimed_at_ms.zip(claimed_at_ms).is_some_and(|(own, other)| own != other)
     }
 }

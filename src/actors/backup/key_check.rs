@@ -34,7 +34,7 @@ impl KeyScope {
 
 impl Shared {
     /// Refuses this node unless it has the key of one of the newest timelines among `related`.
-    pub async fn check_keys(
+    pub(crate) async fn check_keys(
         &self,
         related: &[TimelineId],
         scope: KeyScope,

@@ -32,7 +32,7 @@ pub(super) struct LogDownload {
 
 impl<'a> LogReader<'a> {
     /// Reads `logs`, which continue the entry `index` without interruption.
-    pub fn new(
+    pub(crate) fn new(
         archive: &'a Archive,
         index: u64,
         logs: VecDeque<LogObject>,
@@ -43,7 +43,7 @@ impl<'a> LogReader<'a> {
         LogReader { archive, bytes_per_second, logs, downloads, index }
     }
 
-    pub async fn next(&mut self) -> Result<Option<LogDownload>, ArchiveError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<LogDownload>, ArchiveError> {
         while let Some(download) = self.downloads.next().await? {
             if download.bytes.is_none()
                 && let Some(merged) = self.find_merged().await?
@@ -87,7 +87,7 @@ impl<'a> LogReader<'a> {
 
 impl LogDownload {
     /// Passes the commands of the new entries to `consume`, in batches of whole entries.
-    pub fn decode(
+    pub(crate) fn decode(
         &self,
         frames: &[Bytes],
         mut consume: impl FnMut(Vec<Entry>) -> Result<(), ArchiveError>,

@@ -32,7 +32,7 @@ pub(super) struct TimelineId {
 }
 
 impl TimelineId {
-    pub fn parse(text: &str) -> Option<TimelineId> {
+    pub(crate) fn parse(text: &str) -> Option<TimelineId> {
         let (rest, random) = text.rsplit_once('-')?;
         let (rest, cluster) = rest.rsplit_once('-')?;
         let [number, term] = numbers(rest)?;
@@ -41,7 +41,7 @@ impl TimelineId {
         Some(TimelineId { number, term, cluster, random }).filter(|id| id.to_string() == text)
     }
 
-    pub fn path(self, name: Name) -> String {
+    pub(crate) fn path(self, name: Name) -> String {
         format!("{self}/{name}")
     }
 }
@@ -74,7 +74,7 @@ pub(super) struct Point {
 }
 
 impl Point {
-    pub fn new(revision: Revision, ms: u64) -> Point {
+    pub(crate) fn new(revision: Revision, ms: u64) -> Point {
         Point { revision, time: Reading::in_first_era(ms) }
     }
 }
@@ -116,7 +116,7 @@ pub(super) enum Name {
 }
 
 impl SnapshotId {
-    pub fn parse(folder: &str) -> Option<SnapshotId> {
+    pub(crate) fn parse(folder: &str) -> Option<SnapshotId> {
         numbers(folder).map(|[index, random]| SnapshotId { index, random })
     }
 }
@@ -144,7 +144,7 @@ impl fmt::Display for Name {
 
 impl Name {
     /// Returns the last log index that the object makes restorable.
-    pub fn index(&self) -> Option<u64> {
+    pub(crate) fn index(&self) -> Option<u64> {
         match self {
             Name::Log(range) => Some(range.last),
             Name::End(end) => Some(end.id.index),
@@ -153,7 +153,7 @@ impl Name {
     }
 
     /// Parses the result of [`TimelineId::path`].
-    pub fn of_path(path: &str) -> Option<Name> {
+    pub(crate) fn of_path(path: &str) -> Option<Name> {
         let (_, text) = path.split_once('/')?;
         let name = match text.split_once('/') {
             None => Name::Begin,

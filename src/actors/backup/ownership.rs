@@ -52,7 +52,7 @@ pub(super) enum Claim {
 
 impl Claim {
     /// Returns the claim of a timeline's writer, or `None` if the header could not be read.
-    pub fn in_header(header: &Header) -> Option<Claim> {
+    pub(crate) fn in_header(header: &Header) -> Option<Claim> {
         header.claimed_at_ms.map(Claim::from_stored)
     }
 
@@ -85,7 +85,7 @@ pub(super) struct Predecessor {
 impl Session<'_> {
     /// Returns the time of this store's claim for the header of a new timeline, or refuses the location. `ids` are all
     /// timelines in the location, oldest first.
-    pub async fn claim(&self, ids: &[TimelineId]) -> Result<u64, ArchiveError> {
+    pub(crate) async fn claim(&self, ids: &[TimelineId]) -> Result<u64, ArchiveError> {
         debug_assert!(ids.is_sorted(), "timelines are listed oldest first");
         let (_, state) = self.pin()?;
         let ancestors = state.ancestors()?;

@@ -47,7 +47,7 @@ impl Goal {
     }
 
     /// Returns whether no command after `point` is needed. Several commands may have the same time.
-    pub fn is_reached_by(self, point: Point) -> bool {
+    pub(crate) fn is_reached_by(self, point: Point) -> bool {
         !self.is_at_or_after(point) || self == Goal::Revision(point.revision)
     }
 }

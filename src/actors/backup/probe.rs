@@ -11,9 +11,10 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::BackupOptions;
-use super::location::{Listed, Listing, Location, LocationError, Page, Pending, Request};
+use super::location::{Listing, Location, LocationError, Page, Pending, Request};
 use crate::actors::raft::context::Context;
 use crate::planted_bugs::{PlantedBug, planted};
+use crate::progress::Progress;
 
 const CONTENT: &[u8] =
     b"A ConureDB node wrote this object to test its access. It may be deleted.\n";
@@ -45,7 +46,7 @@ pub(super) enum ProbeError {
 }
 
 impl ProbedLocation {
-    pub fn new(context: Arc<Context>, options: &BackupOptions) -> ProbedLocation {
+    pub(crate) fn new(context: Arc<Context>, options: &BackupOptions) -> ProbedLocation {
         ProbedLocation {
             location: options.location.clone(),
             context,
@@ -55,7 +56,7 @@ impl ProbedLocation {
     }
 
     /// Writes the probe, reads it, and deletes it if there is a retention.
-    pub async fn probe(&self) -> Result<(), ProbeError> {
+    pub(crate) async fn probe(&self) -> Result<(), ProbeError> {
         let _turn = self.failed_at.lock().await;
         self.probe_in_turn(DAY_MS).await
     }
@@ -65,7 +66,7 @@ impl ProbedLocation {
         let period = self.context.clock.unix_ms() / period_ms;
         let name = format!("probe-{:016x}-{period}", self.context.own_id());
         let written = self.location.put(&name, CONTENT.into()).await;
-        let read = self.location.read(&name).await;
+        let read = self.location.download(&name, Progress::default()).await;
         let deleted = if self.may_delete { self.location.delete(&[name]).await } else { Ok(()) };
         match (written, read) {
             // A write-once bucket refuses the second probe of a period, but has the first.
@@ -88,8 +89,9 @@ impl ProbedLocation {
 }
 
 impl Location for ProbedLocation {
-    fn read(&self, name: &str) -> Request<Option<Bytes>> {
-        let (request, this, name) = (self.location.read(name), self.clone(), name.to_owned());
+    fn download(&self, name: &str, progress: Progress) -> Request<Option<Bytes>> {
+        let (request, this, name) =
+            (self.location.download(name, progress.clone()), self.clone(), name.to_owned());
         Box::pin(async move {
             let reason = match request.await {
                 Err(LocationError::Permanent(reason) | LocationError::Transient(reason)) => reason,
@@ -99,24 +101,12 @@ impl Location for ProbedLocation {
                 return Err(LocationError::Denied(reason));
             }
             // A denial may have ended just before the probe.
-            this.location.read(&name).await
+            this.location.download(&name, progress).await
         })
     }
 
     fn put(&self, name: &str, bytes: Bytes) -> Pending<()> {
         self.location.put(name, bytes)
-    }
-
-    fn get(&self, name: &str) -> Pending<Option<Bytes>> {
-        self.location.get(name)
-    }
-
-    fn folders(&self) -> Pending<Vec<String>> {
-        self.location.folders()
-    }
-
-    fn list(&self, folder: &str, after: Option<&str>) -> Pending<Vec<Listed>> {
-        self.location.list(folder, after)
     }
 
     fn page(&self, listing: &Listing) -> Request<Page> {

@@ -77,7 +77,7 @@ impl Position {
 
 impl Session<'_> {
     /// Reads a snapshot and `logs`, which follow it. After an error, the next call for this purpose continues.
-    pub async fn read_back(
+    pub(crate) async fn read_back(
         &self,
         purpose: Purpose,
         snapshot: &Snapshot,
@@ -92,16 +92,16 @@ impl Session<'_> {
     }
 
     /// Returns whether reading these objects takes long enough to be resumed.
-    pub fn is_long_read(&self, snapshot: &Snapshot, logs: &[LogObject]) -> bool {
+    pub(crate) fn is_long_read(&self, snapshot: &Snapshot, logs: &[LogObject]) -> bool {
         snapshot.bytes() + bytes_of(logs) >= self.min_resumed_bytes()
     }
 
-    pub fn min_resumed_bytes(&self) -> u64 {
+    pub(crate) fn min_resumed_bytes(&self) -> u64 {
         MIN_RESUMED_OBJECTS * self.options.object_bytes as u64
     }
 
     /// Stores the position, and deletes the previous one. A failure only makes a successor repeat more.
-    pub async fn save_position(&self) {
+    pub(crate) async fn save_position(&self) {
         let (body, number) =
             (serde_json::json!(*self.position.borrow()).to_string(), self.positions.get());
         self.positions.set(number + 1);
@@ -116,7 +116,7 @@ impl Session<'_> {
     }
 
     /// Takes over the newest position that an ancestor of this timeline has saved.
-    pub async fn inherit_position(&self, line: &Line<'_>) -> Result<(), ArchiveError> {
+    pub(crate) async fn inherit_position(&self, line: &Line<'_>) -> Result<(), ArchiveError> {
         for &(timeline, limit) in line.timelines.iter().skip(1) {
             let saved = self.archive.list(&format!("{}/position", timeline.id), None).await?;
             let is_known = |object: &&Listed| Name::of_path(&object.name).is_some();

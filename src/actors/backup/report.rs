@@ -9,7 +9,6 @@ use crate::actors::messages::archive::{Inventory, RestorableRange};
 use crate::types::ClusterId;
 
 #[derive(Default)]
-#[non_exhaustive]
 pub struct Verification {
     /// The missing, corrupt and unreadable objects.
     pub problems: BTreeSet<String>,

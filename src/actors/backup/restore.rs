@@ -17,7 +17,6 @@ use crate::storage::disk::Disk;
 use crate::storage::store::StoreOptions;
 use crate::types::{ClusterId, Compression, Revision};
 
-#[non_exhaustive]
 pub struct Rebuilt {
     pub replay: Replay,
     pub cluster_id: ClusterId,
@@ -33,7 +32,6 @@ impl Plan {
     }
 
     /// Sets how the values of the log are stored. By default they are compressed.
-    #[doc(hidden)]
     pub fn with_compression(self, compression: Compression) -> Plan {
         Plan { compression, ..self }
     }

@@ -39,7 +39,7 @@ const MIN_FREE_BYTES: u64 = 128 << 20;
 const RETRY_FACTOR: u32 = 2;
 
 #[derive(Clone)]
-pub struct Restorer {
+pub(crate) struct Restorer {
     context: Arc<Context>,
     archive: Archive,
     disk: Arc<dyn Disk>,
@@ -82,7 +82,7 @@ impl Rebuilt {
 }
 
 impl Restorer {
-    pub fn new(
+    pub(crate) fn new(
         context: Arc<Context>,
         archive: Archive,
         disk: Arc<dyn Disk>,

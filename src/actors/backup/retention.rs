@@ -17,11 +17,11 @@ use crate::planted_bugs::{PlantedBug, planted};
 const MAX_GAP_DIVISOR: u32 = 4;
 
 impl Session<'_> {
-    pub fn may_delete(&self) -> bool {
+    pub(crate) fn may_delete(&self) -> bool {
         !self.options.settings.retention.is_zero() && !self.progress.borrow().is_shared
     }
 
-    pub async fn delete(&self, names: Vec<String>) -> Result<(), ArchiveError> {
+    pub(crate) async fn delete(&self, names: Vec<String>) -> Result<(), ArchiveError> {
         if !self.may_delete() {
             return Ok(());
         }
@@ -36,7 +36,7 @@ impl Session<'_> {
     }
 
     /// Repeats a delete that failed, which costs less than a run of the retention. Returns whether deletes work again.
-    pub async fn retry_delete(&self) -> bool {
+    pub(crate) async fn retry_delete(&self) -> bool {
         let Some(name) = self.undeleted.take() else { return false };
         let works = self.delete(vec![name]).await.is_ok();
         if works {
@@ -46,7 +46,10 @@ impl Session<'_> {
     }
 
     /// `corrupt` collects the snapshots that could not be read back.
-    pub async fn apply_retention(&self, corrupt: &mut Vec<SnapshotId>) -> Result<(), ArchiveError> {
+    pub(crate) async fn apply_retention(
+        &self,
+        corrupt: &mut Vec<SnapshotId>,
+    ) -> Result<(), ArchiveError> {
         if !self.may_delete() || self.is_damaged() {
             return Ok(());
         }

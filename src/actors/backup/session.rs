@@ -68,7 +68,7 @@ fn deposed() -> ArchiveError {
 
 impl<'a> Session<'a> {
     /// Chooses the name and the parent of a new timeline. `overtaken` is this leader's previous one, if a rival ended it.
-    pub async fn begin(
+    pub(crate) async fn begin(
         shared: &'a Shared,
         leadership: Leadership,
         overtaken: Option<TimelineId>,
@@ -195,7 +195,7 @@ impl<'a> Session<'a> {
     }
 
     /// Backs up until a new timeline is needed. Returns this one if another writer is the reason.
-    pub async fn run(self) -> Option<TimelineId> {
+    pub(crate) async fn run(self) -> Option<TimelineId> {
         {
             let mut progress = self.progress.borrow_mut();
             (progress.base, progress.log_revision) = (None, 0);
@@ -226,7 +226,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    pub async fn put(&self, name: Name, body: &[u8]) -> Result<(), ArchiveError> {
+    pub(crate) async fn put(&self, name: Name, body: &[u8]) -> Result<(), ArchiveError> {
         let label = match name {
             Name::Begin => serde_json::json!(self.begin).to_string(),
             Name::Log(_) | Name::End(_) => self.label.borrow().clone(),
@@ -239,31 +239,31 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    pub fn note_failed_upload(&self, error: &ArchiveError) {
+    pub(crate) fn note_failed_upload(&self, error: &ArchiveError) {
         // A directory refuses the objects of a timeline that has disappeared.
         if error.is_damage() { self.report_damage(error) } else { self.audit_due.notify_one() }
     }
 
-    pub async fn confirm_leadership(&self) -> Result<(), ArchiveError> {
+    pub(crate) async fn confirm_leadership(&self) -> Result<(), ArchiveError> {
         if planted(PlantedBug::BackupLeaderUnconfirmed) {
             return Ok(());
         }
         self.context.confirm_leadership(self.leadership).await.ok_or_else(deposed)
     }
 
-    pub fn is_recent(&self, shared_at_ms: u64) -> bool {
+    pub(crate) fn is_recent(&self, shared_at_ms: u64) -> bool {
         u128::from(self.wall_ms().abs_diff(shared_at_ms))
             < (self.options.rival_interval * SHARED_CHECKS).as_millis()
     }
 
     /// Returns the wall-clock time on which the cluster agrees.
-    pub fn wall_ms(&self) -> u64 {
+    pub(crate) fn wall_ms(&self) -> u64 {
         let log_ms = self.context.log_ms();
         self.context.clock_offset().wall_ms(log_ms)
     }
 
     /// Returns the applied state and its index. Fails if the node may meanwhile belong to another cluster.
-    pub fn pin(&self) -> Result<(u64, KvSnapshot), ArchiveError> {
+    pub(crate) fn pin(&self) -> Result<(u64, KvSnapshot), ArchiveError> {
         let state = self.context.reader.snapshot();
         let applied =
             state.applied().filter(|_| self.context.leadership() == Some(self.leadership));

@@ -47,7 +47,7 @@ pub(super) fn last_command(log: &Log, end: u64) -> Option<u64> {
 
 impl Session<'_> {
     /// Uploads entries until no member can provide one that the location lacks.
-    pub async fn ship(&self, to_merge: mpsc::Sender<SmallObjects>) {
+    pub(crate) async fn ship(&self, to_merge: mpsc::Sender<SmallObjects>) {
         let mut shipment = Shipment { uploaded_at: None, small: SmallObjects::default(), to_merge };
         let mut applied = self.context.applied.clone();
         loop {
@@ -172,7 +172,7 @@ impl Session<'_> {
     }
 
     /// Replaces runs of small objects with one each. A week of steady writes would otherwise leave 1.2 million.
-    pub async fn merge(&self, mut runs: mpsc::Receiver<SmallObjects>) {
+    pub(crate) async fn merge(&self, mut runs: mpsc::Receiver<SmallObjects>) {
         while let Some(SmallObjects { ranges, body }) = runs.recv().await {
             let [first, _, .., last] = ranges[..] else { continue };
             let merged = Name::Log(LogRange { first: first.first, ..last });

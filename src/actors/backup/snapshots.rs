@@ -64,7 +64,7 @@ impl Unfinished {
 
 impl Session<'_> {
     /// Runs until the timeline is full.
-    pub async fn keep_snapshots(&self) {
+    pub(crate) async fn keep_snapshots(&self) {
         let find_base =
             async || self.retry(Activity::Snapshot, async || self.find_base().await).await;
         let mut ancestry = find_base().await;

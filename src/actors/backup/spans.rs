@@ -38,15 +38,15 @@ pub(super) struct Span {
 }
 
 impl Span {
-    pub fn start(&self) -> Point {
+    pub(crate) fn start(&self) -> Point {
         self.snapshots[0].end.point
     }
 
-    pub fn newest_snapshot(&self) -> &Snapshot {
+    pub(crate) fn newest_snapshot(&self) -> &Snapshot {
         &self.snapshots[self.snapshots.len() - 1]
     }
 
-    pub fn logs_after(&self, snapshot: &Snapshot) -> &[LogObject] {
+    pub(crate) fn logs_after(&self, snapshot: &Snapshot) -> &[LogObject] {
         &self.logs[self.logs.partition_point(|log| log.range.last <= snapshot.end.id.index)..]
     }
 }
@@ -88,7 +88,7 @@ impl Catalog {
 
 impl Line<'_> {
     /// Returns the objects that continue the log after `index` without interruption.
-    pub fn log_after(&self, mut index: u64) -> Vec<LogObject> {
+    pub(crate) fn log_after(&self, mut index: u64) -> Vec<LogObject> {
         let mut logs = Vec::new();
         for log in &self.logs {
             if (log.range.first..=log.range.last).contains(&(index + 1)) {
@@ -100,7 +100,7 @@ impl Line<'_> {
     }
 
     /// Returns the spans, oldest first.
-    pub fn spans(&self) -> Vec<Span> {
+    pub(crate) fn spans(&self) -> Vec<Span> {
         let mut spans: Vec<Span> = Vec::new();
         for snapshot in self.snapshots().filter(|it| it.missing_part().is_none()) {
             let (index, point) = (snapshot.end.id.index, snapshot.end.point);
@@ -125,7 +125,7 @@ impl Line<'_> {
     }
 
     /// Returns the span that reaches the end of the line, or the reason why there is none.
-    pub fn last_span(&self) -> Result<Span, String> {
+    pub(crate) fn last_span(&self) -> Result<Span, String> {
         let span = self.spans().pop();
         let revision = span.as_ref().map(|span| span.end.revision);
         let lost = self.snapshots().filter(|it| Some(it.end.point.revision) > revision).last();

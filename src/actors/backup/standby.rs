@@ -20,7 +20,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Shared {
     /// Checks the location as often as a leader audits it.
-    pub async fn stand_by(&self) {
+    pub(crate) async fn stand_by(&self) {
         let interval = self.options.rival_interval.min(self.options.settings.verify_interval);
         let (mut probed_at, mut has_failed) = (None, false);
         sleep(RETRY_DELAY.min(interval)).await;

@@ -60,18 +60,18 @@ pub(super) struct RunningUpload {
 }
 
 impl RunningUpload {
-    pub fn start(&self, upload: Upload, state: KvSnapshot) {
+    pub(crate) fn start(&self, upload: Upload, state: KvSnapshot) {
         self.parts.set(0);
         self.timeline.set(Some(upload.timeline));
         self.future.replace(Some(Box::pin(upload.run(state, self.parts.clone()))));
     }
 
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.future.borrow().is_some()
     }
 
     /// Runs the upload to its end. Returns `None` if there is none. If the caller is cancelled, the next one continues.
-    pub async fn finish(&self) -> Option<Outcome> {
+    pub(crate) async fn finish(&self) -> Option<Outcome> {
         poll_fn(|task| {
             let mut slot = self.future.borrow_mut();
             let Some(future) = &mut *slot else { return Poll::Ready(None) };
@@ -83,14 +83,14 @@ impl RunningUpload {
     }
 
     /// Cancels the upload if it belongs to this timeline.
-    pub fn cancel_in(&self, timeline: TimelineId) {
+    pub(crate) fn cancel_in(&self, timeline: TimelineId) {
         if self.timeline.get() == Some(timeline) {
             self.future.take();
         }
     }
 
     /// Cancels an upload for which no successor waits.
-    pub fn cancel_if_short(&self) {
+    pub(crate) fn cancel_if_short(&self) {
         if self.parts.get() < MIN_RESUMED_OBJECTS {
             self.future.take();
         }

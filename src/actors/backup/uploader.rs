@@ -38,7 +38,7 @@ const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 /// The shortest time between a follower's listings.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(5);
 
-pub struct Uploader(Rc<Shared>);
+pub(crate) struct Uploader(Rc<Shared>);
 
 pub(super) struct Shared {
     pub context: Arc<Context>,
@@ -93,7 +93,7 @@ pub(super) struct Progress {
 }
 
 impl Uploader {
-    pub fn new(
+    pub(crate) fn new(
         context: Arc<Context>,
         archive: Archive,
         options: BackupOptions,
@@ -237,7 +237,7 @@ impl Shared {
     }
 
     /// Sleeps, but only briefly during a shutdown.
-    pub async fn pause(&self, duration: Duration) {
+    pub(crate) async fn pause(&self, duration: Duration) {
         let closing = async {
             let _ = self.is_closing.subscribe().wait_for(|is_closing| *is_closing).await;
             sleep(POLL_INTERVAL / 10).await;
@@ -246,7 +246,7 @@ impl Shared {
     }
 
     /// Repeats `attempt` until it succeeds. The status shows its error meanwhile.
-    pub async fn retry<T>(
+    pub(crate) async fn retry<T>(
         &self,
         activity: Activity,
         mut attempt: impl AsyncFnMut() -> Result<T, ArchiveError>,
@@ -265,12 +265,12 @@ impl Shared {
         }
     }
 
-    pub fn note_failure(&self, activity: Activity, error: ArchiveError) {
+    pub(crate) fn note_failure(&self, activity: Activity, error: ArchiveError) {
         self.warn(&error);
         self.progress.borrow_mut().errors.insert(activity, error);
     }
 
-    pub fn warn(&self, error: &ArchiveError) {
+    pub(crate) fn warn(&self, error: &ArchiveError) {
         self.context.metrics.backup_errors.inc();
         let warned_at = &mut self.progress.borrow_mut().warned_at;
         if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
@@ -279,7 +279,7 @@ impl Shared {
         }
     }
 
-    pub fn publish(&self) {
+    pub(crate) fn publish(&self) {
         let mut progress = self.progress.borrow_mut();
         if self.context.leadership().is_none() {
             return self.context.set_backup(BackupStatus {

@@ -16,7 +16,7 @@ const RETENTION_INTERVAL: Duration = Duration::from_hours(1);
 
 impl Session<'_> {
     /// Alternates with the retention, which thus deletes nothing that a verification is reading.
-    pub async fn verify_and_expire(&self) {
+    pub(crate) async fn verify_and_expire(&self) {
         let interval = self.within_retention(self.options.settings.verify_interval);
         let (mut corrupt, mut next_retention, mut next_delete) =
             (Vec::new(), Instant::now(), Instant::now());

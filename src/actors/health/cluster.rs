@@ -28,7 +28,7 @@ const SNAPSHOT_REMEDY: &str = "If the members were started from disk snapshots, 
 const NOT_ACKNOWLEDGING: &str = "it does not acknowledge the leader";
 
 /// Returns the verdict of the member `name`, which took the survey.
-pub fn judge(name: &str, survey: &Survey, prediction: &Prediction<'_>) -> ClusterHealth {
+pub(crate) fn judge(name: &str, survey: &Survey, prediction: &Prediction<'_>) -> ClusterHealth {
     let (mut problems, mut of_members, mut members) =
         (Problems::default(), Problems::default(), Vec::new());
     for member in &survey.members {

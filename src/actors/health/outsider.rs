@@ -21,7 +21,7 @@ const JOIN_REMEDY: &str =
 const FIRST_START_REMEDY: &str = "The first start of a cluster needs all its nodes: start them with the same `cluster` list, and check \
     the network. If the cluster exists already, name its members in this node's `cluster` or `seeds`.";
 
-pub async fn judge(name: &str, report: &Report, admin: &Admin) -> ClusterHealth {
+pub(crate) async fn judge(name: &str, report: &Report, admin: &Admin) -> ClusterHealth {
     let mut problems = Problems::default();
     let writes = judge_old_cluster(admin, &mut problems).await.unwrap_or_else(|| {
         let reason = report.not_ready.first().map_or("it is joining", String::as_str);

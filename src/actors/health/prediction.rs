@@ -23,19 +23,22 @@ const START_REMEDY: &str = "Correct this while it still runs.";
 /// The time for which a certificate must remain valid, so that a member can stop, start and connect.
 const RESTART_SECONDS: i64 = 15;
 
-pub struct Prediction<'a> {
+pub(crate) struct Prediction<'a> {
     survey: &'a Survey,
     outlooks: BTreeMap<NodeId, Outlook>,
 }
 
 impl<'a> Prediction<'a> {
-    pub fn new(survey: &'a Survey, mut outlooks: BTreeMap<NodeId, Outlook>) -> Prediction<'a> {
+    pub(crate) fn new(
+        survey: &'a Survey,
+        mut outlooks: BTreeMap<NodeId, Outlook>,
+    ) -> Prediction<'a> {
         outlooks.retain(|id, _| survey.has_responded(*id));
         Prediction { survey, outlooks }
     }
 
     /// Completes the health of a member, and adds the problems that would show only after a failure.
-    pub fn judge_member(
+    pub(crate) fn judge_member(
         &self,
         member: &Member,
         health: &mut MemberHealth,
@@ -78,7 +81,7 @@ impl<'a> Prediction<'a> {
     }
 
     /// Returns the number of voters that may fail, whichever they are.
-    pub fn failures_tolerated(&self, members: &[MemberHealth]) -> usize {
+    pub(crate) fn failures_tolerated(&self, members: &[MemberHealth]) -> usize {
         // Any voter may be elected, and its quota then applies.
         let would_refuse_puts =
             self.survey.reports().any(|(it, report)| it.voter && report.is_quota_reached);
@@ -102,7 +105,7 @@ impl<'a> Prediction<'a> {
     }
 
     /// Returns whether any member reaches this voter. Otherwise it has failed itself, and not its links.
-    pub fn is_running(&self, node_id: NodeId) -> bool {
+    pub(crate) fn is_running(&self, node_id: NodeId) -> bool {
         let reaches_it = |(id, outlook): (&NodeId, &Outlook)| {
             self.survey.can_store(*id) && !outlook.link_errors.contains_key(&node_id)
         };
@@ -110,7 +113,7 @@ impl<'a> Prediction<'a> {
     }
 
     /// Returns whether a voter that this node cannot reach is running, and acknowledges the leader.
-    pub fn serves_unseen(&self, node_id: NodeId) -> bool {
+    pub(crate) fn serves_unseen(&self, node_id: NodeId) -> bool {
         let acknowledges =
             self.survey.leader().is_some_and(|(_, _, it)| it.lags.contains_key(&node_id));
         acknowledges && !self.survey.has_responded(node_id) && self.is_running(node_id)

@@ -23,14 +23,14 @@ const STORE_DISK_REMEDY: &str =
     "Check the disk of its data directory. Do not restart or remove another voter meanwhile.";
 const RETENTION_REMEDY: &str =
     "Allow its credentials to delete objects. For a locked bucket, set `backup.retention` to `0s`.";
-pub const LAG_REMEDY: &str = "If it does not catch up, check its disk and its network.";
+pub(crate) const LAG_REMEDY: &str = "If it does not catch up, check its disk and its network.";
 
 /// The problems found so far.
 #[derive(Default)]
-pub struct Problems(Vec<HealthProblem>);
+pub(crate) struct Problems(Vec<HealthProblem>);
 
 /// The answer to whether writes commit, with a sentence that explains it.
-pub enum Writes {
+pub(crate) enum Writes {
     Commit { failures_tolerated: usize, reason: String },
     Fail { summary: String },
     Unknown { summary: String },
@@ -38,12 +38,12 @@ pub enum Writes {
 
 impl Problems {
     /// Adds a problem of the whole cluster.
-    pub fn add(&mut self, code: Code, severity: Severity, detail: String, remedy: &str) {
+    pub(crate) fn add(&mut self, code: Code, severity: Severity, detail: String, remedy: &str) {
         self.0.push(HealthProblem::new(code.as_str(), severity, detail, remedy));
     }
 
     /// Returns a function that adds a problem of one member.
-    pub fn of(&mut self, member: &str) -> impl FnMut(Code, Severity, String, &str) {
+    pub(crate) fn of(&mut self, member: &str) -> impl FnMut(Code, Severity, String, &str) {
         move |code, severity, detail, remedy| {
             let mut problem = HealthProblem::new(code.as_str(), severity, detail, remedy);
             problem.member = Some(member.to_owned());
@@ -51,23 +51,23 @@ impl Problems {
         }
     }
 
-    pub fn append(&mut self, other: Problems) {
+    pub(crate) fn append(&mut self, other: Problems) {
         self.0.extend(other.0);
     }
 
-    pub fn into_list(self) -> Vec<HealthProblem> {
+    pub(crate) fn into_list(self) -> Vec<HealthProblem> {
         self.0
     }
 
     /// Adds the problems that a member has found itself, as no more severe than `worst`.
-    pub fn add_reported(&mut self, problems: &[HealthProblem], worst: Severity) {
+    pub(crate) fn add_reported(&mut self, problems: &[HealthProblem], worst: Severity) {
         for mut problem in problems.iter().cloned() {
             problem.severity = problem.severity.max(worst);
             self.0.push(problem);
         }
     }
 
-    pub fn add_alarm(&mut self, member: Option<&str>, kind: AlarmKind) {
+    pub(crate) fn add_alarm(&mut self, member: Option<&str>, kind: AlarmKind) {
         let (alarm, severity) = match kind {
             AlarmKind::NoSpace => ("NOSPACE", Critical),
             AlarmKind::Corrupt => ("CORRUPT", Warning),
@@ -80,14 +80,14 @@ impl Problems {
         }
     }
 
-    pub fn add_empty(&mut self, name: &str) {
+    pub(crate) fn add_empty(&mut self, name: &str) {
         let detail = format!("{name} runs with an empty or another data directory");
         let remedy = "If its volume is not mounted, mount it and restart it. Otherwise it must rejoin, which needs a quorum.";
         self.of(name)(Code::MemberEmpty, Warning, detail, remedy);
     }
 
     /// Adds the loss of the quorum, if the voters that are not empty are no majority.
-    pub fn add_if_quorum_is_lost(&mut self, empty: usize, voters: usize) -> Option<Writes> {
+    pub(crate) fn add_if_quorum_is_lost(&mut self, empty: usize, voters: usize) -> Option<Writes> {
         if empty == 0 || voters - empty >= majority_of(voters) {
             return None;
         }
@@ -99,7 +99,7 @@ impl Problems {
         Some(Writes::Fail { summary })
     }
 
-    pub fn add_not_ready(&mut self, name: &str, severity: Severity, reason: &str) {
+    pub(crate) fn add_not_ready(&mut self, name: &str, severity: Severity, reason: &str) {
         let detail = format!("{name} is not ready: {reason}");
         self.of(name)(
             Code::MemberNotReady,
@@ -110,7 +110,7 @@ impl Problems {
     }
 
     /// Adds the problems of a member's limits, disk and certificate. `if_full` is the severity of a full disk there.
-    pub fn add_of_member(&mut self, name: &str, report: &Report, if_full: Severity) {
+    pub(crate) fn add_of_member(&mut self, name: &str, report: &Report, if_full: Severity) {
         if let Some(backup) = &report.eventual_backup {
             self.add_of_backup(
                 name,
@@ -203,7 +203,7 @@ impl Problems {
     }
 
     /// Adds the problems of a member's quota. Only that of the leader stops puts.
-    pub fn add_of_quota(&mut self, name: &str, report: &Report, if_reached: Severity) {
+    pub(crate) fn add_of_quota(&mut self, name: &str, report: &Report, if_reached: Severity) {
         let mut add = self.of(name);
         let usage = format!("{} of {} bytes", report.used_bytes, report.quota_bytes);
         let remedy = "Delete keys, or raise `quota_bytes` (`--quota-backend-bytes` in etcd mode) on all members. `conuresh du` and the console's Keys page show the largest prefixes.";
@@ -224,13 +224,18 @@ impl Problems {
         }
     }
 
-    pub fn add_full_quorum(&mut self) {
+    pub(crate) fn add_full_quorum(&mut self) {
         self.add(Code::DiskFull, Critical, "No quorum has free disk space".into(), DISK_REMEDY);
     }
 
     /// Adds the problems of the node that accepts the writes and runs the backup. `are_all_busy` is whether the other
     /// members have not applied the committed entries either.
-    pub fn add_of_leader(&mut self, name: &str, leadership: &Leadership, are_all_busy: bool) {
+    pub(crate) fn add_of_leader(
+        &mut self,
+        name: &str,
+        leadership: &Leadership,
+        are_all_busy: bool,
+    ) {
         if !leadership.completes_writes && are_all_busy {
             let detail = "All members are still applying an earlier write".to_owned();
             let remedy = "Wait for it. Delete large ranges in batches.";
@@ -251,7 +256,7 @@ impl Problems {
     }
 
     /// Adds the problems of a running backup. `subject` names it at the start of a sentence.
-    pub fn add_of_backup(&mut self, name: &str, subject: &str, backup: &BackupStatus) {
+    pub(crate) fn add_of_backup(&mut self, name: &str, subject: &str, backup: &BackupStatus) {
         let mut add = self.of(name);
         if let Some(error) = &backup.retention_error {
             add(
@@ -273,7 +278,12 @@ impl Problems {
     }
 
     /// Adds what would keep a follower from running the backup, unless the leader has the same trouble.
-    pub fn add_of_standby(&mut self, name: &str, backup: &BackupStatus, of_leader: &BackupStatus) {
+    pub(crate) fn add_of_standby(
+        &mut self,
+        name: &str,
+        backup: &BackupStatus,
+        of_leader: &BackupStatus,
+    ) {
         let mut add = self.of(name);
         if !matches!(of_leader.state, BackupState::Ok) {
             return;
@@ -293,7 +303,7 @@ impl Problems {
     }
 
     /// Derives the verdict. Even if writes commit, a critical problem means that puts are refused.
-    pub fn conclude(
+    pub(crate) fn conclude(
         mut self,
         name: &str,
         writes: Writes,
@@ -323,12 +333,12 @@ impl Problems {
 }
 
 /// Formats a number with a noun in the singular or plural.
-pub fn count(number: usize, noun: &str) -> String {
+pub(crate) fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 /// Returns the remedy for a member that does not respond.
-pub fn absence_remedy(address: &str) -> String {
+pub(crate) fn absence_remedy(address: &str) -> String {
     format!(
         "Start or restart it, or check the network to `{address}`. If its log says that it is starting, wait instead. \
          If it will not return, remove it and add a replacement."

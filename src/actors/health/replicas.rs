@@ -20,7 +20,7 @@ const SEED_REMEDY: &str = "Start that node, and check the network, the cluster s
     If it was retired, replace it in `seed_nodes`.";
 
 /// Returns a node's judgement of itself.
-pub fn report(name: &str, storage: &Report, local: &LocalReplica) -> ReplicaReport {
+pub(crate) fn report(name: &str, storage: &Report, local: &LocalReplica) -> ReplicaReport {
     let mut problems = Problems::default();
     problems.add_of_member(name, storage, Critical);
     problems.add_of_quota(name, storage, Critical);
@@ -149,7 +149,7 @@ fn add_replication_problems(name: &str, local: &LocalReplica, problems: &mut Pro
     }
 }
 
-pub fn judge(
+pub(crate) fn judge(
     name: &str,
     own: &ReplicaReport,
     peers: &BTreeMap<String, SurveyedReplica>,

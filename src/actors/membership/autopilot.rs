@@ -241,7 +241,7 @@ pub(super) mod tests {
     use super::*;
     use crate::actors::messages::Member;
 
-    pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+    pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
     const DEAD_AFTER: Duration = Duration::from_mins(1);
     const REMOVES: Rules = Rules {
         remove_dead_after: Some(DEAD_AFTER),
@@ -254,7 +254,7 @@ pub(super) mod tests {
 
     /// Builds a cluster from one letter per member. Voters: `L` leader, `v` responsive, `s` unresponsive, `d` dead, `l`
     /// lagging. Learners: `r` ready, `n` lagging, `u` unable to reach the leader, `x` dead.
-    pub fn peers(cluster: &str) -> Vec<Peer> {
+    pub(crate) fn peers(cluster: &str) -> Vec<Peer> {
         let peer = |(number, kind): (usize, char)| Peer {
             member: Member {
                 node_id: number as NodeId,

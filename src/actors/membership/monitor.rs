@@ -28,7 +28,7 @@ pub(super) struct PeerMonitor {
 impl PeerMonitor {
     /// Returns the members. `silent_for` is capped at how long this leader has monitored the member, because a new member, or
     /// any member under a new leader, has had no time to respond. `lag` excludes the entries of one round trip.
-    pub fn peers(&self, admin: &Admin) -> Vec<Peer> {
+    pub(crate) fn peers(&self, admin: &Admin) -> Vec<Peer> {
         let (mut peers, context) = (admin.peers(), admin.context());
         let mut monitored = self.monitored_since.lock();
         monitored.retain(|id, _| peers.iter().any(|peer| peer.member.node_id == *id));
@@ -47,7 +47,7 @@ impl PeerMonitor {
     }
 
     /// Counts a request to a learner to connect back, and returns its number. Returns `None` if the last one was too recent.
-    pub fn begin_connect_back(&self, learner: NodeId) -> Option<u32> {
+    pub(crate) fn begin_connect_back(&self, learner: NodeId) -> Option<u32> {
         let mut requests = self.connect_back_requests.lock();
         let (last_at, attempts) = requests.entry(learner).or_insert((Instant::now(), 0));
         if last_at.elapsed() < ANNOUNCE_RETRY_DELAY * (*attempts).min(5) {

@@ -21,10 +21,10 @@ use futures_util::future::join;
 use tokio::sync::watch;
 
 use self::confirmation::Confirmation;
-pub(crate) use self::confirmation::begin_recovery;
+pub use self::confirmation::begin_recovery;
 pub use self::confirmation::confirm_recovery;
 use self::old_member::SuccessorWatch;
-pub(crate) use self::old_member::refuse_if_superseded;
+pub use self::old_member::refuse_if_superseded;
 use crate::actors::peer::handshake::PeerInfo;
 use crate::actors::raft::members::admin::Admin;
 use crate::storage::disk::Disk;
@@ -37,7 +37,7 @@ pub(super) struct Succession {
 
 impl Succession {
     /// Makes the node refuse requests if it must ask other nodes first. `listed` is its `cluster` setting.
-    pub fn new(admin: Admin, disk: Arc<dyn Disk>, listed: Vec<String>) -> Succession {
+    pub(crate) fn new(admin: Admin, disk: Arc<dyn Disk>, listed: Vec<String>) -> Succession {
         Succession {
             confirmation: Confirmation::new(admin.clone(), disk.clone(), listed),
             successor_watch: SuccessorWatch { admin, disk },
@@ -45,7 +45,7 @@ impl Succession {
     }
 
     /// Runs the checks, and `other_checks` until this node is superseded.
-    pub async fn run(
+    pub(crate) async fn run(
         self,
         callers: watch::Receiver<Option<PeerInfo>>,
         other_checks: impl Future<Output = ()>,

@@ -13,7 +13,6 @@ use crate::types::Revision;
 
 /// The state to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
-#[non_exhaustive]
 pub enum Target {
     #[display("the newest state")]
     Newest,
@@ -55,7 +54,6 @@ pub struct GetInventory;
 
 /// The contents of a location.
 #[derive(Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct Inventory {
     pub location: String,
     /// Oldest first. Nothing between two ranges can be restored.
@@ -71,7 +69,6 @@ pub struct Inventory {
 }
 
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct RestorableRange {
     pub cluster_id: String,
     pub timeline: String,

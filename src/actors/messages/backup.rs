@@ -46,15 +46,15 @@ pub type EtcdFile = Box<dyn FnOnce() -> Result<(u64, Chunks), RequestError> + Se
 /// The HTTP layer's handle on a node's backups.
 #[derive(Clone, Default)]
 pub struct Backups {
-    pub(crate) keys: Keyring,
+    pub keys: Keyring,
     /// Both are set if the node has a backup location.
-    pub(crate) inventory: Option<Recipient<GetInventory>>,
-    pub(crate) restore: Option<Recipient<RestorePast>>,
+    pub inventory: Option<Recipient<GetInventory>>,
+    pub restore: Option<Recipient<RestorePast>>,
 }
 
 impl Backups {
     /// Encrypts a backup file if the node has a key.
-    pub(crate) fn encrypt(&self, chunks: Chunks) -> Chunks {
+    pub fn encrypt(&self, chunks: Chunks) -> Chunks {
         stream::encrypt(chunks, self.keys.clone())
     }
 }

@@ -10,7 +10,7 @@ use super::replica::{LocalReplica, ReplicaReport, Replicas};
 use super::{Gateway, RequestError};
 use crate::api::cluster::CompressionStatus;
 use crate::api::health::ClusterHealth;
-use crate::metrics::{BackupStatus, Limit, Metrics};
+use crate::metrics::BackupStatus;
 use crate::types::{MemberAttributes, NodeId, Revision};
 
 /// The part of the cluster's state that a node may lack until it has caught up with a leader once.
@@ -30,7 +30,6 @@ pub enum Backlog {
 
 /// How much a health check may cost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Depth {
     /// Members may reuse recent tests of their links and files.
     Periodic,
@@ -77,20 +76,13 @@ pub trait Diagnostics: Send + Sync {
     ) -> BoxFuture<'static, ClusterHealth>;
 }
 
-impl Metrics {
-    /// Reports that a limit is reached now, by the runtime's clock.
-    pub(crate) fn limit_reached(&self, limit: Limit) {
-        self.limit_reached_at(limit, tokio::time::Instant::now().into_std());
-    }
-}
-
 impl Gateway {
     /// Asks all members for their state, and returns the verdict on the cluster.
     pub async fn health(&self) -> ClusterHealth {
         self.health_at(Depth::Current).await
     }
 
-    pub(crate) async fn health_at(&self, depth: Depth) -> ClusterHealth {
+    pub async fn health_at(&self, depth: Depth) -> ClusterHealth {
         self.diagnostics.clone().health(self.replica.clone(), depth).await
     }
 

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use crate::sync::Mutex;
 
 /// The interval at which the end of a drain is checked.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A load balancer is assumed after this many successful probes, whose intervals are within these bounds. Closer ones count as one.
 const PROBES: usize = 3;
@@ -100,7 +100,7 @@ impl Drain {
         })
     }
 
-    pub fn is_stopping(&self) -> bool {
+    pub(crate) fn is_stopping(&self) -> bool {
         self.with_current(|progress| progress.cause) == Some(DrainCause::Shutdown)
     }
 

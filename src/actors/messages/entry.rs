@@ -49,11 +49,10 @@ impl fmt::Debug for EncodedBatch {
 }
 
 /// The id by which a node recognizes its own proposal in the log.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProposalId {
-    pub(crate) origin: u64,
-    pub(crate) sequence: u64,
+    pub origin: u64,
+    pub sequence: u64,
 }
 
 impl ProposalId {

@@ -15,7 +15,6 @@ use crate::api::top::{Grouping, Top};
 /// The peer protocol encodes this enum, so new variants must be appended.
 #[derive(Debug, Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
 #[rtype(result = "Result<String, RequestError>")]
-#[non_exhaustive]
 pub enum NodeRequest {
     Status,
     Stats,
@@ -33,7 +32,7 @@ pub enum NodeRequest {
 
 impl NodeRequest {
     /// Returns the time that the node spends on the request by design, which extends its timeout.
-    pub(crate) fn duration(&self) -> Duration {
+    pub fn duration(&self) -> Duration {
         match self {
             NodeRequest::Top { duration, .. } => Top::MAX_DURATION.min(*duration),
             _ => Duration::ZERO,
@@ -50,7 +49,6 @@ impl NodeRequest {
 /// Sends `request` to the member named `node`. The sender has authorized it.
 #[derive(Debug, Message)]
 #[rtype(result = "Result<String, RelayError>")]
-#[non_exhaustive]
 pub struct RelayRequest {
     pub node: String,
     pub request: NodeRequest,
@@ -58,7 +56,6 @@ pub struct RelayRequest {
 
 /// The reason why a relayed request failed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum RelayError {
     #[error("{reason}")]
     Unreachable { reason: String, was_sent: bool },

@@ -2,7 +2,7 @@
 //! membership changes.
 
 mod local;
-pub(crate) mod service;
+pub mod service;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,7 +17,7 @@ pub use self::local::{JoinFailure, LocalReplica, ObservedReplicas, UsersFileStat
 use super::RequestError;
 use super::diagnostics::Depth;
 use crate::api::health::{HealthProblem, RunningTask};
-pub(crate) use crate::eventual::NodeState;
+pub use crate::eventual::NodeState;
 pub use crate::eventual::{Dot, Origin, OriginHistory, Stamp, StoreId};
 use crate::protections::Protections;
 use crate::types::{ClusterId, Key};
@@ -35,9 +35,9 @@ pub struct Replicas {
     pub store_id: Recipient<GetStoreId>,
     pub join: Recipient<JoinReplica>,
     pub follow: Recipient<FollowCluster>,
-    pub(crate) force_leave: Recipient<ForceLeave>,
-    pub(crate) standalone: Recipient<DeclareStandalone>,
-    pub(crate) survey: Recipient<SurveyReplicas>,
+    pub force_leave: Recipient<ForceLeave>,
+    pub standalone: Recipient<DeclareStandalone>,
+    pub survey: Recipient<SurveyReplicas>,
     pub local: Arc<LocalReplica>,
 }
 

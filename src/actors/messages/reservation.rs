@@ -29,7 +29,7 @@ impl Reservation {
 
 impl Member {
     /// Returns the reservation if this member has not started yet.
-    pub(crate) fn reservation(&self) -> Option<Reservation> {
+    pub fn reservation(&self) -> Option<Reservation> {
         Reservation::from_name(&self.name).filter(|it| it.node_id == self.node_id)
     }
 }

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use super::Origin;
 
 /// The future response to a message, or an error if its actor has stopped.
-pub type Answer<M> = BoxFuture<'static, Result<<M as Message>::Result, MailboxError>>;
+pub(crate) type Answer<M> = BoxFuture<'static, Result<<M as Message>::Result, MailboxError>>;
 
 /// A message sink like [`Recipient`] that may handle messages in the sender's own task. The response must therefore be
 /// awaited, and dropping it cancels the work at its current point.
@@ -22,7 +22,7 @@ impl<M: Message> Service<M> {
     }
 
     /// Creates a service that also learns the client of each request.
-    pub(crate) fn with_origin(
+    pub fn with_origin(
         serve: impl Fn(M, Origin) -> Answer<M> + Send + Sync + 'static,
     ) -> Service<M> {
         Service { serve: Arc::new(serve) }
@@ -32,7 +32,7 @@ impl<M: Message> Service<M> {
         self.send_from(Origin::default(), message)
     }
 
-    pub(crate) fn send_from(&self, origin: Origin, message: M) -> Answer<M> {
+    pub fn send_from(&self, origin: Origin, message: M) -> Answer<M> {
         (self.serve)(message, origin)
     }
 }

@@ -12,7 +12,6 @@ use crate::types::{LogId, NodeId};
 /// To the storage actor: start receiving this snapshot, abandoning any transfer in progress.
 #[derive(Clone, Debug, Message, Serialize, Deserialize)]
 #[rtype(result = "Result<(), io::Error>")]
-#[non_exhaustive]
 pub struct SnapshotOffer {
     /// The random number of the transfer.
     pub transfer: u64,
@@ -42,7 +41,6 @@ pub struct GetReceiverState;
 
 /// A node's applied state and incomplete snapshot, from which a leader can continue.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ReceiverState {
     pub applied: Option<LogId>,
     pub pending: Option<PendingSnapshot>,
@@ -50,7 +48,6 @@ pub struct ReceiverState {
 
 /// A snapshot that a node is receiving.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct PendingSnapshot {
     pub offer: SnapshotOffer,
     pub received_bytes: u64,

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use super::RequestError;
 use crate::eventual::Stamp;
 pub use crate::storage::bolt::KeyValue;
-pub(crate) use crate::storage::cancellation::unless as unless_cancelled;
+pub use crate::storage::cancellation::unless as unless_cancelled;
 pub use crate::storage::kv::{ChangeId, ChangeKind, Version};
-pub(crate) use crate::storage::kv::{Measurement, Usage};
-pub(crate) use crate::storage::{without_blocking, without_large_values};
+pub use crate::storage::kv::{Measurement, Usage};
+pub use crate::storage::{without_blocking, without_large_values};
 use crate::types::{
     Key, KeyRange, Lease, LeaseId, Operation, Outcome, Record, RequestId, Revision,
 };
@@ -31,7 +31,6 @@ pub trait View: Send + Sync {
     fn scan(&self, range: &KeyRange, reverse: bool, keys_only: bool) -> Scan<'_>;
 
     /// Works like [`View::scan`] with `keys_only`, and also returns the length of each value.
-    #[doc(hidden)]
     fn scan_lengths(&self, range: &KeyRange, reverse: bool) -> LengthScan<'_> {
         let measure = |(key, mut record): (Key, Record)| {
             let value_bytes = std::mem::take(&mut record.value).len();
@@ -41,7 +40,6 @@ pub trait View: Send + Sync {
     }
 
     /// Advances the measurement of a range. Returns the result, or `None` if the caller should yield and call again.
-    #[doc(hidden)]
     fn measure(&self, measurement: &mut Measurement) -> Result<Option<Usage>, RequestError> {
         let mut usage = Usage::default();
         for entry in self.scan(measurement.range(), false, false) {
@@ -53,12 +51,7 @@ pub trait View: Send + Sync {
 
     /// Returns an uncached view of the same state, for a large scan: pages that are read from disk do not enter the
     /// cache.
-    fn uncached(&self) -> Arc<dyn View> {
-        self.in_passing()
-    }
-
-    /// Implements [`View::uncached`], which callers use.
-    fn in_passing(&self) -> Arc<dyn View>;
+    fn uncached(&self) -> Arc<dyn View>;
 
     /// Returns the state immediately after `revision`, if that is within retained history.
     fn at(&self, revision: Revision) -> Result<Arc<dyn View>, NotKept> {
@@ -75,7 +68,6 @@ pub trait View: Send + Sync {
 
     /// Returns the first and the last revision at which `range` may be as it was at a wall-clock time. The first is `None` if
     /// it may precede the history.
-    #[doc(hidden)]
     fn revisions_at(
         &self,
         _unix_ms: u64,
@@ -121,7 +113,6 @@ pub type LeaseKeys = Box<dyn Iterator<Item = Result<Key, RequestError>>>;
 pub type Scan<'a> = Box<dyn Iterator<Item = Result<(Key, Record), RequestError>> + 'a>;
 
 /// The iterator of [`View::scan_lengths`]. It stops after the first error.
-#[doc(hidden)]
 pub type LengthScan<'a> = Box<dyn Iterator<Item = Result<(Key, Record, usize), RequestError>> + 'a>;
 
 /// The iterator of [`View::history`]. It stops after the first error.

@@ -59,7 +59,6 @@ pub trait WatchStream: Stream<Item = Result<Arc<Batch>, RequestError>> + Send {
     }
 
     /// Names the connection that the watch shares with others, which makes its events cheaper to send.
-    #[doc(hidden)]
     fn set_connection(&self, _id: u64) {}
 }
 
@@ -153,14 +152,14 @@ impl Batch {
     }
 
     /// Returns a batch without the first `count` events.
-    pub(crate) fn without_first(&self, count: usize, through: Revision) -> Batch {
+    pub fn without_first(&self, count: usize, through: Revision) -> Batch {
         let rest =
             Batch::new(self.events[count..].to_vec(), through, self.with_previous, self.is_own);
         Batch { share: self.share.as_ref().map(|share| share.another(rest.len_bytes)), ..rest }
     }
 
     /// Returns whether the batch counts in the memory budget for watchers.
-    pub(crate) fn is_counted(&self) -> bool {
+    pub fn is_counted(&self) -> bool {
         !self.is_own || self.share.is_some()
     }
 

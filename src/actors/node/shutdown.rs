@@ -22,7 +22,6 @@ impl Node {
     }
 
     /// If a load balancer can send the clients to another node, reports not ready and waits until they have left.
-    #[doc(hidden)]
     pub async fn drain(&self) {
         let (context, admin) = (&self.context, Admin::new(self.context.clone()));
         let is_complete = || context.drain.poll(DrainCause::Shutdown);

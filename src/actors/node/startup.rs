@@ -102,7 +102,7 @@ pub(super) async fn listen(
 }
 
 impl Startup {
-    pub fn new(
+    pub(crate) fn new(
         options: NodeOptions,
         env: Environment,
         start: StartOptions,
@@ -145,7 +145,7 @@ impl Startup {
         }
     }
 
-    pub fn start_log(&mut self, writer: LogWriter) -> Addr<LogActor> {
+    pub(crate) fn start_log(&mut self, writer: LogWriter) -> Addr<LogActor> {
         let env = LogEnvironment {
             disk: self.env.disk.clone(),
             options: self.options.log.clone(),
@@ -160,7 +160,7 @@ impl Startup {
         })
     }
 
-    pub fn start_storage(
+    pub(crate) fn start_storage(
         &mut self,
         kv: Kv,
         log: &Addr<LogActor>,
@@ -192,7 +192,7 @@ impl Startup {
         (storage, subscriptions, disks)
     }
 
-    pub fn start_watch(&mut self, subscriptions: &Subscriptions) -> Addr<WatchActor> {
+    pub(crate) fn start_watch(&mut self, subscriptions: &Subscriptions) -> Addr<WatchActor> {
         let (reader, applied) = (self.reader.clone(), subscriptions.applied.clone());
         let (memory, metrics) = (self.start.memory, self.env.metrics.clone());
         start_actor(&self.options.threads, &mut self.arbiters, c"watch", move || {
@@ -201,7 +201,7 @@ impl Startup {
     }
 
     /// Creates the state that the actors and tasks share, and starts the task that serves its read queue.
-    pub fn start_context(
+    pub(crate) fn start_context(
         &self,
         storage: &Addr<StorageActor>,
         subscriptions: &Subscriptions,
@@ -273,7 +273,11 @@ impl Startup {
         }
     }
 
-    pub fn start_raft(&self, context: &Arc<Context>, log: &Addr<LogActor>) -> Addr<RaftActor> {
+    pub(crate) fn start_raft(
+        &self,
+        context: &Arc<Context>,
+        log: &Addr<LogActor>,
+    ) -> Addr<RaftActor> {
         let actor = RaftActor::new(context.clone(), self.identity_store.clone(), log.clone());
         match &self.options.threads {
             Threads::Here => actor.start(),
@@ -281,7 +285,7 @@ impl Startup {
         }
     }
 
-    pub fn start_membership(
+    pub(crate) fn start_membership(
         &self,
         context: &Arc<Context>,
         raft: &Addr<RaftActor>,
@@ -311,7 +315,7 @@ impl Startup {
         .start()
     }
 
-    pub fn start_peer_server(
+    pub(crate) fn start_peer_server(
         &self,
         listener: Box<dyn Listener>,
         context: &Arc<Context>,

@@ -209,7 +209,7 @@ pub async fn read_header(
 }
 
 /// Reads the payload that [`read_header`] announced, and verifies the checksum.
-pub async fn read_payload(
+pub(crate) async fn read_payload(
     reader: &mut (impl AsyncRead + Unpin),
     header: FrameHeader,
 ) -> Result<Frame, FrameError> {

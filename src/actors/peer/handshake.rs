@@ -207,7 +207,7 @@ async fn receive_message<T: DeserializeOwned>(
 }
 
 /// Tells a caller that it uses the wrong transport, or may not use this port. A connection that merely closes would look like a proxy without a node.
-pub(crate) async fn refuse(stream: &mut dyn Stream, why: &str) {
+pub async fn refuse(stream: &mut dyn Stream, why: &str) {
     let _ = send_message(stream, &Reply::Reject(Reject::Other { why: why.into() })).await;
 }
 

@@ -37,7 +37,7 @@ use crate::progress::Progress;
 use crate::types::Level;
 
 /// The maximum number of requests waiting for a connection or for the writer.
-pub const QUEUE_REQUESTS: usize = 1024;
+pub(crate) const QUEUE_REQUESTS: usize = 1024;
 
 /// The time without progress after which a request timeout marks the connection as dead.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -93,9 +93,9 @@ pub struct Link {
     address: Arc<str>,
     calls: mpsc::Sender<Call>,
     stalled: Arc<Notify>,
-    pub(crate) state: Arc<ConnectionState>,
+    pub state: Arc<ConnectionState>,
     metrics: Arc<Metrics>,
-    pub(crate) traffic: Arc<PeerTraffic>,
+    pub traffic: Arc<PeerTraffic>,
 }
 
 impl Link {

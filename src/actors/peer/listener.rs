@@ -50,7 +50,7 @@ pub const MAX_HANDSHAKES: usize = 64;
 
 /// The maximum number of concurrent requests per connection. It exceeds the writes and renewals that a follower has in flight by
 /// default, so that they wait in the leader's fair queue, and not in the connection.
-pub const MAX_IN_FLIGHT: usize = 4096;
+pub(crate) const MAX_IN_FLIGHT: usize = 4096;
 
 /// The idle time after which a caller is presumed to have vanished, as after a power failure. It is well above the time
 /// after which a live caller closes an idle connection.
@@ -62,7 +62,7 @@ const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The time that a caller has to replace its connection after a certificate renewal. The connection is then closed,
 /// because the certificate that authenticated it may have been revoked.
-pub const REPLACED_WITHIN: Duration = Duration::from_mins(1);
+pub(crate) const REPLACED_WITHIN: Duration = Duration::from_mins(1);
 
 /// The interval between receipts. Several fit into the time after which a caller takes its connection for dead. The caller cannot
 /// tell by itself, because the buffers of its kernel and of proxies may hold megabytes.

@@ -14,21 +14,15 @@
 //! keeps unauthorized nodes out, provided that the network is trusted not to read or modify traffic. Any other network
 //! requires the TLS implementation of [`net`].
 
-#[doc(hidden)]
 pub mod dial;
-#[doc(hidden)]
 pub mod frame;
-#[doc(hidden)]
 pub mod handshake;
-#[doc(hidden)]
 pub mod link;
-#[doc(hidden)]
 pub mod listener;
 pub mod net;
 mod refusals;
 mod secret;
 mod tracked;
-#[doc(hidden)]
 pub mod versions;
 
 use std::future::Future;

@@ -19,7 +19,7 @@ pub(super) struct Refusals(Mutex<BTreeMap<(String, String), Instant>>);
 
 impl Refusals {
     /// Logs a refusal, at debug level if it is a repeat.
-    pub fn log(&self, level: log::Level, from: &str, reason: &str) {
+    pub(crate) fn log(&self, level: log::Level, from: &str, reason: &str) {
         let is_shown = level < log::Level::Debug && self.admit(from, reason);
         let level = if is_shown { level } else { log::Level::Debug };
         log::log!(target: "conuredb::actors::peer::listener", level, "refused peer connection from {from}: {reason}");

@@ -17,7 +17,7 @@ pub(super) struct TrackedStream {
 }
 
 impl TrackedStream {
-    pub fn new(stream: Box<dyn Stream>, progress: Progress) -> TrackedStream {
+    pub(crate) fn new(stream: Box<dyn Stream>, progress: Progress) -> TrackedStream {
         TrackedStream { stream, progress, was_full: false }
     }
 

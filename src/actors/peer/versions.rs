@@ -37,12 +37,12 @@ impl Versions {
     }
 
     /// Returns the versions that members may use. All of them support at least the cluster's protocol level.
-    pub fn of_members(&self) -> RangeInclusive<Level> {
+    pub(crate) fn of_members(&self) -> RangeInclusive<Level> {
         self.level().max(OLDEST_LIVE_LEVEL)..=self.newest
     }
 
     /// Returns the version to try first for `address`.
-    pub fn first_for(&self, address: &str) -> Level {
+    pub(crate) fn first_for(&self, address: &str) -> Level {
         let cached = self.older_versions.lock().get(address).copied();
         cached.map_or(self.newest, |version| version.max(*self.of_members().start()))
     }

@@ -59,10 +59,10 @@ const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The actor that starts, stops and resets this node's Raft instance.
 #[derive(derive_more::Deref)]
-pub struct RaftActor(Shared);
+pub(crate) struct RaftActor(Shared);
 
 impl RaftActor {
-    pub fn new(
+    pub(crate) fn new(
         context: Arc<Context>,
         identity_store: Arc<IdentityStore>,
         log_actor: Addr<LogActor>,
@@ -96,7 +96,7 @@ impl Actor for RaftActor {
 
 /// The actor's state, which its futures share.
 #[derive(Clone)]
-pub struct Shared {
+pub(crate) struct Shared {
     pub(super) context: Arc<Context>,
     pub(super) identity_store: Arc<IdentityStore>,
     spawner: Spawner,

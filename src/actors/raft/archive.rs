@@ -31,7 +31,7 @@ pub struct Leadership {
 
 impl Context {
     /// Returns the term in which this node was elected, until it learns of a later one.
-    pub(crate) fn leadership(&self) -> Option<Leadership> {
+    pub fn leadership(&self) -> Option<Leadership> {
         let cluster_id = self.identity.borrow().cluster_id;
         let metrics = self.raft().ok()?.metrics();
         let metrics = metrics.borrow_watched();
@@ -90,7 +90,7 @@ pub(crate) fn is_idle_entry(entry: &LogEntry) -> bool {
 /// A request to bootstrap a cluster with a restored state, whose only member is `node_id`.
 #[derive(Message)]
 #[rtype(result = "Result<(), RequestError>")]
-pub struct BootstrapRestored {
+pub(crate) struct BootstrapRestored {
     pub import: Import,
     pub node_id: NodeId,
 }

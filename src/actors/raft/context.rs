@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 pub use self::status::peer_progress;
-pub(crate) use self::timing::{MAX_VOTE_PROMISE, scaled};
+pub use self::timing::{MAX_VOTE_PROMISE, scaled};
 pub use self::timing::{RaftTiming, USUAL_CHECKPOINT_BYTES, USUAL_CHECKPOINT_ENTRIES};
 use super::batching::propose::RaftHandle;
 use super::conditions::Conditions;
@@ -164,7 +164,7 @@ impl Context {
     }
 
     /// Returns this node's Raft address, if the membership has another one.
-    pub(crate) fn moved_to(&self) -> Option<String> {
+    pub fn moved_to(&self) -> Option<String> {
         let metrics = self.raft.load_full()?.metrics();
         readiness::moved_to(self, &WatchReceiver::borrow_watched(&metrics))
     }
@@ -194,7 +194,7 @@ impl Context {
     /// This node qualifies only within its leader lease: afterwards the others may have a new leader, and requests here
     /// would wait in vain. Another node qualifies only with recent contact, because openraft reports the last leader
     /// until an election succeeds, which never happens without a quorum.
-    pub fn leader_by(&self, metrics: &Metrics) -> Option<NodeId> {
+    pub(crate) fn leader_by(&self, metrics: &Metrics) -> Option<NodeId> {
         let leader = metrics.current_leader?;
         let leads = match leader == metrics.id {
             true => self.holds_lease(metrics),
@@ -213,7 +213,7 @@ impl Context {
     }
 
     /// Sleeps until the next tick of a periodic check with the interval `interval`.
-    pub async fn next_tick(&self, interval: Duration) {
+    pub(crate) async fn next_tick(&self, interval: Duration) {
         sleep_until(next_tick_after(Instant::now(), self.started, interval)).await;
     }
 
@@ -224,13 +224,13 @@ impl Context {
     }
 
     /// Returns the time since this node was last elected.
-    pub fn led_for(&self) -> Duration {
+    pub(crate) fn led_for(&self) -> Duration {
         let elected = Duration::from_millis(self.elected_ms.load(Ordering::Relaxed));
         self.started.elapsed().saturating_sub(elected)
     }
 
     /// Records that this node has just been elected.
-    pub fn note_elected(&self) {
+    pub(crate) fn note_elected(&self) {
         self.elected_ms.store(self.started.elapsed().as_millis() as u64, Ordering::Relaxed);
     }
 
@@ -270,7 +270,7 @@ impl Context {
     }
 
     /// Returns the maximum age of the local state, or `None` if that is unknown, as during startup.
-    pub fn staleness(&self) -> Option<Duration> {
+    pub(crate) fn staleness(&self) -> Option<Duration> {
         let Some(raft) = self.raft.load_full() else {
             return self.state_age().map(|age| self.with_pauses(age));
         };
@@ -299,7 +299,7 @@ impl Context {
     }
 
     /// Records an incoming connection from a member, and the address that it advertises.
-    pub fn note_connection(&self, info: &PeerInfo) {
+    pub(crate) fn note_connection(&self, info: &PeerInfo) {
         self.failure_tracker.note_connected(info);
         self.peers.note_advertised(info);
         self.reachability.note_caller(info.node_id);

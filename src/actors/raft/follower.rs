@@ -29,19 +29,19 @@ pub(super) struct Follower<'a> {
 
 impl Follower<'_> {
     /// Returns an error if Raft is not running.
-    pub fn new(context: &Context) -> Result<Follower<'_>, RequestError> {
+    pub(crate) fn new(context: &Context) -> Result<Follower<'_>, RequestError> {
         let raft = context.raft()?;
         Ok(Follower { context, id: *raft.node_id(), raft })
     }
 
-    pub async fn append(
+    pub(crate) async fn append(
         &self,
         rpc: AppendEntriesRequest<TypeConfig>,
     ) -> Result<Response, RequestError> {
         self.append_entries(rpc).await.map(Response::Append)
     }
 
-    pub async fn heartbeat(
+    pub(crate) async fn heartbeat(
         &self,
         rpc: AppendEntriesRequest<TypeConfig>,
     ) -> Result<Response, RequestError> {
@@ -54,18 +54,18 @@ impl Follower<'_> {
         Ok(Response::Heartbeat { response, promise_ms: promise.as_millis() as u64 })
     }
 
-    pub async fn vote(&self, rpc: VoteRequest) -> Result<Response, RequestError> {
+    pub(crate) async fn vote(&self, rpc: VoteRequest) -> Result<Response, RequestError> {
         self.refuse_vote_after_restart(&rpc)?;
         Ok(self.respond_to_vote(self.raft.vote(self.candidacy(rpc)?).await.map_err(raft_stopped)?))
     }
 
-    pub async fn pre_vote(&self, rpc: VoteRequest) -> Result<Response, RequestError> {
+    pub(crate) async fn pre_vote(&self, rpc: VoteRequest) -> Result<Response, RequestError> {
         self.refuse_vote_after_restart(&rpc)?;
         Ok(Response::Vote(self.raft.pre_vote(self.candidacy(rpc)?).await.map_err(raft_stopped)?))
     }
 
     /// A recent restart needs no refusal here: `takeover::vote` waits for the read lease itself.
-    pub async fn takeover_vote(
+    pub(crate) async fn takeover_vote(
         &self,
         leader: NodeId,
         rpc: VoteRequest,
@@ -73,7 +73,7 @@ impl Follower<'_> {
         Ok(self.respond_to_vote(takeover::vote(self.context, leader, self.candidacy(rpc)?).await?))
     }
 
-    pub async fn transfer(
+    pub(crate) async fn transfer(
         &self,
         request: TransferLeaderRequest<TypeConfig>,
     ) -> Result<Response, RequestError> {
@@ -82,7 +82,7 @@ impl Follower<'_> {
         Ok(Response::TransferLeader(result))
     }
 
-    pub async fn install_snapshot(
+    pub(crate) async fn install_snapshot(
         &self,
         transfer: u64,
         vote: Vote,

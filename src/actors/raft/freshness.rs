@@ -26,7 +26,7 @@ pub struct Freshness {
 
 /// The times at which the commit index advanced, from which follows how late the store is.
 #[derive(Default)]
-pub struct ApplyLag(Mutex<VecDeque<Commit>>);
+pub(crate) struct ApplyLag(Mutex<VecDeque<Commit>>);
 
 struct Commit {
     at: Instant,
@@ -38,7 +38,7 @@ impl ApplyLag {
     /// The number of commits whose times are kept. Older ones count as made at the time of the oldest.
     const MAX_COMMITS: usize = 1_024;
 
-    pub fn note_commit(&self, end: u64, applied_end: u64) {
+    pub(crate) fn note_commit(&self, end: u64, applied_end: u64) {
         let mut commits = self.waiting(applied_end);
         if commits.len() == Self::MAX_COMMITS {
             commits[1].at = commits[0].at;
@@ -48,7 +48,7 @@ impl ApplyLag {
     }
 
     /// Returns how long the oldest committed entry that is not applied has been waiting.
-    pub fn get(&self, applied_end: u64) -> Duration {
+    pub(crate) fn get(&self, applied_end: u64) -> Duration {
         self.waiting(applied_end).front().map_or(Duration::ZERO, |commit| commit.at.elapsed())
     }
 
@@ -94,16 +94,8 @@ impl Freshness {
         state.note_applied(applied_end);
     }
 
-    /// Records leader contact, and that the commit index plus one is `committed_end` at this moment, if that is known.
-    pub fn note_contact(&self, committed_end: Option<u64>, applied_end: u64) {
-        self.note_message();
-        if let Some(end) = committed_end {
-            self.note_committed(Instant::now(), end, applied_end);
-        }
-    }
-
     /// Returns the time since the last leader contact.
-    pub fn time_since_contact(&self) -> Option<Duration> {
+    pub(crate) fn time_since_contact(&self) -> Option<Duration> {
         self.state.lock().last_contact.map(|at| at.elapsed())
     }
 
@@ -148,22 +140,26 @@ mod tests {
         let second = Duration::from_secs(1);
         let freshness = Freshness::default();
         assert_eq!((freshness.time_since_contact(), freshness.age(9)), (None, None));
-        freshness.note_contact(None, 9);
+        freshness.note_message();
         assert_eq!(freshness.time_since_contact(), Some(Duration::ZERO));
         assert_eq!(freshness.age(9), None, "the leader does not know the commit index");
-        freshness.note_contact(Some(10), 9);
+        freshness.note_message();
+        freshness.note_committed(Instant::now(), 10, 9);
         assert_eq!(freshness.age(9), None);
         advance(second).await;
-        freshness.note_contact(Some(20), 9);
+        freshness.note_message();
+        freshness.note_committed(Instant::now(), 20, 9);
         assert_eq!(
             freshness.age(10),
             Some(second),
             "the first commit index is applied, the second is not"
         );
-        freshness.note_contact(Some(20), 20);
+        freshness.note_message();
+        freshness.note_committed(Instant::now(), 20, 20);
         assert_eq!(freshness.age(20), Some(Duration::ZERO));
         advance(second).await;
-        freshness.note_contact(Some(30), 20);
+        freshness.note_message();
+        freshness.note_committed(Instant::now(), 30, 20);
         advance(second).await;
         assert_eq!(freshness.time_since_contact(), Some(second));
         assert_eq!(freshness.age(20), Some(2 * second));

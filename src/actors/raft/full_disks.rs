@@ -16,7 +16,7 @@ use crate::types::NodeId;
 
 impl Context {
     /// Returns whether this node's disk is full.
-    pub(crate) fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         self.space.is_full()
     }
 

@@ -4,14 +4,14 @@
 //! The target must therefore have responded recently. If it still fails to take over, an election follows, which any voter
 //! may win. [`fitness`] decides when a node hands over by itself, and when it may campaign.
 
-pub mod apply_stall;
-pub mod detector;
-pub mod failure_tracker;
-pub mod fitness;
+pub(crate) mod apply_stall;
+pub(crate) mod detector;
+pub(crate) mod failure_tracker;
+pub(crate) mod fitness;
 pub(crate) mod heartbeats;
-pub mod log_stall;
+pub(crate) mod log_stall;
 mod standby;
-pub mod takeover;
+pub(crate) mod takeover;
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -39,7 +39,7 @@ pub(super) fn time_since_response(
 }
 
 /// Transfers leadership to `to` and waits until it is the leader.
-pub async fn transfer_leadership(
+pub(crate) async fn transfer_leadership(
     context: &Context,
     raft: &Raft,
     to: &Member,
@@ -114,7 +114,7 @@ fn best_successor_avoiding(context: &Context, raft: &Raft, stopping: &[NodeId]) 
 }
 
 /// Transfers leadership to the best successor. Does nothing if there is none or this node is not the leader.
-pub async fn step_aside(context: &Context, raft: &Raft, deadline: Instant) {
+pub(crate) async fn step_aside(context: &Context, raft: &Raft, deadline: Instant) {
     step_aside_avoiding(context, raft, &[], deadline).await;
 }
 
@@ -138,7 +138,7 @@ pub(crate) async fn step_aside_avoiding(
 /// `may_abandon` means that the caller does not depend on the response: it can resend the request or find the outcome
 /// in its own log. Otherwise the request is abandoned only if the old leader is known to have failed, because a leader
 /// that merely transferred leadership will still report the outcome.
-pub async fn unless_replaced<T>(
+pub(crate) async fn unless_replaced<T>(
     context: &Context,
     raft: &Raft,
     leader: NodeId,

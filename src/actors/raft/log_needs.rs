@@ -89,7 +89,7 @@ pub(super) struct SnapshotTransfer {
 
 impl SnapshotTransfer {
     /// Resolves when the entries after the snapshot have been purged. The member then needs another snapshot.
-    pub async fn cancelled(&mut self) {
+    pub(crate) async fn cancelled(&mut self) {
         if (&mut self.cancelled).await.is_err() {
             // The member is no longer tracked, for some other reason.
             std::future::pending().await

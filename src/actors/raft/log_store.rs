@@ -97,7 +97,10 @@ impl LogStore {
     }
 
     /// Appends entries before Raft is started on the log, and waits until they are durable.
-    pub async fn begin_with(&self, entries: impl IntoIterator<Item = Entry>) -> io::Result<()> {
+    pub(crate) async fn begin_with(
+        &self,
+        entries: impl IntoIterator<Item = Entry>,
+    ) -> io::Result<()> {
         self.stage(encode_entries(entries)?)?;
         persist(&self.actor).await
     }

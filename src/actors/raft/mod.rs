@@ -28,10 +28,10 @@
 //!
 //! openraft runs on a runtime supplied by the outermost layer. In a real node that is the `consensus` thread.
 
-pub mod actor;
+pub(crate) mod actor;
 mod applied_log;
 pub(super) mod archive;
-pub mod batching;
+pub(crate) mod batching;
 pub(crate) mod blocking;
 mod check_in;
 mod conditions;
@@ -40,7 +40,7 @@ mod conformance;
 pub mod context;
 mod follower;
 mod format;
-pub mod freshness;
+pub(crate) mod freshness;
 mod full_disks;
 mod link_test;
 
@@ -48,7 +48,7 @@ pub(crate) mod leadership;
 mod log_needs;
 pub mod log_store;
 pub mod members;
-pub mod monitor;
+pub(crate) mod monitor;
 pub mod observer;
 pub(super) mod outlook;
 pub(super) mod parts;
@@ -61,16 +61,16 @@ pub mod read;
 mod read_ahead;
 pub(super) mod relay;
 pub(super) mod replay;
-pub mod replication;
+pub(crate) mod replication;
 pub(super) mod report;
 pub mod rpc;
-pub mod serve;
-pub mod services;
+pub(crate) mod serve;
+pub(crate) mod services;
 pub(crate) mod start_review;
 mod state;
 pub mod state_machine;
 pub(super) mod survey;
-pub mod timing;
+pub(crate) mod timing;
 mod tracker;
 pub mod types;
 pub(super) mod voters;

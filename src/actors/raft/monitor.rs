@@ -46,7 +46,7 @@ const LOW_SPACE_DIVISOR: u64 = 8;
 const BUSY_BYTES: u64 = 256 * 1024;
 
 /// Updates the metrics until this Raft instance stops.
-pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
+pub(crate) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     let mut changes = raft.metrics();
     let mut leader: Option<NodeId> = None;
     let mut is_leader_logged = true;
@@ -190,7 +190,7 @@ impl CheckpointTrigger {
 }
 
 /// Triggers checkpoints by log size and purges the log, until this Raft instance stops.
-pub async fn checkpoints(context: Arc<Context>, raft: Arc<RaftHandle>) {
+pub(crate) async fn checkpoints(context: Arc<Context>, raft: Arc<RaftHandle>) {
     let (mut trigger, mut counted_bytes) = (CheckpointTrigger::default(), 0);
     loop {
         context.next_tick(CHECK_INTERVAL).await;

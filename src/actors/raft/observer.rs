@@ -10,7 +10,6 @@ use crate::types::NodeId;
 
 /// A step of one incarnation.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub enum Event {
     /// Raft starts with this stored term. `last_index` is the last entry in the log or the store.
     Started { term: u64, last_index: Option<u64>, has_lease_reads: bool },
@@ -38,7 +37,6 @@ pub enum Event {
 
 /// A place at which a real node can be held up by its threads or its disk, while its other tasks continue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DelayPoint {
     /// Between the end of the old leader's lease and the vote for its successor.
     Takeover,

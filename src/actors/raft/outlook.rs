@@ -45,7 +45,6 @@ pub type StartCheck =
 
 /// How a node would meet its peers after a restart.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct NextStart {
     pub secret: Secret,
     pub network: Arc<dyn Network>,

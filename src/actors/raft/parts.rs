@@ -59,7 +59,7 @@ impl Elections {
         times.truncate(MAX_ELECTIONS);
     }
 
-    pub fn count_recent(&self) -> usize {
+    pub(crate) fn count_recent(&self) -> usize {
         self.times.lock().partition_point(|at| at.elapsed() < ELECTION_WINDOW)
     }
 }

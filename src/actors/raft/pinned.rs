@@ -23,7 +23,7 @@ use crate::storage::error::StorageError;
 use crate::storage::kv::KvSnapshot;
 
 /// Returns the client-facing view of the state that satisfies a read's consistency level.
-pub async fn view(context: Arc<Context>, message: Read) -> Result<ReadView, RequestError> {
+pub(crate) async fn view(context: Arc<Context>, message: Read) -> Result<ReadView, RequestError> {
     let Pinned { state, life: generation, stale_for } = read(&context, message).await?;
     let now_ms = context.log_ms().max(state.clock_ms());
     let view: Arc<dyn View> = Arc::new(PinnedView(state.observed_at(now_ms)));

@@ -35,7 +35,7 @@ const MISSED_STATE_DIVISOR: u64 = 2;
 const MAX_MISSED_BYTES: u64 = 128 << 30;
 
 /// The sizes on which the purge decision is based.
-pub struct LogSize {
+pub(crate) struct LogSize {
     pub on_disk_bytes: u64,
     /// The log size after which a checkpoint is due.
     pub checkpoint_bytes: u64,
@@ -48,7 +48,7 @@ pub struct LogSize {
 
 impl LogSize {
     /// Returns the size by which the log exceeds its usual maximum, which is unlimited once the disk is getting full.
-    pub fn excess_bytes(&self) -> u64 {
+    pub(crate) fn excess_bytes(&self) -> u64 {
         let usual = PURGE_FACTOR.saturating_mul(self.checkpoint_bytes);
         if self.on_disk_bytes > self.free_bytes {
             u64::MAX

@@ -9,8 +9,8 @@
 
 pub(super) mod backpressure;
 pub(crate) mod lease;
-pub mod quorum;
-pub mod rounds;
+pub(crate) mod quorum;
+pub(crate) mod rounds;
 
 use std::time::Duration;
 

@@ -22,7 +22,7 @@ pub(super) struct ReadAheadSender {
 impl ReadAheadSender {
     /// Announces an entry if at least a quarter of the store is not in the cache. Otherwise decoding it twice costs more than
     /// it saves.
-    pub fn announce(&self, entry: &Entry) {
+    pub(crate) fn announce(&self, entry: &Entry) {
         let usage = self.space.store_usage.get();
         let is_cold = usage.uncached_bytes >= usage.live_bytes / 4;
         if is_cold && let EntryPayload::Normal(batch) = &entry.payload {

@@ -128,7 +128,7 @@ impl Leadership {
 }
 
 impl Context {
-    pub(crate) fn set_backup(&self, status: BackupStatus) {
+    pub fn set_backup(&self, status: BackupStatus) {
         self.metrics.set_backup(&status);
         *self.backup.status.lock() = Some(status);
     }
@@ -147,7 +147,7 @@ impl Context {
     }
 
     /// Tests this node's disks, and describes the node. Takes at most [`PROBE_TIMEOUT`].
-    pub(crate) async fn report(self: &Arc<Self>) -> Report {
+    pub async fn report(self: &Arc<Self>) -> Report {
         let store_probe = self.disks.probe_store(&self.space.disk);
         let (probe, store_disk_error, leadership) =
             tokio::join!(biased; self.disks.probe_log(), store_probe, self.report_as_leader());

@@ -285,7 +285,6 @@ pub enum Response {
 
 /// A candidate's request for a vote or a pre-vote.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct VoteRequest {
     #[serde(with = "format")]
     pub vote: Vote,
@@ -304,7 +303,6 @@ impl VoteRequest {
 
 /// A follower's response to an append.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum AppendEntriesResponse {
     /// The follower's log is durable up to the end of the request.
     Success,
@@ -342,7 +340,7 @@ impl Request {
     }
 
     /// Returns whether this request is sent on behalf of a client.
-    pub fn is_client_request(&self) -> bool {
+    pub(crate) fn is_client_request(&self) -> bool {
         matches!(
             self,
             Request::Write { .. }
@@ -361,7 +359,7 @@ impl Request {
     }
 
     /// Returns whether a node outside the cluster may send this request on an introduction connection.
-    pub fn is_allowed_from_non_members(&self) -> bool {
+    pub(crate) fn is_allowed_from_non_members(&self) -> bool {
         matches!(
             self,
             Request::Invite { .. }
@@ -377,7 +375,7 @@ impl Request {
 
 impl Response {
     /// Returns whether its indexes and times leave room for arithmetic. `format` checks those of Raft's own messages.
-    pub(crate) fn is_in_range(&self) -> bool {
+    pub fn is_in_range(&self) -> bool {
         const LIMIT: u64 = 1 << 60;
         match *self {
             Response::ReadIndex { index }

@@ -37,7 +37,7 @@ const MAX_REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 /// An invitation for this node to join a cluster. The reply is the incarnation with which it joins.
 #[derive(Message)]
 #[rtype(result = "Result<NodeId, RequestError>")]
-pub struct Invitation {
+pub(crate) struct Invitation {
     pub cluster_id: ClusterId,
     /// See [`Request::Invite`].
     pub replaces: Option<NodeId>,
@@ -55,7 +55,7 @@ pub struct SelfJoin {
 }
 
 /// The handler of peer requests, with the actors that it dispatches to.
-pub struct PeerService {
+pub(crate) struct PeerService {
     pub context: Arc<Context>,
     pub invitation: Recipient<Invitation>,
     pub assign_id: Recipient<AssignId>,
@@ -69,7 +69,7 @@ pub struct PeerService {
 
 impl PeerService {
     /// Returns the function that the peer listener calls for every request.
-    pub fn into_serve(self) -> Serve {
+    pub(crate) fn into_serve(self) -> Serve {
         let service = Arc::new(self);
         Arc::new(
             move |info: PeerInfo, purpose: Purpose, payload: Bytes| -> BoxFuture<'static, Bytes> {

@@ -17,7 +17,7 @@ use crate::actors::messages::{Consistency, Origin, Read, RequestError, Service, 
 use crate::actors::storage::ClockOffset;
 use crate::metrics::InFlight;
 
-pub fn writes(context: &Arc<Context>, actor: &Addr<RaftActor>) -> Service<Write> {
+pub(crate) fn writes(context: &Arc<Context>, actor: &Addr<RaftActor>) -> Service<Write> {
     service(context, actor, async |context, message: Write, origin| {
         let deadline = Instant::now() + message.timeout;
         let outcome = write::write(&context, origin, &message).await?;
@@ -31,7 +31,7 @@ pub fn writes(context: &Arc<Context>, actor: &Addr<RaftActor>) -> Service<Write>
     })
 }
 
-pub fn reads(context: &Arc<Context>, actor: &Addr<RaftActor>) -> Service<Read> {
+pub(crate) fn reads(context: &Arc<Context>, actor: &Addr<RaftActor>) -> Service<Read> {
     service(context, actor, |context, message, _| pinned::view(context, message))
 }
 

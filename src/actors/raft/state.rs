@@ -11,7 +11,7 @@ use crate::actors::messages::NodeState;
 
 impl Context {
     /// Returns the index of the last entry that this node knows to be committed, unless Raft is stopped.
-    pub(crate) fn commit_index(&self) -> Option<u64> {
+    pub fn commit_index(&self) -> Option<u64> {
         let committed = self.raft.load_full()?.metrics().borrow_watched().local_committed;
         Some(committed.map_or(0, |id| id.index))
     }

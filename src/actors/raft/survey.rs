@@ -114,31 +114,31 @@ impl Survey {
     }
 
     /// Returns whether a member's store has stalled, but its log still helps to commit. That ends when its queues are full.
-    pub fn logs_despite_stall(&self, node_id: NodeId) -> bool {
+    pub(crate) fn logs_despite_stall(&self, node_id: NodeId) -> bool {
         let lag = self.leader().and_then(|(_, _, leadership)| *leadership.lags.get(&node_id)?);
         self.report(node_id).is_some_and(|it| it.is_stalled)
             && lag.is_some_and(|lag| lag <= MAX_LAG)
     }
 
     /// Returns how late a member is according to the leader, unless it knows of a fault of its own.
-    pub fn lateness(&self, node_id: NodeId) -> Option<Lateness> {
+    pub(crate) fn lateness(&self, node_id: NodeId) -> Option<Lateness> {
         let has_fault = |it: &Report| it.store_error.is_some() || it.is_full || !it.participates;
         let lateness = *self.leader()?.2.late.get(&node_id)?;
         (!self.report(node_id).is_some_and(has_fault)).then_some(lateness)
     }
 
     /// Returns whether a member is about to exit. It still votes and stores entries, but nothing may count on it.
-    pub fn is_stopping(&self, node_id: NodeId) -> bool {
+    pub(crate) fn is_stopping(&self, node_id: NodeId) -> bool {
         self.report(node_id).is_some_and(|report| report.is_stopping)
     }
 
     /// Returns whether a member can store a put.
-    pub fn has_space(&self, node_id: NodeId) -> bool {
+    pub(crate) fn has_space(&self, node_id: NodeId) -> bool {
         self.can_store(node_id) && self.report(node_id).is_none_or(|report| !report.is_full)
     }
 
     /// Returns whether a member can store the next entry: its disk works, and it keeps up with the leader.
-    pub fn can_store(&self, node_id: NodeId) -> bool {
+    pub(crate) fn can_store(&self, node_id: NodeId) -> bool {
         let leader = self.leader();
         let lag = leader.and_then(|(_, _, leadership)| leadership.lags.get(&node_id).copied());
         let Some(report) = self.report(node_id) else {

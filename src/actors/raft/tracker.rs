@@ -35,7 +35,7 @@ pub struct ProposalTag {
 }
 
 /// A pending proposal. Dropping it ends the tracking.
-pub struct TrackedProposal {
+pub(crate) struct TrackedProposal {
     pub tag: ProposalTag,
     tracker: Arc<ProposalTracker>,
     resolution: oneshot::Receiver<Resolution>,
@@ -43,7 +43,7 @@ pub struct TrackedProposal {
 
 /// The state of a proposal according to this node's log.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Resolution {
+pub(crate) enum Resolution {
     /// The proposal was applied, with these outcomes of its commands.
     Applied(Vec<Outcome>),
     /// The proposal was not committed and never will be.
@@ -65,7 +65,7 @@ impl ProposalTracker {
     }
 
     /// Starts tracking a proposal for `term`.
-    pub fn track(self: &Arc<Self>, term: u64) -> TrackedProposal {
+    pub(crate) fn track(self: &Arc<Self>, term: u64) -> TrackedProposal {
         let (sender, resolution) = oneshot::channel();
         let mut state = self.state.lock();
         let id = ProposalId { origin: self.origin, sequence: state.next_sequence };
@@ -75,7 +75,12 @@ impl ProposalTracker {
     }
 
     /// Reports an id that was found in an applied entry of `term`. Calls `outcomes` only if that proposal is pending.
-    pub fn note_applied(&self, id: ProposalId, term: u64, outcomes: impl FnOnce() -> Vec<Outcome>) {
+    pub(crate) fn note_applied(
+        &self,
+        id: ProposalId,
+        term: u64,
+        outcomes: impl FnOnce() -> Vec<Outcome>,
+    ) {
         if id.origin != self.origin || planted(PlantedBug::AppliedProposalMissed) {
             return;
         }
@@ -86,7 +91,7 @@ impl ProposalTracker {
     }
 
     /// Reports that an entry of `term` was applied. The ids in all earlier entries must have been reported.
-    pub fn note_term(&self, term: u64) {
+    pub(crate) fn note_term(&self, term: u64) {
         let mut state = self.state.lock();
         while let Some(oldest) = state.pending.first_entry().filter(|oldest| oldest.key().0 < term)
         {
@@ -95,14 +100,14 @@ impl ProposalTracker {
     }
 
     /// Resolves the proposals of all terms up to `term` as unknown, because this node skips entries of those terms.
-    pub fn abandon_through(&self, term: u64) {
+    pub(crate) fn abandon_through(&self, term: u64) {
         self.state.lock().pending.retain(|(proposed_in, _), _| *proposed_in > term);
     }
 }
 
 impl TrackedProposal {
     /// Waits for the resolution. It is safe to cancel, and must not be called again once it has returned.
-    pub async fn resolution(&mut self) -> Resolution {
+    pub(crate) async fn resolution(&mut self) -> Resolution {
         (&mut self.resolution).await.unwrap_or(Resolution::Unknown)
     }
 }

@@ -32,7 +32,6 @@ pub struct Outcomes(pub Vec<Outcome>);
 
 /// The membership of the next entry, exactly as `members::admin` has planned it.
 #[derive(Debug, Clone, derive_more::Display)]
-#[non_exhaustive]
 pub struct NextMembership(pub(super) Membership);
 
 impl RaftMembershipEdit<Membership> for NextMembership {
@@ -76,7 +75,7 @@ pub fn log_id(id: &RaftLogId) -> LogId {
 }
 
 /// Converts our log id to openraft's.
-pub fn raft_log_id(id: LogId) -> RaftLogId {
+pub(crate) fn raft_log_id(id: LogId) -> RaftLogId {
     RaftLogId { leader_id: id.term.into(), index: id.index }
 }
 
@@ -105,12 +104,12 @@ pub fn members(membership: &StoredMembership) -> Vec<Member> {
 }
 
 /// Returns whether there is exactly one voter. Every write calls this, so it avoids `voter_ids`, which allocates a set.
-pub fn has_one_voter(membership: &StoredMembership) -> bool {
+pub(crate) fn has_one_voter(membership: &StoredMembership) -> bool {
     matches!(membership.get_joint_config().as_slice(), [voters] if voters.len() == 1)
 }
 
 /// Returns whether the voters other than `excluded` form a quorum.
-pub fn has_quorum_without(members: &[Member], excluded: NodeId) -> bool {
+pub(crate) fn has_quorum_without(members: &[Member], excluded: NodeId) -> bool {
     Voters::among(members).has_quorum(|id| id != excluded)
 }
 

@@ -31,7 +31,7 @@ impl<'a> Voters<'a> {
     }
 
     /// Returns whether the voters for which `counts` holds form a quorum.
-    pub fn has_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+    pub(crate) fn has_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {
         let has_majority = |set: &BTreeSet<NodeId>| {
             set.iter().filter(|id| counts(**id)).count() >= majority_of(set.len())
         };

@@ -49,7 +49,7 @@ impl Attempt {
 }
 
 /// Executes a client write, with retries, within its timeout.
-pub(crate) async fn write(
+pub async fn write(
     context: &Context,
     mut origin: Origin,
     write: &Write,

@@ -21,7 +21,7 @@ use crate::eventual::step::Step;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns the port of a wildcard address, which stands for every interface, or `None` for any other address.
-pub fn wildcard_port(address: &str) -> Option<u16> {
+pub(crate) fn wildcard_port(address: &str) -> Option<u16> {
     match address.rsplit_once(':')? {
         ("0.0.0.0" | "[::]" | "", port) => port.parse().ok(),
         _ => None,
@@ -29,7 +29,7 @@ pub fn wildcard_port(address: &str) -> Option<u16> {
 }
 
 /// Returns `address` with `ip` as its host if it is a wildcard address, or `None` otherwise.
-pub fn with_ip(address: &str, ip: IpAddr) -> Option<SocketAddr> {
+pub(crate) fn with_ip(address: &str, ip: IpAddr) -> Option<SocketAddr> {
     wildcard_port(address).map(|port| SocketAddr::new(ip.to_canonical(), port))
 }
 
@@ -40,13 +40,13 @@ fn is_routable(address: SocketAddr) -> bool {
 
 impl Core {
     /// Returns whether this node learns its address from responses.
-    pub fn learns_address(&self) -> bool {
+    pub(crate) fn learns_address(&self) -> bool {
         wildcard_port(&self.options.address).is_some()
     }
 
     /// Adds this node to a member list, and returns whether the list has changed. A node that
     /// listens on every interface keeps the IP address that is listed for it.
-    pub fn register_self(&self, members: &mut Members) -> bool {
+    pub(crate) fn register_self(&self, members: &mut Members) -> bool {
         let own = &self.options.address;
         let is_learned = |listed: &&String| {
             listed.parse().is_ok_and(|it: SocketAddr| Some(it.port()) == wildcard_port(own))
@@ -57,7 +57,7 @@ impl Core {
     }
 
     /// Records this node's IP address, as another node observed it on a request.
-    pub fn note_own_address(&self, ip: IpAddr) {
+    pub(crate) fn note_own_address(&self, ip: IpAddr) {
         let own = &self.options.address;
         let is_served = |observed: &SocketAddr| observed.is_ipv4() || !own.starts_with("0.0.0.0:");
         if let Some(observed) = with_ip(own, ip).filter(is_served) {
@@ -66,13 +66,13 @@ impl Core {
     }
 
     /// Returns the address from which this machine sends to another one, or `None` if `to` is on this machine.
-    pub async fn source_ip(&self, to: &Destination) -> Option<IpAddr> {
+    pub(crate) async fn source_ip(&self, to: &Destination) -> Option<IpAddr> {
         let address = to.via.map_or(to.address.clone(), |via| via.to_string());
         self.env.transport.source_ip(&address).await.filter(|ip| !ip.is_loopback())
     }
 
     /// Lists this node at the address from which it sends to `to`, if it learns its address.
-    pub async fn adopt_source_address(&self, to: &Destination) -> Result<(), String> {
+    pub(crate) async fn adopt_source_address(&self, to: &Destination) -> Result<(), String> {
         match self.source_ip(to).await.and_then(|ip| with_ip(&self.options.address, ip)) {
             Some(source) => self.check_address(source).await.map(drop),
             None => Ok(()),
@@ -80,7 +80,7 @@ impl Core {
     }
 
     /// Keeps the listed address of this node up to date.
-    pub async fn run_address_updates(self: Rc<Self>) {
+    pub(crate) async fn run_address_updates(self: Rc<Self>) {
         let mut observations = self.wakeups.observed_address.subscribe();
         while observations.changed().await.is_ok() {
             let Some(observed) = *observations.borrow_and_update() else { continue };

@@ -57,7 +57,7 @@ struct Scan {
 type MissingWrites = Option<(Vector, Instant)>;
 
 impl Core {
-    pub async fn run_anti_entropy(self: Rc<Self>) {
+    pub(crate) async fn run_anti_entropy(self: Rc<Self>) {
         let (mut scan, mut missing): (Option<Scan>, MissingWrites) = (None, None);
         let mut peer_found_at = Instant::now();
         let mut next_scan_at = Instant::now();
@@ -130,7 +130,7 @@ impl Core {
 
     /// Returns a random member whose sync state satisfies `is_eligible`, among those that are reachable and not in a
     /// full resync.
-    pub fn random_peer(
+    pub(crate) fn random_peer(
         &self,
         replica: &Replica,
         is_eligible: impl Fn(&SyncState) -> bool,

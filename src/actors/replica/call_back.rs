@@ -11,11 +11,11 @@ use super::outgoing::{CallError, Destination, SendOptions};
 use super::wire::{Envelope, Merge, MessageHeader, SyncRequestBody};
 
 /// Part of the refusal of a node that has no address of its own, and whose requests arrive through a local proxy.
-pub const SEEN_AS_LOCAL: &str = "its requests arrive from a loopback address";
+pub(crate) const SEEN_AS_LOCAL: &str = "its requests arrive from a loopback address";
 
 impl Core {
     /// Checks that the sender of a request for a merge responds at its own address.
-    pub async fn call_back(
+    pub(crate) async fn call_back(
         &self,
         envelope: &Envelope,
         header: &MessageHeader,

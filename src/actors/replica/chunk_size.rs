@@ -11,25 +11,25 @@ const SLOW_CHUNK_COUNT: u32 = 8;
 const SLOW_CHUNK_LATENCY: Duration = Duration::from_millis(10);
 
 /// Returns the initial chunk size, given the message limit `max_bytes`.
-pub fn small_chunk_bytes(max_bytes: usize) -> usize {
+pub(crate) fn small_chunk_bytes(max_bytes: usize) -> usize {
     max_bytes.min(SMALL_CHUNK_BYTES)
 }
 
 /// The adaptive chunk size of a scan of one member: small, unless all of the first chunks were slow.
 #[derive(Default)]
-pub struct ChunkSizer {
+pub(crate) struct ChunkSizer {
     slow_chunks: u32,
     has_seen_fast_chunk: bool,
 }
 
 impl ChunkSizer {
     /// Returns the chunk size to request, given the message limit `max_bytes`.
-    pub fn bytes(&self, max_bytes: usize) -> usize {
+    pub(crate) fn bytes(&self, max_bytes: usize) -> usize {
         if self.slow_chunks < SLOW_CHUNK_COUNT { small_chunk_bytes(max_bytes) } else { max_bytes }
     }
 
     /// Records the latency of a chunk, from the request until it was merged.
-    pub fn record_latency(&mut self, latency: Duration) {
+    pub(crate) fn record_latency(&mut self, latency: Duration) {
         self.has_seen_fast_chunk |= latency < SLOW_CHUNK_LATENCY;
         self.slow_chunks += u32::from(!self.has_seen_fast_chunk);
     }

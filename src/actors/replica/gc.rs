@@ -23,7 +23,7 @@ use crate::storage::kv::replica::Replica;
 const GC_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Core {
-    pub async fn run_gc(self: Rc<Self>) {
+    pub(crate) async fn run_gc(self: Rc<Self>) {
         let (mut pending_cut, mut failed) = (None, BTreeSet::new());
         loop {
             sleep(GC_INTERVAL).await;

@@ -42,18 +42,21 @@ impl Core {
         replica.members.present().filter(|(name, _)| **name != self.options.name)
     }
 
-    pub fn other_names<'a>(&'a self, replica: &'a Replica) -> impl Iterator<Item = &'a String> {
+    pub(crate) fn other_names<'a>(
+        &'a self,
+        replica: &'a Replica,
+    ) -> impl Iterator<Item = &'a String> {
         self.other_members(replica).map(|(name, _)| name)
     }
 
     /// Returns the other members.
-    pub fn other_destinations(&self, replica: &Replica) -> Vec<Destination> {
+    pub(crate) fn other_destinations(&self, replica: &Replica) -> Vec<Destination> {
         let others = self.other_members(replica);
         others.map(|(name, entry)| Destination::member(name, &entry.address)).collect()
     }
 
     /// Returns whether `name` is a member that has responded to the last call to its listed address.
-    pub fn is_reachable(&self, replica: &Replica, name: &str) -> bool {
+    pub(crate) fn is_reachable(&self, replica: &Replica, name: &str) -> bool {
         let listed = replica.members.get(name).filter(|entry| entry.is_present);
         let peers = self.peers.borrow();
         let peer = peers.get(name).filter(|peer| !peer.has_call_failed);
@@ -61,7 +64,7 @@ impl Core {
         listed.is_some_and(|entry| Some(&entry.address) == reached_at)
     }
 
-    pub async fn run_heartbeats(self: Rc<Self>) {
+    pub(crate) async fn run_heartbeats(self: Rc<Self>) {
         let mut last_sent: BTreeMap<String, Instant> = BTreeMap::new();
         let mut next_gossip_at = Instant::now() + self.random_duration(self.options.list_pause);
         let (mut next, mut peers_changed) =
@@ -124,7 +127,7 @@ impl Core {
     }
 
     /// Merges the member list of a message into this node's, and returns the result.
-    pub async fn merge_member_list(
+    pub(crate) async fn merge_member_list(
         &self,
         replica: &Replica,
         header: &MessageHeader,

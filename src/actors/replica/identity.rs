@@ -15,18 +15,18 @@ use crate::storage::migrate::derive_store_ids;
 
 impl Core {
     /// Returns the IDs of this node's store.
-    pub fn store_ids(&self) -> Result<StoreIds, String> {
+    pub(crate) fn store_ids(&self) -> Result<StoreIds, String> {
         let (state, replica) = self.state()?;
         let stored = state.store_ids().map_err(|error| error.to_string())?;
         Ok(stored.unwrap_or_else(|| derive_store_ids(&replica.members)))
     }
 
-    pub fn new_store_id(&self) -> StoreId {
+    pub(crate) fn new_store_id(&self) -> StoreId {
         StoreId::new(self.now_ms(), self.env.random.next_u128())
     }
 
     /// Bootstraps a new store if this node has no store ID.
-    pub async fn ensure_store_id(&self) {
+    pub(crate) async fn ensure_store_id(&self) {
         if self.store_ids().is_ok_and(|ids| ids.current().is_none()) {
             let id = self.new_store_id();
             self.commit_with_retry(|| Step::MergeStoreIds(id.into())).await;
@@ -35,7 +35,7 @@ impl Core {
     }
 
     /// Returns whether a request is admitted, and merges the two stores if it requests a merge.
-    pub async fn admit(
+    pub(crate) async fn admit(
         &self,
         envelope: &Envelope,
         header: &MessageHeader,
@@ -87,7 +87,7 @@ impl Core {
     }
 
     /// Returns whether two sets of IDs belong to the same store.
-    pub fn is_same_store(&self, ours: &StoreIds, theirs: &StoreIds) -> bool {
+    pub(crate) fn is_same_store(&self, ours: &StoreIds, theirs: &StoreIds) -> bool {
         ours.intersects(theirs) || planted(PlantedBug::StoreIdIgnored)
     }
 
@@ -101,7 +101,7 @@ impl Core {
     }
 
     /// Adds the store IDs of an admitted node to this node's. If neither has a store ID, bootstraps a new store.
-    pub async fn merge_store_ids(
+    pub(crate) async fn merge_store_ids(
         &self,
         theirs: &StoreIds,
         header: &MessageHeader,

@@ -34,19 +34,23 @@ fn checksum(members: &Members) -> u32 {
 
 impl Core {
     /// Returns the limits on the data in one message.
-    pub fn chunk_limits(&self) -> Limits {
+    pub(crate) fn chunk_limits(&self) -> Limits {
         Limits { bytes: self.options.piece_bytes, looked_at: MAX_SCANNED_VERSIONS }
     }
 
     /// Returns the checksum of the member list, and whether the list of `other` may differ.
-    pub fn compare_member_lists(&self, replica: &Replica, other: Option<&str>) -> (u32, bool) {
+    pub(crate) fn compare_member_lists(
+        &self,
+        replica: &Replica,
+        other: Option<&str>,
+    ) -> (u32, bool) {
         let (list, peers) = (checksum(&replica.members), self.peers.borrow());
         let peer = other.and_then(|name| peers.get(name));
         (list, peer.is_none_or(|peer| peer.list_checksum != list))
     }
 
     /// Returns the header of a message to `other`. It includes this node's member list if that of `other` may differ.
-    pub fn build_header(
+    pub(crate) fn build_header(
         &self,
         replica: &Replica,
         other: Option<&str>,
@@ -67,7 +71,7 @@ impl Core {
 
     /// Processes the header of an admitted message. Returns whether its sender is a member: data are
     /// accepted from no other node.
-    pub async fn process_header(
+    pub(crate) async fn process_header(
         &self,
         header: &MessageHeader,
         from: Option<IpAddr>,
@@ -116,7 +120,7 @@ impl Core {
     }
 
     /// Responds to a request of another node.
-    pub async fn handle_request(&self, exchange: &Exchange) -> Result<Bytes, RequestError> {
+    pub(crate) async fn handle_request(&self, exchange: &Exchange) -> Result<Bytes, RequestError> {
         let request = &exchange.question;
         let invalid = |error: WireError| RequestError::Refused { detail: error.to_string() };
         let secret = &self.options.secret;

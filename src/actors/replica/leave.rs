@@ -54,7 +54,11 @@ pub(super) struct Departure {
 
 impl Core {
     /// Makes the named member leave, or this node if there is no name.
-    pub async fn remove(&self, name: Option<String>, is_forced: bool) -> Result<(), RequestError> {
+    pub(crate) async fn remove(
+        &self,
+        name: Option<String>,
+        is_forced: bool,
+    ) -> Result<(), RequestError> {
         match name {
             Some(name) if name != self.options.name => self.remove_other(&name, is_forced).await,
             _ => self.leave(is_forced).await,
@@ -62,7 +66,7 @@ impl Core {
     }
 
     /// Hands this node's writes over, and continues alone.
-    pub async fn leave(&self, is_forced: bool) -> Result<(), RequestError> {
+    pub(crate) async fn leave(&self, is_forced: bool) -> Result<(), RequestError> {
         let limit = if is_forced { FORCED_HANDOVER_TIMEOUT } else { HANDOVER_TIMEOUT };
         let mut gate = timeout(limit, self.hand_over()).await.ok().flatten();
         if gate.is_none() && !is_forced {

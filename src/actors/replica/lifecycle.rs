@@ -60,18 +60,18 @@ pub(super) struct Lifecycle {
 }
 
 impl Lifecycle {
-    pub fn has_started(&self) -> bool {
+    pub(crate) fn has_started(&self) -> bool {
         *self.has_started.borrow()
     }
 
-    pub fn set_started_empty(&self, is_empty: bool) {
+    pub(crate) fn set_started_empty(&self, is_empty: bool) {
         self.started_empty.set(is_empty);
     }
 }
 
 impl Core {
     /// Enters the first state of this run, which completes the start.
-    pub async fn resume_state(&self, stored: Option<NodeState>) {
+    pub(crate) async fn resume_state(&self, stored: Option<NodeState>) {
         let (has_members, has_left) = self.state().map_or((false, false), |(_, replica)| {
             (self.other_names(&replica).next().is_some(), replica.is_apart)
         });
@@ -141,7 +141,7 @@ impl Core {
         }
     }
 
-    pub fn publish_state(&self, replica: &Replica) {
+    pub(crate) fn publish_state(&self, replica: &Replica) {
         self.env.local.set_state(match self.lifecycle.node_state.get() {
             state @ (Syncing | Standalone) => state,
             _ if replica.is_apart => Left,
@@ -156,17 +156,17 @@ impl Core {
     }
 
     /// Returns whether this node is fetching its first copy of the store.
-    pub fn is_fetching(&self) -> bool {
+    pub(crate) fn is_fetching(&self) -> bool {
         matches!(self.env.local.state(), Syncing | Fetching)
     }
 
     /// Returns whether this node had a store, and is fetching the keys of one that was merged with it.
-    pub fn is_merging(&self) -> bool {
+    pub(crate) fn is_merging(&self) -> bool {
         self.is_fetching() && self.lifecycle.merge_progress_at.get().is_some()
     }
 
     /// Notes that a scan has received a chunk from a node with this version vector, and has more to fetch.
-    pub fn note_fetch_progress(&self, source: &Vector) {
+    pub(crate) fn note_fetch_progress(&self, source: &Vector) {
         if self.state().is_ok_and(|(_, replica)| replica.standing.vector.lacks_origin_of(source)) {
             self.lifecycle.merge_progress_at.update(|last| last.map(|_| Instant::now()));
         }
@@ -181,7 +181,7 @@ impl Core {
     }
 
     /// Returns whether a reachable member has writes of an origin of which this node has none.
-    pub fn reaches_merged_keys(&self, replica: &Replica) -> bool {
+    pub(crate) fn reaches_merged_keys(&self, replica: &Replica) -> bool {
         self.peers.borrow().ready().any(|(name, peer)| {
             self.is_reachable(replica, name)
                 && replica.standing.vector.lacks_origin_of(&peer.sync_state.vector)
@@ -189,12 +189,12 @@ impl Core {
     }
 
     /// Returns whether streamed writes must be ignored, because the first scan fetches them at the configured pace.
-    pub fn awaits_first_scan(&self) -> bool {
+    pub(crate) fn awaits_first_scan(&self) -> bool {
         self.is_fetching() && self.state().is_ok_and(|(_, replica)| has_only_own_writes(&replica))
     }
 
     /// Changes the state as the message of an admitted node requires. `theirs` are the IDs of that node's store.
-    pub async fn note_contact(
+    pub(crate) async fn note_contact(
         &self,
         header: &MessageHeader,
         ours: &StoreIds,
@@ -258,7 +258,7 @@ impl Core {
     }
 
     /// Notes that a member of another store has addressed this node by its name.
-    pub async fn note_foreign_listing(&self, is_older_store: bool) {
+    pub(crate) async fn note_foreign_listing(&self, is_older_store: bool) {
         let _transition = self.lifecycle.transition.lock().await;
         let is_replacement = is_older_store
             && self.now_ms().saturating_sub(self.joined_ms.get()) < REPLACEMENT_AGE_MS
@@ -275,7 +275,7 @@ impl Core {
     }
 
     /// Prepares the state for [`Step::Leave`], which then changes it to `Left`.
-    pub async fn note_leave(&self) {
+    pub(crate) async fn note_leave(&self) {
         let _transition = self.lifecycle.transition.lock().await;
         self.lifecycle.initial_sync.borrow_mut().restart([].iter());
         self.lifecycle.merge_progress_at.take();
@@ -287,7 +287,7 @@ impl Core {
     }
 
     /// Makes this node answer for its own data, although it has left a store or has never reached one.
-    pub async fn declare_standalone(&self) -> Result<(), RequestError> {
+    pub(crate) async fn declare_standalone(&self) -> Result<(), RequestError> {
         let _transition = self.lifecycle.transition.lock().await;
         if !self.lifecycle.has_started() {
             return Err(not_ready("this node is starting".into()));
@@ -311,7 +311,11 @@ impl Core {
     }
 
     /// Publishes the nodes that this one should share a store with, but does not.
-    pub async fn publish_join_failures(&self, failures: Vec<JoinFailure>, has_reached_any: bool) {
+    pub(crate) async fn publish_join_failures(
+        &self,
+        failures: Vec<JoinFailure>,
+        has_reached_any: bool,
+    ) {
         self.lifecycle.initial_sync.borrow_mut().seeds =
             match failures.iter().all(|it| it.was_removed) {
                 true => SeedsReached::All,
@@ -322,7 +326,7 @@ impl Core {
         self.advance_state().await;
     }
 
-    pub async fn run_lifecycle(self: Rc<Self>) {
+    pub(crate) async fn run_lifecycle(self: Rc<Self>) {
         let (mut peers_changed, mut ask_at) =
             (self.wakeups.peers_changed.subscribe(), Instant::now());
         loop {
@@ -337,7 +341,7 @@ impl Core {
     }
 
     /// Ends the initial sync as far as possible. Returns whether only the confirmation of a member is missing.
-    pub async fn advance_state(&self) -> bool {
+    pub(crate) async fn advance_state(&self) -> bool {
         if !self.lifecycle.has_started() {
             return false;
         }

@@ -15,14 +15,14 @@ use crate::actors::messages::replica::{FollowCluster, JoinFailure, ReplicaMember
 use crate::eventual::step::Step;
 
 /// A member that has been silent for this long is logged as unreachable, and counts as dead.
-pub const FAILED_AFTER: Duration = Duration::from_mins(5);
+pub(crate) const FAILED_AFTER: Duration = Duration::from_mins(5);
 
 /// A member that has been silent for this long is marked as missing in the member listing.
 const MISSING_AFTER: Duration = Duration::from_mins(10);
 
 impl Core {
     /// Returns all members, including this node.
-    pub fn list_members(&self) -> Vec<ReplicaMember> {
+    pub(crate) fn list_members(&self) -> Vec<ReplicaMember> {
         let Ok((_, replica)) = self.state() else { return Vec::new() };
         let (now_ms, peers) = (self.now_ms(), self.peers.borrow());
         let listed = replica.members.present().map(|(name, entry)| {
@@ -43,7 +43,7 @@ impl Core {
     }
 
     /// Logs a warning for each newly failed member, and evicts members that have been unreachable for too long.
-    pub async fn check_unreachable_members(&self, failed: &mut BTreeSet<String>) {
+    pub(crate) async fn check_unreachable_members(&self, failed: &mut BTreeSet<String>) {
         let Ok((_, replica)) = self.state() else { return };
         let mut members = replica.members.clone();
         for Destination { name, .. } in self.other_destinations(&replica) {
@@ -73,7 +73,7 @@ impl Core {
 
     /// Adds the node at `address` and the members that it knows. If that node has another name,
     /// nothing is added.
-    pub async fn add_member(
+    pub(crate) async fn add_member(
         &self,
         name: String,
         address: &str,
@@ -127,7 +127,7 @@ impl Core {
     }
 
     /// Adds the members of the Raft cluster that are not in the member list, or not reachable at their listed address.
-    pub async fn follow_cluster(&self, FollowCluster { cluster, members }: FollowCluster) {
+    pub(crate) async fn follow_cluster(&self, FollowCluster { cluster, members }: FollowCluster) {
         self.raft_cluster_id.set(Some(cluster.0));
         let Ok((_, replica)) = self.state() else { return };
         let absent = members.into_iter().filter(|(name, _)| !self.is_reachable(&replica, name));
@@ -146,7 +146,7 @@ impl Core {
     }
 
     /// Returns the destination of a current member.
-    pub fn find_member(&self, name: &str) -> Result<Destination, RequestError> {
+    pub(crate) fn find_member(&self, name: &str) -> Result<Destination, RequestError> {
         let (_, replica) = self.state().map_err(not_ready)?;
         let Some(entry) = replica.members.get(name).filter(|entry| entry.is_present) else {
             let names: Vec<&str> = replica.members.present().map(|(name, _)| &**name).collect();
@@ -155,7 +155,7 @@ impl Core {
         Ok(Destination::member(name, &entry.address))
     }
 
-    pub fn time_since_contact(&self, name: &str) -> Duration {
+    pub(crate) fn time_since_contact(&self, name: &str) -> Duration {
         self.peers.borrow().get(name).map_or(self.started, |peer| peer.last_seen_at).elapsed()
     }
 }

@@ -26,7 +26,7 @@ const SKEW_WARNING_DELAY: Duration = Duration::from_secs(5);
 
 /// The state kept between observations.
 #[derive(Default)]
-pub struct Observer {
+pub(crate) struct Observer {
     history: History,
     /// The members that have a lag metric.
     names: Vec<String>,
@@ -79,7 +79,7 @@ fn offset_ms(others: impl Iterator<Item = i64>) -> i64 {
 }
 
 impl Core {
-    pub fn observe(&self, observer: &mut Observer, state: &KvSnapshot, replica: &Replica) {
+    pub(crate) fn observe(&self, observer: &mut Observer, state: &KvSnapshot, replica: &Replica) {
         let metrics = &self.env.metrics;
         metrics.replica_members.set(self.other_names(replica).count() as u64 + 1);
         metrics.replica_tombstones.set(state.tombstone_stamp_count());

@@ -16,8 +16,8 @@ use crate::progress::Progress;
 use crate::storage::kv::replica::Replica;
 
 /// The time for which a request that carries or fetches data may make no progress.
-pub const DATA_TIMEOUT: Duration = Duration::from_secs(30);
-pub const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const DATA_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The timeout of a hello whose receiver first calls back.
 const MERGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,7 +27,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The destination of a request.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Destination {
+pub(crate) struct Destination {
     /// The member that is listed at the address. `None` for a seed, or a node that is being joined.
     pub name: Option<String>,
     pub address: String,
@@ -36,11 +36,11 @@ pub struct Destination {
 }
 
 impl Destination {
-    pub fn member(name: &str, address: &str) -> Destination {
+    pub(crate) fn member(name: &str, address: &str) -> Destination {
         Destination { name: Some(name.into()), ..Destination::at(address) }
     }
 
-    pub fn at(address: &str) -> Destination {
+    pub(crate) fn at(address: &str) -> Destination {
         Destination { name: None, address: address.into(), via: None }
     }
 }
@@ -54,7 +54,7 @@ impl fmt::Display for Destination {
 
 /// The optional parts of a request.
 #[derive(Debug, Clone, Default)]
-pub struct SendOptions {
+pub(crate) struct SendOptions {
     /// A member list that is sent even if the receiver seems to have the same one.
     pub list: Option<Members>,
     pub merge: Merge,
@@ -64,7 +64,7 @@ pub struct SendOptions {
 
 impl SendOptions {
     /// Returns the name of the node for which a request is meant, if it is known.
-    pub fn addressed_name<'a>(&'a self, to: &'a Destination) -> Option<&'a String> {
+    pub(crate) fn addressed_name<'a>(&'a self, to: &'a Destination) -> Option<&'a String> {
         self.expected_name.as_ref().or(to.name.as_ref())
     }
 }
@@ -96,7 +96,7 @@ impl From<CallError> for String {
 
 impl Core {
     /// Sends a request that is based on the newest state.
-    pub async fn send_request(
+    pub(crate) async fn send_request(
         &self,
         to: &Destination,
         body: SyncRequestBody,
@@ -106,7 +106,7 @@ impl Core {
     }
 
     /// Sends a request that is based on the state `replica`.
-    pub async fn send_with_state(
+    pub(crate) async fn send_with_state(
         &self,
         replica: &Replica,
         to: &Destination,
@@ -130,7 +130,7 @@ impl Core {
     }
 
     /// Encodes and authenticates a request.
-    pub fn encode_request(
+    pub(crate) fn encode_request(
         &self,
         replica: &Replica,
         to: &Destination,
@@ -155,7 +155,7 @@ impl Core {
     }
 
     /// Sends an encoded request, and records whether a member was reached at its listed address.
-    pub async fn send_encoded(
+    pub(crate) async fn send_encoded(
         &self,
         to: &Destination,
         encoded: Bytes,

@@ -10,7 +10,7 @@ use crate::eventual::{Origin, SyncState, Vector};
 
 /// The last known state of a member.
 #[derive(Debug, Clone)]
-pub struct Peer {
+pub(crate) struct Peer {
     /// The member's current origin.
     pub origin: Origin,
     pub sync_state: SyncState,
@@ -35,7 +35,7 @@ pub struct Peer {
 
 impl Peer {
     /// Returns how far the member's clock is ahead of this node's, minus the latency of its fastest recent message.
-    pub fn clock_ahead_ms(&self) -> i64 {
+    pub(crate) fn clock_ahead_ms(&self) -> i64 {
         self.clock_offset.max_ms()
     }
 }
@@ -73,23 +73,23 @@ impl OffsetEstimate {
 
 /// The known members, by name.
 #[derive(Debug, Default)]
-pub struct Peers(BTreeMap<String, Peer>);
+pub(crate) struct Peers(BTreeMap<String, Peer>);
 
 impl Peers {
-    pub fn get(&self, name: &str) -> Option<&Peer> {
+    pub(crate) fn get(&self, name: &str) -> Option<&Peer> {
         self.0.get(name)
     }
 
-    pub fn get_mut(&mut self, name: &str) -> Option<&mut Peer> {
+    pub(crate) fn get_mut(&mut self, name: &str) -> Option<&mut Peer> {
         self.0.get_mut(name)
     }
 
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = (&String, &mut Peer)> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&String, &mut Peer)> {
         self.0.iter_mut()
     }
 
     /// Records the header of a member's message, received at `now_ms` on this node's clock.
-    pub fn note(&mut self, header: &MessageHeader, now_ms: u64) {
+    pub(crate) fn note(&mut self, header: &MessageHeader, now_ms: u64) {
         let now = Instant::now();
         let previous = self.0.remove(&header.from);
         let ahead_ms = header.clock_ms.wrapping_sub(now_ms).cast_signed();
@@ -122,17 +122,17 @@ impl Peers {
     }
 
     /// Drops the nodes that are no longer members.
-    pub fn retain(&mut self, is_member: impl Fn(&str) -> bool) {
+    pub(crate) fn retain(&mut self, is_member: impl Fn(&str) -> bool) {
         self.0.retain(|name, _| is_member(name));
     }
 
     /// Returns the members that can serve data: reachable, and not in a full resync.
-    pub fn ready(&self) -> impl Iterator<Item = (&String, &Peer)> {
+    pub(crate) fn ready(&self) -> impl Iterator<Item = (&String, &Peer)> {
         self.0.iter().filter(|(_, peer)| peer.is_responsive && !peer.is_resyncing)
     }
 
     /// Returns the ready members that have writes which `vector` does not cover.
-    pub fn ahead_of<'a>(
+    pub(crate) fn ahead_of<'a>(
         &'a self,
         vector: &'a Vector,
     ) -> impl Iterator<Item = (&'a String, &'a Peer)> {

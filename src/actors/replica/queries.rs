@@ -16,7 +16,7 @@ const NOT_ANSWERED: &str = "it does not take this node for a member";
 
 impl Core {
     /// Asks all other members for their reports.
-    pub async fn survey(&self, depth: Depth) -> BTreeMap<String, SurveyedReplica> {
+    pub(crate) async fn survey(&self, depth: Depth) -> BTreeMap<String, SurveyedReplica> {
         let (Ok((_, replica)), true) = (self.state(), self.lifecycle.has_started()) else {
             return BTreeMap::new();
         };
@@ -30,7 +30,7 @@ impl Core {
     }
 
     /// Returns a member's state and its report.
-    pub async fn ask_for_report(
+    pub(crate) async fn ask_for_report(
         &self,
         member: &Destination,
         depth: Depth,
@@ -46,7 +46,7 @@ impl Core {
 
     /// Handles [`SyncRequestBody::Report`]. The caller must take the state for its reply without yielding, because a
     /// handover relies on the two being simultaneous.
-    pub async fn report(&self, depth: Depth) -> String {
+    pub(crate) async fn report(&self, depth: Depth) -> String {
         let diagnostics = self.env.diagnostics.clone();
         let mut report = diagnostics.replica_report(self.env.local.clone(), depth).await;
         let has_left = self.state().is_ok_and(|(_, replica)| replica.is_apart);
@@ -58,7 +58,7 @@ impl Core {
     }
 
     /// Sends a client's request to the member that it is about.
-    pub async fn relay(
+    pub(crate) async fn relay(
         &self,
         RelayRequest { node, request }: RelayRequest,
     ) -> Result<String, RelayError> {
@@ -75,7 +75,7 @@ impl Core {
     }
 
     /// Handles [`SyncRequestBody::Relayed`].
-    pub async fn serve_relayed(&self, request: NodeRequest) -> Result<String, RequestError> {
+    pub(crate) async fn serve_relayed(&self, request: NodeRequest) -> Result<String, RequestError> {
         request.answer_with(&self.env.relay_handler).await
     }
 }

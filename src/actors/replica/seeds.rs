@@ -36,7 +36,7 @@ struct Contact {
 }
 
 impl Core {
-    pub async fn run_seed_discovery(self: Rc<Self>) {
+    pub(crate) async fn run_seed_discovery(self: Rc<Self>) {
         let (mut contacts, mut backoff) = (BTreeMap::new(), RETRY_DELAY);
         let mut peers_changed = self.wakeups.peers_changed.subscribe();
         while !self.options.seeds.is_empty() {

@@ -73,7 +73,7 @@ impl Batch {
 }
 
 impl Core {
-    pub async fn stream(self: Rc<Self>) {
+    pub(crate) async fn stream(self: Rc<Self>) {
         let (mut applied, cache) = (self.env.applied.clone(), BatchCache::default());
         loop {
             applied.borrow_and_update();

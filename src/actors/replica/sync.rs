@@ -19,7 +19,7 @@ const TARGET_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The share of the seeds that lead to this node or to a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum SeedsReached {
+pub(crate) enum SeedsReached {
     #[default]
     All,
     Some,
@@ -27,7 +27,7 @@ pub enum SeedsReached {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub(crate) enum Progress {
     /// A target has not been reached.
     Behind,
     /// The node has the data of all members that respond, but a silent one may be the only one with the store.
@@ -39,7 +39,7 @@ pub enum Progress {
 }
 
 #[derive(Default)]
-pub struct InitialSync {
+pub(crate) struct InitialSync {
     pub seeds: SeedsReached,
     targets: BTreeMap<String, Target>,
     /// The members of this node's store before a merge, whose data it already has.
@@ -68,19 +68,19 @@ impl Target {
 
 impl InitialSync {
     /// Discards the targets of an earlier sync.
-    pub fn restart<'a>(&mut self, earlier_members: impl Iterator<Item = &'a String>) {
+    pub(crate) fn restart<'a>(&mut self, earlier_members: impl Iterator<Item = &'a String>) {
         self.targets.clear();
         self.earlier_members = earlier_members.cloned().collect();
     }
 
     /// Sets a target from a message that shows new data or members. The sync cannot end before [`Self::note_processed`].
-    pub fn expect(&mut self, header: &MessageHeader) {
+    pub(crate) fn expect(&mut self, header: &MessageHeader) {
         let target = Target { is_pending: true, ..Target::new(&header.standing.vector) };
         self.targets.insert(header.from.clone(), target);
     }
 
     /// Notes that the member list of a message has been merged.
-    pub fn note_processed(&mut self, header: &MessageHeader) {
+    pub(crate) fn note_processed(&mut self, header: &MessageHeader) {
         if header.is_returning {
             // During a full resync, the version vector omits writes that the member has.
             self.targets.remove(&header.from);
@@ -90,13 +90,18 @@ impl InitialSync {
     }
 
     /// Sets a target from the message of a member that has the store.
-    pub fn confirm(&mut self, header: &MessageHeader) {
+    pub(crate) fn confirm(&mut self, header: &MessageHeader) {
         let target = Target { has_store: true, ..Target::new(&header.standing.vector) };
         self.targets.insert(header.from.clone(), target);
     }
 
     /// Updates the targets, and compares them with this node's data. `members` are the other members.
-    pub fn progress(&mut self, replica: &Replica, members: &[&String], peers: &Peers) -> Progress {
+    pub(crate) fn progress(
+        &mut self,
+        replica: &Replica,
+        members: &[&String],
+        peers: &Peers,
+    ) -> Progress {
         self.update_targets(peers);
         let is_reached = |target: &Target| {
             !target.is_pending && replica.standing.vector.covers_all(&target.vector)

@@ -11,27 +11,21 @@ use crate::progress::Progress;
 /// Delivers a request to the node at an address and returns its response. An error is a string that describes the
 /// failure, for log messages.
 pub trait ReplicaTransport: Send + Sync + 'static {
-    /// Sends `POST /members/sync` to `address`, which is `host:port`.
-    fn ask(&self, address: &str, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
-
-    /// Waits for the first lookup of the name in `address`, however long that takes. Timeouts start after this.
-    fn prepare(&self, _address: &str) -> BoxFuture<'static, ()> {
-        Box::pin(ready(()))
-    }
-
-    /// Works like [`ReplicaTransport::ask`] or, given `via`, like [`ReplicaTransport::ask_via`]. It notes when bytes move.
-    #[doc(hidden)]
+    /// Sends `POST /members/sync` to `address`, which is `host:port`, and notes in `progress` when bytes move.
+    ///
+    /// With `via`, which [`ReplicaTransport::resolve`] has returned for `address`, it uses a new connection to that. HTTP and TLS
+    /// still use the host name.
     fn exchange(
         &self,
         address: &str,
         via: Option<SocketAddr>,
         request: Bytes,
-        _progress: Progress,
-    ) -> BoxFuture<'static, Result<Bytes, String>> {
-        match via {
-            Some(via) => self.ask_via(address, via, request),
-            None => self.ask(address, request),
-        }
+        progress: Progress,
+    ) -> BoxFuture<'static, Result<Bytes, String>>;
+
+    /// Waits for the first lookup of the name in `address`, however long that takes. Timeouts start after this.
+    fn prepare(&self, _address: &str) -> BoxFuture<'static, ()> {
+        Box::pin(ready(()))
     }
 
     /// Returns the current socket addresses of `address`, or none if it cannot be resolved.
@@ -45,19 +39,7 @@ pub trait ReplicaTransport: Send + Sync + 'static {
     }
 
     /// Returns the IP address from which this machine sends to `address`, if that is known.
-    #[doc(hidden)]
     fn source_ip(&self, _address: &str) -> BoxFuture<'static, Option<IpAddr>> {
         Box::pin(ready(None))
-    }
-
-    /// Sends the request over a new connection to `via`, which [`ReplicaTransport::resolve`] has returned
-    /// for `address`. HTTP and TLS still use the host name.
-    fn ask_via(
-        &self,
-        _address: &str,
-        via: SocketAddr,
-        request: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, String>> {
-        self.ask(&via.to_string(), request)
     }
 }

@@ -58,7 +58,7 @@ struct Progress {
 }
 
 impl Core {
-    pub async fn run_verification(self: Rc<Self>) {
+    pub(crate) async fn run_verification(self: Rc<Self>) {
         let saved = ReplicaChecks::load(&*self.env.disk).unwrap_or_default();
         let mut progress = Progress { current: saved.clone(), saved, saved_at: Instant::now() };
         let (mut orphans, mut next_search) = (BTreeSet::new(), Instant::now());
@@ -340,7 +340,7 @@ impl Core {
     }
 
     /// Returns at most one chunk of the versions in `(after, to]`.
-    pub fn versions_between(
+    pub(crate) fn versions_between(
         &self,
         state: &KvSnapshot,
         replica: &Replica,

@@ -8,7 +8,7 @@ use crate::actors::messages::replica::{NodeState, Wait};
 use crate::storage::kv::replica::Replica;
 
 impl Core {
-    pub fn publish_wait(&self, replica: &Replica) {
+    pub(crate) fn publish_wait(&self, replica: &Replica) {
         let listed = replica.members.get(&self.options.name).filter(|it| it.is_present);
         let address = listed.map_or(&self.options.address, |it| &it.address);
         let mut wait = Wait {

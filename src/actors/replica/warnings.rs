@@ -26,7 +26,7 @@ pub(super) struct Warnings {
 
 impl Warnings {
     /// Logs a warning, unless the same one was logged recently.
-    pub fn log(&self, message: String) {
+    pub(crate) fn log(&self, message: String) {
         let mut recent = self.recent.borrow_mut();
         recent.retain(|_, logged_at| logged_at.elapsed() < WARNING_INTERVAL);
         if recent.len() < MAX_WARNINGS && !recent.contains_key(&message) {
@@ -36,7 +36,7 @@ impl Warnings {
     }
 
     /// Counts evidence that the node at `address` has this node's name.
-    pub fn note_duplicate_name(&self, name: &str, address: impl Display) {
+    pub(crate) fn note_duplicate_name(&self, name: &str, address: impl Display) {
         self.duplicate_name_signs.update(|signs| signs + 1);
         let signs = self.duplicate_name_signs.get();
         if signs >= DUPLICATE_NAME_THRESHOLD && signs.is_power_of_two() {

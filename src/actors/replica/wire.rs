@@ -37,7 +37,7 @@ const KEY_CONTEXT: &str = "ConureDB replica message 2";
 
 /// The header of every message: the sender's identity and sync state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MessageHeader {
+pub(crate) struct MessageHeader {
     pub from: String,
     /// The sender's current origin, which distinguishes two nodes with the same name.
     pub origin: Origin,
@@ -55,7 +55,7 @@ pub struct MessageHeader {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SyncRequestBody {
+pub(crate) enum SyncRequestBody {
     /// A heartbeat, which carries only the header.
     Hello,
     /// The sender's own writes in `(after, through]`, as the current version of each key.
@@ -95,7 +95,7 @@ impl SyncRequestBody {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SyncReplyBody {
+pub(crate) enum SyncReplyBody {
     /// No payload: the header carries the sync state.
     Standing,
     /// A chunk of versions in key order. `to` is the last key scanned, or `None` if the scan is complete.
@@ -107,14 +107,14 @@ pub enum SyncReplyBody {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SyncRequest {
+pub(crate) struct SyncRequest {
     pub head: MessageHeader,
     /// The body of the request.
     pub ask: SyncRequestBody,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SyncReply {
+pub(crate) struct SyncReply {
     pub head: MessageHeader,
     /// The body of the reply.
     pub told: SyncReplyBody,
@@ -131,7 +131,7 @@ pub(super) struct Envelope {
 }
 
 impl Envelope {
-    pub fn is_for(&self, name: &str) -> bool {
+    pub(crate) fn is_for(&self, name: &str) -> bool {
         self.to.as_ref().is_none_or(|to| to == name)
     }
 }
@@ -152,10 +152,10 @@ pub(super) enum Merge {
 impl Merge {
     /// Only asks who is at an address. No Raft cluster has this ID, so a node of any release refuses it with its name and store, even
     /// if it has left a store, and without a warning.
-    pub const PROBE: Merge = Merge::Cluster(0);
+    pub(crate) const PROBE: Merge = Merge::Cluster(0);
 
     /// Returns whether the request also applies to a node that has left its store.
-    pub fn is_invitation(self) -> bool {
+    pub(crate) fn is_invitation(self) -> bool {
         matches!(self, Merge::Join | Merge::Cluster(_))
     }
 }

@@ -31,7 +31,7 @@ impl Space {
     /// Each change of the bounds costs a log entry, so changes are kept rare. There is no space bound while the store
     /// is small compared with the free space. Otherwise the bound is a power of two, which is lowered immediately but
     /// raised only once it can grow at least fourfold.
-    pub(crate) fn history_bounds(
+    pub fn history_bounds(
         &self,
         configured: Retention,
         current: HistoryBounds,

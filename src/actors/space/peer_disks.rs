@@ -10,7 +10,7 @@ use crate::types::Operation;
 pub struct PeerDisks(ArcSwapOption<String>);
 
 impl PeerDisks {
-    pub fn quorum_lacks_space(&self) -> bool {
+    pub(crate) fn quorum_lacks_space(&self) -> bool {
         self.0.load().is_some()
     }
 

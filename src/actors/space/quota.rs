@@ -20,7 +20,6 @@ const NEARLY_FULL_FROM_EIGHTHS: u64 = 7;
 const NEARLY_FULL_UNTIL_EIGHTHS: u64 = 6;
 
 /// Returns whether a store of this size is nearly full. A quota of 0 means no limit.
-#[doc(hidden)]
 pub fn is_near_quota(used_bytes: u64, quota_bytes: u64) -> bool {
     quota_bytes > 0 && used_bytes >= quota_bytes / 8 * NEARLY_FULL_FROM_EIGHTHS
 }
@@ -41,11 +40,11 @@ impl Quota {
         Quota { limit_bytes: limit_bytes.into(), ..Quota::default() }
     }
 
-    pub fn set_limit(&self, bytes: u64) {
+    pub(crate) fn set_limit(&self, bytes: u64) {
         self.limit_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    pub fn set_used(&self, bytes: u64) {
+    pub(crate) fn set_used(&self, bytes: u64) {
         self.used_bytes.store(bytes, Ordering::Relaxed);
     }
 
@@ -61,7 +60,7 @@ impl Quota {
         (1..=self.used_bytes()).contains(&self.limit_bytes())
     }
 
-    pub fn is_near(&self) -> bool {
+    pub(crate) fn is_near(&self) -> bool {
         is_near_quota(self.used_bytes(), self.limit_bytes())
     }
 

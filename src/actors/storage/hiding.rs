@@ -37,7 +37,7 @@ impl View for HidingView {
         )
     }
 
-    fn in_passing(&self) -> Arc<dyn View> {
+    fn uncached(&self) -> Arc<dyn View> {
         Arc::new(HidingView { view: self.view.uncached(), now_ms: self.now_ms })
     }
 

@@ -16,12 +16,12 @@ pub(super) struct ReadResults {
 }
 
 impl ReadResults {
-    pub fn new(plan: &MemoryPlan) -> ReadResults {
+    pub(crate) fn new(plan: &MemoryPlan) -> ReadResults {
         ReadResults { max_bytes: MARGIN * plan.write_bytes(), len_bytes: 0 }
     }
 
     /// Counts the results of a part of a batch, and forgets those beyond the limit.
-    pub fn limit(&mut self, outcomes: &mut [Outcome], is_last_part: bool) {
+    pub(crate) fn limit(&mut self, outcomes: &mut [Outcome], is_last_part: bool) {
         for outcome in outcomes {
             let Outcome::Txn { results, .. } = outcome else { continue };
             for result in results {

@@ -42,7 +42,7 @@ const MIN_SHORTAGE_BACKOFF: Duration = Duration::from_mins(1);
 const MAX_SHORTAGE_BACKOFF: Duration = Duration::from_hours(1);
 
 /// The record of a transfer that filled the disk.
-pub struct Shortage {
+pub(crate) struct Shortage {
     /// The free space that was not enough.
     free_bytes: u64,
     failed_at: Instant,
@@ -60,7 +60,7 @@ impl Shortage {
 }
 
 /// A snapshot transfer in progress.
-pub struct Receiving {
+pub(crate) struct Receiving {
     transfer: u64,
     import: Import,
     reorder: ReorderBuffer,

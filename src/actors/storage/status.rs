@@ -21,18 +21,18 @@ pub struct StoreStatus {
 
 impl StoreStatus {
     /// Runs blocking work that a working disk completes within `limit`.
-    pub fn watch_disk<T>(&self, limit: Duration, work: impl FnOnce() -> T) -> T {
+    pub(crate) fn watch_disk<T>(&self, limit: Duration, work: impl FnOnce() -> T) -> T {
         *self.deadline.lock() = Some(Instant::now() + limit);
         let result = work();
         *self.deadline.lock() = None;
         result
     }
 
-    pub fn is_disk_busy(&self) -> bool {
+    pub(crate) fn is_disk_busy(&self) -> bool {
         self.deadline.lock().is_some()
     }
 
-    pub fn is_disk_overdue(&self) -> bool {
+    pub(crate) fn is_disk_overdue(&self) -> bool {
         self.deadline.lock().is_some_and(|deadline| deadline <= Instant::now())
     }
 }

@@ -88,7 +88,7 @@ impl View for PinnedView {
         self.0.measure(measurement, next_change(&self.0)).map_err(storage_error)
     }
 
-    fn in_passing(&self) -> Arc<dyn View> {
+    fn uncached(&self) -> Arc<dyn View> {
         Arc::new(PinnedView(self.0.uncached()))
     }
 
@@ -160,7 +160,7 @@ impl View for HistoricalView {
         self.state.measure(measurement, self.change).map_err(storage_error)
     }
 
-    fn in_passing(&self) -> Arc<dyn View> {
+    fn uncached(&self) -> Arc<dyn View> {
         Arc::new(HistoricalView { state: self.state.uncached(), change: self.change })
     }
 

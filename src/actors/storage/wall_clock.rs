@@ -118,7 +118,7 @@ impl View for WallClockView {
         self.view.measure(measurement)
     }
 
-    fn in_passing(&self) -> Arc<dyn View> {
+    fn uncached(&self) -> Arc<dyn View> {
         self.offset.view(self.view.uncached())
     }
 

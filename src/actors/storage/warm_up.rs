@@ -78,7 +78,7 @@ impl ColdPeriod {
 
 impl Warmth {
     /// Runs `apply`, and records its duration while the cache is cold.
-    pub fn time<T>(&mut self, apply: impl FnOnce() -> T) -> T {
+    pub(crate) fn time<T>(&mut self, apply: impl FnOnce() -> T) -> T {
         let Some(cold) = &mut self.cold else { return apply() };
         let (result, elapsed) = cold.device.time(apply);
         cold.apply_time += elapsed;
@@ -87,13 +87,13 @@ impl Warmth {
 
     /// Returns the pause after a batch that took `elapsed`. Slow batches keep the disk's queue full of single pages, and would leave
     /// nothing for the warm-up that ends their misses.
-    pub fn pause_after(&self, elapsed: Duration) -> Option<Duration> {
+    pub(crate) fn pause_after(&self, elapsed: Duration) -> Option<Duration> {
         (self.is_loading && elapsed >= Duration::from_millis(SLOW_APPLY_MS))
             .then(|| elapsed.min(MAX_PAUSE))
     }
 
     /// Returns whether cached pages have recently proved too expensive to release.
-    pub fn is_needed(&self) -> bool {
+    pub(crate) fn is_needed(&self) -> bool {
         self.is_loading || self.needed_at.is_some_and(|at| at.elapsed() < KEEP_WARM_FOR)
     }
 }

@@ -26,7 +26,7 @@ const MAX_SPANS: usize = 64;
 pub(super) struct Grant(oneshot::Sender<()>);
 
 impl Grant {
-    pub fn is_valid(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         !self.0.is_closed()
     }
 }
@@ -40,29 +40,29 @@ pub(super) struct EventBudget {
 }
 
 /// An event's share of the budget, released on drop.
-pub struct Share(pub(super) Charge);
+pub(crate) struct Share(pub(super) Charge);
 
 impl EventBudget {
-    pub fn new(plan: &MemoryPlan) -> EventBudget {
+    pub(crate) fn new(plan: &MemoryPlan) -> EventBudget {
         EventBudget { pool: Pool::new(plan.event_bytes()), small_bytes: plan.small_batch_bytes() }
     }
 
     /// Returns the limit on the events in mailboxes. The other half is for encodings, and for the events that feeds read.
-    pub fn max_queued_bytes(&self) -> usize {
+    pub(crate) fn max_queued_bytes(&self) -> usize {
         self.pool.limit_bytes() / 2
     }
 
     /// Returns the spans that each of `watchers` may have. They cannot be charged, because a feed may need memory to read one.
-    pub fn max_spans(&self, watchers: usize) -> usize {
+    pub(crate) fn max_spans(&self, watchers: usize) -> usize {
         (self.pool.limit_bytes() / 4 / SPAN_BYTES / watchers.max(1)).clamp(MIN_SPANS, MAX_SPANS)
     }
 
-    pub fn share(&self, len_bytes: usize) -> Share {
+    pub(crate) fn share(&self, len_bytes: usize) -> Share {
         Share(self.pool.charge(len_bytes))
     }
 
     /// Queues for `len_bytes`. Dropping the result gives up the place.
-    pub fn request(&self, len_bytes: usize, waiter: InFlight) -> oneshot::Receiver<Grant> {
+    pub(crate) fn request(&self, len_bytes: usize, waiter: InFlight) -> oneshot::Receiver<Grant> {
         let (pool, (mut reply, granted)) = (self.pool.clone(), oneshot::channel());
         tokio::spawn(async move {
             let _charge = tokio::select! {

@@ -28,7 +28,7 @@ const FLUSH_BYTES: usize = 256 * 1024;
 const SLOT_BYTES: usize = 48;
 
 /// An attached watcher.
-pub struct Member {
+pub(crate) struct Member {
     wants_previous: bool,
     mailbox: Arc<Mailbox>,
     /// The revision up to which the member needs no batches, because it reads those events itself from a `Span` in its
@@ -52,7 +52,7 @@ struct Group {
 type GroupId = u64;
 
 /// All groups.
-pub struct Fanout {
+pub(crate) struct Fanout {
     index: RangeIndex<GroupId>,
     groups: BTreeMap<GroupId, Group>,
     last_group: GroupId,
@@ -65,7 +65,7 @@ pub struct Fanout {
 
 /// The result of a round.
 #[derive(Debug, Default)]
-pub struct DeliveryStats {
+pub(crate) struct DeliveryStats {
     pub cost: RoundCost,
     /// Watchers that were disconnected for being slow.
     pub disconnected: u64,
@@ -87,7 +87,7 @@ struct Round<'a> {
 }
 
 impl Fanout {
-    pub fn new(memory: EventBudget) -> Fanout {
+    pub(crate) fn new(memory: EventBudget) -> Fanout {
         Fanout {
             index: RangeIndex::default(),
             groups: BTreeMap::new(),
@@ -98,20 +98,20 @@ impl Fanout {
         }
     }
 
-    pub fn budget(&self) -> &EventBudget {
+    pub(crate) fn budget(&self) -> &EventBudget {
         &self.memory
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.groups.is_empty()
     }
 
     /// Returns whether any member may be reading from a span.
-    pub fn has_spans(&self) -> bool {
+    pub(crate) fn has_spans(&self) -> bool {
         !self.members_with_spans.is_empty()
     }
 
-    pub fn join(
+    pub(crate) fn join(
         &mut self,
         range: &KeyRange,
         id: WatcherId,
@@ -129,14 +129,14 @@ impl Fanout {
     }
 
     /// Removes a watcher, if it is a member.
-    pub fn leave(&mut self, range: &KeyRange, id: WatcherId) {
+    pub(crate) fn leave(&mut self, range: &KeyRange, id: WatcherId) {
         if let Some(&group_id) = self.index.get(range) {
             self.remove(group_id, id);
         }
     }
 
     /// Ends the feeds of all members.
-    pub fn end_all(&mut self, reason: &RequestError) {
+    pub(crate) fn end_all(&mut self, reason: &RequestError) {
         let members = self.groups.values().flat_map(|group| group.members.values());
         members.for_each(|member| member.mailbox.end(reason.clone()));
         let (memory, last_group) = (self.memory.clone(), self.last_group);
@@ -144,7 +144,7 @@ impl Fanout {
     }
 
     /// Disconnects the members that have kept a span for too long, and returns their number.
-    pub fn disconnect_stalled(&mut self) -> u64 {
+    pub(crate) fn disconnect_stalled(&mut self) -> u64 {
         let mut disconnected = 0;
         for (id, group_id) in std::mem::take(&mut self.members_with_spans) {
             let member = self.groups.get(&group_id).and_then(|group| group.members.get(&id));
@@ -158,7 +158,7 @@ impl Fanout {
     }
 
     /// Delivers all changes of `state` from revision `from` on.
-    pub fn deliver(
+    pub(crate) fn deliver(
         &mut self,
         state: &KvSnapshot,
         from: Revision,

@@ -40,7 +40,7 @@ const CHUNK_BYTES: usize = 64 * 1024;
 const MAX_ATTACH_LAG: u64 = 1_024;
 
 /// The arguments of [`WatcherFeed::new`].
-pub struct FeedParams {
+pub(crate) struct FeedParams {
     pub id: WatcherId,
     pub actor: Addr<WatchActor>,
     pub mailbox: Arc<Mailbox>,
@@ -59,7 +59,7 @@ pub struct FeedParams {
 }
 
 /// The feed of one watcher.
-pub struct WatcherFeed {
+pub(crate) struct WatcherFeed {
     params: FeedParams,
     stage: Stage,
     /// The next change to read from history.
@@ -85,7 +85,7 @@ enum Stage {
 }
 
 impl WatcherFeed {
-    pub fn new(params: FeedParams) -> WatcherFeed {
+    pub(crate) fn new(params: FeedParams) -> WatcherFeed {
         WatcherFeed {
             stage: if params.is_attached { Stage::Live } else { Stage::History },
             next_change: ChangeId { revision: params.next, ordinal: 0 },

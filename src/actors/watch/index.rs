@@ -16,7 +16,7 @@ use crate::types::KeyRange;
 
 /// A map from distinct ranges to values.
 #[derive(Default)]
-pub struct RangeIndex<T> {
+pub(crate) struct RangeIndex<T> {
     entries: Vec<(KeyRange, T)>,
     /// For the root of each subtree, the index of the entry with the greatest end.
     max_end: Vec<usize>,
@@ -25,25 +25,25 @@ pub struct RangeIndex<T> {
 }
 
 impl<T> RangeIndex<T> {
-    pub fn get(&self, range: &KeyRange) -> Option<&T> {
+    pub(crate) fn get(&self, range: &KeyRange) -> Option<&T> {
         self.find(range).ok().map(|at| &self.entries[at].1)
     }
 
     /// Adds a range, unless it is already present.
-    pub fn insert(&mut self, range: KeyRange, value: T) {
+    pub(crate) fn insert(&mut self, range: KeyRange, value: T) {
         let Err(at) = self.find(&range) else { return };
         self.entries.insert(at, (range, value));
         self.is_stale = true;
     }
 
-    pub fn remove(&mut self, range: &KeyRange) {
+    pub(crate) fn remove(&mut self, range: &KeyRange) {
         let Ok(at) = self.find(range) else { return };
         self.entries.remove(at);
         self.is_stale = true;
     }
 
     /// Prepares the index for searches after a modification.
-    pub fn refresh(&mut self) {
+    pub(crate) fn refresh(&mut self) {
         if self.is_stale {
             self.max_end = vec![0; self.entries.len()];
             self.compute_max_ends(0, self.entries.len());
@@ -52,7 +52,7 @@ impl<T> RangeIndex<T> {
     }
 
     /// Returns whether any range contains `key`. The index must have been refreshed.
-    pub fn contains_key(&self, key: &[u8]) -> bool {
+    pub(crate) fn contains_key(&self, key: &[u8]) -> bool {
         let mut found = false;
         self.search(0, self.entries.len(), key, &mut |_| {
             found = true;
@@ -62,7 +62,7 @@ impl<T> RangeIndex<T> {
     }
 
     /// Visits the values of the ranges that contain `key`. The index must have been refreshed.
-    pub fn visit(&self, key: &[u8], mut visit: impl FnMut(&T)) {
+    pub(crate) fn visit(&self, key: &[u8], mut visit: impl FnMut(&T)) {
         self.search(0, self.entries.len(), key, &mut |value| {
             visit(value);
             true

@@ -22,14 +22,14 @@ use crate::sync::Mutex;
 use crate::types::Revision;
 
 /// Maximum events in a mailbox: about as many as a busy store produces in a second.
-pub const MAX_EVENTS: usize = 16_384;
+pub(crate) const MAX_EVENTS: usize = 16_384;
 
 /// Maximum bytes of events in a mailbox. Events are shared between watchers, and their total has a limit of its own.
-pub const MAX_BYTES: usize = 8 * 1024 * 1024;
+pub(crate) const MAX_BYTES: usize = 8 * 1024 * 1024;
 
 /// The longest time for which a watcher with a span may read nothing. A span keeps the pages of its state from being
 /// reused.
-pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum lifetime of a span.
 const MAX_SPAN_AGE: Duration = Duration::from_mins(10);
@@ -39,13 +39,13 @@ const IDLE_CAPACITY: usize = 4;
 
 /// The changes of a pinned state, starting at `from`. The pin keeps them readable even if history is trimmed.
 #[derive(Clone)]
-pub struct Span {
+pub(crate) struct Span {
     pub state: KvSnapshot,
     pub from: ChangeId,
 }
 
 /// The next entry of a mailbox.
-pub enum Item {
+pub(crate) enum Item {
     Batch(Arc<Batch>),
     /// Stays in the mailbox until [`Mailbox::advance_span`] reaches its end.
     Span(Span),
@@ -64,7 +64,7 @@ enum Queued {
 }
 
 /// The queue of one watcher.
-pub struct Mailbox {
+pub(crate) struct Mailbox {
     position: Arc<Position>,
     /// The ID of the connection that the watcher shares with others, or 0.
     connection: AtomicU64,
@@ -92,23 +92,23 @@ struct Termination {
 
 /// The queue is full.
 #[derive(Debug)]
-pub struct Overflow;
+pub(crate) struct Overflow;
 
 impl Mailbox {
-    pub fn new(position: Arc<Position>) -> Mailbox {
+    pub(crate) fn new(position: Arc<Position>) -> Mailbox {
         Mailbox { position, connection: AtomicU64::new(0), inner: Mutex::default() }
     }
 
-    pub fn connection(&self) -> Option<NonZeroU64> {
+    pub(crate) fn connection(&self) -> Option<NonZeroU64> {
         NonZeroU64::new(self.connection.load(Ordering::Relaxed))
     }
 
-    pub fn set_connection(&self, id: u64) {
+    pub(crate) fn set_connection(&self, id: u64) {
         self.connection.store(id, Ordering::Relaxed);
     }
 
     /// Returns whether the mailbox is empty, or at most half full with `batch`. The other half is reserved for small writes.
-    pub fn has_spare_capacity(&self, batch: &Batch) -> bool {
+    pub(crate) fn has_spare_capacity(&self, batch: &Batch) -> bool {
         let inner = self.inner.lock();
         inner.queue.is_empty()
             || inner.events + batch.events.len() <= MAX_EVENTS / 2
@@ -116,7 +116,7 @@ impl Mailbox {
     }
 
     /// Appends a batch.
-    pub fn push(&self, batch: &Arc<Batch>, share: Share) -> Result<(), Overflow> {
+    pub(crate) fn push(&self, batch: &Arc<Batch>, share: Share) -> Result<(), Overflow> {
         let mut inner = self.inner.lock();
         if inner.end.is_some() {
             return Ok(());
@@ -133,7 +133,7 @@ impl Mailbox {
     }
 
     /// Appends a span, unless the mailbox has `max_spans`.
-    pub fn push_span(&self, span: Span, max_spans: usize) -> Result<(), Overflow> {
+    pub(crate) fn push_span(&self, span: Span, max_spans: usize) -> Result<(), Overflow> {
         let mut inner = self.inner.lock();
         if inner.end.is_some() {
             return Ok(());
@@ -150,7 +150,7 @@ impl Mailbox {
     }
 
     /// Records that the feed has read the first span up to `next`, and removes the span if that is its end.
-    pub fn advance_span(&self, next: ChangeId) {
+    pub(crate) fn advance_span(&self, next: ChangeId) {
         let mut inner = self.inner.lock();
         let Some(Queued::Span { span, .. }) = inner.queue.front_mut() else { return };
         span.from = next;
@@ -162,14 +162,14 @@ impl Mailbox {
     }
 
     /// Returns whether the watcher has kept a span for too long, or `None` if it has no span.
-    pub fn is_stalled(&self) -> Option<bool> {
+    pub(crate) fn is_stalled(&self) -> Option<bool> {
         let inner = self.inner.lock();
         let is_expired = |queued: &Queued| matches!(queued, Queued::Span { queued_at, .. } if queued_at.elapsed() >= MAX_SPAN_AGE);
         Some(inner.read_at?.elapsed() >= STALL_TIMEOUT || inner.queue.iter().any(is_expired))
     }
 
     /// Ends the feed and drops the queue.
-    pub fn end(&self, reason: RequestError) {
+    pub(crate) fn end(&self, reason: RequestError) {
         let position = self.position.get();
         let mut inner = self.inner.lock();
         let delivered = inner.delivered(position);
@@ -180,36 +180,39 @@ impl Mailbox {
     }
 
     /// Announces that all events after `position` will be queued here.
-    pub fn attach(&self, position: Revision) {
+    pub(crate) fn attach(&self, position: Revision) {
         let mut inner = self.inner.lock();
         inner.attached_at = Some(position);
         wake(inner);
     }
 
     /// Returns the bytes of the queued events.
-    pub fn len_bytes(&self) -> usize {
+    pub(crate) fn len_bytes(&self) -> usize {
         self.inner.lock().len_bytes
     }
 
     /// Returns the revision up to which all events have left the queue. The mailbox must be attached.
-    pub fn delivered(&self) -> Revision {
+    pub(crate) fn delivered(&self) -> Revision {
         // Read the position before the queue: any event up to it is then either still queued or already delivered.
         let position = self.position.get();
         self.inner.lock().delivered(position)
     }
 
     /// Wakes the task when [`Mailbox::delivered`] may have advanced without a batch.
-    pub fn wake_on_progress(&self, id: WatcherId, cx: &mut Context<'_>) {
+    pub(crate) fn wake_on_progress(&self, id: WatcherId, cx: &mut Context<'_>) {
         self.position.register_waker(id, cx);
     }
 
     /// Returns why the feed must end, if it must.
-    pub fn end_reason(&self) -> Option<RequestError> {
+    pub(crate) fn end_reason(&self) -> Option<RequestError> {
         self.inner.lock().end.as_ref().map(|end| end.reason.clone())
     }
 
     /// Waits for [`Mailbox::attach`] or [`Mailbox::end`].
-    pub fn poll_attached(&self, cx: &mut Context<'_>) -> Poll<Result<Revision, RequestError>> {
+    pub(crate) fn poll_attached(
+        &self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Revision, RequestError>> {
         let mut inner = self.inner.lock();
         match (&inner.end, inner.attached_at) {
             (Some(end), _) => Poll::Ready(Err(end.reason.clone())),
@@ -219,7 +222,7 @@ impl Mailbox {
     }
 
     /// Returns the next item, or why there are no more.
-    pub fn poll_next(&self, cx: &mut Context<'_>) -> Poll<Result<Item, RequestError>> {
+    pub(crate) fn poll_next(&self, cx: &mut Context<'_>) -> Poll<Result<Item, RequestError>> {
         let mut inner = self.inner.lock();
         if let Some(end) = &inner.end {
             return Poll::Ready(Err(end.reason.clone()));

@@ -19,7 +19,7 @@ const BURST: Duration = Duration::from_millis(50);
 
 /// The cost of sending what a round has delivered.
 #[derive(Debug, Default)]
-pub struct RoundCost {
+pub(crate) struct RoundCost {
     total: Duration,
     /// The shared connections that are already counted.
     connections: HashSet<NonZeroU64>,
@@ -27,27 +27,27 @@ pub struct RoundCost {
 
 impl RoundCost {
     /// Counts a delivery to a watcher. `connection` is `None` if the watcher has its own.
-    pub fn add_delivery(&mut self, connection: Option<NonZeroU64>) {
+    pub(crate) fn add_delivery(&mut self, connection: Option<NonZeroU64>) {
         if connection.is_none_or(|id| self.connections.insert(id)) {
             self.total += CONNECTION_COST;
         }
         self.total += DELIVERY_COST;
     }
 
-    pub fn total(&self) -> Duration {
+    pub(crate) fn total(&self) -> Duration {
         self.total
     }
 }
 
 #[derive(Default)]
-pub struct Pacer {
+pub(crate) struct Pacer {
     /// The time at which the bucket is full again.
     full_at: Option<Instant>,
 }
 
 impl Pacer {
     /// Records a round, and returns the pause before the next.
-    pub fn pause_after(&mut self, cost: Duration, now: Instant) -> Duration {
+    pub(crate) fn pause_after(&mut self, cost: Duration, now: Instant) -> Duration {
         let full_at = self.full_at.map_or(now, |at| at.max(now)) + cost;
         self.full_at = Some(full_at);
         (full_at - now).saturating_sub(BURST)

@@ -7,7 +7,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use conuredb::actors::peer::net::{Incoming, Listener, Network, Stream};
+use conure_node::actors::peer::net::{Incoming, Listener, Network, Stream};
 use futures_util::future::{BoxFuture, select_all};
 use tokio::sync::{Mutex, watch};
 

@@ -2,8 +2,8 @@
 
 use std::sync::LazyLock;
 
-use conuredb::config::{Config, Limits};
-use conuredb::memory::{Demand, MemoryPlan};
+use conure_base::config::{Config, Limits};
+use conure_base::memory::{Demand, MemoryPlan};
 use conuredb::os::process;
 
 use crate::workers;

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use conuredb::storage::disk::replace_path;
+use conure_storage::storage::disk::replace_path;
 use conuredb::types::{ACCOUNT_NAME_RULE, is_account_name, is_node_name};
 use rustls::pki_types::ServerName;
 

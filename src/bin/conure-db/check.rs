@@ -6,9 +6,11 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use bytesize::ByteSize;
-use conuredb::actors::raft::members::directory::find_fault;
-use conuredb::shell::Progress;
-use conuredb::storage::inspect::survey::{Finding, StoreSurvey, Survey, survey_with_progress};
+use conure_node::actors::raft::members::directory::find_fault;
+use conure_shell::shell::Progress;
+use conure_storage::storage::inspect::survey::{
+    Finding, StoreSurvey, Survey, survey_with_progress,
+};
 use conuredb::types::LogId;
 use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use conuredb::actors::membership::confirm_recovery;
+use conure_node::actors::membership::confirm_recovery;
 
 use crate::offline::{DataDir, Failure, Verdict, run_tool};
 

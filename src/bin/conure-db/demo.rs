@@ -26,10 +26,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use conure_shell::shell::signals::signal;
+use conure_shell::shell::{self, Shell, Vocabulary};
 use conuredb::client::ClientOptions;
 use conuredb::os::net;
-use conuredb::shell::signals::signal;
-use conuredb::shell::{self, Shell, Vocabulary};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::SignalKind;

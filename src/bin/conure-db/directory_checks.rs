@@ -8,7 +8,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use conuredb::storage::identity::{self, Identity, IdentityError};
+use conure_storage::storage::identity::{self, Identity, IdentityError};
 
 use crate::from_etcd;
 use crate::serve::EVENTUAL_DIR;

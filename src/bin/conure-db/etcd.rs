@@ -44,14 +44,14 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use conuredb::actors::node::{NextStart, Protection, StartCheck};
-use conuredb::actors::peer::net::Network;
-use conuredb::config::Config;
+use conure_base::config::Config;
+use conure_base::protections::{ProtectionKind, Protections};
+use conure_node::actors::node::{NextStart, Protection, StartCheck};
+use conure_node::actors::peer::net::Network;
+use conure_storage::storage::identity::Standing;
 use conuredb::etcd::{Policy, VERSION};
 use conuredb::logs::LogSwitch;
 use conuredb::os::tls::Tls;
-use conuredb::protections::{ProtectionKind, Protections};
-use conuredb::storage::identity::Standing;
 use tokio::sync::watch;
 
 use self::data_dir::DataDir;

@@ -8,9 +8,9 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use conure_storage::storage::identity::{Identity, Standing};
 use conuredb::etcd::{PortPolicy, Server};
 use conuredb::os::net;
-use conuredb::storage::identity::{Identity, Standing};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;

@@ -5,25 +5,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Arbiter;
-use conuredb::actors::messages::GetMembers;
-use conuredb::actors::messages::replica::{FollowCluster, GetReplicas, Leave, Replicas};
-use conuredb::actors::messages::{Gateway, Members};
-use conuredb::actors::node::{Environment, Node, NodeOptions, Protection, Replication};
-use conuredb::actors::peer::handshake::Secret;
-use conuredb::actors::peer::net::NoNetwork;
-use conuredb::actors::replica::ReplicaOptions;
-use conuredb::actors::replica::transport::ReplicaTransport;
-use conuredb::config::kvs::KvsConfig;
-use conuredb::config::{Config, HttpAddr};
+use conure_base::config::kvs::KvsConfig;
+use conure_base::config::{Config, HttpAddr};
+use conure_base::protections::Protections;
+use conure_node::actors::messages::GetMembers;
+use conure_node::actors::messages::replica::{FollowCluster, GetReplicas, Leave, Replicas};
+use conure_node::actors::messages::{Gateway, Members};
+use conure_node::actors::node::{Environment, Node, NodeOptions, Protection, Replication};
+use conure_node::actors::peer::handshake::Secret;
+use conure_node::actors::peer::net::NoNetwork;
+use conure_node::actors::replica::ReplicaOptions;
+use conure_node::actors::replica::transport::ReplicaTransport;
+use conure_storage::storage::disk::Disk;
+use conure_storage::storage::store::StoreOptions;
 use conuredb::frontend::Frontend;
 use conuredb::frontend::options::{Options, Users};
 use conuredb::metrics::Metrics;
 use conuredb::os::process;
 use conuredb::os::replica_transport::HttpTransport;
 use conuredb::os::tls::Tls;
-use conuredb::protections::Protections;
-use conuredb::storage::disk::Disk;
-use conuredb::storage::store::StoreOptions;
 use tokio::time::sleep;
 
 use crate::capacity::memory_plan;
@@ -92,7 +92,7 @@ impl EventualSettings {
         let options = ReplicaOptions { address, secret: peer_secret(config), ..self.replica };
         let transport = match self.transport {
             Some(transport) => transport,
-            None => Arc::new(HttpTransport::new(sync_path, tls)?.announcing(protections)),
+            None => Arc::new(HttpTransport::new(sync_path, tls, protections)?),
         };
         Ok(Replication { options, transport, start_timeout: Some(START_TIMEOUT) })
     }

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use conuredb::actors::messages::Gateway;
-use conuredb::actors::node::{NetworkReview, StoredPeer, StoredState};
-use conuredb::config::{Config, HostPort, HttpAddr};
+use conure_base::config::{Config, HostPort, HttpAddr};
+use conure_node::actors::messages::Gateway;
+use conure_node::actors::node::{NetworkReview, StoredPeer, StoredState};
 use conuredb::env::Locality;
 use conuredb::types::since;
 use futures_util::future::join_all;

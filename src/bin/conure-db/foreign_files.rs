@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
-use conuredb::storage::identity;
+use conure_storage::storage::identity;
 
 use crate::from_etcd::holds_node;
 

@@ -4,11 +4,11 @@ use std::fs::{File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use conuredb::config;
-use conuredb::storage::backup::etcd::{Accounts, EtcdError, FromEtcd, import_etcd_with};
-use conuredb::storage::backup::restore::{NewNode, RestoreError};
-use conuredb::storage::bolt::read::BoltError;
-use conuredb::storage::node_file::NodeFile;
+use conure_base::config;
+use conure_storage::storage::backup::etcd::{Accounts, EtcdError, FromEtcd, import_etcd};
+use conure_storage::storage::backup::restore::{NewNode, RestoreError};
+use conure_storage::storage::bolt::read::BoltError;
+use conure_storage::storage::node_file::NodeFile;
 use conuredb::types::Access;
 
 use crate::backup::{
@@ -31,7 +31,7 @@ pub fn run(args: &RestoreArgs, source: &Path, out: &mut dyn Write) -> Result<Ver
     let node = new_node(&args.node_id)?;
     let mut options = import_options(compression);
     options.with_accounts = !args.no_users;
-    match import_etcd_with(&disk, options, &node, file) {
+    match import_etcd(&disk, options, &node, file) {
         Ok(outcome) => {
             out.write_all(describe_restore(args, &path, &node, &outcome).as_bytes())?;
             Ok(Verdict::Intact)

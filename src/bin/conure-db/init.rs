@@ -21,13 +21,13 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use conuredb::config::cli::key_and_value;
-use conuredb::config::{ConfigErrors, HostPort, HttpAddr};
+use conure_base::config::cli::key_and_value;
+use conure_base::config::{ConfigErrors, HostPort, HttpAddr};
+use conure_storage::text;
 use conuredb::env::Random;
 use conuredb::frontend::hash_password;
 use conuredb::os::OsRandom;
 use conuredb::os::profile::{ADMIN_NAME, Profile, parse_servers};
-use conuredb::text;
 
 use self::machine::{Machine, MachineFile, Ports};
 use self::settings_text::SettingsText;

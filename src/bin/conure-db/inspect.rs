@@ -7,11 +7,11 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use conuredb::shell::for_terminal_or_script;
-use conuredb::storage::TreeId;
-use conuredb::storage::inspect::{Meta, MetaError, PageRef, StoreFile};
-use conuredb::storage::kv::layout::KvMetadata;
-use conuredb::storage::kv::{FILE, TREE_NAMES};
+use conure_shell::shell::for_terminal_or_script;
+use conure_storage::storage::TreeId;
+use conure_storage::storage::inspect::{Meta, MetaError, PageRef, StoreFile};
+use conure_storage::storage::kv::layout::KvMetadata;
+use conure_storage::storage::kv::{FILE, TREE_NAMES};
 
 use crate::offline::{
     DataDir, Failure, Verdict, display_or, format_count, format_key_span, run_tool, tree_name,

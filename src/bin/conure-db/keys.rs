@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use conuredb::config::{Cli, Config, Secret};
-use conuredb::storage::encryption::Keyring;
-use conuredb::storage::engine::IS_ROCKSDB;
+use conure_base::config::{Cli, Config, Secret};
+use conure_storage::storage::encryption::Keyring;
+use conure_storage::storage::engine::IS_ROCKSDB;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 

@@ -14,11 +14,13 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use conuredb::actors::replica::transport::ReplicaTransport;
-use conuredb::config::kvs::environment::{self, Environment};
-use conuredb::config::kvs::{FILE, KvsConfig};
+use conure_base::config::kvs::environment::{self, Environment};
+use conure_base::config::kvs::{FILE, KvsConfig};
+use conure_base::threads;
+use conure_node::actors::replica::transport::ReplicaTransport;
+use conure_storage::text;
+use conuredb::client::progress::Progress;
 use conuredb::os::process;
-use conuredb::{text, threads};
 use futures_util::future::BoxFuture;
 
 use self::users_file::UsersFile;
@@ -182,7 +184,13 @@ fn create(path: &str, config: &KvsConfig, protective: &str) -> Result<String, St
 struct NoReplication;
 
 impl ReplicaTransport for NoReplication {
-    fn ask(&self, _: &str, _: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
+    fn exchange(
+        &self,
+        _: &str,
+        _: Option<std::net::SocketAddr>,
+        _: Bytes,
+        _: Progress,
+    ) -> BoxFuture<'static, Result<Bytes, String>> {
         Box::pin(async { Err(NEEDS_NODE_CREDENTIALS.into()) })
     }
 }

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
-use conuredb::config::{Config, HostPort};
+use conure_base::config::{Config, HostPort};
 use conuredb::etcd::{Etcd, EtcdOptions, Policy, PortPolicy, Server};
 use conuredb::frontend::Frontend;
 use conuredb::frontend::protected_mode::Exposure;
@@ -272,7 +272,7 @@ impl EtcdApi {
             policy: self.policy.clone(),
         };
         let etcd = Etcd::new(frontend, options, self.tls.clone());
-        let server = Server::start_on_all(etcd, sockets, config.workers);
+        let server = Server::start(etcd, sockets, config.workers);
         let server = server.map_err(|error| format!("etcd_addr: {error}"))?;
         log::info!("{} serves the etcd API on {addr}, advertised as {url}", config.node_id);
         Ok(server)

@@ -5,14 +5,14 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use bytesize::ByteSize;
-use conuredb::actors::backup::{Archive, ArchiveError, Rebuilt, Verification};
-use conuredb::actors::messages::archive::{Inventory, Target, format_time};
-use conuredb::config;
+use conure_base::config;
+use conure_node::actors::backup::{Archive, ArchiveError, Rebuilt, Verification};
+use conure_node::actors::messages::archive::{Inventory, Target, format_time};
+use conure_shell::shell::Progress;
+use conure_storage::storage::backup::restore::NewDirectory;
+use conure_storage::storage::encryption::Keyring;
+use conure_storage::storage::store::StoreOptions;
 use conuredb::os::location;
-use conuredb::shell::Progress;
-use conuredb::storage::backup::restore::NewDirectory;
-use conuredb::storage::encryption::Keyring;
-use conuredb::storage::store::StoreOptions;
 use serde_json::json;
 
 use crate::backup::{RestoreArgs, describe_restore, format_finding, new_node, report_bad_input};

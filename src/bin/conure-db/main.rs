@@ -77,13 +77,13 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use conuredb::config::Cli;
+use conure_base::config::Cli;
+use conure_base::platform::signals;
+use conure_storage::storage::engine;
 use conuredb::os::flags::{ignore_empty_variables, with_two_dashes};
 use conuredb::os::heap::{self, NodeAllocator};
 use conuredb::os::manpages::{Completions, Man};
 use conuredb::os::process;
-use conuredb::platform::signals;
-use conuredb::storage::engine;
 
 #[global_allocator]
 static ALLOCATOR: NodeAllocator = NodeAllocator;
@@ -128,10 +128,10 @@ fn main() -> ExitCode {
     conuredb::os::files::raise();
     heap::begin_with_small_pages(workers::thread_count(workers::MIN_DEFAULT));
     heap::keep_freed_memory();
-    conuredb::storage::disk::set_memory_bytes(process::memory_bytes().unwrap_or(0));
+    conure_storage::storage::disk::set_memory_bytes(process::memory_bytes().unwrap_or(0));
     // The demo's shell supports `lock`, which starts this binary again as the guard process that supervises the
     // program under the lock.
-    if let Some(code) = conuredb::shell::guard() {
+    if let Some(code) = conure_shell::shell::guard() {
         return code;
     }
     signals::install();

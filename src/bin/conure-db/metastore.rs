@@ -16,11 +16,11 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Args as _;
-use conuredb::config::{Cli, Config};
-use conuredb::memory::{Demand, MemoryPlan};
+use conure_base::config::{Cli, Config};
+use conure_base::memory::{Demand, MemoryPlan};
+use conure_storage::storage::engine::IS_ROCKSDB;
 use conuredb::os::flags::with_two_dashes;
 use conuredb::os::process;
-use conuredb::storage::engine::IS_ROCKSDB;
 
 use crate::serve;
 
@@ -67,7 +67,7 @@ pub struct Args {
     #[arg(long)]
     check_config: bool,
     /// Set any node setting by its key, such as storage.cache_bytes=1GiB; repeatable
-    #[arg(long, value_name = "KEY=VALUE", value_parser = conuredb::config::cli::key_and_value)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = conure_base::config::cli::key_and_value)]
     set: Vec<(String, String)>,
 }
 

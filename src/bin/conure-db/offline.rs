@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use conuredb::actors::raft::log_store::decode_vote;
-use conuredb::storage::TreeId;
-use conuredb::storage::disk::{self, Disk, FileDisk};
-use conuredb::storage::encryption::{EncryptedDisk, Keyring, Rekey};
-use conuredb::storage::inspect::KeySpan;
-use conuredb::storage::kv;
+use conure_node::actors::raft::log_store::decode_vote;
+use conure_storage::storage::TreeId;
+use conure_storage::storage::disk::{self, Disk, FileDisk};
+use conure_storage::storage::encryption::{EncryptedDisk, Keyring, Rekey};
+use conure_storage::storage::inspect::KeySpan;
+use conure_storage::storage::kv;
 
 use crate::keys::KeySource;
 use crate::{foreign_files, from_etcd};
@@ -83,7 +83,7 @@ pub fn open_target(directory: &Path, keys: &Keyring) -> Result<Arc<dyn Disk>, Fa
 pub fn data_dir() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().try_map(|argument| {
         let Some(text) = argument.to_str() else { return Ok(PathBuf::from(argument)) };
-        let (path, warnings) = conuredb::config::data_dir(text)?;
+        let (path, warnings) = conure_base::config::data_dir(text)?;
         for warning in warnings {
             eprintln!("conure-db: warning: the data directory {warning}");
         }

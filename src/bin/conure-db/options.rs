@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use actix::ArbiterHandle;
-use conuredb::actors::backup::BackupOptions;
-use conuredb::actors::node::{
+use conure_base::config::{self, Config};
+use conure_base::protections::{ProtectionKind, Protections};
+use conure_node::actors::backup::BackupOptions;
+use conure_node::actors::node::{
     LogOptions, NodeOptions, Protection, RaftTiming, Rules, Secret, StartOptions, StoreOptions,
     Threads, USUAL_CHECKPOINT_ENTRIES,
 };
-use conuredb::codec::MAX_ENCODED_BYTES;
-use conuredb::config::{self, Config};
+use conure_storage::codec::MAX_ENCODED_BYTES;
+use conure_storage::storage::backup::etcd::EtcdImportOptions;
 use conuredb::env::{Machine, Random};
 use conuredb::frontend::hash_password;
 use conuredb::frontend::options::AdminToken;
@@ -18,8 +20,6 @@ use conuredb::http;
 use conuredb::logs::LogSwitch;
 use conuredb::os::OsRandom;
 use conuredb::os::machine::OsMachine;
-use conuredb::protections::{ProtectionKind, Protections};
-use conuredb::storage::backup::etcd::EtcdImportOptions;
 use conuredb::types::{Compression, NEWEST_LEVEL, Retention, TokenHash, hash_of};
 
 use crate::capacity::memory_plan;
@@ -149,9 +149,7 @@ pub fn start_options(config: &Config, protection: Protection) -> StartOptions {
 
 /// Returns the options for importing an etcd snapshot with its users.
 pub fn import_options(compression: Compression) -> EtcdImportOptions {
-    let mut options = EtcdImportOptions::default();
-    (options.compression, options.with_accounts) = (compression, true);
-    options
+    EtcdImportOptions { compression, with_accounts: true, ..EtcdImportOptions::default() }
 }
 
 pub fn root_password_hash(config: &Config) -> Result<Option<String>, String> {

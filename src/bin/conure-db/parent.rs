@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal, Write};
 use std::{env, future, thread};
 
-use conuredb::config::{Cli, Config, HostPort};
+use conure_base::config::{Cli, Config, HostPort};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::sync::oneshot;

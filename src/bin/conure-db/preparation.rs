@@ -8,9 +8,9 @@ use std::time::Duration;
 use actix_web::dev::Server;
 use actix_web::{App, HttpResponse, HttpServer, web};
 use bytesize::ByteSize;
+use conure_storage::storage::disk::Disk;
+use conure_storage::storage::encryption::{Keyring, Rekey};
 use conuredb::http::Socket;
-use conuredb::storage::disk::Disk;
-use conuredb::storage::encryption::{Keyring, Rekey};
 use serde_json::json;
 use tokio::sync::{oneshot, watch};
 

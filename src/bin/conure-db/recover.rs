@@ -5,16 +5,16 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use conuredb::actors::raft::members::recover::{REMEDY, RecoverError, Survivor};
-use conuredb::config;
-use conuredb::protections::ProtectionKind;
-use conuredb::storage::backup::restore::{NewDirectory, NewNode, Restored};
-use conuredb::storage::disk::{Disk, FileDisk, OverlayDisk};
-use conuredb::storage::encryption::{Keyring, Rekey};
-use conuredb::storage::error::StorageError;
-use conuredb::storage::identity::{IdentityError, Standing};
-use conuredb::storage::log::LogError;
-use conuredb::storage::marker::Marker;
+use conure_base::config;
+use conure_base::protections::ProtectionKind;
+use conure_node::actors::raft::members::recover::{REMEDY, RecoverError, Survivor};
+use conure_storage::storage::backup::restore::{NewDirectory, NewNode, Restored};
+use conure_storage::storage::disk::{Disk, FileDisk, OverlayDisk};
+use conure_storage::storage::encryption::{Keyring, Rekey};
+use conure_storage::storage::error::StorageError;
+use conure_storage::storage::identity::{IdentityError, Standing};
+use conure_storage::storage::log::LogError;
+use conure_storage::storage::marker::Marker;
 use conuredb::types::Compression;
 
 use crate::backup::{
@@ -154,9 +154,9 @@ fn open(
     let disk: Arc<dyn Disk> =
         Arc::new(overlay.map_err(|source| IdentityError::Io { file, source })?);
     if salvages {
-        Survivor::salvage_with(&disk, compression)
+        Survivor::salvage(&disk, compression)
     } else {
-        Ok((Survivor::open_with(&disk, compression)?, Vec::new()))
+        Ok((Survivor::open(&disk, compression)?, Vec::new()))
     }
 }
 

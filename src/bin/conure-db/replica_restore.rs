@@ -4,14 +4,14 @@
 use std::error::Error;
 use std::time::Duration;
 
-use conuredb::actors::backup::Archive;
-use conuredb::actors::messages::archive::Target;
-use conuredb::actors::node::StoreOptions;
-use conuredb::config::Config;
+use conure_base::config::Config;
+use conure_node::actors::backup::Archive;
+use conure_node::actors::messages::archive::Target;
+use conure_node::actors::node::StoreOptions;
+use conure_storage::storage::backup::restore::NewDirectory;
+use conure_storage::storage::identity::{Identity, Standing};
+use conure_storage::storage::kv;
 use conuredb::os::seeds::HttpSeeds;
-use conuredb::storage::backup::restore::NewDirectory;
-use conuredb::storage::identity::{Identity, Standing};
-use conuredb::storage::kv;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use conuredb::actors::messages::Gateway;
-use conuredb::config::Config;
+use conure_base::config::Config;
+use conure_node::actors::messages::Gateway;
 use conuredb::frontend::options::AdminToken;
 use conuredb::types::TokenHash;
 use tokio::task::spawn_blocking;

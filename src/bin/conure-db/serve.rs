@@ -6,17 +6,17 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use actix::System;
-use conuredb::actors::node::{NextStart, Protection, StartCheck};
-use conuredb::actors::peer::net::{Network, NoNetwork};
-use conuredb::config::{Cli, Config, HostPort};
+use conure_base::config::{Cli, Config, HostPort};
+use conure_node::actors::node::{NextStart, Protection, StartCheck};
+use conure_node::actors::peer::net::{Network, NoNetwork};
+use conure_shell::shell::signals::signal;
+use conure_storage::storage::disk::{self, Disk};
+use conure_storage::storage::engine::IS_ROCKSDB;
 use conuredb::logs::LogSwitch;
 use conuredb::os::closed_network::ClosedNetwork;
 use conuredb::os::net::TcpNetwork;
 use conuredb::os::tls::{Tls, TlsNetwork};
 use conuredb::os::{files, heap, log_output};
-use conuredb::shell::signals::signal;
-use conuredb::storage::disk::{self, Disk};
-use conuredb::storage::engine::IS_ROCKSDB;
 use tokio::signal::unix::{Signal, SignalKind};
 
 use crate::bound_network::BoundNetwork;

@@ -8,13 +8,13 @@ use std::time::Instant;
 use std::{env, fs, thread};
 
 use bytesize::ByteSize;
+use conure_base::config::{Config, HostPort};
+use conure_node::actors::node::{NextStart, StartCheck};
+use conure_storage::storage::encryption::{KeyId, Keyring};
+use conure_storage::storage::kv;
+use conure_storage::storage::marker::Marker;
+use conure_storage::storage::node_file::NodeFile;
 use conure_storage::sync::Mutex;
-use conuredb::actors::node::{NextStart, StartCheck};
-use conuredb::config::{Config, HostPort};
-use conuredb::storage::encryption::{KeyId, Keyring};
-use conuredb::storage::kv;
-use conuredb::storage::marker::Marker;
-use conuredb::storage::node_file::NodeFile;
 use rustix::fs::{Access, access, statvfs};
 use tokio::sync::watch;
 
@@ -296,8 +296,8 @@ pub fn check_access(path: &Path, mode: Access) -> Result<(), String> {
 mod tests {
     use std::net::TcpListener;
 
-    use conuredb::actors::node::Secret;
-    use conuredb::actors::peer::net::NoNetwork;
+    use conure_node::actors::node::Secret;
+    use conure_node::actors::peer::net::NoNetwork;
 
     use super::*;
 

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
+use conure_shell::shell::{exit::Failure, tokens};
+use conure_storage::text;
 use conuredb::client::{Client, Credentials};
-use conuredb::shell::{exit::Failure, tokens};
-use conuredb::text;
 
 /// Returns the credentials to send, if any. With `prefers_certificate`, the token stored by `login` and
 /// `CONURE_TOKEN_FILE` are ignored, so that requests run as the certificate's user.

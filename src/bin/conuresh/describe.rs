@@ -1,7 +1,7 @@
 //! Describes the shell's commands to `clap`, only to generate completions and man pages. `clap` does not parse them.
 
 use clap::{Arg, ArgAction, Command, CommandFactory};
-use conuredb::shell::{COMMANDS, Opt, Spec};
+use conure_shell::shell::{COMMANDS, Opt, Spec};
 
 use super::Cli;
 

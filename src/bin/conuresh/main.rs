@@ -1,4 +1,4 @@
-//! The `conuresh` binary. The shell itself is in `conuredb::shell`; this file has the process-level parts: the flags,
+//! The `conuresh` binary. The shell itself is in `conure_shell::shell`; this file has the process-level parts: the flags,
 //! the runtime, and the source of randomness for the client id and for generated passwords.
 // Only library code must be deterministic; a binary may use the OS directly.
 #![allow(clippy::disallowed_methods)]
@@ -15,12 +15,12 @@ use std::time::Duration;
 
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use conure_shell::shell::{self, Output, Shell, Vocabulary, exit::Failure};
 use conuredb::client::{Client, ClientOptions, Tls};
 use conuredb::os::flags::{ignore_empty_variables, with_two_dashes};
 use conuredb::os::heap::{self, Allocator};
 use conuredb::os::manpages::{Completions, Man};
 use conuredb::os::tls::{TlsError, read_ca, read_identity};
-use conuredb::shell::{self, Output, Shell, Vocabulary, exit::Failure};
 
 /// A custom allocator, because an import or export allocates several times per key.
 #[global_allocator]
@@ -84,7 +84,7 @@ struct Cli {
     token_file: Option<PathBuf>,
 
     /// Timeout of a command, including all retries
-    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = conuredb::text::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = conure_storage::text::duration)]
     timeout: Duration,
 
     /// Output format [default: table on a terminal, otherwise plain]
@@ -159,7 +159,7 @@ fn main() -> ExitCode {
     if let Some(code) = shell::guard() {
         return code;
     }
-    conuredb::platform::signals::install();
+    conure_base::platform::signals::install();
     let mut command = ignore_empty_variables(Cli::command());
     if std::env::args_os().any(|argument| argument == "-h") {
         command = command.override_help(short_help());

@@ -1,7 +1,7 @@
 //! `--profile`: the defaults that the operator's folder of `conure-db init` supplies.
 
+use conure_shell::shell::exit::Failure;
 use conuredb::os::profile::{self, Profile};
-use conuredb::shell::exit::Failure;
 
 use crate::Cli;
 use crate::credentials::read_text;

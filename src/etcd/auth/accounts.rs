@@ -31,7 +31,7 @@ type RpcResult<T> = Result<T, Status>;
 
 /// Enables authentication. The user `root` may lack a password only if the calling client has a certificate, so that
 /// nobody locks themselves out of a cluster without TLS. etcd mode has no such condition.
-pub async fn enable(_: AuthRequest, call: Arc<Call>) -> RpcResult<AuthResponse> {
+pub(crate) async fn enable(_: AuthRequest, call: Arc<Call>) -> RpcResult<AuthResponse> {
     let write = |change| call.write(Operation::Access(Box::new(change)));
     let mut outcome = write(AccessChange::Account(AccountChange::Enable)).await?;
     let has_certificate =
@@ -55,11 +55,11 @@ pub async fn enable(_: AuthRequest, call: Arc<Call>) -> RpcResult<AuthResponse> 
     }
 }
 
-pub async fn disable(_: AuthRequest, call: Arc<Call>) -> RpcResult<AuthResponse> {
+pub(crate) async fn disable(_: AuthRequest, call: Arc<Call>) -> RpcResult<AuthResponse> {
     propose(AccountChange::Disable, "", &call).await
 }
 
-pub async fn status(_: AuthRequest, call: Arc<Call>) -> RpcResult<AuthStatusResponse> {
+pub(crate) async fn status(_: AuthRequest, call: Arc<Call>) -> RpcResult<AuthStatusResponse> {
     let access = read_access(&call).await?;
     Ok(AuthStatusResponse {
         header: call.current_header(),
@@ -69,7 +69,10 @@ pub async fn status(_: AuthRequest, call: Arc<Call>) -> RpcResult<AuthStatusResp
     })
 }
 
-pub async fn user_add(request: AuthUserAddRequest, call: Arc<Call>) -> RpcResult<AuthResponse> {
+pub(crate) async fn user_add(
+    request: AuthUserAddRequest,
+    call: Arc<Call>,
+) -> RpcResult<AuthResponse> {
     let AuthUserAddRequest { name: user, password, options } = request;
     if user.is_empty() {
         return Err(EtcdError::UserEmpty.into());
@@ -87,7 +90,10 @@ pub async fn user_add(request: AuthUserAddRequest, call: Arc<Call>) -> RpcResult
 }
 
 /// Returns a user's roles. Users may query themselves; querying others requires an admin.
-pub async fn user_get(request: AuthNameRequest, call: Arc<Call>) -> RpcResult<AuthUserGetResponse> {
+pub(crate) async fn user_get(
+    request: AuthNameRequest,
+    call: Arc<Call>,
+) -> RpcResult<AuthUserGetResponse> {
     let access = read_access(&call).await?;
     if trace::caller().who != Principal::User(request.name.clone()) {
         access_control::check_admin(call.frontend()).map_err(error::from_node_error)?;
@@ -98,17 +104,20 @@ pub async fn user_get(request: AuthNameRequest, call: Arc<Call>) -> RpcResult<Au
     Ok(AuthUserGetResponse { header: call.current_header(), roles })
 }
 
-pub async fn user_list(_: AuthRequest, call: Arc<Call>) -> RpcResult<AuthUserListResponse> {
+pub(crate) async fn user_list(_: AuthRequest, call: Arc<Call>) -> RpcResult<AuthUserListResponse> {
     let users = read_access(&call).await?.users.keys().cloned().collect();
     Ok(AuthUserListResponse { header: call.current_header(), users })
 }
 
-pub async fn user_delete(request: AuthNameRequest, call: Arc<Call>) -> RpcResult<AuthResponse> {
+pub(crate) async fn user_delete(
+    request: AuthNameRequest,
+    call: Arc<Call>,
+) -> RpcResult<AuthResponse> {
     let AuthNameRequest { name } = request;
     propose(AccountChange::RemoveUser { user: name.clone() }, &name, &call).await
 }
 
-pub async fn user_change_password(
+pub(crate) async fn user_change_password(
     request: AuthUserChangePasswordRequest,
     call: Arc<Call>,
 ) -> RpcResult<AuthResponse> {
@@ -117,7 +126,7 @@ pub async fn user_change_password(
     propose(AccountChange::SetPassword { user: name.clone(), password }, &name, &call).await
 }
 
-pub async fn user_grant_role(
+pub(crate) async fn user_grant_role(
     request: AuthUserGrantRoleRequest,
     call: Arc<Call>,
 ) -> RpcResult<AuthResponse> {
@@ -127,7 +136,7 @@ pub async fn user_grant_role(
     propose(AccountChange::GrantRole { user, role }, &name, &call).await
 }
 
-pub async fn user_revoke_role(
+pub(crate) async fn user_revoke_role(
     request: AuthUserRevokeRoleRequest,
     call: Arc<Call>,
 ) -> RpcResult<AuthResponse> {
@@ -135,7 +144,7 @@ pub async fn user_revoke_role(
     propose(AccountChange::RevokeRole { user: name.clone(), role }, &name, &call).await
 }
 
-pub async fn role_add(request: AuthNameRequest, call: Arc<Call>) -> RpcResult<AuthResponse> {
+pub(crate) async fn role_add(request: AuthNameRequest, call: Arc<Call>) -> RpcResult<AuthResponse> {
     let AuthNameRequest { name } = request;
     if name.is_empty() {
         return Err(EtcdError::RoleEmpty.into());
@@ -146,7 +155,10 @@ pub async fn role_add(request: AuthNameRequest, call: Arc<Call>) -> RpcResult<Au
 }
 
 /// Returns a role's permissions. Users may query their own roles; querying others requires an admin.
-pub async fn role_get(request: AuthRoleRequest, call: Arc<Call>) -> RpcResult<AuthRoleGetResponse> {
+pub(crate) async fn role_get(
+    request: AuthRoleRequest,
+    call: Arc<Call>,
+) -> RpcResult<AuthRoleGetResponse> {
     let access = read_access(&call).await?;
     let caller = trace::caller();
     let own_user_roles = access.users.get(caller.who.name()).map(|user| &user.roles);
@@ -158,7 +170,7 @@ pub async fn role_get(request: AuthRoleRequest, call: Arc<Call>) -> RpcResult<Au
     Ok(AuthRoleGetResponse { header: call.current_header(), perm })
 }
 
-pub async fn role_list(_: AuthRequest, call: Arc<Call>) -> RpcResult<AuthRoleListResponse> {
+pub(crate) async fn role_list(_: AuthRequest, call: Arc<Call>) -> RpcResult<AuthRoleListResponse> {
     let access = read_access(&call).await?;
     let mut roles: Vec<String> = access.roles.keys().cloned().collect();
     // The built-in `admin` role does not exist in etcd, so it is listed only if some user has it.
@@ -169,12 +181,15 @@ pub async fn role_list(_: AuthRequest, call: Arc<Call>) -> RpcResult<AuthRoleLis
     Ok(AuthRoleListResponse { header: call.current_header(), roles })
 }
 
-pub async fn role_delete(request: AuthRoleRequest, call: Arc<Call>) -> RpcResult<AuthResponse> {
+pub(crate) async fn role_delete(
+    request: AuthRoleRequest,
+    call: Arc<Call>,
+) -> RpcResult<AuthResponse> {
     let AuthRoleRequest { role } = request;
     propose(AccountChange::RemoveRole { role: role.clone() }, &role, &call).await
 }
 
-pub async fn role_grant_permission(
+pub(crate) async fn role_grant_permission(
     request: AuthRoleGrantPermissionRequest,
     call: Arc<Call>,
 ) -> RpcResult<AuthResponse> {
@@ -196,7 +211,7 @@ pub async fn role_grant_permission(
     propose(AccountChange::GrantKeys { role, right: grant }, &name, &call).await
 }
 
-pub async fn role_revoke_permission(
+pub(crate) async fn role_revoke_permission(
     request: AuthRoleRevokePermissionRequest,
     call: Arc<Call>,
 ) -> RpcResult<AuthResponse> {

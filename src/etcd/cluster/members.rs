@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tonic::Status;
 
-use crate::actors::messages::Members;
 use crate::etcd::error::{self, EtcdError, failed_precondition, from_rejected_write};
 use crate::etcd::maintenance::http_endpoints::has_parameter;
 use crate::etcd::proto::{
@@ -18,13 +17,14 @@ use crate::etcd::rpc::call::Call;
 use crate::frontend::eventual::{self, Claim};
 use crate::frontend::node;
 use crate::types::{Alarm, AlarmKind, MAX_ALARMS, Operation, Outcome};
+use conure_node::actors::messages::Members;
 
 /// The etcd version whose API is served: the one that tests/conformance compares with. Clients parse it to decide which
 /// features to use.
 pub const VERSION: &str = "3.7.5";
 
 /// The reported cluster version.
-pub const CLUSTER_VERSION: &str = "3.7.0";
+pub(crate) const CLUSTER_VERSION: &str = "3.7.0";
 
 /// The actions of an alarm request.
 const GET: i32 = 0;
@@ -40,7 +40,7 @@ const SERVING: i32 = 1;
 const ADDRESS_POLLS: usize = 40;
 const ADDRESS_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub async fn member_list(
+pub(crate) async fn member_list(
     request: MemberListRequest,
     call: Arc<Call>,
 ) -> Result<MemberListResponse, Status> {
@@ -53,12 +53,12 @@ pub async fn member_list(
 }
 
 /// Returns this node's view of the membership.
-pub async fn local_membership(call: &Call) -> Result<Members, Status> {
+pub(crate) async fn local_membership(call: &Call) -> Result<Members, Status> {
     node::members(call.frontend()).await.map_err(error::from_node_error)
 }
 
 /// Returns the members in etcd's format.
-pub async fn list_members(call: &Call) -> Result<Vec<Member>, Status> {
+pub(crate) async fn list_members(call: &Call) -> Result<Vec<Member>, Status> {
     let mut members = local_membership(call).await?.members;
     // A node that was restored or recovered announces its address a moment after its first election.
     for _ in 0..ADDRESS_POLLS {
@@ -106,7 +106,7 @@ pub async fn list_members(call: &Call) -> Result<Vec<Member>, Status> {
     Ok(converted.collect())
 }
 
-pub async fn status(_: StatusRequest, call: Arc<Call>) -> Result<StatusResponse, Status> {
+pub(crate) async fn status(_: StatusRequest, call: Arc<Call>) -> Result<StatusResponse, Status> {
     let status = node::status(call.frontend()).await.map_err(error::from_node_error)?;
     let no_leader = status.leader.is_none().then(|| "etcdserver: no leader".to_owned());
     let alarms = cluster_alarms(&call);
@@ -131,7 +131,7 @@ pub async fn status(_: StatusRequest, call: Arc<Call>) -> Result<StatusResponse,
 }
 
 /// Returns the alarms that were set, plus `NOSPACE` for this node while its disk is full or its quota is reached.
-pub fn alarms(call: &Call) -> BTreeSet<Alarm> {
+pub(crate) fn alarms(call: &Call) -> BTreeSet<Alarm> {
     let frontend = call.frontend();
     let mut alarms = frontend.gateway.etcd.borrow().alarms.clone();
     let storage = frontend.gateway.diagnostics.storage();
@@ -156,7 +156,7 @@ fn alarm_name(alarm: &Alarm) -> &'static str {
 }
 
 /// Lists the alarms of one type or of all types, or sets or clears an alarm.
-pub async fn alarm(request: AlarmRequest, call: Arc<Call>) -> Result<AlarmResponse, Status> {
+pub(crate) async fn alarm(request: AlarmRequest, call: Arc<Call>) -> Result<AlarmResponse, Status> {
     let kind = match request.alarm {
         NO_SPACE => Some(AlarmKind::NoSpace),
         CORRUPT => Some(AlarmKind::Corrupt),
@@ -203,7 +203,7 @@ async fn set_alarm(alarm: Alarm, is_on: bool, call: &Call) -> Result<bool, Statu
 }
 
 /// Serves gRPC's standard health check. The empty service name means the whole server.
-pub async fn health(
+pub(crate) async fn health(
     request: HealthCheckRequest,
     _: Arc<Call>,
 ) -> Result<HealthCheckResponse, Status> {
@@ -215,7 +215,7 @@ pub async fn health(
 
 /// Checks for `/health` that there are no alarms and that this node serves reads. The query may exclude alarms, and
 /// request a serializable read.
-pub async fn check_health(query: &str, call: &Call) -> Result<(), String> {
+pub(crate) async fn check_health(query: &str, call: &Call) -> Result<(), String> {
     let is_excluded = |alarm: &Alarm| has_parameter(query, "exclude", alarm_name(alarm));
     if let Some(alarm) = alarms(call).iter().find(|alarm| !is_excluded(alarm)) {
         return Err(format!("ALARM {}", alarm_name(alarm)));
@@ -232,7 +232,7 @@ pub async fn check_health(query: &str, call: &Call) -> Result<(), String> {
 
 /// Performs the read of a health check. A serializable (local) read must succeed without a quorum, so unlike a client's
 /// read it does not wait until this member has applied the writes that it has acknowledged.
-pub async fn probe_read(is_serializable: bool, call: &Call) -> Result<(), Status> {
+pub(crate) async fn probe_read(is_serializable: bool, call: &Call) -> Result<(), Status> {
     if !is_serializable {
         eventual::check(Claim::Readiness, call.frontend())
             .map_err(|it| Status::unavailable(it.to_string()))?;

@@ -9,7 +9,6 @@ use std::time::Duration;
 use tonic::Status;
 
 use super::members::{list_members, local_membership};
-use crate::actors::messages::{self, Join, Remove, RequestError, Transfer};
 use crate::etcd::error::{self, EtcdError, failed_precondition};
 use crate::etcd::proto::{
     Member, MemberAddRequest, MemberAddResponse, MemberPromoteRequest, MemberRemoveRequest,
@@ -21,6 +20,7 @@ use crate::frontend::admission::Permit;
 use crate::frontend::node::{self, outcome_unknown};
 use crate::frontend::trace;
 use crate::types::{AskedBy, MemberAttribute, NodeId, Operation, UpdatedPeerUrl};
+use conure_node::actors::messages::{self, Join, Remove, RequestError, Transfer};
 
 /// The maximum length of a DNS name.
 const MAX_HOST_BYTES: usize = 253;
@@ -118,7 +118,10 @@ async fn members_after_change(call: &Call) -> Result<Vec<Member>, Status> {
     list_members(call).await.map_err(|_| EtcdError::LeaderFailed.into())
 }
 
-pub async fn add(request: MemberAddRequest, call: Arc<Call>) -> Result<MemberAddResponse, Status> {
+pub(crate) async fn add(
+    request: MemberAddRequest,
+    call: Arc<Call>,
+) -> Result<MemberAddResponse, Status> {
     let address = parse_peer_address(&request.peer_urls)?;
     refuse_used_address(&address, None, &call).await?;
     join(String::new(), address.clone(), !request.is_learner, admit_change(&call)?, &call)
@@ -135,7 +138,7 @@ pub async fn add(request: MemberAddRequest, call: Arc<Call>) -> Result<MemberAdd
     Ok(MemberAddResponse { header: call.header(0), member: Some(member), members })
 }
 
-pub async fn remove(
+pub(crate) async fn remove(
     request: MemberRemoveRequest,
     call: Arc<Call>,
 ) -> Result<MembersResponse, Status> {
@@ -158,7 +161,7 @@ pub async fn remove(
     Ok(MembersResponse { header: call.header(0), members })
 }
 
-pub async fn promote(
+pub(crate) async fn promote(
     request: MemberPromoteRequest,
     call: Arc<Call>,
 ) -> Result<MembersResponse, Status> {
@@ -189,7 +192,7 @@ pub async fn promote(
 }
 
 /// Sets the URL to which a member is about to move (`actors::membership::attributes`).
-pub async fn update(
+pub(crate) async fn update(
     request: MemberUpdateRequest,
     call: Arc<Call>,
 ) -> Result<MembersResponse, Status> {
@@ -235,7 +238,7 @@ pub async fn update(
     Ok(MembersResponse { header: call.header(0), members })
 }
 
-pub async fn move_leader(
+pub(crate) async fn move_leader(
     request: MoveLeaderRequest,
     call: Arc<Call>,
 ) -> Result<MoveLeaderResponse, Status> {

@@ -14,7 +14,6 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use tonic::{Code, Status};
 
-use crate::actors::messages::{Feed, RequestError, View, Watch};
 use crate::etcd::error::{EtcdError, from_node_error, from_refusal, from_rejected_write};
 use crate::etcd::kv::listing;
 use crate::etcd::kv::scan::{RangeQuery, RevisionBounds, SortTarget};
@@ -25,20 +24,21 @@ use crate::types::{
     Compare, Key, KeyRange, LeaseId, Lifetime, MAX_KEY_BYTES, Operand, Operation, Outcome,
     Relation, Revision, Txn, TxnOp,
 };
+use conure_node::actors::messages::{Feed, RequestError, View, Watch};
 
 /// The key range of a queue: the holder and all waiters for one name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Queue(pub KeyRange);
+pub(crate) struct Queue(pub KeyRange);
 
 impl Queue {
-    pub fn new(name: &Bytes) -> Queue {
+    pub(crate) fn new(name: &Bytes) -> Queue {
         // No key starts with a longer name either, and an observer keeps the range for long.
         let name = &name[..name.len().min(MAX_KEY_BYTES)];
         Queue(KeyRange::prefix([name, b"/"].concat()))
     }
 
     /// Returns the key at the head of the queue, which is that of the holder.
-    pub async fn holder(
+    pub(crate) async fn holder(
         &self,
         view: &Arc<dyn View>,
         call: &Call,
@@ -60,7 +60,7 @@ impl Queue {
 
 /// A position in a queue.
 #[derive(Debug, Clone)]
-pub struct Waiter {
+pub(crate) struct Waiter {
     queue: Queue,
     pub key: Key,
     /// The key's create revision. The lowest is at the head.
@@ -70,7 +70,7 @@ pub struct Waiter {
 impl Waiter {
     /// Joins a queue. If the lease already has a key in the queue, that key keeps its position, and its current value
     /// is returned too.
-    pub async fn join(
+    pub(crate) async fn join(
         queue: Queue,
         lease: LeaseId,
         value: Bytes,
@@ -102,7 +102,7 @@ impl Waiter {
     /// waiter's own key was deleted.
     ///
     /// A client that disconnects or times out meanwhile is removed from the queue.
-    pub async fn wait(&self, call: &Arc<Call>) -> Result<Option<Revision>, Status> {
+    pub(crate) async fn wait(&self, call: &Arc<Call>) -> Result<Option<Revision>, Status> {
         call.release_request_hold();
         let cleanup = trace::with_current_context(self.clone().leave(call.clone()));
         let cleanup_guard =
@@ -193,12 +193,12 @@ impl Waiter {
 }
 
 /// Returns the key of a record that was read from the store.
-pub fn stored_key(record: &KeyValue) -> Key {
+pub(crate) fn stored_key(record: &KeyValue) -> Key {
     Key::new(record.key.clone()).expect("the store contains only valid keys")
 }
 
 /// Runs `operation` if all comparisons hold. Returns whether it ran, and the revision.
-pub async fn transact(
+pub(crate) async fn transact(
     compare: Vec<Compare>,
     operation: TxnOp,
     call: &Call,
@@ -217,12 +217,12 @@ pub async fn transact(
 }
 
 /// Builds a comparison that holds if `key` was created at `revision`, or, for 0, if it does not exist.
-pub fn is_created_at(key: &Key, revision: Revision) -> Compare {
+pub(crate) fn is_created_at(key: &Key, revision: Revision) -> Compare {
     Compare { key: key.clone(), is: Relation::Equal, to: Operand::CreateRevision(revision) }
 }
 
 /// Watches `range` for changes after revision `after`.
-pub async fn watch_changes(
+pub(crate) async fn watch_changes(
     range: KeyRange,
     after: Revision,
     call: &Call,
@@ -233,7 +233,7 @@ pub async fn watch_changes(
 }
 
 /// Returns whether a feed that ended with `error` can be replaced after reading the keys again.
-pub fn is_resumable(error: &RequestError) -> bool {
+pub(crate) fn is_resumable(error: &RequestError) -> bool {
     use RequestError::{NotReady, RevisionTrimmed, SlowWatcher};
     matches!(error, RevisionTrimmed { .. } | SlowWatcher | NotReady { .. })
 }

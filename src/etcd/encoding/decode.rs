@@ -14,7 +14,7 @@ use http::{HeaderMap, Request};
 use prost::Message;
 use tonic::Status;
 
-pub use self::reader::Reader;
+pub(crate) use self::reader::Reader;
 use super::json::{self, Json};
 use super::wire;
 use crate::etcd::error::{self, EtcdError};
@@ -24,7 +24,7 @@ use crate::frontend::admission::{ArrivingBody, MemoryHold};
 use crate::frontend::json_shape::JsonShape;
 
 /// The prefix of a gRPC message: a compression flag and a 32-bit length.
-pub const PREFIX_BYTES: usize = 5;
+pub(crate) const PREFIX_BYTES: usize = 5;
 
 /// The factor by which the buffer of a message grows.
 const GROWTH_FACTOR: usize = 4;
@@ -43,12 +43,12 @@ const MAX_JSON_DEPTH: usize = 127;
 const JSON_VALUE_BYTES: usize = 2 * size_of::<String>();
 
 /// Returns the length of `len_bytes` in base64.
-pub fn base64_len(len_bytes: usize) -> usize {
+pub(crate) fn base64_len(len_bytes: usize) -> usize {
     len_bytes.div_ceil(3) * 4
 }
 
 /// The division of a body into messages.
-pub enum Framing {
+pub(crate) enum Framing {
     Grpc {
         prefix: [u8; PREFIX_BYTES],
         filled: usize,
@@ -64,18 +64,18 @@ pub enum Framing {
 }
 
 impl Framing {
-    pub fn grpc(headers: &HeaderMap) -> Framing {
+    pub(crate) fn grpc(headers: &HeaderMap) -> Framing {
         let is_gzip = headers.get("grpc-encoding").is_some_and(|encoding| encoding == "gzip");
         Framing::Grpc { prefix: [0; PREFIX_BYTES], filled: 0, is_gzip }
     }
 
-    pub fn json_sequence() -> Framing {
+    pub(crate) fn json_sequence() -> Framing {
         Framing::JsonSequence { shape: JsonShape::default(), is_first: true }
     }
 }
 
 /// Assembles messages from the chunks of a body.
-pub struct Decoder {
+pub(crate) struct Decoder {
     framing: Framing,
     /// The maximum size of a message in bytes, in protobuf encoding.
     limit: usize,
@@ -104,7 +104,7 @@ enum Encoding {
 }
 
 impl Decoder {
-    pub fn new(framing: Framing, limit: usize, hold: MemoryHold) -> Decoder {
+    pub(crate) fn new(framing: Framing, limit: usize, hold: MemoryHold) -> Decoder {
         let arriving = ArrivingBody::new(&hold);
         Decoder {
             framing,
@@ -118,7 +118,7 @@ impl Decoder {
     }
 
     /// Creates the decoder for the body of a streaming call.
-    pub fn for_stream<B>(request: &Request<B>, limit: usize, hold: MemoryHold) -> Decoder {
+    pub(crate) fn for_stream<B>(request: &Request<B>, limit: usize, hold: MemoryHold) -> Decoder {
         let framing = if gateway::is_gateway_request(request) {
             Framing::json_sequence()
         } else {
@@ -128,7 +128,7 @@ impl Decoder {
     }
 
     /// Consumes `chunk` up to the end of the next message. Returns `None` if the message continues in the next chunk.
-    pub fn decode<Q>(&mut self, chunk: &mut Bytes) -> Result<Option<Q>, Status>
+    pub(crate) fn decode<Q>(&mut self, chunk: &mut Bytes) -> Result<Option<Q>, Status>
     where
         Q: Message + Json + Default + 'static,
     {
@@ -175,7 +175,9 @@ impl Decoder {
     }
 
     /// Handles the end of the body. An empty JSON body is one empty message.
-    pub fn finish<Q: Message + Json + Default + 'static>(&mut self) -> Result<Option<Q>, Status> {
+    pub(crate) fn finish<Q: Message + Json + Default + 'static>(
+        &mut self,
+    ) -> Result<Option<Q>, Status> {
         match self.framing {
             Framing::Grpc { filled: 0, .. } => Ok(None),
             Framing::Grpc { .. } => Err(truncated()),

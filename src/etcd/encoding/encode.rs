@@ -32,7 +32,7 @@ const JSON_NAMES_BYTES: usize = 512;
 
 /// The wire format of a response message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Format {
+pub(crate) enum Format {
     Grpc,
     Json,
     /// One line of a JSON stream.
@@ -71,7 +71,7 @@ impl Format {
 /// # Errors
 ///
 /// Fails if the response exceeds the largest that this node sends.
-pub async fn message<A>(message: A, format: Format, call: &Call) -> Result<Slices, Status>
+pub(crate) async fn message<A>(message: A, format: Format, call: &Call) -> Result<Slices, Status>
 where
     A: Message + Json + 'static,
 {
@@ -86,7 +86,7 @@ where
 }
 
 /// Encodes the responses of a streaming call. The returned stream ends after the first error.
-pub fn messages<A>(
+pub(crate) fn messages<A>(
     responses: ResponseStream<A>,
     format: Format,
     call: Arc<Call>,
@@ -105,14 +105,14 @@ where
 }
 
 /// Creates a gRPC response. `body` must end with [`trailers`].
-pub fn grpc_response(body: Body) -> Response<Body> {
+pub(crate) fn grpc_response(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response
 }
 
 /// Creates the trailers that report success, or `error`.
-pub fn trailers(error: Option<&Status>) -> HeaderMap {
+pub(crate) fn trailers(error: Option<&Status>) -> HeaderMap {
     const OK: (HeaderName, HeaderValue) =
         (HeaderName::from_static("grpc-status"), HeaderValue::from_static("0"));
     let Some(error) = error else { return HeaderMap::from_iter([OK]) };

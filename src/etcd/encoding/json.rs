@@ -11,7 +11,7 @@ mod visitors;
 
 use serde::de::{DeserializeSeed, IgnoredAny, MapAccess};
 
-pub use self::value::Json;
+pub(crate) use self::value::Json;
 use self::visitors::FieldVisitor;
 use crate::text;
 
@@ -87,7 +87,7 @@ impl Object<'_> {
 }
 
 /// Reads the next value into a field, which stays unchanged if the value is `null`.
-pub fn read_field<'de, T: Json, A: MapAccess<'de>>(
+pub(crate) fn read_field<'de, T: Json, A: MapAccess<'de>>(
     target: &mut T,
     field: &'static str,
     map: &mut A,
@@ -99,7 +99,7 @@ pub fn read_field<'de, T: Json, A: MapAccess<'de>>(
 }
 
 /// Parses a message. An empty body is an empty message.
-pub fn parse<M: Json + Default>(body: &[u8]) -> Result<M, serde_json::Error> {
+pub(crate) fn parse<M: Json + Default>(body: &[u8]) -> Result<M, serde_json::Error> {
     let body = text::strip_bom(body).trim_ascii();
     if body.is_empty() {
         return Ok(M::default());
@@ -149,7 +149,7 @@ fn strip_raw_prefix(field: &str) -> &str {
 
 /// Returns whether a JSON name matches a field, ignoring case and underscores: `modRevision` matches `mod_revision`,
 /// and `ID` matches `id`.
-pub fn matches_field(name: &str, field: &str) -> bool {
+pub(crate) fn matches_field(name: &str, field: &str) -> bool {
     fn letters(name: &str) -> impl Iterator<Item = u8> {
         name.bytes().filter(|letter| *letter != b'_').map(|letter| letter.to_ascii_lowercase())
     }

@@ -26,7 +26,7 @@ pub(super) enum Segment {
 }
 
 #[derive(Default)]
-pub struct Outline {
+pub(crate) struct Outline {
     pub(super) segments: Vec<Segment>,
     /// The length of the whole in protobuf.
     pub len_bytes: usize,
@@ -37,7 +37,11 @@ type Listings = vec::IntoIter<Listing>;
 
 impl Outline {
     /// Returns the outline of a response whose placeholders stand for `listings`.
-    pub fn of<A: Json + 'static>(response: A, listings: Vec<Listing>, format: Format) -> Outline {
+    pub(crate) fn of<A: Json + 'static>(
+        response: A,
+        listings: Vec<Listing>,
+        format: Format,
+    ) -> Outline {
         match format {
             Format::Grpc => Outline::of_grpc(response, listings),
             Format::Json | Format::JsonLine => Outline::of_json(&response, listings),
@@ -45,7 +49,7 @@ impl Outline {
     }
 
     /// Returns the outline of a response about a lease, whose last field `keys` is still missing.
-    pub fn with_lease_keys(
+    pub(crate) fn with_lease_keys(
         response: &(impl Message + Json),
         keys: LeaseKeys,
         format: Format,

@@ -36,7 +36,7 @@ use crate::frontend::trace;
 const VALUE_TAG: u32 = 5;
 
 /// Returns the body of a response. It keeps the `slot` of its call.
-pub fn body(outline: Outline, format: Format, slot: Slot, call: Arc<Call>) -> Body {
+pub(crate) fn body(outline: Outline, format: Format, slot: Slot, call: Arc<Call>) -> Body {
     trace::record_bytes(outline.len_bytes);
     let (pieces, mut receiver) = mpsc::channel(1);
     let options = &call.frontend().options;

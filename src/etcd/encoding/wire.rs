@@ -18,7 +18,7 @@ use crate::etcd::proto::{Compare, RequestOp, TxnRequest, WatchRequest};
 use crate::frontend::admission::MemoryHold;
 
 /// Memory charged for an item of a transaction, including the spare capacity of its list.
-pub const ITEM_BYTES: usize = 2 * size_of::<RequestOp>();
+pub(crate) const ITEM_BYTES: usize = 2 * size_of::<RequestOp>();
 
 /// The maximum number of fields in a message other than a transaction, counting each element of a list. Real requests
 /// have about ten.
@@ -28,12 +28,12 @@ const MAX_FIELDS: usize = 1_024;
 const MAX_UNKNOWN_BYTES: usize = 256;
 
 /// Returns the memory of the lists in a request of type `Q`, unless it nests transactions.
-pub fn usual_lists_bytes<Q: 'static>() -> usize {
+pub(crate) fn usual_lists_bytes<Q: 'static>() -> usize {
     if TypeId::of::<Q>() == TypeId::of::<TxnRequest>() { 3 * MAX_ITEMS * ITEM_BYTES } else { 0 }
 }
 
 /// Decodes a request. `hold` already accounts for the bytes of `wire`, and is grown for the lists that are built.
-pub fn decode<Q: Message + Default + 'static>(
+pub(crate) fn decode<Q: Message + Default + 'static>(
     wire: Bytes,
     hold: &mut MemoryHold,
 ) -> Result<Q, Status> {

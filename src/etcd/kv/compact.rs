@@ -15,7 +15,7 @@ use crate::types::{Operation, Outcome, Revision};
 /// about a second.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub async fn compact(
+pub(crate) async fn compact(
     request: CompactionRequest,
     call: Arc<Call>,
 ) -> Result<CompactionResponse, Status> {

@@ -16,25 +16,25 @@ use crate::types::{
 
 /// The default limit of items in each list of a transaction, as in etcd. A nested transaction has the limit of its
 /// parent minus the length of the parent's longest list.
-pub const MAX_ITEMS: usize = 128;
+pub(crate) const MAX_ITEMS: usize = 128;
 
 /// The maximum nesting depth of transactions, which follows from [`MAX_ITEMS`].
-pub const MAX_DEPTH: usize = MAX_ITEMS;
+pub(crate) const MAX_DEPTH: usize = MAX_ITEMS;
 
 /// The maximum total number of comparisons and operations in a transaction and those nested in it. Every member has to
 /// decode and evaluate them all, and the limits per list alone would allow billions. The largest transaction with one
 /// level of nesting has fewer than 25,000.
-pub const MAX_TOTAL_ITEMS: usize = 32_768;
+pub(crate) const MAX_TOTAL_ITEMS: usize = 32_768;
 
 /// Reports a transaction that exceeds [`MAX_TOTAL_ITEMS`].
-pub fn too_many_in_total() -> Status {
+pub(crate) fn too_many_in_total() -> Status {
     error::invalid(format_args!(
         "too many operations in txn request: unlike etcd, ConureDB allows at most {MAX_TOTAL_ITEMS} comparisons \
          and operations in all nested transactions together"
     ))
 }
 
-pub fn from_put(request: &PutRequest, call: &Call) -> Result<TxnPart, Status> {
+pub(crate) fn from_put(request: &PutRequest, call: &Call) -> Result<TxnPart, Status> {
     let PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease } = request;
     let key = Key::new(key.clone()).map_err(|error| match error {
         KeyError::Empty => EtcdError::EmptyKey.into(),
@@ -58,7 +58,7 @@ pub fn from_put(request: &PutRequest, call: &Call) -> Result<TxnPart, Status> {
     })
 }
 
-pub fn from_delete(request: &DeleteRangeRequest) -> Result<TxnPart, Status> {
+pub(crate) fn from_delete(request: &DeleteRangeRequest) -> Result<TxnPart, Status> {
     let range = key_range(&request.key, &request.range_end)?;
     Ok(TxnPart::Delete { range, with_previous: request.prev_kv })
 }
@@ -71,7 +71,7 @@ fn from_range(request: &RangeRequest) -> Result<TxnPart, Status> {
     })
 }
 
-pub fn from_txn(request: &TxnRequest, call: &Call) -> Result<TxnPart, Status> {
+pub(crate) fn from_txn(request: &TxnRequest, call: &Call) -> Result<TxnPart, Status> {
     let txn = TxnPart::Txn(to_nested_txn(request, call.etcd.options.policy.max_txn_ops, call)?);
     if total_items(request) > MAX_TOTAL_ITEMS {
         return Err(too_many_in_total());
@@ -114,7 +114,7 @@ fn from_op(request: &RequestOp, max_items: usize, call: &Call) -> Result<TxnPart
     }
 }
 
-pub fn from_compare(compare: &Compare) -> Result<RangeCompare, Status> {
+pub(crate) fn from_compare(compare: &Compare) -> Result<RangeCompare, Status> {
     let range = key_range(&compare.key, &compare.range_end)?;
     let unknown =
         |what| Status::invalid_argument(format!("etcdserver: invalid comparison: {what}"));

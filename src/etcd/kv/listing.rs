@@ -16,12 +16,12 @@ use prost::encoding::encoded_len_varint;
 use tonic::Status;
 
 use super::scan::{self, RangeQuery, SortTarget};
-use crate::actors::messages::View;
 use crate::etcd::error::{self, from_node_error};
 use crate::etcd::proto::KeyValue;
 use crate::etcd::rpc::call::Call;
 use crate::frontend::reads::{BATCH_BYTES, BATCH_KEYS, Cursor};
 use crate::types::{Key, Record};
+use conure_node::actors::messages::View;
 
 /// A record, possibly without its value, and the length of that value.
 type Row = (Key, Record, usize);
@@ -30,7 +30,7 @@ type Row = (Key, Record, usize);
 const ROW_BYTES: usize = 2 * size_of::<Row>();
 
 /// The records of a result, which have yet to be read.
-pub struct Listing {
+pub(crate) struct Listing {
     view: Arc<dyn View>,
     query: RangeQuery,
     size: Size,
@@ -50,7 +50,7 @@ struct Size {
 }
 
 /// A listing, and the rest of its result.
-pub struct Measured {
+pub(crate) struct Measured {
     pub listing: Listing,
     /// The number of keys in the range, regardless of filters and limit.
     pub count: u64,
@@ -60,12 +60,12 @@ pub struct Measured {
 }
 
 /// Returns the record that stands for a listing. No real one has a negative version.
-pub fn placeholder() -> KeyValue {
+pub(crate) fn placeholder() -> KeyValue {
     KeyValue { version: -1, ..KeyValue::default() }
 }
 
 /// Returns the first record of a query's result, if there is one.
-pub async fn first(
+pub(crate) async fn first(
     view: &Arc<dyn View>,
     query: &RangeQuery,
     call: &Call,
@@ -80,7 +80,7 @@ pub async fn first(
 
 impl Listing {
     /// Runs the first pass.
-    pub async fn measure(
+    pub(crate) async fn measure(
         view: &Arc<dyn View>,
         query: &RangeQuery,
         call: &Call,
@@ -104,16 +104,16 @@ impl Listing {
         Ok(measured)
     }
 
-    pub fn records(&self) -> usize {
+    pub(crate) fn records(&self) -> usize {
         self.size.records
     }
 
     /// Returns the length of the records as a repeated field of protobuf.
-    pub fn encoded_bytes(&self) -> usize {
+    pub(crate) fn encoded_bytes(&self) -> usize {
         self.size.encoded_bytes
     }
 
-    pub fn reader<'a>(&'a self, call: &'a Call) -> Reader<'a> {
+    pub(crate) fn reader<'a>(&'a self, call: &'a Call) -> Reader<'a> {
         let remaining = self.size.records.min(self.query.limit);
         Reader {
             listing: self,
@@ -219,7 +219,7 @@ impl Size {
 }
 
 /// The second pass over a listing.
-pub struct Reader<'a> {
+pub(crate) struct Reader<'a> {
     listing: &'a Listing,
     call: &'a Call,
     /// The number of records that have not been returned.
@@ -233,7 +233,7 @@ pub struct Reader<'a> {
 
 impl Reader<'_> {
     /// Returns the next records, or none at the end. Their memory stays reserved until the next call.
-    pub async fn next_batch(&mut self) -> Result<Vec<KeyValue>, Status> {
+    pub(crate) async fn next_batch(&mut self) -> Result<Vec<KeyValue>, Status> {
         let (Listing { query, view, .. }, reads) = (self.listing, &self.call.frontend().reads);
         if query.is_in_key_order() && self.remaining > 0 {
             self.call.wait_for_memory(self.listing.batch_bytes()).await;
@@ -359,7 +359,7 @@ fn row_bytes((key, record, _): &Row) -> usize {
 }
 
 /// Reports that two passes over one state differ, which only corruption can cause.
-pub fn changed() -> Status {
+pub(crate) fn changed() -> Status {
     Status::data_loss(
         "etcdserver: the records of a range changed between two reads of one state; check this node's disk",
     )

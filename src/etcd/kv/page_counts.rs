@@ -21,7 +21,7 @@ const MAX_ENTRIES: usize = 256;
 
 /// The identity of the store's state at one revision.
 #[derive(Debug, Clone, Copy)]
-pub struct StateId {
+pub(crate) struct StateId {
     /// The number of times that this node's store was wiped (`ReadView::life`). Revisions of different generations are
     /// unrelated.
     pub generation: u64,
@@ -30,7 +30,7 @@ pub struct StateId {
 
 /// The cache, with FIFO eviction.
 #[derive(Default)]
-pub struct PageCounts(Mutex<VecDeque<Entry>>);
+pub(crate) struct PageCounts(Mutex<VecDeque<Entry>>);
 
 /// The key count of the range that remains after a page.
 struct Entry {
@@ -41,13 +41,13 @@ struct Entry {
 
 impl PageCounts {
     /// Returns the cached number of keys in `range`, if it is the remainder of an earlier page.
-    pub fn count(&self, state: StateId, range: &KeyRange) -> Option<u64> {
+    pub(crate) fn count(&self, state: StateId, range: &KeyRange) -> Option<u64> {
         let digest = cache_key(state, range);
         self.0.lock().iter().rev().find(|entry| entry.digest == digest).map(|entry| entry.keys)
     }
 
     /// Caches the number of keys in the range that remains after a page.
-    pub fn insert(&self, state: StateId, range: &KeyRange, keys: u64) {
+    pub(crate) fn insert(&self, state: StateId, range: &KeyRange, keys: u64) {
         if keys == 0 {
             return;
         }

@@ -14,7 +14,6 @@ use tonic::Status;
 
 use super::page_counts::StateId;
 use super::scan::{self, RangeQuery};
-use crate::actors::messages::{ReadView, View};
 use crate::etcd::concurrency::queue::stored_key;
 use crate::etcd::error::{
     client_stalled, from_history_error, from_node_error, from_stream_refusal,
@@ -24,11 +23,12 @@ use crate::etcd::rpc::call::Call;
 use crate::etcd::rpc::stream::{RequestStream, ResponseSender};
 use crate::frontend::{access_control, trace};
 use crate::memory;
+use conure_node::actors::messages::{ReadView, View};
 
 /// The lowest read rate of a client: it gets one more stall timeout for each such number of bytes in a chunk.
 const MIN_BYTES_PER_STALL_TIMEOUT: usize = 1024 * 1024;
 
-pub async fn range_stream(
+pub(crate) async fn range_stream(
     mut requests: RequestStream<RangeRequest>,
     responses: ResponseSender<RangeStreamResponse>,
     call: Arc<Call>,

@@ -14,12 +14,12 @@ use bytes::Bytes;
 use tonic::Status;
 
 use super::key_range;
-use crate::actors::messages::{Measurement, View};
 use crate::etcd::error::{EtcdError, from_node_error};
 use crate::etcd::proto::{KeyValue, RangeRequest};
 use crate::etcd::rpc::call::Call;
 use crate::frontend::reads::{BATCH_BYTES, Row};
 use crate::types::{ITEM_OVERHEAD_BYTES, Key, KeyRange, Record};
+use conure_node::actors::messages::{Measurement, View};
 
 /// A scan that must sort collects records beyond its limit, and periodically sorts them and drops the excess. This is
 /// the smallest excess at which it does so.
@@ -30,7 +30,7 @@ const MAX_BUILT_BYTES: usize = 1 << 20;
 
 /// The field by which records are sorted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SortTarget {
+pub(crate) enum SortTarget {
     Key,
     Version,
     Create,
@@ -40,7 +40,7 @@ pub enum SortTarget {
 
 /// An inclusive range of revisions, in which 0 means unbounded.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct RevisionBounds {
+pub(crate) struct RevisionBounds {
     pub min: i64,
     pub max: i64,
 }
@@ -54,7 +54,7 @@ impl RevisionBounds {
 
 /// The parameters of a range query.
 #[derive(Debug, Clone)]
-pub struct RangeQuery {
+pub(crate) struct RangeQuery {
     pub range: KeyRange,
     /// The maximum number of results; `usize::MAX` for no limit.
     pub limit: usize,
@@ -70,7 +70,7 @@ pub struct RangeQuery {
 
 impl RangeQuery {
     /// Validates a request and extracts its query, except for the revision.
-    pub fn from_request(request: &RangeRequest) -> Result<RangeQuery, Status> {
+    pub(crate) fn from_request(request: &RangeRequest) -> Result<RangeQuery, Status> {
         let range = key_range(&request.key, &request.range_end)?;
         let sort_by = match request.sort_target {
             0 => SortTarget::Key,
@@ -102,7 +102,7 @@ impl RangeQuery {
     }
 
     /// Creates a query for all keys and values of a range.
-    pub fn all(range: KeyRange) -> RangeQuery {
+    pub(crate) fn all(range: KeyRange) -> RangeQuery {
         RangeQuery {
             range,
             limit: usize::MAX,
@@ -117,16 +117,16 @@ impl RangeQuery {
     }
 
     /// Returns whether the result is an unfiltered slice of the range, in ascending key order.
-    pub fn is_unfiltered_ascending(&self) -> bool {
+    pub(crate) fn is_unfiltered_ascending(&self) -> bool {
         self.is_in_key_order() && !self.is_descending && !self.is_filtered()
     }
 
     /// Returns whether the result is a page: the unfiltered first or last `limit` keys of the range.
-    pub fn is_page(&self) -> bool {
+    pub(crate) fn is_page(&self) -> bool {
         self.limit < usize::MAX && !self.count_only && self.is_in_key_order() && !self.is_filtered()
     }
 
-    pub fn is_filtered(&self) -> bool {
+    pub(crate) fn is_filtered(&self) -> bool {
         [self.created, self.modified] != [RevisionBounds::default(); 2]
     }
 
@@ -159,7 +159,7 @@ impl RangeQuery {
 }
 
 #[derive(Debug, Default, PartialEq)]
-pub struct RangeResult {
+pub(crate) struct RangeResult {
     pub kvs: Vec<KeyValue>,
     /// Whether the limit excluded some records.
     pub has_more: bool,
@@ -176,7 +176,7 @@ enum Stop {
 }
 
 /// Returns the result of a query, or `None` if it cannot be built in memory now.
-pub async fn find(
+pub(crate) async fn find(
     view: &Arc<dyn View>,
     query: &RangeQuery,
     call: &Call,
@@ -189,7 +189,11 @@ pub async fn find(
 }
 
 /// Counts the keys of a range.
-pub async fn count(view: &Arc<dyn View>, range: KeyRange, call: &Call) -> Result<u64, Status> {
+pub(crate) async fn count(
+    view: &Arc<dyn View>,
+    range: KeyRange,
+    call: &Call,
+) -> Result<u64, Status> {
     let mut measurement = Measurement::new(range, false);
     loop {
         let usage = call.frontend().reads.measure(view, &mut measurement).await;

@@ -15,7 +15,6 @@ use super::key_range;
 use super::listing::{self, Listing, Measured};
 use super::page_counts::StateId;
 use super::scan::{self, RangeQuery, RangeResult};
-use crate::actors::messages::{ChangeId, ReadView, View};
 use crate::etcd::concurrency::queue::stored_key;
 use crate::etcd::error::{
     EtcdError, from_error_after_write, from_history_error, from_node_error, from_rejected_write,
@@ -29,8 +28,9 @@ use crate::frontend::admission::Permit;
 use crate::frontend::{access_control, trace};
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{Key, Operation, Outcome, RangeCompare, Revision, TxnPart, TxnPath};
+use conure_node::actors::messages::{ChangeId, ReadView, View};
 
-pub async fn txn(request: TxnRequest, call: Arc<Call>) -> Result<TxnResponse, Status> {
+pub(crate) async fn txn(request: TxnRequest, call: Arc<Call>) -> Result<TxnResponse, Status> {
     let part = convert::from_txn(&request, &call)?;
     let mut builder = match part.writes() {
         true => ResponseBuilder::for_write(part, &call).await?,
@@ -57,7 +57,7 @@ fn is_serializable(request: &TxnRequest) -> bool {
 }
 
 /// The builder of the response to a transaction or a single operation.
-pub struct ResponseBuilder<'a> {
+pub(crate) struct ResponseBuilder<'a> {
     call: &'a Call,
     /// Whether the response reports a write, which has already been applied.
     is_write: bool,
@@ -80,7 +80,10 @@ pub struct ResponseBuilder<'a> {
 
 impl<'a> ResponseBuilder<'a> {
     /// Proposes a transaction or a single operation, and prepares the response from its outcome.
-    pub async fn for_write(part: TxnPart, call: &'a Call) -> Result<ResponseBuilder<'a>, Status> {
+    pub(crate) async fn for_write(
+        part: TxnPart,
+        call: &'a Call,
+    ) -> Result<ResponseBuilder<'a>, Status> {
         match call.write(Operation::Nested(Box::new(part))).await? {
             Outcome::Nested(path) => Ok(ResponseBuilder::new(true, path, None, call)),
             outcome => Err(from_rejected_write(outcome)),
@@ -88,7 +91,7 @@ impl<'a> ResponseBuilder<'a> {
     }
 
     /// Prepares a read-only response from a linearizable view, or from the local one if `is_serializable`.
-    pub async fn for_read(
+    pub(crate) async fn for_read(
         is_serializable: bool,
         call: &'a Call,
     ) -> Result<ResponseBuilder<'a>, Status> {
@@ -132,7 +135,7 @@ impl<'a> ResponseBuilder<'a> {
         self.header.clone()
     }
 
-    pub async fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Status> {
+    pub(crate) async fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Status> {
         let succeeded = match self.succeeded.next() {
             Some(succeeded) => succeeded,
             // The transaction is read-only, so all its operations see the same state.
@@ -166,7 +169,7 @@ impl<'a> ResponseBuilder<'a> {
         Ok(response)
     }
 
-    pub async fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Status> {
+    pub(crate) async fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Status> {
         let found = self.find(RangeQuery::from_request(request)?, request.revision).await?;
         self.advance();
         Ok(RangeResponse {
@@ -177,7 +180,7 @@ impl<'a> ResponseBuilder<'a> {
         })
     }
 
-    pub async fn put(&mut self, request: &PutRequest) -> Result<PutResponse, Status> {
+    pub(crate) async fn put(&mut self, request: &PutRequest) -> Result<PutResponse, Status> {
         let mut previous = match request.prev_kv {
             true => self.previous_values(&request.key, &Bytes::new()).await?,
             false => Vec::new(),
@@ -186,7 +189,7 @@ impl<'a> ResponseBuilder<'a> {
         Ok(PutResponse { header: self.header(), prev_kv: previous.pop() })
     }
 
-    pub async fn delete(
+    pub(crate) async fn delete(
         &mut self,
         request: &DeleteRangeRequest,
     ) -> Result<DeleteRangeResponse, Status> {

@@ -34,7 +34,7 @@ const REQUEST_BYTES: usize = 64;
 
 /// Renews the requested leases until the client closes the stream or its credential is revoked. A lease that does not
 /// exist is reported with a TTL of 0.
-pub async fn keep_alive(
+pub(crate) async fn keep_alive(
     requests: RequestStream<LeaseKeepAliveRequest>,
     responses: ResponseSender<LeaseKeepAliveResponse>,
     call: Arc<Call>,

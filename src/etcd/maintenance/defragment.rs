@@ -6,18 +6,18 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tonic::Status;
 
-use crate::actors::messages::{Compact, RequestError};
 use crate::etcd::error;
 use crate::etcd::proto::{DefragmentRequest, DefragmentResponse};
 use crate::etcd::rpc::call::Call;
 use crate::frontend::node::{self, outcome_unknown};
 use crate::frontend::trace;
+use conure_node::actors::messages::{Compact, RequestError};
 
 /// The interval for checking whether the compaction has finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Compacts this node's file. The compaction continues if the client disconnects.
-pub async fn defragment(
+pub(crate) async fn defragment(
     _: DefragmentRequest,
     call: Arc<Call>,
 ) -> Result<DefragmentResponse, Status> {

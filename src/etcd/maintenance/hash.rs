@@ -12,15 +12,15 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::actors::messages::{Measurement, View};
 use crate::etcd::error::{from_history_error, from_node_error};
 use crate::etcd::proto::{HashKvRequest, HashKvResponse, HashRequest, HashResponse, KeyValue};
 use crate::etcd::rpc::call::Call;
 use crate::frontend::reads::BATCH_KEYS;
 use crate::metrics::TaskKind;
 use crate::types::{KeyRange, Lease, LeaseId};
+use conure_node::actors::messages::{Measurement, View};
 
-pub async fn hash(_: HashRequest, call: Arc<Call>) -> Result<HashResponse, Status> {
+pub(crate) async fn hash(_: HashRequest, call: Arc<Call>) -> Result<HashResponse, Status> {
     let (state, _permit) = call.read_unrestricted().await?;
     // `uncached` bypasses the page cache, so that the full scan does not evict hot pages.
     let view = state.view.uncached();
@@ -31,7 +31,10 @@ pub async fn hash(_: HashRequest, call: Arc<Call>) -> Result<HashResponse, Statu
     Ok(HashResponse { header: call.header(view.revision()), hash: finalize(hasher) })
 }
 
-pub async fn hash_kv(request: HashKvRequest, call: Arc<Call>) -> Result<HashKvResponse, Status> {
+pub(crate) async fn hash_kv(
+    request: HashKvRequest,
+    call: Arc<Call>,
+) -> Result<HashKvResponse, Status> {
     let (current, _permit) = call.read_unrestricted().await?;
     let current = current.view.uncached();
     let view = match u64::try_from(request.revision) {

@@ -19,7 +19,7 @@ use crate::etcd::rpc::call::Call;
 use crate::frontend::{node, top};
 use crate::metrics;
 
-pub const JSON: &str = "application/json";
+pub(crate) const JSON: &str = "application/json";
 
 /// The headers of every response. As on the HTTP port, they prevent caching and rendering as a page.
 const COMMON_HEADERS: [(HeaderName, &str); 4] = [
@@ -29,7 +29,7 @@ const COMMON_HEADERS: [(HeaderName, &str); 4] = [
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
 ];
 
-pub async fn serve(request: &Parts, call: Arc<Call>) -> Response<Body> {
+pub(crate) async fn serve(request: &Parts, call: Arc<Call>) -> Response<Body> {
     let (method, path, query) = (&request.method, request.uri.path(), request.uri.query());
     // As in etcd, this is no health check. It is the default method of HAProxy's checks.
     if method == Method::OPTIONS {
@@ -111,7 +111,7 @@ pub async fn serve(request: &Parts, call: Arc<Call>) -> Response<Body> {
 }
 
 /// Serves `/cluster/top`. It is apart from [`serve`], which a port for monitoring uses for every path without a login.
-pub async fn top(request: &Parts, call: Arc<Call>) -> Response<Body> {
+pub(crate) async fn top(request: &Parts, call: Arc<Call>) -> Response<Body> {
     if !matches!(request.method, Method::GET | Method::HEAD) {
         return wrong_method();
     }
@@ -139,12 +139,12 @@ fn wrong_method() -> Response<Body> {
 }
 
 /// Returns whether the query contains `name=value`. No name or value used here needs percent-decoding.
-pub fn has_parameter(query: &str, name: &str, value: &str) -> bool {
+pub(crate) fn has_parameter(query: &str, name: &str, value: &str) -> bool {
     query.split('&').any(|parameter| parameter.split_once('=') == Some((name, value)))
 }
 
 /// Builds the plain-text response to a refused request, with the matching HTTP status.
-pub fn error_response(refusal: &Status) -> Response<Body> {
+pub(crate) fn error_response(refusal: &Status) -> Response<Body> {
     let status = StatusCode::from_u16(http_status(refusal));
     text(status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), refusal.message())
 }
@@ -157,7 +157,7 @@ fn full_body(body: String) -> Body {
     Body::new(Full::new(Bytes::from(body)))
 }
 
-pub fn reply(status: StatusCode, media_type: &'static str, body: Body) -> Response<Body> {
+pub(crate) fn reply(status: StatusCode, media_type: &'static str, body: Body) -> Response<Body> {
     let mut reply = Response::new(body);
     *reply.status_mut() = status;
     let headers = reply.headers_mut();

@@ -40,7 +40,7 @@ const PROBES: [(&str, &[Check]); 2] = [
 ];
 
 /// Returns the checks that a path selects, or none if it is not a probe.
-pub fn checks_for_path(path: &str) -> &'static [Check] {
+pub(crate) fn checks_for_path(path: &str) -> &'static [Check] {
     let match_probe =
         |(root, checks): &(&str, &'static [Check])| Some((path.strip_prefix(root)?, *checks));
     match PROBES.iter().find_map(match_probe) {
@@ -54,7 +54,7 @@ pub fn checks_for_path(path: &str) -> &'static [Check] {
 }
 
 /// Runs all checks that are not excluded. Returns a line for each, as `Err` if any failed.
-pub async fn run_all(checks: &[Check], query: &str, call: &Call) -> Result<String, String> {
+pub(crate) async fn run_all(checks: &[Check], query: &str, call: &Call) -> Result<String, String> {
     let (mut lines, mut has_failed) = (String::new(), false);
     for check in checks {
         let name: &str = check.into();
@@ -73,7 +73,7 @@ pub async fn run_all(checks: &[Check], query: &str, call: &Call) -> Result<Strin
 }
 
 /// Serves `grpc.health.v1.Health/Watch`. The status does not change while the server runs, so it is sent once.
-pub async fn watch_health(
+pub(crate) async fn watch_health(
     mut requests: RequestStream<HealthCheckRequest>,
     responses: ResponseSender<HealthCheckResponse>,
     call: Arc<Call>,

@@ -12,7 +12,6 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::actors::messages::{Consistency, EtcdFile, Read, unless_cancelled};
 use crate::etcd::cluster::members::CLUSTER_VERSION;
 use crate::etcd::error::{self, EtcdError, from_node_error};
 use crate::etcd::proto::SnapshotRequest;
@@ -20,6 +19,7 @@ use crate::etcd::proto::SnapshotResponse;
 use crate::etcd::rpc::call::Call;
 use crate::etcd::rpc::stream::{RequestStream, ResponseSender};
 use crate::frontend::{access_control, node};
+use conure_node::actors::messages::{Consistency, EtcdFile, Read, unless_cancelled};
 
 /// The bytes of the file per message.
 const CHUNK_BYTES: usize = 32 * 1024;
@@ -28,7 +28,7 @@ const CHUNK_BYTES: usize = 32 * 1024;
 const QUEUED_CHUNKS: usize = 32;
 
 /// Sends the file, and then its SHA-256.
-pub async fn snapshot(
+pub(crate) async fn snapshot(
     _: RequestStream<SnapshotRequest>,
     responses: ResponseSender<SnapshotResponse>,
     call: Arc<Call>,

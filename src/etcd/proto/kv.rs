@@ -4,8 +4,8 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::ResponseHeader;
-pub use crate::actors::messages::KeyValue;
 use crate::etcd::encoding::json::{fields, messages};
+pub use conure_node::actors::messages::KeyValue;
 
 fields!(KeyValue { key, create_revision, mod_revision, version, value, lease });
 

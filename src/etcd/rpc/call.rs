@@ -11,7 +11,6 @@ use tonic::Status;
 
 use super::consistency::needs_local_apply;
 use super::route::Client;
-use crate::actors::messages::{Consistency, NodeState, Read, ReadView};
 use crate::etcd::Etcd;
 use crate::etcd::error::{self, EtcdError};
 use crate::etcd::kv::listing::Listing;
@@ -24,6 +23,7 @@ use crate::frontend::{Frontend, node};
 use crate::metrics::{GrpcCall, Limit};
 use crate::sync::Mutex;
 use crate::types::{ClusterId, Operation, Outcome, Revision};
+use conure_node::actors::messages::{Consistency, NodeState, Read, ReadView};
 
 /// The largest message that gRPC clients accept.
 const MAX_MESSAGE_BYTES: usize = i32::MAX as usize;
@@ -36,7 +36,7 @@ const LARGE_RESPONSE_BYTES: usize = 1 << 20;
 const LARGE_RESPONSE_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The state of one call.
-pub struct Call {
+pub(crate) struct Call {
     pub etcd: Arc<Etcd>,
     pub client: Arc<Client>,
     /// The client's address.
@@ -64,7 +64,7 @@ pub struct Call {
 
 impl Call {
     /// Creates a call with the client's timeout, but at most `max_timeout`.
-    pub fn new(
+    pub(crate) fn new(
         etcd: Arc<Etcd>,
         client: Arc<Client>,
         headers: &HeaderMap,
@@ -92,18 +92,18 @@ impl Call {
     }
 
     /// Creates a call with a fresh deadline, for the next request that a stream or a waiting call sends to the node.
-    pub fn for_next_request(&self) -> Arc<Call> {
+    pub(crate) fn for_next_request(&self) -> Arc<Call> {
         let (etcd, client) = (self.etcd.clone(), self.client.clone());
         Call::new(etcd, client, &HeaderMap::new(), Instant::now(), self.max_timeout)
     }
 
-    pub fn frontend(&self) -> &Frontend {
+    pub(crate) fn frontend(&self) -> &Frontend {
         &self.etcd.frontend
     }
 
     /// Returns the node's state, with the revision raised to cover every write that this member has acknowledged. That
     /// revision is committed, but the member may not have applied it yet.
-    pub fn state(&self) -> NodeState {
+    pub(crate) fn state(&self) -> NodeState {
         let state = (self.frontend().gateway.state)();
         NodeState {
             revision: state.revision.max(self.etcd.acknowledged_revision.revision()),
@@ -112,24 +112,24 @@ impl Call {
     }
 
     /// Builds the response header for `revision`.
-    pub fn header(&self, revision: Revision) -> Option<ResponseHeader> {
+    pub(crate) fn header(&self, revision: Revision) -> Option<ResponseHeader> {
         response_header(self.state(), revision)
     }
 
     /// Builds a response header with the current revision, for calls that neither read nor change keys.
-    pub fn current_header(&self) -> Option<ResponseHeader> {
+    pub(crate) fn current_header(&self) -> Option<ResponseHeader> {
         let state = self.state();
         response_header(state, state.revision)
     }
 
     /// Keeps the memory of the decoded request charged until the call ends. That also covers the structure of a transaction's
     /// response while it waits to be encoded.
-    pub fn keep_request_hold(&self, hold: MemoryHold) {
+    pub(crate) fn keep_request_hold(&self, hold: MemoryHold) {
         *self.request_hold.lock() = Some(hold);
     }
 
     /// Releases that memory, for a call that has dropped its request and may wait indefinitely.
-    pub fn release_request_hold(&self) {
+    pub(crate) fn release_request_hold(&self) {
         self.request_hold.lock().take();
     }
 
@@ -138,7 +138,7 @@ impl Call {
     /// # Errors
     ///
     /// Fails if the response is too large to be built in this node's memory, or if other responses are using that.
-    pub fn reserve(&self, len_bytes: usize) -> Result<(), Status> {
+    pub(crate) fn reserve(&self, len_bytes: usize) -> Result<(), Status> {
         let options = &self.frontend().options;
         let max_bytes = options
             .max_response_bytes
@@ -153,7 +153,7 @@ impl Call {
     }
 
     /// Like [`Call::reserve`], for a caller that limits the size itself. Returns whether the memory was free.
-    pub fn try_reserve(&self, len_bytes: usize) -> bool {
+    pub(crate) fn try_reserve(&self, len_bytes: usize) -> bool {
         let len_bytes = self.finished_bytes() + len_bytes;
         if len_bytes > LARGE_RESPONSE_BYTES {
             self.is_large.store(true, Ordering::Relaxed);
@@ -164,7 +164,7 @@ impl Call {
 
     /// Waits until the call has reserved `len_bytes` beyond the finished parts of its response. Whatever else it had
     /// reserved is released first, so that other calls get their turn.
-    pub async fn wait_for_memory(&self, len_bytes: usize) {
+    pub(crate) async fn wait_for_memory(&self, len_bytes: usize) {
         self.is_large.store(true, Ordering::Relaxed);
         let finished_bytes = peak_bytes(self.finished_bytes());
         let mut reservation = self.response_reservation.lock().take();
@@ -178,7 +178,7 @@ impl Call {
     /// # Errors
     ///
     /// Fails if the response would be larger than a client accepts.
-    pub fn add_listing(&self, listing: Listing) -> Result<(), Status> {
+    pub(crate) fn add_listing(&self, listing: Listing) -> Result<(), Status> {
         let mut listings = self.listings.lock();
         let listed_bytes: usize =
             listings.iter().chain([&listing]).map(Listing::encoded_bytes).sum();
@@ -191,29 +191,32 @@ impl Call {
         Ok(())
     }
 
-    pub fn take_listings(&self) -> Vec<Listing> {
+    pub(crate) fn take_listings(&self) -> Vec<Listing> {
         std::mem::take(&mut self.listings.lock())
     }
 
-    pub fn set_lease_keys(&self, keys: LeaseKeys) {
+    pub(crate) fn set_lease_keys(&self, keys: LeaseKeys) {
         *self.lease_keys.lock() = Some(keys);
     }
 
-    pub fn take_lease_keys(&self) -> Option<LeaseKeys> {
+    pub(crate) fn take_lease_keys(&self) -> Option<LeaseKeys> {
         self.lease_keys.lock().take()
     }
 
     /// Counts `len_bytes` as a finished part of the response.
-    pub fn add_finished_bytes(&self, len_bytes: usize) {
+    pub(crate) fn add_finished_bytes(&self, len_bytes: usize) {
         self.finished_bytes.fetch_add(len_bytes, Ordering::Relaxed);
     }
 
-    pub fn finished_bytes(&self) -> usize {
+    pub(crate) fn finished_bytes(&self) -> usize {
         self.finished_bytes.load(Ordering::Relaxed)
     }
 
     /// Takes over the call's reservation, and waits until it covers encoding a response of `len_bytes`.
-    pub async fn reserve_for_encoding(&self, len_bytes: usize) -> Result<Reservation, Status> {
+    pub(crate) async fn reserve_for_encoding(
+        &self,
+        len_bytes: usize,
+    ) -> Result<Reservation, Status> {
         if len_bytes > MAX_MESSAGE_BYTES {
             return Err(error::response_too_large(MAX_MESSAGE_BYTES));
         }
@@ -224,19 +227,19 @@ impl Call {
     }
 
     /// Returns the time at which the call times out, unless its response is large (see [`Call::time_left`]).
-    pub fn deadline(&self) -> Instant {
+    pub(crate) fn deadline(&self) -> Instant {
         let max_timeout =
             self.max_timeout + Duration::from_millis(self.upload_ms.load(Ordering::Relaxed));
         self.arrived + self.timeout.unwrap_or(max_timeout).min(max_timeout)
     }
 
     /// Records that another part of a large request has arrived.
-    pub fn note_progress(&self) {
+    pub(crate) fn note_progress(&self) {
         self.upload_ms.store(self.arrived.elapsed().as_millis() as u64, Ordering::Relaxed);
     }
 
     /// Returns the time until the call times out.
-    pub fn time_left(&self) -> Duration {
+    pub(crate) fn time_left(&self) -> Duration {
         let deadline = if self.is_large.load(Ordering::Relaxed) {
             let max_timeout = self.max_timeout.max(LARGE_RESPONSE_TIMEOUT);
             self.arrived + self.timeout.unwrap_or(max_timeout).min(max_timeout)
@@ -247,7 +250,7 @@ impl Call {
     }
 
     /// Waits for `work`, which only the client's own timeout limits.
-    pub async fn within_client_timeout<T>(
+    pub(crate) async fn within_client_timeout<T>(
         &self,
         work: impl Future<Output = T>,
     ) -> Result<T, Status> {
@@ -260,7 +263,7 @@ impl Call {
 
     /// Returns a plain timeout in place of an error that blames a failed leader, if the leader has been the same throughout the
     /// call. As in etcd, both leave the outcome of a write unknown.
-    pub fn corrected(&self, error: &Status) -> Option<Status> {
+    pub(crate) fn corrected(&self, error: &Status) -> Option<Status> {
         if EtcdError::of(error) != Some(EtcdError::LeaderFailed) {
             return None;
         }
@@ -269,13 +272,13 @@ impl Call {
     }
 
     /// Like [`Call::check_deadline`], between two batches of a scan. The order of the scans depends on their deadlines.
-    pub fn check_scan_deadline(&self) -> Result<(), Status> {
+    pub(crate) fn check_scan_deadline(&self) -> Result<(), Status> {
         self.frontend().reads.set_deadline(Instant::now() + self.time_left());
         self.check_deadline()
     }
 
     /// Fails if the call's deadline has passed.
-    pub fn check_deadline(&self) -> Result<(), Status> {
+    pub(crate) fn check_deadline(&self) -> Result<(), Status> {
         match self.time_left().is_zero() {
             true => Err(EtcdError::TimedOut.into()),
             false => Ok(()),
@@ -284,13 +287,13 @@ impl Call {
 
     /// Returns a view of the store from a linearizable read or, if `is_serializable`, from the local state once that
     /// includes every write that this member has acknowledged.
-    pub async fn read(&self, is_serializable: bool) -> Result<(ReadView, Permit), Status> {
+    pub(crate) async fn read(&self, is_serializable: bool) -> Result<(ReadView, Permit), Status> {
         self.read_as_of(Instant::now(), is_serializable).await
     }
 
     /// Returns a view for a read-only call, for which a linearizable view only has to be current as of the call's
     /// arrival.
-    pub async fn read_as_of_arrival(
+    pub(crate) async fn read_as_of_arrival(
         &self,
         is_serializable: bool,
     ) -> Result<(ReadView, Permit), Status> {
@@ -319,12 +322,15 @@ impl Call {
     }
 
     /// Returns a view that includes every write acknowledged by any member before `arrived`.
-    pub async fn read_linearizable(&self, arrived: Instant) -> Result<(ReadView, Permit), Status> {
+    pub(crate) async fn read_linearizable(
+        &self,
+        arrived: Instant,
+    ) -> Result<(ReadView, Permit), Status> {
         self.read_with(Consistency::AsOf { arrived }).await
     }
 
     /// Returns a view of the local state, without waiting for it to catch up.
-    pub async fn read_local(&self) -> Result<(ReadView, Permit), Status> {
+    pub(crate) async fn read_local(&self) -> Result<(ReadView, Permit), Status> {
         self.read_with(Consistency::Stale { max_stale: None }).await
     }
 
@@ -334,7 +340,7 @@ impl Call {
     }
 
     /// Returns a view of the local state without permission checks, for responses that reveal no key.
-    pub async fn read_unrestricted(&self) -> Result<(ReadView, Permit), Status> {
+    pub(crate) async fn read_unrestricted(&self) -> Result<(ReadView, Permit), Status> {
         self.wait_for_revision(self.etcd.acknowledged_revision.revision()).await?;
         let (request, permit) = self.read_request(Consistency::Stale { max_stale: None }).await?;
         node::read_unrestricted(request, permit, self.frontend())
@@ -350,7 +356,7 @@ impl Call {
         Ok((request, permit.map_err(error::from_refusal)?))
     }
 
-    pub async fn write(&self, operation: Operation) -> Result<Outcome, Status> {
+    pub(crate) async fn write(&self, operation: Operation) -> Result<Outcome, Status> {
         // Renewals are batched by this server, not by a client.
         let is_renewal = matches!(operation, Operation::LeaseKeepAliveBatch { .. });
         if operation.payload_bytes() > self.etcd.options.policy.max_write_bytes && !is_renewal {

@@ -16,10 +16,10 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
 use super::call::Call;
-use crate::actors::messages::ReadView;
 use crate::etcd::error::EtcdError;
 use crate::frontend::admission::Permit;
 use crate::types::{AccessChange, Operation, Outcome, Revision};
+use conure_node::actors::messages::ReadView;
 
 /// The interval at which a read checks whether the local state has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -33,15 +33,15 @@ const RETRY_ELECTIONS: u32 = 4;
 
 /// The highest revision that this member has acknowledged to a writer.
 #[derive(Default)]
-pub struct AcknowledgedRevision(AtomicU64);
+pub(crate) struct AcknowledgedRevision(AtomicU64);
 
 impl AcknowledgedRevision {
-    pub fn revision(&self) -> Revision {
+    pub(crate) fn revision(&self) -> Revision {
         self.0.load(Ordering::Acquire)
     }
 
     /// Records the outcome of a write before its response is sent.
-    pub fn record(&self, outcome: &Outcome) {
+    pub(crate) fn record(&self, outcome: &Outcome) {
         let revision = match outcome {
             Outcome::Put { revision, .. }
             | Outcome::Deleted { revision, .. }
@@ -56,7 +56,7 @@ impl AcknowledgedRevision {
 
 /// Returns whether this member must apply `operation` before it responds. That is the case if the operation creates no
 /// revision that a later read could wait for, although its effect is served from the local state.
-pub fn needs_local_apply(operation: &Operation) -> bool {
+pub(crate) fn needs_local_apply(operation: &Operation) -> bool {
     matches!(operation, Operation::Compact { .. } | Operation::SetAlarm { .. })
         || matches!(operation, Operation::Access(change) if matches!(**change, AccessChange::Account(_)))
 }
@@ -64,13 +64,13 @@ pub fn needs_local_apply(operation: &Operation) -> bool {
 impl Call {
     /// Returns the highest revision that this member has acknowledged, or `None` if the member has already applied that
     /// revision.
-    pub fn unapplied_revision(&self) -> Option<Revision> {
+    pub(crate) fn unapplied_revision(&self) -> Option<Revision> {
         let acknowledged = self.etcd.acknowledged_revision.revision();
         ((self.frontend().gateway.state)().revision < acknowledged).then_some(acknowledged)
     }
 
     /// Returns a view of the local state once this member has applied `revision`, which must be committed.
-    pub async fn read_after_applying(
+    pub(crate) async fn read_after_applying(
         &self,
         revision: Revision,
     ) -> Result<(ReadView, Permit), Status> {
@@ -79,7 +79,7 @@ impl Call {
     }
 
     /// Waits until this member has applied `revision`, which must be committed.
-    pub async fn wait_for_revision(&self, revision: Revision) -> Result<(), Status> {
+    pub(crate) async fn wait_for_revision(&self, revision: Revision) -> Result<(), Status> {
         let is_applied = || (self.frontend().gateway.state)().revision >= revision;
         if is_applied() {
             return Ok(());
@@ -103,14 +103,14 @@ impl Call {
 
     /// Waits for this member to apply everything that is committed, on a best-effort basis. It is called after a change
     /// has succeeded, so it never fails the call, and leaves half of the remaining time for the response.
-    pub async fn catch_up_after_change(&self) {
+    pub(crate) async fn catch_up_after_change(&self) {
         let _ =
             timeout(self.time_left() / 2, Box::pin(self.read_linearizable(Instant::now()))).await;
     }
 
     /// Repeats an idempotent request while the cluster is unavailable or this member is overloaded. Each attempt gets a
     /// call with a deadline of its own.
-    pub async fn retry<T, F>(&self, attempt: impl Fn(Arc<Call>) -> F) -> Result<T, Status>
+    pub(crate) async fn retry<T, F>(&self, attempt: impl Fn(Arc<Call>) -> F) -> Result<T, Status>
     where
         F: Future<Output = Result<T, Status>>,
     {

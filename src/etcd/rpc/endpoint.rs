@@ -23,7 +23,7 @@ type Row = (Endpoint, &'static str, &'static str, RequiredPermission);
 macro_rules! calls {
     ($($name:ident($method:literal, $path:literal, $permission:ident),)*) => {
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub enum Endpoint {
+        pub(crate) enum Endpoint {
             $($name,)*
             Metrics,
             ClusterHealth,
@@ -91,7 +91,7 @@ calls! {
 }
 
 /// Returns the path and the kind of every gRPC method.
-pub fn grpc_methods() -> impl Iterator<Item = (&'static str, MethodKind)> {
+pub(crate) fn grpc_methods() -> impl Iterator<Item = (&'static str, MethodKind)> {
     CALLS.iter().map(|&(endpoint, path, ..)| (path, endpoint.kind()))
 }
 
@@ -134,7 +134,7 @@ impl Endpoint {
         }
     }
 
-    pub fn from_path(version: Version, path: &str) -> Endpoint {
+    pub(crate) fn from_path(version: Version, path: &str) -> Endpoint {
         let or_unknown = |row: Option<&Row>| row.map_or(Endpoint::Unknown, |row| row.0);
         if let Some(subpath) = gateway::strip_path_prefix(path) {
             // Most lease calls have a second path, below `kv/`.
@@ -178,11 +178,11 @@ impl Endpoint {
     }
 
     /// Returns the name for metrics and logs.
-    pub fn label(self) -> &'static str {
+    pub(crate) fn label(self) -> &'static str {
         self.row().1
     }
 
-    pub fn required_permission(self, policy: &Policy) -> RequiredPermission {
+    pub(crate) fn required_permission(self, policy: &Policy) -> RequiredPermission {
         if self == Endpoint::AuthStatus && policy.is_etcd_mode {
             return RequiredPermission::Nothing;
         }
@@ -191,29 +191,29 @@ impl Endpoint {
 
     /// Returns whether a node that has just started must catch up first. Every response of etcd's services has a revision,
     /// and clients rely on a member's revision never falling.
-    pub fn needs_current_state(self) -> bool {
+    pub(crate) fn needs_current_state(self) -> bool {
         use Endpoint::*;
         !(self.is_plain_http() || matches!(self, Authenticate | Health | HealthWatch | Unknown))
     }
 
     /// Returns whether the endpoint is neither a gRPC method nor its form in the JSON gateway.
-    pub fn is_plain_http(self) -> bool {
+    pub(crate) fn is_plain_http(self) -> bool {
         use Endpoint::*;
         matches!(self, Metrics | ClusterHealth | ClusterTop | Plain)
     }
 
     /// Returns whether the call belongs to the `Auth` service, which includes logins.
-    pub fn is_auth_call(self) -> bool {
+    pub(crate) fn is_auth_call(self) -> bool {
         self.label().starts_with("/etcdserverpb.Auth/")
     }
 
     /// Returns whether the call waits for other clients, and therefore has no deadline.
-    pub fn waits_for_other_clients(self) -> bool {
+    pub(crate) fn waits_for_other_clients(self) -> bool {
         matches!(self, Endpoint::Lock | Endpoint::Campaign | Endpoint::Observe)
     }
 
     /// Returns the maximum duration of a call, which caps the client's timeout.
-    pub fn max_timeout(self, options: &Options) -> Duration {
+    pub(crate) fn max_timeout(self, options: &Options) -> Duration {
         match self {
             Endpoint::MemberAdd
             | Endpoint::MemberRemove

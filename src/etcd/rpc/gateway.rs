@@ -22,11 +22,11 @@ use crate::etcd::maintenance::http_endpoints;
 const PATH_PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 
 /// Strips the gateway's prefix from a path, or returns `None` if it has none.
-pub fn strip_path_prefix(path: &str) -> Option<&str> {
+pub(crate) fn strip_path_prefix(path: &str) -> Option<&str> {
     PATH_PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix))
 }
 
-pub fn is_gateway_request<B>(request: &Request<B>) -> bool {
+pub(crate) fn is_gateway_request<B>(request: &Request<B>) -> bool {
     strip_path_prefix(request.uri().path()).is_some()
 }
 
@@ -39,7 +39,7 @@ const METADATA: [(&str, &str); 4] = [
 ];
 
 /// Merges repeated slashes in the path, which etcd redirects, and gives a request for the gateway its metadata.
-pub fn normalize<B>(request: &mut Request<B>) {
+pub(crate) fn normalize<B>(request: &mut Request<B>) {
     if request.uri().path().contains("//") {
         let segments = request.uri().path().split('/').filter(|it| !it.is_empty());
         let path = Vec::from_iter(segments).join("/");
@@ -58,7 +58,7 @@ pub fn normalize<B>(request: &mut Request<B>) {
 }
 
 /// Refuses every method but `POST`.
-pub fn check_method<B>(request: &Request<B>) -> Result<(), Status> {
+pub(crate) fn check_method<B>(request: &Request<B>) -> Result<(), Status> {
     let upgrade = request.headers().get(UPGRADE);
     if upgrade.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket")) {
         return Err(Status::unimplemented(
@@ -74,7 +74,7 @@ pub fn check_method<B>(request: &Request<B>) -> Result<(), Status> {
 
 /// Creates the response of a streaming call from its encoded lines. The headers wait for the first line, so a call that
 /// fails at once has the HTTP status of its error.
-pub async fn streaming_response(
+pub(crate) async fn streaming_response(
     lines: impl Stream<Item = Result<Bytes, Status>> + Send + 'static,
 ) -> Result<Response<Body>, Status> {
     let mut lines = lines.fuse().boxed();
@@ -104,7 +104,7 @@ fn stream_error(status: &Status) -> String {
 }
 
 /// Creates the response to a failed call.
-pub fn error_response(status: Status, is_streaming: bool) -> Response<Body> {
+pub(crate) fn error_response(status: Status, is_streaming: bool) -> Response<Body> {
     let (code, text) = (status.code() as i32, Value::from(status.message()));
     let error = if is_streaming { stream_error(&status) } else { text.to_string() };
     let document = format!(r#"{{"error":{error},"message":{text},"code":{code}}}"#);

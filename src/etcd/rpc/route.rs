@@ -19,7 +19,6 @@ use super::endpoint::Endpoint;
 use super::gateway;
 use super::stream::{requires_leader, streaming, wait_for_leader};
 use super::unary::{unary, waiting};
-use crate::actors::messages::diagnostics::Backlog;
 use crate::etcd::auth::{self, accounts};
 use crate::etcd::cluster::{members, membership};
 use crate::etcd::error::{self, EtcdError, http_status};
@@ -37,11 +36,12 @@ use crate::frontend::protected_mode::{self, Restrictions};
 use crate::frontend::refusal::Refusal;
 use crate::frontend::trace::RequestContext;
 use crate::frontend::{host, origin};
+use conure_node::actors::messages::diagnostics::Backlog;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
 /// The client of one connection.
-pub struct Client {
+pub(crate) struct Client {
     pub address: SocketAddr,
     pub certificate: Option<Arc<ClientCertificate>>,
     pub restrictions: Restrictions,
@@ -60,7 +60,7 @@ pub struct Client {
 struct DeniedInResponses(u16);
 
 /// Serves a request whose headers were read at `started`.
-pub async fn serve(
+pub(crate) async fn serve(
     mut request: Request<RequestBody>,
     started: Instant,
     client: Arc<Client>,

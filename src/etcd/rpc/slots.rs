@@ -16,17 +16,17 @@ use crate::metrics::Limit;
 
 /// The size of the reserve, and how much of it one connection may use.
 const RESERVED_CALLS: usize = 256;
-pub const RESERVED_CALLS_PER_CONNECTION: usize = 4;
+pub(crate) const RESERVED_CALLS_PER_CONNECTION: usize = 4;
 
 /// What a call waits for.
 #[derive(Clone, Copy)]
-pub enum Queue {
+pub(crate) enum Queue {
     Node,
     /// Another client, as the call for a lock does. That may take any time.
     OtherClients,
 }
 
-pub struct Slots {
+pub(crate) struct Slots {
     calls: Arc<Semaphore>,
     waiters: Arc<Semaphore>,
     planned: Arc<Semaphore>,
@@ -34,7 +34,7 @@ pub struct Slots {
 }
 
 /// The right of one call to be in flight.
-pub struct Slot {
+pub(crate) struct Slot {
     _permit: OwnedSemaphorePermit,
     _memory: Memory,
 }
@@ -47,13 +47,13 @@ enum Memory {
 }
 
 impl Slots {
-    pub fn new(calls: usize, waiters: usize, plan: &MemoryPlan) -> Slots {
+    pub(crate) fn new(calls: usize, waiters: usize, plan: &MemoryPlan) -> Slots {
         let [calls, waiters, planned, reserved] = [calls, waiters, plan.calls(), RESERVED_CALLS]
             .map(|count| Arc::new(Semaphore::new(count.min(Semaphore::MAX_PERMITS))));
         Slots { calls, waiters, planned, reserved }
     }
 
-    pub fn take(&self, call: &Call, queue: Queue) -> Result<Slot, Status> {
+    pub(crate) fn take(&self, call: &Call, queue: Queue) -> Result<Slot, Status> {
         let take = |permits: &Arc<Semaphore>| permits.clone().try_acquire_owned().ok();
         let refusal = |limit| caused_by(limit, EtcdError::TooManyRequests.into());
         let frontend = call.frontend();

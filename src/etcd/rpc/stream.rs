@@ -57,16 +57,16 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const WATCH_SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 
 /// The request stream. The client may half-close it and keep receiving responses.
-pub type RequestStream<Q> = Pin<Box<dyn Stream<Item = Result<Q, Status>> + Send>>;
+pub(crate) type RequestStream<Q> = Pin<Box<dyn Stream<Item = Result<Q, Status>> + Send>>;
 
 /// The response stream.
-pub type ResponseStream<A> = Pin<Box<dyn Stream<Item = Result<A, Status>> + Send>>;
+pub(crate) type ResponseStream<A> = Pin<Box<dyn Stream<Item = Result<A, Status>> + Send>>;
 
 /// The sender for responses. Sending fails once the client has disconnected.
-pub type ResponseSender<A> = mpsc::Sender<Result<A, Status>>;
+pub(crate) type ResponseSender<A> = mpsc::Sender<Result<A, Status>>;
 
 /// Runs `handler` on the request messages, and sends its responses, followed by its error if it fails.
-pub fn streaming<Q, A, F>(
+pub(crate) fn streaming<Q, A, F>(
     request: Request<RequestBody>,
     call: Arc<Call>,
     handler: impl FnOnce(RequestStream<Q>, ResponseSender<A>, Arc<Call>) -> F + Send + 'static,
@@ -125,7 +125,7 @@ fn with_trailers(messages: impl Stream<Item = Result<Bytes, Status>> + Send + 's
 }
 
 /// Returns whether the request must fail if there is no leader (etcd's `WithRequireLeader`).
-pub fn requires_leader(headers: &HeaderMap) -> bool {
+pub(crate) fn requires_leader(headers: &HeaderMap) -> bool {
     headers.get("hasleader").is_some_and(|value| value == "true")
 }
 
@@ -135,7 +135,7 @@ pub fn requires_leader(headers: &HeaderMap) -> bool {
 /// ConureDB's followers detect the loss of their leader at once, whereas etcd's followers keep reporting the old leader
 /// until the election. Without this wait, a client that reconnects here after the leader has failed would get `no
 /// leader` where etcd would accept it, and `etcdctl watch` would exit.
-pub async fn wait_for_leader(call: &Call) -> bool {
+pub(crate) async fn wait_for_leader(call: &Call) -> bool {
     // The refusal must arrive before the call's deadline.
     let deadline = Instant::now() + call.time_left() / 2;
     while !call.state().has_leader {
@@ -148,7 +148,7 @@ pub async fn wait_for_leader(call: &Call) -> bool {
 }
 
 /// Keeps `is_leaderless` and `tenure` up to date. One timer serves all streams.
-pub async fn monitor_leader(etcd: &Etcd) {
+pub(crate) async fn monitor_leader(etcd: &Etcd) {
     let observe = || etcd.tenure.observe(&(etcd.frontend.gateway.state)());
     observe();
     let mut missed = 0;

@@ -29,7 +29,7 @@ use crate::frontend::trace;
 const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
 
 /// Reads the request message, and responds with the result of `handler`.
-pub fn unary<Q, A, F>(
+pub(crate) fn unary<Q, A, F>(
     request: Request<RequestBody>,
     call: Arc<Call>,
     handler: fn(Q, Arc<Call>) -> F,
@@ -43,7 +43,7 @@ where
 }
 
 /// Like [`unary`], for a call that waits for other clients.
-pub fn waiting<Q, A, F>(
+pub(crate) fn waiting<Q, A, F>(
     request: Request<RequestBody>,
     call: Arc<Call>,
     handler: fn(Q, Arc<Call>) -> F,

@@ -16,7 +16,7 @@ use bytes::{Buf, BytesMut};
 use self::hpack::Rewriter;
 
 /// The first bytes of an HTTP/2 connection.
-pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// The size of a frame header: length (u24), type (u8), flags (u8) and stream ID (u32), all big-endian.
 pub(super) const FRAME_HEADER_BYTES: usize = 9;
@@ -41,7 +41,7 @@ const PRIORITY_BYTES: usize = 5;
 
 /// The state of the filter, independent of any I/O.
 #[derive(Default)]
-pub struct Filter {
+pub(crate) struct Filter {
     parser: Parser,
     /// Input that ends in the middle of a frame header or a header block.
     incomplete: BytesMut,
@@ -52,7 +52,7 @@ pub struct Filter {
 impl Filter {
     /// Filters the next chunk. Returns the number of leading bytes that the caller can use unchanged. The filtered form
     /// of the remaining bytes is appended to `output`.
-    pub fn feed(&mut self, chunk: &[u8]) -> usize {
+    pub(crate) fn feed(&mut self, chunk: &[u8]) -> usize {
         let mut passed = 0;
         while self.incomplete.is_empty() && passed < chunk.len() {
             match self.parser.step(&chunk[passed..]) {

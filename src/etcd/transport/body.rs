@@ -16,17 +16,17 @@ use crate::etcd::rpc::route::Client;
 
 /// The number of bytes handed to the connection at a time. Counting these slices shows whether a client is still
 /// reading.
-pub const SLICE_BYTES: usize = 32 * 1024;
+pub(crate) const SLICE_BYTES: usize = 32 * 1024;
 
 /// The body of a request.
-pub enum RequestBody {
+pub(crate) enum RequestBody {
     Http1(Incoming),
     Http2(Inbox),
 }
 
 impl RequestBody {
     /// Returns the next chunk, or `None` at the end. Trailers are ignored.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         let body = match self {
             RequestBody::Http1(body) => body,
             RequestBody::Http2(inbox) => return poll_fn(|cx| inbox.poll_next(cx)).await,
@@ -43,20 +43,24 @@ impl RequestBody {
 
 /// The unsent part of an encoded response.
 #[derive(Default)]
-pub struct Slices {
+pub(crate) struct Slices {
     unsent: Bytes,
     /// Counts the slices sent, if the client is monitored for stalls.
     sent: Option<Arc<AtomicU64>>,
 }
 
 impl Slices {
-    pub fn new(response: Bytes) -> Slices {
+    pub(crate) fn new(response: Bytes) -> Slices {
         Slices { unsent: response, sent: None }
     }
 
     /// Closes the connection of `client` if it reads nothing for `stall_timeout`, because other responses may be
     /// waiting for the memory that this one holds.
-    pub fn disconnect_on_stall(mut self, stall_timeout: Duration, client: Arc<Client>) -> Slices {
+    pub(crate) fn disconnect_on_stall(
+        mut self,
+        stall_timeout: Duration,
+        client: Arc<Client>,
+    ) -> Slices {
         let sent = Arc::downgrade(self.sent.insert(Arc::default()));
         tokio::spawn(
             async move { disconnect_on_stall(sent, stall_timeout, &client.disconnect).await },
@@ -64,7 +68,7 @@ impl Slices {
         self
     }
 
-    pub fn len_bytes(&self) -> usize {
+    pub(crate) fn len_bytes(&self) -> usize {
         self.unsent.len()
     }
 }

@@ -72,7 +72,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Serves a connection until it ends. Requests that are in progress then are dropped.
 ///
 /// When `closing` resolves, the connection accepts no new requests and ends after the last one.
-pub async fn serve<S>(
+pub(crate) async fn serve<S>(
     socket: Socket<S>,
     client: &Arc<Client>,
     etcd: &Arc<Etcd>,

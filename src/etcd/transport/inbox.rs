@@ -18,7 +18,7 @@ use crate::sync::Mutex;
 const MAX_COPIED_BYTES: usize = 4 * 1024;
 
 /// The body of a request, as far as it has arrived. Reading it enlarges the client's flow-control window.
-pub struct Inbox {
+pub(crate) struct Inbox {
     queue: Arc<Mutex<Queue>>,
     window: FlowControl,
 }
@@ -52,7 +52,10 @@ impl Inbox {
     }
 
     /// Polls for the next chunk, or `None` at the end of the body.
-    pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+    pub(crate) fn poll_next(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Option<Bytes>, Status>> {
         let mut queue = self.queue.lock();
         if let Some(chunk) = queue.pop() {
             let _ = self.window.release_capacity(chunk.len());
@@ -76,11 +79,11 @@ impl Drop for Inbox {
 }
 
 impl FrameForwarder {
-    pub fn is_finished(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         self.frames.is_none()
     }
 
-    pub fn poll(&mut self, cx: &mut Context<'_>, metrics: Option<&GrpcMetrics>) {
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>, metrics: Option<&GrpcMetrics>) {
         while let Some(frames) = &mut self.frames
             && let Poll::Ready(frame) = frames.poll_data(cx)
         {
@@ -104,7 +107,7 @@ impl FrameForwarder {
     }
 
     /// Charges what the handler has left unread. If there is no room, the request is dropped, and reading it fails.
-    pub fn charge_unread(&mut self, waiting_room: &WaitingRoom) {
+    pub(crate) fn charge_unread(&mut self, waiting_room: &WaitingRoom) {
         let mut queue = self.queue.lock();
         if queue.len_bytes
             <= UNCOUNTED_BYTES.max(queue.charge.as_ref().map_or(0, Charge::len_bytes))

@@ -58,14 +58,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts serving an already bound socket with `threads` workers.
-    pub fn start(etcd: Etcd, socket: std::net::TcpListener, threads: usize) -> io::Result<Server> {
-        Server::start_on_all(etcd, vec![(socket, PortPolicy::default())], threads)
-    }
-
-    /// Like `start`, for one or more sockets.
-    #[doc(hidden)]
-    pub fn start_on_all(
+    /// Starts serving already bound sockets with `threads` workers.
+    pub fn start(
         etcd: Etcd,
         sockets: Vec<(std::net::TcpListener, PortPolicy)>,
         threads: usize,
@@ -111,7 +105,6 @@ impl Server {
 
 impl Etcd {
     /// Serves one plaintext connection on the current runtime, without a listener. The simulator enters here.
-    #[doc(hidden)]
     pub async fn serve_connection(
         self: Arc<Etcd>,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,

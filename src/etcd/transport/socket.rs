@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use super::authority::{Filter, PREFACE};
 
 /// A connection whose input passes through the [`Filter`].
-pub struct Socket<S> {
+pub(crate) struct Socket<S> {
     stream: S,
     filter: Filter,
     read_budget: ReadBudget,
@@ -21,10 +21,10 @@ pub struct Socket<S> {
 
 /// The number of bytes that may still be read. When they are used up, reading yields until the budget is set again.
 #[derive(Clone)]
-pub struct ReadBudget(Arc<AtomicUsize>);
+pub(crate) struct ReadBudget(Arc<AtomicUsize>);
 
 impl ReadBudget {
-    pub fn set(&self, len_bytes: usize) {
+    pub(crate) fn set(&self, len_bytes: usize) {
         self.0.store(len_bytes, Ordering::Relaxed);
     }
 
@@ -35,7 +35,7 @@ impl ReadBudget {
 
 impl<S: AsyncRead + Unpin> Socket<S> {
     /// Reads until it is clear whether the client speaks HTTP/2. The returned socket replays the bytes that were read.
-    pub async fn detect(mut stream: S) -> io::Result<Socket<S>> {
+    pub(crate) async fn detect(mut stream: S) -> io::Result<Socket<S>> {
         let (mut first, mut filled) = ([0; PREFACE.len()], 0);
         while filled < PREFACE.len() && PREFACE.starts_with(&first[..filled]) {
             match stream.read(&mut first[filled..]).await? {
@@ -50,7 +50,7 @@ impl<S: AsyncRead + Unpin> Socket<S> {
         Ok(Socket { stream, filter, read_budget, is_http2: first[..] == *PREFACE })
     }
 
-    pub fn read_budget(&self) -> ReadBudget {
+    pub(crate) fn read_budget(&self) -> ReadBudget {
         self.read_budget.clone()
     }
 }

@@ -28,7 +28,7 @@ const MAX_UNANSWERED_FRAMES: usize = 16_384;
 
 const RST_STREAM: u8 = 0x3;
 
-pub struct Throttle<S> {
+pub(crate) struct Throttle<S> {
     stream: S,
     input: FrameScanner,
     output: FrameScanner,
@@ -42,7 +42,7 @@ pub struct Throttle<S> {
 
 /// The state of the output, shared with the task that drives the connection.
 #[derive(Default)]
-pub struct Backlog {
+pub(crate) struct Backlog {
     /// The frames that were read since the output was last empty.
     unanswered_frames: AtomicUsize,
     /// Whether the last write or flush had to wait.
@@ -51,7 +51,7 @@ pub struct Backlog {
 
 impl Backlog {
     /// Records that h2 has written all that it can. Unless it had to wait, its queue is then empty.
-    pub fn end_round(&self) {
+    pub(crate) fn end_round(&self) {
         if !self.is_blocked.load(Ordering::Relaxed) {
             self.unanswered_frames.store(0, Ordering::Relaxed);
         }
@@ -59,7 +59,7 @@ impl Backlog {
 }
 
 impl<S> Throttle<S> {
-    pub fn new(stream: S) -> Throttle<S> {
+    pub(crate) fn new(stream: S) -> Throttle<S> {
         Throttle {
             stream,
             input: FrameScanner { skip_bytes: PREFACE.len(), ..FrameScanner::default() },
@@ -72,7 +72,7 @@ impl<S> Throttle<S> {
         }
     }
 
-    pub fn backlog(&self) -> Arc<Backlog> {
+    pub(crate) fn backlog(&self) -> Arc<Backlog> {
         self.backlog.clone()
     }
 

@@ -20,13 +20,13 @@ const STACK_BYTES: usize = 8 << 20;
 const STANDING_TIMER_PERIOD: Duration = Duration::from_secs(1);
 
 /// The worker threads. Dropping them cancels all their tasks at once.
-pub struct Workers(Vec<Runtime>);
+pub(crate) struct Workers(Vec<Runtime>);
 
 /// A handle that assigns tasks to workers.
-pub struct Dispatcher(Vec<Arc<Handle>>);
+pub(crate) struct Dispatcher(Vec<Arc<Handle>>);
 
 impl Workers {
-    pub fn start(count: usize) -> io::Result<Workers> {
+    pub(crate) fn start(count: usize) -> io::Result<Workers> {
         let mut workers = Workers(Vec::new());
         for _ in 0..count.max(1) {
             let mut builder = Builder::new_multi_thread();
@@ -40,11 +40,11 @@ impl Workers {
     }
 
     /// Returns the worker that also runs the listener.
-    pub fn first(&self) -> &Handle {
+    pub(crate) fn first(&self) -> &Handle {
         self.0[0].handle()
     }
 
-    pub fn dispatcher(&self) -> Dispatcher {
+    pub(crate) fn dispatcher(&self) -> Dispatcher {
         Dispatcher(self.0.iter().map(|runtime| Arc::new(runtime.handle().clone())).collect())
     }
 }
@@ -57,7 +57,7 @@ impl Drop for Workers {
 
 impl Dispatcher {
     /// Spawns a task on the worker that has the fewest tasks.
-    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let worker = self.0.iter().min_by_key(|worker| Arc::strong_count(worker));
         let worker = worker.expect("there is at least one worker");
         let load_guard = worker.clone();

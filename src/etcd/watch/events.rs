@@ -2,26 +2,26 @@
 
 use prost::Message;
 
-use crate::actors::messages::{ChangeKind, Event};
 use crate::etcd::proto::{self, KeyValue};
 use crate::types::Revision;
+use conure_node::actors::messages::{ChangeKind, Event};
 
-pub const PUT: i32 = 0;
-pub const DELETE: i32 = 1;
+pub(crate) const PUT: i32 = 0;
+pub(crate) const DELETE: i32 = 1;
 
 /// Upper bound of the protobuf tag and length that precede an event.
 const EVENT_FRAME_BYTES: usize = 6;
 
-pub fn revision_of(event: &proto::Event) -> Revision {
+pub(crate) fn revision_of(event: &proto::Event) -> Revision {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision as Revision)
 }
 
-pub fn framed_len(event: &proto::Event) -> usize {
+pub(crate) fn framed_len(event: &proto::Event) -> usize {
     event.encoded_len() + EVENT_FRAME_BYTES
 }
 
 /// Converts an event to its etcd form. Values are shared, not copied.
-pub fn encode(event: &Event, with_previous: bool) -> proto::Event {
+pub(crate) fn encode(event: &Event, with_previous: bool) -> proto::Event {
     let Event { key, record, previous, revision, kind, .. } = event;
     let tombstone = || KeyValue {
         key: key.clone().into_bytes(),

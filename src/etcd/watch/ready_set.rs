@@ -9,7 +9,7 @@ use crate::sync::Mutex;
 
 /// The IDs of the watches that were woken.
 #[derive(Default)]
-pub struct ReadySet(Mutex<State>);
+pub(crate) struct ReadySet(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -37,17 +37,17 @@ impl Wake for WatchWaker {
 
 impl ReadySet {
     /// Returns the waker for the watch with this ID.
-    pub fn waker(self: &Arc<Self>, id: i64) -> Waker {
+    pub(crate) fn waker(self: &Arc<Self>, id: i64) -> Waker {
         Arc::new(WatchWaker { id, ready: self.clone() }).into()
     }
 
     /// Returns the watches that were woken since the last call.
-    pub fn take(&self) -> BTreeSet<i64> {
+    pub(crate) fn take(&self) -> BTreeSet<i64> {
         std::mem::take(&mut self.0.lock().ids)
     }
 
     /// Registers the current task to be woken as soon as any watch is ready. Does not block.
-    pub fn wait(&self, cx: &mut Context<'_>) {
+    pub(crate) fn wait(&self, cx: &mut Context<'_>) {
         let mut state = self.0.lock();
         if state.ids.is_empty() {
             state.task = Some(cx.waker().clone());

@@ -18,15 +18,15 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::events::{DELETE, PUT, encode, framed_len, revision_of};
-use crate::actors::messages::{
-    Batch, ChangeKind, ConnectionId, Feed, RequestError, Watch, Watching,
-};
 use crate::etcd::error::{EtcdError, from_node_error};
 use crate::etcd::proto::{self, WatchCreateRequest, WatchResponse};
 use crate::etcd::rpc::call::Call;
 use crate::frontend::admission::{MemoryHold, WatchPermit};
 use crate::types::{KeyRange, Revision};
 use crate::{knobs, memory};
+use conure_node::actors::messages::{
+    Batch, ChangeKind, ConnectionId, Feed, RequestError, Watch, Watching,
+};
 
 /// Maximum bytes of events in a fragment. Clients that enable fragments accept messages below 2 MiB.
 const FRAGMENT_BYTES: usize = 2 * 1024 * 1024 - 1024;
@@ -38,18 +38,18 @@ const MAX_BUFFERED_BYTES: usize = 1024 * 1024 * 1024;
 const BATCHES_PER_POLL: usize = 16;
 
 /// A response without its header and watch ID.
-pub struct Response {
+pub(crate) struct Response {
     /// The revision for the header.
     pub revision: Revision,
     pub message: WatchResponse,
 }
 
 impl Response {
-    pub fn progress(revision: Revision) -> Response {
+    pub(crate) fn progress(revision: Revision) -> Response {
         Response { revision, message: WatchResponse::default() }
     }
 
-    pub fn canceled(revision: Revision, reason: Status) -> Response {
+    pub(crate) fn canceled(revision: Revision, reason: Status) -> Response {
         let cancel_reason = reason.message().to_owned();
         let message = WatchResponse { canceled: true, cancel_reason, ..WatchResponse::default() };
         Response { revision, message }
@@ -58,7 +58,7 @@ impl Response {
 
 /// The revisions that the next response of a watch may have, as set by the stream to which the watch belongs.
 #[derive(Clone, Copy)]
-pub struct Window {
+pub(crate) struct Window {
     /// Progress notifications below this revision are postponed.
     pub min_progress: Revision,
     /// Events above this revision are postponed.
@@ -75,7 +75,7 @@ enum Source {
 }
 
 /// The state of one watch.
-pub struct Watcher {
+pub(crate) struct Watcher {
     waker: Waker,
     request: Watch,
     omits_puts: bool,
@@ -107,7 +107,7 @@ pub struct Watcher {
 
 impl Watcher {
     /// Creates a watch that starts at `from`, or after the current revision.
-    pub fn new(
+    pub(crate) fn new(
         call: &Call,
         range: KeyRange,
         from: Option<Revision>,
@@ -141,17 +141,17 @@ impl Watcher {
         }
     }
 
-    pub fn range(&self) -> &KeyRange {
+    pub(crate) fn range(&self) -> &KeyRange {
         &self.request.range
     }
 
     /// Schedules the watch to be polled.
-    pub fn wake(&self) {
+    pub(crate) fn wake(&self) {
         self.waker.wake_by_ref();
     }
 
     /// Returns the revision up to which all events have been sent.
-    pub fn position(&self) -> Revision {
+    pub(crate) fn position(&self) -> Revision {
         let sent = match (&self.source, self.buffer.front()) {
             (_, Some(next)) => self.received_through.min(revision_of(next) - 1),
             (Source::Feed(feed), None) => self.received_through.max(feed.position()),
@@ -161,7 +161,7 @@ impl Watcher {
     }
 
     /// Returns [`Watcher::position`], and wakes the watch when the node applies further writes.
-    pub fn poll_position(&self) -> Revision {
+    pub(crate) fn poll_position(&self) -> Revision {
         if let Source::Feed(feed) = &self.source {
             // Called to register the waker. The position that it returns is read again below.
             feed.through(&mut Context::from_waker(&self.waker));
@@ -171,23 +171,23 @@ impl Watcher {
 
     /// Returns whether the client would fail to resume because history before `oldest` is trimmed, although it has missed
     /// nothing.
-    pub fn needs_progress_to_resume(&self, oldest: Revision) -> bool {
+    pub(crate) fn needs_progress_to_resume(&self, oldest: Revision) -> bool {
         self.resumes_after < oldest && oldest <= self.position()
     }
 
     /// Returns whether some fragments of a response have been sent, but not the last one.
-    pub fn is_fragmenting(&self) -> bool {
+    pub(crate) fn is_fragmenting(&self) -> bool {
         self.fragmenting_through.is_some()
     }
 
     /// Returns whether the watch has begun a response: it has sent a fragment, or buffered events that `window` does not postpone.
-    pub fn is_buffering(&self, window: Window) -> bool {
+    pub(crate) fn is_buffering(&self, window: Window) -> bool {
         self.is_fragmenting()
             || self.buffer.front().is_some_and(|next| revision_of(next) <= window.max_event)
     }
 
     /// Cancels the watch. It must not be in the middle of a fragmented response.
-    pub fn cancel(&mut self, reason: Status) {
+    pub(crate) fn cancel(&mut self, reason: Status) {
         self.finish(Response::canceled(self.position(), reason));
     }
 
@@ -195,7 +195,7 @@ impl Watcher {
     ///
     /// # Errors
     /// Fails if the node cannot serve watches. The error ends the stream.
-    pub fn poll_created(&mut self, call: &Call) -> Poll<Result<Revision, Status>> {
+    pub(crate) fn poll_created(&mut self, call: &Call) -> Poll<Result<Revision, Status>> {
         if self.created_revision.is_none() {
             ready!(self.poll_subscription(call))?;
         }
@@ -206,7 +206,7 @@ impl Watcher {
     ///
     /// # Errors
     /// Fails if the node cannot serve watches. The error ends the stream.
-    pub fn poll_next(
+    pub(crate) fn poll_next(
         &mut self,
         call: &Call,
         window: Window,

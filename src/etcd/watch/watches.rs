@@ -33,7 +33,7 @@ use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{KeyRange, MAX_KEY_BYTES, Revision};
 
 /// The watch ID of a response that belongs to no watch, or to all.
-pub const NO_ID: i64 = -1;
+pub(crate) const NO_ID: i64 = -1;
 
 /// The maximum number of queued replies, at which the stream stops reading requests.
 const MAX_QUEUED_REPLIES: usize = 256;
@@ -60,7 +60,7 @@ enum Progress {
 }
 
 /// The state of one watch stream.
-pub struct Watches {
+pub(crate) struct Watches {
     call: Arc<Call>,
     watchers: BTreeMap<i64, Box<Watcher>>,
     /// Watches whose `created` response has not been sent.
@@ -92,7 +92,7 @@ pub struct Watches {
 }
 
 impl Watches {
-    pub fn new(call: Arc<Call>) -> Watches {
+    pub(crate) fn new(call: Arc<Call>) -> Watches {
         Watches {
             hold: call.frontend().admission.hold(),
             call,
@@ -114,13 +114,13 @@ impl Watches {
     }
 
     /// Returns whether [`Watches::handle`] may be called. Only a response changes this from `false` to `true`.
-    pub fn accepts_requests(&self) -> bool {
+    pub(crate) fn accepts_requests(&self) -> bool {
         self.replies.len() < MAX_QUEUED_REPLIES
             && !self.current.is_some_and(|id| self.is_fragmenting(id))
     }
 
     /// Executes a request. Its reply comes from [`Watches::poll_next`].
-    pub fn handle(&mut self, request: WatchRequest, auth: &StreamAuth) {
+    pub(crate) fn handle(&mut self, request: WatchRequest, auth: &StreamAuth) {
         if let Some(create) = request.create_request {
             let reply = self
                 .create(&create, auth)
@@ -139,7 +139,7 @@ impl Watches {
     }
 
     /// Cancels the watches whose range the client may no longer read.
-    pub fn authorize(&mut self, auth: &StreamAuth) {
+    pub(crate) fn authorize(&mut self, auth: &StreamAuth) {
         for watcher in self.watchers.values_mut().filter(|watcher| !watcher.is_fragmenting()) {
             if let Err(refusal) = auth.check_read(watcher.range()) {
                 watcher.cancel(from_node_error(refusal));
@@ -151,7 +151,7 @@ impl Watches {
     ///
     /// # Errors
     /// Fails if the node cannot serve watches. The error ends the stream.
-    pub fn poll_next(
+    pub(crate) fn poll_next(
         &mut self,
         auth: &StreamAuth,
         cx: &mut Context<'_>,
@@ -179,7 +179,7 @@ impl Watches {
 
     /// Returns the progress notifications to send before the stream ends with an error. Only watches that could not
     /// resume without one get it, because their clients have not asked for it.
-    pub fn final_progress(&self, auth: &StreamAuth) -> Vec<WatchResponse> {
+    pub(crate) fn final_progress(&self, auth: &StreamAuth) -> Vec<WatchResponse> {
         if self.current.is_some_and(|id| self.is_fragmenting(id)) {
             return Vec::new();
         }
@@ -420,7 +420,7 @@ impl Watches {
 }
 
 /// Formats a refusal as Go prints a status. etcd's clients compare the whole text.
-pub fn refusal_reason(status: &Status) -> String {
+pub(crate) fn refusal_reason(status: &Status) -> String {
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 

@@ -33,11 +33,11 @@ impl Count {
 
 /// The counts of failed logins, by user name and by address.
 #[derive(Default)]
-pub struct FailedAttempts(Mutex<HashMap<String, Count>>);
+pub(crate) struct FailedAttempts(Mutex<HashMap<String, Count>>);
 
 /// Returns the keys under which an attempt is counted. IPv6 addresses are grouped by /64, because one client controls
 /// the whole prefix.
-pub fn attempt_keys(user: &str, address: Option<IpAddr>) -> Vec<String> {
+pub(crate) fn attempt_keys(user: &str, address: Option<IpAddr>) -> Vec<String> {
     let address = address.map(|address| match address.to_canonical() {
         IpAddr::V4(ip) => format!("from {ip}"),
         IpAddr::V6(ip) => format!("from {:x}", ip.to_bits() >> 64),
@@ -46,19 +46,19 @@ pub fn attempt_keys(user: &str, address: Option<IpAddr>) -> Vec<String> {
 }
 
 /// Returns those of the [`attempt_keys`] that identify the client's address.
-pub fn address_keys(keys: &[String]) -> &[String] {
+pub(crate) fn address_keys(keys: &[String]) -> &[String] {
     keys.get(1..).unwrap_or_default()
 }
 
 impl FailedAttempts {
     /// Returns whether another attempt is allowed now.
-    pub fn is_allowed(&self, keys: &[String]) -> bool {
+    pub(crate) fn is_allowed(&self, keys: &[String]) -> bool {
         let counts = self.0.lock();
         keys.iter().all(|key| counts.get(key).is_none_or(|count| count.current() < MAX_BURST))
     }
 
     /// Records a failed attempt.
-    pub fn record_failure(&self, keys: &[String]) {
+    pub(crate) fn record_failure(&self, keys: &[String]) {
         let mut counts = self.0.lock();
         if counts.len() >= MAX_TRACKED {
             counts.retain(|_, count| count.current() > 0.0);

@@ -14,9 +14,9 @@ use tokio::time::{Instant, sleep_until};
 use super::super::{Frontend, trace};
 use super::tokens::PresentedToken;
 use super::{ClientCertificate, Permissions, Principal};
-use crate::actors::messages::RequestError;
 use crate::frontend::refusal::Refusal;
 use crate::types::{Access, KeyRange, TokenHash};
+use conure_node::actors::messages::RequestError;
 
 /// The interval at which a stream checks whether its client certificate was revoked.
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,7 +62,7 @@ impl AuthenticatedCaller {
 }
 
 /// Authorizes a long-running response, such as a watch, against the current rules.
-pub struct StreamAuth {
+pub(crate) struct StreamAuth {
     access: watch::Receiver<Arc<Access>>,
     caller: Arc<AuthenticatedCaller>,
     certificate: Option<Arc<ClientCertificate>>,
@@ -77,7 +77,7 @@ pub struct StreamAuth {
 
 impl StreamAuth {
     /// Captures the caller of the current request.
-    pub fn capture(state: &Frontend) -> StreamAuth {
+    pub(crate) fn capture(state: &Frontend) -> StreamAuth {
         StreamAuth {
             access: state.security.access.clone(),
             caller: trace::caller(),
@@ -90,12 +90,12 @@ impl StreamAuth {
     }
 
     /// Checks that the caller may still read a range.
-    pub fn check_read(&self, range: &KeyRange) -> Result<(), RequestError> {
+    pub(crate) fn check_read(&self, range: &KeyRange) -> Result<(), RequestError> {
         self.permissions()?.map_or(Ok(()), |permissions| permissions.read(range))
     }
 
     /// Checks that the caller may still take a backup.
-    pub fn check_backup(&self) -> Result<(), RequestError> {
+    pub(crate) fn check_backup(&self) -> Result<(), RequestError> {
         let check = |permissions: Permissions| {
             permissions.require(permissions.granted().may_back_up(), || "take backups".to_owned())
         };
@@ -107,7 +107,7 @@ impl StreamAuth {
     /// # Errors
     ///
     /// Fails if the credential has been revoked.
-    pub fn permissions(&self) -> Result<Option<Permissions>, RequestError> {
+    pub(crate) fn permissions(&self) -> Result<Option<Permissions>, RequestError> {
         if let Some(certificate) = &self.certificate {
             certificate.check_not_revoked()?;
         }
@@ -128,7 +128,7 @@ impl StreamAuth {
 
     /// Returns the refusal of a caller who has to authenticate again: its credential was revoked, or authentication was
     /// enabled, after the request had been admitted.
-    pub fn lapse(&self) -> Option<Refusal> {
+    pub(crate) fn lapse(&self) -> Option<Refusal> {
         match self.permissions() {
             Err(revoked) => Some(Refusal::Unauthorized(revoked.to_string())),
             Ok(Some(_)) if self.caller.who == Principal::Unauthenticated => Some(
@@ -139,7 +139,7 @@ impl StreamAuth {
     }
 
     /// Waits until the caller's permissions may have changed.
-    pub async fn changed(&mut self) {
+    pub(crate) async fn changed(&mut self) {
         let next_check = self.checked_at + CERTIFICATE_CHECK_INTERVAL;
         tokio::select! {
             changed = self.access.changed() => if changed.is_err() {
@@ -157,17 +157,22 @@ impl StreamAuth {
 }
 
 /// Resolves when the caller of the current request may no longer read a range.
-pub fn revocation(state: &Frontend, range: KeyRange) -> impl Future<Output = RequestError> + use<> {
+pub(crate) fn revocation(
+    state: &Frontend,
+    range: KeyRange,
+) -> impl Future<Output = RequestError> + use<> {
     first_refusal(StreamAuth::capture(state), move |auth| auth.check_read(&range))
 }
 
 /// Resolves when the caller of the current request may no longer take a backup.
-pub fn backup_revocation(state: &Frontend) -> impl Future<Output = RequestError> + use<> {
+pub(crate) fn backup_revocation(state: &Frontend) -> impl Future<Output = RequestError> + use<> {
     first_refusal(StreamAuth::capture(state), StreamAuth::check_backup)
 }
 
 /// Resolves when the credential of the current request is revoked.
-pub fn credential_revocation(state: &Frontend) -> impl Future<Output = RequestError> + use<> {
+pub(crate) fn credential_revocation(
+    state: &Frontend,
+) -> impl Future<Output = RequestError> + use<> {
     first_refusal(StreamAuth::capture(state), |auth| auth.permissions().map(drop))
 }
 

@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep};
 
 use super::super::{Frontend, trace};
 use super::RequiredPermission;
-use crate::actors::messages::RequestError;
 use crate::sync::Mutex;
+use conure_node::actors::messages::RequestError;
 
 /// The time for which the result of a chain verification is reused. A verification takes some tenths of a millisecond.
 const VERIFICATION_TTL: Duration = Duration::from_secs(1);
@@ -24,7 +24,7 @@ const EXPIRY_GRACE_MS: u64 = 1_000;
 const MAX_SLEEP: Duration = Duration::from_mins(1);
 
 /// A certificate chain that the TLS handshake has verified.
-pub struct ClientCertificate {
+pub(crate) struct ClientCertificate {
     /// The common name; empty if there is none.
     pub name: String,
     /// Whether it is a server certificate, which nodes present to each other. It never identifies a user.
@@ -40,7 +40,7 @@ pub struct ClientCertificate {
 
 /// The reason why a connection's certificate does not permit a request.
 #[derive(Debug, thiserror::Error)]
-pub enum CertificateRefusal {
+pub(crate) enum CertificateRefusal {
     #[error(
         "this node requires a client certificate (client_cert_auth): connect with https:// and present a certificate \
          signed by its CA, with --cert and --key; `conure-db cert user NAME` creates one"
@@ -78,7 +78,7 @@ impl ClientCertificate {
     }
 
     /// Returns whether the chain is still trusted, regardless of expiry.
-    pub fn is_still_trusted(&self) -> bool {
+    pub(crate) fn is_still_trusted(&self) -> bool {
         let mut last = self.last_verified.lock();
         if last.0.elapsed() >= VERIFICATION_TTL {
             *last = (Instant::now(), (self.is_trusted)());
@@ -151,7 +151,7 @@ impl ClientCertificate {
 
 /// Checks the client certificate of a request's connection. A missing certificate is refused only if `client_cert_auth`
 /// is set. Only health probes skip this check.
-pub fn check_certificate(
+pub(crate) fn check_certificate(
     certificate: Option<&Arc<ClientCertificate>>,
     required: RequiredPermission,
     state: &Frontend,

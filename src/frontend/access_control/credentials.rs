@@ -23,7 +23,7 @@ use crate::types::{ANONYMOUS, Access, MAX_ACCOUNT_NAME_BYTES};
 const WRONG_PASSWORD: &str = "invalid user name or password";
 
 /// The credentials that a request presents.
-pub struct Credentials<'a> {
+pub(crate) struct Credentials<'a> {
     /// The value of the `Authorization` header: a scheme and its parameters.
     pub authorization: Option<&'a [u8]>,
     pub certificate: Option<Arc<ClientCertificate>>,
@@ -64,7 +64,7 @@ impl Credentials<'_> {
 
 /// Waits until this node has the users and passwords that were set before the call. Without a leader it keeps the ones
 /// that it has, so that status requests and stale reads stay available.
-pub async fn refresh_rules(state: &Frontend) {
+pub(crate) async fn refresh_rules(state: &Frontend) {
     if (state.gateway.state)().has_leader {
         let _ = node::catch_up(state).await;
     }
@@ -75,7 +75,7 @@ fn unauthorized(detail: &str) -> Refusal {
 }
 
 /// Authenticates the caller and resolves its permissions. Fails if credentials are invalid, or required and missing.
-pub async fn authenticate_caller(
+pub(crate) async fn authenticate_caller(
     credentials: Credentials<'_>,
     state: &Frontend,
 ) -> Result<Permissions, Refusal> {
@@ -158,7 +158,7 @@ async fn authenticate_token(token: &str, state: &Frontend) -> Result<Permissions
 }
 
 /// Authenticates the current request by a name and a password from its body. The node must have caught up.
-pub async fn log_in(
+pub(crate) async fn log_in(
     name: &str,
     password: &str,
     peer: IpAddr,

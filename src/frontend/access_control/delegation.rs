@@ -18,8 +18,8 @@ use super::super::refusal::Refusal;
 use super::Permissions;
 use super::caller::Credential;
 use super::token_origin::Origin;
-use crate::actors::messages::RequestError;
 use crate::types::{Access, TokenHash};
+use conure_node::actors::messages::RequestError;
 
 const SEPARATOR: char = '~';
 
@@ -37,7 +37,7 @@ impl Parent {
     /// # Errors
     ///
     /// Fails if that token cannot create tokens.
-    pub fn of_request(state: &Frontend) -> Result<Option<Parent>, Refusal> {
+    pub(crate) fn of_request(state: &Frontend) -> Result<Option<Parent>, Refusal> {
         let permissions = Permissions::current(state).filter(|it| !it.granted().is_admin);
         let Some(Credential::Token(token)) = permissions.as_ref().map(|it| &it.caller().by) else {
             return Ok(None);
@@ -60,7 +60,7 @@ impl Parent {
     /// # Errors
     ///
     /// Fails if a token with the requested TTL would outlive this one.
-    pub fn limit_ttl(
+    pub(crate) fn limit_ttl(
         &self,
         requested_ms: Option<u64>,
         default_ms: u64,
@@ -84,7 +84,7 @@ impl Parent {
     }
 
     /// Returns the suffix of a child.
-    pub fn suffix(&self) -> String {
+    pub(crate) fn suffix(&self) -> String {
         let mut bytes = [&self.expires_at_ms.to_be_bytes()[..], &self.key].concat();
         bytes.extend(self.revocation_key.iter().flatten());
         format!("{SEPARATOR}{}", URL_SAFE_NO_PAD.encode(bytes))

@@ -19,13 +19,13 @@ use super::super::{Frontend, trace};
 use super::caller::Credential;
 use super::tokens::PresentedToken;
 use super::{AuthenticatedCaller, Permissions, Principal};
-use crate::actors::messages::{Gateway, Write};
 use crate::metrics::{Limit, Metrics};
 use crate::sync::Mutex;
 use crate::types::{
     AccessChange, AuthorizedOperation, Caller, MAX_EXTENDED_TOKENS, Operation, Outcome,
     TokenExtension, TokenHash,
 };
+use conure_node::actors::messages::{Gateway, Write};
 
 const STEPS_PER_IDLE_TIME: u64 = 8;
 

@@ -12,10 +12,10 @@ use rcgen::KeyPair;
 use tokio::sync::watch;
 
 use super::tokens::{key_from_seed, table_key};
-use crate::actors::messages::replica::{LocalReplica, Replicas, UsersFileStatus};
 use crate::frontend::Frontend;
 use crate::frontend::options::{Options, Users};
 use crate::types::{Access, Token, TokenHash, TokenKind, User};
+use conure_node::actors::messages::replica::{LocalReplica, Replicas, UsersFileStatus};
 
 const KEY_CONTEXT: &str = "ConureDB login key of a users file 1";
 

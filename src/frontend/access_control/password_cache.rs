@@ -33,7 +33,7 @@ struct CachedPassword {
 }
 
 /// The cache of verified passwords.
-pub struct PasswordCache {
+pub(crate) struct PasswordCache {
     /// A random key that makes the digests useless outside of this process.
     key: u128,
     /// The entries, keyed by the user's stored password hash.
@@ -43,12 +43,12 @@ pub struct PasswordCache {
 }
 
 impl PasswordCache {
-    pub fn new(key: u128) -> PasswordCache {
+    pub(crate) fn new(key: u128) -> PasswordCache {
         PasswordCache { key, entries: Mutex::default(), wrong: Mutex::default() }
     }
 
     /// Returns whether `password` is cached as matching `hash`. `client` identifies the client by its `attempt_keys`.
-    pub fn contains(&self, hash: &str, password: &str, client: &[String]) -> bool {
+    pub(crate) fn contains(&self, hash: &str, password: &str, client: &[String]) -> bool {
         let digest = self.digest(hash, password);
         let mut entries = self.entries.lock();
         let Some(entry) = entries.get_mut(hash) else { return false };
@@ -68,7 +68,7 @@ impl PasswordCache {
     }
 
     /// Records that `password` was verified against `hash`.
-    pub fn insert(&self, hash: &str, password: &str) {
+    pub(crate) fn insert(&self, hash: &str, password: &str) {
         let digest = self.digest(hash, password);
         let mut entries = self.entries.lock();
         if entries.len() >= MAX_ENTRIES {
@@ -81,13 +81,13 @@ impl PasswordCache {
     }
 
     /// Returns whether `password` was found wrong for `account`.
-    pub fn is_known_wrong(&self, account: &str, password: &str) -> bool {
+    pub(crate) fn is_known_wrong(&self, account: &str, password: &str) -> bool {
         let digest = self.digest(account, password);
         self.wrong.lock().contains(&digest)
     }
 
     /// Records that `password` is wrong for `account`, a text that changes whenever the correct password does.
-    pub fn insert_wrong(&self, account: &str, password: &str) {
+    pub(crate) fn insert_wrong(&self, account: &str, password: &str) {
         let digest = self.digest(account, password);
         let mut wrong = self.wrong.lock();
         if wrong.len() >= MAX_WRONG_PASSWORDS {

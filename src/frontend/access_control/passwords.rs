@@ -20,7 +20,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::super::refusal::Refusal;
-pub use super::attempts::attempt_keys;
+pub(crate) use super::attempts::attempt_keys;
 use super::attempts::{FailedAttempts, address_keys};
 use super::password_cache::PasswordCache;
 use crate::knobs;
@@ -45,7 +45,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_WAITING: usize = 16_384;
 
 /// The timeout for a queued login: enough for 3,000 different users ahead of it.
-pub const MAX_WAIT: Duration = Duration::from_mins(1);
+pub(crate) const MAX_WAIT: Duration = Duration::from_mins(1);
 
 const TOO_MANY_FAILURES: &str =
     "too many failed logins for this user or from this address; retry in a second";
@@ -77,7 +77,7 @@ impl Verdict {
 }
 
 /// The rate-limited password verifier and hasher.
-pub struct Passwords {
+pub(crate) struct Passwords {
     verified: PasswordCache,
     failures: Arc<FailedAttempts>,
     queue_slots: Semaphore,
@@ -86,7 +86,7 @@ pub struct Passwords {
 
 impl Passwords {
     /// Creates a verifier. `key` must be random.
-    pub fn new(key: u128) -> Passwords {
+    pub(crate) fn new(key: u128) -> Passwords {
         Passwords {
             verified: PasswordCache::new(key),
             failures: Arc::default(),
@@ -97,7 +97,7 @@ impl Passwords {
 
     /// Returns whether `password` matches `hash`. Without a hash it returns `false`, after the same amount of work.
     /// Failures are counted under `keys` ([`attempt_keys`]).
-    pub async fn check(
+    pub(crate) async fn check(
         &self,
         hash: Option<&str>,
         password: &str,
@@ -156,7 +156,7 @@ impl Passwords {
     }
 
     /// Hashes a password for storage.
-    pub async fn hash(&self, password: String, salt: u128) -> Result<String, Refusal> {
+    pub(crate) async fn hash(&self, password: String, salt: u128) -> Result<String, Refusal> {
         let guard = self.lock_hashing().await?;
         let hash = move || {
             let hashed = hash_password(&password, salt);

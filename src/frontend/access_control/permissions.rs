@@ -5,11 +5,11 @@ use std::sync::Arc;
 use super::super::{Frontend, trace};
 use super::caller::Credential;
 use super::{AuthenticatedCaller, Principal, RequiredPermission, is_unrestricted};
-use crate::actors::messages::RequestError;
 use crate::planted_bugs::{PlantedBug, planted};
 use crate::types::{
     ANONYMOUS, Access, AccessChange, Key, KeyRange, KeyUse, Keys, Operation, Plan, RolePermissions,
 };
+use conure_node::actors::messages::RequestError;
 
 self_cell::self_cell!(
     /// The access rules, a caller, whether its credential is revoked, and its resolved permissions.

@@ -13,11 +13,11 @@ const SECOND: Duration = Duration::from_secs(1);
 /// For each user, the time at which the user's leaky bucket will be empty (the theoretical arrival time). Once that
 /// time has passed, the entry can be dropped.
 #[derive(Default)]
-pub struct RateLimiter(Mutex<foldhash::HashMap<String, Instant>>);
+pub(crate) struct RateLimiter(Mutex<foldhash::HashMap<String, Instant>>);
 
 impl RateLimiter {
     /// Counts a request and returns `true`, unless it exceeds the rate.
-    pub fn admit(&self, user: &str, per_second: NonZeroU32) -> bool {
+    pub(crate) fn admit(&self, user: &str, per_second: NonZeroU32) -> bool {
         let (now, cost) = (Instant::now(), SECOND / per_second.get());
         let mut users = self.0.lock();
         let Some(drained_at) = users.get_mut(user) else {

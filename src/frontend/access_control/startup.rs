@@ -15,8 +15,8 @@ use tokio::time::{Instant, sleep};
 use super::super::refusal::Refusal;
 use super::super::{Frontend, node};
 use super::RequiredPermission;
-use crate::actors::messages::diagnostics::Backlog;
-use crate::actors::messages::{Gateway, GetStatus, RequestError};
+use conure_node::actors::messages::diagnostics::Backlog;
+use conure_node::actors::messages::{Gateway, GetStatus, RequestError};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 

@@ -21,7 +21,11 @@ pub(super) struct Origin {
 }
 
 impl Origin {
-    pub fn find(key: TokenHash, revocation_key: Option<TokenHash>, access: &Access) -> Origin {
+    pub(crate) fn find(
+        key: TokenHash,
+        revocation_key: Option<TokenHash>,
+        access: &Access,
+    ) -> Origin {
         let entry = access.tokens.get(&key).cloned();
         let seen_in_epoch = AtomicU64::new(if entry.is_some() { access.epoch } else { PURGED });
         Origin { key, entry, revocation_key, seen_in_epoch }
@@ -33,7 +37,7 @@ impl Origin {
     /// purging an expired entry does not. So the entry was purged if it is missing in the same epoch in which an
     /// earlier call saw it. If the entry was purged and the epoch also changed between two calls, the token counts as
     /// revoked.
-    pub fn is_revoked(&self, access: &Access) -> bool {
+    pub(crate) fn is_revoked(&self, access: &Access) -> bool {
         if self.revocation_key.is_some_and(|key| access.tokens.contains_key(&key)) {
             return true;
         }

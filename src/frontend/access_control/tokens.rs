@@ -30,15 +30,15 @@ use super::delegation::Parent;
 use super::extensions::expiry_after_use;
 use super::token_origin::Origin;
 use super::{Permissions, file_users};
-use crate::actors::messages::RequestError;
 use crate::sync::Mutex;
 use crate::types::{
     Access, AccessChange, AccessRefusal, Operation, Outcome, Token, TokenExtension, TokenHash,
     TokenKind, User, hash_of, since, token_id,
 };
+use conure_node::actors::messages::RequestError;
 
 /// The default TTL of a token.
-pub const DEFAULT_TTL: Duration = Duration::from_hours(12);
+pub(crate) const DEFAULT_TTL: Duration = Duration::from_hours(12);
 
 /// The period for which a node signs with one key. The public key stays in the token table until the last token signed
 /// with it has expired.
@@ -69,7 +69,7 @@ const SLIDING_TAG: &[u8] = b"slide";
 
 /// The lifetime of a signed token.
 #[derive(Clone, Copy)]
-pub enum Lifetime {
+pub(crate) enum Lifetime {
     Fixed { ttl_ms: u64 },
     Sliding { idle_ms: u64 },
 }
@@ -94,13 +94,13 @@ impl Lifetime {
 }
 
 /// A token for a client.
-pub struct IssuedToken {
+pub(crate) struct IssuedToken {
     pub token: String,
     pub expires_at_ms: u64,
 }
 
 /// Generates a token to be stored with [`AccessChange::AddToken`].
-pub fn generate(state: &Frontend, parent: Option<&Parent>) -> String {
+pub(crate) fn generate(state: &Frontend, parent: Option<&Parent>) -> String {
     let suffix = parent.map(Parent::suffix).unwrap_or_default();
     format!("{PREFIX}{}{suffix}", URL_SAFE_NO_PAD.encode(random_bytes(state)))
 }
@@ -108,7 +108,7 @@ pub fn generate(state: &Frontend, parent: Option<&Parent>) -> String {
 /// Issues a signed token, or returns `None` while some member is too old to verify one.
 ///
 /// The inner error is the state machine's refusal to register a key.
-pub async fn sign(
+pub(crate) async fn sign(
     state: &Frontend,
     user: &str,
     lifetime: Lifetime,
@@ -170,7 +170,7 @@ pub async fn sign(
 
 /// Returns the change that revokes the token with this id. The id must be that of one of the [`listed_entries`], or
 /// that of the signed token which the current request presented.
-pub fn revocation_for(id: &str, state: &Frontend) -> AccessChange {
+pub(crate) fn revocation_for(id: &str, state: &Frontend) -> AccessChange {
     let access = state.security.access();
     let revoke = |key: TokenHash, entry: &Token| {
         // The revocation must outlast the token's extension, and the signing key from which it could be extended again.
@@ -197,7 +197,7 @@ pub fn revocation_for(id: &str, state: &Frontend) -> AccessChange {
 }
 
 /// Returns the entries that an admin sees and can remove: stored and extended tokens, and signing keys.
-pub fn listed_entries(access: &Access) -> impl Iterator<Item = (&TokenHash, &Token)> {
+pub(crate) fn listed_entries(access: &Access) -> impl Iterator<Item = (&TokenHash, &Token)> {
     access.tokens.iter().filter(|(hash, entry)| match TokenKind::from_key(hash) {
         TokenKind::Stored | TokenKind::Extended => true,
         // A key that never expires is derived from a users file.
@@ -208,7 +208,7 @@ pub fn listed_entries(access: &Access) -> impl Iterator<Item = (&TokenHash, &Tok
 
 /// The private keys of this node, by user.
 #[derive(Default)]
-pub struct SigningKeys(Mutex<HashMap<String, KeySlot>>);
+pub(crate) struct SigningKeys(Mutex<HashMap<String, KeySlot>>);
 
 type KeySlot = Arc<tokio::sync::Mutex<Option<KeyPair>>>;
 

@@ -3,22 +3,22 @@
 use std::sync::Arc;
 
 use super::{Permissions, Principal};
-use crate::actors::messages::{
-    ChangeId, History, LeaseKeys, Leases, LengthScan, Measurement, NotKept, RequestError, Scan,
-    Usage, View,
-};
 use crate::eventual::Stamp;
 use crate::frontend::Frontend;
 use crate::types::{Key, KeyRange, Lease, LeaseId, Record, Revision};
+use conure_node::actors::messages::{
+    ChangeId, History, LeaseKeys, Leases, LengthScan, Measurement, NotKept, RequestError, Scan,
+    Usage, View,
+};
 
 /// A view that refuses reads of keys that its caller may not read.
-pub struct RestrictedView {
+pub(crate) struct RestrictedView {
     view: Arc<dyn View>,
     permissions: Permissions,
 }
 
 impl RestrictedView {
-    pub fn wrap(view: Arc<dyn View>, permissions: Permissions) -> Arc<dyn View> {
+    pub(crate) fn wrap(view: Arc<dyn View>, permissions: Permissions) -> Arc<dyn View> {
         Arc::new(RestrictedView { view, permissions })
     }
 
@@ -64,7 +64,7 @@ impl View for RestrictedView {
         self.view.measure(measurement)
     }
 
-    fn in_passing(&self) -> Arc<dyn View> {
+    fn uncached(&self) -> Arc<dyn View> {
         RestrictedView::wrap(self.view.uncached(), self.permissions.clone())
     }
 

@@ -17,18 +17,18 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use super::WaitingRoom;
-use crate::actors::messages::{ClientId, Shares};
 use crate::frontend::refusal::Refusal;
 use crate::frontend::trace;
 use crate::memory::{Charge, MAX_UNCOUNTED_BYTES, Pool};
 use crate::metrics::{Limit, Metrics};
 use crate::sync::Mutex;
+use conure_node::actors::messages::{ClientId, Shares};
 
 /// With enough memory, bodies up to this size are not charged to the byte budget, so most requests never touch the shared counter.
-pub const UNCOUNTED_BYTES: usize = MAX_UNCOUNTED_BYTES;
+pub(crate) const UNCOUNTED_BYTES: usize = MAX_UNCOUNTED_BYTES;
 
 /// The granularity in which a growing body then acquires budget.
-pub const STEP_BYTES: usize = STEP_FACTOR * UNCOUNTED_BYTES;
+pub(crate) const STEP_BYTES: usize = STEP_FACTOR * UNCOUNTED_BYTES;
 
 /// The ratio of a step to the largest body that is not counted.
 const STEP_FACTOR: usize = 4;
@@ -47,7 +47,7 @@ pub(super) struct ByteBudget {
 }
 
 impl ByteBudget {
-    pub fn new(
+    pub(crate) fn new(
         total_bytes: usize,
         reserve_bytes: usize,
         uncounted_bytes: usize,
@@ -59,7 +59,7 @@ impl ByteBudget {
     }
 
     /// Creates an empty share, which grows with a body.
-    pub fn hold(self: &Arc<Self>) -> MemoryHold {
+    pub(crate) fn hold(self: &Arc<Self>) -> MemoryHold {
         let (budget, client) = (self.clone(), ClientId::default());
         MemoryHold { budget, client, charge: None, refused_bytes: None }
     }
@@ -88,7 +88,7 @@ impl ByteBudget {
 }
 
 /// A share of the byte budget, released on drop. It holds nothing while it waits.
-pub struct MemoryHold {
+pub(crate) struct MemoryHold {
     budget: Arc<ByteBudget>,
     client: ClientId,
     charge: Option<Charge>,
@@ -98,22 +98,22 @@ pub struct MemoryHold {
 
 impl MemoryHold {
     /// Creates another, empty share of the same budget.
-    pub fn new_empty(&self) -> MemoryHold {
+    pub(crate) fn new_empty(&self) -> MemoryHold {
         self.budget.hold()
     }
 
     /// Moves the share out, leaving an empty one.
-    pub fn take(&mut self) -> MemoryHold {
+    pub(crate) fn take(&mut self) -> MemoryHold {
         let empty = self.new_empty();
         std::mem::replace(self, empty)
     }
 
     /// Reports that the budget is exhausted, and returns the error that clients see.
-    pub fn refusal(&self) -> Refusal {
+    pub(crate) fn refusal(&self) -> Refusal {
         self.budget.refusal()
     }
 
-    pub fn held_bytes(&self) -> usize {
+    pub(crate) fn held_bytes(&self) -> usize {
         self.charge.as_ref().map_or(0, Charge::len_bytes)
     }
 
@@ -138,14 +138,14 @@ impl MemoryHold {
     }
 
     /// Grows the share to cover a body of `len_bytes`. Returns `false` and changes nothing if the budget is exhausted.
-    pub fn try_grow(&mut self, len_bytes: usize) -> bool {
+    pub(crate) fn try_grow(&mut self, len_bytes: usize) -> bool {
         let Some(missing_bytes) = self.missing_bytes(len_bytes) else { return true };
         self.budget.try_take(self.client, missing_bytes).map(|more| self.add(more)).is_some()
     }
 
     /// Grows the share to cover a body of `len_bytes`, without waiting. The body may exceed the budget if others use at most half of
     /// it, so the caller must limit its size.
-    pub fn grow(&mut self, len_bytes: usize) -> Result<(), Refusal> {
+    pub(crate) fn grow(&mut self, len_bytes: usize) -> Result<(), Refusal> {
         if self.try_grow(len_bytes) {
             return Ok(());
         }
@@ -171,7 +171,11 @@ impl MemoryHold {
 
     /// Waits until the share covers a body of `len_bytes`, which may exceed the budget. What it had moves to the waiting room
     /// meanwhile.
-    pub async fn wait_for(&mut self, len_bytes: usize, deadline: Instant) -> Result<(), Refusal> {
+    pub(crate) async fn wait_for(
+        &mut self,
+        len_bytes: usize,
+        deadline: Instant,
+    ) -> Result<(), Refusal> {
         if self.try_grow(len_bytes) {
             return Ok(());
         }
@@ -227,7 +231,7 @@ impl MemoryHold {
 
     /// Returns the result of `read` once the share covers its `size`. A result for which there is no memory
     /// is dropped, and read again after the wait. If it has grown meanwhile, the excess is not counted.
-    pub async fn read_within<T, E: From<Refusal>>(
+    pub(crate) async fn read_within<T, E: From<Refusal>>(
         &mut self,
         timeout: Duration,
         read: impl AsyncFn() -> Result<T, E>,
@@ -250,7 +254,7 @@ impl MemoryHold {
     }
 
     /// Releases what a body of `len_bytes` does not need.
-    pub fn shrink(&mut self, len_bytes: usize) {
+    pub(crate) fn shrink(&mut self, len_bytes: usize) {
         let kept_bytes = self.budget.in_steps(len_bytes);
         let Some(charge) = self.charge.as_mut().filter(|it| it.len_bytes() > kept_bytes) else {
             return;
@@ -262,27 +266,27 @@ impl MemoryHold {
     }
 
     /// Releases all bytes, so that the share can cover another body.
-    pub fn release(&mut self) {
+    pub(crate) fn release(&mut self) {
         self.shrink(0);
         self.charge = None;
     }
 }
 
 /// The share of a request body that has not arrived completely. It may wait for the rest while it holds a part.
-pub struct ArrivingBody(MemoryHold);
+pub(crate) struct ArrivingBody(MemoryHold);
 
 impl ArrivingBody {
     /// Creates an empty share of the budget of `hold`.
-    pub fn new(hold: &MemoryHold) -> ArrivingBody {
+    pub(crate) fn new(hold: &MemoryHold) -> ArrivingBody {
         ArrivingBody(hold.new_empty())
     }
 
-    pub fn held_bytes(&self) -> usize {
+    pub(crate) fn held_bytes(&self) -> usize {
         self.0.held_bytes()
     }
 
     /// Grows the share to cover the first `len_bytes`, unless that would fill more than half of the budget.
-    pub fn try_cover_part(&mut self, len_bytes: usize) -> bool {
+    pub(crate) fn try_cover_part(&mut self, len_bytes: usize) -> bool {
         let missing_bytes = self.0.missing_bytes(len_bytes);
         missing_bytes.is_none_or(|missing| self.0.budget.common.is_half_empty_after(missing))
             && self.0.try_grow(len_bytes)
@@ -290,7 +294,7 @@ impl ArrivingBody {
 
     /// Waits until the share covers the most that the body can take, so that it never waits again. `on_wait` runs before a wait,
     /// and its result is dropped afterwards.
-    pub async fn cover_all<T>(
+    pub(crate) async fn cover_all<T>(
         &mut self,
         max_bytes: usize,
         timeout: Duration,
@@ -305,7 +309,7 @@ impl ArrivingBody {
     }
 
     /// Moves out the share of the complete body, leaving an empty one.
-    pub fn finish(&mut self) -> MemoryHold {
+    pub(crate) fn finish(&mut self) -> MemoryHold {
         self.0.take()
     }
 }

@@ -37,19 +37,23 @@ pub(crate) struct ClientMemory {
 }
 
 impl ClientMemory {
-    pub fn new(plan: &MemoryPlan) -> ClientMemory {
+    pub(crate) fn new(plan: &MemoryPlan) -> ClientMemory {
         let (pool, buffers) = (Pool::new(plan.client_bytes()), Pool::new(plan.client_bytes() / 2));
         ClientMemory { pool, costs: plan.client_costs(), buffers }
     }
 
     /// Takes memory by which a connection's buffer outgrows its usual cost.
-    pub fn try_enlarge_buffer(&self, len_bytes: usize) -> Option<[Charge; 2]> {
+    pub(crate) fn try_enlarge_buffer(&self, len_bytes: usize) -> Option<[Charge; 2]> {
         let divisor = if len_bytes <= USUAL_GROWTH_BYTES { 1 } else { 2 };
         let share = self.buffers.take_within(len_bytes, self.buffers.limit_bytes() / divisor)?;
         Some([share, self.pool.take_within(len_bytes, self.pool.limit_bytes() / 16 * 15)?])
     }
 
-    pub fn subscribe(&self, kind: Subscription, metrics: &Metrics) -> Result<Charge, Refusal> {
+    pub(crate) fn subscribe(
+        &self,
+        kind: Subscription,
+        metrics: &Metrics,
+    ) -> Result<Charge, Refusal> {
         let limit_bytes = self.pool.limit_bytes();
         let (len_bytes, reserve_bytes) = match kind {
             Subscription::Watch { key_bytes } => {

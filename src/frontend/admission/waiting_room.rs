@@ -14,12 +14,12 @@ pub(crate) struct WaitingRoom {
 }
 
 impl WaitingRoom {
-    pub fn new(plan: &MemoryPlan, clients: &ClientMemory) -> WaitingRoom {
+    pub(crate) fn new(plan: &MemoryPlan, clients: &ClientMemory) -> WaitingRoom {
         WaitingRoom { own: Pool::new(plan.waiting_bytes()), clients: clients.pool.clone() }
     }
 
     /// Returns the most bytes that the room can hold.
-    pub fn max_bytes(&self) -> usize {
+    pub(crate) fn max_bytes(&self) -> usize {
         self.own.limit_bytes() + self.borrowing_limit()
     }
 
@@ -28,7 +28,7 @@ impl WaitingRoom {
         (self.clients.limit_bytes() / 4 * 3).min(1 << 30)
     }
 
-    pub fn try_take(&self, len_bytes: usize) -> Option<Charge> {
+    pub(crate) fn try_take(&self, len_bytes: usize) -> Option<Charge> {
         let borrow = || self.clients.take_within(len_bytes, self.borrowing_limit());
         self.own.try_take(len_bytes).or_else(borrow)
     }

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::vec;
 
 use super::Reads;
-use crate::actors::messages::{RequestError, View};
 use crate::types::{Key, KeyRange, Record};
+use conure_node::actors::messages::{RequestError, View};
 
 /// The limits of one batch: its number of keys, and the bytes of keys and values at which it ends.
-pub const BATCH_KEYS: usize = 256;
-pub const BATCH_BYTES: usize = 64 * 1024;
+pub(crate) const BATCH_KEYS: usize = 256;
+pub(crate) const BATCH_BYTES: usize = 64 * 1024;
 
 /// The form in which a scan returns a record.
-pub trait Row: Sized + Send + 'static {
+pub(crate) trait Row: Sized + Send + 'static {
     fn scan<'a>(
         view: &'a dyn View,
         range: &KeyRange,
@@ -65,7 +65,7 @@ impl Row for (Key, Record, usize) {
 }
 
 /// The records of a range, in the order of [`View::scan`]. It stops after the first error.
-pub struct Cursor<R = (Key, Record)> {
+pub(crate) struct Cursor<R = (Key, Record)> {
     reads: Reads,
     view: Arc<dyn View>,
     next: BatchQuery,
@@ -84,7 +84,7 @@ struct BatchQuery {
 impl Reads {
     /// Starts a scan whose caller expects to take `expected_keys` records. The first batch reads no more than that, and
     /// later ones grow gradually.
-    pub fn scan(
+    pub(crate) fn scan(
         &self,
         view: &Arc<dyn View>,
         range: &KeyRange,
@@ -96,7 +96,7 @@ impl Reads {
     }
 
     /// Works like [`Reads::scan`], for any form of the records.
-    pub fn scan_rows<R: Row>(
+    pub(crate) fn scan_rows<R: Row>(
         &self,
         view: &Arc<dyn View>,
         range: &KeyRange,
@@ -116,7 +116,7 @@ impl Reads {
 }
 
 impl<R: Row> Cursor<R> {
-    pub async fn next(&mut self) -> Option<Result<R, RequestError>> {
+    pub(crate) async fn next(&mut self) -> Option<Result<R, RequestError>> {
         if self.is_between_batches() {
             self.read_batch().await;
         }
@@ -124,7 +124,7 @@ impl<R: Row> Cursor<R> {
     }
 
     /// Returns whether the current batch is used up while more may follow.
-    pub fn is_between_batches(&self) -> bool {
+    pub(crate) fn is_between_batches(&self) -> bool {
         self.batch.len() == 0 && !self.is_last_batch
     }
 

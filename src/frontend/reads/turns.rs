@@ -20,8 +20,8 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
 use super::BATCH_KEYS;
-use crate::actors::messages::{ClientId, Shares};
 use crate::sync::Mutex;
+use conure_node::actors::messages::{ClientId, Shares};
 
 /// The keys that a request reads before it needs turns. They cover a page of usual size.
 const FREE_KEYS: usize = 4 * BATCH_KEYS;
@@ -108,7 +108,7 @@ pub(super) struct Turn {
 
 impl LongScans {
     /// Returns the part of a reserve that is open to a client, given who has the long scans.
-    pub fn reserve_for(&self, client: ClientId, reserve: usize) -> usize {
+    pub(crate) fn reserve_for(&self, client: ClientId, reserve: usize) -> usize {
         self.0.lock().shares.reserve_for(client, 1, reserve)
     }
 
@@ -139,7 +139,7 @@ impl Scan {
         Scan { all, client, progress: Mutex::default() }
     }
 
-    pub fn set_deadline(&self, deadline: Instant) {
+    pub(crate) fn set_deadline(&self, deadline: Instant) {
         self.progress.lock().deadline = Some(deadline);
     }
 

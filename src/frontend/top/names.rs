@@ -14,7 +14,11 @@ const MAX_FOLDER_DEPTH: usize = 3;
 const NO_NAME: &str = "-";
 
 /// Returns the distinct names of a request. `key` is the one that it names outside of a write.
-pub fn of_request(context: &RequestContext, key: Option<&RequestKey>, by: Grouping) -> Vec<String> {
+pub(crate) fn of_request(
+    context: &RequestContext,
+    key: Option<&RequestKey>,
+    by: Grouping,
+) -> Vec<String> {
     match by {
         Grouping::Client => {
             let address = context.client.map(|address| address.ip().to_canonical().to_string());

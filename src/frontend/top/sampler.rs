@@ -9,11 +9,11 @@ use tokio::time::Instant;
 
 use super::names;
 use super::totals::Totals;
-use crate::actors::messages::RequestError;
 use crate::api::top::{Grouping, TopEntry};
 use crate::frontend::request_key::RequestKey;
 use crate::frontend::trace::RequestContext;
 use crate::sync::Mutex;
+use conure_node::actors::messages::RequestError;
 
 /// The number of samples at a time. With the limits on their names, they hold less than 8 MiB together.
 const MAX_SAMPLES: usize = 8;
@@ -23,7 +23,7 @@ const SHARDS: usize = 64;
 
 /// A request in flight.
 #[derive(Clone)]
-pub struct OpenRequest {
+pub(crate) struct OpenRequest {
     pub context: Arc<RequestContext>,
     /// Its arrival, or `None` if its time does not count.
     pub busy_since: Option<Instant>,
@@ -32,7 +32,7 @@ pub struct OpenRequest {
 }
 
 #[derive(Default)]
-pub struct Sampler {
+pub(crate) struct Sampler {
     is_active: AtomicBool,
     samples: Mutex<[Option<Counts>; MAX_SAMPLES]>,
     /// A sample needs these, because the most expensive requests may all outlast it.
@@ -48,13 +48,13 @@ struct Counts {
 }
 
 /// The entry of a request in flight. Dropping it ends the request.
-pub struct Registration<'a> {
+pub(crate) struct Registration<'a> {
     sampler: &'a Sampler,
     slot: Slot,
 }
 
 /// The load of a stream after its response has begun. The request itself has been counted by then.
-pub struct StreamLoad {
+pub(crate) struct StreamLoad {
     sampler: Arc<Sampler>,
     /// The request, without its time.
     request: OpenRequest,
@@ -82,12 +82,12 @@ impl Default for Shards {
 }
 
 impl Sampler {
-    pub fn register(&self, request: OpenRequest) -> Registration<'_> {
+    pub(crate) fn register(&self, request: OpenRequest) -> Registration<'_> {
         Registration { sampler: self, slot: self.insert(request) }
     }
 
     /// Begins to count a stream. Its time counts only if the request has a `busy_since`.
-    pub fn register_stream(self: &Arc<Self>, mut request: OpenRequest) -> StreamLoad {
+    pub(crate) fn register_stream(self: &Arc<Self>, mut request: OpenRequest) -> StreamLoad {
         let slot = request.busy_since.map(|_| self.insert(request.clone()));
         request.busy_since = None;
         StreamLoad { sampler: self.clone(), request, slot }
@@ -145,17 +145,17 @@ impl Drop for Registration<'_> {
 
 impl StreamLoad {
     /// Returns whether a sample is in progress. Otherwise nothing needs to be measured.
-    pub fn is_sampled(&self) -> bool {
+    pub(crate) fn is_sampled(&self) -> bool {
         self.sampler.is_active.load(Ordering::Relaxed)
     }
 
     /// Counts a further request on the stream.
-    pub fn add_request(&self, len_bytes: usize) {
+    pub(crate) fn add_request(&self, len_bytes: usize) {
         self.sampler.count(&self.request, 1, len_bytes as u64, None);
     }
 
     /// Counts a part of the response. `key` is set if the part concerns another key than the request.
-    pub fn add_response(&self, len_bytes: usize, key: Option<&Bytes>) {
+    pub(crate) fn add_response(&self, len_bytes: usize, key: Option<&Bytes>) {
         self.sampler.count(&self.request, 0, len_bytes as u64, key);
     }
 }
@@ -170,7 +170,7 @@ impl Drop for StreamLoad {
 
 impl Sample<'_> {
     /// Ends the sample, and adds the time of the requests that are still in flight.
-    pub fn finish(self) -> Totals {
+    pub(crate) fn finish(self) -> Totals {
         // Another sample may take the slot at once, so it must not be freed again.
         let sample = std::mem::ManuallyDrop::new(self);
         let Some(mut counts) = sample.sampler.stop(sample.slot) else { return Totals::default() };

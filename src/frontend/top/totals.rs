@@ -11,11 +11,11 @@ const KEPT_LEADERS: usize = 256;
 
 /// The entries by name. Their own field `name` is empty.
 #[derive(Default)]
-pub struct Totals(BTreeMap<String, TopEntry>);
+pub(crate) struct Totals(BTreeMap<String, TopEntry>);
 
 impl Totals {
     /// Adds the numbers in `load` to those of `name`.
-    pub fn add(&mut self, name: &str, load: &TopEntry) {
+    pub(crate) fn add(&mut self, name: &str, load: &TopEntry) {
         let add_to = |entry: &mut TopEntry| {
             entry.requests = entry.requests.saturating_add(load.requests);
             entry.bytes = entry.bytes.saturating_add(load.bytes);
@@ -32,7 +32,7 @@ impl Totals {
     }
 
     /// Removes each folder whose requests all concern one of its subfolders.
-    pub fn remove_redundant_folders(&mut self) {
+    pub(crate) fn remove_redundant_folders(&mut self) {
         let is_redundant = |(name, entry): &(&String, &TopEntry)| {
             let later = self.0.range::<String, _>((Excluded(*name), Unbounded));
             let mut below = later.take_while(|(other, _)| other.starts_with(*name));
@@ -45,7 +45,7 @@ impl Totals {
     }
 
     /// Returns the first `count` entries by each measure, sorted by time.
-    pub fn leaders(self, count: usize) -> Vec<TopEntry> {
+    pub(crate) fn leaders(self, count: usize) -> Vec<TopEntry> {
         let mut others = Vec::from_iter(self.0.into_iter().map(|(name, mut entry)| {
             entry.name = name;
             entry

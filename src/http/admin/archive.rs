@@ -12,8 +12,6 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::actors::messages::archive::{GetInventory, Inventory, PastState, RestorePast, Target};
-use crate::actors::messages::{Consistency, NotKept, Read, ReadView, RequestError, View};
 use crate::frontend::node::read_unrestricted;
 use crate::frontend::reads::Reads;
 use crate::http::error::{Code, HandlerResult, Problem};
@@ -23,11 +21,15 @@ use crate::http::protocol::reply::Reply;
 use crate::http::protocol::target::Params;
 use crate::http::{State, access_control};
 use crate::types::{Key, KeyRange};
+use conure_node::actors::messages::archive::{
+    GetInventory, Inventory, PastState, RestorePast, Target,
+};
+use conure_node::actors::messages::{Consistency, NotKept, Read, ReadView, RequestError, View};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 const CHUNK_BYTES: usize = 64 * 1024;
 
-pub async fn inventory(state: &State) -> HandlerResult {
+pub(crate) async fn inventory(state: &State) -> HandlerResult {
     let _permit = state.admission.backup()?;
     let inventory = match &state.gateway.backups.inventory {
         Some(restorer) => {
@@ -43,7 +45,7 @@ enum Source {
     Backup(PastState),
 }
 
-pub async fn keys(params: Params, request: &HttpRequest, state: &State) -> HandlerResult {
+pub(crate) async fn keys(params: Params, request: &HttpRequest, state: &State) -> HandlerResult {
     let range = match (params.bytes("key"), params.bytes("prefix")) {
         (None, prefix) => KeyRange::prefix(prefix.unwrap_or_default()),
         (Some(key), None) => KeyRange::only(

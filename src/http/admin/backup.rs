@@ -23,20 +23,20 @@ use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::mpsc;
 
-use crate::actors::messages::{Backup, Chunks, RequestError};
 use crate::http::admission::Permit;
 use crate::http::error::{HandlerResult, Problem};
 use crate::http::protocol::headers::{APPLIED_INDEX, CLUSTER_ID};
 use crate::http::protocol::reply::Reply;
 use crate::http::protocol::target::Params;
 use crate::http::{State, access_control, node};
+use conure_node::actors::messages::{Backup, Chunks, RequestError};
 
 const MEDIA_TYPE: &str = "application/octet-stream";
 
 /// The size of one write to the socket.
 const SLICE_BYTES: usize = 32 * 1024;
 
-pub async fn get(params: Params, request: &HttpRequest, state: &State) -> HandlerResult {
+pub(crate) async fn get(params: Params, request: &HttpRequest, state: &State) -> HandlerResult {
     let read = node::read_request(&params, state)?;
     let is_plain = params.flag("plain")?;
     let permit = state.admission.backup()?;

@@ -13,10 +13,6 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::actors::messages::replica::GetStoreId;
-use crate::actors::messages::{
-    Join, Member, PeerProgress, Remove, RequestError, Role, Status, Transfer,
-};
 use crate::api::cluster as api;
 use crate::frontend::Frontend;
 use crate::http::error::{Code, HandlerResult, Problem};
@@ -25,18 +21,22 @@ use crate::http::protocol::body::{RequestBody, SizeLimit};
 use crate::http::protocol::reply::Reply;
 use crate::http::{State, access_control, trace};
 use crate::text;
+use conure_node::actors::messages::replica::GetStoreId;
+use conure_node::actors::messages::{
+    Join, Member, PeerProgress, Remove, RequestError, Role, Status, Transfer,
+};
 
 /// The longest time that a client may give a removal.
 const MAX_REMOVAL_TIME: Duration = Duration::from_hours(1);
 
 /// The maximum body size of a cluster request, ample for a name and two addresses.
-pub const MAX_BODY_BYTES: usize = 64 * 1024;
+pub(crate) const MAX_BODY_BYTES: usize = 64 * 1024;
 
 /// The maximum length of a name or address, in bytes. A DNS name has at most 253.
 const MAX_NAME_BYTES: usize = 256;
 
 /// Returns the document of `GET /status`.
-pub async fn status(state: &Frontend) -> Result<Value, RequestError> {
+pub(crate) async fn status(state: &Frontend) -> Result<Value, RequestError> {
     let status = node::status(state).await?;
     let (role, leader) = role_and_leader(&status, state);
     let leader_field = |field: fn(&Member) -> &String| leader.as_ref().map(field).cloned();
@@ -92,7 +92,7 @@ pub async fn status(state: &Frontend) -> Result<Value, RequestError> {
 }
 
 /// Returns the role and the leader that clients see. That a replica leads a Raft cluster of one is internal.
-pub fn role_and_leader(status: &Status, state: &Frontend) -> (&'static str, Option<Member>) {
+pub(crate) fn role_and_leader(status: &Status, state: &Frontend) -> (&'static str, Option<Member>) {
     match state.gateway.replica {
         Some(_) => (api::REPLICA_ROLE, None),
         None => (status.role.name(), status.leader.clone()),
@@ -100,7 +100,7 @@ pub fn role_and_leader(status: &Status, state: &Frontend) -> (&'static str, Opti
 }
 
 /// `GET /raft/config`
-pub async fn config(request: &HttpRequest, state: &State) -> HandlerResult {
+pub(crate) async fn config(request: &HttpRequest, state: &State) -> HandlerResult {
     let to_problem = |error| Problem::from_node(error, request);
     let members = node::members(state).await.map_err(to_problem)?;
     if members.members.is_empty() && (state.gateway.state)().cluster_id.is_some() {
@@ -123,7 +123,7 @@ pub async fn config(request: &HttpRequest, state: &State) -> HandlerResult {
 }
 
 /// Returns the document of `GET /raft/stats`.
-pub async fn stats(state: &Frontend) -> Result<Value, RequestError> {
+pub(crate) async fn stats(state: &Frontend) -> Result<Value, RequestError> {
     let status = node::status(state).await?;
     let peer = |(name, peer): (String, PeerProgress)| {
         (name, api::Peer { match_index: Some(peer.match_index), lag: Some(peer.lag) })
@@ -149,7 +149,11 @@ pub async fn stats(state: &Frontend) -> Result<Value, RequestError> {
 }
 
 /// `POST /join`
-pub async fn join(request: &HttpRequest, body: &mut RequestBody, state: &State) -> HandlerResult {
+pub(crate) async fn join(
+    request: &HttpRequest,
+    body: &mut RequestBody,
+    state: &State,
+) -> HandlerResult {
     let body: api::Join =
         read_json(body, state, r#"{"ID":"node2","RaftAddr":"host:7001"}"#).await?;
     check_name("ID", &body.id)?;
@@ -173,7 +177,11 @@ pub async fn join(request: &HttpRequest, body: &mut RequestBody, state: &State) 
 }
 
 /// `POST /remove`
-pub async fn remove(request: &HttpRequest, body: &mut RequestBody, state: &State) -> HandlerResult {
+pub(crate) async fn remove(
+    request: &HttpRequest,
+    body: &mut RequestBody,
+    state: &State,
+) -> HandlerResult {
     let name = read_member_name(body, state).await?;
     // The drain takes a sixth of this, and so half of the client's time. The rest of the removal may outlast the client.
     let timeout = preferred_wait(request).map_or(state.options.join_timeout, |wait| {
@@ -192,7 +200,7 @@ fn preferred_wait(request: &HttpRequest) -> Option<Duration> {
 }
 
 /// `POST /transfer`
-pub async fn transfer(
+pub(crate) async fn transfer(
     request: &HttpRequest,
     body: &mut RequestBody,
     state: &State,
@@ -230,7 +238,7 @@ async fn read_member_name(body: &mut RequestBody, state: &State) -> Result<Strin
 }
 
 /// Reads a body and parses it as JSON regardless of its media type, because `curl -d` labels everything as a form.
-pub async fn read_json<T: DeserializeOwned>(
+pub(crate) async fn read_json<T: DeserializeOwned>(
     body: &mut RequestBody,
     state: &State,
     example: &str,
@@ -240,7 +248,7 @@ pub async fn read_json<T: DeserializeOwned>(
 
 /// Reads a short body, and then authorizes the caller again, since the access rules may have changed while the body was
 /// arriving.
-pub async fn read_body(body: &mut RequestBody, state: &State) -> Result<Bytes, Problem> {
+pub(crate) async fn read_body(body: &mut RequestBody, state: &State) -> Result<Bytes, Problem> {
     let mut hold = state.admission.hold();
     let bytes = body
         .read(SizeLimit::fixed(MAX_BODY_BYTES), state.options.timeouts.request, &mut hold)
@@ -251,7 +259,7 @@ pub async fn read_body(body: &mut RequestBody, state: &State) -> Result<Bytes, P
     Ok(bytes)
 }
 
-pub fn parse_json<T: DeserializeOwned>(bytes: &[u8], example: &str) -> Result<T, Problem> {
+pub(crate) fn parse_json<T: DeserializeOwned>(bytes: &[u8], example: &str) -> Result<T, Problem> {
     serde_json::from_slice(text::strip_bom(bytes))
         .map_err(|error| bad_body(format!("{error}; expected JSON such as {example}")))
 }
@@ -272,7 +280,7 @@ fn check_name(field: &str, name: &str) -> Result<(), Problem> {
 }
 
 /// Checks for `host:port`, where the host may be a name, an IPv4 or a bracketed IPv6 address.
-pub fn check_address(field: &str, address: &str) -> Result<(), Problem> {
+pub(crate) fn check_address(field: &str, address: &str) -> Result<(), Problem> {
     let parts = address.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>()));
     match parts {
         Some((host, Ok(1..))) if !host.contains('/') && check_name(field, host).is_ok() => Ok(()),
@@ -281,7 +289,7 @@ pub fn check_address(field: &str, address: &str) -> Result<(), Problem> {
 }
 
 /// Returns the `host:port` of a node, given in that form or as a URL.
-pub fn parse_address(field: &str, url: &str) -> Result<String, Problem> {
+pub(crate) fn parse_address(field: &str, url: &str) -> Result<String, Problem> {
     let address = url.trim_prefix("http://").trim_end_matches('/');
     check_address(field, address)?;
     Ok(address.to_owned())

@@ -7,22 +7,22 @@
 use serde_json::{Value, json};
 
 use super::relay;
-use crate::actors::messages::relay::NodeRequest;
-use crate::actors::messages::{Compact, Compacting, RequestError};
 use crate::api::cluster as api;
 use crate::frontend::Frontend;
 use crate::http::error::HandlerResult;
 use crate::http::node::{self, outcome_unknown};
 use crate::http::protocol::target::Params;
 use crate::http::{State, trace};
+use conure_node::actors::messages::relay::NodeRequest;
+use conure_node::actors::messages::{Compact, Compacting, RequestError};
 
-pub async fn post(params: Params, state: &State) -> HandlerResult {
+pub(crate) async fn post(params: Params, state: &State) -> HandlerResult {
     let _permit = state.admission.admin()?;
     Ok(relay::json(NodeRequest::Compact, params, state).await?.accepted())
 }
 
 /// Starts a compaction on this node, and returns the response document.
-pub async fn start(state: &Frontend) -> Result<Value, RequestError> {
+pub(crate) async fn start(state: &Frontend) -> Result<Value, RequestError> {
     let (message, timeout) = (Compact { trace: trace::id() }, state.options.timeouts.write);
     let (Compacting { begun, file_bytes, live_bytes, free_bytes }, ()) =
         node::call(&state.gateway.compact, message, timeout, (), outcome_unknown).await?;

@@ -9,9 +9,6 @@ use serde_json::{Value, json};
 
 use super::cluster::role_and_leader;
 use super::relay;
-use crate::actors::messages::RequestError;
-use crate::actors::messages::diagnostics::Depth;
-use crate::actors::messages::relay::NodeRequest;
 use crate::api::cluster::Health;
 use crate::frontend::Frontend;
 use crate::http::contract::openapi;
@@ -20,14 +17,17 @@ use crate::http::protocol::reply::Reply;
 use crate::http::protocol::target::Params;
 use crate::http::{State, node};
 use crate::metrics::Format;
+use conure_node::actors::messages::RequestError;
+use conure_node::actors::messages::diagnostics::Depth;
+use conure_node::actors::messages::relay::NodeRequest;
 
 /// `GET /livez`: contacts no actor, so it fails only if the HTTP workers do.
-pub fn livez() -> Reply {
+pub(crate) fn livez() -> Reply {
     Reply::ok()
 }
 
 /// `GET /readyz`: succeeds if a leader is known and this node has caught up. `?verbose` adds details.
-pub async fn readyz(params: Params, request: &HttpRequest, state: &State) -> HandlerResult {
+pub(crate) async fn readyz(params: Params, request: &HttpRequest, state: &State) -> HandlerResult {
     let verbose = params.flag("verbose")?;
     let status = node::status(state).await.map_err(|error| Problem::from_node(error, request))?;
     if !status.not_ready.is_empty() {
@@ -58,7 +58,7 @@ pub async fn readyz(params: Params, request: &HttpRequest, state: &State) -> Han
 
 /// `GET /health`: reports the node's name, mode and member count, even if the node is not ready. In that case
 /// `not_ready` lists the reasons.
-pub async fn health(state: &Frontend) -> Result<Value, RequestError> {
+pub(crate) async fn health(state: &Frontend) -> Result<Value, RequestError> {
     let status = node::status(state).await?;
     let mut health = json!(Health {
         status: "ok".to_owned(),
@@ -73,13 +73,13 @@ pub async fn health(state: &Frontend) -> Result<Value, RequestError> {
 }
 
 /// `GET /cluster/health`: succeeds whatever the verdict is, so that no proxy replaces or retries the response.
-pub async fn cluster(params: Params, state: &State) -> HandlerResult {
+pub(crate) async fn cluster(params: Params, state: &State) -> HandlerResult {
     let depth = if params.flag("restart")? { Depth::Restart } else { Depth::Current };
     Ok(Reply::json(&node::cluster_health_at(state, depth).await))
 }
 
 /// `GET /metrics`
-pub async fn metrics(params: Params, request: &HttpRequest, state: &State) -> HandlerResult {
+pub(crate) async fn metrics(params: Params, request: &HttpRequest, state: &State) -> HandlerResult {
     let text = relay::execute(NodeRequest::Metrics, &params, state).await?;
     let accept = request.headers().get_all("accept").flat_map(|value| value.to_str());
     let format = Format::negotiate(accept, Format::OpenMetrics);
@@ -87,6 +87,6 @@ pub async fn metrics(params: Params, request: &HttpRequest, state: &State) -> Ha
 }
 
 /// `GET /openapi.json`
-pub fn openapi() -> Reply {
+pub(crate) fn openapi() -> Reply {
     Reply::new(StatusCode::OK, "application/json", openapi::DOCUMENT.clone())
 }

@@ -6,8 +6,6 @@ use actix_web::HttpRequest;
 use serde::{Deserialize, Serialize};
 
 use super::relay;
-use crate::actors::messages::RequestError;
-use crate::actors::messages::relay::NodeRequest;
 use crate::frontend::Frontend;
 use crate::http::State;
 use crate::http::access_control::{self, RequiredPermission};
@@ -18,6 +16,8 @@ use crate::http::protocol::headers;
 use crate::http::protocol::reply::Reply;
 use crate::http::protocol::target::Params;
 use crate::logs::{LogFormat, LogSwitch, MAX_FILTER_BYTES};
+use conure_node::actors::messages::RequestError;
+use conure_node::actors::messages::relay::NodeRequest;
 
 /// The maximum body size: a filter as JSON, with every character escaped.
 const MAX_BODY_BYTES: usize = 6 * MAX_FILTER_BYTES + 64;
@@ -30,12 +30,16 @@ struct LogLevel {
 }
 
 /// `GET`: returns the current filter.
-pub async fn get(params: Params, request: &HttpRequest, state: &State) -> HandlerResult {
+pub(crate) async fn get(params: Params, request: &HttpRequest, state: &State) -> HandlerResult {
     Ok(reply(relay::execute(NodeRequest::LogFilter, &params, state).await?, request))
 }
 
 /// `PUT`: replaces the filter.
-pub async fn put(request: &HttpRequest, body: &mut RequestBody, state: &State) -> HandlerResult {
+pub(crate) async fn put(
+    request: &HttpRequest,
+    body: &mut RequestBody,
+    state: &State,
+) -> HandlerResult {
     let params = Params::parse(request.uri().query(), &[NODE])?;
     let mut hold = state.admission.hold();
     let bytes = body
@@ -55,7 +59,7 @@ pub async fn put(request: &HttpRequest, body: &mut RequestBody, state: &State) -
 }
 
 /// Replaces the filter of this node, and returns the new one.
-pub fn set(filter: &str, state: &Frontend) -> Result<String, RequestError> {
+pub(crate) fn set(filter: &str, state: &Frontend) -> Result<String, RequestError> {
     let switch = &state.options.log;
     let previous = switch.filter();
     switch

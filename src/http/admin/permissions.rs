@@ -11,7 +11,7 @@ use crate::http::protocol::target::Params;
 use crate::http::{State, trace};
 use crate::types::RolePermissions;
 
-pub fn get(params: &Params, state: &State) -> HandlerResult {
+pub(crate) fn get(params: &Params, state: &State) -> HandlerResult {
     let principal = match params.bytes("user") {
         Some(name) => {
             access_control::check_admin(state).map_err(Problem::without_request)?;

@@ -8,16 +8,16 @@ use std::sync::{Arc, Weak};
 use actix::{Actor, Context, Handler, ResponseFuture};
 
 use super::{cluster, compact, health, log_level};
-use crate::actors::messages::RequestError;
-use crate::actors::messages::relay::{NodeRequest, RelayError};
 use crate::frontend::{Frontend, top};
 use crate::http::error::{Code, HandlerResult, Problem};
 use crate::http::protocol::reply::Reply;
 use crate::http::protocol::target::Params;
 use crate::http::{State, kvs, trace};
+use conure_node::actors::messages::RequestError;
+use conure_node::actors::messages::relay::{NodeRequest, RelayError};
 
 /// Executes `request` on the node that `params` name, by default this one, and returns its document.
-pub async fn execute(
+pub(crate) async fn execute(
     request: NodeRequest,
     params: &Params,
     state: &State,
@@ -40,12 +40,12 @@ pub async fn execute(
 }
 
 /// Responds with the JSON document of `request`.
-pub async fn json(request: NodeRequest, params: Params, state: &State) -> HandlerResult {
+pub(crate) async fn json(request: NodeRequest, params: Params, state: &State) -> HandlerResult {
     Ok(Reply::encoded_json(execute(request, &params, state).await?.into_bytes()))
 }
 
 /// Starts the actor that answers other members, in the current actix system.
-pub fn start_handler(frontend: &Arc<Frontend>) {
+pub(crate) fn start_handler(frontend: &Arc<Frontend>) {
     let actor = RelayActor { frontend: Arc::downgrade(frontend) };
     frontend.gateway.relay.set_handler(actor.start().recipient().into());
 }

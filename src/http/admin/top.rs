@@ -6,7 +6,7 @@ use crate::http::error::{HandlerResult, Problem};
 use crate::http::protocol::reply::Reply;
 use crate::http::protocol::target::Params;
 
-pub async fn top(params: Params, state: &State) -> HandlerResult {
+pub(crate) async fn top(params: Params, state: &State) -> HandlerResult {
     let lookup = |name: &str| params.raw(name).map(|it| String::from_utf8_lossy(&it).into_owned());
     let query = Query::parse(lookup).map_err(|(name, detail)| Problem::parameter(name, detail))?;
     Ok(Reply::json(&top::of_cluster(query, state).await))

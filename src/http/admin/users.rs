@@ -28,7 +28,11 @@ use crate::types::{
 const MAX_BODY_BYTES: usize = 1024 * 1024;
 
 /// `POST /login`: exchanges a password or certificate for a token.
-pub async fn login(request: &HttpRequest, body: &mut RequestBody, state: &State) -> HandlerResult {
+pub(crate) async fn login(
+    request: &HttpRequest,
+    body: &mut RequestBody,
+    state: &State,
+) -> HandlerResult {
     let requested: api::Login = match read_body(body, state).await? {
         bytes if bytes.is_empty() => api::Login::default(),
         bytes => parse(&bytes)?,
@@ -123,7 +127,7 @@ fn token_limit_problem(user: &str, ttl_ms: u64) -> Problem {
 }
 
 /// `GET /whoami`
-pub fn who_am_i(state: &State) -> Reply {
+pub(crate) fn who_am_i(state: &State) -> Reply {
     let user = match &trace::caller().who {
         Principal::Unauthenticated => None,
         principal => Some(principal.name().to_owned()),
@@ -139,7 +143,7 @@ pub fn who_am_i(state: &State) -> Reply {
 }
 
 /// `GET /access`: returns all users, roles and tokens, as applied on this node.
-pub fn list(state: &State) -> Reply {
+pub(crate) fn list(state: &State) -> Reply {
     let access = state.security.access();
     let users = access.users.iter().map(|(name, user)| api::User {
         name: name.clone(),
@@ -161,7 +165,7 @@ pub fn list(state: &State) -> Reply {
 }
 
 /// Returns the permissions of all roles on ranges that are not prefixes.
-pub fn range_permissions(access: &Access) -> impl Iterator<Item = api::RangePermission> {
+pub(crate) fn range_permissions(access: &Access) -> impl Iterator<Item = api::RangePermission> {
     access.ranges.iter().flat_map(|(role, permissions)| {
         permissions.iter().map(|permission| {
             let (start, start_base64) = text_or_base64(&permission.range.start);
@@ -181,7 +185,11 @@ pub fn range_permissions(access: &Access) -> impl Iterator<Item = api::RangePerm
 }
 
 /// `POST /access`: applies one change.
-pub async fn change(request: &HttpRequest, body: &mut RequestBody, state: &State) -> HandlerResult {
+pub(crate) async fn change(
+    request: &HttpRequest,
+    body: &mut RequestBody,
+    state: &State,
+) -> HandlerResult {
     let requested = parse(&read_body(body, state).await?)?;
     trace::record_subject(&describe_change(&requested));
     let mut change = to_access_change(requested, request, state)?;

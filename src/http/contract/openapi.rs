@@ -19,12 +19,12 @@ use super::parameters::{
 use super::{Content, Operation, Path, Success, Verb, schemas, table};
 use crate::http::error::Code;
 
-pub const PROBLEM: &str = "application/problem+json";
+pub(crate) const PROBLEM: &str = "application/problem+json";
 
 /// The encoded document, built on first use.
-pub static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| encode(&document()));
+pub(crate) static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| encode(&document()));
 
-pub fn encode(document: &Value) -> Bytes {
+pub(crate) fn encode(document: &Value) -> Bytes {
     let mut text = serde_json::to_vec(&JsonLast(document)).unwrap_or_default();
     text.push(b'\n');
     text.into()
@@ -48,7 +48,7 @@ impl Serialize for JsonLast<'_> {
     }
 }
 
-pub fn document() -> Value {
+pub(crate) fn document() -> Value {
     let mut paths = Map::new();
     for resource in table::resources() {
         let mut item = Map::new();
@@ -156,7 +156,7 @@ fn distinct(lists: &[&'static [Parameter]]) -> Vec<&'static Parameter> {
     all
 }
 
-pub fn query_parameter(parameter: &Parameter) -> Value {
+pub(crate) fn query_parameter(parameter: &Parameter) -> Value {
     json!({
         "name": parameter.name,
         "in": "query",
@@ -180,7 +180,7 @@ fn response_headers(headers: &[&Header]) -> Value {
     headers.iter().map(describe).collect::<Map<String, Value>>().into()
 }
 
-pub fn schema_ref(schema: &str) -> Value {
+pub(crate) fn schema_ref(schema: &str) -> Value {
     json!({ "$ref": format!("#/components/schemas/{schema}") })
 }
 

@@ -7,14 +7,14 @@ mod kvs;
 
 use serde_json::{Value, json};
 
-pub use self::headers::*;
-pub use self::kvs::{KVS_DELETE, KVS_GET, KVS_LEAVE, KVS_PUT};
+pub(crate) use self::headers::*;
+pub(crate) use self::kvs::{KVS_DELETE, KVS_GET, KVS_LEAVE, KVS_PUT};
 use crate::api::top::Grouping;
 use crate::types::MAX_KEY_BYTES;
 
 /// A parameter of a query or a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Parameter {
+pub(crate) struct Parameter {
     pub name: &'static str,
     pub kind: Kind,
     pub description: &'static str,
@@ -22,7 +22,7 @@ pub struct Parameter {
 
 /// The type of a parameter's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     /// A key, percent-encoded: any bytes, at least one.
     Key,
     /// A bound of a range, or another text: any bytes.
@@ -45,7 +45,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    pub fn schema(self) -> Value {
+    pub(crate) fn schema(self) -> Value {
         match self {
             Kind::Key => json!({ "type": "string", "minLength": 1, "maxLength": MAX_KEY_BYTES }),
             Kind::Bytes => json!({ "type": "string" }),
@@ -67,8 +67,8 @@ const fn parameter(name: &'static str, kind: Kind, description: &'static str) ->
     Parameter { name, kind, description }
 }
 
-pub const KEY: Parameter = parameter("key", Kind::Key, "The key, percent-encoded.");
-pub const PREFIX: Parameter = parameter(
+pub(crate) const KEY: Parameter = parameter("key", Kind::Key, "The key, percent-encoded.");
+pub(crate) const PREFIX: Parameter = parameter(
     "prefix",
     Kind::Bytes,
     "Selects the keys with this prefix. An empty prefix selects all keys.",
@@ -78,48 +78,50 @@ const KEY_TTL: Parameter = parameter(
     Kind::Duration,
     "The TTL of the key, from 1ms to 100 years, or `keep` for its current expiry time or lease.",
 );
-pub const START: Parameter = parameter("start", Kind::Bytes, "The start of the range (inclusive).");
-pub const END: Parameter = parameter("end", Kind::Bytes, "The end of the range (exclusive).");
-pub const LIMIT: Parameter =
+pub(crate) const START: Parameter =
+    parameter("start", Kind::Bytes, "The start of the range (inclusive).");
+pub(crate) const END: Parameter =
+    parameter("end", Kind::Bytes, "The end of the range (exclusive).");
+pub(crate) const LIMIT: Parameter =
     parameter("limit", Kind::Count, "The maximum number of entries. Default: 100.");
-pub const CURSOR: Parameter = parameter(
+pub(crate) const CURSOR: Parameter = parameter(
     "cursor",
     Kind::Bytes,
     "Requests the next page. Pass the `next` value of the previous page unchanged.",
 );
-pub const REVISION: Parameter =
+pub(crate) const REVISION: Parameter =
     parameter("revision", Kind::Revision, "Reads the store as of this revision.");
-pub const CONSISTENCY: Parameter = parameter(
+pub(crate) const CONSISTENCY: Parameter = parameter(
     "consistency",
     Kind::Consistency,
     "With `lease`, the leader serves the read without contacting a quorum while its read lease is valid. \
      Lease reads must be enabled on the node.",
 );
-pub const STALE: Parameter =
+pub(crate) const STALE: Parameter =
     parameter("stale", Kind::Flag, "Reads this node's local state without contacting the leader.");
-pub const MAX_STALE: Parameter = parameter(
+pub(crate) const MAX_STALE: Parameter = parameter(
     "max_stale",
     Kind::Duration,
     "With `stale`, fails the read if the local state may be older than this.",
 );
-pub const REDIRECT: Parameter = parameter(
+pub(crate) const REDIRECT: Parameter = parameter(
     "redirect",
     Kind::Flag,
     "Makes a follower respond with 307 and the leader's URL instead of forwarding the request.",
 );
 
-pub const KEY_IN_PATH: Parameter = parameter(
+pub(crate) const KEY_IN_PATH: Parameter = parameter(
     "key",
     Kind::Key,
     "The key: any bytes, percent-encoded. It is the entire rest of the path, including slashes.",
 );
-pub const LEASE_IN_PATH: Parameter =
+pub(crate) const LEASE_IN_PATH: Parameter =
     parameter("lease", Kind::Lease, "The lease ID, as returned by the grant.");
 
 /// The parameter that names a key if the path does not.
-pub const ONE_KEY: &[Parameter] = &[KEY];
+pub(crate) const ONE_KEY: &[Parameter] = &[KEY];
 
-pub const READ_KEY: &[Parameter] = &[
+pub(crate) const READ_KEY: &[Parameter] = &[
     CONSISTENCY,
     STALE,
     MAX_STALE,
@@ -135,7 +137,7 @@ pub const READ_KEY: &[Parameter] = &[
     LIMIT,
 ];
 
-pub const PUT_KEY: &[Parameter] = &[
+pub(crate) const PUT_KEY: &[Parameter] = &[
     parameter("value", Kind::Bytes, "The value, if the request has no body."),
     KEY_TTL,
     parameter(
@@ -146,7 +148,7 @@ pub const PUT_KEY: &[Parameter] = &[
     REDIRECT,
 ];
 
-pub const MODIFY_KEY: &[Parameter] = &[
+pub(crate) const MODIFY_KEY: &[Parameter] = &[
     parameter("add", Kind::Integer, "Adds this number to the value. A missing key counts as 0."),
     parameter("min", Kind::Integer, "With `add`, refuses a lower sum."),
     parameter("max", Kind::Integer, "With `add`, refuses a higher sum."),
@@ -157,10 +159,10 @@ pub const MODIFY_KEY: &[Parameter] = &[
     REDIRECT,
 ];
 
-pub const DELETE_KEY: &[Parameter] = &[REDIRECT];
+pub(crate) const DELETE_KEY: &[Parameter] = &[REDIRECT];
 
 /// The parameters that make a request a range request, unless it also has `key`.
-pub const RANGE: &[Parameter] = &[
+pub(crate) const RANGE: &[Parameter] = &[
     PREFIX,
     START,
     END,
@@ -187,9 +189,9 @@ pub const RANGE: &[Parameter] = &[
 ];
 
 /// The revision and consistency options of a range read.
-pub const READ_RANGE: &[Parameter] = &[REVISION, CONSISTENCY, STALE, MAX_STALE, REDIRECT];
+pub(crate) const READ_RANGE: &[Parameter] = &[REVISION, CONSISTENCY, STALE, MAX_STALE, REDIRECT];
 
-pub const DELETE_RANGE: &[Parameter] = &[
+pub(crate) const DELETE_RANGE: &[Parameter] = &[
     PREFIX,
     START,
     END,
@@ -201,9 +203,9 @@ pub const DELETE_RANGE: &[Parameter] = &[
     REDIRECT,
 ];
 
-pub const TXN: &[Parameter] = &[REDIRECT];
+pub(crate) const TXN: &[Parameter] = &[REDIRECT];
 
-pub const WATCH: &[Parameter] = &[
+pub(crate) const WATCH: &[Parameter] = &[
     KEY,
     PREFIX,
     START,
@@ -217,7 +219,7 @@ pub const WATCH: &[Parameter] = &[
     ),
 ];
 
-pub const GRANT: &[Parameter] = &[
+pub(crate) const GRANT: &[Parameter] = &[
     parameter(
         "ttl",
         Kind::Duration,
@@ -226,11 +228,12 @@ pub const GRANT: &[Parameter] = &[
     REDIRECT,
 ];
 
-pub const CHANGE_LEASE: &[Parameter] = &[REDIRECT];
+pub(crate) const CHANGE_LEASE: &[Parameter] = &[REDIRECT];
 
-pub const READ_LEASES: &[Parameter] = &[LIMIT, CURSOR, CONSISTENCY, STALE, MAX_STALE, REDIRECT];
+pub(crate) const READ_LEASES: &[Parameter] =
+    &[LIMIT, CURSOR, CONSISTENCY, STALE, MAX_STALE, REDIRECT];
 
-pub const BACKUP: &[Parameter] = &[
+pub(crate) const BACKUP: &[Parameter] = &[
     CONSISTENCY,
     STALE,
     MAX_STALE,
@@ -238,7 +241,7 @@ pub const BACKUP: &[Parameter] = &[
     parameter("plain", Kind::Flag, "Sends an unencrypted backup even if the node has a key."),
 ];
 
-pub const PAST_KEYS: &[Parameter] = &[
+pub(crate) const PAST_KEYS: &[Parameter] = &[
     PREFIX,
     parameter("key", Kind::Key, "Selects only this key, instead of a prefix."),
     parameter(
@@ -253,13 +256,13 @@ pub const PAST_KEYS: &[Parameter] = &[
     ),
 ];
 
-pub const NODE: &[Parameter] = &[parameter(
+pub(crate) const NODE: &[Parameter] = &[parameter(
     "node",
     Kind::Bytes,
     "The member that the request is about. This node relays it over the peer connection. Default: this node.",
 )];
 
-pub const PERMISSIONS: &[Parameter] =
+pub(crate) const PERMISSIONS: &[Parameter] =
     &[parameter("user", Kind::Bytes, "Another user, if the caller is an admin.")];
 
 pub(crate) const CLUSTER_HEALTH: &[Parameter] = &[parameter(
@@ -277,4 +280,5 @@ pub(crate) const CLUSTER_TOP: &[Parameter] = &[
     ),
 ];
 
-pub const READYZ: &[Parameter] = &[parameter("verbose", Kind::Flag, "Returns details as JSON.")];
+pub(crate) const READYZ: &[Parameter] =
+    &[parameter("verbose", Kind::Flag, "Returns details as JSON.")];

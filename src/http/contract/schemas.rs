@@ -145,7 +145,7 @@ fn problem() -> Value {
 }
 
 /// Returns all schemas by name.
-pub fn all() -> Map<String, Value> {
+pub(crate) fn all() -> Map<String, Value> {
     let mut schemas = Map::new();
     let mut add = |name: &str, schema| drop(schemas.insert(name.to_owned(), schema));
     add("Ok", json!({ "type": "string", "const": "OK\n" }));

@@ -11,7 +11,7 @@ use super::{Body, Content, Endpoint, Operation, Resource, Success, Verb, paramet
 use crate::http::error::Code;
 
 /// Returns all resources. The router searches them in order, so the most frequently requested come first.
-pub fn resources() -> impl Iterator<Item = &'static Resource> {
+pub(crate) fn resources() -> impl Iterator<Item = &'static Resource> {
     let by_topic = [
         keys::RESOURCES,
         leases::RESOURCES,
@@ -23,22 +23,22 @@ pub fn resources() -> impl Iterator<Item = &'static Resource> {
     by_topic.into_iter().flatten()
 }
 
-pub const JSON: &str = "application/json";
-pub const BYTES: &str = "application/octet-stream";
-pub const TEXT: &str = "text/plain; charset=utf-8";
+pub(crate) const JSON: &str = "application/json";
+pub(crate) const BYTES: &str = "application/octet-stream";
+pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 
-pub const fn content(media_type: &'static str, schema: &'static str) -> Content {
+pub(crate) const fn content(media_type: &'static str, schema: &'static str) -> Content {
     Content { media_type, schema, item: None }
 }
 
-pub const OK: Content = content(TEXT, "Ok");
+pub(crate) const OK: Content = content(TEXT, "Ok");
 
 /// Describes a 200 response that consists of one document.
-pub const fn document(description: &'static str, content: &'static [Content]) -> Success {
+pub(crate) const fn document(description: &'static str, content: &'static [Content]) -> Success {
     Success { status: 200, description, headers: &[], content }
 }
 
-pub const fn json_body(schema: &'static [(&'static str, &'static str)]) -> Option<Body> {
+pub(crate) const fn json_body(schema: &'static [(&'static str, &'static str)]) -> Option<Body> {
     Some(Body {
         description: "Parsed as JSON regardless of the media type.",
         is_required: true,
@@ -47,14 +47,14 @@ pub const fn json_body(schema: &'static [(&'static str, &'static str)]) -> Optio
 }
 
 /// The errors that any request may produce.
-pub const COMMON_ERRORS: &[Code] =
+pub(crate) const COMMON_ERRORS: &[Code] =
     &[Code::BadParameter, Code::CrossOrigin, Code::UnknownHost, Code::HeadTooLarge];
 
 /// The errors from reading a request body.
-pub const BODY_ERRORS: &[Code] = &[Code::BadBody, Code::RequestTimeout, Code::ValueTooLarge];
+pub(crate) const BODY_ERRORS: &[Code] = &[Code::BadBody, Code::RequestTimeout, Code::ValueTooLarge];
 
 /// The errors from obtaining a view to read.
-pub const READ_ERRORS: &[Code] = &[
+pub(crate) const READ_ERRORS: &[Code] = &[
     Code::NotLeader,
     Code::Overloaded,
     Code::NoLeader,
@@ -65,7 +65,7 @@ pub const READ_ERRORS: &[Code] = &[
 ];
 
 /// The errors of a write that failed or has an unknown outcome.
-pub const WRITE_ERRORS: &[Code] = &[
+pub(crate) const WRITE_ERRORS: &[Code] = &[
     Code::NotLeader,
     Code::Superseded,
     Code::KeyReused,
@@ -80,13 +80,13 @@ pub const WRITE_ERRORS: &[Code] = &[
 ];
 
 /// The errors of a write that may name a lease.
-pub const LEASE_ERRORS: &[Code] = &[Code::LeaseNotFound, Code::LeaseLimit];
+pub(crate) const LEASE_ERRORS: &[Code] = &[Code::LeaseNotFound, Code::LeaseLimit];
 
 /// The only error of a request that the node serves from memory: the node does not respond, as during a shutdown.
-pub const STATUS_ERRORS: &[Code] = &[Code::NotReady];
+pub(crate) const STATUS_ERRORS: &[Code] = &[Code::NotReady];
 
 /// Describes a GET with the tag `node` and no inputs. Other operations use it as a base and override its fields.
-pub const fn get_operation(
+pub(crate) const fn get_operation(
     endpoint: Endpoint,
     id: &'static str,
     summary: &'static str,
@@ -108,10 +108,11 @@ pub const fn get_operation(
 }
 
 /// The errors of a request that takes the parameter `node`.
-pub const RELAY_ERRORS: &[Code] = &[Code::UnknownNode, Code::NodeUnreachable, Code::NotReady];
+pub(crate) const RELAY_ERRORS: &[Code] =
+    &[Code::UnknownNode, Code::NodeUnreachable, Code::NotReady];
 
 /// Describes a GET about one node, which the parameter `node` selects.
-pub const fn relayed_operation(
+pub(crate) const fn relayed_operation(
     endpoint: Endpoint,
     id: &'static str,
     summary: &'static str,

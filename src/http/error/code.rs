@@ -9,7 +9,7 @@ macro_rules! codes {
     ($($(#[$doc:meta])* $code:ident($status:literal, $name:literal, $title:literal),)*) => {
         /// A stable, machine-readable error code.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub enum Code {
+        pub(crate) enum Code {
             $($(#[$doc])* $code,)*
         }
 
@@ -73,21 +73,21 @@ codes! {
 }
 
 impl Code {
-    pub fn status_number(self) -> u16 {
+    pub(crate) fn status_number(self) -> u16 {
         self.definition().0
     }
 
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         self.definition().1
     }
 
-    pub fn title(self) -> &'static str {
+    pub(crate) fn title(self) -> &'static str {
         self.definition().2
     }
 
     /// Returns the headers that are specific to this code. They exclude the headers of every response, and those that
     /// follow from the HTTP status, such as `Retry-After`.
-    pub fn headers(self) -> &'static [Header] {
+    pub(crate) fn headers(self) -> &'static [Header] {
         match self {
             Code::KeyNotFound => &[OPTIONAL_STORE_REVISION],
             Code::ConditionFailed => &[ETAG, OPTIONAL_STORE_REVISION],

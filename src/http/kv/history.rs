@@ -16,8 +16,6 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use super::item;
-use crate::actors::messages::Version;
-use crate::actors::messages::{NotKept, ReadView, RequestError, View};
 use crate::http::admission::Permit;
 use crate::http::error::{Code, HandlerResult, Problem};
 use crate::http::protocol::reply::Reply;
@@ -25,12 +23,14 @@ use crate::http::protocol::target::Params;
 use crate::http::scan::page::{ENTRIES_PER_YIELD, LARGE_ENTRY_BYTES, MAX_PAGE_BYTES, append};
 use crate::http::{State, access_control, node};
 use crate::types::{Key, Revision};
+use conure_node::actors::messages::Version;
+use conure_node::actors::messages::{NotKept, ReadView, RequestError, View};
 
 /// The page size if the request has no `limit`.
 const DEFAULT_LIMIT: usize = 100;
 
 /// Returns a view of the keys that the caller may read, at the current revision or at the parameter `revision`.
-pub async fn read(
+pub(crate) async fn read(
     params: &Params,
     request: &HttpRequest,
     state: &State,
@@ -40,7 +40,7 @@ pub async fn read(
 }
 
 /// Returns the same view as `read`, but regardless of the caller's permissions: see [`node::read_unrestricted`].
-pub async fn read_unrestricted(
+pub(crate) async fn read_unrestricted(
     params: &Params,
     request: &HttpRequest,
     state: &State,
@@ -78,7 +78,7 @@ fn is_reported_revision(params: &Params, state: &State) -> Result<bool, Problem>
 }
 
 /// Returns `view` as of `revision`.
-pub fn view_at(view: &dyn View, revision: Revision) -> Result<Arc<dyn View>, Problem> {
+pub(crate) fn view_at(view: &dyn View, revision: Revision) -> Result<Arc<dyn View>, Problem> {
     view.at(revision).map_err(|error| match error {
         NotKept::Trimmed { oldest } => {
             let detail = format!(
@@ -96,7 +96,7 @@ pub fn view_at(view: &dyn View, revision: Revision) -> Result<Arc<dyn View>, Pro
 }
 
 /// `GET` with `history`: returns the versions of a key, newest first.
-pub async fn history(
+pub(crate) async fn history(
     key: &Key,
     params: &Params,
     request: &HttpRequest,

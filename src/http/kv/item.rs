@@ -1,8 +1,8 @@
 //! Conversion of records to [`Entry`], and upper bounds on their size as JSON.
 
-use crate::actors::messages::{ChangeKind, Version};
 use crate::api::item::{Entry, VersionKind, write_bytes};
 use crate::types::{Key, Record};
+use conure_node::actors::messages::{ChangeKind, Version};
 
 /// The longest JSON encoding of one byte: `\u001f`. Base64 is shorter.
 const MAX_JSON_BYTES_PER_BYTE: usize = 6;
@@ -14,17 +14,17 @@ const MIN_EXAMINED_BYTES: usize = 256 * 1024;
 const FRAME_BYTES: usize = 256;
 
 /// Returns an upper bound on the JSON size of an entry with `len_bytes` of key and value.
-pub fn max_json_bytes(len_bytes: usize) -> usize {
+pub(crate) fn max_json_bytes(len_bytes: usize) -> usize {
     len_bytes * MAX_JSON_BYTES_PER_BYTE + FRAME_BYTES
 }
 
 /// Returns an upper bound on the JSON size of a record's entry.
-pub fn max_item_bytes(key: &Key, record: &Record, key_only: bool) -> usize {
+pub(crate) fn max_item_bytes(key: &Key, record: &Record, key_only: bool) -> usize {
     max_json_bytes(key.as_bytes().len()) + if key_only { 0 } else { max_value_bytes(&record.value) }
 }
 
 /// Returns an upper bound on the memory of a value and its JSON.
-pub fn max_value_bytes(value: &[u8]) -> usize {
+pub(crate) fn max_value_bytes(value: &[u8]) -> usize {
     if value.len() < MIN_EXAMINED_BYTES {
         return value.len() * MAX_JSON_BYTES_PER_BYTE;
     }
@@ -33,14 +33,14 @@ pub fn max_value_bytes(value: &[u8]) -> usize {
     3 * value.len() + (MAX_JSON_BYTES_PER_BYTE - 2) * control_bytes
 }
 
-pub fn record_entry<'a>(key: &'a Key, record: &'a Record, key_only: bool) -> Entry<'a> {
+pub(crate) fn record_entry<'a>(key: &'a Key, record: &'a Record, key_only: bool) -> Entry<'a> {
     let entry = Entry::of_record(record).with_key(key.as_bytes());
     if key_only { entry } else { entry.with_value(&record.value) }
 }
 
 /// Writes the same JSON as serializing [`record_entry`], but in a fraction of serde's time. This is the hot path of
 /// large ranges.
-pub fn write_record(out: &mut Vec<u8>, key: &Key, record: &Record, key_only: bool) {
+pub(crate) fn write_record(out: &mut Vec<u8>, key: &Key, record: &Record, key_only: bool) {
     out.push(b'{');
     write_bytes(out, "key", key.as_bytes());
     if !key_only {
@@ -67,7 +67,7 @@ pub fn write_record(out: &mut Vec<u8>, key: &Key, record: &Record, key_only: boo
 }
 
 /// Converts one version in a key's history to an entry.
-pub fn version_entry(version: &Version) -> Entry<'_> {
+pub(crate) fn version_entry(version: &Version) -> Entry<'_> {
     let entry = version.record.as_ref().map(|record| Entry {
         mod_revision: None,
         ..Entry::of_record(record).with_value(&record.value)

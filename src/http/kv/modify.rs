@@ -5,7 +5,6 @@ use actix_web::http::header;
 use tokio::time::Instant;
 
 use super::{execute_write, not_found, parse_key_and_params, put_reply, record_reply, reply_bytes};
-use crate::actors::messages::{Consistency, Read};
 use crate::api::item::text_or_base64;
 use crate::http::contract::parameters::MODIFY_KEY;
 use crate::http::error::{Code, HandlerResult, Problem};
@@ -17,6 +16,7 @@ use crate::http::{State, node};
 use crate::types::{
     Increment, Key, Modification, Modified, ModifyRefusal, Operation, Outcome, Record, Revision,
 };
+use conure_node::actors::messages::{Consistency, Read};
 
 /// The parameters that select a modification, each with its options. `ttl` is last, because it is also an option.
 const ACTIONS: [(&str, &[&str]); 4] = [
@@ -33,12 +33,12 @@ const USAGE: &str =
     "store a value with PUT; a POST has no body, and needs add=, ttl=, copy_to= or rename_to=";
 
 /// Returns whether the query names a modification.
-pub fn is_requested(request: &HttpRequest) -> bool {
+pub(crate) fn is_requested(request: &HttpRequest) -> bool {
     target::names(request.uri().query())
         .any(|name| ACTIONS.iter().any(|(action, _)| *action == name))
 }
 
-pub async fn post(
+pub(crate) async fn post(
     request: &HttpRequest,
     in_path: Option<&str>,
     body: &mut RequestBody,
@@ -79,7 +79,7 @@ pub async fn post(
 }
 
 /// Validates the options of an add.
-pub fn increment(
+pub(crate) fn increment(
     delta: i64,
     min: Option<i64>,
     max: Option<i64>,
@@ -94,7 +94,7 @@ pub fn increment(
 }
 
 /// Returns the error for a modification that was impossible at `revision`.
-pub fn refusal(
+pub(crate) fn refusal(
     cause: ModifyRefusal,
     key: &Key,
     modification: &Modification,

@@ -14,7 +14,7 @@ use crate::http::contract::parameters::{KVS_DELETE, KVS_GET, KVS_LEAVE, KVS_PUT,
 const KEY_PATH: &str = "/kv/{key}";
 
 /// Returns the encoded document, which is built on first use.
-pub fn encoded(store: Store) -> Bytes {
+pub(crate) fn encoded(store: Store) -> Bytes {
     static DOCUMENTS: [OnceLock<Bytes>; 2] = [const { OnceLock::new() }; 2];
     DOCUMENTS[store as usize].get_or_init(|| openapi::encode(&document(store))).clone()
 }

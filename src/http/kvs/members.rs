@@ -8,14 +8,6 @@ use actix_web::http::{Method, StatusCode};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-use crate::actors::messages::diagnostics::Depth;
-use crate::actors::messages::relay::NodeRequest;
-use crate::actors::messages::replica::service::Restriction;
-use crate::actors::messages::replica::{
-    DeclareStandalone, Exchange, ForceLeave, GetDigest, GetReplicas, JoinReplica, Leave,
-    ReplicaMember, Replicas,
-};
-use crate::actors::messages::{GetMembers, RequestError};
 use crate::codec::MAX_ENCODED_BYTES;
 use crate::frontend::Frontend;
 use crate::frontend::access_control::{RequiredPermission, startup};
@@ -30,6 +22,14 @@ use crate::http::protocol::target::Params;
 use crate::http::route::method_not_allowed;
 use crate::http::{State, access_control, client_certificate};
 use crate::{protections, text};
+use conure_node::actors::messages::diagnostics::Depth;
+use conure_node::actors::messages::relay::NodeRequest;
+use conure_node::actors::messages::replica::service::Restriction;
+use conure_node::actors::messages::replica::{
+    DeclareStandalone, Exchange, ForceLeave, GetDigest, GetReplicas, JoinReplica, Leave,
+    ReplicaMember, Replicas,
+};
+use conure_node::actors::messages::{GetMembers, RequestError};
 
 /// A member, in the JSON format of KVS, the Go store whose HTTP API this mode implements (docs/KVS.md).
 #[derive(Debug, Serialize, Deserialize)]
@@ -84,7 +84,7 @@ struct Digest {
     vector: String,
 }
 
-pub async fn handle(
+pub(crate) async fn handle(
     subpath: &str,
     replicas: &Replicas,
     request: &HttpRequest,
@@ -148,7 +148,7 @@ async fn list_members(replicas: &Replicas) -> HandlerResult {
     Ok(Reply::json(&members.collect::<Vec<_>>()))
 }
 
-pub fn mode_name(replicas: &Replicas, state: &Frontend) -> &'static str {
+pub(crate) fn mode_name(replicas: &Replicas, state: &Frontend) -> &'static str {
     match (replicas.local.is_syncing(), state.options.is_read_only) {
         (true, _) => "syncing",
         (false, true) => "read-only",
@@ -157,13 +157,13 @@ pub fn mode_name(replicas: &Replicas, state: &Frontend) -> &'static str {
 }
 
 /// `GET /health`. As in KVS, unknown parameters are ignored.
-pub async fn get_health(request: &HttpRequest, state: &State) -> HandlerResult {
+pub(crate) async fn get_health(request: &HttpRequest, state: &State) -> HandlerResult {
     let node = request.query_string().split('&').find(|pair| pair.starts_with("node="));
     relay::json(NodeRequest::Health, Params::parse(node, &[NODE])?, state).await
 }
 
 /// Returns the document of `GET /health`.
-pub async fn health(replicas: &Replicas, state: &Frontend) -> Result<String, RequestError> {
+pub(crate) async fn health(replicas: &Replicas, state: &Frontend) -> Result<String, RequestError> {
     let mode = mode_name(replicas, state);
     let member_count = members(replicas).await.map_err(|_| RequestError::closing())?.len().max(1);
     let node_id = &state.options.node_name;

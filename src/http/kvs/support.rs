@@ -29,19 +29,19 @@ const USERS_OF_CLUSTER: &str =
 
 /// The two kinds of eventually consistent store.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Store {
+pub(crate) enum Store {
     Standalone,
     AlongsideCluster,
 }
 
 impl Store {
-    pub fn of(state: &State) -> Store {
+    pub(crate) fn of(state: &State) -> Store {
         if state.cluster().is_some() { Store::AlongsideCluster } else { Store::Standalone }
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Support {
+pub(crate) enum Support {
     /// The promise holds if the node can provide this.
     Needs(Need),
     Refused(Code, &'static str),
@@ -54,7 +54,7 @@ const fn claims(claim: Claim) -> Support {
 }
 
 /// Returns the decision on an operation, by its ID.
-pub fn of_operation(id: &str, store: Store) -> Option<Support> {
+pub(crate) fn of_operation(id: &str, store: Store) -> Option<Support> {
     Some(match id {
         "watch" => ALWAYS,
         // Their handlers also check a miss.
@@ -82,7 +82,7 @@ pub fn of_operation(id: &str, store: Store) -> Option<Support> {
 }
 
 /// Returns the decision on a query parameter of a supported operation.
-pub fn of_parameter(name: &str, operation: &str) -> Option<Support> {
+pub(crate) fn of_parameter(name: &str, operation: &str) -> Option<Support> {
     Some(match name {
         "prefix" | "start" | "end" | "limit" if operation == "delete" => {
             Support::Refused(Code::NotFound, NO_RANGE_DELETES)
@@ -106,7 +106,7 @@ pub fn of_parameter(name: &str, operation: &str) -> Option<Support> {
 }
 
 /// Returns whether a header, named in lower case, is honored in requests and kept in responses.
-pub fn keeps_header(name: &str) -> Option<bool> {
+pub(crate) fn keeps_header(name: &str) -> Option<bool> {
     match name {
         // The age of the data is unknown, and there are no leases and no leader.
         "x-conure-stale-ms" | "x-conure-lease" | "location" => Some(false),
@@ -124,7 +124,7 @@ pub fn keeps_header(name: &str) -> Option<bool> {
 
 /// Refuses a client that requires a member if this node has left. This precedes authentication, because the users of such a
 /// node may be outdated.
-pub fn check_membership(request: &HttpRequest, state: &State) -> Result<(), Problem> {
+pub(crate) fn check_membership(request: &HttpRequest, state: &State) -> Result<(), Problem> {
     let Some(required) = request.headers().get(REQUIRE_HEADER) else { return Ok(()) };
     if !required.as_bytes().eq_ignore_ascii_case(REQUIRE_MEMBER.as_bytes()) {
         return Err(Problem::parameter("X-Conure-Require", "must be `member`"));
@@ -134,7 +134,11 @@ pub fn check_membership(request: &HttpRequest, state: &State) -> Result<(), Prob
 }
 
 /// Refuses a request whose promise this node cannot keep now.
-pub fn check(operation: &Operation, request: &HttpRequest, state: &State) -> Result<(), Problem> {
+pub(crate) fn check(
+    operation: &Operation,
+    request: &HttpRequest,
+    state: &State,
+) -> Result<(), Problem> {
     if operation.id.starts_with("modify") && !kv::modify::is_requested(request) {
         // The handler answers 405.
         return Ok(());
@@ -153,7 +157,7 @@ pub fn check(operation: &Operation, request: &HttpRequest, state: &State) -> Res
 }
 
 /// Removes the response headers that would be untrue.
-pub fn filter_headers(headers: &mut HeaderMap) {
+pub(crate) fn filter_headers(headers: &mut HeaderMap) {
     headers.retain(|name, _| keeps_header(name.as_str()) != Some(false));
 }
 

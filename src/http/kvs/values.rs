@@ -8,8 +8,6 @@ use actix_web::http::{Method, StatusCode};
 use serde::Serialize;
 use serde::de::IgnoredAny;
 
-use crate::actors::messages::replica::{AwaitVersion, Dot, Replicas, Stamp};
-use crate::actors::messages::{Consistency, Read, RequestError};
 use crate::frontend::eventual::{self, Claim};
 use crate::http::admission::Permit;
 use crate::http::contract::parameters::{KVS_DELETE, KVS_GET, KVS_PUT};
@@ -22,11 +20,13 @@ use crate::http::route::method_not_allowed;
 use crate::http::{State, kv, node};
 use crate::text;
 use crate::types::{Condition, Key, Operation, Outcome, Record, Revision};
+use conure_node::actors::messages::replica::{AwaitVersion, Dot, Replicas, Stamp};
+use conure_node::actors::messages::{Consistency, Read, RequestError};
 
 /// The timeout of `?after=`.
 const AFTER_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub async fn handle(
+pub(crate) async fn handle(
     raw_key: &str,
     replicas: &Replicas,
     request: &HttpRequest,

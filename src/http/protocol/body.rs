@@ -30,7 +30,7 @@ const MAX_DISCARD_BYTES: usize = 64 * 1024;
 const DISCARD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The unread part of a request body.
-pub struct RequestBody {
+pub(crate) struct RequestBody {
     payload: Payload,
     /// `None` if the caller of `http::configure` runs its own server.
     control: Option<Control>,
@@ -46,7 +46,7 @@ pub struct RequestBody {
 }
 
 impl RequestBody {
-    pub fn new(request: &HttpRequest, payload: Payload) -> RequestBody {
+    pub(crate) fn new(request: &HttpRequest, payload: Payload) -> RequestBody {
         let headers = request.headers();
         let length = headers.get(header::CONTENT_LENGTH);
         RequestBody {
@@ -61,13 +61,13 @@ impl RequestBody {
         }
     }
 
-    pub fn is_announced(&self) -> bool {
+    pub(crate) fn is_announced(&self) -> bool {
         self.is_announced
     }
 
     /// Reads the whole body within `limit`, reserving its size in `hold`. `timeout` is the time for each [`BODY_STEP_BYTES`],
     /// and for the wait for memory.
-    pub async fn read(
+    pub(crate) async fn read(
         &mut self,
         limit: SizeLimit,
         timeout: Duration,
@@ -128,7 +128,7 @@ impl RequestBody {
     }
 
     /// Drains the rest of a small body, so that a refusal does not cost the client its connection.
-    pub async fn discard(&mut self) {
+    pub(crate) async fn discard(&mut self) {
         let is_large = self.len_bytes.is_some_and(|announced| announced > MAX_DISCARD_BYTES as u64);
         if self.is_finished || !self.is_announced || is_large {
             return;
@@ -147,7 +147,7 @@ impl RequestBody {
     }
 
     /// Returns the unread part of the body, which the response must own (see [`super::reply`]).
-    pub fn into_unread(self) -> Unread {
+    pub(crate) fn into_unread(self) -> Unread {
         if let Some(control) = self.control.filter(|_| self.is_announced && !self.is_finished) {
             // The protocol layer will discard the rest, and then close the connection.
             control.await_body(self.len_bytes.map_or(0, |len| len - self.read_bytes));
@@ -178,36 +178,36 @@ impl RequestBody {
 }
 
 /// What a response keeps of its request.
-pub struct Unread {
+pub(crate) struct Unread {
     _payload: Payload,
     _in_progress: Option<InProgress>,
 }
 
 /// The size limit of a value or document.
 #[derive(Clone, Copy)]
-pub struct SizeLimit {
+pub(crate) struct SizeLimit {
     pub bytes: usize,
     /// An error hint that names the setting which controls the limit.
     hint: Option<&'static str>,
 }
 
 impl SizeLimit {
-    pub const fn fixed(bytes: usize) -> SizeLimit {
+    pub(crate) const fn fixed(bytes: usize) -> SizeLimit {
         SizeLimit { bytes, hint: None }
     }
 
-    pub fn for_values(options: &HttpOptions) -> SizeLimit {
+    pub(crate) fn for_values(options: &HttpOptions) -> SizeLimit {
         let hint = Some("the setting limits.max_value_bytes controls this limit");
         SizeLimit { bytes: options.limits.max_value_bytes, hint }
     }
 
-    pub fn for_transactions(options: &HttpOptions) -> SizeLimit {
+    pub(crate) fn for_transactions(options: &HttpOptions) -> SizeLimit {
         let hint = Some("the setting limits.max_txn_bytes controls this limit");
         SizeLimit { bytes: options.limits.max_txn_bytes, hint }
     }
 
     /// Returns the error for a body that exceeds the limit.
-    pub fn exceeded(self) -> Problem {
+    pub(crate) fn exceeded(self) -> Problem {
         let detail = format!("size exceeds the limit of {} bytes", self.bytes);
         let problem = Problem::new(Code::ValueTooLarge, detail).with("max_bytes", self.bytes);
         match self.hint {

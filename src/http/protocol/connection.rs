@@ -78,29 +78,29 @@ struct ControlState {
 pub(crate) struct InProgress(Control);
 
 impl Control {
-    pub fn begin_request(&self) -> InProgress {
+    pub(crate) fn begin_request(&self) -> InProgress {
         self.0.requests.update(|count| count + 1);
         InProgress(self.clone())
     }
 
     /// Reports that the request needs more input, of which `len_bytes` are known to be its body.
-    pub fn await_body(&self, len_bytes: u64) {
+    pub(crate) fn await_body(&self, len_bytes: u64) {
         self.0.awaited_bytes.set(Some(len_bytes));
         self.wake_reader();
     }
 
     /// Reports that the input for which the request waited had already been read.
-    pub fn stop_awaiting_body(&self) {
+    pub(crate) fn stop_awaiting_body(&self) {
         self.0.awaited_bytes.set(None);
     }
 
     /// Closes the connection if its output is ever blocked for longer than `stall_timeout`.
-    pub fn set_stall_timeout(&self, stall_timeout: StallTimeout) {
+    pub(crate) fn set_stall_timeout(&self, stall_timeout: StallTimeout) {
         self.0.stall_timeout.replace(Some(stall_timeout));
     }
 
     /// Reads nothing more until the result is dropped.
-    pub fn pause_reading(&self) -> impl Drop + use<> {
+    pub(crate) fn pause_reading(&self) -> impl Drop + use<> {
         self.0.is_paused.set(true);
         DropGuard::new(self.clone(), |control| {
             control.0.is_paused.set(false);
@@ -144,7 +144,7 @@ impl HeadMemory {
 }
 
 impl<S> Connection<S> {
-    pub fn new(stream: S, plan: &MemoryPlan, clients: ClientMemory) -> Connection<S> {
+    pub(crate) fn new(stream: S, plan: &MemoryPlan, clients: ClientMemory) -> Connection<S> {
         let (charges, max_head_bytes) = (Vec::new(), USUAL_HEAD_BYTES);
         Connection {
             stream,

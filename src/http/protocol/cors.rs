@@ -5,22 +5,22 @@ use actix_web::http::header::{self, HeaderValue};
 use actix_web::{HttpRequest, HttpResponse};
 
 use super::reply::Reply;
-use crate::config::WebOrigin;
 use crate::frontend;
 use crate::http::error::Problem;
+use conure_base::config::WebOrigin;
 
 /// The time for which a browser may cache a preflight response.
 const PREFLIGHT_MAX_AGE_SECONDS: HeaderValue = HeaderValue::from_static("600");
 
 /// Returns the request's `Origin` if it is in `allowlist`.
-pub fn allowed(request: &HttpRequest, allowlist: &[WebOrigin]) -> Option<HeaderValue> {
+pub(crate) fn allowed(request: &HttpRequest, allowlist: &[WebOrigin]) -> Option<HeaderValue> {
     let origin = request.headers().get(header::ORIGIN)?;
     let origin_text = origin.to_str().ok()?;
     allowlist.iter().any(|it| it.is(origin_text)).then(|| origin.clone())
 }
 
 /// Refuses a cross-site request.
-pub fn check(request: &HttpRequest) -> Result<(), Problem> {
+pub(crate) fn check(request: &HttpRequest) -> Result<(), Problem> {
     let header_value =
         |name| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
     let is_get = [Method::GET, Method::HEAD].contains(request.method());
@@ -29,7 +29,7 @@ pub fn check(request: &HttpRequest) -> Result<(), Problem> {
 }
 
 /// Returns the response to a CORS preflight request, or `None` for any other request.
-pub fn preflight(request: &HttpRequest) -> Option<Reply> {
+pub(crate) fn preflight(request: &HttpRequest) -> Option<Reply> {
     let headers = request.headers();
     let is_preflight = request.method() == Method::OPTIONS
         && headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
@@ -48,7 +48,7 @@ pub fn preflight(request: &HttpRequest) -> Option<Reply> {
 }
 
 /// Adds the CORS headers that let a page of `origin` read the response.
-pub fn add_cors_headers(origin: HeaderValue, response: &mut HttpResponse) {
+pub(crate) fn add_cors_headers(origin: HeaderValue, response: &mut HttpResponse) {
     let headers = response.headers_mut();
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("*"));

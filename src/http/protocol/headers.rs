@@ -15,23 +15,23 @@ use crate::api::item::LAST_PAGE_HEADER;
 use crate::http::error::Problem;
 use crate::types::{Condition, LeaseId, MAX_CLIENT_BYTES, RequestId, Revision};
 
-pub const SERVED_BY: HeaderName = HeaderName::from_static("x-conure-served-by");
-pub const REVISION: HeaderName = HeaderName::from_static("x-conure-revision");
-pub const DELETED: HeaderName = HeaderName::from_static("x-conure-deleted");
-pub const STALE_MS: HeaderName = HeaderName::from_static("x-conure-stale-ms");
-pub const CLUSTER_ID: HeaderName = HeaderName::from_static("x-conure-cluster-id");
-pub const APPLIED_INDEX: HeaderName = HeaderName::from_static("x-conure-applied-index");
-pub const TTL: HeaderName = HeaderName::from_static("x-conure-ttl");
-pub const LEASE: HeaderName = HeaderName::from_static("x-conure-lease");
-pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+pub(crate) const SERVED_BY: HeaderName = HeaderName::from_static("x-conure-served-by");
+pub(crate) const REVISION: HeaderName = HeaderName::from_static("x-conure-revision");
+pub(crate) const DELETED: HeaderName = HeaderName::from_static("x-conure-deleted");
+pub(crate) const STALE_MS: HeaderName = HeaderName::from_static("x-conure-stale-ms");
+pub(crate) const CLUSTER_ID: HeaderName = HeaderName::from_static("x-conure-cluster-id");
+pub(crate) const APPLIED_INDEX: HeaderName = HeaderName::from_static("x-conure-applied-index");
+pub(crate) const TTL: HeaderName = HeaderName::from_static("x-conure-ttl");
+pub(crate) const LEASE: HeaderName = HeaderName::from_static("x-conure-lease");
+pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// The media type of newline-delimited JSON.
-pub const NDJSON: &str = "application/x-ndjson";
+pub(crate) const NDJSON: &str = "application/x-ndjson";
 
 /// The representation of a record in a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Representation {
+pub(crate) enum Representation {
     /// The bare value.
     Raw,
     Json,
@@ -41,24 +41,24 @@ pub enum Representation {
 const JSON_TAG: &str = "-json";
 
 /// Returns the entity tag of a raw value.
-pub fn etag(mod_revision: Revision) -> HeaderValue {
+pub(crate) fn etag(mod_revision: Revision) -> HeaderValue {
     etag_for(mod_revision, Representation::Raw)
 }
 
 /// Returns the entity tag of a record in the given representation.
-pub fn etag_for(mod_revision: Revision, representation: Representation) -> HeaderValue {
+pub(crate) fn etag_for(mod_revision: Revision, representation: Representation) -> HeaderValue {
     let suffix = if representation == Representation::Json { JSON_TAG } else { "" };
     let tag = HeaderValue::from_str(&format!("\"{mod_revision}{suffix}\""));
     tag.expect("digits and letters in quotes are visible ASCII")
 }
 
 /// Formats a TTL in the syntax of `ttl=`.
-pub fn ttl(ttl_ms: u64) -> HeaderValue {
+pub(crate) fn ttl(ttl_ms: u64) -> HeaderValue {
     HeaderValue::from_str(&format!("{ttl_ms}ms")).expect("digits and letters are visible ASCII")
 }
 
 /// Formats a lease ID in the syntax of `lease=`.
-pub fn lease(id: LeaseId) -> HeaderValue {
+pub(crate) fn lease(id: LeaseId) -> HeaderValue {
     HeaderValue::from_str(&id.to_string()).expect("digits and letters are visible ASCII")
 }
 
@@ -90,7 +90,7 @@ fn parse_etag(tag: &str) -> Option<(Revision, Representation)> {
 }
 
 /// Parses `If-Match` into the condition that the record must satisfy.
-pub fn if_match(headers: &HeaderMap) -> Result<Condition, Problem> {
+pub(crate) fn if_match(headers: &HeaderMap) -> Result<Condition, Problem> {
     match single_value(headers, &header::IF_MATCH)? {
         None => Ok(Condition::None),
         Some("*") => Ok(Condition::Present),
@@ -105,7 +105,7 @@ pub fn if_match(headers: &HeaderMap) -> Result<Condition, Problem> {
 }
 
 /// Parses the condition of a write from `If-Match` and `If-None-Match`.
-pub fn write_condition(headers: &HeaderMap) -> Result<Condition, Problem> {
+pub(crate) fn write_condition(headers: &HeaderMap) -> Result<Condition, Problem> {
     let if_match = if_match(headers)?;
     match single_value(headers, &header::IF_NONE_MATCH)? {
         None => Ok(if_match),
@@ -118,7 +118,7 @@ pub fn write_condition(headers: &HeaderMap) -> Result<Condition, Problem> {
 /// Returns whether the `If-None-Match` of a GET matches this record and representation, so that the response is 304.
 ///
 /// The comparison is weak (RFC 9110, 13.1.2): `W/"7"` also matches revision 7. Tags in other formats never match.
-pub fn is_not_modified(
+pub(crate) fn is_not_modified(
     headers: &HeaderMap,
     mod_revision: Revision,
     representation: Representation,
@@ -127,20 +127,20 @@ pub fn is_not_modified(
 }
 
 /// Returns whether `If-None-Match` contains `*`, or a weak or strong tag that satisfies `is_match`.
-pub fn if_none_match_contains(headers: &HeaderMap, is_match: impl Fn(&str) -> bool) -> bool {
+pub(crate) fn if_none_match_contains(headers: &HeaderMap, is_match: impl Fn(&str) -> bool) -> bool {
     let lists = headers.get_all(header::IF_NONE_MATCH).filter_map(|value| value.to_str().ok());
     let mut tags = lists.flat_map(|list| list.split(',')).map(str::trim);
     tags.any(|tag| tag == "*" || is_match(tag.trim_prefix("W/")))
 }
 
 /// Returns the value of `If-Match` if it is the write's only precondition.
-pub fn sole_if_match(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
+pub(crate) fn sole_if_match(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
     let is_sole = !headers.contains_key(header::IF_NONE_MATCH);
     Ok(single_value(headers, &header::IF_MATCH)?.filter(|_| is_sole))
 }
 
 /// Parses `Idempotency-Key`: either `<client>:<sequence>`, split at the last colon, or an opaque key, which may be quoted.
-pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<RequestId>, Problem> {
+pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<RequestId>, Problem> {
     let Some(value) = single_value(headers, &IDEMPOTENCY_KEY)? else { return Ok(None) };
     let parsed = value.rsplit_once(':').and_then(|(client, sequence)| {
         let is_client = (1..=MAX_CLIENT_BYTES).contains(&client.len())
@@ -170,18 +170,18 @@ pub(crate) fn is_last_page(headers: &HeaderMap) -> Result<bool, Problem> {
 }
 
 /// Returns whether `Accept` explicitly lists JSON.
-pub fn wants_json(request: &HttpRequest) -> bool {
+pub(crate) fn wants_json(request: &HttpRequest) -> bool {
     wants(request, JSON)
 }
 
 /// Returns whether `Accept` explicitly lists `media_type`. `*/*` does not count, because curl always sends it.
-pub fn wants(request: &HttpRequest, media_type: &str) -> bool {
+pub(crate) fn wants(request: &HttpRequest, media_type: &str) -> bool {
     accept_weight(request, media_type).is_some_and(|weight| weight > 0.0)
 }
 
 /// Negotiates the representation of a record. JSON is chosen only if the client strictly prefers it to the raw value:
 /// axios and Angular send `application/json, text/plain, */*` with every request, and expect the value.
-pub fn negotiate_representation(request: &HttpRequest) -> Representation {
+pub(crate) fn negotiate_representation(request: &HttpRequest) -> Representation {
     let raw_types = ["application/octet-stream", "application/*", "*/*"];
     let raw_weight =
         raw_types.iter().find_map(|range| accept_weight(request, range)).unwrap_or(0.0);

@@ -16,28 +16,28 @@ pub(super) struct HeadScanner {
 }
 
 impl HeadScanner {
-    pub fn new(max_heads: usize) -> HeadScanner {
+    pub(crate) fn new(max_heads: usize) -> HeadScanner {
         HeadScanner { max_heads, heads: 0, body_bytes: 0, partial_head_bytes: 0, line_bytes: 0 }
     }
 
     /// Call this when all admitted requests have been answered.
-    pub fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         if std::mem::take(&mut self.heads) > 0 {
             self.partial_head_bytes = 0;
         }
     }
 
     /// Call this when all admitted bytes have been consumed, and at least `body_bytes` of a body follow.
-    pub fn restart_in_body(&mut self, body_bytes: u64) {
+    pub(crate) fn restart_in_body(&mut self, body_bytes: u64) {
         (self.heads, self.body_bytes, self.partial_head_bytes) = (0, body_bytes, 0);
     }
 
-    pub fn partial_head_bytes(&self) -> usize {
+    pub(crate) fn partial_head_bytes(&self) -> usize {
         self.partial_head_bytes
     }
 
     /// Returns how many of the next `bytes` complete no more heads than allowed.
-    pub fn admit(&mut self, bytes: &[u8]) -> usize {
+    pub(crate) fn admit(&mut self, bytes: &[u8]) -> usize {
         let skipped = self.body_bytes.min(bytes.len() as u64) as usize;
         self.body_bytes -= skipped as u64;
         let (mut line_start, mut admitted) = (skipped, bytes.len());

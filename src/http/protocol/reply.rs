@@ -54,7 +54,7 @@ const COMMON_HEADERS: [(HeaderName, HeaderValue); 4] = [
 const TYPICAL_HEADER_COUNT: usize = 6;
 
 /// The status, headers and body of a response.
-pub struct Reply {
+pub(crate) struct Reply {
     status: StatusCode,
     headers: Vec<(HeaderName, HeaderValue)>,
     body: Content,
@@ -71,7 +71,11 @@ enum Content {
 }
 
 impl Reply {
-    pub fn new(status: StatusCode, media_type: &'static str, body: impl Into<Bytes>) -> Reply {
+    pub(crate) fn new(
+        status: StatusCode,
+        media_type: &'static str,
+        body: impl Into<Bytes>,
+    ) -> Reply {
         let mut headers = Vec::with_capacity(TYPICAL_HEADER_COUNT);
         headers.push((header::CONTENT_TYPE, HeaderValue::from_static(media_type)));
         Reply {
@@ -84,7 +88,7 @@ impl Reply {
     }
 
     /// Creates a streaming response.
-    pub fn stream(media_type: &'static str, body: BoxBody) -> Reply {
+    pub(crate) fn stream(media_type: &'static str, body: BoxBody) -> Reply {
         Reply {
             body: Content::Stream(body, None),
             ..Reply::new(StatusCode::OK, media_type, Bytes::new())
@@ -92,37 +96,37 @@ impl Reply {
     }
 
     /// Creates the response to a successful request that returns no data.
-    pub fn ok() -> Reply {
+    pub(crate) fn ok() -> Reply {
         Reply::text("OK\n")
     }
 
-    pub fn text(body: impl Into<Bytes>) -> Reply {
+    pub(crate) fn text(body: impl Into<Bytes>) -> Reply {
         Reply::new(StatusCode::OK, "text/plain; charset=utf-8", body)
     }
 
     /// Creates a response from a JSON document of bounded size, such as the node status.
-    pub fn json(document: &impl Serialize) -> Reply {
+    pub(crate) fn json(document: &impl Serialize) -> Reply {
         // Serializing to memory fails only for maps with non-string keys, which do not occur.
         Reply::encoded_json(serde_json::to_vec(document).unwrap_or_default())
     }
 
     /// Creates a JSON response with its fields sorted by name. Use it only for small documents, since it builds an
     /// intermediate tree of values.
-    pub fn sorted_json(document: &impl Serialize) -> Reply {
+    pub(crate) fn sorted_json(document: &impl Serialize) -> Reply {
         Reply::json(&serde_json::to_value(document).unwrap_or_default())
     }
 
     /// Creates a response from encoded JSON, appending a newline for terminals and pipes.
-    pub fn encoded_json(mut document: Vec<u8>) -> Reply {
+    pub(crate) fn encoded_json(mut document: Vec<u8>) -> Reply {
         document.push(b'\n');
         Reply::new(StatusCode::OK, "application/json", document)
     }
 
-    pub fn not_modified() -> Reply {
+    pub(crate) fn not_modified() -> Reply {
         Reply::without_body(StatusCode::NOT_MODIFIED)
     }
 
-    pub fn no_content() -> Reply {
+    pub(crate) fn no_content() -> Reply {
         Reply::without_body(StatusCode::NO_CONTENT)
     }
 
@@ -136,23 +140,23 @@ impl Reply {
         }
     }
 
-    pub fn header(mut self, name: HeaderName, value: impl Into<HeaderValue>) -> Reply {
+    pub(crate) fn header(mut self, name: HeaderName, value: impl Into<HeaderValue>) -> Reply {
         self.headers.push((name, value.into()));
         self
     }
 
     /// Sets status 202: the operation has started but not finished.
-    pub fn accepted(self) -> Reply {
+    pub(crate) fn accepted(self) -> Reply {
         Reply { status: StatusCode::ACCEPTED, ..self }
     }
 
     /// Sets the header with the store revision at which the request was served.
-    pub fn revision(self, revision: Revision) -> Reply {
+    pub(crate) fn revision(self, revision: Revision) -> Reply {
         self.header(REVISION, revision)
     }
 
     /// Sets the header with the maximum age of a stale read's state.
-    pub fn stale_for(self, age: Option<Duration>) -> Reply {
+    pub(crate) fn stale_for(self, age: Option<Duration>) -> Reply {
         match age {
             Some(age) => self.header(STALE_MS, u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
             None => self,
@@ -160,13 +164,13 @@ impl Reply {
     }
 
     /// Keeps the body's share of the byte budget until the body has been sent.
-    pub fn holding(mut self, hold: MemoryHold) -> Reply {
+    pub(crate) fn holding(mut self, hold: MemoryHold) -> Reply {
         self.hold = Some(hold);
         self
     }
 
     /// Closes the connection after this response. Behind a load balancer, the next connection may reach another node.
-    pub fn close_connection(self) -> Reply {
+    pub(crate) fn close_connection(self) -> Reply {
         Reply { closes_connection: true, ..self }
     }
 
@@ -180,7 +184,7 @@ impl Reply {
 
     /// Builds the response for the protocol layer. `id_headers` holds the node name and request ID headers, and
     /// `unread` is the rest of the request body.
-    pub fn finish(
+    pub(crate) fn finish(
         self,
         id_headers: [(HeaderName, HeaderValue); 2],
         unread: Unread,

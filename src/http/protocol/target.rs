@@ -45,7 +45,7 @@ fn decode(raw: &str) -> Result<Bytes, usize> {
 }
 
 /// Decodes the path after `/kv/` into a key.
-pub fn key_from_path(raw: &str) -> Result<Key, Problem> {
+pub(crate) fn key_from_path(raw: &str) -> Result<Key, Problem> {
     let bytes = decode(raw).map_err(|offset| {
         Problem::parameter(
             "path",
@@ -56,7 +56,7 @@ pub fn key_from_path(raw: &str) -> Result<Key, Problem> {
 }
 
 /// Returns the undecoded parameter names of a query.
-pub fn names(query: Option<&str>) -> impl Iterator<Item = &str> {
+pub(crate) fn names(query: Option<&str>) -> impl Iterator<Item = &str> {
     let pairs = query.unwrap_or("").split('&').filter(|pair| !pair.is_empty());
     pairs.map(|pair| pair.split_once('=').map_or(pair, |(name, _)| name))
 }
@@ -72,11 +72,14 @@ pub(crate) fn has_true_flag(query: Option<&str>, name: &str) -> bool {
 }
 
 /// The decoded parameters of a query.
-pub struct Params(Vec<(&'static Parameter, Option<Bytes>)>);
+pub(crate) struct Params(Vec<(&'static Parameter, Option<Bytes>)>);
 
 impl Params {
     /// Decodes `query`, which may hold each parameter of the `allowed` lists once.
-    pub fn parse(query: Option<&str>, allowed: &[&'static [Parameter]]) -> Result<Params, Problem> {
+    pub(crate) fn parse(
+        query: Option<&str>,
+        allowed: &[&'static [Parameter]],
+    ) -> Result<Params, Problem> {
         let mut params: Vec<(&'static Parameter, Option<Bytes>)> = Vec::new();
         for pair in query.unwrap_or("").split('&').filter(|pair| !pair.is_empty()) {
             let (name, raw) = match pair.split_once('=') {
@@ -109,24 +112,24 @@ impl Params {
     }
 
     /// Returns whether the parameter is present, with or without a value.
-    pub fn has(&self, name: &str) -> bool {
+    pub(crate) fn has(&self, name: &str) -> bool {
         self.0.iter().any(|(seen, _)| seen.name == name)
     }
 
     /// Returns the value of a parameter if it is present. A parameter without `=` has the empty value.
-    pub fn bytes(&self, name: &str) -> Option<Bytes> {
+    pub(crate) fn bytes(&self, name: &str) -> Option<Bytes> {
         let value = self.lookup(name, &[Kind::Key, Kind::Bytes, Kind::Lease, Kind::Consistency])?;
         Some(value.clone().unwrap_or_default())
     }
 
     /// Returns the value of a parameter of any kind, without interpreting it.
-    pub fn raw(&self, name: &str) -> Option<Bytes> {
+    pub(crate) fn raw(&self, name: &str) -> Option<Bytes> {
         let (_, value) = self.0.iter().find(|(seen, _)| seen.name == name)?;
         Some(value.clone().unwrap_or_default())
     }
 
     /// Returns a range bound. It may be one byte longer than a key, to allow for the successor of the longest key.
-    pub fn bound(&self, name: &str) -> Result<Option<Bytes>, Problem> {
+    pub(crate) fn bound(&self, name: &str) -> Result<Option<Bytes>, Problem> {
         match self.bytes(name) {
             Some(bound) if bound.len() > MAX_KEY_BYTES + 1 => Err(Problem::new(
                 Code::KeyTooLong,
@@ -140,7 +143,7 @@ impl Params {
     }
 
     /// Parses a boolean flag: false if absent, true if present without a value.
-    pub fn flag(&self, name: &str) -> Result<bool, Problem> {
+    pub(crate) fn flag(&self, name: &str) -> Result<bool, Problem> {
         let Some(value) = self.lookup(name, &[Kind::Flag]) else { return Ok(false) };
         match value.as_deref() {
             None | Some(b"true" | b"1") => Ok(true),
@@ -150,7 +153,7 @@ impl Params {
     }
 
     /// Parses a positive integer.
-    pub fn count(&self, name: &str) -> Result<Option<usize>, Problem> {
+    pub(crate) fn count(&self, name: &str) -> Result<Option<usize>, Problem> {
         match self.number(name, Kind::Count) {
             Ok(Some(0)) | Err(_) => Err(Problem::parameter(name, "must be a positive integer")),
             Ok(count) => Ok(count),
@@ -158,7 +161,7 @@ impl Params {
     }
 
     /// Parses a signed integer. Whitespace is ignored, because the plus sign of `add=+1` arrives as a space.
-    pub fn integer(&self, name: &str) -> Result<Option<i64>, Problem> {
+    pub(crate) fn integer(&self, name: &str) -> Result<Option<i64>, Problem> {
         let Some(value) = self.lookup(name, &[Kind::Integer]) else { return Ok(None) };
         value
             .as_deref()
@@ -168,7 +171,7 @@ impl Params {
     }
 
     /// Parses a store revision: a non-negative integer.
-    pub fn revision(&self, name: &str) -> Result<Option<Revision>, Problem> {
+    pub(crate) fn revision(&self, name: &str) -> Result<Option<Revision>, Problem> {
         let number = self.number(name, Kind::Revision);
         number.map_err(|()| Problem::parameter(name, "must be a revision number, such as 42"))
     }
@@ -182,7 +185,7 @@ impl Params {
     }
 
     /// Parses the lifetime of a put from `ttl` or `lease`. Returns `None` for `ttl=keep`.
-    pub fn lifetime(&self) -> Result<Option<Lifetime>, Problem> {
+    pub(crate) fn lifetime(&self) -> Result<Option<Lifetime>, Problem> {
         let lease = self.bytes("lease");
         let lease = lease.as_deref().map(String::from_utf8_lossy);
         let is_kept = self.raw("ttl").is_some_and(|ttl| ttl == KEEP_TTL);
@@ -191,7 +194,7 @@ impl Params {
     }
 
     /// Parses a duration with its unit.
-    pub fn duration(&self, name: &str) -> Result<Option<Duration>, Problem> {
+    pub(crate) fn duration(&self, name: &str) -> Result<Option<Duration>, Problem> {
         let Some(value) = self.lookup(name, &[Kind::Duration]) else { return Ok(None) };
         let value = String::from_utf8_lossy(value.as_deref().unwrap_or_default());
         text::duration(&value).map(Some).map_err(|error| {
@@ -202,7 +205,7 @@ impl Params {
 }
 
 /// Validates a TTL, from 1 ms to 100 years, and converts it to milliseconds.
-pub fn ttl_ms(ttl: Duration) -> Result<u64, Problem> {
+pub(crate) fn ttl_ms(ttl: Duration) -> Result<u64, Problem> {
     match u64::try_from(ttl.as_millis()) {
         Ok(ttl_ms @ 1..=MAX_TTL_MS) => Ok(ttl_ms),
         _ => Err(Problem::parameter("ttl", "must be between 1ms and 100 years")),
@@ -210,16 +213,16 @@ pub fn ttl_ms(ttl: Duration) -> Result<u64, Problem> {
 }
 
 /// The `ttl` with which a put keeps its key's expiry time or lease.
-pub const KEEP_TTL: &str = "keep";
+pub(crate) const KEEP_TTL: &str = "keep";
 
 /// The `ttl` of a put.
-pub enum Ttl {
+pub(crate) enum Ttl {
     Keep,
     Set(Duration),
 }
 
 /// Builds the lifetime of a put from its TTL or lease, which are mutually exclusive. `None` keeps the current one.
-pub fn lifetime(ttl: Option<Ttl>, lease: Option<&str>) -> Result<Option<Lifetime>, Problem> {
+pub(crate) fn lifetime(ttl: Option<Ttl>, lease: Option<&str>) -> Result<Option<Lifetime>, Problem> {
     match (ttl, lease) {
         (None, None) => Ok(Some(Lifetime::Unbounded)),
         (Some(Ttl::Keep), None) => Ok(None),
@@ -233,7 +236,7 @@ pub fn lifetime(ttl: Option<Ttl>, lease: Option<&str>) -> Result<Option<Lifetime
 }
 
 /// Parses a lease ID.
-pub fn lease_id(text: &str) -> Result<LeaseId, Problem> {
+pub(crate) fn lease_id(text: &str) -> Result<LeaseId, Problem> {
     text.parse().map_err(|error| Problem::parameter("lease", error))
 }
 

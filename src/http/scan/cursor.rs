@@ -39,7 +39,7 @@ const MAX_BOUND_BYTES: usize = MAX_KEY_BYTES + 1;
 
 /// The range and options of a scan, or of its remainder.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ScanPlan {
+pub(crate) struct ScanPlan {
     pub range: KeyRange,
     pub reverse: bool,
     pub keys_only: bool,
@@ -56,7 +56,7 @@ pub struct ScanPlan {
 
 /// A position in a scan.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Cursor {
+pub(crate) struct Cursor {
     pub revision: Revision,
     /// The hash of the first request's parameters.
     pub fingerprint: u32,
@@ -64,7 +64,7 @@ pub struct Cursor {
 }
 
 impl Cursor {
-    pub fn encode(&self) -> String {
+    pub(crate) fn encode(&self) -> String {
         let ScanPlan { range, reverse, keys_only, usage, delimiter, prefix_len, substring } =
             &self.remaining;
         let flag = |set: bool, flag: u8| if set { flag } else { 0 };
@@ -101,7 +101,7 @@ impl Cursor {
     }
 
     /// Decodes a token. Returns `None` for anything that [`Cursor::encode`] does not produce.
-    pub fn decode(token: &[u8]) -> Option<Cursor> {
+    pub(crate) fn decode(token: &[u8]) -> Option<Cursor> {
         let token = URL_SAFE_NO_PAD.decode(token).ok()?;
         let (payload, checksum) = token.split_last_chunk::<4>()?;
         if crc32fast::hash(payload) != u32::from_be_bytes(*checksum) {

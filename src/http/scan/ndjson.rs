@@ -25,21 +25,21 @@ use tokio::time::{Instant, sleep_until};
 
 use super::cursor::ScanPlan;
 use super::page::{self, ENTRIES_PER_YIELD};
-use crate::actors::messages::{RequestError, View};
 use crate::frontend::reads::Reads;
 use crate::http::admission::{MemoryHold, Permit};
 use crate::http::error::{Code, Problem};
 use crate::http::kv::item;
 use crate::sync::Mutex;
+use conure_node::actors::messages::{RequestError, View};
 
 /// The size at which a chunk accepts no more entries.
 const CHUNK_BYTES: usize = 64 * 1024;
 
 /// The maximum time that a client may take to request the next chunk.
-pub const STALL_TIMEOUT: Duration = Duration::from_mins(1);
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A streaming response body. It holds its read permit until the stream finishes.
-pub struct NdjsonStream {
+pub(crate) struct NdjsonStream {
     source: Arc<Mutex<Source>>,
     /// The scan between chunks. `None` while `reading` has it.
     scan: Option<ChunkedScan>,
@@ -94,7 +94,7 @@ impl MessageBody for NdjsonStream {
 }
 
 impl NdjsonStream {
-    pub fn new(
+    pub(crate) fn new(
         reads: Reads,
         view: Arc<dyn View>,
         plan: ScanPlan,
@@ -133,7 +133,7 @@ impl NdjsonStream {
     }
 
     /// Polls for the next complete lines. The stream ends after an error.
-    pub fn poll_lines(
+    pub(crate) fn poll_lines(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Vec<u8>, Problem>>> {

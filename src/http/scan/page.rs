@@ -15,7 +15,6 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::cursor::ScanPlan;
-use crate::actors::messages::{RequestError, View};
 use crate::api::item::Entry;
 use crate::frontend::reads::{Cursor, Reads};
 use crate::frontend::refusal::Refusal;
@@ -23,18 +22,19 @@ use crate::http::admission::MemoryHold;
 use crate::http::error::Problem;
 use crate::http::kv::item;
 use crate::types::{Key, KeyRange, Record};
+use conure_node::actors::messages::{RequestError, View};
 
 /// The size at which a page accepts no more entries.
-pub const MAX_PAGE_BYTES: usize = 8 * 1024 * 1024;
+pub(crate) const MAX_PAGE_BYTES: usize = 8 * 1024 * 1024;
 
 /// The number of entries between yields to the worker's other connections.
-pub const ENTRIES_PER_YIELD: usize = 256;
+pub(crate) const ENTRIES_PER_YIELD: usize = 256;
 
 /// The size of an entry that counts as a batch by itself.
-pub const LARGE_ENTRY_BYTES: usize = 64 * 1024;
+pub(crate) const LARGE_ENTRY_BYTES: usize = 64 * 1024;
 
 /// A page as unterminated JSON: `{"items":[…]` and, with a delimiter, `,"common_prefixes":[…]`.
-pub struct Page {
+pub(crate) struct Page {
     pub json: Vec<u8>,
     pub entries: usize,
     /// The remainder of the scan.
@@ -43,14 +43,14 @@ pub struct Page {
 
 /// The reason why a page could not be built.
 #[derive(derive_more::From)]
-pub enum PageError {
+pub(crate) enum PageError {
     #[from]
     Node(RequestError),
     Refused(Problem),
 }
 
 impl PageError {
-    pub fn into_problem(self, request: &HttpRequest) -> Problem {
+    pub(crate) fn into_problem(self, request: &HttpRequest) -> Problem {
         match self {
             PageError::Node(error) => Problem::from_node(error, request),
             PageError::Refused(problem) => problem,
@@ -65,7 +65,7 @@ impl From<Refusal> for PageError {
 }
 
 /// Writes the next page of `plan`, of at most `limit` entries.
-pub async fn build(
+pub(crate) async fn build(
     reads: &Reads,
     view: &Arc<dyn View>,
     plan: ScanPlan,
@@ -119,13 +119,13 @@ pub async fn build(
 
 impl ScanPlan {
     /// Scans the remaining range for up to `limit` entries. With a delimiter, the first key may already end the cursor.
-    pub fn scan(&self, reads: &Reads, view: &Arc<dyn View>, limit: usize) -> Cursor {
+    pub(crate) fn scan(&self, reads: &Reads, view: &Arc<dyn View>, limit: usize) -> Cursor {
         let expected_keys = if self.delimiter.is_some() { 1 } else { limit };
         reads.scan(view, &self.range, self.reverse, self.keys_only, expected_keys)
     }
 
     /// Returns the common prefix of `key`: everything up to and including the first delimiter after the scan's prefix.
-    pub fn common_prefix(&self, key: &Key) -> Option<Bytes> {
+    pub(crate) fn common_prefix(&self, key: &Key) -> Option<Bytes> {
         let delimiter = self.delimiter.as_ref()?;
         let key = key.clone().into_bytes();
         let tail = key.get(self.prefix_len..)?;
@@ -134,7 +134,7 @@ impl ScanPlan {
     }
 
     /// Advances the plan past `key` or, if `common_prefix` is given, past every key with that prefix.
-    pub fn advance_past(&mut self, key: &Key, common_prefix: Option<&Bytes>) {
+    pub(crate) fn advance_past(&mut self, key: &Key, common_prefix: Option<&Bytes>) {
         match (common_prefix, self.reverse) {
             (None, reverse) => self.range.advance_past(key, reverse),
             (Some(common_prefix), true) => self.range.end = Some(common_prefix.clone()),
@@ -188,11 +188,11 @@ impl Writer {
 }
 
 /// Writes a common prefix as JSON.
-pub fn write_prefix(out: &mut Vec<u8>, prefix: &Bytes) {
+pub(crate) fn write_prefix(out: &mut Vec<u8>, prefix: &Bytes) {
     serde_json::to_writer(out, &Entry::of_prefix(prefix)).expect("writing to memory cannot fail");
 }
 
-pub fn append(list: &mut Vec<u8>, entry: &impl Serialize) {
+pub(crate) fn append(list: &mut Vec<u8>, entry: &impl Serialize) {
     push_separator(list);
     serde_json::to_writer(list, entry)
         .expect("writing to memory cannot fail, and map keys are strings");
@@ -205,7 +205,7 @@ fn push_separator(list: &mut Vec<u8>) {
 }
 
 #[cfg(test)]
-pub mod tests {
+pub(crate) mod tests {
     use std::collections::{BTreeMap, BTreeSet};
     use std::ops::Bound;
     use std::time::Duration;
@@ -214,14 +214,14 @@ pub mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::actors::messages::{ChangeId, History, LeaseKeys, Leases, NotKept, Scan};
     use crate::http::HttpOptions;
     use crate::http::admission::Admission;
     use crate::metrics::Metrics;
     use crate::types::{Expiry, Lease, LeaseId, Revision};
+    use conure_node::actors::messages::{ChangeId, History, LeaseKeys, Leases, NotKept, Scan};
 
     /// A view backed by a map.
-    pub struct MapView(pub BTreeMap<Bytes, Record>);
+    pub(crate) struct MapView(pub BTreeMap<Bytes, Record>);
 
     impl View for MapView {
         fn revision(&self) -> Revision {
@@ -242,7 +242,7 @@ pub mod tests {
             if reverse { Box::new(found.rev()) } else { Box::new(found) }
         }
 
-        fn in_passing(&self) -> Arc<dyn View> {
+        fn uncached(&self) -> Arc<dyn View> {
             Arc::new(MapView(self.0.clone()))
         }
 

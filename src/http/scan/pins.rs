@@ -22,22 +22,22 @@ use std::time::Duration;
 use actix_web::rt;
 use tokio::time::{Instant, sleep_until};
 
-use crate::actors::messages::ReadView;
 use crate::metrics::{Limit, Metrics};
 use crate::sync::Mutex;
 use crate::types::Revision;
+use conure_node::actors::messages::ReadView;
 
 /// The time for which an unused state stays pinned.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The pinned states of one server, shared by its workers.
-pub struct Pins {
+pub(crate) struct Pins {
     table: Arc<Mutex<Table>>,
 }
 
 /// Whether the client is known to use the cursors of a scan.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Demand {
+pub(crate) enum Demand {
     /// The cursor is that of a first page, which may be all that the client wants.
     Unknown,
     /// The client has come back for a further page.
@@ -61,7 +61,7 @@ struct Pin {
 }
 
 impl Pins {
-    pub fn new(max_pins: usize, metrics: Arc<Metrics>) -> Pins {
+    pub(crate) fn new(max_pins: usize, metrics: Arc<Metrics>) -> Pins {
         let pins = BTreeMap::new();
         let table = Table { pins, max_pins, has_sweeper: false, last_eviction: None, metrics };
         Pins { table: Arc::new(Mutex::new(table)) }
@@ -69,7 +69,7 @@ impl Pins {
 
     /// Pins a state until it has been unused for [`IDLE_TIMEOUT`]. Other callers will share it, so `read` must not be
     /// restricted to one caller's permissions.
-    pub fn pin(&self, read: ReadView, demand: Demand) {
+    pub(crate) fn pin(&self, read: ReadView, demand: Demand) {
         let mut table = self.table.lock();
         let (revision, last_use) = (read.view.revision(), Instant::now());
         match table.pins.get_mut(&revision).filter(|pin| pin.read.life == read.life) {
@@ -94,7 +94,7 @@ impl Pins {
     }
 
     /// Returns the state at `revision` in the store generation `generation`, if it is still pinned.
-    pub fn find(&self, generation: u64, revision: Revision) -> Option<ReadView> {
+    pub(crate) fn find(&self, generation: u64, revision: Revision) -> Option<ReadView> {
         let mut table = self.table.lock();
         let has_revision =
             |pin: &Pin| pin.read.life == generation && pin.first_revision <= revision;
@@ -109,7 +109,7 @@ impl Pins {
     }
 
     /// Records that a scan has lost its revision. Only this shows that an eviction has done harm.
-    pub fn note_failed_scan(&self) {
+    pub(crate) fn note_failed_scan(&self) {
         let table = self.table.lock();
         if table.last_eviction.is_some_and(|time| time.elapsed() < IDLE_TIMEOUT) {
             table.metrics.limit_reached(Limit::PinnedScans);
@@ -175,15 +175,15 @@ async fn sweep(table: Weak<Mutex<Table>>) {
 }
 
 #[cfg(test)]
-pub mod tests {
+pub(crate) mod tests {
     use super::*;
-    use crate::actors::messages::{
+    use crate::types::{Key, KeyRange, Lease, LeaseId, Record};
+    use conure_node::actors::messages::{
         ChangeId, History, LeaseKeys, Leases, NotKept, RequestError, Scan, View,
     };
-    use crate::types::{Key, KeyRange, Lease, LeaseId, Record};
 
     /// A view without keys.
-    pub struct EmptyView(pub Revision);
+    pub(crate) struct EmptyView(pub Revision);
 
     impl View for EmptyView {
         fn revision(&self) -> Revision {
@@ -198,7 +198,7 @@ pub mod tests {
             Box::new(std::iter::empty())
         }
 
-        fn in_passing(&self) -> Arc<dyn View> {
+        fn uncached(&self) -> Arc<dyn View> {
             Arc::new(EmptyView(self.0))
         }
 

@@ -8,18 +8,18 @@ use tokio::time::Instant;
 
 use super::cursor::ScanPlan;
 use super::page::{LARGE_ENTRY_BYTES, MAX_PAGE_BYTES, Page, PageError, Writer};
-use crate::actors::messages::View;
 use crate::frontend::reads::Reads;
 use crate::http::admission::MemoryHold;
 use crate::http::kv::item;
 use crate::types::Record;
+use conure_node::actors::messages::View;
 
 /// The number and the total length of the keys that one page examines.
 const MAX_EXAMINED_KEYS: usize = 50_000;
 const MAX_EXAMINED_BYTES: usize = 8 << 20;
 
 /// Writes the next page of `plan`, with at most `limit` items.
-pub async fn build(
+pub(crate) async fn build(
     reads: &Reads,
     view: &Arc<dyn View>,
     mut plan: ScanPlan,

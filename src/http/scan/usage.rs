@@ -10,19 +10,19 @@ use tokio::time::Instant;
 
 use super::cursor::ScanPlan;
 use super::page::{ENTRIES_PER_YIELD, MAX_PAGE_BYTES, PageError};
-use crate::actors::messages::{self, Measurement, View};
 use crate::api::usage::{PrefixUsage, Usage};
 use crate::frontend::admission::MemoryHold;
 use crate::frontend::reads::Reads;
 use crate::http::error::{Code, Problem};
 use crate::http::kv::item;
 use crate::types::KeyRange;
+use conure_node::actors::messages::{self, Measurement, View};
 
 /// The number of keys and common prefixes after which a page ends: about 20 ms of work.
 const MAX_PAGE_ENTRIES: usize = 100_000;
 
 /// Measures a range, or fails at the deadline.
-pub async fn measure(
+pub(crate) async fn measure(
     reads: &Reads,
     view: &Arc<dyn View>,
     range: KeyRange,
@@ -43,7 +43,7 @@ pub async fn measure(
 }
 
 /// Measures the range of `plan` and up to `limit` of its common prefixes. Also returns the remainder of the scan.
-pub async fn build(
+pub(crate) async fn build(
     reads: &Reads,
     view: &Arc<dyn View>,
     mut plan: ScanPlan,

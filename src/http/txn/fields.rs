@@ -13,37 +13,37 @@ use crate::types::{KeyError, MAX_KEY_BYTES, parse_counter};
 /// The two names of a binary field: for text, and for base64.
 type FieldNames = [&'static str; 2];
 
-pub const KEY: FieldNames = ["key", "key_base64"];
-pub const VALUE: FieldNames = ["value", "value_base64"];
+pub(crate) const KEY: FieldNames = ["key", "key_base64"];
+pub(crate) const VALUE: FieldNames = ["value", "value_base64"];
 
 /// The maximum number of field names that an object in the body accepts.
 const MAX_FIELDS: usize = 10;
 
 /// A JSON object whose fields are read by name. Errors name the field.
-pub struct Fields<'a> {
+pub(crate) struct Fields<'a> {
     object: &'a ObjectAsVec<'a>,
     /// The field names that the parser has looked up so far. `finish` rejects all others.
     names: Vec<&'static str>,
 }
 
 impl<'a> Fields<'a> {
-    pub fn new(value: &'a Value<'a>) -> Result<Fields<'a>, Problem> {
+    pub(crate) fn new(value: &'a Value<'a>) -> Result<Fields<'a>, Problem> {
         let object = value.as_object().ok_or_else(|| type_error(value, "a map"))?;
         Ok(Fields { object, names: Vec::with_capacity(MAX_FIELDS) })
     }
 
     /// Returns a field's value. If the name is repeated, the last value wins.
-    pub fn get(&mut self, name: &'static str) -> Option<&'a Value<'a>> {
+    pub(crate) fn get(&mut self, name: &'static str) -> Option<&'a Value<'a>> {
         self.names.push(name);
         self.object.iter().filter(|(key, _)| *key == name).last().map(|(_, value)| value)
     }
 
-    pub fn list(&mut self, name: &'static str) -> Result<&'a [Value<'a>], Problem> {
+    pub(crate) fn list(&mut self, name: &'static str) -> Result<&'a [Value<'a>], Problem> {
         let Some(value) = self.get(name) else { return Ok(&[]) };
         value.as_array().ok_or_else(|| type_error(value, "a sequence").at(name))
     }
 
-    pub fn text(&mut self, name: &'static str) -> Result<Option<&'a str>, Problem> {
+    pub(crate) fn text(&mut self, name: &'static str) -> Result<Option<&'a str>, Problem> {
         let text = |value: &'a Value<'a>| {
             value.as_str().ok_or_else(|| type_error(value, "a string").at(name))
         };
@@ -51,7 +51,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Reads a number or boolean.
-    pub fn scalar<T: DeserializeOwned + Default>(
+    pub(crate) fn scalar<T: DeserializeOwned + Default>(
         &mut self,
         name: &'static str,
     ) -> Result<T, Problem> {
@@ -60,7 +60,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Reads a signed integer. It may be a string, because JavaScript's numbers have only 53 bits.
-    pub fn integer(&mut self, name: &'static str) -> Result<Option<i64>, Problem> {
+    pub(crate) fn integer(&mut self, name: &'static str) -> Result<Option<i64>, Problem> {
         let Some(value) = self.get(name).filter(|value| !value.is_null()) else { return Ok(None) };
         let integer = serde_json::Value::from(value)
             .as_i64()
@@ -69,7 +69,10 @@ impl<'a> Fields<'a> {
     }
 
     /// Reads bytes given as text or as base64.
-    pub fn bytes(&mut self, [name, base64_name]: FieldNames) -> Result<Option<Bytes>, Problem> {
+    pub(crate) fn bytes(
+        &mut self,
+        [name, base64_name]: FieldNames,
+    ) -> Result<Option<Bytes>, Problem> {
         match (self.text(name)?, self.text(base64_name)?) {
             (Some(_), Some(_)) => {
                 Err(bad_body(format!("{name} and {base64_name} are mutually exclusive")))
@@ -84,7 +87,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Reads `prefix`, `start` and `end`. Each may be at most one byte longer than a key.
-    pub fn bounds(&mut self) -> Result<[Option<Bytes>; 3], Problem> {
+    pub(crate) fn bounds(&mut self) -> Result<[Option<Bytes>; 3], Problem> {
         let mut bound = |names: FieldNames| match self.bytes(names)? {
             Some(bound) if bound.len() > MAX_KEY_BYTES + 1 => {
                 Err(Problem::from(KeyError::TooLong { len_bytes: bound.len() }).at(names[0]))
@@ -99,7 +102,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Fails if the object has a field that the parser never looked up.
-    pub fn finish(self) -> Result<(), Problem> {
+    pub(crate) fn finish(self) -> Result<(), Problem> {
         let unknown = self.object.keys().find(|name| !self.names.contains(name));
         let Some(name) = unknown else { return Ok(()) };
         let names = self.names.join("`, `");

@@ -6,7 +6,7 @@ use crate::http::kv::item;
 use crate::types::{Key, Record, TxnOp, TxnResult};
 
 /// Returns an upper bound on the JSON size of the results.
-pub fn max_json_bytes(results: &[TxnResult]) -> usize {
+pub(crate) fn max_json_bytes(results: &[TxnResult]) -> usize {
     let item = |(key, record): &(Key, _)| item::max_item_bytes(key, record, false);
     let result = |result: &TxnResult| match result {
         TxnResult::Found { items, .. } => items.iter().map(item).sum(),
@@ -16,7 +16,7 @@ pub fn max_json_bytes(results: &[TxnResult]) -> usize {
 }
 
 /// Converts the result of one operation for the response. Values are shared, not copied.
-pub fn to_response((operation, result): (&TxnOp, TxnResult)) -> ExtendedOpResult {
+pub(crate) fn to_response((operation, result): (&TxnOp, TxnResult)) -> ExtendedOpResult {
     let get = |item, too_large, forgotten| TxnOpResult::Get { item, too_large, forgotten };
     ExtendedOpResult::Basic(match (operation, result) {
         (_, TxnResult::Added { value, create_revision, version }) => {

@@ -10,7 +10,6 @@ use actix_web::HttpRequest;
 use super::position::Position;
 use super::stream::EventStream;
 use super::{cluster_id, ended_stream, is_in_local_history, parse_range, stream_reply};
-use crate::actors::messages::{Consistency, Read, RequestError, View, Watch, Watching};
 use crate::frontend::eventual::{self, Claim};
 use crate::http::admission::Permit;
 use crate::http::error::{HandlerResult, Problem};
@@ -19,11 +18,12 @@ use crate::http::scan::cursor::ScanPlan;
 use crate::http::scan::ndjson::NdjsonStream;
 use crate::http::{State, node};
 use crate::types::{ClusterId, KeyRange, Revision};
+use conure_node::actors::messages::{Consistency, Read, RequestError, View, Watch, Watching};
 
 /// The idle time after which a heartbeat is sent. Mirrors learn from it that they are current, and at which revision.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
-pub async fn get(
+pub(crate) async fn get(
     params: &Params,
     last: Option<Position>,
     watched_cluster: Option<ClusterId>,

@@ -17,11 +17,11 @@ const MAX_MISSED_ELECTIONS: u32 = 3;
 
 /// The readiness monitor that all watches share. It runs only while there are any.
 #[derive(Clone, Default)]
-pub struct Outages(Arc<Mutex<Weak<Sender<String>>>>);
+pub(crate) struct Outages(Arc<Mutex<Weak<Sender<String>>>>);
 
 impl Outages {
     /// Resolves when the watches must end. A node of an eventually consistent store has no leader to lose, but may leave.
-    pub async fn next(self, frontend: Arc<Frontend>, requires_member: bool) -> Problem {
+    pub(crate) async fn next(self, frontend: Arc<Frontend>, requires_member: bool) -> Problem {
         let gateway = &frontend.gateway;
         if let Some(replicas) = gateway.replica.as_ref().filter(|_| requires_member) {
             return eventual::departure(replicas).await.into();
@@ -53,7 +53,7 @@ impl Outages {
 }
 
 /// Returns the error that ends a stream. `outage` makes the client libraries try for longer than their timeout.
-pub fn problem(cause: &str) -> Problem {
+pub(crate) fn problem(cause: &str) -> Problem {
     Problem::new(Code::NotReady, cause)
         .hint("resume the watch, preferably on another node")
         .with("outage", true)

@@ -6,11 +6,11 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::actors::messages::replica::Origin;
 use crate::types::Revision;
+use conure_node::actors::messages::replica::Origin;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Position {
+pub(crate) struct Position {
     pub origin: Option<Origin>,
     /// The revision up to which all events have been delivered.
     pub revision: Revision,
@@ -18,7 +18,7 @@ pub struct Position {
 
 impl Position {
     /// The position while the initial keys are sent. A watch that resumes from it gets them again.
-    pub const LOADING: Position = Position { origin: None, revision: 0 };
+    pub(crate) const LOADING: Position = Position { origin: None, revision: 0 };
 }
 
 impl fmt::Display for Position {
@@ -32,7 +32,7 @@ impl fmt::Display for Position {
 
 /// The error for text that is not a valid [`Position`].
 #[derive(Debug, PartialEq, Eq)]
-pub struct InvalidPosition;
+pub(crate) struct InvalidPosition;
 
 impl FromStr for Position {
     type Err = InvalidPosition;

@@ -16,16 +16,16 @@ use super::super::error::Problem;
 use super::super::protocol::reply::SLICE_BYTES;
 use super::position::Position;
 use super::wire;
-use crate::actors::messages::replica::Origin;
-use crate::actors::messages::{Batch, Feed, RequestError, Watching};
 use crate::frontend::access_control::{self, StreamAuth};
 use crate::frontend::trace;
 use crate::http::State;
 use crate::http::scan::ndjson::NdjsonStream;
 use crate::types::{KeyRange, Revision};
+use conure_node::actors::messages::replica::Origin;
+use conure_node::actors::messages::{Batch, Feed, RequestError, Watching};
 
 /// The server-sent event stream of one watch.
-pub struct EventStream {
+pub(crate) struct EventStream {
     feed: Feed,
     /// The encoded parts that have not been sent yet. Until they are sent, the batch from which they were encoded is
     /// kept in `batch`, so that it still counts against the memory limits.
@@ -53,7 +53,7 @@ pub struct EventStream {
 
 impl EventStream {
     /// Creates the stream. `origin` is the node's origin, if positions include one.
-    pub fn new(
+    pub(crate) fn new(
         watching: Watching,
         origin: Option<Origin>,
         range: KeyRange,
@@ -83,12 +83,12 @@ impl EventStream {
     }
 
     /// Sends a `synced` event once the stream has reached `revision`.
-    pub fn synced_at(self, revision: Revision) -> EventStream {
+    pub(crate) fn synced_at(self, revision: Revision) -> EventStream {
         EventStream { sync_revision: Some(revision), ..self }
     }
 
     /// Begins with the keys as of `revision`, and skips the changes that they include.
-    pub fn after_keys(
+    pub(crate) fn after_keys(
         mut self,
         keys: NdjsonStream,
         revision: Revision,

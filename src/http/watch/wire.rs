@@ -5,10 +5,10 @@ use bytes::Bytes;
 
 use super::super::error::Problem;
 use super::position::Position;
-use crate::actors::messages::replica::Origin;
-use crate::actors::messages::{Batch, Event};
 use crate::api::item::Entry;
 use crate::types::Revision;
+use conure_node::actors::messages::replica::Origin;
+use conure_node::actors::messages::{Batch, Event};
 
 /// The delay before a browser reconnects, in milliseconds.
 const RETRY_MS: u32 = 1_000;
@@ -18,22 +18,22 @@ const RETRY_MS: u32 = 1_000;
 const PART_BYTES: usize = 32 * 1024;
 
 /// Encodes the preamble of a stream.
-pub fn preamble(position: Position) -> Bytes {
+pub(crate) fn preamble(position: Position) -> Bytes {
     format!("retry: {RETRY_MS}\nid: {position}\n\n").into()
 }
 
 /// Encodes a heartbeat that reports the watch's progress.
-pub fn heartbeat(position: Position) -> Bytes {
+pub(crate) fn heartbeat(position: Position) -> Bytes {
     format!(": heartbeat\nid: {position}\n\n").into()
 }
 
 /// Encodes a `reset` or `synced` event.
-pub fn marker(name: &str, revision: Revision, position: Position) -> Bytes {
+pub(crate) fn marker(name: &str, revision: Revision, position: Position) -> Bytes {
     format!("event: {name}\ndata: {{\"revision\":{revision}}}\nid: {position}\n\n").into()
 }
 
 /// Encodes each line of a range stream as a put.
-pub fn initial_puts(lines: &[u8]) -> Bytes {
+pub(crate) fn initial_puts(lines: &[u8]) -> Bytes {
     let events = lines
         .split_inclusive(|byte| *byte == b'\n')
         .flat_map(|line| [&b"event: put\ndata: "[..], line, b"\n"]);
@@ -41,14 +41,14 @@ pub fn initial_puts(lines: &[u8]) -> Bytes {
 }
 
 /// Encodes the error that closes a stream, with the revision to resume from.
-pub fn error(problem: Problem, position: Position) -> Bytes {
+pub(crate) fn error(problem: Problem, position: Position) -> Bytes {
     let document = problem.with("resume_from", position.revision + 1).document();
     format!("event: error\ndata: {document}\n\n").into()
 }
 
 /// Encodes the events of a batch as parts. An `id` follows the last event of each complete revision. `origin` is the
 /// node's origin, if IDs include one.
-pub fn encode_batch(batch: &Batch, origin: Option<Origin>) -> Vec<Bytes> {
+pub(crate) fn encode_batch(batch: &Batch, origin: Option<Origin>) -> Vec<Bytes> {
     let (mut parts, mut part) = (Vec::new(), Vec::new());
     let following = batch.events.iter().skip(1).map(|event| event.revision);
     let following = following.map(Some).chain([None]);
@@ -98,8 +98,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::actors::messages::ChangeKind;
     use crate::types::{Expiry, Key, Record, Revision};
+    use conure_node::actors::messages::ChangeKind;
 
     fn put(revision: Revision, key: &'static [u8], value: Vec<u8>) -> Arc<Event> {
         let record = Record {

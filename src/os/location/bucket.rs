@@ -21,11 +21,13 @@ use url::Url;
 
 use super::fallback::Feature;
 use super::with_text_error;
-use crate::actors::backup::{Listed, Listing, Location, LocationError, Page, Pending, Request};
 use crate::client::resolver::Resolver;
 use crate::os::tls::read_certificates;
 use crate::progress::Progress;
-use crate::storage::encryption::object;
+use conure_node::actors::backup::{
+    Listed, Listing, Location, LocationError, Page, Pending, Request,
+};
+use conure_storage::storage::encryption::object;
 
 /// Callers set shorter timeouts, by the size of the object.
 const TIMEOUT: &str = "1h";
@@ -33,7 +35,7 @@ const MAX_ERROR_CHARS: usize = 600;
 
 #[derive(derive_more::Display)]
 #[display("{name}")]
-pub struct Bucket {
+pub(crate) struct Bucket {
     store: Arc<dyn ObjectStore>,
     /// The same store without its prefix.
     pages: Arc<dyn PaginatedListStore>,
@@ -115,7 +117,7 @@ fn classify(error: Error) -> LocationError {
 }
 
 /// Formats an error with its root cause, on one line.
-pub fn describe(error: &Error) -> String {
+pub(crate) fn describe(error: &Error) -> String {
     let mut text = error.to_string();
     let cause = std::iter::successors(error.source(), |cause| (*cause).source()).last();
     if let Some(cause) = cause.map(ToString::to_string).filter(|cause| !text.contains(cause)) {
@@ -130,7 +132,7 @@ pub fn describe(error: &Error) -> String {
 }
 
 impl Bucket {
-    pub fn open(url: &Url, folder: &str) -> Result<Bucket> {
+    pub(crate) fn open(url: &Url, folder: &str) -> Result<Bucket> {
         let _ = crate::client::crypto().install_default();
         let option = |name| {
             url.query_pairs().find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
@@ -199,12 +201,6 @@ impl Bucket {
     }
 }
 
-fn spawn<T: Send + 'static>(
-    request: impl Future<Output = Result<T>> + Send + 'static,
-) -> Pending<T> {
-    with_text_error(super::spawn(request.map_err(classify)))
-}
-
 async fn put(store: Arc<dyn ObjectStore>, path: Path, bytes: Bytes) -> Result<(), LocationError> {
     store.put(&path, bytes.into()).await.map(drop).map_err(classify)
 }
@@ -245,14 +241,6 @@ impl Location for Bucket {
             put(if has_checksum { &store } else { &basic }.clone(), path.clone(), bytes.clone())
         });
         Box::pin(super::spawn(request).map_err(with_checksum_remedy))
-    }
-
-    fn get(&self, name: &str) -> Pending<Option<Bytes>> {
-        with_text_error(self.read(name))
-    }
-
-    fn read(&self, name: &str) -> Request<Option<Bytes>> {
-        self.download(name, Progress::default())
     }
 
     fn download(&self, name: &str, progress: Progress) -> Request<Option<Bytes>> {
@@ -312,29 +300,6 @@ impl Location for Bucket {
                 next_token: page.page_token,
             })
         })
-    }
-
-    fn folders(&self) -> Pending<Vec<String>> {
-        let store = self.store.clone();
-        spawn(async move {
-            Ok(store
-                .list_with_delimiter(None)
-                .await?
-                .common_prefixes
-                .into_iter()
-                .map(String::from)
-                .collect())
-        })
-    }
-
-    fn list(&self, folder: &str, after: Option<&str>) -> Pending<Vec<Listed>> {
-        let objects = match after {
-            Some(after) => self.store.list_with_offset(Some(&folder.into()), &after.into()),
-            None => self.store.list(Some(&folder.into())),
-        };
-        spawn(
-            objects.map_ok(|it| Listed { name: it.location.into(), bytes: it.size }).try_collect(),
-        )
     }
 
     fn delete(&self, names: &[String]) -> Pending<()> {

@@ -9,8 +9,11 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 
 use super::with_text_error;
-use crate::actors::backup::{Listed, Listing, Location, LocationError, Page, Pending, Request};
-use crate::storage::encryption::object;
+use crate::progress::Progress;
+use conure_node::actors::backup::{
+    Listed, Listing, Location, LocationError, Page, Pending, Request,
+};
+use conure_storage::storage::encryption::object;
 
 const CHUNK_BYTES: usize = 32 * 1024;
 
@@ -19,14 +22,14 @@ static CALLS: Semaphore = Semaphore::const_new(8);
 
 #[derive(Clone, derive_more::Display)]
 #[display("{}", base.display())]
-pub struct Directory {
+pub(crate) struct Directory {
     root: PathBuf,
     /// The root, or a folder in it.
     base: PathBuf,
 }
 
 impl Directory {
-    pub fn new(root: &Path, folder: &str) -> Directory {
+    pub(crate) fn new(root: &Path, folder: &str) -> Directory {
         Directory { root: root.into(), base: root.join(folder).components().collect() }
     }
 
@@ -123,11 +126,7 @@ impl Location for Directory {
         }))
     }
 
-    fn get(&self, name: &str) -> Pending<Option<Bytes>> {
-        with_text_error(self.read(name))
-    }
-
-    fn read(&self, name: &str) -> Request<Option<Bytes>> {
+    fn download(&self, name: &str, _: Progress) -> Request<Option<Bytes>> {
         let path = self.base.join(name);
         super::join(self.call(move |this| {
             let Some(mut file) = this.if_present(File::open(path))? else { return Ok(None) };
@@ -138,15 +137,6 @@ impl Location for Directory {
             });
             chunks.collect::<io::Result<_>>().map(Some)
         }))
-    }
-
-    fn folders(&self) -> Pending<Vec<String>> {
-        with_text_error(self.call(|this| this.folders_in("")))
-    }
-
-    fn list(&self, folder: &str, _: Option<&str>) -> Pending<Vec<Listed>> {
-        let folder = folder.to_owned();
-        with_text_error(self.call(move |this| this.walk(&folder, "")))
     }
 
     fn page(&self, listing: &Listing) -> Request<Page> {

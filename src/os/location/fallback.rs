@@ -6,22 +6,22 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::actors::backup::LocationError;
+use conure_node::actors::backup::LocationError;
 
 /// The record of whether a provider supports one feature.
 #[derive(Clone)]
-pub struct Feature {
+pub(crate) struct Feature {
     name: &'static str,
     is_used: Arc<AtomicBool>,
 }
 
 impl Feature {
-    pub fn new(name: &'static str) -> Feature {
+    pub(crate) fn new(name: &'static str) -> Feature {
         Feature { name, is_used: Arc::new(AtomicBool::new(true)) }
     }
 
     /// Sends a request, whose argument says whether to use the feature. If both forms fail, returns the first error.
-    pub async fn send<T, F: Future<Output = Result<T, LocationError>>>(
+    pub(crate) async fn send<T, F: Future<Output = Result<T, LocationError>>>(
         self,
         request: impl Fn(bool) -> F,
     ) -> Result<T, LocationError> {

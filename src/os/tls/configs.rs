@@ -35,7 +35,7 @@ pub fn no_tls() -> ClientConfig {
 
 impl Tls {
     /// Returns the client configuration for connections to other nodes.
-    pub fn peer_client_config(self: &Arc<Tls>) -> ClientConfig {
+    pub(crate) fn peer_client_config(self: &Arc<Tls>) -> ClientConfig {
         let mut config = ClientConfig::builder_with_provider(self.provider())
             .with_safe_default_protocol_versions()
             .expect("the provider supports TLS 1.2 and 1.3")
@@ -47,13 +47,9 @@ impl Tls {
     }
 
     /// Returns the server configuration for the peer port, which requires a node certificate.
-    pub fn peer_server_config(self: &Arc<Tls>) -> ServerConfig {
-        self.server(Verifier::new(self, CertRole::Node))
-    }
-
-    /// Like [`Tls::peer_server_config`], for one connection. The reason for a rejection is stored in `rejection_reason`, because
+    /// It serves one connection. The reason for a rejection is stored in `rejection_reason`, because
     /// the handshake's error carries only the TLS alert.
-    pub(super) fn peer_server_config_reporting_to(
+    pub(super) fn peer_server_config(
         self: &Arc<Tls>,
         rejection_reason: Arc<OnceLock<String>>,
     ) -> ServerConfig {
@@ -70,7 +66,6 @@ impl Tls {
     }
 
     /// Returns the server configuration for client ports as in etcd: with a CA, the handshake requires a certificate.
-    #[doc(hidden)]
     pub fn strict_https(self: &Arc<Tls>) -> ServerConfig {
         self.server(Verifier::new(self, CertRole::Client))
     }

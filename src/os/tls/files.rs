@@ -18,8 +18,8 @@ use super::provider;
 use super::source::TlsSource;
 use super::trust::{CertRole, Refusal, Trust};
 use super::user::{encode_pem, identity_pem};
-use crate::config::read_tls_section;
 use crate::text::{self, NotText};
+use conure_base::config::read_tls_section;
 
 /// The reason why certificate files cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +44,7 @@ pub enum TlsError {
 }
 
 /// The names of the node that a certificate is validated for.
-pub struct Names {
+pub(crate) struct Names {
     /// The hosts for which the certificate must be valid.
     pub hosts: Vec<String>,
     /// The node's name. It is used only in error messages.
@@ -52,7 +52,7 @@ pub struct Names {
 }
 
 /// The parsed contents of a certificate directory.
-pub struct Files {
+pub(crate) struct Files {
     source: TlsSource,
     /// The contents of the four files, kept to detect changes.
     texts: [String; 4],
@@ -67,7 +67,7 @@ const RENEWAL_DIVISOR: u64 = 5;
 const MAX_RENEWAL_SECONDS: u64 = 30 * 86_400;
 
 /// The end of one certificate's lifetime, in seconds since 1970.
-pub struct Lifetime {
+pub(crate) struct Lifetime {
     pub subject: String,
     pub expires_at: u64,
     /// The time from which the log, the health of the cluster and the alert rule warn.
@@ -90,7 +90,7 @@ impl Lifetime {
 }
 
 impl Files {
-    pub fn read(source: &TlsSource) -> Result<Files, TlsError> {
+    pub(crate) fn read(source: &TlsSource) -> Result<Files, TlsError> {
         if source.is_settings_file {
             return Files::parse(source, read_settings_file(source)?);
         }
@@ -101,7 +101,7 @@ impl Files {
 
     /// Returns these files with the directory's current revocation list, if that has changed. Revocations thus take
     /// effect even while another file in the directory is invalid.
-    pub fn with_current_crl(&self) -> Result<Option<Files>, TlsError> {
+    pub(crate) fn with_current_crl(&self) -> Result<Option<Files>, TlsError> {
         let ([ca, certificate, key, previous], list) = (&self.texts, read_crl(&self.source)?);
         if list.is_empty() || list == *previous {
             return Ok(None);
@@ -143,7 +143,7 @@ impl Files {
 
     /// Checks that the certificate is a trusted server certificate for all of the node's hosts. Without `names` it is only
     /// for clients, which may trust another CA and use any name.
-    pub fn validate(self, names: Option<&Names>) -> Result<Files, TlsError> {
+    pub(crate) fn validate(self, names: Option<&Names>) -> Result<Files, TlsError> {
         let Some(names) = names else { return Ok(self) };
         let path = || self.source.certificate.clone();
         let refused = |refusal| TlsError::Refused { path: path(), refusal };
@@ -170,16 +170,16 @@ impl Files {
         Ok(self)
     }
 
-    pub fn is_same(&self, other: &Files) -> bool {
+    pub(crate) fn is_same(&self, other: &Files) -> bool {
         self.texts == other.texts
     }
 
     /// Returns the certificate chain and the private key as PEM.
-    pub fn identity_pem(&self) -> Option<Vec<u8>> {
+    pub(crate) fn identity_pem(&self) -> Option<Vec<u8>> {
         Some(identity_pem(&self.certified_key.cert, &private_key(&self.texts[2]).ok()?))
     }
 
-    pub fn ca_pem(&self) -> &[u8] {
+    pub(crate) fn ca_pem(&self) -> &[u8] {
         self.texts[0].as_bytes()
     }
 }

@@ -18,10 +18,10 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::Tls;
 use super::socket::Socket;
 use super::trust::node_names;
-use crate::actors::peer::handshake;
-use crate::actors::peer::net::{Certificate, Incoming, Listener, Network, Opened, Stream};
-use crate::config::HostPort;
 use crate::os::net;
+use conure_base::config::HostPort;
+use conure_node::actors::peer::handshake;
+use conure_node::actors::peer::net::{Certificate, Incoming, Listener, Network, Opened, Stream};
 
 /// The number of bytes that distinguish TLS from the plaintext peer protocol.
 const PEEK_BYTES: usize = 3;
@@ -158,8 +158,7 @@ async fn open(mut stream: TcpStream, tls: Arc<Tls>, is_mixed: bool) -> io::Resul
         (false, _) => {}
     }
     let rejection = Arc::new(OnceLock::new());
-    let acceptor =
-        TlsAcceptor::from(Arc::new(tls.peer_server_config_reporting_to(rejection.clone())));
+    let acceptor = TlsAcceptor::from(Arc::new(tls.peer_server_config(rejection.clone())));
     let stream = acceptor.accept(Socket::new(stream)).await.map_err(|error| {
         rejection.get().map_or_else(
             || describe_handshake_error(error),

@@ -18,7 +18,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use x509_parser::parse_x509_certificate;
 
 use super::*;
-use crate::actors::peer::net::{Network, Opened};
+use conure_node::actors::peer::net::{Network, Opened};
 
 const YEAR: Duration = Duration::from_hours(8760);
 
@@ -320,8 +320,8 @@ async fn nodes_negotiate_fast_algorithms_and_transfer_long_message() {
     let host = "127.0.0.1".try_into().unwrap();
     let call = TlsConnector::from(Arc::new(tls.peer_client_config()))
         .connect(host, Socket::unbuffered(client_end));
-    let accept =
-        TlsAcceptor::from(Arc::new(tls.peer_server_config())).accept(Socket::new(server_end));
+    let accept = TlsAcceptor::from(Arc::new(tls.peer_server_config(Arc::default())))
+        .accept(Socket::new(server_end));
     let (mut caller, mut server) = tokio::try_join!(call, accept).unwrap();
     let agreed = caller.get_ref().1;
     let group = agreed.negotiated_key_exchange_group().map(|group| group.name());

@@ -26,7 +26,7 @@ pub const NODE_URN: &str = "urn:conuredb:node:";
 
 /// The role in which a certificate is presented.
 #[derive(Clone, Copy, Debug)]
-pub enum CertRole {
+pub(crate) enum CertRole {
     /// A node, whether it connects or accepts.
     Node,
     /// A client of a node.
@@ -111,7 +111,7 @@ impl From<Error> for Refusal {
 }
 
 /// The trust anchors and revocation lists.
-pub struct Trust {
+pub(crate) struct Trust {
     anchors: Vec<TrustAnchor<'static>>,
     /// Certificates that need no chain, even if they are those of a CA.
     pinned: Vec<CertificateDer<'static>>,
@@ -120,19 +120,19 @@ pub struct Trust {
 
 impl Trust {
     /// Creates a trust store with `signers` as its anchors.
-    pub fn with_anchors(signers: &[CertificateDer<'_>]) -> Result<Trust, Refusal> {
+    pub(crate) fn with_anchors(signers: &[CertificateDer<'_>]) -> Result<Trust, Refusal> {
         let anchor = |it| anchor_from_trusted_cert(it).map(|anchor| anchor.to_owned());
         let anchors = signers.iter().map(anchor).collect::<Result<_, _>>()?;
         Ok(Trust { anchors, pinned: Vec::new(), revocation_lists: Vec::new() })
     }
 
     /// Trusts these exact certificates, as Go does with those in a CA file.
-    pub fn with_pinned(self, pinned: Vec<CertificateDer<'static>>) -> Trust {
+    pub(crate) fn with_pinned(self, pinned: Vec<CertificateDer<'static>>) -> Trust {
         Trust { pinned, ..self }
     }
 
     /// Sets the revocation lists.
-    pub fn with_revocation_lists(
+    pub(crate) fn with_revocation_lists(
         self,
         lists: &[CertificateRevocationListDer<'_>],
     ) -> Result<Trust, Refusal> {
@@ -144,14 +144,22 @@ impl Trust {
     }
 
     /// Checks that a chain, leaf first, leads to a trust anchor and is valid for `role`.
-    pub fn check(&self, chain: &[CertificateDer<'_>], role: CertRole) -> Result<(), Refusal> {
+    pub(crate) fn check(
+        &self,
+        chain: &[CertificateDer<'_>],
+        role: CertRole,
+    ) -> Result<(), Refusal> {
         let (leaf, intermediates) = chain.split_first().ok_or_else(missing)?;
         Ok(self.verify(leaf, intermediates, role, UnixTime::now())?)
     }
 
     /// Returns whether a chain is trusted, ignoring expiry. An expired chain is verified as of its last valid moment,
     /// against the current revocation lists.
-    pub fn trusts_despite_expiry(&self, chain: &[CertificateDer<'_>], role: CertRole) -> bool {
+    pub(crate) fn trusts_despite_expiry(
+        &self,
+        chain: &[CertificateDer<'_>],
+        role: CertRole,
+    ) -> bool {
         let Some((leaf, intermediates)) = chain.split_first() else { return false };
         let mut at = UnixTime::now();
         loop {
@@ -232,7 +240,7 @@ impl Trust {
     }
 
     /// Checks that the leaf certificate has one of the names that `source` allows.
-    pub fn check_allowed(
+    pub(crate) fn check_allowed(
         &self,
         chain: &[CertificateDer<'_>],
         source: &TlsSource,
@@ -253,7 +261,11 @@ impl Trust {
     }
 
     /// Checks that the leaf certificate is valid for `host`.
-    pub fn check_host(&self, chain: &[CertificateDer<'_>], host: &str) -> Result<(), Refusal> {
+    pub(crate) fn check_host(
+        &self,
+        chain: &[CertificateDer<'_>],
+        host: &str,
+    ) -> Result<(), Refusal> {
         let leaf = chain.first().ok_or_else(missing)?;
         let name = ServerName::try_from(host);
         let name = name.map_err(|_| {
@@ -269,7 +281,7 @@ fn missing() -> Refusal {
 
 /// Returns whether a certificate's extended key usage excludes client authentication. Node certificates may be of this
 /// kind.
-pub fn is_server_only(certificate: &CertificateDer<'_>) -> bool {
+pub(crate) fn is_server_only(certificate: &CertificateDer<'_>) -> bool {
     let Ok((_, certificate)) = parse_x509_certificate(certificate) else { return false };
     certificate
         .extended_key_usage()
@@ -277,14 +289,14 @@ pub fn is_server_only(certificate: &CertificateDer<'_>) -> bool {
 }
 
 /// Returns the common name of a certificate's issuer, for messages.
-pub fn issuer_name(certificate: &CertificateDer<'_>) -> Option<String> {
+pub(crate) fn issuer_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, certificate) = parse_x509_certificate(certificate).ok()?;
     let name = certificate.issuer().iter_common_name().next()?;
     name.as_str().ok().map(str::to_owned)
 }
 
 /// Returns the common name of a certificate's subject, for messages.
-pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
+pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, certificate) = parse_x509_certificate(certificate).ok()?;
     let name = certificate.subject().iter_common_name().next()?;
     name.as_str().ok().map(str::to_owned)
@@ -297,7 +309,7 @@ fn only_common_name(certificate: &CertificateDer<'_>) -> Option<String> {
 }
 
 /// Returns the node names in a certificate. A certificate without any is valid for every node at its host.
-pub fn node_names(certificate: &CertificateDer<'_>) -> Vec<String> {
+pub(crate) fn node_names(certificate: &CertificateDer<'_>) -> Vec<String> {
     let Ok((_, certificate)) = parse_x509_certificate(certificate) else { return Vec::new() };
     let Ok(Some(names)) = certificate.subject_alternative_name() else { return Vec::new() };
     let node = |name: &GeneralName<'_>| match name {

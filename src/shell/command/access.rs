@@ -26,21 +26,21 @@ pub enum Access {
     Change(Change),
 }
 
-pub fn login(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn login(args: &mut CommandArgs) -> ParseResult {
     let password_file = args.password_file();
     let user = if args.arguments.is_empty() { None } else { Some(args.pop_name()?) };
     Ok(Command::Access(Access::Login { user, password_file }))
 }
 
-pub fn logout(_: &mut CommandArgs) -> ParseResult {
+pub(crate) fn logout(_: &mut CommandArgs) -> ParseResult {
     Ok(Command::Access(Access::Logout))
 }
 
-pub fn whoami(_: &mut CommandArgs) -> ParseResult {
+pub(crate) fn whoami(_: &mut CommandArgs) -> ParseResult {
     Ok(Command::Access(Access::WhoAmI))
 }
 
-pub fn user(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn user(args: &mut CommandArgs) -> ParseResult {
     let roles = args.roles()?;
     let access = match args.subcommand()? {
         ("add", Some(name)) => {
@@ -72,7 +72,7 @@ pub fn user(args: &mut CommandArgs) -> ParseResult {
     Ok(Command::Access(access))
 }
 
-pub fn role(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn role(args: &mut CommandArgs) -> ParseResult {
     let role = Role {
         read: args.prefixes("--read")?,
         write: args.prefixes("--write")?,
@@ -90,7 +90,7 @@ pub fn role(args: &mut CommandArgs) -> ParseResult {
     Ok(Command::Access(access))
 }
 
-pub fn token(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn token(args: &mut CommandArgs) -> ParseResult {
     let access = match args.subcommand()? {
         ("new", Some(user)) => Access::NewToken { user, ttl: args.duration("--ttl")? },
         ("remove", Some(id)) => Access::Change(Change::RemoveToken { id }),

@@ -21,7 +21,7 @@ const VALUE_COMMANDS: [&str; 2] = ["put", "cas"];
 const MAX_SHOWN_WORD_BYTES: usize = 40;
 
 /// The arguments and options that follow a command's name.
-pub struct CommandArgs {
+pub(crate) struct CommandArgs {
     pub spec: &'static Spec,
     pub arguments: Vec<Word>,
     pub options: Vec<(&'static str, Vec<u8>)>,
@@ -29,7 +29,10 @@ pub struct CommandArgs {
 
 impl CommandArgs {
     /// Splits `words` into arguments and options. Returns whether help was requested. After `--` no word is an option.
-    pub fn parse(&mut self, mut words: impl Iterator<Item = Word>) -> Result<bool, UsageError> {
+    pub(crate) fn parse(
+        &mut self,
+        mut words: impl Iterator<Item = Word>,
+    ) -> Result<bool, UsageError> {
         let mut options_end = false;
         while let Some(mut word) = words.next() {
             let is_option = word.bare && word.bytes.len() > 1 && word.bytes.starts_with(b"-");
@@ -66,7 +69,7 @@ impl CommandArgs {
     }
 
     /// Parses an option: `--name value`, `--name=value` or `--name`.
-    pub fn parse_option(
+    pub(crate) fn parse_option(
         &mut self,
         word: &[u8],
         words: &mut impl Iterator<Item = Word>,
@@ -124,7 +127,7 @@ impl CommandArgs {
     }
 
     /// Returns the source of a put's value: the second argument, or the file given by `--file`.
-    pub fn value_source(&mut self) -> Result<ValueSource, UsageError> {
+    pub(crate) fn value_source(&mut self) -> Result<ValueSource, UsageError> {
         let word = if self.arguments.len() == 2 { self.arguments.pop() } else { None };
         match (word, self.value("--file")) {
             (None, None) => Err(self.usage_error("a value is missing".to_owned())),
@@ -138,7 +141,7 @@ impl CommandArgs {
     }
 
     /// Pops the last argument as a file. `parse` has checked the number of arguments.
-    pub fn pop_file_arg(&mut self) -> FileArg {
+    pub(crate) fn pop_file_arg(&mut self) -> FileArg {
         match self.arguments.pop() {
             Some(word) if !(word.bare && word.bytes == b"-") => {
                 FileArg::File(path_from_bytes(word.bytes))
@@ -147,7 +150,7 @@ impl CommandArgs {
         }
     }
 
-    pub fn condition(&self) -> Result<Condition, UsageError> {
+    pub(crate) fn condition(&self) -> Result<Condition, UsageError> {
         match (self.flag("--if-absent"), self.number("--if-revision")?) {
             (true, Some(_)) => {
                 Err(self
@@ -159,13 +162,13 @@ impl CommandArgs {
         }
     }
 
-    pub fn read_options(&self) -> Result<ReadOptions, UsageError> {
+    pub(crate) fn read_options(&self) -> Result<ReadOptions, UsageError> {
         let revision = self.number("--revision")?;
         Ok(ReadOptions { stale: self.flag("--stale"), max_stale: None, revision })
     }
 
     /// Pops the last argument as a key. `parse` has checked the number of arguments.
-    pub fn pop_key(&mut self) -> Result<Vec<u8>, UsageError> {
+    pub(crate) fn pop_key(&mut self) -> Result<Vec<u8>, UsageError> {
         match self.arguments.pop() {
             Some(word) if !word.bytes.is_empty() => Ok(word.bytes),
             _ => Err(self.usage_error("the argument must not be empty".to_owned())),
@@ -173,15 +176,15 @@ impl CommandArgs {
     }
 
     /// Pops the last argument as escaped text. Names and addresses are ASCII anyway.
-    pub fn pop_text(&mut self) -> Result<String, UsageError> {
+    pub(crate) fn pop_text(&mut self) -> Result<String, UsageError> {
         self.pop_key().map(|bytes| escape(&bytes))
     }
 
-    pub fn flag(&self, name: &str) -> bool {
+    pub(crate) fn flag(&self, name: &str) -> bool {
         self.options.iter().any(|(option_name, _)| *option_name == name)
     }
 
-    pub fn value(&self, name: &str) -> Option<Vec<u8>> {
+    pub(crate) fn value(&self, name: &str) -> Option<Vec<u8>> {
         self.options
             .iter()
             .find(|(option_name, _)| *option_name == name)
@@ -189,18 +192,18 @@ impl CommandArgs {
     }
 
     /// Splits an option's value at commas and trims each item. Empty items are kept.
-    pub fn items(&self, name: &str) -> Option<Vec<String>> {
+    pub(crate) fn items(&self, name: &str) -> Option<Vec<String>> {
         let text = escape(&self.value(name)?);
         Some(text.split(',').map(|item| item.trim().to_owned()).collect())
     }
 
     /// Returns the comma-separated node names of an option.
-    pub fn names(&self, name: &str) -> Option<Vec<String>> {
+    pub(crate) fn names(&self, name: &str) -> Option<Vec<String>> {
         let items = self.items(name)?;
         Some(items.into_iter().filter(|name| !name.is_empty()).collect())
     }
 
-    pub fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>, UsageError> {
+    pub(crate) fn number<T: FromStr>(&self, name: &str) -> Result<Option<T>, UsageError> {
         let Some(value) = self.value(name) else { return Ok(None) };
         let text = escape(&value);
         match text.parse() {
@@ -212,7 +215,7 @@ impl CommandArgs {
     }
 
     /// Parses a signed integer. `name` is the argument or option that has it.
-    pub fn integer(&self, name: &str, word: &[u8]) -> Result<i64, UsageError> {
+    pub(crate) fn integer(&self, name: &str, word: &[u8]) -> Result<i64, UsageError> {
         parse_counter(word).ok_or_else(|| {
             self.usage_error(format!(
                 "invalid value {:?} for {name}: expected a signed 64-bit integer",
@@ -221,7 +224,7 @@ impl CommandArgs {
         })
     }
 
-    pub fn duration(&self, name: &str) -> Result<Option<Duration>, UsageError> {
+    pub(crate) fn duration(&self, name: &str) -> Result<Option<Duration>, UsageError> {
         let Some(value) = self.value(name) else { return Ok(None) };
         let text = escape(&value);
         match text::duration(&text) {
@@ -232,11 +235,11 @@ impl CommandArgs {
         }
     }
 
-    pub fn usage_error(&self, problem: String) -> UsageError {
+    pub(crate) fn usage_error(&self, problem: String) -> UsageError {
         UsageError::InvalidArguments { command: self.spec.name, problem, usage: self.spec.usage }
     }
 }
 
-pub fn path_from_bytes(bytes: Vec<u8>) -> PathBuf {
+pub(crate) fn path_from_bytes(bytes: Vec<u8>) -> PathBuf {
     PathBuf::from(OsString::from_vec(bytes))
 }

@@ -25,7 +25,10 @@ pub enum Lease {
 
 /// Parses the words after `lock`. Options precede the lock's name; the words after the name are the program and its
 /// arguments.
-pub fn parse_lock(spec: &'static Spec, mut words: IntoIter<Word>) -> Result<Command, UsageError> {
+pub(crate) fn parse_lock(
+    spec: &'static Spec,
+    mut words: IntoIter<Word>,
+) -> Result<Command, UsageError> {
     let mut args = CommandArgs { spec, arguments: Vec::new(), options: Vec::new() };
     let name = loop {
         let Some(word) = words.next() else {

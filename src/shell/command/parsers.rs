@@ -26,7 +26,7 @@ const MIN_TOP_INTERVAL: Duration = Duration::from_millis(100);
 
 type ParseResult = Result<Command, UsageError>;
 
-pub fn put(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn put(args: &mut CommandArgs) -> ParseResult {
     Ok(Command::Put {
         condition: args.condition()?,
         lifetime: args.lifetime()?,
@@ -35,7 +35,7 @@ pub fn put(args: &mut CommandArgs) -> ParseResult {
     })
 }
 
-pub fn get(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn get(args: &mut CommandArgs) -> ParseResult {
     if args.flag("--prefix") {
         if args.flag("--meta") || args.flag("--out") {
             return Err(args.usage_error(
@@ -58,7 +58,7 @@ pub fn get(args: &mut CommandArgs) -> ParseResult {
     Ok(Command::Get { read: args.read_options()?, show, key: args.pop_key()? })
 }
 
-pub fn delete(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn delete(args: &mut CommandArgs) -> ParseResult {
     Ok(match (args.value("--prefix"), args.arguments.is_empty()) {
         (Some(prefix), true) if !args.flag("--if-revision") => Command::DeletePrefix {
             prefix,
@@ -77,7 +77,7 @@ pub fn delete(args: &mut CommandArgs) -> ParseResult {
     })
 }
 
-pub fn scan(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn scan(args: &mut CommandArgs) -> ParseResult {
     Ok(Command::Scan {
         substring: args.value("--contains"),
         limit: limit(args)?,
@@ -85,7 +85,7 @@ pub fn scan(args: &mut CommandArgs) -> ParseResult {
     })
 }
 
-pub fn usage(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn usage(args: &mut CommandArgs) -> ParseResult {
     let delimiter = args.value("--delimiter").unwrap_or_else(|| b"/".to_vec());
     Ok(Command::Usage { limit: limit(args)?, scan: scan_range(args)?, delimiter })
 }
@@ -108,20 +108,20 @@ fn scan_range(args: &mut CommandArgs) -> Result<Scan, UsageError> {
     })
 }
 
-pub fn ttl(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn ttl(args: &mut CommandArgs) -> ParseResult {
     Ok(Command::TimeToLive { key: args.pop_key()? })
 }
 
-pub fn cas(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn cas(args: &mut CommandArgs) -> ParseResult {
     let (new, old) = (pop_argument(args), pop_argument(args));
     Ok(Command::CompareAndSwap { key: args.pop_key()?, old, new })
 }
 
-pub fn add(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn add(args: &mut CommandArgs) -> ParseResult {
     Ok(Command::Add { increment: pop_increment(args)?, key: args.pop_key()? })
 }
 
-pub fn pop_increment(args: &mut CommandArgs) -> Result<Increment, UsageError> {
+pub(crate) fn pop_increment(args: &mut CommandArgs) -> Result<Increment, UsageError> {
     let amount = pop_argument(args);
     let mut increment = Increment::by(args.integer("AMOUNT", &amount)?);
     let bound = |name| args.value(name).map(|word| args.integer(name, &word)).transpose();
@@ -129,7 +129,7 @@ pub fn pop_increment(args: &mut CommandArgs) -> Result<Increment, UsageError> {
     Ok(args.duration("--ttl")?.map_or(increment, |ttl| increment.with_ttl(ttl)))
 }
 
-pub fn touch(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn touch(args: &mut CommandArgs) -> ParseResult {
     let ttl = match (args.duration("--ttl")?, args.arguments.len()) {
         (Some(ttl), 1) => ttl,
         (None, 2) => {
@@ -143,7 +143,7 @@ pub fn touch(args: &mut CommandArgs) -> ParseResult {
 }
 
 /// Parses `copy` and `rename`.
-pub fn copy(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn copy(args: &mut CommandArgs) -> ParseResult {
     let options =
         CopyOptions::default().overwrite(args.flag("--overwrite")).only_if(args.condition()?);
     Ok(Command::Copy {
@@ -154,16 +154,16 @@ pub fn copy(args: &mut CommandArgs) -> ParseResult {
     })
 }
 
-pub fn history(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn history(args: &mut CommandArgs) -> ParseResult {
     Ok(Command::History { read: args.read_options()?, limit: limit(args)?, key: args.pop_key()? })
 }
 
-pub fn diff(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn diff(args: &mut CommandArgs) -> ParseResult {
     let prefix = if args.arguments.len() == 3 { pop_argument(args) } else { Vec::new() };
     Ok(Command::Diff { prefix, to: revision(args)?, from: revision(args)? })
 }
 
-pub fn watch(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn watch(args: &mut CommandArgs) -> ParseResult {
     let keys = match (args.value("--prefix"), args.arguments.is_empty()) {
         (Some(prefix), true) => Keys::Prefix(prefix.into()),
         (Some(_), false) => {
@@ -186,31 +186,31 @@ pub fn watch(args: &mut CommandArgs) -> ParseResult {
     }
 }
 
-pub fn lease(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn lease(args: &mut CommandArgs) -> ParseResult {
     Ok(Command::Lease(args.lease()?))
 }
 
-pub fn elect(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn elect(args: &mut CommandArgs) -> ParseResult {
     args.elect()
 }
 
-pub fn status(_: &mut CommandArgs) -> ParseResult {
+pub(crate) fn status(_: &mut CommandArgs) -> ParseResult {
     Ok(Command::Status)
 }
 
-pub fn doctor(_: &mut CommandArgs) -> ParseResult {
+pub(crate) fn doctor(_: &mut CommandArgs) -> ParseResult {
     Ok(Command::Doctor)
 }
 
-pub fn health(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn health(args: &mut CommandArgs) -> ParseResult {
     Ok(Command::Health { live: args.flag("--live") })
 }
 
-pub fn members(_: &mut CommandArgs) -> ParseResult {
+pub(crate) fn members(_: &mut CommandArgs) -> ParseResult {
     Ok(Command::Members)
 }
 
-pub fn join(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn join(args: &mut CommandArgs) -> ParseResult {
     let raft_addr = args.pop_text()?;
     let http_addr = args.value("--http-addr");
     Ok(Command::Join(Join {
@@ -222,7 +222,7 @@ pub fn join(args: &mut CommandArgs) -> ParseResult {
     }))
 }
 
-pub fn remove(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn remove(args: &mut CommandArgs) -> ParseResult {
     let (except, is_forced) = (args.names("--except"), args.flag("--force"));
     match (args.value("--match"), args.arguments.is_empty()) {
         (None, true) => Err(args.usage_error("an ID or --match is missing".to_owned())),
@@ -243,22 +243,22 @@ pub fn remove(args: &mut CommandArgs) -> ParseResult {
     }
 }
 
-pub fn standalone(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn standalone(args: &mut CommandArgs) -> ParseResult {
     Ok(Command::Standalone { id: args.pop_text()? })
 }
 
-pub fn spare(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn spare(args: &mut CommandArgs) -> ParseResult {
     match args.names("--order") {
         Some(order) if !order.is_empty() => Ok(Command::CheckRestartOrder { order }),
         _ => Err(args.usage_error("--order ID,ID,… is missing".to_owned())),
     }
 }
 
-pub fn transfer(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn transfer(args: &mut CommandArgs) -> ParseResult {
     Ok(Command::Transfer { id: args.pop_text()? })
 }
 
-pub fn backup(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn backup(args: &mut CommandArgs) -> ParseResult {
     Ok(Command::Backup {
         is_plain: args.flag("--plain"),
         read: args.read_options()?,
@@ -266,7 +266,7 @@ pub fn backup(args: &mut CommandArgs) -> ParseResult {
     })
 }
 
-pub fn undo(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn undo(args: &mut CommandArgs) -> ParseResult {
     let moment = match (args.number("--revision")?, args.value("--at")) {
         (Some(revision), None) => Some(Moment::Revision(revision)),
         (None, Some(time)) => Some(Moment::At(String::from_utf8_lossy(&time).into())),
@@ -295,7 +295,7 @@ pub fn undo(args: &mut CommandArgs) -> ParseResult {
     }
 }
 
-pub fn export(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn export(args: &mut CommandArgs) -> ParseResult {
     let prefix = args.value("--prefix").unwrap_or_default();
     let (chosen, file) = (file_format(args)?, args.pop_file_arg());
     let writer = match chosen.or(Format::of_file(&file)) {
@@ -311,7 +311,7 @@ pub fn export(args: &mut CommandArgs) -> ParseResult {
     Ok(Command::Export { prefix, file, writer, is_misnamed })
 }
 
-pub fn import(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn import(args: &mut CommandArgs) -> ParseResult {
     let separator = match args.value("--separator").as_deref() {
         None => None,
         Some(b"tab" | b"\\t" | b"\t") => Some('\t'),
@@ -350,16 +350,16 @@ fn file_format(args: &CommandArgs) -> Result<Option<Format>, UsageError> {
     Format::from_name(&name).map(Some).ok_or_else(unknown)
 }
 
-pub fn compact(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn compact(args: &mut CommandArgs) -> ParseResult {
     Ok(Command::Compact { wait: !args.flag("--no-wait") })
 }
 
-pub fn log_level(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn log_level(args: &mut CommandArgs) -> ParseResult {
     let filter = if args.arguments.is_empty() { None } else { Some(args.pop_text()?) };
     Ok(Command::LogLevel(filter))
 }
 
-pub fn help(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn help(args: &mut CommandArgs) -> ParseResult {
     if args.arguments.is_empty() {
         return Ok(Command::Help(None));
     }
@@ -368,11 +368,11 @@ pub fn help(args: &mut CommandArgs) -> ParseResult {
     Ok(Command::Help(Some(spec.name)))
 }
 
-pub fn exit(_: &mut CommandArgs) -> ParseResult {
+pub(crate) fn exit(_: &mut CommandArgs) -> ParseResult {
     Ok(Command::Exit)
 }
 
-pub fn top(args: &mut CommandArgs) -> ParseResult {
+pub(crate) fn top(args: &mut CommandArgs) -> ParseResult {
     let interval = args.duration("--every")?.unwrap_or(DEFAULT_TOP_INTERVAL);
     if interval < MIN_TOP_INTERVAL {
         return Err(args.usage_error(format!("--every must be at least {MIN_TOP_INTERVAL:?}")));

@@ -43,14 +43,14 @@ fn is_clause(word: &Word) -> bool {
 }
 
 /// Returns whether the words start a transaction that has no `commit` yet.
-pub fn is_incomplete(words: &[Word]) -> bool {
+pub(crate) fn is_incomplete(words: &[Word]) -> bool {
     let begins = words.first().is_some_and(|word| is_bare(word, b"txn"));
     let wants_help = words.get(1).is_some_and(is_help);
     begins && !wants_help && !words.last().is_some_and(|word| is_bare(word, b"commit"))
 }
 
 /// Parses the words after `txn`.
-pub fn parse(spec: &'static Spec, words: IntoIter<Word>) -> Result<Command, UsageError> {
+pub(crate) fn parse(spec: &'static Spec, words: IntoIter<Word>) -> Result<Command, UsageError> {
     let mut parser = ClauseParser { spec, words: words.peekable() };
     let (mut compare, mut success, mut failure) = (Vec::new(), Vec::new(), Vec::new());
     while let Some(word) = parser.words.next() {

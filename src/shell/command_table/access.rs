@@ -3,7 +3,7 @@
 use super::{flag, option};
 use crate::shell::spec::Spec;
 
-pub const LOGIN: Spec = Spec {
+pub(crate) const LOGIN: Spec = Spec {
     name: "login",
     aliases: &[],
     usage: "login [USER]",
@@ -13,7 +13,7 @@ pub const LOGIN: Spec = Spec {
     examples: &["login ada", "login ada --password-file ada.txt"],
 };
 
-pub const LOGOUT: Spec = Spec {
+pub(crate) const LOGOUT: Spec = Spec {
     name: "logout",
     aliases: &[],
     usage: "logout",
@@ -23,7 +23,7 @@ pub const LOGOUT: Spec = Spec {
     examples: &["logout"],
 };
 
-pub const WHOAMI: Spec = Spec {
+pub(crate) const WHOAMI: Spec = Spec {
     name: "whoami",
     aliases: &[],
     usage: "whoami",
@@ -33,7 +33,7 @@ pub const WHOAMI: Spec = Spec {
     examples: &["whoami"],
 };
 
-pub const USER: Spec = Spec {
+pub(crate) const USER: Spec = Spec {
     name: "user",
     aliases: &[],
     usage: "user add NAME | user roles NAME | user password NAME | user rate NAME | user remove NAME | user list",
@@ -69,7 +69,7 @@ pub const USER: Spec = Spec {
     ],
 };
 
-pub const ROLE: Spec = Spec {
+pub(crate) const ROLE: Spec = Spec {
     name: "role",
     aliases: &[],
     usage: "role set NAME | role remove NAME | role list",
@@ -95,7 +95,7 @@ pub const ROLE: Spec = Spec {
     ],
 };
 
-pub const TOKEN: Spec = Spec {
+pub(crate) const TOKEN: Spec = Spec {
     name: "token",
     aliases: &[],
     usage: "token new USER | token remove ID | token list",

@@ -3,7 +3,7 @@
 use super::{flag, option};
 use crate::shell::spec::Spec;
 
-pub const STATUS: Spec = Spec {
+pub(crate) const STATUS: Spec = Spec {
     name: "status",
     aliases: &[],
     usage: "status",
@@ -13,7 +13,7 @@ pub const STATUS: Spec = Spec {
     examples: &["status"],
 };
 
-pub const MEMBERS: Spec = Spec {
+pub(crate) const MEMBERS: Spec = Spec {
     name: "members",
     aliases: &[],
     usage: "members",
@@ -23,7 +23,7 @@ pub const MEMBERS: Spec = Spec {
     examples: &["members"],
 };
 
-pub const JOIN: Spec = Spec {
+pub(crate) const JOIN: Spec = Spec {
     name: "join",
     aliases: &[],
     usage: "join ID RAFT_ADDR",
@@ -36,7 +36,7 @@ pub const JOIN: Spec = Spec {
     examples: &["join node2 127.0.0.1:7002 --http-addr http://127.0.0.1:8082"],
 };
 
-pub const REMOVE: Spec = Spec {
+pub(crate) const REMOVE: Spec = Spec {
     name: "remove",
     aliases: &[],
     usage: "remove ID | remove --match GLOB",
@@ -50,7 +50,7 @@ pub const REMOVE: Spec = Spec {
     examples: &["remove node2", "remove --match 'db-*' --except db-0,db-1,db-2"],
 };
 
-pub const SPARE: Spec = Spec {
+pub(crate) const SPARE: Spec = Spec {
     name: "spare",
     aliases: &[],
     usage: "spare --order ID,ID,…",
@@ -64,7 +64,7 @@ pub const SPARE: Spec = Spec {
     examples: &["spare --order node3,node2,node1"],
 };
 
-pub const TRANSFER: Spec = Spec {
+pub(crate) const TRANSFER: Spec = Spec {
     name: "transfer",
     aliases: &[],
     usage: "transfer ID",
@@ -74,7 +74,7 @@ pub const TRANSFER: Spec = Spec {
     examples: &["transfer node2"],
 };
 
-pub const TOP: Spec = Spec {
+pub(crate) const TOP: Spec = Spec {
     name: "top",
     aliases: &[],
     usage: "top",
@@ -100,7 +100,7 @@ pub const TOP: Spec = Spec {
     ],
 };
 
-pub const STANDALONE: Spec = Spec {
+pub(crate) const STANDALONE: Spec = Spec {
     name: "standalone",
     aliases: &[],
     usage: "standalone ID",

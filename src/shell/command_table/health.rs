@@ -3,7 +3,7 @@
 use super::flag;
 use crate::shell::spec::Spec;
 
-pub const HEALTH: Spec = Spec {
+pub(crate) const HEALTH: Spec = Spec {
     name: "health",
     aliases: &[],
     usage: "health",
@@ -14,7 +14,7 @@ pub const HEALTH: Spec = Spec {
     examples: &["health", "health --live"],
 };
 
-pub const DOCTOR: Spec = Spec {
+pub(crate) const DOCTOR: Spec = Spec {
     name: "doctor",
     aliases: &[],
     usage: "doctor",

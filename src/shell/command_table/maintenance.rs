@@ -3,7 +3,7 @@
 use super::{LIMIT, REVISION, STALE, flag, option};
 use crate::shell::spec::Spec;
 
-pub const BACKUP: Spec = Spec {
+pub(crate) const BACKUP: Spec = Spec {
     name: "backup",
     aliases: &[],
     usage: "backup FILE",
@@ -14,7 +14,7 @@ pub const BACKUP: Spec = Spec {
     examples: &["backup conuredb.backup", "backup - --stale"],
 };
 
-pub const UNDO: Spec = Spec {
+pub(crate) const UNDO: Spec = Spec {
     name: "undo",
     aliases: &[],
     usage: "undo KEY | undo --prefix PREFIX",
@@ -38,7 +38,7 @@ pub const UNDO: Spec = Spec {
     ],
 };
 
-pub const EXPORT: Spec = Spec {
+pub(crate) const EXPORT: Spec = Spec {
     name: "export",
     aliases: &[],
     usage: "export FILE",
@@ -59,7 +59,7 @@ pub const EXPORT: Spec = Spec {
     ],
 };
 
-pub const IMPORT: Spec = Spec {
+pub(crate) const IMPORT: Spec = Spec {
     name: "import",
     aliases: &[],
     usage: "import FILE",
@@ -86,7 +86,7 @@ pub const IMPORT: Spec = Spec {
     ],
 };
 
-pub const COMPACT: Spec = Spec {
+pub(crate) const COMPACT: Spec = Spec {
     name: "compact",
     aliases: &[],
     usage: "compact",
@@ -97,7 +97,7 @@ pub const COMPACT: Spec = Spec {
     examples: &["compact"],
 };
 
-pub const LOG_LEVEL: Spec = Spec {
+pub(crate) const LOG_LEVEL: Spec = Spec {
     name: "log-level",
     aliases: &[],
     usage: "log-level [FILTER]",
@@ -107,7 +107,7 @@ pub const LOG_LEVEL: Spec = Spec {
     examples: &["log-level", "log-level debug", "log-level info,conuredb::http=debug"],
 };
 
-pub const USAGE: Spec = Spec {
+pub(crate) const USAGE: Spec = Spec {
     name: "du",
     aliases: &[],
     usage: "du [PREFIX]",

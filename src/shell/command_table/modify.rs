@@ -3,7 +3,7 @@
 use super::{IF_REVISION, flag, option};
 use crate::shell::spec::Spec;
 
-pub const ADD: Spec = Spec {
+pub(crate) const ADD: Spec = Spec {
     name: "add",
     aliases: &[],
     usage: "add KEY AMOUNT",
@@ -17,7 +17,7 @@ pub const ADD: Spec = Spec {
     examples: &["add visits 1", "add stock/42 -1 --min 0", "add rate/ada 1 --max 100 --ttl 1m"],
 };
 
-pub const TOUCH: Spec = Spec {
+pub(crate) const TOUCH: Spec = Spec {
     name: "touch",
     aliases: &[],
     usage: "touch KEY TTL",
@@ -27,7 +27,7 @@ pub const TOUCH: Spec = Spec {
     examples: &["touch session/1 30m"],
 };
 
-pub const COPY: Spec = Spec {
+pub(crate) const COPY: Spec = Spec {
     name: "copy",
     aliases: &["cp"],
     usage: "copy KEY NEW",
@@ -37,7 +37,7 @@ pub const COPY: Spec = Spec {
     examples: &["copy config/live config/previous --overwrite"],
 };
 
-pub const RENAME: Spec = Spec {
+pub(crate) const RENAME: Spec = Spec {
     name: "rename",
     aliases: &["mv"],
     usage: "rename KEY NEW",

@@ -24,7 +24,7 @@ const LOOKAHEAD_BYTES: u64 = 128 << 20;
 const MEMORY_BYTES: u64 = 1 << 20;
 
 #[derive(Default)]
-pub struct Input {
+pub(crate) struct Input {
     /// `None` for standard input.
     path: Option<PathBuf>,
     contents: Contents,
@@ -42,7 +42,7 @@ struct Contents {
 }
 
 impl Input {
-    pub fn open(file_arg: &FileArg) -> Result<Input, Failure> {
+    pub(crate) fn open(file_arg: &FileArg) -> Result<Input, Failure> {
         let (path, file) = match file_arg {
             FileArg::Stdio => (None, io::stdin().as_fd().try_clone_to_owned().map(File::from)),
             FileArg::File(path) => (Some(path.clone()), File::open(path)),
@@ -53,19 +53,19 @@ impl Input {
     }
 
     #[cfg(test)]
-    pub fn of(text: &str) -> Input {
+    pub(crate) fn of(text: &str) -> Input {
         let mut input = Input::default();
         input.contents.append(text.as_bytes()).unwrap();
         input
     }
 
     /// Returns the length, unless a pipe has more to come.
-    pub fn len_bytes(&self) -> Option<u64> {
+    pub(crate) fn len_bytes(&self) -> Option<u64> {
         self.pipe.is_none().then_some(self.contents.end.saturating_sub(self.contents.start))
     }
 
     /// Copies the rest of a pipe, for a format that has a size limit.
-    pub fn complete(&mut self) -> Result<(), Failure> {
+    pub(crate) fn complete(&mut self) -> Result<(), Failure> {
         while self.pipe.is_some() && self.contents.end <= MAX_IMPORT_LINE_BYTES {
             self.copy_chunk().map_err(|error| self.failure(error))?;
         }
@@ -76,24 +76,24 @@ impl Input {
     }
 
     /// Reads the text from the start, up to what has been copied.
-    pub fn reader(&self) -> impl BufRead + Send + use<> {
+    pub(crate) fn reader(&self) -> impl BufRead + Send + use<> {
         BufReader::with_capacity(BUFFER_BYTES, text::decode_stream(self.contents.clone()))
     }
 
     /// Like [`Input::reader`], by lines.
-    pub fn lines(&self) -> InFile {
+    pub(crate) fn lines(&self) -> InFile {
         InFile { reader: Box::new(self.reader()), path: self.path.clone(), read_bytes: 0 }
     }
 
     /// Reads from the start to the end of a pipe.
-    pub fn into_lines(self) -> InFile {
+    pub(crate) fn into_lines(self) -> InFile {
         let Some(pipe) = self.pipe else { return self.lines() };
         let reader =
             BufReader::with_capacity(BUFFER_BYTES, text::decode_stream(self.contents.chain(pipe)));
         InFile { reader: Box::new(reader), path: self.path, read_bytes: 0 }
     }
 
-    pub fn failure(&self, source: io::Error) -> Failure {
+    pub(crate) fn failure(&self, source: io::Error) -> Failure {
         match self.path.clone() {
             None => Failure::Stdin(source),
             Some(path) => Failure::File { doing: "read", path, source },

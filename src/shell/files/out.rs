@@ -28,7 +28,7 @@ const WRITE_BEHIND_BYTES: usize = 16 << 20;
 
 /// A writer of bulk output. A regular file is written under a temporary name and renamed once it is complete, so an
 /// interrupted write leaves the previous file intact.
-pub struct OutFile {
+pub(crate) struct OutFile {
     writer: Box<dyn Write + Send>,
     /// `None` for standard output.
     file: Option<OpenFile>,
@@ -47,7 +47,7 @@ struct OpenFile {
 impl FileArg {
     /// Returns `Stdio` if the path refers to standard output, such as /dev/stdout, so that messages are kept out of
     /// the data.
-    pub fn detect_stdout(self) -> FileArg {
+    pub(crate) fn detect_stdout(self) -> FileArg {
         let FileArg::File(path) = &self else { return self };
         // On macOS, these paths report another device than the descriptor does.
         if path == "/dev/stdout" || path == "/dev/fd/1" {
@@ -66,7 +66,7 @@ impl FileArg {
 
 impl OutFile {
     /// Opens the destination. For a named pipe, blocks until there is a reader.
-    pub fn create(file_arg: &FileArg) -> Result<OutFile, Failure> {
+    pub(crate) fn create(file_arg: &FileArg) -> Result<OutFile, Failure> {
         let FileArg::File(path) = file_arg else {
             let writer = Box::new(BufWriter::with_capacity(BUFFER_BYTES, io::stdout()));
             return Ok(OutFile { writer, file: None, dirty_bytes: 0 });
@@ -78,7 +78,7 @@ impl OutFile {
     }
 
     /// Converts a write error to a `Failure`.
-    pub fn to_failure(&self, source: io::Error) -> Failure {
+    pub(crate) fn to_failure(&self, source: io::Error) -> Failure {
         match &self.file {
             None => Failure::Output(source),
             Some(open_file) => open_file.to_failure(source),
@@ -86,7 +86,7 @@ impl OutFile {
     }
 
     /// Completes the output: syncs a file and renames it into place.
-    pub fn finish(mut self) -> Result<(), Failure> {
+    pub(crate) fn finish(mut self) -> Result<(), Failure> {
         self.writer.flush().map_err(|why| self.to_failure(why))?;
         if let Some(open_file) = &mut self.file {
             open_file.finish().map_err(|why| open_file.to_failure(why))?;

@@ -9,7 +9,7 @@ use crate::shell::files::Input;
 /// The characters that a backslash escapes in double quotes.
 const ESCAPED: [char; 7] = ['n', 'r', 't', '"', '\\', '$', '`'];
 
-pub struct Dotenv {
+pub(crate) struct Dotenv {
     lines: Lines,
     /// The first line that a shell would expand.
     unexpanded: Option<u64>,
@@ -17,7 +17,7 @@ pub struct Dotenv {
 }
 
 /// Returns whether a value without quotes has a backslash that would be an escape in a `.properties` file.
-pub fn has_escapes_of_properties(input: &Input) -> bool {
+pub(crate) fn has_escapes_of_properties(input: &Input) -> bool {
     let mut file = Dotenv::new(input);
     exhaust(&mut file).is_ok() && file.has_escapes_of_properties
 }
@@ -49,7 +49,7 @@ impl Reader for Dotenv {
 }
 
 impl Dotenv {
-    pub fn new(input: &Input) -> Dotenv {
+    pub(crate) fn new(input: &Input) -> Dotenv {
         Dotenv { lines: Lines::new(input), unexpanded: None, has_escapes_of_properties: false }
     }
 

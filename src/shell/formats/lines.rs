@@ -8,26 +8,26 @@ use crate::text::{self, NotText};
 /// The limit on a line, and on a value of several lines: the largest value, with room for base64 or escapes.
 const MAX_TEXT_BYTES: usize = 2 * MAX_VALUE_BYTES as usize;
 
-pub struct Lines {
+pub(crate) struct Lines {
     reader: Box<dyn BufRead + Send>,
     /// The number of the last line.
     pub number: u64,
 }
 
 impl Lines {
-    pub fn new(input: &Input) -> Lines {
+    pub(crate) fn new(input: &Input) -> Lines {
         Lines { reader: Box::new(input.reader()), number: 0 }
     }
 
     /// Returns the next line without its ending.
-    pub fn next(&mut self) -> Result<Option<String>, String> {
+    pub(crate) fn next(&mut self) -> Result<Option<String>, String> {
         Ok(self.next_with_ending()?.map(|mut line| {
             line.truncate(line.trim_end_matches(['\r', '\n']).len());
             line
         }))
     }
 
-    pub fn next_with_ending(&mut self) -> Result<Option<String>, String> {
+    pub(crate) fn next_with_ending(&mut self) -> Result<Option<String>, String> {
         let mut line = Vec::new();
         while line.last() != Some(&b'\n') {
             let buffer = self.reader.fill_buf().map_err(|error| error.to_string())?;
@@ -46,7 +46,7 @@ impl Lines {
     }
 }
 
-pub fn check_length(len_bytes: usize) -> Result<(), String> {
+pub(crate) fn check_length(len_bytes: usize) -> Result<(), String> {
     if len_bytes > MAX_TEXT_BYTES {
         return Err(format!(
             "a line or value exceeds {} MiB; is a quote never closed?",
@@ -57,7 +57,7 @@ pub fn check_length(len_bytes: usize) -> Result<(), String> {
 }
 
 /// Passes the whole text to `parse`, for a format that is not line-based.
-pub fn with_text<T>(
+pub(crate) fn with_text<T>(
     input: &Input,
     parse: impl FnOnce(&str) -> Result<T, String>,
 ) -> Result<T, String> {

@@ -15,14 +15,14 @@ use crate::shell::lexer::quote;
 use crate::types::MAX_KEY_BYTES;
 
 /// Bounds the recursion over a [`Node`].
-pub const MAX_DEPTH: usize = 100;
+pub(crate) const MAX_DEPTH: usize = 100;
 
 /// The limit on the total length of the keys, each of which repeats the names of its parents: this many bytes, plus a
 /// multiple of the file's size.
 const MAX_PATH_BYTES: usize = 64 << 20;
 const PATH_BYTES_PER_BYTE: usize = 16;
 
-pub enum Node {
+pub(crate) enum Node {
     Null,
     Text(String),
     /// Text that YAML 1.1 would read as a boolean.
@@ -35,7 +35,7 @@ pub enum Node {
     Map(Vec<(String, Rc<Node>)>),
 }
 
-pub fn from_json(text: &str) -> Result<Node, String> {
+pub(crate) fn from_json(text: &str) -> Result<Node, String> {
     let node = serde_json::from_str(text).and_then(|raw| JsonVisitor { depth: 0 }.convert(raw));
     node.map_err(|error| {
         let hint =
@@ -44,7 +44,7 @@ pub fn from_json(text: &str) -> Result<Node, String> {
     })
 }
 
-pub fn flatten(root: Rc<Node>, file_bytes: usize) -> Result<Reading, String> {
+pub(crate) fn flatten(root: Rc<Node>, file_bytes: usize) -> Result<Reading, String> {
     let Node::Map(fields) = &*root else {
         return Err("the document is not an object of keys and values".to_owned());
     };

@@ -9,7 +9,7 @@ use crate::shell::export_format::Line;
 
 const BLANKS: [char; 3] = [' ', '\t', '\x0c'];
 
-pub struct Properties {
+pub(crate) struct Properties {
     lines: Lines,
     /// The first line whose value is in quotes.
     quoted: Option<u64>,
@@ -37,7 +37,7 @@ impl Reader for Properties {
 }
 
 impl Properties {
-    pub fn new(lines: Lines) -> Properties {
+    pub(crate) fn new(lines: Lines) -> Properties {
         Properties { lines, quoted: None }
     }
 

@@ -7,7 +7,7 @@ use super::Reader;
 use crate::shell::export_format::Put;
 use crate::shell::lexer::quote;
 
-pub struct Puts<'a> {
+pub(crate) struct Puts<'a> {
     pub reader: Box<dyn Reader>,
     prefix: &'a [u8],
     now_ms: u64,
@@ -17,12 +17,12 @@ pub struct Puts<'a> {
 }
 
 impl Puts<'_> {
-    pub fn new(reader: Box<dyn Reader>, prefix: &[u8], now_ms: u64) -> Puts<'_> {
+    pub(crate) fn new(reader: Box<dyn Reader>, prefix: &[u8], now_ms: u64) -> Puts<'_> {
         Puts { reader, prefix, now_ms, values: HashMap::new(), hasher: RandomState::new() }
     }
 
     /// Returns the next line that is not an exact repetition. Its put is `None` if the key has expired.
-    pub fn next(&mut self) -> Result<Option<(u64, Option<Put>)>, String> {
+    pub(crate) fn next(&mut self) -> Result<Option<(u64, Option<Put>)>, String> {
         while let Some((number, line)) = self.reader.next()? {
             let put = line
                 .into_put(self.prefix, self.now_ms)

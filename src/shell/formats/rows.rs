@@ -7,31 +7,31 @@ use super::lines::{Lines, check_length};
 /// As many as a spreadsheet has.
 const MAX_COLUMNS: usize = 16_384;
 
-pub struct Row {
+pub(crate) struct Row {
     pub line: u64,
     pub cells: Vec<Cell>,
 }
 
-pub struct Cell {
+pub(crate) struct Cell {
     pub text: String,
     pub is_quoted: bool,
 }
 
 impl Row {
     /// Returns the indexes of the cells that are not blank.
-    pub fn filled(&self) -> impl Iterator<Item = usize> {
+    pub(crate) fn filled(&self) -> impl Iterator<Item = usize> {
         (0..self.cells.len()).filter(|&index| !self.cells[index].trimmed().is_empty())
     }
 }
 
 impl Cell {
     /// Returns the text without the padding that is outside of quotes.
-    pub fn trimmed(&self) -> &str {
+    pub(crate) fn trimmed(&self) -> &str {
         if self.is_quoted { &self.text } else { crate::text::trimmed(&self.text) }
     }
 }
 
-pub struct Rows {
+pub(crate) struct Rows {
     lines: Lines,
     separator: char,
     /// The current line with its ending, and the length of the part that has been read.
@@ -40,12 +40,12 @@ pub struct Rows {
 }
 
 impl Rows {
-    pub fn new(lines: Lines, separator: char) -> Rows {
+    pub(crate) fn new(lines: Lines, separator: char) -> Rows {
         Rows { lines, separator, text: String::new(), at: 0 }
     }
 
     /// Returns the next row that is not blank.
-    pub fn next(&mut self) -> Result<Option<Row>, String> {
+    pub(crate) fn next(&mut self) -> Result<Option<Row>, String> {
         while self.advance()? {
             let mut row = Row { line: self.lines.number, cells: Vec::new() };
             while row.cells.is_empty() || self.skip(self.separator) {

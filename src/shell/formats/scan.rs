@@ -9,7 +9,7 @@ use crate::shell::export_format::Line;
 use crate::shell::files::Input;
 use crate::shell::lexer::parse_hex_byte;
 
-pub struct Scan(pub Lines);
+pub(crate) struct Scan(pub Lines);
 
 impl Reader for Scan {
     fn next(&mut self) -> Result<Option<(u64, Line)>, String> {
@@ -42,7 +42,7 @@ impl Reader for Scan {
 }
 
 /// Refuses a detected `reading` if the file could be the output of `scan`, and would then mean something else.
-pub fn rule_out(input: &Input, reading: Result<Reading, String>) -> Result<Reading, String> {
+pub(crate) fn rule_out(input: &Input, reading: Result<Reading, String>) -> Result<Reading, String> {
     let first = Lines::new(input).next().ok().flatten().unwrap_or_default();
     if first.split(' ').filter(|word| !word.is_empty()).eq(["KEY", "VALUE"]) {
         return Err(

@@ -10,7 +10,7 @@ use crate::shell::files::Input;
 use crate::shell::print;
 use crate::text;
 
-pub const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
+pub(crate) const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
 
 const MAX_TITLE_ROWS: usize = 10;
 
@@ -26,7 +26,11 @@ pub struct Layout {
     pub has_header: Option<bool>,
 }
 
-pub fn detect(input: &Input, layout: Layout, separators: &[char]) -> Result<Reading, String> {
+pub(crate) fn detect(
+    input: &Input,
+    layout: Layout,
+    separators: &[char],
+) -> Result<Reading, String> {
     // Excel's `sep=;` line.
     let first_line = Lines::new(input).next()?.unwrap_or_default();
     let declared =
@@ -78,7 +82,7 @@ pub fn detect(input: &Input, layout: Layout, separators: &[char]) -> Result<Read
 
 /// Returns whether an export puts an apostrophe before `text`, which an import removes: a spreadsheet would run it as a
 /// formula or lose digits of it, or an import would take it for a heading.
-pub fn needs_apostrophe(text: &str) -> bool {
+pub(crate) fn needs_apostrophe(text: &str) -> bool {
     let text = text.trim_start_matches('\'');
     let loses_digits = text.len() > 15 || (text.len() > 1 && text.starts_with('0'));
     text.trim_start().starts_with(['=', '+', '-', '@'])
@@ -87,7 +91,7 @@ pub fn needs_apostrophe(text: &str) -> bool {
 }
 
 /// Returns whether two cells are the headings of the key and the value.
-pub fn are_headings(one: &str, other: &str) -> bool {
+pub(crate) fn are_headings(one: &str, other: &str) -> bool {
     let cells =
         [one, other].map(|text| Cell { text: text.trim_matches('"').to_owned(), is_quoted: false });
     is_header(&Row { line: 1, cells: cells.into() })

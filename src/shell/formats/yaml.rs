@@ -18,14 +18,14 @@ const NODE_BYTES: usize = 64;
 const PLAIN_TAGS: [&str; 7] = ["str", "int", "float", "bool", "null", "map", "seq"];
 
 /// Returns whether a mapping can begin with this line, or `None` if the line is blank or a comment.
-pub fn may_start_with(line: &str) -> Option<bool> {
+pub(crate) fn may_start_with(line: &str) -> Option<bool> {
     let line = line.trim();
     let has_colon = line.ends_with(':') || line.contains(": ") || line.contains(":\t");
     (!line.is_empty() && !line.starts_with('#'))
         .then(|| has_colon || line.starts_with(['-', '%', '?', '&', '!', '{']))
 }
 
-pub fn parse(text: &str) -> Result<Rc<Node>, String> {
+pub(crate) fn parse(text: &str) -> Result<Rc<Node>, String> {
     // The parser would take a byte-order mark for a part of a name.
     if let Some(index) = text.lines().position(|line| line.starts_with('\u{feff}')) {
         return Err(format!("line {}: YAML allows no byte-order mark here; remove it", index + 1));

@@ -8,7 +8,7 @@ use crate::shell::files::InFile;
 
 use super::{ImportOptions, unix_ms};
 
-pub struct Records<'a> {
+pub(crate) struct Records<'a> {
     pub file: InFile,
     /// Whether the last document was a page that others follow.
     pub has_more: bool,
@@ -18,12 +18,12 @@ pub struct Records<'a> {
 }
 
 impl Records<'_> {
-    pub fn new(file: InFile, options: &ImportOptions) -> Records<'_> {
+    pub(crate) fn new(file: InFile, options: &ImportOptions) -> Records<'_> {
         Records { file, has_more: false, options, document: IntoIter::default(), number: 0 }
     }
 
     /// Returns the next line from `--from-line` on. Its put is `None` if the key has expired or has a lease.
-    pub fn next(&mut self) -> Result<Option<(u64, Option<Put>)>, Failure> {
+    pub(crate) fn next(&mut self) -> Result<Option<(u64, Option<Put>)>, Failure> {
         loop {
             self.number += 1;
             let (number, is_skipped) = (self.number, self.number < self.options.from_line);

@@ -18,7 +18,7 @@ const HEAD_BYTES: u64 = 64 * 1024;
 const MAX_SKIPPED_LINES: u64 = 1_000;
 
 /// Returns the input, and its interpretation unless it is JSON Lines.
-pub fn open(options: &ImportOptions) -> Result<(Input, Option<Reading>), Failure> {
+pub(crate) fn open(options: &ImportOptions) -> Result<(Input, Option<Reading>), Failure> {
     let mut input = Input::open(&options.file)?;
     let head = head(&input)?;
     if head.starts_with(b"PK\x03\x04") {

@@ -16,7 +16,7 @@ const ALWAYS_ACCEPTED_BYTES: usize = 1024;
 const NEVER: Condition = Condition::ModRevision(i64::MAX as u64);
 
 #[derive(Default)]
-pub struct Survey {
+pub(crate) struct Survey {
     /// The length, line and key of the largest value.
     largest: Option<(usize, u64, Key)>,
     /// A key that begins with the prefix twice.
@@ -24,7 +24,7 @@ pub struct Survey {
 }
 
 impl Survey {
-    pub fn add(&mut self, number: u64, (key, value, _): &Put, prefix: &[u8]) {
+    pub(crate) fn add(&mut self, number: u64, (key, value, _): &Put, prefix: &[u8]) {
         if value.len() > self.largest.as_ref().map_or(ALWAYS_ACCEPTED_BYTES, |largest| largest.0) {
             self.largest = Some((value.len(), number, key.clone()));
         }
@@ -37,7 +37,11 @@ impl Survey {
     }
 
     /// Prints any warnings, and fails if a value is too large.
-    pub async fn check(self, client: &Client, options: &ImportOptions) -> Result<(), Failure> {
+    pub(crate) async fn check(
+        self,
+        client: &Client,
+        options: &ImportOptions,
+    ) -> Result<(), Failure> {
         if let Some(key) = self.doubled {
             print::note(&format!(
                 "warning: the file already has the prefix, which gives keys such as {}; omit --prefix to keep the names",

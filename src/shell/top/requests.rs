@@ -9,7 +9,7 @@ pub(super) enum DataRequest {
 
 impl DataRequest {
     /// Returns the kind of the requests that a series counts. Every transaction counts as a write.
-    pub fn of(labels: &[&str]) -> Option<DataRequest> {
+    pub(crate) fn of(labels: &[&str]) -> Option<DataRequest> {
         let value = |name: &str| {
             labels
                 .iter()

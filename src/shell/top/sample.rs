@@ -26,13 +26,13 @@ const PEER_STORAGE_FULL: &str = "conuredb_peer_storage_full";
 const KEY_API_ONLY: &str = "key API only";
 
 /// A sample: the response of each member, in membership order.
-pub struct ClusterSample {
+pub(crate) struct ClusterSample {
     members: Vec<(Member, Result<Observation, String>)>,
 }
 
 /// A member as `top` shows it. Unknown values are `None`.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Row {
+pub(crate) struct Row {
     pub node: String,
     pub http: String,
     /// The reason why the member did not respond, if it did not.
@@ -57,7 +57,10 @@ pub struct Row {
 
 impl ClusterSample {
     /// Fetches the member list from any server, then queries all members concurrently.
-    pub async fn collect(client: &Client, timeout: Duration) -> Result<ClusterSample, ClientError> {
+    pub(crate) async fn collect(
+        client: &Client,
+        timeout: Duration,
+    ) -> Result<ClusterSample, ClientError> {
         let members = membership::list(client).await?;
         let requests = members.servers.into_iter().map(async |member| {
             let response = observe(client, &member, timeout).await;
@@ -67,7 +70,7 @@ impl ClusterSample {
     }
 
     /// Takes two samples, `interval` apart. A member that does not respond is not waited for again.
-    pub async fn collect_pair(
+    pub(crate) async fn collect_pair(
         client: &Client,
         members: Members,
         interval: Duration,
@@ -94,7 +97,7 @@ impl ClusterSample {
     }
 
     /// Returns a row for each member, with rates and latencies since the sample `before`.
-    pub fn rows_since(&self, before: &ClusterSample) -> Vec<Row> {
+    pub(crate) fn rows_since(&self, before: &ClusterSample) -> Vec<Row> {
         let observation = self.members.iter().filter_map(|(_, response)| response.as_ref().ok());
         let leader = observation
             .filter(|observation| observation.status.is_leader)
@@ -251,7 +254,7 @@ fn bucket_bound(label: &str) -> Option<f64> {
 
 /// Like [`short_reason`], for a list of members on standard output. If standard output is not a terminal, uses the
 /// wording that scripts rely on.
-pub fn reason_for_listing(error: &ClientError) -> String {
+pub(crate) fn reason_for_listing(error: &ClientError) -> String {
     match error {
         ClientError::Lost { .. } | ClientError::Silent { .. } => {
             for_terminal_or_script(short_reason(error), "no answer".to_owned())
@@ -261,12 +264,12 @@ pub fn reason_for_listing(error: &ClientError) -> String {
 }
 
 /// Returns whether `error` comes from the bare-key API, which took the path of a status request for a key.
-pub fn serves_only_keys(error: &ClientError) -> bool {
+pub(crate) fn serves_only_keys(error: &ClientError) -> bool {
     error.problem().is_some_and(|it| it.status == 404 && it.title.contains("Failed to GET"))
 }
 
 /// Returns a short reason why a member did not respond.
-pub fn short_reason(error: &ClientError) -> String {
+pub(crate) fn short_reason(error: &ClientError) -> String {
     match error {
         ClientError::Unreachable { .. } => "not reachable".to_owned(),
         ClientError::Lost { .. } | ClientError::Silent { .. } => "no response".to_owned(),
@@ -280,7 +283,7 @@ pub fn short_reason(error: &ClientError) -> String {
 }
 
 impl Row {
-    pub fn cells(&self) -> Vec<String> {
+    pub(crate) fn cells(&self) -> Vec<String> {
         let dash = || "-".to_owned();
         let lag = self.lag.map_or_else(dash, |lag| lag.to_string());
         let lag = self.lag_seconds.map_or(lag, |seconds| format!("{seconds}s"));
@@ -319,7 +322,7 @@ impl Row {
         ]
     }
 
-    pub fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         let Row { node, http, error, role, term, lag, applied_index, revision, .. } = self;
         let seconds = |time: Option<Duration>| time.map(|time| time.as_secs_f64());
         let mut document = match error {

@@ -27,12 +27,10 @@ use std::io::{Read, Seek};
 use std::sync::Arc;
 
 pub use self::accounts::Accounts;
-#[doc(hidden)]
 pub use self::fingerprint::fingerprint;
 use self::keys::sort_keys;
 pub use self::limits::LimitViolations;
 use self::limits::describe_large_value;
-#[doc(hidden)]
 pub use self::members::read_members;
 use super::file;
 use super::restore::{NewNode, RestoreError, initialize_directory, prepare_directory};
@@ -69,7 +67,6 @@ const BOOTSTRAP_LOG_ID: LogId = LogId { term: 0, index: 1 };
 
 /// The options of an import.
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct EtcdImportOptions {
     pub store: StoreOptions,
     /// The members that the first membership lists, if the node is not alone.
@@ -113,45 +110,8 @@ impl From<BoltError> for RestoreError {
     }
 }
 
-/// Imports the keys and leases of an etcd snapshot into an empty data directory. After an error the directory is empty again.
-pub fn restore_etcd(
-    disk: &Arc<dyn Disk>,
-    options: StoreOptions,
-    node: &NewNode,
-    snapshot: impl Read + Seek,
-) -> Result<FromEtcd, RestoreError> {
-    import_etcd(disk, options, node, snapshot, false).map(|(summary, _)| summary)
-}
-
-/// Like [`restore_etcd`], and also imports users and roles if `with_accounts`.
+/// Imports an etcd snapshot into an empty data directory. After an error the directory is empty again.
 pub fn import_etcd(
-    disk: &Arc<dyn Disk>,
-    options: StoreOptions,
-    node: &NewNode,
-    snapshot: impl Read + Seek,
-    with_accounts: bool,
-) -> Result<(FromEtcd, Accounts), RestoreError> {
-    import_etcd_for(disk, options, node, &[], snapshot, with_accounts)
-}
-
-/// Like [`import_etcd`], for a cluster whose first membership lists `members`.
-#[doc(hidden)]
-pub fn import_etcd_for(
-    disk: &Arc<dyn Disk>,
-    options: StoreOptions,
-    node: &NewNode,
-    members: &[NodeId],
-    snapshot: impl Read + Seek,
-    with_accounts: bool,
-) -> Result<(FromEtcd, Accounts), RestoreError> {
-    let members = members.to_vec();
-    let options =
-        EtcdImportOptions { store: options, members, with_accounts, ..Default::default() };
-    import_etcd_with(disk, options, node, snapshot)
-}
-
-/// Like [`restore_etcd`], with all options.
-pub fn import_etcd_with(
     disk: &Arc<dyn Disk>,
     options: EtcdImportOptions,
     node: &NewNode,
@@ -202,7 +162,6 @@ pub fn import_etcd_with(
 }
 
 /// Converts only the users and roles of a snapshot that etcd has written.
-#[doc(hidden)]
 pub fn read_accounts(snapshot: impl Read + Seek) -> Result<Accounts, RestoreError> {
     let mut file = BoltFile::open(snapshot)?;
     let is_enabled = is_auth_enabled(&mut file)?;

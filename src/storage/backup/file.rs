@@ -269,7 +269,7 @@ impl<R: Read> BackupReader<R> {
     }
 
     /// Passes each chunk with its number to `on_chunk`, and checks that the trailer matches the header.
-    pub fn for_each_chunk(
+    pub(crate) fn for_each_chunk(
         &mut self,
         mut on_chunk: impl FnMut(u64, Bytes) -> Result<(), ImportError>,
     ) -> Result<(), BackupError> {

@@ -69,11 +69,6 @@ impl Import {
         }
     }
 
-    /// Returns whether `sequence` is the number of the most recently accepted chunk.
-    pub fn is_last_accepted(&self, sequence: u64) -> bool {
-        sequence + 1 == self.validator.sequence
-    }
-
     /// Applies the next chunk.
     pub fn apply_chunk(&mut self, sequence: u64, chunk: Bytes) -> Result<(), ImportError> {
         if sequence != self.validator.sequence {

@@ -89,23 +89,10 @@ pub fn restore(
     node: &NewNode,
     backup: impl Read,
 ) -> Result<Restored, RestoreError> {
-    restore_as_successor(disk, options, node, backup, None)
+    restore_with(disk, options, node, backup, &|_, _| Ok(None))
 }
 
-/// Like [`restore`], and records the encoded list of the clusters that the new one replaces.
-#[doc(hidden)]
-pub fn restore_as_successor(
-    disk: &Arc<dyn Disk>,
-    options: StoreOptions,
-    node: &NewNode,
-    backup: impl Read,
-    predecessors: Option<&[u8]>,
-) -> Result<Restored, RestoreError> {
-    restore_with(disk, options, node, backup, &|_, _| Ok(predecessors.map(Vec::from)))
-}
-
-/// Like [`restore_as_successor`], with a list that depends on the backup.
-#[doc(hidden)]
+/// Like [`restore`], and records the encoded list of the clusters that the new one replaces, which depends on the backup.
 pub fn restore_with(
     disk: &Arc<dyn Disk>,
     options: StoreOptions,

@@ -17,7 +17,7 @@ use crate::storage::store::StoreOptions;
 const MAX_CHECKPOINT_BYTES: u64 = 32 * 1024 * 1024;
 
 /// Returns the dirty bytes after which a store under construction, with a cache of this size, writes a checkpoint.
-pub fn checkpoint_bytes(cache_bytes: u64) -> u64 {
+pub(crate) fn checkpoint_bytes(cache_bytes: u64) -> u64 {
     (cache_bytes / 2).min(MAX_CHECKPOINT_BYTES)
 }
 
@@ -25,14 +25,14 @@ pub fn checkpoint_bytes(cache_bytes: u64) -> u64 {
 const BATCH_KEYS: usize = 1_024;
 
 /// A store under construction. Dropping it removes its file.
-pub struct StagingStore {
+pub(crate) struct StagingStore {
     pub file: TempFile,
     pub store: Store,
     /// See [`checkpoint_bytes`].
     pub checkpoint_bytes: u64,
 }
 
-pub struct TempFile {
+pub(crate) struct TempFile {
     pub disk: Arc<dyn Disk>,
     /// `None` once the file is in place.
     name: Option<String>,
@@ -42,7 +42,7 @@ pub struct TempFile {
 
 impl StagingStore {
     /// Creates an empty store; `label` is part of the name of its temporary file.
-    pub fn begin(
+    pub(crate) fn begin(
         disk: &Arc<dyn Disk>,
         options: StoreOptions,
         label: impl std::fmt::Display,
@@ -59,7 +59,7 @@ impl StagingStore {
     }
 
     /// Opens the store in the file `name`, or creates it.
-    pub fn open(
+    pub(crate) fn open(
         disk: &Arc<dyn Disk>,
         options: StoreOptions,
         name: String,
@@ -70,7 +70,7 @@ impl StagingStore {
     }
 
     /// Deletes the entries that belong to the history only.
-    pub fn drop_history(&mut self) -> Result<(), StorageError> {
+    pub(crate) fn drop_history(&mut self) -> Result<(), StorageError> {
         let mut txn = self.store.begin();
         txn.clear(kv::CHANGES)?;
         txn.commit()?;
@@ -101,12 +101,12 @@ impl StagingStore {
     }
 
     /// Writes a checkpoint if too much is dirty. Call it after each commit.
-    pub fn checkpoint_if_needed(&mut self) -> Result<(), StorageError> {
+    pub(crate) fn checkpoint_if_needed(&mut self) -> Result<(), StorageError> {
         if self.store.dirty_bytes() >= self.checkpoint_bytes { self.checkpoint() } else { Ok(()) }
     }
 
     /// Makes all commits durable.
-    pub fn checkpoint(&mut self) -> Result<(), StorageError> {
+    pub(crate) fn checkpoint(&mut self) -> Result<(), StorageError> {
         if let Some(checkpoint) = self.store.begin_checkpoint()? {
             self.store.finish_checkpoint(checkpoint.write())?;
         }
@@ -114,7 +114,7 @@ impl StagingStore {
     }
 
     /// Durably renames the file to the name of the store.
-    pub fn move_into_place(mut self) -> Result<(), StorageError> {
+    pub(crate) fn move_into_place(mut self) -> Result<(), StorageError> {
         let Some(name) = self.file.name.take() else { return Ok(()) };
         let io = |action, source: io::Error| StorageError::Io {
             file: self.file.disk.locate(&name),
@@ -138,7 +138,7 @@ impl Drop for TempFile {
 }
 
 /// Removes the temporary files of unfinished imports, except those that can be resumed.
-pub fn remove_temp_files(disk: &dyn Disk) -> Result<(), StorageError> {
+pub(crate) fn remove_temp_files(disk: &dyn Disk) -> Result<(), StorageError> {
     let io = |source: io::Error| StorageError::Io {
         file: disk.locate(INCOMING_PREFIX),
         action: "remove the temporary files of an unfinished transfer",

@@ -83,7 +83,6 @@ pub fn duration(text: &str) -> Result<Duration, DurationError> {
 
 /// Returns whether a terminal merely displays the character. This excludes control characters and bidirectional
 /// controls, which can disguise text.
-#[doc(hidden)]
 pub fn is_displayable(character: char) -> bool {
     let is_bidi_control = matches!(character, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     !character.is_control() && !is_bidi_control

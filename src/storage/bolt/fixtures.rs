@@ -5,12 +5,12 @@ use zerocopy::{FromZeros, IntoBytes};
 use super::page::{self, BRANCH, BranchElement, Bucket, Header, LEAF, LeafElement, Meta};
 
 /// A page without its header: flags, element count, and the elements with their keys and values.
-pub struct RawPage(pub u16, pub u16, pub Vec<u8>);
+pub(crate) struct RawPage(pub u16, pub u16, pub Vec<u8>);
 
-pub type Pair<'a> = (&'a [u8], &'a [u8], u32);
+pub(crate) type Pair<'a> = (&'a [u8], &'a [u8], u32);
 
 /// Builds a leaf from keys, values and flags.
-pub fn leaf(pairs: &[Pair<'_>]) -> RawPage {
+pub(crate) fn leaf(pairs: &[Pair<'_>]) -> RawPage {
     let (mut elements, mut rest) = (Vec::new(), Vec::new());
     for (index, (key, value, flags)) in pairs.iter().enumerate() {
         let position = (pairs.len() - index) * size_of::<LeafElement>() + rest.len();
@@ -26,7 +26,7 @@ pub fn leaf(pairs: &[Pair<'_>]) -> RawPage {
     RawPage(LEAF, pairs.len() as u16, [elements, rest].concat())
 }
 
-pub fn branch(children: &[u64]) -> RawPage {
+pub(crate) fn branch(children: &[u64]) -> RawPage {
     let element = |child: &u64| BranchElement {
         position: (size_of::<BranchElement>() as u32).into(),
         key_bytes: 0.into(),
@@ -46,17 +46,17 @@ fn header(page: u64, RawPage(flags, count, _): &RawPage, overflow: u32) -> Heade
 }
 
 /// Returns the value of an inline bucket that consists of this page.
-pub fn inline(page: &RawPage) -> Vec<u8> {
+pub(crate) fn inline(page: &RawPage) -> Vec<u8> {
     let bucket = Bucket { root: 0.into(), sequence: 0.into() };
     [bucket.as_bytes(), header(0, page, 0).as_bytes(), &page.2].concat()
 }
 
-pub fn bucket(root: u64) -> Vec<u8> {
+pub(crate) fn bucket(root: u64) -> Vec<u8> {
     Bucket { root: root.into(), sequence: 0.into() }.as_bytes().to_vec()
 }
 
 /// Builds a file from these pages. The first, page 2, is the root of the tree of buckets.
-pub fn file(page_bytes: usize, raw_pages: &[RawPage]) -> Vec<u8> {
+pub(crate) fn file(page_bytes: usize, raw_pages: &[RawPage]) -> Vec<u8> {
     let mut pages = Vec::new();
     for page in raw_pages {
         let number = 2 + (pages.len() / page_bytes) as u64;

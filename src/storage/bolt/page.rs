@@ -7,13 +7,13 @@ pub const MAGIC: u32 = 0xED0C_DAED;
 pub const VERSION: u32 = 2;
 
 /// Page types, stored in the flags of the header.
-pub const BRANCH: u16 = 0x01;
-pub const LEAF: u16 = 0x02;
-pub const META: u16 = 0x04;
-pub const FREE_LIST: u16 = 0x10;
+pub(crate) const BRANCH: u16 = 0x01;
+pub(crate) const LEAF: u16 = 0x02;
+pub(crate) const META: u16 = 0x04;
+pub(crate) const FREE_LIST: u16 = 0x10;
 
 /// Flags a leaf element whose value is a bucket.
-pub const IS_BUCKET: u32 = 0x01;
+pub(crate) const IS_BUCKET: u32 = 0x01;
 
 /// The header of every page.
 #[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]

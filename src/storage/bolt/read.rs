@@ -169,7 +169,7 @@ impl<F: Read + Seek> BoltFile<F> {
 
     /// Verifies the checksum at the end of a saved snapshot. Returns whether there is one: etcd's own database file has
     /// none.
-    pub fn verify_checksum(&mut self) -> Result<bool, BoltError> {
+    pub(crate) fn verify_checksum(&mut self) -> Result<bool, BoltError> {
         match self.bytes % SECTOR_BYTES {
             0 => return Ok(false),
             CHECKSUM_BYTES => {}

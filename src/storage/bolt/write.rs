@@ -90,11 +90,7 @@ enum Part {
 
 impl File {
     /// Counts the pages without a temporary file. The time grows with the square of the number of keys.
-    pub fn new(state: &KvSnapshot) -> Result<File, StorageError> {
-        File::sorted_in_rounds(state, &|_, _| {})
-    }
-
-    /// Like [`File::new`]. `progress` receives the number of keys that were sorted, and their total.
+    /// `progress` receives the number of keys that were sorted, and their total.
     pub fn sorted_in_rounds(
         state: &KvSnapshot,
         progress: &dyn Fn(u64, u64),

@@ -27,7 +27,7 @@ use crate::storage::store::root::Tree;
 /// The right edge of a tree, where appends go. All pages from the root down to the leaf belong to the current
 /// transaction.
 #[derive(Clone, Copy)]
-pub struct Edge {
+pub(crate) struct Edge {
     /// The root, which identifies the tree.
     pub root: PageRef,
     /// The parent of the leaf, or `None` if the leaf is the root.
@@ -39,20 +39,20 @@ pub struct Edge {
 /// The edges of the two trees most recently appended to. In an eventually consistent store, writes append to two trees
 /// alternately.
 #[derive(Default)]
-pub struct Edges([Option<Edge>; 2]);
+pub(crate) struct Edges([Option<Edge>; 2]);
 
 impl Edges {
-    pub fn record(&mut self, edge: Edge) {
+    pub(crate) fn record(&mut self, edge: Edge) {
         let other = self.0.into_iter().flatten().find(|other| other.root != edge.root);
         self.0 = [Some(edge), other];
     }
 
     /// Drops the edges that contain the discarded page `at`.
-    pub fn invalidate(&mut self, at: PageRef) {
+    pub(crate) fn invalidate(&mut self, at: PageRef) {
         self.0 = self.0.map(|edge| edge.filter(|edge| !edge.contains(at)));
     }
 
-    pub fn for_root(&self, root: PageRef) -> Option<Edge> {
+    pub(crate) fn for_root(&self, root: PageRef) -> Option<Edge> {
         self.0.iter().flatten().find(|edge| edge.root == root).copied()
     }
 }
@@ -64,7 +64,7 @@ impl Edge {
 }
 
 /// Returns whether the edge of the tree under `root` is cached and `key` sorts after its last key.
-pub fn is_after_last_key(
+pub(crate) fn is_after_last_key(
     draft: &Draft,
     root: PageRef,
     key: &[u8],
@@ -78,7 +78,7 @@ pub fn is_after_last_key(
 
 /// Appends `cell`, whose key must satisfy [`is_after_last_key`], to the tree under `root`. Returns `false` if the fast
 /// path does not apply.
-pub fn append(
+pub(crate) fn append(
     draft: &mut Draft,
     root: PageRef,
     cell: &Cell<'_>,
@@ -97,7 +97,7 @@ pub fn append(
 }
 
 /// Appends entries with ascending keys to the last leaf for as long as they fit, if its edge is cached. Returns their number.
-pub fn fill_last_leaf<'v, K: AsRef<[u8]>>(
+pub(crate) fn fill_last_leaf<'v, K: AsRef<[u8]>>(
     draft: &mut Draft,
     tree: &mut Tree,
     entries: impl Iterator<Item = (K, &'v [u8])>,

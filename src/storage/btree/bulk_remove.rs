@@ -25,7 +25,7 @@ use crate::storage::pages::pager::Pages;
 use crate::storage::store::root::Tree;
 
 /// Removes all keys below `bound` and returns their number.
-pub fn trim(draft: &mut Draft, tree: &mut Tree, bound: &[u8]) -> Result<u64, StorageError> {
+pub(crate) fn trim(draft: &mut Draft, tree: &mut Tree, bound: &[u8]) -> Result<u64, StorageError> {
     let len_before = tree.len;
     while let Some(root) = tree.root {
         let guard = &pin();
@@ -89,7 +89,7 @@ fn trim_leaf(
 }
 
 /// Removes the keys from `first` to `end`, but only those in the leaf that covers `first`. Returns their number.
-pub fn remove_range(
+pub(crate) fn remove_range(
     draft: &mut Draft,
     tree: &mut Tree,
     first: &[u8],

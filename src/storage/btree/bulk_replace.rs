@@ -25,7 +25,7 @@ use crate::types::KeyRange;
 const MAX_RUN_LEAVES: usize = 32;
 
 /// The caller's decision about an entry.
-pub enum Decision {
+pub(crate) enum Decision {
     Keep,
     Replace,
     /// Keep the entry, and end the run.
@@ -33,7 +33,7 @@ pub enum Decision {
 }
 
 /// Implements `WriteTxn::replace_run`.
-pub fn replace_run(
+pub(crate) fn replace_run(
     draft: &mut Draft,
     tree: &mut Tree,
     range: &KeyRange,

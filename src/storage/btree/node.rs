@@ -44,9 +44,9 @@ mod summary;
 mod tests;
 mod validate;
 
-pub use self::cell::{Cell, Payload};
-pub use self::edit::NodeMut;
-pub use self::summary::{Summary, Totals};
+pub(crate) use self::cell::{Cell, Payload};
+pub(crate) use self::edit::NodeMut;
+pub(crate) use self::summary::{Summary, Totals};
 
 use crate::storage::migrate::formats::lower_remainder_limit;
 use crate::storage::pages::page::{HEADER_BYTES, PAGE_BYTES, PageRef, u16_at, u32_at};
@@ -58,11 +58,11 @@ pub const MAX_TREE_KEY_BYTES: usize = MAX_KEY_BYTES + 64;
 /// Maximum length of an inline value; larger ones get an overflow page. A one-page leaf holds two values of this length
 /// with keys of up to 64 bytes. With a lower limit, such values would get overflow pages that are half empty and must
 /// be written in addition to the leaf.
-pub const MAX_INLINE_VALUE_BYTES: usize =
+pub(crate) const MAX_INLINE_VALUE_BYTES: usize =
     (PAGE_BYTES - NODE_HEADER_BYTES) / 2 - (SLOT_BYTES + INLINE_CELL_BYTES + 64);
 
 /// Maximum length of the part of an out-of-line value that stays in the leaf.
-pub const MAX_VALUE_HEAD_BYTES: usize = u8::MAX as usize;
+pub(crate) const MAX_VALUE_HEAD_BYTES: usize = u8::MAX as usize;
 
 /// Maximum length of a value's remainder. Two of them share a leaf if their keys are short. A remainder that has a leaf
 /// to itself takes as much space as it would in the overflow page.
@@ -73,17 +73,17 @@ const MAX_REMAINDER_BYTES: usize = 1_984;
 const MAX_SPAN_WITH_REMAINDER: usize = 8;
 
 /// Bytes of a node before its slots.
-pub const NODE_HEADER_BYTES: usize = HEADER_BYTES + 8;
+pub(crate) const NODE_HEADER_BYTES: usize = HEADER_BYTES + 8;
 
 /// Maximum length of a node in pages. The largest node is a branch with three children, too few to be split, and keys
 /// of maximum length.
-pub const MAX_NODE_PAGES: u32 = (NODE_HEADER_BYTES
+pub(crate) const MAX_NODE_PAGES: u32 = (NODE_HEADER_BYTES
     + 3 * (SLOT_BYTES + BRANCH_CELL_BYTES + TOTALS_BYTES + MAX_TREE_KEY_BYTES))
     .div_ceil(PAGE_BYTES) as u32;
 
 /// Upper limit of a node's level. No file can reach it: a file has at most 2^32 pages, and every branch has at least
 /// two children.
-pub const MAX_LEVEL: u8 = 40;
+pub(crate) const MAX_LEVEL: u8 = 40;
 
 const COUNT_OFFSET: usize = 28;
 const HEAP_OFFSET: usize = 30;
@@ -118,46 +118,46 @@ impl Slot {
 
 /// A read-only view of a node.
 #[derive(Clone, Copy)]
-pub struct Node<'a> {
+pub(crate) struct Node<'a> {
     bytes: &'a [u8],
 }
 
 impl<'a> Node<'a> {
     /// Interprets a leaf or branch page as a node.
-    pub fn new(bytes: &'a [u8]) -> Node<'a> {
+    pub(crate) fn new(bytes: &'a [u8]) -> Node<'a> {
         Node { bytes }
     }
 
     #[inline]
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         u16_at(self.bytes, COUNT_OFFSET).into()
     }
 
     /// Returns the height above the leaves.
     #[inline]
-    pub fn level(&self) -> u8 {
+    pub(crate) fn level(&self) -> u8 {
         self.bytes[LEVEL_OFFSET]
     }
 
     #[inline]
-    pub fn is_leaf(&self) -> bool {
+    pub(crate) fn is_leaf(&self) -> bool {
         self.level() == 0
     }
 
     /// Returns whether this is a branch with only one child. No commit creates one, but the file compaction of release
     /// 0.4 did. It works like any other branch.
-    pub fn has_single_child(&self) -> bool {
+    pub(crate) fn has_single_child(&self) -> bool {
         !self.is_leaf() && self.count() == 1
     }
 
     /// Returns the common prefix of the keys.
     #[inline]
-    pub fn prefix(&self) -> &'a [u8] {
+    pub(crate) fn prefix(&self) -> &'a [u8] {
         &self.bytes[NODE_HEADER_BYTES..][..self.prefix_len()]
     }
 
     #[inline]
-    pub fn prefix_len(&self) -> usize {
+    pub(crate) fn prefix_len(&self) -> usize {
         u16_at(self.bytes, PREFIX_LEN_OFFSET).into()
     }
 
@@ -169,7 +169,7 @@ impl<'a> Node<'a> {
     }
 
     /// Returns the children of a branch, or the overflow pages of a leaf.
-    pub fn references(&self) -> impl Iterator<Item = PageRef> {
+    pub(crate) fn references(&self) -> impl Iterator<Item = PageRef> {
         (0..self.count()).filter_map(|slot| match self.payload(slot) {
             Payload::Child(page, _) | Payload::Overflow { page, .. } => Some(page),
             Payload::Inline(_) => None,
@@ -178,14 +178,14 @@ impl<'a> Node<'a> {
 
     /// Returns the child at `slot` of a branch.
     #[inline]
-    pub fn child(&self, slot: usize) -> PageRef {
+    pub(crate) fn child(&self, slot: usize) -> PageRef {
         debug_assert!(!self.is_leaf());
         PageRef::decode(&self.bytes[self.slot(slot).offset..])
     }
 
     /// Returns the payload of the cell at `slot`.
     #[inline]
-    pub fn payload(&self, slot: usize) -> Payload<'a> {
+    pub(crate) fn payload(&self, slot: usize) -> Payload<'a> {
         self.payload_of(&self.slot(slot))
     }
 
@@ -210,7 +210,7 @@ impl<'a> Node<'a> {
     }
 
     /// Appends the key at `slot` to `out`.
-    pub fn key_into(&self, slot: usize, out: &mut Vec<u8>) {
+    pub(crate) fn key_into(&self, slot: usize, out: &mut Vec<u8>) {
         if slot == 0 && !self.is_leaf() {
             return; // no lower bound, and thus no prefix
         }
@@ -222,7 +222,7 @@ impl<'a> Node<'a> {
 
     /// Returns the payload at `slot` of a leaf and writes its key to `key`, which must already start with the prefix.
     #[inline]
-    pub fn entry_into(&self, slot: usize, key: &mut Vec<u8>) -> Payload<'a> {
+    pub(crate) fn entry_into(&self, slot: usize, key: &mut Vec<u8>) -> Payload<'a> {
         let decoded_slot = self.slot(slot);
         key.truncate(self.prefix_len());
         if decoded_slot.suffix_len >= HEAD_BYTES {
@@ -235,14 +235,14 @@ impl<'a> Node<'a> {
     }
 
     /// Returns the key at `slot`.
-    pub fn key(&self, slot: usize) -> Vec<u8> {
+    pub(crate) fn key(&self, slot: usize) -> Vec<u8> {
         let mut key = Vec::with_capacity(self.prefix_len() + self.slot(slot).suffix_len);
         self.key_into(slot, &mut key);
         key
     }
 
     /// Returns all keys in one contiguous buffer.
-    pub fn keys(&self) -> Keys {
+    pub(crate) fn keys(&self) -> Keys {
         let key_bytes: usize =
             self.slots().iter().map(|slot| self.prefix_len() + decode_slot(slot).suffix_len).sum();
         let mut keys =
@@ -255,7 +255,7 @@ impl<'a> Node<'a> {
     }
 
     /// Returns all cells. `keys` must come from [`Node::keys`].
-    pub fn cells<'k>(self, keys: &'k Keys) -> impl Iterator<Item = Cell<'k>>
+    pub(crate) fn cells<'k>(self, keys: &'k Keys) -> impl Iterator<Item = Cell<'k>>
     where
         'a: 'k,
     {
@@ -264,24 +264,24 @@ impl<'a> Node<'a> {
 
     /// Returns the bytes that the node needs once compacted.
     #[inline]
-    pub fn used_bytes(&self) -> usize {
+    pub(crate) fn used_bytes(&self) -> usize {
         self.slots_start() + self.count() * SLOT_BYTES + (self.bytes.len() - self.heap_start())
             - self.dead()
     }
 
     /// Returns the size of the cell at `slot`, including its slot.
-    pub fn cell_size(&self, slot: usize) -> usize {
+    pub(crate) fn cell_size(&self, slot: usize) -> usize {
         let slot = self.slot(slot);
         SLOT_BYTES + self.cell_len(&slot)
     }
 
     /// Returns the offset in the page of the cell at `slot`.
-    pub fn cell_offset(&self, slot: usize) -> usize {
+    pub(crate) fn cell_offset(&self, slot: usize) -> usize {
         self.slot(slot).offset
     }
 
     /// Returns the number of unused bytes between the cells.
-    pub fn dead_bytes(&self) -> usize {
+    pub(crate) fn dead_bytes(&self) -> usize {
         self.dead()
     }
 
@@ -339,13 +339,13 @@ impl<'a> Node<'a> {
 }
 
 /// The full keys of a node.
-pub struct Keys {
+pub(crate) struct Keys {
     bytes: Vec<u8>,
     ends: Vec<usize>,
 }
 
 impl Keys {
-    pub fn get(&self, slot: usize) -> &[u8] {
+    pub(crate) fn get(&self, slot: usize) -> &[u8] {
         let start = slot.checked_sub(1).map_or(0, |before| self.ends[before]);
         &self.bytes[start..self.ends[slot]]
     }
@@ -393,7 +393,7 @@ fn stored_remainder_len(cell: &[u8]) -> usize {
 
 /// Returns how many bytes at the end of a body should stay in the leaf, because they would leave a page mostly empty.
 /// `format` is the version of the store's file.
-pub fn remainder_len(body_bytes: usize, format: u32) -> usize {
+pub(crate) fn remainder_len(body_bytes: usize, format: u32) -> usize {
     let max_bytes = lower_remainder_limit(format).unwrap_or(MAX_REMAINDER_BYTES);
     let bytes = HEADER_BYTES + body_bytes;
     match (bytes / PAGE_BYTES, bytes % PAGE_BYTES) {
@@ -403,12 +403,12 @@ pub fn remainder_len(body_bytes: usize, format: u32) -> usize {
 }
 
 /// Returns the length of the common prefix.
-pub fn common_prefix_len(left: &[u8], right: &[u8]) -> usize {
+pub(crate) fn common_prefix_len(left: &[u8], right: &[u8]) -> usize {
     left.iter().zip(right).take_while(|(a, b)| a == b).count()
 }
 
 /// Returns the prefix length of a node built from these sorted cells.
-pub fn prefix_len_of(level: u8, cells: &[Cell<'_>]) -> usize {
+pub(crate) fn prefix_len_of(level: u8, cells: &[Cell<'_>]) -> usize {
     // A branch stores its first key as empty, whatever key the cell has.
     match &cells[usize::from(level > 0).min(cells.len())..] {
         [] => 0,
@@ -418,7 +418,7 @@ pub fn prefix_len_of(level: u8, cells: &[Cell<'_>]) -> usize {
 }
 
 /// Returns the size of a node built from these sorted cells.
-pub fn node_bytes(level: u8, cells: &[Cell<'_>]) -> usize {
+pub(crate) fn node_bytes(level: u8, cells: &[Cell<'_>]) -> usize {
     let prefix_len = prefix_len_of(level, cells);
     let mut bytes = NODE_HEADER_BYTES + prefix_len;
     for (slot, cell) in cells.iter().enumerate() {
@@ -431,7 +431,7 @@ pub fn node_bytes(level: u8, cells: &[Cell<'_>]) -> usize {
 
 /// Returns the shortest string `s` with `left < s <= right`, which separates two adjacent leaves in their parent
 /// (suffix truncation).
-pub fn shortest_separator<'a>(left: &[u8], right: &'a [u8]) -> &'a [u8] {
+pub(crate) fn shortest_separator<'a>(left: &[u8], right: &'a [u8]) -> &'a [u8] {
     debug_assert!(left < right);
     &right[..common_prefix_len(left, right) + 1]
 }

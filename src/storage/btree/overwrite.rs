@@ -31,7 +31,7 @@ pub(crate) struct KeepRequest {
 
 impl KeepRequest {
     /// Leaves the remainder with the draft until another entry takes the body.
-    pub fn register(self, draft: &mut Draft) -> KeptBody {
+    pub(crate) fn register(self, draft: &mut Draft) -> KeptBody {
         if !self.remainder.is_empty() {
             draft.kept_remainders.insert(self.body.page, self.remainder);
         }
@@ -56,13 +56,13 @@ impl KeptBody {
 
 /// The part of a value after its head: either new bytes, or the overflow page of an overwritten value.
 #[derive(Clone, Copy)]
-pub enum Body<'a> {
+pub(crate) enum Body<'a> {
     Bytes(&'a [u8]),
     Kept(KeptBody),
 }
 
 impl Body<'_> {
-    pub fn len_bytes(&self) -> usize {
+    pub(crate) fn len_bytes(&self) -> usize {
         match self {
             Body::Bytes(bytes) => bytes.len(),
             Body::Kept(kept_body) => kept_body.len_bytes,
@@ -89,7 +89,7 @@ impl Present<'_> {
     ///
     /// The page is kept only if the body alone is too large to be inline. The other entry then needs an overflow page
     /// however short its own head is.
-    pub fn keep_body(&self) -> bool {
+    pub(crate) fn keep_body(&self) -> bool {
         let Payload::Overflow { head, len_bytes, page, remainder } = self.payload else {
             return false;
         };
@@ -106,7 +106,7 @@ impl Present<'_> {
 }
 
 /// The result of a put.
-pub struct PutResult {
+pub(crate) struct PutResult {
     /// Whether the key existed.
     pub was_present: bool,
     /// The overflow page that [`Present::keep_body`] kept.

@@ -16,14 +16,18 @@ pub const PREFETCH_KEYS: usize = 16;
 
 /// Prefetches the path to each of `keys` into the CPU cache. For a leaf, it prefetches only the part that a search
 /// reads: prefetching the rest would not speed up the copy that the write makes.
-pub fn prefetch(pages: &impl Pages, tree: Tree, keys: &[&[u8]]) -> Result<(), StorageError> {
+pub(crate) fn prefetch(pages: &impl Pages, tree: Tree, keys: &[&[u8]]) -> Result<(), StorageError> {
     let Some(root) = tree.root else { return Ok(()) };
     let nodes = &mut [root; PREFETCH_KEYS][..keys.len().min(PREFETCH_KEYS)];
     descend(pages, nodes, keys, |at| pages.prefetch(at, false))
 }
 
 /// Starts the disk reads of the nodes on the paths to `keys`. Waits for the branches, but not for the leaves.
-pub fn read_ahead(pages: &impl Pages, tree: Tree, keys: &[&[u8]]) -> Result<(), StorageError> {
+pub(crate) fn read_ahead(
+    pages: &impl Pages,
+    tree: Tree,
+    keys: &[&[u8]],
+) -> Result<(), StorageError> {
     let Some(root) = tree.root else { return Ok(()) };
     descend(pages, &mut vec![root; keys.len()], keys, |at| pages.read_ahead(at))
 }

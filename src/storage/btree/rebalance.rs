@@ -25,7 +25,7 @@ use crate::storage::pages::pager::Pages;
 use crate::storage::store::root::Tree;
 
 /// A node that uses fewer bytes is merged with a sibling.
-pub const UNDERFULL_BYTES: usize = PAGE_BYTES / 3;
+pub(crate) const UNDERFULL_BYTES: usize = PAGE_BYTES / 3;
 
 /// Maximum average fill of two leaves after their cells were redistributed between them. Above it the full leaf is
 /// split instead, because fuller leaves would soon split anyway.
@@ -41,7 +41,7 @@ struct ChangeResult {
 }
 
 /// Puts (`Some`) or removes (`None`) a cell, restructuring the tree as necessary. Returns whether the key existed.
-pub fn put_or_remove(
+pub(crate) fn put_or_remove(
     draft: &mut Draft,
     tree: &mut Tree,
     root: PageRef,
@@ -57,7 +57,7 @@ pub fn put_or_remove(
 
 /// Builds a single root from the nodes that replace a root at `level`. Adds levels above multiple nodes, and removes
 /// root branches with a single child.
-pub fn build_root(
+pub(crate) fn build_root(
     draft: &mut Draft,
     mut level: u8,
     mut replacement: Replacement,
@@ -152,7 +152,7 @@ fn change_leaf(
 }
 
 /// Replaces the child at `slot` of the branch `at` with `replacement`.
-pub fn replace_child(
+pub(crate) fn replace_child(
     draft: &mut Draft,
     at: PageRef,
     slot: usize,
@@ -244,7 +244,7 @@ fn redistribute(
 }
 
 /// Replaces the children in `slots` of the branch `at` with `replacement`.
-pub fn replace_children(
+pub(crate) fn replace_children(
     draft: &mut Draft,
     at: PageRef,
     slots: Range<usize>,
@@ -284,7 +284,7 @@ fn remove_child(
 
 /// Merges the child at `slot` of the branch `at` with a sibling, if it is underfull and both fit in one page. If they
 /// do not fit, a branch with a single child is rebalanced with its sibling instead.
-pub fn merge_if_underfull(
+pub(crate) fn merge_if_underfull(
     draft: &mut Draft,
     at: PageRef,
     slot: usize,
@@ -340,7 +340,7 @@ fn child_cells<'k>(draft: &Draft, nodes: &'k [(Vec<u8>, PageRef)]) -> Vec<Cell<'
 
 /// Replaces the cells in `slots` of the node `at` with `new`. Edits in place if the result fits in a page, and
 /// otherwise rebuilds the node as one or more nodes.
-pub fn splice(
+pub(crate) fn splice(
     draft: &mut Draft,
     at: PageRef,
     slots: Range<usize>,

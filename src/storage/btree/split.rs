@@ -22,32 +22,32 @@ use crate::storage::pages::pager::Pages;
 
 /// The nodes that replace one node, in key order. Each but the first comes with the separator that precedes it. `first`
 /// is `None` if the node became empty.
-pub struct Replacement {
+pub(crate) struct Replacement {
     pub first: Option<PageRef>,
     pub rest: Vec<(Vec<u8>, PageRef)>,
 }
 
 impl Replacement {
     /// Creates a replacement that consists of a single node.
-    pub fn single(at: PageRef) -> Replacement {
+    pub(crate) fn single(at: PageRef) -> Replacement {
         Replacement { first: Some(at), rest: Vec::new() }
     }
 
     /// Returns the node if there is exactly one.
-    pub fn as_single(&self) -> Option<PageRef> {
+    pub(crate) fn as_single(&self) -> Option<PageRef> {
         self.first.filter(|_| self.rest.is_empty())
     }
 }
 
 /// Copies of adjacent nodes of one level. Building new nodes from their cells borrows the draft mutably, so the cells
 /// cannot be borrowed from the originals, which the draft owns.
-pub struct NodeCopies {
+pub(crate) struct NodeCopies {
     pages: Vec<Vec<u8>>,
     keys: Vec<Keys>,
 }
 
 impl NodeCopies {
-    pub fn new(
+    pub(crate) fn new(
         draft: &Draft,
         nodes: &[PageRef],
         level: u8,
@@ -60,7 +60,7 @@ impl NodeCopies {
     }
 
     /// Returns the cells of all the nodes, in order.
-    pub fn cells(&self) -> Vec<Cell<'_>> {
+    pub(crate) fn cells(&self) -> Vec<Cell<'_>> {
         let nodes = self.pages.iter().map(|page| Node::new(page));
         let count: usize = nodes.clone().map(|node| node.count()).sum();
         let mut cells = Vec::with_capacity(count + 1); // callers usually add one
@@ -70,7 +70,7 @@ impl NodeCopies {
 }
 
 /// Builds new nodes from `cells`. `is_append` means that the last cell is new and more are likely to follow it.
-pub fn build(
+pub(crate) fn build(
     draft: &mut Draft,
     level: u8,
     cells: &[Cell<'_>],
@@ -81,7 +81,7 @@ pub fn build(
 }
 
 /// Builds one new node from each range of `cells` in `ranges`.
-pub fn build_ranges(
+pub(crate) fn build_ranges(
     draft: &mut Draft,
     level: u8,
     cells: &[Cell<'_>],
@@ -110,7 +110,7 @@ pub fn build_ranges(
 
 /// Partitions `cells` into ranges that each fit in one page. A range stays larger if splitting it would leave a node
 /// with too few cells: a leaf needs one, a branch two.
-pub fn partition(cells: &[Cell<'_>], level: u8, is_append: bool) -> Vec<Range<usize>> {
+pub(crate) fn partition(cells: &[Cell<'_>], level: u8, is_append: bool) -> Vec<Range<usize>> {
     let min_cells = if level == 0 { 1 } else { 2 };
     let mut ranges = Vec::new();
     let mut pending = vec![(0..cells.len(), is_append)];

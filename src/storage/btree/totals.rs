@@ -17,7 +17,7 @@ use crate::storage::store::root::Tree;
 use crate::types::KeyRange;
 
 /// Returns the totals of `range`, from one descent to each of its ends. Returns `None` if a cell between them has no totals.
-pub fn of_range(
+pub(crate) fn of_range(
     pages: &impl Pages,
     tree: Tree,
     range: &KeyRange,
@@ -62,7 +62,7 @@ fn sum_between(
 }
 
 /// Computes the totals of the nodes that the transaction has modified. Reads no other pages.
-pub fn update(draft: &mut Draft, tree: Tree) -> Result<(), StorageError> {
+pub(crate) fn update(draft: &mut Draft, tree: Tree) -> Result<(), StorageError> {
     match tree.root {
         Some(root) if draft.is_fresh(root) && draft.new_summary == Summary::Pending => {
             update_node(draft, root, &pin()).map(drop)

@@ -6,19 +6,19 @@ use rand::{Rng, SeedableRng};
 
 use super::*;
 
-pub fn random_bytes(seed: u64, len: usize) -> Bytes {
+pub(crate) fn random_bytes(seed: u64, len: usize) -> Bytes {
     let mut bytes = vec![0; len];
     StdRng::seed_from_u64(seed).fill_bytes(&mut bytes);
     bytes.into()
 }
 
 /// Returns 16 random bytes as text.
-pub fn secret(seed: u64) -> String {
+pub(crate) fn secret(seed: u64) -> String {
     random_bytes(seed, 16).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Returns a value that shrinks a little on its own, and much more with a dictionary.
-pub fn session(number: u64) -> Bytes {
+pub(crate) fn session(number: u64) -> Bytes {
     let fields = (0..16).map(|field| format!("\"field\":\"{}\",", secret(u64::MAX - field)));
     format!("{{\"nonce\":\"{}\",{}}}", secret(number), String::from_iter(fields)).into()
 }

@@ -15,8 +15,8 @@ use crate::storage::migrate::formats::Formats;
 use crate::storage::pages::page::{HEADER_BYTES, PAGE_BYTES};
 
 /// The most bytes that are sampled in total, and of each value.
-pub const MAX_SAMPLE_BYTES: usize = 1 << 20;
-pub const MAX_VALUE_SAMPLE_BYTES: usize = 16 << 10;
+pub(crate) const MAX_SAMPLE_BYTES: usize = 1 << 20;
+pub(crate) const MAX_VALUE_SAMPLE_BYTES: usize = 16 << 10;
 
 const MIN_SAMPLES: usize = 10;
 
@@ -45,7 +45,7 @@ const ID_RANGE: std::ops::Range<usize> = 4..8;
 
 /// Trains a dictionary for a store with about `value_count` values like `samples`, which are in random order. Returns `None` if
 /// none is worthwhile.
-pub fn train(samples: &[Bytes], value_count: u64, id: DictionaryId) -> Option<Vec<u8>> {
+pub(crate) fn train(samples: &[Bytes], value_count: u64, id: DictionaryId) -> Option<Vec<u8>> {
     if samples.len() < MIN_SAMPLES {
         return None;
     }

@@ -123,13 +123,11 @@ impl MemDisk {
     }
 
     /// Makes interrupted writes stop only at multiples of `bytes`, instead of at any byte.
-    #[doc(hidden)]
     pub fn set_write_unit(&self, bytes: usize) {
         self.lock().write_unit = bytes;
     }
 
     /// Returns the names of all files. Unlike a listing, this is no call that can fail or cut the power.
-    #[doc(hidden)]
     pub fn file_names(&self) -> Vec<String> {
         self.lock().names.live().keys().cloned().collect()
     }
@@ -187,7 +185,6 @@ impl MemDisk {
     }
 
     /// Returns false once a power cut planned by [`MemDisk::cut_power_after`] has happened.
-    #[doc(hidden)]
     pub fn has_power(&self) -> bool {
         let state = self.lock();
         state.power_off_at.is_none_or(|at| state.calls < at)
@@ -221,7 +218,6 @@ impl MemDisk {
     }
 
     /// Sets the result of [`Disk::free_files`]. The disk does not enforce it.
-    #[doc(hidden)]
     pub fn report_free_files(&self, files: u64) {
         self.lock().free_files = Some(files);
     }

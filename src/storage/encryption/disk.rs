@@ -35,7 +35,7 @@ pub(super) struct Header {
 
 impl Header {
     /// Reads the header of a file, or returns `None` if the file is empty or in plaintext.
-    pub fn read(file: &dyn DiskFile) -> io::Result<Option<Header>> {
+    pub(crate) fn read(file: &dyn DiskFile) -> io::Result<Option<Header>> {
         if file.len()? <= HEADER_BYTES {
             return Ok(None);
         }

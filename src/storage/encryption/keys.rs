@@ -54,7 +54,7 @@ impl Key {
     }
 
     /// Derives the key for one purpose and one salt.
-    pub fn derive(&self, purpose: &'static str, salt: &Salt) -> [u8; KEY_BYTES] {
+    pub(crate) fn derive(&self, purpose: &'static str, salt: &Salt) -> [u8; KEY_BYTES] {
         blake3::Hasher::new_derive_key(purpose).update(&self.secret).update(salt).finalize().into()
     }
 }

@@ -22,18 +22,18 @@ pub(super) struct Xts {
 }
 
 impl Xts {
-    pub fn new(data_key: [u8; 32], tweak_key: [u8; 32]) -> Xts {
+    pub(crate) fn new(data_key: [u8; 32], tweak_key: [u8; 32]) -> Xts {
         Xts { data: Aes256::new(&data_key.into()), tweak: Aes256Enc::new(&tweak_key.into()) }
     }
 
     /// Encrypts the whole blocks that belong at `offset`. A whole batch of zeros, which is preallocated space, stays
     /// as it is.
-    pub fn encrypt(&self, offset: u64, bytes: &mut [u8]) {
+    pub(crate) fn encrypt(&self, offset: u64, bytes: &mut [u8]) {
         self.transform(offset, bytes, false);
     }
 
     /// Decrypts the whole blocks that were read at `offset`. A block of zeros was never written, and stays as it is.
-    pub fn decrypt(&self, offset: u64, bytes: &mut [u8]) {
+    pub(crate) fn decrypt(&self, offset: u64, bytes: &mut [u8]) {
         self.transform(offset, bytes, true);
     }
 

@@ -41,7 +41,6 @@ fn owner_key(id: LeaseId) -> Vec<u8> {
 }
 
 impl KvSnapshot {
-    #[doc(hidden)]
     pub fn access(&self) -> Result<Arc<Access>, StorageError> {
         load(&self.snapshot)
     }

@@ -24,19 +24,16 @@ pub(in crate::storage) const REVISION_CEILING: &[u8] = b"revision-ceiling";
 
 impl KvSnapshot {
     /// Returns whether no key has changed since this store was restored from a backup or recovered.
-    #[doc(hidden)]
     pub fn is_at_first_revision(&self) -> Result<bool, StorageError> {
         let stored = self.snapshot.get(SYSTEM, REVISION_CEILING)?;
         Ok(stored.is_some_and(|bytes| bytes.starts_with(&self.revision().to_le_bytes())))
     }
 
-    #[doc(hidden)]
     pub fn predecessors(&self) -> Result<Option<Bytes>, StorageError> {
         self.snapshot.get(SYSTEM, PREDECESSORS)
     }
 
     /// Returns whether this recovered cluster replaces its predecessors, if that has been recorded.
-    #[doc(hidden)]
     pub fn is_successor(&self) -> Result<Option<bool>, StorageError> {
         Ok(self.snapshot.get(SYSTEM, RECOVERY_DECISION)?.map(|stored| *stored == [1]))
     }

@@ -24,11 +24,11 @@ const ROUND_BYTES: usize = 32 * 1024 * 1024;
 
 /// A function that computes a record's encoded size from its key, the record without its value, and the length of the
 /// value.
-pub type Measure = fn(&[u8], &Record, usize) -> usize;
+pub(crate) type Measure = fn(&[u8], &Record, usize) -> usize;
 
 /// A record's key and last change, with the size that `Measure` returned.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MeasuredRecord {
+pub(crate) struct MeasuredRecord {
     pub change: ChangeId,
     pub key: Key,
     pub len_bytes: usize,
@@ -47,7 +47,7 @@ impl MeasuredRecord {
 }
 
 /// An iterator over records in change order. It stops after the first error.
-pub struct ByChange {
+pub(crate) struct ByChange {
     state: KvSnapshot,
     measure: Measure,
     pub(super) round_bytes: usize,
@@ -68,7 +68,7 @@ struct SortEntry {
 
 impl KvSnapshot {
     /// Returns all records in the order of their last modification.
-    pub fn by_change(&self, measure: Measure) -> ByChange {
+    pub(crate) fn by_change(&self, measure: Measure) -> ByChange {
         let next_round = Some(ChangeId { revision: 0, ordinal: 0 });
         let (pending, keys) = (Vec::new(), Vec::new());
         ByChange {

@@ -20,7 +20,7 @@ const DELETE: u8 = 2;
 const EXPIRE: u8 = 3;
 
 /// The length of the fields before the replaced record.
-pub const FIXED_BYTES: usize = 1 + 2;
+pub(crate) const FIXED_BYTES: usize = 1 + 2;
 
 /// The maximum length of the head of a stored value.
 const MAX_HEAD_BYTES: usize = 255;
@@ -49,7 +49,7 @@ pub struct ChangeId {
 }
 
 impl ChangeId {
-    pub const ENCODED_BYTES: usize = 12;
+    pub(crate) const ENCODED_BYTES: usize = 12;
 
     /// Returns the id of the change that wrote `stored`, which may be a current or a replaced record.
     pub fn of(stored: &StoredRecord) -> ChangeId {
@@ -90,21 +90,26 @@ impl ChangeId {
 
 /// A decoded change. The replaced record has its value only if `KvSnapshot::change` returned it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ChangeEntry<K> {
+pub(crate) struct ChangeEntry<K> {
     pub kind: ChangeKind,
     pub key: K,
     pub replaced: Option<StoredRecord>,
 }
 
 /// Returns the length of the change that replaces a record of `stored_len` bytes.
-pub fn change_len(key: &[u8], stored_len: usize) -> u64 {
+pub(crate) fn change_len(key: &[u8], stored_len: usize) -> u64 {
     (FIXED_BYTES + key.len() + stored_len) as u64
 }
 
 /// Estimates the additional disk space for the change that deletes a record of `record_len` plain bytes, of which `value_len` are
 /// its value. The result decides whether history records a write, which all nodes must agree on, so it must not change within a
 /// protocol level.
-pub fn disk_cost(key: &[u8], record_len: usize, value_len: usize, metadata: &KvMetadata) -> u64 {
+pub(crate) fn disk_cost(
+    key: &[u8],
+    record_len: usize,
+    value_len: usize,
+    metadata: &KvMetadata,
+) -> u64 {
     const OVERHEAD_BYTES: usize = 64;
     const MIN_MOVED_BYTES: usize = 4_096;
     let may_be_compressed = metadata.rules().compresses_values;
@@ -122,12 +127,12 @@ pub fn disk_cost(key: &[u8], record_len: usize, value_len: usize, metadata: &KvM
 /// Returns whether `key` fits into the head of its change, after a record head of this length. The body is then only the replaced
 /// value, whose overflow pages can be moved to the change without copying.
 #[inline]
-pub fn key_fits_head(key: &[u8], record_head_len: usize) -> bool {
+pub(crate) fn key_fits_head(key: &[u8], record_head_len: usize) -> bool {
     FIXED_BYTES + record_head_len.max(MAX_RECORD_HEAD_BYTES) + key.len() <= MAX_HEAD_BYTES
 }
 
 /// The position of the replaced record in a stored change.
-pub struct ReplacedSpan<'a> {
+pub(crate) struct ReplacedSpan<'a> {
     pub key_len: usize,
     /// The bytes that begin with the record's head.
     pub head: &'a [u8],
@@ -137,7 +142,7 @@ pub struct ReplacedSpan<'a> {
 
 /// Locates the replaced record in a change of `stored_len` bytes that begins with `head`.
 #[inline]
-pub fn replaced_span(head: &[u8], stored_len: usize) -> Option<ReplacedSpan<'_>> {
+pub(crate) fn replaced_span(head: &[u8], stored_len: usize) -> Option<ReplacedSpan<'_>> {
     let (&[kind, low, high], head) = head.split_first_chunk()?;
     let key_len = usize::from(u16::from_le_bytes([low, high]));
     let stored_len = stored_len.checked_sub(FIXED_BYTES + key_len)?;
@@ -146,13 +151,13 @@ pub fn replaced_span(head: &[u8], stored_len: usize) -> Option<ReplacedSpan<'_>>
 
 /// Returns by how much a change would be longer without compression.
 #[inline]
-pub fn saved_bytes(head: &[u8], stored_len: usize) -> usize {
+pub(crate) fn saved_bytes(head: &[u8], stored_len: usize) -> usize {
     replaced_span(head, stored_len).map_or(0, |it| record_head::saved_bytes(it.head, it.stored_len))
 }
 
 /// Appends a delete of the record with the encoded `record_head`, up to its value. Returns the length of the change's head.
 #[inline]
-pub fn append_delete(out: &mut Vec<u8>, key: &[u8], record_head: &[u8]) -> usize {
+pub(crate) fn append_delete(out: &mut Vec<u8>, key: &[u8], record_head: &[u8]) -> usize {
     let [low, high] = (key.len() as u16).to_le_bytes();
     out.extend_from_slice(&[DELETE, low, high]);
     out.extend_from_slice(record_head);
@@ -163,7 +168,7 @@ pub fn append_delete(out: &mut Vec<u8>, key: &[u8], record_head: &[u8]) -> usize
 }
 
 /// The record that a change replaces.
-pub struct Replaced<'a> {
+pub(crate) struct Replaced<'a> {
     /// The record without its value.
     pub stored: StoredRecord,
     /// See [`EncodedValue::plain_len`].
@@ -172,7 +177,7 @@ pub struct Replaced<'a> {
 }
 
 /// The stored value of a replaced record.
-pub enum ReplacedValue<'a> {
+pub(crate) enum ReplacedValue<'a> {
     /// A value in the leaf.
     Inline(&'a [u8]),
     Overflow(Bytes),
@@ -182,7 +187,7 @@ pub enum ReplacedValue<'a> {
 
 /// A reusable buffer that encodes a change into its two stored parts, head and body.
 #[derive(Default)]
-pub struct ChangeBuffer {
+pub(crate) struct ChangeBuffer {
     /// The head of the replaced record.
     record_head: Vec<u8>,
     head: Vec<u8>,
@@ -193,7 +198,7 @@ pub struct ChangeBuffer {
 
 impl ChangeBuffer {
     /// Encodes a change, overwriting the previous one. A large value is copied only if its key is long.
-    pub fn encode(&mut self, kind: ChangeKind, key: &[u8], replaced: Option<Replaced<'_>>) {
+    pub(crate) fn encode(&mut self, kind: ChangeKind, key: &[u8], replaced: Option<Replaced<'_>>) {
         self.record_head.clear();
         self.head.clear();
         self.body.clear();
@@ -223,17 +228,19 @@ impl ChangeBuffer {
         }
     }
 
-    pub fn head(&self) -> &[u8] {
+    pub(crate) fn head(&self) -> &[u8] {
         &self.head
     }
 
-    pub fn body(&self) -> &[u8] {
+    pub(crate) fn body(&self) -> &[u8] {
         if self.overflow.is_empty() { &self.body } else { &self.overflow }
     }
 }
 
 /// Parses a whole change into its fields and the stored value of the replaced record. Both share the buffers of `stored`.
-pub fn parse_change(stored: StoredValue) -> Result<(ChangeEntry<Bytes>, EncodedValue), BadBytes> {
+pub(crate) fn parse_change(
+    stored: StoredValue,
+) -> Result<(ChangeEntry<Bytes>, EncodedValue), BadBytes> {
     let StoredValue { mut head, mut body } = stored;
     let plain_len = replaced_span(&head, head.len() + body.len())
         .and_then(|it| record_head::plain_len(it.head));
@@ -251,13 +258,13 @@ pub fn parse_change(stored: StoredValue) -> Result<(ChangeEntry<Bytes>, EncodedV
 }
 
 /// Returns the key of a change, without decoding its value.
-pub fn decode_key(stored: StoredValue) -> Result<Bytes, BadBytes> {
+pub(crate) fn decode_key(stored: StoredValue) -> Result<Bytes, BadBytes> {
     Ok(parse_change(stored)?.0.key)
 }
 
 /// Decodes the part of a change that is in the leaf. The value is omitted, and so is a key that is stored with the
 /// value.
-pub fn decode_change_head(mut head: &[u8]) -> Result<ChangeEntry<Option<&[u8]>>, BadBytes> {
+pub(crate) fn decode_change_head(mut head: &[u8]) -> Result<ChangeEntry<Option<&[u8]>>, BadBytes> {
     let (kind, key_len, replaced) = decode_fixed(&mut head)?;
     Ok(ChangeEntry { kind, key: head.get(..key_len), replaced })
 }

@@ -138,7 +138,6 @@ impl KvSnapshot {
     }
 
     /// Like [`KvSnapshot::changes_from`], for a caller whose filter wants exactly the keys of `range`.
-    #[doc(hidden)]
     pub fn changes_of(
         &self,
         range: &KeyRange,
@@ -257,7 +256,6 @@ impl Changes {
     }
 
     /// Returns whether all remaining changes are known without a further scan.
-    #[doc(hidden)]
     pub fn has_scanned_all(&self) -> bool {
         self.is_exhausted
     }

@@ -51,7 +51,6 @@ impl Kv {
 
     /// Works like [`Kv::apply`], but stops after a log entry if a checkpoint may be due or readers have waited long enough.
     /// Only the applied entries get outcomes.
-    #[doc(hidden)]
     pub fn apply_some(&mut self, entries: &[Entry]) -> Result<Vec<Outcome>, StorageError> {
         let (mut outcomes, mut end) = (Vec::new(), entries.len());
         loop {
@@ -75,7 +74,6 @@ impl Kv {
     }
 
     /// Calls `listener` with new access rules before readers can see any write that follows them in the log.
-    #[doc(hidden)]
     pub fn on_access_change(&mut self, listener: impl Fn(&Arc<Access>) + Send + Sync + 'static) {
         self.access_listener = Box::new(listener);
     }

@@ -83,14 +83,12 @@ impl KvSnapshot {
     }
 
     /// Returns when the next `Operation::ExpireWithGrace` with this grace period has work to do, by the log clock.
-    #[doc(hidden)]
     pub fn next_deadline_with_grace_ms(&self, grace_ms: u64) -> Result<Option<u64>, StorageError> {
         Ok(self.first_deadlines(grace_ms)?.iter().map(|deadline| deadline.due_ms).min())
     }
 
     /// Returns when the next lease expires, by the log clock. Only the first entry of each section is examined, so a
     /// lease that follows a record in the first section is not found.
-    #[doc(hidden)]
     pub fn next_lease_deadline_ms(&self) -> Result<Option<u64>, StorageError> {
         let first = self.first_deadlines(0)?;
         let leases = first.iter().filter(|first| matches!(first.subject, Subject::Lease(_)));

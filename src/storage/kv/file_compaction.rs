@@ -11,13 +11,11 @@ impl Kv {
     }
 
     /// Returns whether the data has not shrunk, so that further writes may use the free pages again.
-    #[doc(hidden)]
     pub fn can_compaction_wait(&self) -> bool {
         self.store.can_compaction_wait()
     }
 
     /// Returns whether the file is known to have a branch with a single child, which a file compaction repairs.
-    #[doc(hidden)]
     pub fn needs_repair(&self) -> bool {
         self.store.needs_repair()
     }
@@ -38,7 +36,6 @@ impl Kv {
     }
 
     /// Makes the next step begin a new compaction, which first waits until everything committed so far is durable.
-    #[doc(hidden)]
     pub fn restart_compaction(&mut self) {
         self.store.restart_compaction();
     }

@@ -26,7 +26,7 @@ pub(crate) const INCARNATIONS: &[u8] = b"incarnations";
 pub(crate) const RETIRED_NAMES: &[u8] = b"retired-names";
 
 /// Maximum incarnations that are kept. Current members are never evicted.
-pub const KNOWN_INCARNATIONS: usize = 256;
+pub(crate) const KNOWN_INCARNATIONS: usize = 256;
 
 /// The size of one list entry: node_id u64 · is_member u8. Entries are stored in order of admission.
 const ENCODED_BYTES: usize = 8 + 1;
@@ -82,14 +82,12 @@ fn lines(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 impl KvSnapshot {
     /// Returns whether an operator has removed a member of this name. It may have been added again.
-    #[doc(hidden)]
     pub fn is_name_retired(&self, name: &str) -> Result<bool, StorageError> {
         let stored = self.snapshot.get(SYSTEM, RETIRED_NAMES)?.unwrap_or_default();
         Ok(lines(&stored).any(|retired| retired == name.as_bytes()))
     }
 
     /// Returns the number of current and former members that are known.
-    #[doc(hidden)]
     pub fn incarnation_count(&self) -> Result<usize, StorageError> {
         Ok(self
             .snapshot

@@ -147,7 +147,7 @@ impl KvMetadata {
     }
 
     /// Records that a change of `revision`, and all changes before it, have been removed.
-    pub fn trim_to(&mut self, revision: Revision) {
+    pub(crate) fn trim_to(&mut self, revision: Revision) {
         if revision > self.trimmed {
             self.trimmed = revision;
             (self.is_compacted, self.has_leftover) = (false, false);
@@ -182,12 +182,12 @@ pub(super) fn lease_id(number: u64) -> Result<LeaseId, BadBytes> {
 }
 
 /// Returns a key of the session age index, which sorts oldest first.
-pub fn age_key(used_at: u64, client: &str) -> Vec<u8> {
+pub(crate) fn age_key(used_at: u64, client: &str) -> Vec<u8> {
     [&used_at.to_be_bytes()[..], client.as_bytes()].concat()
 }
 
 /// Returns the client name in a key of the session age index.
-pub fn age_client(key: &[u8]) -> Result<&[u8], BadBytes> {
+pub(crate) fn age_client(key: &[u8]) -> Result<&[u8], BadBytes> {
     key.get(8..).ok_or(BadBytes("a session age key is too short"))
 }
 
@@ -200,7 +200,7 @@ pub enum Due<'a> {
 }
 
 /// Returns a key of the deadline index, which sorts earliest first.
-pub fn deadline_key(deadline_ms: u64, due: Due<'_>) -> Vec<u8> {
+pub(crate) fn deadline_key(deadline_ms: u64, due: Due<'_>) -> Vec<u8> {
     let deadline = deadline_ms.to_be_bytes();
     match due {
         Due::Record(key) => [&deadline[..], &[SUBJECT_RECORD], key].concat(),
@@ -209,7 +209,7 @@ pub fn deadline_key(deadline_ms: u64, due: Due<'_>) -> Vec<u8> {
 }
 
 /// Splits a key of the deadline index into the deadline and its subject.
-pub fn split_deadline(bytes: &[u8]) -> Result<(u64, Due<'_>), BadBytes> {
+pub(crate) fn split_deadline(bytes: &[u8]) -> Result<(u64, Due<'_>), BadBytes> {
     let (deadline, due) = bytes.split_first_chunk().ok_or(BadBytes("a deadline is too short"))?;
     let due = match due.split_first() {
         Some((&SUBJECT_RECORD, key)) => Due::Record(key),
@@ -220,7 +220,7 @@ pub fn split_deadline(bytes: &[u8]) -> Result<(u64, Due<'_>), BadBytes> {
 }
 
 /// Encodes a lease id as a key of the `LEASES` tree, which is also its key prefix in `LEASE_KEYS`.
-pub fn encode_lease_id(id: LeaseId) -> [u8; 8] {
+pub(crate) fn encode_lease_id(id: LeaseId) -> [u8; 8] {
     id.number().to_be_bytes()
 }
 
@@ -230,17 +230,17 @@ fn decode_lease_id(bytes: &[u8]) -> Result<LeaseId, BadBytes> {
 }
 
 /// Returns the key in the `LEASE_KEYS` tree that attaches `key` to a lease.
-pub fn lease_key(id: LeaseId, key: &[u8]) -> Vec<u8> {
+pub(crate) fn lease_key(id: LeaseId, key: &[u8]) -> Vec<u8> {
     [&encode_lease_id(id)[..], key].concat()
 }
 
 /// Returns the client's key in a key of the `LEASE_KEYS` tree.
-pub fn key_of_lease(bytes: &[u8]) -> Result<&[u8], BadBytes> {
+pub(crate) fn key_of_lease(bytes: &[u8]) -> Result<&[u8], BadBytes> {
     bytes.get(8..).ok_or(BadBytes("a lease's key is too short"))
 }
 
 /// Encodes a lease without its id.
-pub fn encode_lease(lease: &Lease) -> [u8; 24] {
+pub(crate) fn encode_lease(lease: &Lease) -> [u8; 24] {
     let mut bytes = [0; 24];
     let mut out = &mut bytes[..];
     out.put_u64_le(lease.ttl_ms);
@@ -250,7 +250,7 @@ pub fn encode_lease(lease: &Lease) -> [u8; 24] {
 }
 
 /// Decodes a lease.
-pub fn decode_lease(id: &[u8], mut bytes: &[u8]) -> Result<Lease, BadBytes> {
+pub(crate) fn decode_lease(id: &[u8], mut bytes: &[u8]) -> Result<Lease, BadBytes> {
     if bytes.len() != 24 {
         return Err(BadBytes("a lease has an invalid length"));
     }
@@ -260,7 +260,7 @@ pub fn decode_lease(id: &[u8], mut bytes: &[u8]) -> Result<Lease, BadBytes> {
 }
 
 /// Encodes a log id.
-pub fn encode_log_id(id: LogId) -> [u8; 16] {
+pub(crate) fn encode_log_id(id: LogId) -> [u8; 16] {
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&id.term.to_le_bytes());
     bytes[8..].copy_from_slice(&id.index.to_le_bytes());
@@ -268,7 +268,7 @@ pub fn encode_log_id(id: LogId) -> [u8; 16] {
 }
 
 /// Decodes a log id, and returns it with the remaining bytes.
-pub fn decode_log_id(bytes: &Bytes) -> Result<(LogId, Bytes), BadBytes> {
+pub(crate) fn decode_log_id(bytes: &Bytes) -> Result<(LogId, Bytes), BadBytes> {
     let mut bytes = bytes.clone();
     if bytes.len() < 16 {
         return Err(BadBytes("a log id is too short"));

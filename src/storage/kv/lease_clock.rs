@@ -94,13 +94,11 @@ impl KvSnapshot {
     ///
     /// Without this, a read between an outage and the first command after it would count the outage against every
     /// lease.
-    #[doc(hidden)]
     pub fn observed_at(self, now_ms: u64) -> KvSnapshot {
         KvSnapshot { observed_at_ms: now_ms, ..self }
     }
 
     /// Returns the time of the lease clock.
-    #[doc(hidden)]
     pub fn lease_clock_ms(&self) -> Result<u64, StorageError> {
         Ok(self.lease_clock()?.to_lease_ms(self.observed_at_ms.max(self.metadata.clock_ms)))
     }

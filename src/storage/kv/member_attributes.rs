@@ -16,7 +16,6 @@ type Table = BTreeMap<NodeId, MemberAttributes>;
 
 impl KvSnapshot {
     /// Returns the attributes of the members that have any. Those of removed members remain until the next change.
-    #[doc(hidden)]
     pub fn member_attributes(&self) -> Result<Table, StorageError> {
         decode(self.snapshot.get(SYSTEM, KEY)?)
     }

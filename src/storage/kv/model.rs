@@ -17,9 +17,11 @@
 //! The model has no eventually consistent store (`conure-sim rules` checks that), and no limits on sizes or counts
 //! except the number of retained changes.
 
-pub mod commands;
+#[cfg(test)]
+pub(crate) mod commands;
 mod history;
 mod leases;
+#[cfg(test)]
 mod levels;
 pub mod matrix;
 mod writes;

@@ -42,11 +42,11 @@ use crate::types::{
 };
 
 /// The maximum size of the read results that a session keeps.
-pub const MAX_SESSION_READ_BYTES: usize = 4 * 1024;
+pub(crate) const MAX_SESSION_READ_BYTES: usize = 4 * 1024;
 
 /// The stored state of a client's last write.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Session {
+pub(crate) struct Session {
     pub sequence: u64,
     /// Log index of the write; orders sessions by age.
     pub used_at: u64,
@@ -62,7 +62,7 @@ const DIGEST: u8 = 12;
 const NO_TTL: u64 = u64::MAX;
 
 /// Encodes a session.
-pub fn encode_session(session: &Session) -> Vec<u8> {
+pub(crate) fn encode_session(session: &Session) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(48);
     bytes.put_u64_le(session.sequence);
     bytes.put_u64_le(session.used_at);
@@ -190,7 +190,7 @@ fn put_record(bytes: &mut Vec<u8>, record: &Record) {
 const TRUNCATED: BadBytes = BadBytes("a session is too short");
 
 /// Decodes a session.
-pub fn decode_session(bytes: &Bytes) -> Result<Session, BadBytes> {
+pub(crate) fn decode_session(bytes: &Bytes) -> Result<Session, BadBytes> {
     let mut reader = Reader(bytes.clone());
     let (sequence, used_at) = (reader.read_u64()?, reader.read_u64()?);
     let digest = match reader.0.first() {

@@ -13,31 +13,26 @@ use crate::types::Plan;
 
 impl Kv {
     /// Returns the number of cache misses that have waited for the disk since the file was opened.
-    #[doc(hidden)]
     pub fn slow_misses(&self) -> u64 {
         self.store.slow_misses()
     }
 
     /// Returns whether a checkpoint is due so that history can leave the cache.
-    #[doc(hidden)]
     pub fn has_much_cached_history(&self) -> bool {
         self.store.has_much_cached_history()
     }
 
     /// Estimates the bytes of the store that applying an entry may have to read from the disk.
-    #[doc(hidden)]
     pub fn uncached_bytes(&self) -> u64 {
         self.store.uncached_bytes()
     }
 
     /// Starts the disk reads that applying `entries` will need. Changes nothing.
-    #[doc(hidden)]
     pub fn read_ahead(&mut self, entries: &[Entry]) {
         self.store.begin().read_ahead(KV, &keys_of(&plans_of(entries)));
     }
 }
 
-#[doc(hidden)]
 impl KvSnapshot {
     /// Returns the device that holds the store.
     pub fn device(&self) -> Option<&Arc<Device>> {

@@ -32,7 +32,6 @@ mod write;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
 pub use self::checksums::KEYS_PER_CHECKSUM;
 pub use self::checksums::{Digest, RangeChecksum};
 pub use self::read::{Limits, ScanChunk};
@@ -97,7 +96,6 @@ pub struct Replica {
 impl Replica {
     /// Asserts that the version vector covers that of the earlier state `before`. Only a full resync empties it, and that
     /// begins a new origin.
-    #[doc(hidden)]
     pub fn assert_follows(&self, before: &Replica) {
         if self.origin == before.origin {
             assert!(
@@ -154,7 +152,6 @@ impl KvSnapshot {
     }
 
     /// Returns the stored state of this node of an eventually consistent store.
-    #[doc(hidden)]
     pub fn node_state(&self) -> Result<Option<NodeState>, StorageError> {
         let stored = self.snapshot.get(SYSTEM, NODE_STATE_KEY)?.map(|bytes| codec::decode(&bytes));
         stored.transpose().map_err(|_| bad_value(BadBytes("the node's state cannot be decoded")))

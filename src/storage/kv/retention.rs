@@ -86,7 +86,10 @@ pub(super) struct Policy {
 
 impl Policy {
     /// Reads the policy of a state. `default_retention` applies if no retention was ever set.
-    pub fn load(state: &Snapshot, default_retention: Retention) -> Result<Policy, StorageError> {
+    pub(crate) fn load(
+        state: &Snapshot,
+        default_retention: Retention,
+    ) -> Result<Policy, StorageError> {
         let mut marks = state.range(SYSTEM, KeyRange::prefix(MARK_PREFIX)).map(decode_mark);
         let first = marks.next().transpose()?;
         let last = marks.next_back().transpose()?.or(first);
@@ -102,7 +105,13 @@ impl Policy {
 
     /// Returns whether history may be as large as `size`. Each limit may be exceeded by 1/`slack`, or not at all if
     /// `slack` is 0. `is_recent` is whether the oldest change is recent enough to be kept beyond the soft limits.
-    pub fn allows(&self, size: HistorySize, slack: u64, rules: &Rules, is_recent: bool) -> bool {
+    pub(crate) fn allows(
+        &self,
+        size: HistorySize,
+        slack: u64,
+        rules: &Rules,
+        is_recent: bool,
+    ) -> bool {
         let allowed = |limit: u64| limit.saturating_add(limit.checked_div(slack).unwrap_or(0));
         let (soft_changes, soft_bytes) = self.soft_limits(rules);
         let max_bytes = if soft_bytes { MAX_RECENT_BYTES } else { u64::MAX };
@@ -113,18 +122,18 @@ impl Policy {
     }
 
     /// Returns whether one write alone exceeds the limits.
-    pub fn is_exceeded_by(&self, size: &WriteSize, rules: &Rules) -> bool {
+    pub(crate) fn is_exceeded_by(&self, size: &WriteSize, rules: &Rules) -> bool {
         !self.allows(HistorySize { changes: size.count, bytes: size.change_bytes }, 0, rules, true)
     }
 
     /// Returns whether history can record a write. Under the current rules, only a lack of disk space prevents that.
-    pub fn can_record(&self, size: &WriteSize, rules: &Rules) -> bool {
+    pub(crate) fn can_record(&self, size: &WriteSize, rules: &Rules) -> bool {
         let fits_disk = self.bounds.space_bytes.is_none_or(|space| size.disk_bytes <= space);
         rules.keeps_recent_history && fits_disk || !self.is_exceeded_by(size, rules)
     }
 
     /// Returns the first revision that may be kept beyond the soft limits.
-    pub fn recent_from(&self, now_ms: u64) -> Revision {
+    pub(crate) fn recent_from(&self, now_ms: u64) -> Revision {
         self.recent.start(now_ms)
     }
 
@@ -138,7 +147,7 @@ impl Policy {
     }
 
     /// Returns whether the changes of the first mark are too old.
-    pub fn has_expired_changes(&self, now_ms: u64) -> bool {
+    pub(crate) fn has_expired_changes(&self, now_ms: u64) -> bool {
         self.first_mark.is_some_and(|first| self.is_expired(first, now_ms))
     }
 
@@ -149,7 +158,6 @@ impl Policy {
 
 impl KvSnapshot {
     /// Returns the effective history bounds.
-    #[doc(hidden)]
     pub fn history_bounds(&self) -> Result<HistoryBounds, StorageError> {
         load_bounds(&self.snapshot)
     }

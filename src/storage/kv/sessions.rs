@@ -32,7 +32,7 @@ pub(crate) const SESSIONS: TreeId = TreeId::new(2);
 pub(crate) const AGES: TreeId = TreeId::new(3);
 
 /// Maximum sessions: about 4 MiB of tree with client names of typical length.
-pub const MAX_SESSIONS: u64 = 16_384;
+pub(crate) const MAX_SESSIONS: u64 = 16_384;
 
 /// Maximum opaque keys. The last 100,000 are promised. The margin exceeds the commands of one log entry, which have the
 /// same age and are evicted in the order of their hashes.
@@ -111,7 +111,6 @@ fn stored_outcome(
 
 impl Kv {
     /// Returns the size of the pages that sessions and opaque keys use. The first call on a file reads those pages.
-    #[doc(hidden)]
     pub fn session_bytes(&self) -> u64 {
         self.store.tree_bytes(SESSIONS) + self.store.tree_bytes(AGES)
     }
@@ -120,7 +119,6 @@ impl Kv {
 impl KvSnapshot {
     /// Returns the outcome that repeating a request would have in this state, or `None` if the request is new. Without
     /// `operation`, any write with that id counts as a repetition.
-    #[doc(hidden)]
     pub fn session_outcome(
         &self,
         request_id: &RequestId,

@@ -38,7 +38,7 @@ pub(super) struct Window {
 
 impl Window {
     /// Reads the window that is stored under `key`.
-    pub fn load(
+    pub(crate) fn load(
         state: &Snapshot,
         key: &'static [u8],
         length_ms: u64,
@@ -55,18 +55,18 @@ impl Window {
     }
 
     /// Returns whether no revision was ever recorded.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.marks.is_empty()
     }
 
     /// Returns the first revision in the window at `now_ms`, or `Revision::MAX` if none was recorded recently enough.
-    pub fn start(&self, now_ms: u64) -> Revision {
+    pub(crate) fn start(&self, now_ms: u64) -> Revision {
         let first = self.marks.iter().find(|mark| self.covers(mark, now_ms));
         first.map_or(Revision::MAX, |mark| mark.revision)
     }
 
     /// Returns bounds of the revision that was current at `log_ms`, if every write was recorded.
-    pub fn revisions_at(&self, log_ms: u64) -> (Revision, Revision) {
+    pub(crate) fn revisions_at(&self, log_ms: u64) -> (Revision, Revision) {
         // A mark starts with the write of its revision.
         let start_ms = |mark: &Mark| mark.end_ms.saturating_sub(MARK_PERIOD_MS);
         let (begun, later) =
@@ -84,7 +84,7 @@ impl Window {
     }
 
     /// Records that `revision` is written at `now_ms`.
-    pub fn record(
+    pub(crate) fn record(
         &mut self,
         txn: &mut WriteTxn<'_>,
         revision: Revision,

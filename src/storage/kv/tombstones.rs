@@ -55,7 +55,6 @@ impl Kv {
     }
 
     /// Counts the existing tombstones. If the tree has no totals, returns the scan that does so, whose steps may run on any thread.
-    #[doc(hidden)]
     pub fn begin_tombstone_scan(&mut self) -> Option<TombstoneScan> {
         let state = self.reader.snapshot();
         (self.tombstones.added, self.tombstones.found) = (0, 0);
@@ -71,7 +70,6 @@ impl Kv {
     }
 
     /// Records the result of a [`TombstoneScan::step`].
-    #[doc(hidden)]
     pub fn add_found_tombstones(&mut self, found: i64) {
         self.tombstones.found += found;
     }

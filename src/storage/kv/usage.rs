@@ -98,7 +98,6 @@ impl Progress {
 impl Kv {
     /// Runs one step of adding totals to a store that was written without them, once its format has them. The step reads
     /// at most `max_leaves` leaves. Returns `false` if there was nothing to do.
-    #[doc(hidden)]
     pub fn add_totals(&mut self, max_leaves: usize) -> Result<bool, StorageError> {
         self.store.add_totals(max_leaves.max(1))
     }
@@ -106,7 +105,6 @@ impl Kv {
 
 impl KvSnapshot {
     /// Returns the usage of `range`, unless the tree lacks totals.
-    #[doc(hidden)]
     pub fn usage_from_totals(&self, range: &KeyRange) -> Result<Option<Usage>, StorageError> {
         let totals = self.snapshot.totals(range)?;
         Ok(totals.map(|totals| Usage { keys: totals.keys, bytes: totals.bytes }))
@@ -114,7 +112,6 @@ impl KvSnapshot {
 
     /// Advances a measurement of the state before `change`, which must be retained. Returns the result, or `None` after about a
     /// millisecond of work.
-    #[doc(hidden)]
     pub fn measure(
         &self,
         measurement: &mut Measurement,

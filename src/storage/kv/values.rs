@@ -57,13 +57,13 @@ pub(crate) struct SavedBytes {
 }
 
 impl SavedBytes {
-    pub fn move_to_history(&mut self, bytes: u64) {
+    pub(crate) fn move_to_history(&mut self, bytes: u64) {
         self.records -= bytes as i64;
         self.history += bytes as i64;
     }
 
     /// Adds this change to the stored totals.
-    pub fn add_to_store(self, txn: &mut WriteTxn<'_>) -> Result<(), StorageError> {
+    pub(crate) fn add_to_store(self, txn: &mut WriteTxn<'_>) -> Result<(), StorageError> {
         if self == SavedBytes::default() {
             return Ok(());
         }
@@ -73,7 +73,7 @@ impl SavedBytes {
     }
 
     /// Records that history was dropped without being read.
-    pub fn clear_history(txn: &mut WriteTxn<'_>) -> Result<(), StorageError> {
+    pub(crate) fn clear_history(txn: &mut WriteTxn<'_>) -> Result<(), StorageError> {
         SavedBytes { history: 0, ..SavedBytes::decode(txn.get(SYSTEM, SAVED)?)? }.store(txn)
     }
 
@@ -106,7 +106,7 @@ pub(crate) struct ValueEncoder {
 
 impl ValueEncoder {
     /// Returns an encoder that uses `dictionary`, unless that is malformed. With RocksDB, it does not compress.
-    pub fn with_dictionary(setting: Compression, dictionary: Option<&[u8]>) -> ValueEncoder {
+    pub(crate) fn with_dictionary(setting: Compression, dictionary: Option<&[u8]>) -> ValueEncoder {
         let setting = if IS_ROCKSDB { Compression::Off } else { setting };
         ValueEncoder {
             setting,
@@ -135,7 +135,7 @@ impl ValueEncoder {
 
     /// Returns the bytes to store for the value of a new record, and its plain length if they are a frame.
     #[inline]
-    pub fn encode<'v>(
+    pub(crate) fn encode<'v>(
         &'v mut self,
         value: &'v [u8],
         rules: &Rules,
@@ -163,7 +163,6 @@ impl Kv {
     }
 
     /// Sets how a tool that replays a log stores values. Unless `setting` is `Off`, it uses the dictionary that the store was using.
-    #[doc(hidden)]
     pub fn set_replay_compression(&mut self, setting: Compression) {
         self.set_compression(if setting == Compression::Off {
             setting

@@ -55,7 +55,6 @@ impl KvReader {
     }
 
     /// Returns the earlier states that stay pinned for this node's watchers.
-    #[doc(hidden)]
     pub fn watch_backlog(&self) -> &WatchBacklog {
         &self.watch_backlog
     }
@@ -72,7 +71,6 @@ impl KvReader {
     }
 
     /// Returns whether a compression dictionary cannot be read, and with it every value that was compressed with it.
-    #[doc(hidden)]
     pub fn has_corrupt_dictionary(&self) -> bool {
         self.current.load().reader.snapshot().dictionaries().has_corruption()
     }
@@ -149,7 +147,6 @@ impl KvSnapshot {
     }
 
     /// Returns the number of keys, including deleted keys that still have a tombstone.
-    #[doc(hidden)]
     pub fn records_and_tombstones(&self) -> u64 {
         self.snapshot.len(KV)
     }
@@ -248,7 +245,6 @@ impl Iterator for Records {
 
 impl Records {
     /// Returns the next record without its value, and the length of that value, which is not read.
-    #[doc(hidden)]
     pub fn next_sized(&mut self) -> Option<Result<(Key, Record, usize), StorageError>> {
         self.next_with(read_sized)
     }

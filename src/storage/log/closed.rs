@@ -34,7 +34,7 @@ pub(super) struct ListedSegment {
 }
 
 impl ListedSegment {
-    pub fn new(segment: Arc<Segment>) -> ListedSegment {
+    pub(crate) fn new(segment: Arc<Segment>) -> ListedSegment {
         let Segment { sequence, len_bytes, first_lsn, .. } = *segment;
         ListedSegment { sequence, len_bytes, first_lsn, open: Some(segment) }
     }
@@ -49,7 +49,7 @@ pub(super) struct ScannedSegment {
 }
 
 impl ScannedSegment {
-    pub fn location(&self, index: u64) -> EntryLocation {
+    pub(crate) fn location(&self, index: u64) -> EntryLocation {
         let (offset, payload_bytes) = self.records[(index - self.first_index) as usize];
         EntryLocation::Written { sequence: self.segment.sequence, offset, payload_bytes }
     }

@@ -54,7 +54,7 @@ pub(super) struct Extent {
 
 impl Recorded {
     /// Reads the file if it is among the `names` in the directory.
-    pub fn read(disk: &dyn Disk, names: &[String]) -> Result<Recorded, LogError> {
+    pub(crate) fn read(disk: &dyn Disk, names: &[String]) -> Result<Recorded, LogError> {
         if !Log::has_commit_file(names) {
             return Ok(Recorded::default());
         }
@@ -77,18 +77,18 @@ impl Recorded {
     }
 
     /// Returns the recorded entry, unless the file is missing, damaged or of another log.
-    pub fn committed(&self, nonce: u64) -> Option<LogId> {
+    pub(crate) fn committed(&self, nonce: u64) -> Option<LogId> {
         self.committed.filter(|(recorded, _)| *recorded == nonce).map(|(_, id)| id)
     }
 
     /// Returns the recorded extent, with the same exceptions.
-    pub fn extent(&self, nonce: u64) -> Option<Extent> {
+    pub(crate) fn extent(&self, nonce: u64) -> Option<Extent> {
         self.extent.filter(|extent| extent.nonce == nonce)
     }
 }
 
 impl CommitFile {
-    pub fn new(disk: Arc<dyn Disk>, names: &[String]) -> Result<CommitFile, LogError> {
+    pub(crate) fn new(disk: Arc<dyn Disk>, names: &[String]) -> Result<CommitFile, LogError> {
         Ok(CommitFile { recorded: Recorded::read(&*disk, names)?, disk, file: None, owner: None })
     }
 
@@ -98,7 +98,6 @@ impl CommitFile {
     }
 }
 
-#[doc(hidden)]
 impl Log {
     /// Returns whether a log has written its commit file into a directory with these files.
     pub fn has_commit_file(names: &[String]) -> bool {
@@ -119,7 +118,6 @@ impl Log {
     }
 }
 
-#[doc(hidden)]
 impl LogWriter {
     /// Returns whether the commit file shows that this log is not that of the incarnation `node_id`.
     pub fn is_foreign_to(&self, node_id: NodeId) -> bool {

@@ -23,7 +23,7 @@ pub(super) struct LoadedSegment {
 
 impl LoadedSegment {
     /// Returns a segment whose records have not been read.
-    pub fn new(segment: Segment, nonce: u64) -> LoadedSegment {
+    pub(crate) fn new(segment: Segment, nonce: u64) -> LoadedSegment {
         LoadedSegment {
             segment: Arc::new(segment),
             nonce,
@@ -35,14 +35,14 @@ impl LoadedSegment {
     }
 
     /// Returns the record at `end`, if it is valid and its LSN directly follows `last_lsn`.
-    pub fn next_record(&self, last_lsn: Lsn) -> Option<(Header, Record)> {
+    pub(crate) fn next_record(&self, last_lsn: Lsn) -> Option<(Header, Record)> {
         let (header, record, _) = decode(&self.segment.seed, 0, &self.content, self.end)?;
         (header.lsn == last_lsn.next()).then_some((header, record))
     }
 
     /// Returns the torn tail if a flush was interrupted after the last valid record. Fails if the unreadable record
     /// there had been acknowledged.
-    pub fn classify_tail(&self, last_lsn: Lsn) -> Result<Option<TornTail>, LogError> {
+    pub(crate) fn classify_tail(&self, last_lsn: Lsn) -> Result<Option<TornTail>, LogError> {
         let unreadable = last_lsn.next();
         let mut torn = false;
         let mut at = self.end;
@@ -76,7 +76,7 @@ impl LoadedSegment {
     }
 
     /// Makes the segment durable as it was read, with only zeros after its last record.
-    pub fn repair(&self) -> Result<(), LogError> {
+    pub(crate) fn repair(&self) -> Result<(), LogError> {
         let (records, rest) =
             self.content[SEGMENT_HEADER_BYTES..].split_at(self.end - SEGMENT_HEADER_BYTES);
         let is_clean = self.is_marked && self.zeros_start() == self.end;

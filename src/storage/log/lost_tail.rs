@@ -16,7 +16,6 @@ const FULL_DIVISOR: usize = 256;
 
 impl Log {
     /// Destroys the evidence of a lost end, so that the log opens with its remaining records. Call it only on a copy.
-    #[doc(hidden)]
     pub fn accept_lost_tail(disk: &dyn Disk) -> io::Result<()> {
         let names = disk.list()?;
         if Log::has_commit_file(&names) {

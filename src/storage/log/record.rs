@@ -79,7 +79,7 @@ pub(super) struct Header {
 pub(super) struct ChecksumSeed(crc32fast::Hasher);
 
 impl ChecksumSeed {
-    pub fn new(nonce: u64, sequence: u32) -> ChecksumSeed {
+    pub(crate) fn new(nonce: u64, sequence: u32) -> ChecksumSeed {
         let mut hasher = crc32fast::Hasher::new();
         hasher.update(&nonce.to_le_bytes());
         hasher.update(&u64::from(sequence).to_le_bytes());
@@ -105,7 +105,7 @@ pub(super) const fn record_bytes(payload_bytes: usize) -> usize {
 impl Record {
     /// Appends the record to `out`, with zeros in the fields that [`seal`] fills in. `payload` is empty unless the
     /// record is an entry or a vote.
-    pub fn encode(&self, payload: &[u8], out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, payload: &[u8], out: &mut Vec<u8>) {
         let zero = LogId { term: 0, index: 0 };
         let (kind, id) = match self {
             Record::Entry(id) => (1, *id),
@@ -219,7 +219,7 @@ impl Header {
     }
 
     /// Returns the id of the entry, if the record is one.
-    pub fn entry(&self) -> Option<LogId> {
+    pub(crate) fn entry(&self) -> Option<LogId> {
         (self.kind == 1).then_some(self.id)
     }
 
@@ -228,7 +228,7 @@ impl Header {
     }
 
     /// Returns the size of the whole record, including padding.
-    pub fn len_bytes(&self) -> usize {
+    pub(crate) fn len_bytes(&self) -> usize {
         record_bytes(self.payload_bytes)
     }
 }

@@ -203,7 +203,7 @@ impl Replay {
     }
 
     /// Applies the records of a segment. Must follow `begin_segment` for that segment.
-    pub fn read_records(&mut self, mut loaded: LoadedSegment) -> Result<(), LogError> {
+    pub(crate) fn read_records(&mut self, mut loaded: LoadedSegment) -> Result<(), LogError> {
         while let Some((header, record)) = loaded.next_record(self.last_lsn) {
             self.apply(&mut loaded, header, &record)?;
         }
@@ -216,7 +216,7 @@ impl Replay {
     }
 
     /// Checks that a segment continues the previous ones. The first segment initializes the replay instead.
-    pub fn begin_segment(
+    pub(crate) fn begin_segment(
         &mut self,
         segment: &Segment,
         header: &SegmentHeader,
@@ -297,7 +297,7 @@ impl Replay {
     }
 
     /// Checks that no entries are missing at either end, and returns the torn tail, if any.
-    pub fn verify(&self, recorded: &Recorded) -> Result<Option<TornTail>, LogError> {
+    pub(crate) fn verify(&self, recorded: &Recorded) -> Result<Option<TornTail>, LogError> {
         let first = &self.segments.first().expect("a log has a segment").segment;
         let purged = self.view.state().purged;
         if let Some(below) = self.missing_below

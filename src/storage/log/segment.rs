@@ -69,7 +69,10 @@ pub(super) struct SegmentHeader {
 
 impl Segment {
     /// Opens an existing segment, and validates its header.
-    pub fn open(disk: &dyn Disk, sequence: u32) -> Result<(Segment, SegmentHeader), LogError> {
+    pub(crate) fn open(
+        disk: &dyn Disk,
+        sequence: u32,
+    ) -> Result<(Segment, SegmentHeader), LogError> {
         let (file, location) = Segment::open_file(disk, sequence)?;
         let io = |error| LogError::io("read", location.clone(), 0, error);
         let len_bytes = file.len().map_err(io)?;
@@ -92,7 +95,7 @@ impl Segment {
     }
 
     /// Opens the file of an existing segment. Also returns its location, for messages.
-    pub fn open_file(
+    pub(crate) fn open_file(
         disk: &dyn Disk,
         sequence: u32,
     ) -> Result<(Arc<dyn DiskFile>, String), LogError> {
@@ -104,7 +107,7 @@ impl Segment {
         }
     }
 
-    pub fn new(
+    pub(crate) fn new(
         file: Arc<dyn DiskFile>,
         location: String,
         len_bytes: u64,
@@ -115,11 +118,16 @@ impl Segment {
         Segment { sequence, file, len_bytes, seed, first_lsn, location }
     }
 
-    pub fn corrupt(&self, offset: u64, index: Option<u64>, problem: &'static str) -> LogError {
+    pub(crate) fn corrupt(
+        &self,
+        offset: u64,
+        index: Option<u64>,
+        problem: &'static str,
+    ) -> LogError {
         LogError::Corrupt { segment: self.location.clone(), offset, index, problem }
     }
 
-    pub fn io(&self, action: &'static str, offset: u64, error: io::Error) -> LogError {
+    pub(crate) fn io(&self, action: &'static str, offset: u64, error: io::Error) -> LogError {
         LogError::io(action, self.location.clone(), offset, error)
     }
 }
@@ -131,7 +139,7 @@ impl fmt::Debug for Segment {
 }
 
 impl SegmentHeader {
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let LogState { purged, last, vote } = &self.state;
         let vote_bytes = vote.as_deref().unwrap_or_default();
         assert!(vote_bytes.len() <= MAX_VOTE_BYTES, "the vote size was checked when it was staged");
@@ -160,7 +168,7 @@ impl SegmentHeader {
     }
 
     /// Returns the format version if the header is intact but has a different version.
-    pub fn other_version(bytes: &[u8]) -> Option<u32> {
+    pub(crate) fn other_version(bytes: &[u8]) -> Option<u32> {
         let bytes = bytes.first_chunk::<SEGMENT_HEADER_BYTES>()?;
         let version = u32_at(bytes, 8);
         let is_intact = bytes[..8] == *MAGIC && u32_at(bytes, 12) == checksum(bytes);
@@ -168,7 +176,7 @@ impl SegmentHeader {
     }
 
     /// Decodes a header, or describes why it is invalid.
-    pub fn decode(bytes: &[u8]) -> Result<SegmentHeader, &'static str> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<SegmentHeader, &'static str> {
         let Some(bytes) = bytes.first_chunk::<SEGMENT_HEADER_BYTES>() else {
             return Err("the file is shorter than a segment header");
         };

@@ -75,7 +75,7 @@ struct PartialSpare {
 
 impl Spares {
     /// Adopts the existing spares that have the length of a segment, and removes the others.
-    pub fn adopt(
+    pub(crate) fn adopt(
         disk: Arc<dyn Disk>,
         segment_bytes: u64,
         names: Vec<String>,
@@ -96,19 +96,19 @@ impl Spares {
         Ok(spares)
     }
 
-    pub fn is_encrypted(&self) -> bool {
+    pub(crate) fn is_encrypted(&self) -> bool {
         self.disk.is_encrypted()
     }
 
     /// Returns the chunk size for zero-filling. Small segments are also filled in several chunks.
-    pub fn chunk_bytes(&self) -> u64 {
+    pub(crate) fn chunk_bytes(&self) -> u64 {
         (self.segment_bytes / 64).clamp(4096, CHUNK_BYTES as u64)
     }
 
     /// Zero-fills up to `max_bytes` of a new spare, unless a spare exists. Returns whether one exists now.
     ///
     /// A failure removes the partial file if possible. The call may be retried, because a spare holds no records.
-    pub fn fill(&mut self, max_bytes: u64) -> Result<bool, LogError> {
+    pub(crate) fn fill(&mut self, max_bytes: u64) -> Result<bool, LogError> {
         if !self.names.is_empty() {
             return Ok(true);
         }
@@ -124,13 +124,17 @@ impl Spares {
     }
 
     /// Returns whether zero-filling pays off for flushes of this size.
-    pub fn should_zero_fill(&self, flush_bytes: usize) -> bool {
+    pub(crate) fn should_zero_fill(&self, flush_bytes: usize) -> bool {
         (flush_bytes as u64) < self.chunk_bytes().min(LARGE_FLUSH_BYTES)
     }
 
     /// Returns a spare of at least `min_bytes`. If there is none, creates one that suits flushes of `flush_bytes`.
     /// Fails like [`Spares::fill`].
-    pub fn acquire(&mut self, min_bytes: u64, flush_bytes: usize) -> Result<Spare, LogError> {
+    pub(crate) fn acquire(
+        &mut self,
+        min_bytes: u64,
+        flush_bytes: usize,
+    ) -> Result<Spare, LogError> {
         if min_bytes > self.segment_bytes {
             // Leave space for a vote and marks as well. If a crash tears the oversized record, those are written to
             // its segment before the record is appended again, and the record must then still fit.
@@ -206,7 +210,11 @@ impl Spares {
 
     /// Turns a spare into the segment with this header. Records may be written only after `sync_dir`. If the disk is
     /// full, no segment is created and the spare is discarded.
-    pub fn activate(&self, spare: Spare, header: &SegmentHeader) -> Result<Segment, LogError> {
+    pub(crate) fn activate(
+        &self,
+        spare: Spare,
+        header: &SegmentHeader,
+    ) -> Result<Segment, LogError> {
         let name = segment_name(header.sequence);
         let location = self.disk.locate(&name);
         let create = || -> io::Result<Arc<dyn DiskFile>> {
@@ -229,14 +237,14 @@ impl Spares {
     }
 
     /// Syncs the directory, which makes the names of segments durable.
-    pub fn sync_dir(&self) -> Result<(), LogError> {
+    pub(crate) fn sync_dir(&self) -> Result<(), LogError> {
         let synced = self.disk.sync_dir();
         synced.map_err(|error| LogError::io("sync the directory", self.disk.locate(""), 0, error))
     }
 
     /// Removes all but `max_spares` spares, and a partially filled one if a complete spare exists. Stops early if the
     /// disk is too full even for a removal.
-    pub fn trim(&mut self, max_spares: usize) -> Result<(), LogError> {
+    pub(crate) fn trim(&mut self, max_spares: usize) -> Result<(), LogError> {
         if !self.names.is_empty() && self.partial.take().is_some() {
             self.remove(PARTIAL_SPARE)?;
         }
@@ -259,7 +267,7 @@ impl Spares {
     /// Recycles or removes unneeded segments, given as sequence number and length, oldest first. Returns how many were
     /// processed; if the disk is full, the rest are left for the next call. The directory is synced before returning,
     /// so that a crash cannot bring back an old segment's name for a spare that has since been overwritten.
-    pub fn recycle(&mut self, segments: &[(u32, u64)]) -> Result<usize, LogError> {
+    pub(crate) fn recycle(&mut self, segments: &[(u32, u64)]) -> Result<usize, LogError> {
         let mut count = 0;
         for &(sequence, len_bytes) in segments {
             let name = segment_name(sequence);

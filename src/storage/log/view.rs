@@ -62,38 +62,38 @@ pub(super) struct View {
 
 impl View {
     /// Creates a view of a log in this state, whose existing entries are unknown.
-    pub fn starting_at(state: LogState) -> View {
+    pub(crate) fn starting_at(state: LogState) -> View {
         View { first_index: state.next_index().unwrap_or(0), state, ..View::default() }
     }
 
-    pub fn state(&self) -> &LogState {
+    pub(crate) fn state(&self) -> &LogState {
         &self.state
     }
 
     /// Returns the index of the first entry, or the next index if there are no entries.
-    pub fn first_index(&self) -> u64 {
+    pub(crate) fn first_index(&self) -> u64 {
         self.closed.front().map_or(self.first_index, |run| run.indexes.start)
     }
 
     /// Returns the index after the entries of the closed segments.
-    pub fn first_located_index(&self) -> u64 {
+    pub(crate) fn first_located_index(&self) -> u64 {
         self.first_index
     }
 
-    pub fn end_index(&self) -> u64 {
+    pub(crate) fn end_index(&self) -> u64 {
         self.first_index + self.slots.len() as u64
     }
 
-    pub fn entries(&self) -> u64 {
+    pub(crate) fn entries(&self) -> u64 {
         self.end_index() - self.first_index()
     }
 
     /// Returns the number of entries that have a [location](View::location).
-    pub fn located_entries(&self) -> usize {
+    pub(crate) fn located_entries(&self) -> usize {
         self.slots.len()
     }
 
-    pub fn term_at(&self, index: u64) -> Option<u64> {
+    pub(crate) fn term_at(&self, index: u64) -> Option<u64> {
         match self.state.purged {
             Some(purged) if purged.index == index => Some(purged.term),
             _ => self
@@ -104,7 +104,7 @@ impl View {
     }
 
     /// Returns the segment of an entry that has been written.
-    pub fn sequence_of(&self, index: u64) -> Option<u32> {
+    pub(crate) fn sequence_of(&self, index: u64) -> Option<u32> {
         match self.location(index) {
             Some(EntryLocation::Written { sequence, .. }) => Some(sequence),
             _ => self.closed_run(index).map(|run| run.sequence),
@@ -112,19 +112,19 @@ impl View {
     }
 
     /// Returns the entries that the log has in a closed segment, if there are any.
-    pub fn closed_indexes(&self, sequence: u32) -> Option<Range<u64>> {
+    pub(crate) fn closed_indexes(&self, sequence: u32) -> Option<Range<u64>> {
         let first = self.closed.partition_point(|run| run.sequence < sequence);
         let runs = self.closed.range(first..).take_while(|run| run.sequence == sequence);
         runs.map(|run| run.indexes.clone()).reduce(|earlier, later| earlier.start..later.end)
     }
 
     /// Returns the index after the first `count` runs of closed entries, if there are more.
-    pub fn end_of_closed_run(&self, count: usize) -> Option<u64> {
+    pub(crate) fn end_of_closed_run(&self, count: usize) -> Option<u64> {
         self.closed.get(count).map(|run| run.indexes.start)
     }
 
     /// Forgets the locations of the entries in the oldest open segment.
-    pub fn close_segment(&mut self, closed: u32) {
+    pub(crate) fn close_segment(&mut self, closed: u32) {
         while let Some(&Slot { term, location: EntryLocation::Written { sequence, .. } }) =
             self.slots.front()
             && sequence <= closed
@@ -142,7 +142,7 @@ impl View {
     }
 
     /// Applies a closed segment without reading it. It only appends entries of the last one's term, and leads to the state `after`.
-    pub fn skip_segment(&mut self, sequence: u32, after: LogState) {
+    pub(crate) fn skip_segment(&mut self, sequence: u32, after: LogState) {
         assert!(self.slots.is_empty(), "the closed segments precede the open ones");
         let last = after.last.expect("a log with a term has a last entry");
         let indexes = self.first_index..last.index + 1;
@@ -157,19 +157,19 @@ impl View {
     }
 
     /// Returns the location of an entry, unless its segment is closed.
-    pub fn location(&self, index: u64) -> Option<EntryLocation> {
+    pub(crate) fn location(&self, index: u64) -> Option<EntryLocation> {
         self.slot(index).map(|slot| slot.location)
     }
 
     /// Returns the entry at `index` if it is cached.
-    pub fn cached(&self, index: u64) -> Option<LogEntry> {
+    pub(crate) fn cached(&self, index: u64) -> Option<LogEntry> {
         let term = self.slot(index)?.term;
         let payload = self.cache.get(index.checked_sub(self.first_cached_index())? as usize)?;
         Some(LogEntry { id: LogId { term, index }, payload: payload.clone() })
     }
 
     /// Checks that the entries continue the log.
-    pub fn check_contiguous(&self, entries: &[LogEntry]) -> Result<(), LogError> {
+    pub(crate) fn check_contiguous(&self, entries: &[LogEntry]) -> Result<(), LogError> {
         let mut next = self.state.next_index();
         for LogEntry { id, .. } in entries {
             if let Some(expected) = next
@@ -183,14 +183,14 @@ impl View {
     }
 
     /// Adds a staged entry to the index and the cache.
-    pub fn stage(&mut self, entry: LogEntry, lsn: Lsn) {
+    pub(crate) fn stage(&mut self, entry: LogEntry, lsn: Lsn) {
         self.push(entry.id, EntryLocation::Staged(lsn));
         self.cache_bytes += entry.payload.len();
         self.cache.push_back(entry.payload);
     }
 
     /// Adds an entry to the index, but not to the cache.
-    pub fn push(&mut self, id: LogId, location: EntryLocation) {
+    pub(crate) fn push(&mut self, id: LogId, location: EntryLocation) {
         let next = self.state.next_index();
         assert!(next.is_none_or(|next| next == id.index), "the entry does not continue the log");
         if self.slots.is_empty() {
@@ -201,7 +201,7 @@ impl View {
     }
 
     /// Applies a record other than an entry.
-    pub fn apply(&mut self, record: &Record) {
+    pub(crate) fn apply(&mut self, record: &Record) {
         match record {
             Record::Entry(_) => unreachable!("entries are added by `push`, with their location"),
             Record::Truncate(last) => self.truncate_from(last.index + 1),
@@ -214,7 +214,7 @@ impl View {
 
     /// Records the disk location of the entry staged as `lsn`, which is now durable. Does nothing if the entry has
     /// since been removed from the log.
-    pub fn mark_written(&mut self, index: u64, lsn: Lsn, location: EntryLocation) {
+    pub(crate) fn mark_written(&mut self, index: u64, lsn: Lsn, location: EntryLocation) {
         if let Some(at) = index.checked_sub(self.first_index)
             && let Some(slot) = self.slots.get_mut(at as usize)
             && slot.location == EntryLocation::Staged(lsn)
@@ -224,7 +224,7 @@ impl View {
     }
 
     /// Evicts durable entries until the cache is within its budget.
-    pub fn evict(&mut self, budget_bytes: usize) {
+    pub(crate) fn evict(&mut self, budget_bytes: usize) {
         while self.is_cache_over(budget_bytes) {
             let oldest = self.slots[self.slots.len() - self.cache.len()];
             if matches!(oldest.location, EntryLocation::Staged(_)) {

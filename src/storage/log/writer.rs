@@ -143,7 +143,6 @@ impl LogWriter {
     }
 
     /// Returns whether records wait for a flush.
-    #[doc(hidden)]
     pub fn has_staged_records(&self) -> bool {
         self.shared.lock().staged_bytes > 0
     }

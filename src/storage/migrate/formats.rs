@@ -8,7 +8,7 @@ use crate::types::{Level, NEWEST_LEVEL};
 
 /// The versions of the formats that hold a state.
 #[derive(Clone, Copy)]
-pub struct Formats {
+pub(crate) struct Formats {
     /// The file `conure.db`.
     pub store: u32,
     /// The stream of a snapshot.
@@ -20,32 +20,32 @@ pub struct Formats {
 impl Formats {
     /// The oldest that are read. That store has shorter inline values, and its first checkpoint gives it the format of
     /// [`Formats::FIRST`]. That stream splits some values into parts.
-    pub const OLDEST: Formats = Formats { store: 3, stream: 2, backup: 1 };
+    pub(crate) const OLDEST: Formats = Formats { store: 3, stream: 2, backup: 1 };
 
     /// Those of a store that was never raised.
-    pub const FIRST: Formats = Formats::at(FIRST_LEVEL);
+    pub(crate) const FIRST: Formats = Formats::at(FIRST_LEVEL);
 
-    pub const NEWEST: Formats = Formats::at(NEWEST_LEVEL);
+    pub(crate) const NEWEST: Formats = Formats::at(NEWEST_LEVEL);
 
     /// Returns the versions in which a state of this level is written.
-    pub const fn at(level: Level) -> Formats {
+    pub(crate) const fn at(level: Level) -> Formats {
         let raised = encode_level(level) as u8;
         Formats { store: 4 + raised as u32, stream: 3 + raised, backup: 1 + raised }
     }
 
     /// Returns the versions of the state in a stream of this version.
-    pub fn of_stream(version: u8) -> Formats {
+    pub(crate) fn of_stream(version: u8) -> Formats {
         Formats::at(FIRST_LEVEL + Level::from(version.saturating_sub(Formats::FIRST.stream)))
     }
 }
 
 /// Returns whether the branches of the records' tree get totals in this format of the store.
-pub fn has_totals(format: u32) -> bool {
+pub(crate) fn has_totals(format: u32) -> bool {
     format >= 8
 }
 
 /// Returns the limit on the remainder of a new value, if this format of the store has a lower one than the newest.
-pub fn lower_remainder_limit(format: u32) -> Option<usize> {
+pub(crate) fn lower_remainder_limit(format: u32) -> Option<usize> {
     match format {
         ..8 => Some(0),
         8 => Some(1_680),

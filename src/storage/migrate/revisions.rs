@@ -7,6 +7,6 @@ use crate::types::Revision;
 ///
 /// A store that was never restored is below `gap`. One that was is near the ceiling or above it, and rounding gives all its backups
 /// the same lead.
-pub fn lead_over_ceiling(last: Revision, ceiling: Revision, gap: u64) -> u64 {
+pub(crate) fn lead_over_ceiling(last: Revision, ceiling: Revision, gap: u64) -> u64 {
     if last < gap { 0 } else { (last + gap).saturating_sub(ceiling).next_multiple_of(gap) }
 }

@@ -57,7 +57,7 @@ static RULES: [Rules; NEWEST_LEVEL as usize + 1] = {
 impl Rules {
     /// Returns the rules of a level. A store does not open or commit at a level above the newest.
     #[inline]
-    pub fn at(level: Level) -> &'static Rules {
+    pub(crate) fn at(level: Level) -> &'static Rules {
         &RULES[usize::from(level.min(NEWEST_LEVEL))]
     }
 

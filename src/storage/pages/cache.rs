@@ -47,14 +47,14 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-pub use crossbeam_epoch::{Guard, pin};
+pub(crate) use crossbeam_epoch::{Guard, pin};
 
 use self::array::Array;
 pub use self::cold::KEPT_CACHE_BYTES;
 use self::frames::FrameId;
 use self::large::LargePages;
 use self::pool::{FrameMemory, Pool};
-pub use self::writer::CacheWriter;
+pub(crate) use self::writer::CacheWriter;
 use crate::storage::pages::page::{self, PAGE_BYTES, Page, PageRef};
 
 const ID_MASK: u32 = (1 << 29) - 1;
@@ -210,7 +210,7 @@ impl Cache {
     }
 
     /// Takes an unused frame to read a page into.
-    pub fn free_frame(&self, guard: &Guard) -> FreeFrame<'_> {
+    pub(crate) fn free_frame(&self, guard: &Guard) -> FreeFrame<'_> {
         let mut ids = Vec::with_capacity(1);
         self.take_frames(1, &mut ids, guard);
         FreeFrame { memory: &self.memory, id: ids[0] }
@@ -240,12 +240,12 @@ impl Cache {
     }
 
     /// Installs a large page that was read from disk and verified.
-    pub fn install_large(&self, page: &Arc<Page>) {
+    pub(crate) fn install_large(&self, page: &Arc<Page>) {
         self.large.install(page.reference().number, Arc::clone(page), self.large_limit());
     }
 
     /// Marks a committed page as written to the file, and thus evictable.
-    pub fn mark_clean(&self, at: PageRef) {
+    pub(crate) fn mark_clean(&self, at: PageRef) {
         if at.span > 1 {
             self.large.mark_clean(at.number, at.birth, self.large_limit());
         } else if let Some(slot) = self.table.get(at.number as usize) {
@@ -257,7 +257,7 @@ impl Cache {
     }
 
     /// Returns whether a committed page exists only in memory. Always `true` for a large page.
-    pub fn is_dirty(&self, at: PageRef) -> bool {
+    pub(crate) fn is_dirty(&self, at: PageRef) -> bool {
         let slot = self.table.get(at.number as usize);
         at.span > 1 || slot.is_some_and(|slot| slot.load(Ordering::Relaxed) & DIRTY != 0)
     }
@@ -281,7 +281,7 @@ impl Cache {
 
     /// Prefaults memory for `frames` additional frames, up to the pool's capacity. Otherwise their first user would
     /// wait for the page faults: milliseconds per 2 MiB on a virtual machine whose host must fault the memory in too.
-    pub fn prefault(&self, frames: usize) {
+    pub(crate) fn prefault(&self, frames: usize) {
         let capacity = self.capacity();
         let mut pool = self.memory.pool();
         let from = pool.allocated.max(pool.prefaulted);
@@ -294,7 +294,7 @@ impl Cache {
     }
 
     /// Returns the bytes that may be filled with pages that nobody has asked for yet.
-    pub fn optional_bytes(&self) -> u64 {
+    pub(crate) fn optional_bytes(&self) -> u64 {
         self.pool_bytes as u64 / 4 * 3
     }
 
@@ -305,7 +305,7 @@ impl Cache {
 
     /// Returns the number of never-used frames that are prefaulted or being prefaulted.
     #[cfg(test)]
-    pub fn prefaulted_frames(&self) -> u32 {
+    pub(crate) fn prefaulted_frames(&self) -> u32 {
         let pool = self.memory.pool();
         pool.prefaulted.saturating_sub(pool.allocated)
     }
@@ -313,7 +313,7 @@ impl Cache {
     /// Waits until all frames pending release are back in the pool. All caches of a process share the epochs, so a test
     /// must wait for the readers of other tests, which may be descheduled.
     #[cfg(test)]
-    pub fn wait_for_releases(&self) {
+    pub(crate) fn wait_for_releases(&self) {
         for _ in 0..10_000_000 {
             if self.memory.pool().pending_release == 0 {
                 return;

@@ -12,14 +12,14 @@ use crate::storage::pages::page::PageRef;
 
 /// The set of dirty pages, with their total size.
 #[derive(Default)]
-pub struct DirtySet {
+pub(crate) struct DirtySet {
     pages: DirtyPages,
     bytes: u64,
 }
 
 /// The contents taken from a [`DirtySet`].
 #[derive(Default)]
-pub struct DirtyPages {
+pub(crate) struct DirtyPages {
     /// Indexed by frame: the number of its dirty page, or 0 for none. Page 0 is a meta page, so it is never in the set.
     numbers: Vec<u32>,
     /// Indexed by frame: the birth of that page. A separate array, because only a checkpoint reads it.
@@ -29,7 +29,7 @@ pub struct DirtyPages {
 }
 
 impl DirtyPages {
-    pub fn iter(&self) -> impl Iterator<Item = PageRef> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = PageRef> {
         let pages = self.numbers.iter().zip(&self.births).filter(|(number, _)| **number != 0);
         pages
             .map(|(&number, &birth)| PageRef { number: number.into(), birth, span: 1 })
@@ -39,7 +39,7 @@ impl DirtyPages {
 
 impl DirtySet {
     /// Inserts a page. `frame` is its frame if its span is one.
-    pub fn insert(&mut self, page: PageRef, frame: Option<u32>) {
+    pub(crate) fn insert(&mut self, page: PageRef, frame: Option<u32>) {
         self.bytes += page.len_bytes() as u64;
         let DirtyPages { numbers, births, large } = &mut self.pages;
         let Some(frame) = frame else {
@@ -57,7 +57,7 @@ impl DirtySet {
     }
 
     /// Removes a page if it is in the set.
-    pub fn remove(&mut self, page: PageRef, frame: Option<u32>) {
+    pub(crate) fn remove(&mut self, page: PageRef, frame: Option<u32>) {
         let DirtyPages { numbers, large, .. } = &mut self.pages;
         let was_present = match frame {
             None => large.remove(&page.number).is_some(),
@@ -73,7 +73,7 @@ impl DirtySet {
     }
 
     /// Takes all pages out of the set in constant time.
-    pub fn take(&mut self) -> DirtyPages {
+    pub(crate) fn take(&mut self) -> DirtyPages {
         self.bytes = 0;
         let frames = self.pages.numbers.len();
         // The OS provides the zeroed memory lazily, on first access.
@@ -85,11 +85,11 @@ impl DirtySet {
         std::mem::replace(&mut self.pages, empty)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = PageRef> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = PageRef> {
         self.pages.iter()
     }
 
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 }

@@ -116,11 +116,11 @@ impl Draft {
     }
 
     /// Returns the number of pages created so far, including those discarded since.
-    pub fn created_pages(&self) -> u64 {
+    pub(crate) fn created_pages(&self) -> u64 {
         self.fresh.iter().chain(&self.spilled).map(|at| u64::from(at.span)).sum()
     }
 
-    pub fn spilled_bytes(&self) -> u64 {
+    pub(crate) fn spilled_bytes(&self) -> u64 {
         self.spilled.iter().map(|at| at.len_bytes() as u64).sum()
     }
 
@@ -130,7 +130,7 @@ impl Draft {
     /// # Errors
     /// Every error is fatal to the store. If the pages merely cannot be written, they stay in memory.
     #[inline]
-    pub fn spill_if_large(&mut self) -> Result<(), StorageError> {
+    pub(crate) fn spill_if_large(&mut self) -> Result<(), StorageError> {
         let max_bytes = (self.pager.cache().pool_bytes() / SPILL_DIVISOR).min(MAX_UNSPILLED_BYTES);
         if self.unspilled_bytes > max_bytes { self.spill() } else { Ok(()) }
     }
@@ -158,7 +158,11 @@ impl Draft {
     }
 
     /// Returns whether an extent of `span` pages allocated now would end at or below page `limit`.
-    pub fn can_allocate_below(&mut self, span: u32, limit: u64) -> Result<bool, StorageError> {
+    pub(crate) fn can_allocate_below(
+        &mut self,
+        span: u32,
+        limit: u64,
+    ) -> Result<bool, StorageError> {
         let start = self.freemap.peek_allocation(span, &*self.pager)?;
         Ok(start.unwrap_or(self.freemap.end()) + u64::from(span) <= limit)
     }
@@ -185,7 +189,11 @@ impl Draft {
     }
 
     /// Creates the overflow page of a large value.
-    pub fn create_value(&mut self, body: &[u8], guard: &Guard) -> Result<PageRef, StorageError> {
+    pub(crate) fn create_value(
+        &mut self,
+        body: &[u8],
+        guard: &Guard,
+    ) -> Result<PageRef, StorageError> {
         let (class, span) = (self.class_for(PageKind::Value), span_of_payload(body.len()));
         let at = allocate(&mut self.freemap, &self.pager, class, self.txn, span)?;
         self.cache.create_value(at, body, guard);
@@ -250,7 +258,7 @@ impl Draft {
     }
 
     /// Takes back the vector of retired pages, so that the next transaction can reuse its allocation.
-    pub fn reuse_retired_buffer(&mut self, mut retired: Vec<PageRef>) {
+    pub(crate) fn reuse_retired_buffer(&mut self, mut retired: Vec<PageRef>) {
         retired.clear();
         self.retired = retired;
     }

@@ -49,14 +49,14 @@ use crate::storage::error::StorageError;
 use crate::storage::pages::meta::META_PAGES;
 use crate::storage::pages::page::{PageRef, TxnId};
 
-pub use group::GROUP_PAGES;
+pub(crate) use group::GROUP_PAGES;
 use group::Group;
 use holders::Holders;
 use regions::Claims;
-pub use regions::{FreeSet, PageClass};
+pub(crate) use regions::{FreeSet, PageClass};
 
 /// A run of adjacent pages: the first page number and the count.
-pub type Run = (u64, u64);
+pub(crate) type Run = (u64, u64);
 
 /// The source of the map's own pages. The caller provides the I/O.
 pub trait MapPages {
@@ -129,16 +129,16 @@ impl Freemap {
         self.end
     }
 
-    pub fn free_pages(&self) -> u64 {
+    pub(crate) fn free_pages(&self) -> u64 {
         self.free_pages
     }
 
-    pub fn live_pages(&self) -> u64 {
+    pub(crate) fn live_pages(&self) -> u64 {
         self.end - self.held_pages() - self.free_pages
     }
 
     /// Returns the number of dead pages that are still held.
-    pub fn held_pages(&self) -> u64 {
+    pub(crate) fn held_pages(&self) -> u64 {
         self.holders.held_pages()
     }
 
@@ -149,7 +149,7 @@ impl Freemap {
 
     /// Loads the groups that [`Freemap::retire`] and [`Freemap::free`] need for this page. Afterwards neither they nor
     /// [`Freemap::release`] can fail on it.
-    pub fn ensure_loaded(
+    pub(crate) fn ensure_loaded(
         &mut self,
         page: PageRef,
         source: &impl MapPages,
@@ -168,12 +168,12 @@ impl Freemap {
     }
 
     /// Loads all readable groups, and returns the errors of the others.
-    pub fn load_readable(&mut self, source: &impl MapPages) -> Vec<StorageError> {
+    pub(crate) fn load_readable(&mut self, source: &impl MapPages) -> Vec<StorageError> {
         (0..self.groups.len()).filter_map(|group| self.load(group, source).err()).collect()
     }
 
     /// Returns whether any of these pages is in a group that is not loaded.
-    pub fn is_any_unloaded(&self, pages: Range<u64>) -> bool {
+    pub(crate) fn is_any_unloaded(&self, pages: Range<u64>) -> bool {
         split_by_group(pages.start, pages.end - pages.start)
             .any(|(group, _)| self.groups.get(group).is_some_and(|group| !group.is_loaded()))
     }
@@ -247,7 +247,7 @@ impl Freemap {
 
     /// Returns the maximal free runs of the loaded groups, in address order.
     #[cfg(test)]
-    pub fn free_runs(&self) -> Vec<Run> {
+    pub(crate) fn free_runs(&self) -> Vec<Run> {
         let mut runs: Vec<Run> = self.unmerged_free_runs().collect();
         runs.sort_unstable();
         runs.dedup_by(|next, run| {
@@ -259,13 +259,13 @@ impl Freemap {
     }
 
     /// Returns all dead pages that are still held.
-    pub fn held_extents(&self) -> impl Iterator<Item = PageRef> {
+    pub(crate) fn held_extents(&self) -> impl Iterator<Item = PageRef> {
         self.holders.held()
     }
 
     /// Returns the pages of the newest map and, while it is being written, the pages of the previous map that it
     /// replaces.
-    pub fn map_pages(&self) -> impl Iterator<Item = PageRef> {
+    pub(crate) fn map_pages(&self) -> impl Iterator<Item = PageRef> {
         self.newest_map_pages().chain(self.in_flight.iter().flat_map(serialize::Undo::superseded))
     }
 

@@ -31,16 +31,16 @@ use crate::storage::pages::page::{PAGE_BYTES, PageRef, u32_at, u64_at};
 use crate::storage::store::root::{METADATA_BYTES, Root, TREES, Tree};
 
 /// The number of meta pages, which are pages 0 and 1.
-pub const META_PAGES: u64 = 2;
+pub(crate) const META_PAGES: u64 = 2;
 
 /// Bytes of a meta page that carry content: one sector.
-pub const META_BYTES: usize = 512;
+pub(crate) const META_BYTES: usize = 512;
 
-pub const MAGIC: [u8; 8] = *b"CONUREDB";
+pub(crate) const MAGIC: [u8; 8] = *b"CONUREDB";
 
 /// The magic number of the pointer file that a RocksDB build writes instead of a B-tree. The file contains the name of
 /// the RocksDB directory.
-pub const ROCKS_MAGIC: [u8; 8] = *b"RocksDB ";
+pub(crate) const ROCKS_MAGIC: [u8; 8] = *b"RocksDB ";
 
 const METADATA_OFFSET: usize = 64;
 const TREES_OFFSET: usize = METADATA_OFFSET + METADATA_BYTES;

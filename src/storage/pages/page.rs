@@ -40,16 +40,16 @@ use crate::planted_bugs::{PlantedBug, planted};
 pub const PAGE_BYTES: usize = 4_096;
 
 /// Bytes of the header that every page begins with.
-pub const HEADER_BYTES: usize = 32;
+pub(crate) const HEADER_BYTES: usize = 32;
 
 /// The sequence number of a committed write transaction; 0 is the empty store.
 pub type TxnId = u64;
 
 /// Exclusive limit of transaction numbers: 89 years at 100,000 commits per second.
-pub const MAX_TXN: TxnId = 1 << 48;
+pub(crate) const MAX_TXN: TxnId = 1 << 48;
 
 /// Number of pages that a reference can address: a file of 16 TiB.
-pub const MAX_PAGES: u64 = 1 << 32;
+pub(crate) const MAX_PAGES: u64 = 1 << 32;
 
 const MAGIC: [u8; 2] = *b"CB";
 const VERSION: u8 = 2;
@@ -93,7 +93,7 @@ pub struct PageRef {
 impl PageRef {
     /// On disk: number u32, birth u48, span u32. References make up half of a branch, so every byte here reduces the
     /// fan-out.
-    pub const ENCODED_BYTES: usize = 14;
+    pub(crate) const ENCODED_BYTES: usize = 14;
 
     pub fn encode(&self, out: &mut [u8]) {
         debug_assert!(self.number < MAX_PAGES && self.birth < MAX_TXN);
@@ -130,13 +130,13 @@ impl PageRef {
 
 /// A difference between a page and what its reference requires.
 #[derive(Debug)]
-pub struct Mismatch {
+pub(crate) struct Mismatch {
     pub expected: String,
     pub found: String,
 }
 
 /// Writes the header of a new page into `bytes`, which must be zeroed.
-pub fn init(bytes: &mut [u8], kind: PageKind, at: PageRef) {
+pub(crate) fn init(bytes: &mut [u8], kind: PageKind, at: PageRef) {
     bytes[4..6].copy_from_slice(&MAGIC);
     bytes[6] = VERSION;
     bytes[7] = kind as u8;
@@ -144,7 +144,7 @@ pub fn init(bytes: &mut [u8], kind: PageKind, at: PageRef) {
 }
 
 /// Writes a new reference into the header of a copied page. The span must not change.
-pub fn set_reference(bytes: &mut [u8], at: PageRef) {
+pub(crate) fn set_reference(bytes: &mut [u8], at: PageRef) {
     debug_assert_eq!(bytes.len(), at.len_bytes());
     bytes[8..16].copy_from_slice(&at.number.to_le_bytes());
     bytes[16..24].copy_from_slice(&at.birth.to_le_bytes());
@@ -153,34 +153,34 @@ pub fn set_reference(bytes: &mut [u8], at: PageRef) {
 
 /// Returns the reference stored in the page's header.
 #[inline]
-pub fn reference(bytes: &[u8]) -> PageRef {
+pub(crate) fn reference(bytes: &[u8]) -> PageRef {
     PageRef { number: u64_at(bytes, 8), birth: u64_at(bytes, 16), span: u32_at(bytes, 24) }
 }
 
 /// Returns the kind of a page that was verified or created by this process.
 #[inline]
-pub fn kind(bytes: &[u8]) -> PageKind {
+pub(crate) fn kind(bytes: &[u8]) -> PageKind {
     kind_of(bytes).expect("the kind was verified when the page was loaded")
 }
 
 /// Returns the kind of a page, or `None` if it is invalid.
 #[inline]
-pub fn kind_of(bytes: &[u8]) -> Option<PageKind> {
+pub(crate) fn kind_of(bytes: &[u8]) -> Option<PageKind> {
     PageKind::decode(bytes[7])
 }
 
 /// Returns whether the bytes have the page magic.
-pub fn has_magic(bytes: &[u8]) -> bool {
+pub(crate) fn has_magic(bytes: &[u8]) -> bool {
     bytes[4..6] == MAGIC
 }
 
 /// Returns the byte range of the payload in a value or map page.
-pub fn payload_range(bytes: &[u8]) -> Range<usize> {
+pub(crate) fn payload_range(bytes: &[u8]) -> Range<usize> {
     HEADER_BYTES..HEADER_BYTES + u32_at(bytes, PAYLOAD_LEN_OFFSET) as usize
 }
 
 /// Writes the payload of a value or map page.
-pub fn set_payload(bytes: &mut [u8], payload: &[u8]) {
+pub(crate) fn set_payload(bytes: &mut [u8], payload: &[u8]) {
     set_payload_len(bytes, payload.len());
     bytes[HEADER_BYTES..][..payload.len()].copy_from_slice(payload);
 }
@@ -191,7 +191,7 @@ fn set_payload_len(bytes: &mut [u8], len: usize) {
 }
 
 /// Verifies that bytes read from disk are the page that `at` refers to.
-pub fn verify(bytes: &[u8], at: PageRef) -> Result<(), Mismatch> {
+pub(crate) fn verify(bytes: &[u8], at: PageRef) -> Result<(), Mismatch> {
     debug_assert_eq!(bytes.len(), at.len_bytes());
     let mismatch = |expected: String, found: String| Err(Mismatch { expected, found });
     if !has_magic(bytes) {
@@ -233,7 +233,7 @@ impl Page {
     }
 
     /// Creates a page with `payload` after its header.
-    pub fn with_payload(kind: PageKind, at: PageRef, payload: &[u8]) -> Page {
+    pub(crate) fn with_payload(kind: PageKind, at: PageRef, payload: &[u8]) -> Page {
         // Write each byte only once: zeroing first would take 50% longer.
         let mut bytes = Vec::with_capacity(at.len_bytes());
         bytes.resize(HEADER_BYTES, 0);
@@ -246,7 +246,7 @@ impl Page {
     }
 
     /// Wraps bytes that [`verify`] accepted.
-    pub fn from_verified(bytes: Vec<u8>) -> Page {
+    pub(crate) fn from_verified(bytes: Vec<u8>) -> Page {
         Page { bytes }
     }
 
@@ -258,7 +258,7 @@ impl Page {
         &self.bytes
     }
 
-    pub fn bytes_mut(&mut self) -> &mut [u8] {
+    pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
         &mut self.bytes
     }
 
@@ -275,24 +275,24 @@ impl Page {
 }
 
 /// Returns the span of a page with a header and a payload of `len` bytes.
-pub fn span_of_payload(len: usize) -> u32 {
+pub(crate) fn span_of_payload(len: usize) -> u32 {
     u32::try_from((HEADER_BYTES + len).div_ceil(PAGE_BYTES))
         .expect("callers limit the payload length to u32")
 }
 
 /// Fills in the checksum of a page about to be written.
-pub fn seal(bytes: &mut [u8]) {
+pub(crate) fn seal(bytes: &mut [u8]) {
     let crc = checksum(bytes);
     bytes[0..4].copy_from_slice(&crc.to_le_bytes());
 }
 
 /// Returns the checksum stored in the page's header.
-pub fn stored_checksum(bytes: &[u8]) -> u32 {
+pub(crate) fn stored_checksum(bytes: &[u8]) -> u32 {
     u32_at(bytes, 0)
 }
 
 /// Computes the checksum of a page.
-pub fn checksum(bytes: &[u8]) -> u32 {
+pub(crate) fn checksum(bytes: &[u8]) -> u32 {
     crc32fast::hash(&bytes[4..])
 }
 

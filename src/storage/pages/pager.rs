@@ -201,7 +201,7 @@ impl Pager {
         &self.file
     }
 
-    pub fn preloader(&self) -> &Preloader {
+    pub(crate) fn preloader(&self) -> &Preloader {
         &self.preloader
     }
 
@@ -247,13 +247,13 @@ impl Pager {
     }
 
     /// Works like [`Pager::read`], for background work that reads much of the file.
-    pub fn read_in_bulk(&self, at: PageRef) -> Result<Page, StorageError> {
+    pub(crate) fn read_in_bulk(&self, at: PageRef) -> Result<Page, StorageError> {
         self.preloader.load_region(at.offset());
         self.read_paced(at)
     }
 
     /// Works like [`Pager::read`], but lets the log go first.
-    pub fn read_paced(&self, at: PageRef) -> Result<Page, StorageError> {
+    pub(crate) fn read_paced(&self, at: PageRef) -> Result<Page, StorageError> {
         nonblocking::without_blocking(|| self.read(at)).unwrap_or_else(|| {
             self.preloader.load_missed(vec![at]);
             self.read(at)
@@ -261,7 +261,7 @@ impl Pager {
     }
 
     /// Runs a read that a cached page would have saved, and counts it if it has waited for the disk.
-    pub fn time_miss<T>(&self, read: impl FnOnce() -> T) -> T {
+    pub(crate) fn time_miss<T>(&self, read: impl FnOnce() -> T) -> T {
         let (result, elapsed) = self.device().time(read);
         if elapsed >= SLOW_MISS {
             self.slow_misses.fetch_add(1, Ordering::Relaxed);
@@ -275,7 +275,7 @@ impl Pager {
     }
 
     /// Returns whether a miss must be expected to wait for the disk.
-    pub fn are_misses_slow(&self) -> bool {
+    pub(crate) fn are_misses_slow(&self) -> bool {
         self.slow_misses() >= MAX_SLOW_MISSES
     }
 
@@ -346,7 +346,7 @@ impl Pager {
     }
 
     /// Caches a page that was read by [`Pager::read`], which bypasses the cache.
-    pub fn insert_into_cache(&self, page: &Arc<Page>, guard: &Guard) {
+    pub(crate) fn insert_into_cache(&self, page: &Arc<Page>, guard: &Guard) {
         let at = page.reference();
         if at.span > 1 {
             return self.cache.install_large(page);
@@ -366,7 +366,12 @@ impl Pager {
     }
 
     /// Records and returns a corruption error for the page `at`.
-    pub fn corruption_error(&self, at: PageRef, expected: String, found: String) -> StorageError {
+    pub(crate) fn corruption_error(
+        &self,
+        at: PageRef,
+        expected: String,
+        found: String,
+    ) -> StorageError {
         let (file, offset) = (self.location.clone(), at.offset());
         let error = StorageError::Corrupt { file, offset, expected, found };
         self.last_corruption.note(&error);

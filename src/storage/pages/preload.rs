@@ -30,7 +30,7 @@ use crate::storage::pages::nonblocking;
 use crate::storage::pages::page::{PAGE_BYTES, PageRef};
 use crate::sync::Mutex;
 
-pub const REGION_BYTES: u64 = MAX_REQUEST_BYTES;
+pub(crate) const REGION_BYTES: u64 = MAX_REQUEST_BYTES;
 
 /// A region counts as cached if its first two pages are. `mincore` would be exact, but systemd's usual filter of system calls
 /// forbids it.
@@ -41,7 +41,7 @@ const MIN_PASS_DURATION: Duration = Duration::from_secs(5);
 const PASS_FACTOR: u32 = 5;
 
 /// The preloader of one file.
-pub struct Preloader {
+pub(crate) struct Preloader {
     file: Arc<dyn DiskFile>,
     device: Arc<Device>,
     pass: Mutex<Pass>,
@@ -60,22 +60,22 @@ struct Pass {
 }
 
 impl Preloader {
-    pub fn new(file: Arc<dyn DiskFile>) -> Preloader {
+    pub(crate) fn new(file: Arc<dyn DiskFile>) -> Preloader {
         let device = file.device().cloned().unwrap_or_default();
         Preloader { file, device, pass: Mutex::default(), are_misses_unknown: false.into() }
     }
 
-    pub fn device(&self) -> &Arc<Device> {
+    pub(crate) fn device(&self) -> &Arc<Device> {
         &self.device
     }
 
     /// Returns whether the kernel can be expected to cache the whole file.
-    pub fn fits_memory(&self) -> bool {
+    pub(crate) fn fits_memory(&self) -> bool {
         self.current_pass().len_bytes > 0
     }
 
     /// Loads the region around `offset`, if the file fits into memory.
-    pub fn load_region(&self, offset: u64) {
+    pub(crate) fn load_region(&self, offset: u64) {
         let (index, pass) = ((offset / REGION_BYTES) as usize, self.current_pass());
         if pass.is_visited.get(index) != Some(&false) {
             return;
@@ -99,7 +99,7 @@ impl Preloader {
     }
 
     /// Records that a page is about to be read. If it continues a sequence, starts to read the rest of its region and the next.
-    pub fn note_miss(&self, at: PageRef) {
+    pub(crate) fn note_miss(&self, at: PageRef) {
         // Concurrent misses do not wait for each other.
         let Some(mut pass) = self.pass.try_lock() else { return };
         let region = at.offset() / REGION_BYTES;
@@ -113,7 +113,7 @@ impl Preloader {
     }
 
     /// Loads the pages that a scan needs next, after a nonblocking read of the first has failed.
-    pub fn load_missed(&self, pages: Vec<PageRef>) {
+    pub(crate) fn load_missed(&self, pages: Vec<PageRef>) {
         if !nonblocking::request_wait() {
             return;
         }
@@ -140,7 +140,7 @@ impl Preloader {
     }
 
     /// Loads adjacent bytes.
-    pub fn load_range(&self, range: Range<u64>) {
+    pub(crate) fn load_range(&self, range: Range<u64>) {
         for start in range.clone().step_by(MAX_REQUEST_BYTES as usize) {
             self.read_slice(
                 std::slice::from_ref(&(start..range.end.min(start + MAX_REQUEST_BYTES))),
@@ -150,7 +150,7 @@ impl Preloader {
     }
 
     /// Starts to read `pages` at once, adjacent ones with one request, and does not wait for them.
-    pub fn announce_pages(&self, pages: Vec<PageRef>) {
+    pub(crate) fn announce_pages(&self, pages: Vec<PageRef>) {
         reads(pages, 0).iter().for_each(|run| self.announce(run));
     }
 
@@ -191,7 +191,7 @@ impl Preloader {
 }
 
 /// Returns the requests for `pages` in file order. One may include gaps of up to `max_gap_bytes`.
-pub fn runs(mut pages: Vec<PageRef>, max_gap_bytes: u64) -> Vec<Range<u64>> {
+pub(crate) fn runs(mut pages: Vec<PageRef>, max_gap_bytes: u64) -> Vec<Range<u64>> {
     pages.sort_unstable();
     let mut runs: Vec<_> = pages.into_iter().map(byte_range).collect();
     runs.dedup_by(|next, run| {

@@ -21,11 +21,11 @@ const MAX_BUFFERED_SPAN: u32 = 4;
 
 /// The most recently read pages, oldest first.
 #[derive(Default)]
-pub struct UncachedReads(Mutex<Vec<Arc<Page>>>);
+pub(crate) struct UncachedReads(Mutex<Vec<Arc<Page>>>);
 
 impl UncachedReads {
     /// Returns the page that `at` refers to.
-    pub fn page<'g>(
+    pub(crate) fn page<'g>(
         &self,
         pager: &'g Pager,
         at: PageRef,

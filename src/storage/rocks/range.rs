@@ -122,7 +122,7 @@ impl<S: Source> Range<S> {
     }
 
     /// Like `visit`, but from the back.
-    pub fn visit_back<T>(
+    pub(crate) fn visit_back<T>(
         &mut self,
         visit: impl FnMut(EntryRef<'_>) -> ControlFlow<T>,
     ) -> Result<Option<T>, StorageError> {

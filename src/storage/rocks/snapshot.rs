@@ -137,7 +137,7 @@ impl Snapshot {
     }
 
     /// Returns a value split into head and body, as it is stored.
-    pub fn get_stored(
+    pub(crate) fn get_stored(
         &self,
         tree: TreeId,
         key: &[u8],
@@ -146,7 +146,7 @@ impl Snapshot {
     }
 
     /// Passes the head of a value to `read`.
-    pub fn read_head<T>(
+    pub(crate) fn read_head<T>(
         &self,
         tree: TreeId,
         key: &[u8],

@@ -65,7 +65,7 @@ pub struct Database {
 
 impl Database {
     /// Returns the error for an entry that cannot be decoded, and records it.
-    pub fn corruption_error(&self, expected: String, found: String) -> StorageError {
+    pub(crate) fn corruption_error(&self, expected: String, found: String) -> StorageError {
         let error =
             StorageError::Corrupt { file: self.home.location(), offset: 0, expected, found };
         self.damage.note(&error);

@@ -125,7 +125,7 @@ impl Present<'_> {
     }
 
     /// Keeps the body of a large value if the key is replaced. Returns whether there is a body.
-    pub fn keep_body(&self) -> bool {
+    pub(crate) fn keep_body(&self) -> bool {
         if !self.stored.body.is_empty() {
             self.kept.get_or_init(|| KeptBody(self.stored.body.clone()));
         }
@@ -145,7 +145,7 @@ impl<'a> WriteTxn<'a> {
         Ok(self.get_stored(tree, key)?.map(StoredValue::into_bytes))
     }
 
-    pub fn get_stored(
+    pub(crate) fn get_stored(
         &self,
         tree: TreeId,
         key: &[u8],
@@ -154,7 +154,7 @@ impl<'a> WriteTxn<'a> {
     }
 
     /// Passes the head of a value to `read`.
-    pub fn read_head<T>(
+    pub(crate) fn read_head<T>(
         &self,
         tree: TreeId,
         key: &[u8],
@@ -215,7 +215,7 @@ impl<'a> WriteTxn<'a> {
     }
 
     /// Like `put_parts`, with a body that [`WriteTxn::replace`] kept.
-    pub fn put_kept(
+    pub(crate) fn put_kept(
         &mut self,
         tree: TreeId,
         key: &[u8],
@@ -302,7 +302,7 @@ impl<'a> WriteTxn<'a> {
     }
 
     /// Removes all keys below `bound`, and returns their number.
-    pub fn delete_below(&mut self, tree: TreeId, bound: &[u8]) -> Result<u64, StorageError> {
+    pub(crate) fn delete_below(&mut self, tree: TreeId, bound: &[u8]) -> Result<u64, StorageError> {
         let end = Bound::Excluded(Bytes::copy_from_slice(bound));
         self.delete_range(tree, Bounds { end, ..Bounds::ALL })
     }

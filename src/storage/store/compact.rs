@@ -142,7 +142,7 @@ pub struct CompactionTrigger {
 
 impl CompactionTrigger {
     /// Records the sizes of the trees before a commit.
-    pub fn record_commit(&mut self, before: &Root) {
+    pub(crate) fn record_commit(&mut self, before: &Root) {
         for (peak, tree) in self.peak_entries.iter_mut().zip(&before.trees) {
             *peak = tree.len.max(*peak);
         }
@@ -160,7 +160,12 @@ impl CompactionTrigger {
     }
 
     /// Records a checkpoint that wrote `written_pages`, freed `freed_pages` and left `free_pages` free.
-    pub fn record_checkpoint(&mut self, written_pages: u64, freed_pages: u64, free_pages: u64) {
+    pub(crate) fn record_checkpoint(
+        &mut self,
+        written_pages: u64,
+        freed_pages: u64,
+        free_pages: u64,
+    ) {
         // If pages that the last compaction left free have since been reused, lower the baseline, so that they count
         // as reclaimable once they are freed again.
         self.free_pages = self.free_pages.min(free_pages);

@@ -149,7 +149,7 @@ impl<P: Pages> Range<P> {
     }
 
     /// Works like `visit`, but from the back.
-    pub fn visit_back<T>(
+    pub(crate) fn visit_back<T>(
         &mut self,
         visit: impl FnMut(EntryRef<'_>) -> ControlFlow<T>,
     ) -> Result<Option<T>, StorageError> {

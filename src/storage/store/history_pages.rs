@@ -21,12 +21,12 @@ pub(super) struct HistoryPages {
 
 impl HistoryPages {
     /// Returns about how much memory the next checkpoint will release.
-    pub fn len_bytes(&self) -> u64 {
+    pub(crate) fn len_bytes(&self) -> u64 {
         self.counted_bytes
     }
 
     /// Adds the pages of a commit. `counts` tells whether a page is still in use and in the cache.
-    pub fn extend(
+    pub(crate) fn extend(
         &mut self,
         pages: impl Iterator<Item = PageRef>,
         counts: impl Fn(PageRef) -> bool,
@@ -51,7 +51,7 @@ impl HistoryPages {
     }
 
     /// Removes the counted pages, for a checkpoint that will write those that are dirty.
-    pub fn take(&mut self) -> Vec<PageRef> {
+    pub(crate) fn take(&mut self) -> Vec<PageRef> {
         (self.counted_bytes, self.checked_bytes) = (0, 0);
         std::mem::take(&mut self.counted)
     }

@@ -26,7 +26,7 @@ use crate::storage::pages::page::{MAX_PAGES, PAGE_BYTES};
 use crate::storage::pages::pager::Pager;
 
 /// A newly opened file.
-pub struct OpenedFile {
+pub(crate) struct OpenedFile {
     pub pager: Pager,
     pub cache: CacheWriter,
     pub meta: Meta,
@@ -34,7 +34,11 @@ pub struct OpenedFile {
 }
 
 /// Opens the store's file, creating an empty one if it does not exist.
-pub fn open(disk: &dyn Disk, name: &str, cache_bytes: usize) -> Result<OpenedFile, StorageError> {
+pub(crate) fn open(
+    disk: &dyn Disk,
+    name: &str,
+    cache_bytes: usize,
+) -> Result<OpenedFile, StorageError> {
     let location = disk.locate(name);
     let io = |action: &'static str| {
         let file = location.clone();
@@ -62,10 +66,13 @@ fn write_empty_store(file: &dyn DiskFile) -> io::Result<()> {
 }
 
 /// The two decoded meta pages.
-pub type MetaPages = [Result<Meta, MetaError>; META_PAGES as usize];
+pub(crate) type MetaPages = [Result<Meta, MetaError>; META_PAGES as usize];
 
 /// Reads both meta pages.
-pub fn read_meta_pages(file: &dyn DiskFile, location: &str) -> Result<MetaPages, StorageError> {
+pub(crate) fn read_meta_pages(
+    file: &dyn DiskFile,
+    location: &str,
+) -> Result<MetaPages, StorageError> {
     let read = |number: u64| {
         let offset = number * PAGE_BYTES as u64;
         let mut bytes = [0; META_BYTES];
@@ -87,7 +94,10 @@ pub fn read_meta_pages(file: &dyn DiskFile, location: &str) -> Result<MetaPages,
 }
 
 /// Returns the current meta page: the valid one with the higher checkpoint sequence.
-pub fn current_meta([first, second]: &MetaPages, location: &str) -> Result<Meta, StorageError> {
+pub(crate) fn current_meta(
+    [first, second]: &MetaPages,
+    location: &str,
+) -> Result<Meta, StorageError> {
     let file = location.to_owned();
     match (first, second) {
         // One meta page of an unsupported version is enough to refuse the file: the release that wrote it may have
@@ -111,7 +121,7 @@ pub fn current_meta([first, second]: &MetaPages, location: &str) -> Result<Meta,
 }
 
 /// Reads the root of the free map that a meta page references.
-pub fn read_map(pager: &Pager, meta: &Meta) -> Result<Freemap, StorageError> {
+pub(crate) fn read_map(pager: &Pager, meta: &Meta) -> Result<Freemap, StorageError> {
     let has_map = meta.map.is_some() || meta.end == META_PAGES;
     let in_file = |end: u64| (META_PAGES..=meta.end).contains(&end) && meta.end <= MAX_PAGES;
     let roots = meta.root.trees.iter().filter_map(|tree| tree.root);

@@ -21,25 +21,25 @@ pub(super) struct PinnedPages {
 }
 
 impl PinnedPages {
-    pub fn add(&mut self, page: PageRef) {
+    pub(crate) fn add(&mut self, page: PageRef) {
         self.pages.push(page);
         self.uncounted_bytes += page.len_bytes() as u64;
     }
 
     /// Returns the bytes that the next checkpoint is expected to write.
-    pub fn due_bytes(&self) -> u64 {
+    pub(crate) fn due_bytes(&self) -> u64 {
         self.due_bytes
     }
 
     /// Counts the pages if many were added. Counting is thus a constant cost for each page.
-    pub fn count_if_grown(&mut self, cache: &Cache) {
+    pub(crate) fn count_if_grown(&mut self, cache: &Cache) {
         if self.uncounted_bytes >= cache.pool_bytes() as u64 / CACHE_DIVISOR {
             self.count(cache);
         }
     }
 
     /// Removes and returns the pages if they are many.
-    pub fn take_due(&mut self, cache: &Cache) -> Vec<PageRef> {
+    pub(crate) fn take_due(&mut self, cache: &Cache) -> Vec<PageRef> {
         self.count(cache);
         if self.due_bytes == 0 { Vec::new() } else { std::mem::take(self).pages }
     }

@@ -10,13 +10,13 @@ use crate::storage::migrate::formats::Formats;
 use crate::storage::pages::page::{PageRef, TxnId, u64_at};
 
 /// The tree of the state machine's records.
-pub const RECORDS: TreeId = TreeId::new(0);
+pub(crate) const RECORDS: TreeId = TreeId::new(0);
 
 /// The tree that grows at one end and shrinks at the other. Its pages are kept together in the file.
 pub(crate) const HISTORY: TreeId = TreeId::new(4);
 
 /// Trees in a store.
-pub const TREES: usize = 10;
+pub(crate) const TREES: usize = 10;
 
 /// Bytes of metadata.
 pub const METADATA_BYTES: usize = 64;
@@ -58,7 +58,7 @@ pub struct Tree {
 impl Tree {
     /// The encoded size of a tree: the reference to its root node (zeros if it is empty), then its number of entries as
     /// a `u64`.
-    pub const ENCODED_BYTES: usize = PageRef::ENCODED_BYTES + 8;
+    pub(crate) const ENCODED_BYTES: usize = PageRef::ENCODED_BYTES + 8;
 
     pub fn encode(&self, out: &mut [u8]) {
         if let Some(root) = self.root {

@@ -119,7 +119,7 @@ impl Snapshot {
     }
 
     /// Returns a value as its stored head and body.
-    pub fn get_stored(
+    pub(crate) fn get_stored(
         &self,
         tree: TreeId,
         key: &[u8],
@@ -140,7 +140,7 @@ impl Snapshot {
 
     /// Calls `read` with the part of the value of `key` that is stored in its leaf: all of an inline value, or the head
     /// of a large one.
-    pub fn read_head<T>(
+    pub(crate) fn read_head<T>(
         &self,
         tree: TreeId,
         key: &[u8],

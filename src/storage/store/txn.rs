@@ -47,7 +47,7 @@ impl<'a> WriteTxn<'a> {
     }
 
     /// Returns a value as its stored head and body.
-    pub fn get_stored(
+    pub(crate) fn get_stored(
         &self,
         tree: TreeId,
         key: &[u8],
@@ -57,7 +57,7 @@ impl<'a> WriteTxn<'a> {
 
     /// Calls `read` with the part of the value of `key` that is stored in its leaf: all of an inline value, or the head
     /// of a large one.
-    pub fn read_head<T>(
+    pub(crate) fn read_head<T>(
         &self,
         tree: TreeId,
         key: &[u8],
@@ -129,7 +129,7 @@ impl<'a> WriteTxn<'a> {
     }
 
     /// Works like `put_parts`, but reuses an overflow page that [`WriteTxn::replace`] kept.
-    pub fn put_kept(
+    pub(crate) fn put_kept(
         &mut self,
         tree: TreeId,
         key: &[u8],
@@ -228,7 +228,7 @@ impl<'a> WriteTxn<'a> {
     }
 
     /// Removes all keys below `bound` and returns their number. Much faster than individual deletes.
-    pub fn delete_below(&mut self, tree: TreeId, bound: &[u8]) -> Result<u64, StorageError> {
+    pub(crate) fn delete_below(&mut self, tree: TreeId, bound: &[u8]) -> Result<u64, StorageError> {
         self.change(tree, |draft, tree| bulk_remove::trim(draft, tree, bound))
     }
 

@@ -13,12 +13,12 @@ pub(super) struct Claims {
 }
 
 impl Claims {
-    pub fn contains(&self, page: u64) -> bool {
+    pub(crate) fn contains(&self, page: u64) -> bool {
         self.word(page / 64) >> (page % 64) & 1 == 1
     }
 
     /// Adds `pages`, and returns the first of them that was in the set already.
-    pub fn insert(&mut self, pages: Range<u64>) -> Option<u64> {
+    pub(crate) fn insert(&mut self, pages: Range<u64>) -> Option<u64> {
         let mut first_taken = None;
         let mut page = pages.start;
         while page < pages.end {
@@ -36,14 +36,14 @@ impl Claims {
     }
 
     /// Returns the greatest page in the set.
-    pub fn last(&self) -> Option<u64> {
+    pub(crate) fn last(&self) -> Option<u64> {
         let (block, words) = self.blocks.last_key_value()?;
         let index = words.iter().rposition(|word| *word != 0)?;
         Some((block * BLOCK_WORDS + index as u64) * 64 + u64::from(words[index].ilog2()))
     }
 
     /// Returns the first maximal run of `pages` that is not in the set.
-    pub fn first_gap(&self, pages: Range<u64>) -> Option<Range<u64>> {
+    pub(crate) fn first_gap(&self, pages: Range<u64>) -> Option<Range<u64>> {
         let start = self.find(pages.clone(), |word| !word)?;
         Some(start..self.find(start..pages.end, |word| word).unwrap_or(pages.end))
     }

@@ -71,7 +71,7 @@ pub struct Corruption {
 }
 
 /// A walk in progress.
-pub struct Walk<'a> {
+pub(crate) struct Walk<'a> {
     pager: &'a Pager,
     /// Pages that are in memory only.
     dirty: BTreeSet<PageRef>,
@@ -162,7 +162,7 @@ impl TreeShape {
 
 impl<'a> Walk<'a> {
     /// Begins a walk. The pages in `dirty` exist only in memory.
-    pub fn new(pager: &'a Pager, dirty: BTreeSet<PageRef>) -> Walk<'a> {
+    pub(crate) fn new(pager: &'a Pager, dirty: BTreeSet<PageRef>) -> Walk<'a> {
         Walk {
             pager,
             dirty,
@@ -175,12 +175,12 @@ impl<'a> Walk<'a> {
     }
 
     /// Sets the function that receives the size of each page that was read.
-    pub fn reporting_to(self, on_read: &'a dyn Fn(u64)) -> Walk<'a> {
+    pub(crate) fn reporting_to(self, on_read: &'a dyn Fn(u64)) -> Walk<'a> {
         Walk { on_read, ..self }
     }
 
     /// Walks a tree and returns the statistics of its readable part.
-    pub fn check_tree(&mut self, id: TreeId, tree: Tree) -> TreeShape {
+    pub(crate) fn check_tree(&mut self, id: TreeId, tree: Tree) -> TreeShape {
         let mut visit = TreeVisit { id, shape: TreeShape::default() };
         let before = self.corruption_count;
         if let Some(root) = tree.root {
@@ -195,7 +195,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Returns the recorded problems in the order found, and the total number of problems.
-    pub fn into_corruptions(self) -> (Vec<Corruption>, u64) {
+    pub(crate) fn into_corruptions(self) -> (Vec<Corruption>, u64) {
         (self.corruptions, self.corruption_count)
     }
 
@@ -352,7 +352,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Checks that the pages of the file are each accounted for once, after all trees were walked.
-    pub fn check_page_accounting(&mut self, freemap: &Freemap) {
+    pub(crate) fn check_page_accounting(&mut self, freemap: &Freemap) {
         let is_intact = self.corruption_count == 0;
         self.claim(0..META_PAGES, "meta", || None);
         for page in freemap.map_pages() {

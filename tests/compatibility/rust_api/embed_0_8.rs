@@ -11,18 +11,18 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use conuredb::actors::messages::{Consistency, Gateway, GetStatus, Read, Write};
-use conuredb::actors::node::{
+use conure_base::config::Config;
+use conure_node::actors::messages::{Consistency, Gateway, GetStatus, Read, Write};
+use conure_node::actors::node::{
     Environment, LogOptions, Node, NodeOptions, RaftTiming, Rules, Secret, StoreOptions, Threads,
     USUAL_CHECKPOINT_ENTRIES,
 };
-use conuredb::config::Config;
+use conure_storage::storage::disk::FileDisk;
 use conuredb::env::Random;
 use conuredb::metrics::Metrics;
 use conuredb::os::net::TcpNetwork;
 use conuredb::os::seeds::HttpSeeds;
 use conuredb::os::{OsClock, OsRandom};
-use conuredb::storage::disk::FileDisk;
 use conuredb::types::{Condition, Key, Lifetime, NEWEST_LEVEL, Operation, Retention};
 
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
-use conuredb::storage::disk::{Disk, DiskFile, MemDisk};
+use conure_storage::storage::disk::{Disk, DiskFile, MemDisk};
 
 #[derive(Clone, Default)]
 pub struct ColdDisk {

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
-use conuredb::actors::messages::*;
+use conure_base::memory::MemoryPlan;
+use conure_node::actors::messages::*;
 use conuredb::env::{Clock, Random};
-use conuredb::memory::MemoryPlan;
 use conuredb::types::*;
 use futures_util::Stream;
 use tokio::sync::{mpsc, watch};

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use conuredb::actors::messages::diagnostics::{Backlog, Depth, Diagnostics, StorageState};
-use conuredb::actors::messages::relay::{Relay, RelayError, RelayRequest};
-use conuredb::actors::messages::replica::{LocalReplica, ReplicaReport, Replicas};
-use conuredb::actors::messages::{RequestError, Service};
+use conure_node::actors::messages::diagnostics::{Backlog, Depth, Diagnostics, StorageState};
+use conure_node::actors::messages::relay::{Relay, RelayError, RelayRequest};
+use conure_node::actors::messages::replica::{LocalReplica, ReplicaReport, Replicas};
+use conure_node::actors::messages::{RequestError, Service};
 use conuredb::api::health::ClusterHealth;
 use conuredb::types::{MemberAttributes, NodeId};
 use futures_util::future::BoxFuture;

@@ -31,7 +31,7 @@ impl View for FakeView {
     }
 
     /// Returns an uncached view for a large scan. The fake has no cache, so this is a plain copy.
-    fn in_passing(&self) -> Arc<dyn View> {
+    fn uncached(&self) -> Arc<dyn View> {
         Arc::new(self.clone())
     }
 

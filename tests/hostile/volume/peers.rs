@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use conuredb::actors::peer::frame::{self, Frame, Kind};
-use conuredb::actors::peer::handshake::{self, PeerInfo, Purpose, Reject, Secret};
-use conuredb::codec;
+use conure_node::actors::peer::frame::{self, Frame, Kind};
+use conure_node::actors::peer::handshake::{self, PeerInfo, Purpose, Reject, Secret};
+use conure_storage::codec;
 use conuredb::types::{ClusterId, NEWEST_LEVEL};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -7,9 +7,9 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use conure_base::proof;
 use conuredb::api::access::Role;
 use conuredb::http::HttpOptions;
-use conuredb::proof;
 use conuredb::types::{ADMIN, Access, Operation, Token, User, hash_of};
 use futures_util::{StreamExt, stream};
 use serde_json::json;

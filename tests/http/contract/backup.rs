@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use conuredb::actors::messages::{Consistency, RequestError};
+use conure_node::actors::messages::{Consistency, RequestError};
 use tokio::io::AsyncReadExt;
 
 use crate::http::contract::server::{Server, request};

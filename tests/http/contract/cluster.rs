@@ -1,6 +1,6 @@
 //! The exact format of the cluster status documents, and the requests that change the cluster.
 
-use conuredb::actors::messages::RequestError;
+use conure_node::actors::messages::RequestError;
 use conuredb::types::AskedBy;
 use serde_json::json;
 
@@ -50,7 +50,7 @@ async fn status_config_and_stats_match_contract() {
         let mut status = server.fake.status.lock().unwrap();
         status.leader = None;
         status.last_contact = None;
-        status.role = conuredb::actors::messages::Role::Candidate;
+        status.role = conure_node::actors::messages::Role::Candidate;
     }
     let status = server.get("/status").await.json();
     assert_eq!((&status["leader"], &status["role"]), (&json!(""), &json!("candidate")));

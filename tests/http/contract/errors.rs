@@ -1,6 +1,6 @@
 //! Every error response, as clients see it.
 
-use conuredb::actors::messages::RequestError;
+use conure_node::actors::messages::RequestError;
 use conuredb::http::{FollowerMode, HttpOptions};
 use serde_json::json;
 

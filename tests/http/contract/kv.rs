@@ -1,6 +1,6 @@
 //! Single-key operations: GET returns what was PUT, for any key, with the metadata that the contract specifies.
 
-use conuredb::actors::messages::Consistency;
+use conure_node::actors::messages::Consistency;
 use conuredb::types::{Lifetime, MAX_KEY_BYTES, Operation, RequestId};
 use serde_json::json;
 

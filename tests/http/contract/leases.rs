@@ -1,6 +1,6 @@
 //! Leases: grant, keep-alive, revoke and list, and keys attached to a lease.
 
-use conuredb::config::Limits;
+use conure_base::config::Limits;
 use conuredb::http::HttpOptions;
 use conuredb::types::{LeaseId, Lifetime, MAX_KEY_BYTES, Operation, Outcome, TxnOp};
 use serde_json::{Value, json};

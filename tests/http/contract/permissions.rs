@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use conuredb::actors::messages::RequestError;
+use conure_node::actors::messages::RequestError;
 use conuredb::api::access::Role;
 use conuredb::types::{Access, Expiry, Modified, Outcome, Record};
 use serde_json::json;

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use conuredb::config::Limits;
+use conure_base::config::Limits;
 use conuredb::http::HttpOptions;
 use serde_json::{Value, json};
 

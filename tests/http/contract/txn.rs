@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use conure_base::config::{Limits, Timeouts};
 use conure_harness::{with_growing_timeout, within};
-use conuredb::config::{Limits, Timeouts};
 use conuredb::http::HttpOptions;
 use conuredb::types::*;
 use serde_json::{Value, json};

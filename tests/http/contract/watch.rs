@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use conuredb::actors::messages::{Batch, ChangeKind, Event, RequestError, Watch};
-use conuredb::config::Limits;
+use conure_base::config::Limits;
+use conure_node::actors::messages::{Batch, ChangeKind, Event, RequestError, Watch};
 use conuredb::http::HttpOptions;
 use conuredb::types::{Expiry, Key, KeyRange, Record, Revision};
 use serde_json::{Value, json};

@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use conuredb::storage::disk::{open_node, open_node_read_only};
+use conure_storage::storage::disk::{open_node, open_node_read_only};
 
 use crate::programs::first_run::{Process, conure_db, port, run};
 

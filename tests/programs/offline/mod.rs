@@ -9,8 +9,8 @@ mod streams;
 use std::collections::BTreeSet;
 use std::fs;
 
-use conuredb::storage::disk::FileDisk;
-use conuredb::storage::inspect::page::Body;
+use conure_storage::storage::disk::FileDisk;
+use conure_storage::storage::inspect::page::Body;
 use serde_json::Value;
 
 use directory::{Directory, KEYS, PAGE_BYTES, RECORDS, STORE_FILE, text};

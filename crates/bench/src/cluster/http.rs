@@ -7,7 +7,7 @@ use std::io;
 
 use base64::Engine;
 use bytes::{Buf, Bytes, BytesMut};
-use conuredb::actors::peer::net::Stream;
+use conure_node::actors::peer::net::Stream;
 use conuredb::api::item::BASE64;
 use conuredb::os::tls::Socket;
 use serde::Deserialize;

@@ -8,15 +8,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use conuredb::storage::TreeId;
-use conuredb::storage::backup::Export;
-use conuredb::storage::disk::{Disk, FileDisk};
-use conuredb::storage::kv::layout::{KvMetadata, RECORD_HEAD_BYTES, encode_record_head};
-use conuredb::storage::kv::{FILE, Kv, KvSnapshot};
-use conuredb::storage::store::cursor::Bounds;
-use conuredb::storage::store::snapshot::{Reader, Snapshot};
-use conuredb::storage::store::txn::PREFETCH_KEYS;
-use conuredb::storage::store::{Store, StoreOptions};
+use conure_storage::storage::TreeId;
+use conure_storage::storage::backup::Export;
+use conure_storage::storage::disk::{Disk, FileDisk};
+use conure_storage::storage::kv::layout::{KvMetadata, RECORD_HEAD_BYTES, encode_record_head};
+use conure_storage::storage::kv::{FILE, Kv, KvSnapshot};
+use conure_storage::storage::store::cursor::Bounds;
+use conure_storage::storage::store::snapshot::{Reader, Snapshot};
+use conure_storage::storage::store::txn::PREFETCH_KEYS;
+use conure_storage::storage::store::{Store, StoreOptions};
 use conuredb::types::{Expiry, KeyRange, Record};
 
 pub use self::machine::ConureMachine;

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use conuredb::storage::disk::FileDisk;
-use conuredb::storage::log::{Log, LogEntry, LogOptions, LogWriter};
+use conure_storage::storage::disk::FileDisk;
+use conure_storage::storage::log::{Log, LogEntry, LogOptions, LogWriter};
 use conuredb::types::LogId;
 
 use crate::error::EngineError;

@@ -1,12 +1,15 @@
 //! A simulated backup location, whose requests fail, hang, succeed without a response, or take effect late.
 //! It pages its listings, and may throttle, forbid overwriting, or withhold objects.
 
+use conuredb::client::progress::Progress;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use conuredb::actors::backup::{Listed, Listing, Location, LocationError, Page, Pending, Request};
+use conure_node::actors::backup::{
+    Listed, Listing, Location, LocationError, Page, Pending, Request,
+};
 use conuredb::env::Random;
 use futures_util::TryFutureExt;
 use tokio::time::{Duration, sleep};
@@ -218,11 +221,7 @@ impl Location for Bucket {
         }))
     }
 
-    fn get(&self, name: &str) -> Pending<Option<Bytes>> {
-        with_text_error(self.read(name))
-    }
-
-    fn read(&self, name: &str) -> Request<Option<Bytes>> {
+    fn download(&self, name: &str, _: Progress) -> Request<Option<Bytes>> {
         let name = name.to_owned();
         self.request(move |state| match state.objects.get(&name) {
             Some(_) if state.denies_reads => {
@@ -232,18 +231,6 @@ impl Location for Bucket {
             Some(_) if state.unreadable.contains(&name) => Err("the object is archived"),
             found => Ok(found.cloned()),
         })
-    }
-
-    fn folders(&self) -> Pending<Vec<String>> {
-        let mut listing = Listing::default();
-        listing.only_folders = true;
-        with_text_error(self.request(move |state| Ok(page(&state.objects, &listing, 0).folders)))
-    }
-
-    fn list(&self, folder: &str, _: Option<&str>) -> Pending<Vec<Listed>> {
-        let mut listing = Listing::default();
-        listing.folder = folder.into();
-        with_text_error(self.request(move |state| Ok(page(&state.objects, &listing, 0).objects)))
     }
 
     fn page(&self, listing: &Listing) -> Request<Page> {

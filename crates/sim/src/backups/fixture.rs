@@ -4,12 +4,12 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use conuredb::actors::backup::BackupOptions;
-use conuredb::actors::node::{NodeOptions, Protection};
-use conuredb::config::BackupSettings;
+use conure_base::config::BackupSettings;
+use conure_node::actors::backup::BackupOptions;
+use conure_node::actors::node::{NodeOptions, Protection};
+use conure_storage::storage::encryption::Keyring;
 use conuredb::env::Clock;
 use conuredb::metrics::Metrics;
-use conuredb::storage::encryption::Keyring;
 use conuredb::types::{
     Condition, ExtendedOp, ExtendedTxn, Increment, KeyRange, Lifetime, Modification, NestedTxn,
     Operation, Outcome, Revision, TxnPart,

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use conuredb::actors::backup::BackupOptions;
-use conuredb::actors::messages::archive::{Inventory, RestorableRange, Target};
-use conuredb::config::BackupSettings;
+use conure_base::config::BackupSettings;
+use conure_node::actors::backup::BackupOptions;
+use conure_node::actors::messages::archive::{Inventory, RestorableRange, Target};
 use conuredb::env::Random;
 use conuredb::metrics::Metrics;
 use conuredb::types::Revision;

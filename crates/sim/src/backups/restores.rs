@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use conuredb::actors::backup::{Archive, ArchiveError, Catalog};
-use conuredb::actors::messages::archive::Target;
-use conuredb::storage::disk::{Disk, MemDisk};
-use conuredb::storage::encryption::Keyring;
-use conuredb::storage::kv::KvSnapshot;
-use conuredb::storage::kv::model::State;
+use conure_node::actors::backup::{Archive, ArchiveError, Catalog};
+use conure_node::actors::messages::archive::Target;
+use conure_storage::storage::disk::{Disk, MemDisk};
+use conure_storage::storage::encryption::Keyring;
+use conure_storage::storage::kv::KvSnapshot;
+use conure_storage::storage::kv::model::State;
 use conuredb::types::{Key, KeyRange, Revision};
 
 use super::bucket::Bucket;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use conuredb::actors::messages::archive::Target;
-use conuredb::storage::disk::Disk;
-use conuredb::storage::encryption::{BLOCK_BYTES, EncryptedDisk, Keyring, Rekey};
-use conuredb::storage::log::Log;
+use conure_node::actors::messages::archive::Target;
+use conure_storage::storage::disk::Disk;
+use conure_storage::storage::encryption::{BLOCK_BYTES, EncryptedDisk, Keyring, Rekey};
+use conure_storage::storage::log::Log;
 use tokio::time::{Duration, sleep};
 
 use super::fixture::{COPY, MARKER, Run};

@@ -7,8 +7,8 @@ mod sharing;
 
 use std::collections::BTreeMap;
 
-use conuredb::actors::backup::Archive;
-use conuredb::actors::messages::archive::Target;
+use conure_node::actors::backup::Archive;
+use conure_node::actors::messages::archive::Target;
 use conuredb::types::Operation;
 use tokio::time::{Duration, sleep};
 

@@ -1,8 +1,8 @@
 //! The check of a restore to a point in time.
 
-use conuredb::actors::backup::ArchiveError;
-use conuredb::actors::messages::archive::Target;
-use conuredb::storage::kv::clock_steps::ClockStep;
+use conure_node::actors::backup::ArchiveError;
+use conure_node::actors::messages::archive::Target;
+use conure_storage::storage::kv::clock_steps::ClockStep;
 use conuredb::types::{KeyRange, Revision};
 
 use super::damages::Damages;

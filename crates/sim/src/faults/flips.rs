@@ -4,8 +4,8 @@
 //! Corruption in the last flush before a crash is indistinguishable from a torn write, because nothing proves that this
 //! flush completed (see `storage::log`).
 
-use conuredb::storage::kv;
-use conuredb::storage::log::inspect;
+use conure_storage::storage::kv;
+use conure_storage::storage::log::inspect;
 
 use super::Faults;
 

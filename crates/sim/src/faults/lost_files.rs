@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use conuredb::storage::disk::Disk;
+use conure_storage::storage::disk::Disk;
 
 use super::Faults;
 use crate::features::Choose;

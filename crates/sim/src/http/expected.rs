@@ -2,8 +2,8 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use conuredb::storage::kv::ChangeKind;
-use conuredb::storage::kv::model::State;
+use conure_storage::storage::kv::ChangeKind;
+use conure_storage::storage::kv::model::State;
 use conuredb::types::Record;
 use serde_json::{Value, json};
 

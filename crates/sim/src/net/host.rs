@@ -3,9 +3,9 @@
 use std::io;
 use std::sync::Arc;
 
-use conuredb::actors::peer::net::{Incoming, Listener, Network, Stream};
+use conure_node::actors::peer::net::{Incoming, Listener, Network, Stream};
+use conure_storage::planted_bugs::{PlantedBug, planted};
 use conuredb::client::resolver::{Answer, Resolver};
-use conuredb::planted_bugs::{PlantedBug, planted};
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio::time::sleep;

@@ -2,11 +2,11 @@
 
 use std::cell::Cell;
 
+use conure_storage::knobs;
 use conuredb::etcd::proto::{
     Compare, LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, RangeResponse,
     TxnRequest, TxnResponse,
 };
-use conuredb::knobs;
 use futures_util::future::{join, try_join_all};
 use prost::Message;
 use tokio::time::{Duration, Instant, sleep};

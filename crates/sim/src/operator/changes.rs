@@ -1,6 +1,6 @@
 //! The planned changes of a cluster: restarts with other settings, and changes of its members.
 
-use conuredb::actors::messages::{Join, RequestError};
+use conure_node::actors::messages::{Join, RequestError};
 use conuredb::types::AskedBy;
 use tokio::time::{Duration, Instant, sleep, timeout};
 

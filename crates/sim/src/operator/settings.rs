@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use conuredb::actors::node::{NodeOptions, Protection};
-use conuredb::actors::raft::context::RaftTiming;
+use conure_base::memory::{Demand, MemoryPlan};
+use conure_node::actors::node::{NodeOptions, Protection};
+use conure_node::actors::raft::context::RaftTiming;
 use conuredb::env::Random;
 use conuredb::frontend::options::Options;
-use conuredb::memory::{Demand, MemoryPlan};
 use conuredb::types::{Compression, Level, NEWEST_LEVEL, OLDEST_LIVE_LEVEL, Retention};
 
 use super::Operator;

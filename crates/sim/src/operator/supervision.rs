@@ -6,7 +6,7 @@
 
 use std::cell::Cell;
 
-use conuredb::storage::disk::MemDisk;
+use conure_storage::storage::disk::MemDisk;
 use futures_util::FutureExt;
 use futures_util::future::join;
 use tokio::time::{Duration, Instant, sleep};

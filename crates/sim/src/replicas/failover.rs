@@ -8,8 +8,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use conuredb::actors::messages::replica::Leave;
-use conuredb::storage::kv::replica::Replica;
+use conure_node::actors::messages::replica::Leave;
+use conure_storage::storage::kv::replica::Replica;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -6,7 +6,7 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use bytes::Bytes;
-use conuredb::actors::messages::replica::Leave;
+use conure_node::actors::messages::replica::Leave;
 use conuredb::types::{Condition, Lifetime, Operation};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};

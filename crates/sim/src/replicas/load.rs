@@ -9,9 +9,9 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use conuredb::actors::messages::replica::AwaitVersion;
-use conuredb::actors::messages::{Consistency, Read, Write};
-use conuredb::eventual::{HybridTimestamp, Stamp};
+use conure_node::actors::messages::replica::AwaitVersion;
+use conure_node::actors::messages::{Consistency, Read, Write};
+use conure_storage::eventual::{HybridTimestamp, Stamp};
 use conuredb::types::{Condition, Key, Lifetime, Operation, Outcome};
 
 use crate::report::Findings;

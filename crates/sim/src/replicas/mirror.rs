@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use tokio::time::{sleep, timeout};
 
-use conuredb::actors::messages::{Batch, Watch};
-use conuredb::storage::kv::KvSnapshot;
+use conure_node::actors::messages::{Batch, Watch};
+use conure_storage::storage::kv::KvSnapshot;
 use conuredb::types::{Key, KeyRange, Record};
 
 use super::load;

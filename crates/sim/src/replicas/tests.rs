@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use conure_harness::incompressible;
-use conuredb::actors::messages::Write;
-use conuredb::actors::messages::replica::{GetReplicas, ReplicaMember, Replicas};
-use conuredb::eventual::step::{Coverage, Step};
+use conure_node::actors::messages::Write;
+use conure_node::actors::messages::replica::{GetReplicas, ReplicaMember, Replicas};
+use conure_storage::eventual::step::{Coverage, Step};
 use conuredb::types::{Condition, Key, Lifetime, Operation};
 
 use super::*;

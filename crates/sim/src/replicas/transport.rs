@@ -6,8 +6,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
-use conuredb::actors::messages::replica::Exchange;
-use conuredb::actors::replica::transport::ReplicaTransport;
+use conure_node::actors::messages::replica::Exchange;
+use conure_node::actors::replica::transport::ReplicaTransport;
+use conuredb::client::progress::Progress;
 
 use super::addresses::Addresses;
 use crate::environment::Gateways;
@@ -31,7 +32,14 @@ impl SimTransport {
 
 impl ReplicaTransport for SimTransport {
     /// Sends a request. It stays in flight if the caller drops the future, so it may arrive late.
-    fn ask(&self, address: &str, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
+    fn exchange(
+        &self,
+        address: &str,
+        via: Option<SocketAddr>,
+        request: Bytes,
+        _: Progress,
+    ) -> BoxFuture<'static, Result<Bytes, String>> {
+        let address = &via.map_or(address.to_owned(), |via| via.to_string());
         let (network, gateways, from) =
             (self.network.clone(), self.gateways.clone(), self.host.clone());
         let (to, ip) = (self.addresses.machine_at(address, &from), self.addresses.ip(&from));

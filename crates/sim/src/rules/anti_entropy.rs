@@ -1,7 +1,7 @@
 //! Anti-entropy scans, and the full resync of a node that has missed tombstones.
 
-use conuredb::eventual::step::{Coverage, Step};
-use conuredb::eventual::{
+use conure_storage::eventual::step::{Coverage, Step};
+use conure_storage::eventual::{
     GcHorizon, HybridTimestamp, ResyncAction, SyncState, Vector, resync_action,
 };
 

@@ -1,6 +1,6 @@
 //! The persistent state of a model node.
 
-use conuredb::eventual::{GcHorizon, HybridTimestamp, Stamp, SyncState, Vector};
+use conure_storage::eventual::{GcHorizon, HybridTimestamp, Stamp, SyncState, Vector};
 use conuredb::types::Revision;
 
 use super::{BrokenRule, MAX_NODES, RunOptions};

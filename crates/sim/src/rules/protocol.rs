@@ -1,7 +1,9 @@
 //! Message handling and background actions of a model node.
 
-use conuredb::eventual::step::{Coverage, Step};
-use conuredb::eventual::{Agreement, Dot, GcHorizon, HybridTimestamp, Origin, Stamp, agree, cut};
+use conure_storage::eventual::step::{Coverage, Step};
+use conure_storage::eventual::{
+    Agreement, Dot, GcHorizon, HybridTimestamp, Origin, Stamp, agree, cut,
+};
 
 use super::anti_entropy::ScanChunk;
 use super::disk::{KEYS, Member, Record};

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use conuredb::eventual::step::{Content, Coverage, ReplicatedRecord, Step};
-use conuredb::eventual::{HybridTimestamp, Origin, SyncState, Vector};
-use conuredb::storage::disk::MemDisk;
-use conuredb::storage::kv::replica::{Limits, Replica};
-use conuredb::storage::kv::{Entry, Kv, KvSnapshot, Payload};
-use conuredb::storage::store::StoreOptions;
+use conure_storage::eventual::step::{Content, Coverage, ReplicatedRecord, Step};
+use conure_storage::eventual::{HybridTimestamp, Origin, SyncState, Vector};
+use conure_storage::storage::disk::MemDisk;
+use conure_storage::storage::kv::replica::{Limits, Replica};
+use conure_storage::storage::kv::{Entry, Kv, KvSnapshot, Payload};
+use conure_storage::storage::store::StoreOptions;
 use conuredb::types::{Command, Condition, Key, Lifetime, LogId, Operation, Outcome, Revision};
 
 use super::disk::{Disk, KEYS, Record};

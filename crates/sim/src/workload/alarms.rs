@@ -4,7 +4,7 @@ use super::Workload;
 use crate::client::{self, view};
 use crate::group::Observer;
 use crate::recorder::Recorder;
-use conuredb::actors::messages::Consistency;
+use conure_node::actors::messages::Consistency;
 use conuredb::types::{Alarm, AlarmKind, Operation, Outcome};
 
 impl Workload {

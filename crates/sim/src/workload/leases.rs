@@ -24,7 +24,7 @@ use super::super::values::body;
 use super::{Workload, admin};
 use crate::features::Feature;
 use crate::http::Request;
-use conuredb::actors::messages::ChangeKind;
+use conure_node::actors::messages::ChangeKind;
 use conuredb::types::{
     Condition, Key, Lease, LeaseId, Lifetime, Operation, Outcome, Renewal, Revision,
 };

@@ -2,7 +2,7 @@
 //! transactions. Their TTLs are so short that many writes find an overdue key. The reference model checks them all.
 
 use bytes::Bytes;
-use conuredb::storage::kv::model::matrix::Target;
+use conure_storage::storage::kv::model::matrix::Target;
 use conuredb::types::{
     Condition, Expiry, ExtendedTxn, Increment, Key, KeyRange, LeaseId, Lifetime, Modification,
     Operand, Operation, Outcome, Record, Relation,

@@ -12,7 +12,7 @@ use super::super::recorder::{Read, Recorder};
 use super::super::timeline::RecordInfo;
 use super::{HistoryRead, NodeRun, Workload};
 use crate::features::Feature;
-use conuredb::actors::messages::{Consistency, NotKept, RequestError, View};
+use conure_node::actors::messages::{Consistency, NotKept, RequestError, View};
 use conuredb::types::{Key, Record};
 
 impl Workload {

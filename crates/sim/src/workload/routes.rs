@@ -1,6 +1,6 @@
 //! The ways in which a write reaches a node. On each, the response must be the outcome that the reference model has.
 
-use conuredb::actors::messages::RequestError;
+use conure_node::actors::messages::RequestError;
 use conuredb::types::{Operation, Outcome, RequestId};
 use tokio::time::timeout;
 

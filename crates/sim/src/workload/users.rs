@@ -15,7 +15,7 @@ use super::super::group::Observer;
 use super::super::timeline::Timeline;
 use super::super::values::body;
 use super::{ValueId, Workload};
-use conuredb::actors::messages::Consistency;
+use conure_node::actors::messages::Consistency;
 use conuredb::types::{
     ADMIN, AccessChange, AuthorizedOperation, Caller, Condition, KeyRange, Lifetime, Operation,
     Outcome, Revision,

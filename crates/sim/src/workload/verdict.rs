@@ -10,7 +10,7 @@ use super::super::timeline::{KeyChange, Timeline};
 use super::matrix;
 use super::{Ttl, Workload};
 use crate::totals;
-use conuredb::actors::messages::{ChangeKind, Consistency};
+use conure_node::actors::messages::{ChangeKind, Consistency};
 use conuredb::types::{KeyRange, Revision};
 
 impl Workload {

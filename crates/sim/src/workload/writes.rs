@@ -10,7 +10,7 @@ use super::routes::{IdempotencyKey, Route};
 use super::{Ttl, Workload};
 use crate::coverage::Condition;
 use crate::reference::WriteCall;
-use conuredb::actors::messages::{Applied, Consistency, RequestError};
+use conure_node::actors::messages::{Applied, Consistency, RequestError};
 use conuredb::types::{Lifetime, Operation, Outcome};
 
 /// Record TTLs. Some expire while a request is in flight, and some outlast a crash.

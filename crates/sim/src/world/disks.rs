@@ -4,9 +4,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use conuredb::actors::node::NextStart;
-use conuredb::storage::disk::{Disk, MemDisk, SplitDisk, VolumeDisk, VolumeLimits};
-use conuredb::storage::encryption::{BLOCK_BYTES, Keyring, Rekey};
+use conure_node::actors::node::NextStart;
+use conure_storage::storage::disk::{Disk, MemDisk, SplitDisk, VolumeDisk, VolumeLimits};
+use conure_storage::storage::encryption::{BLOCK_BYTES, Keyring, Rekey};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::World;

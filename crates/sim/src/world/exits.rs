@@ -1,6 +1,6 @@
 //! The ways in which the process of a node ends.
 
-use conuredb::storage::disk::{MemDisk, PowerCut};
+use conure_storage::storage::disk::{MemDisk, PowerCut};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 

@@ -1,8 +1,8 @@
 //! Inspection of a running node's store and metrics, without sending it a request.
 
 use super::World;
-use conuredb::storage::kv::KvSnapshot;
-use conuredb::storage::log::LogState;
+use conure_storage::storage::kv::KvSnapshot;
+use conure_storage::storage::log::LogState;
 
 /// The resource usage of a node.
 pub struct ResourceUsage {

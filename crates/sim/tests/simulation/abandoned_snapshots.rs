@@ -6,7 +6,7 @@ use std::time::Duration;
 use conure_harness::incompressible;
 use conure_simulation::client::{get, leader, transfer, wait_for};
 use conure_simulation::world::World;
-use conuredb::storage::kv;
+use conure_storage::storage::kv;
 use tokio::time::{Instant, sleep};
 
 use super::catch_up::{FOUNDERS, start, start_cluster, write_past_checkpoints};

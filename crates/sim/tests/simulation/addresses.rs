@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use conure_node::actors::messages::Member;
+use conure_node::actors::node::NodeOptions;
 use conure_simulation::client as clients;
 use conure_simulation::environment::{options, raft_addr};
 use conure_simulation::world::World;
-use conuredb::actors::messages::Member;
-use conuredb::actors::node::NodeOptions;
 use tokio::time::sleep;
 
 use super::membership::members;

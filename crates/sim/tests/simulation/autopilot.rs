@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use conure_node::actors::membership::autopilot::Rules;
+use conure_node::actors::messages::Member;
+use conure_node::actors::node::NodeOptions;
 use conure_simulation::client::{
     self as clients, get, join, leader, put, status, wait_for, wait_for_voters,
 };
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
-use conuredb::actors::membership::autopilot::Rules;
-use conuredb::actors::messages::Member;
-use conuredb::actors::node::NodeOptions;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::set_round_trip;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use conure_harness::incompressible;
+use conure_node::actors::node::NodeOptions;
 use conure_simulation::client::{self as clients, wait_for};
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
-use conuredb::actors::node::NodeOptions;
 use conuredb::api::health::{ClusterHealth, Verdict};
 use tokio::time::sleep;
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use conure_node::actors::messages::RequestError;
 use conure_simulation::client as clients;
 use conure_simulation::world::World;
-use conuredb::actors::messages::RequestError;
 use conuredb::types::{Condition, Key, Lifetime, Operation, Outcome, RequestId, Revision};
 use futures_util::future::join_all;
 

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use conure_node::actors::messages::RequestError;
+use conure_node::actors::node::NodeOptions;
 use conure_simulation::client::{self as clients, wait_for};
 use conure_simulation::environment::{options, raft_addr};
 use conure_simulation::world::World;
-use conuredb::actors::messages::RequestError;
-use conuredb::actors::node::NodeOptions;
-use conuredb::storage::disk::MemDisk;
+use conure_storage::storage::disk::MemDisk;
 use conuredb::types::{NEWEST_LEVEL, Outcome};
 use futures_util::future::join_all;
 use tokio::time::sleep;

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use conure_harness::incompressible;
+use conure_node::actors::node::NodeOptions;
 use conure_simulation::client::{put, wait_for, wait_for_voters};
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
-use conuredb::actors::node::NodeOptions;
-use conuredb::knobs::{self, Knobs};
-use conuredb::storage::disk::VolumeLimits;
+use conure_storage::knobs::{self, Knobs};
+use conure_storage::storage::disk::VolumeLimits;
 use tokio::time::sleep;
 
 use super::NAMES;

@@ -1,8 +1,8 @@
 //! A store that is busy for a long time, as with the delete of millions of keys, costs no client its lease.
 
+use conure_node::actors::messages::{Consistency, Write};
 use conure_simulation::client as clients;
 use conure_simulation::world::World;
-use conuredb::actors::messages::{Consistency, Write};
 use conuredb::types::{Lease, LeaseId, Operation, Outcome};
 use tokio::time::{Duration, Instant, sleep};
 

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use conure_harness::incompressible;
+use conure_node::actors::node::NodeOptions;
+use conure_node::actors::raft::context::RaftTiming;
 use conure_simulation::client::{get, leader, status, transfer, wait_for, wait_for_voters};
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
-use conuredb::actors::node::NodeOptions;
-use conuredb::actors::raft::context::RaftTiming;
 use tokio::time::sleep;
 
 use super::{other_nodes, put_eventually};

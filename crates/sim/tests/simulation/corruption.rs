@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use conure_harness::incompressible;
+use conure_node::actors::membership::autopilot::Rules;
+use conure_node::actors::messages::{Consistency, RequestError, Watch};
+use conure_node::actors::node::NodeOptions;
+use conure_node::actors::raft::state_machine::stored_members;
 use conure_simulation::client::{self as clients, wait_for};
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
-use conuredb::actors::membership::autopilot::Rules;
-use conuredb::actors::messages::{Consistency, RequestError, Watch};
-use conuredb::actors::node::NodeOptions;
-use conuredb::actors::raft::state_machine::stored_members;
-use conuredb::storage::disk::{Disk, MemDisk};
-use conuredb::storage::identity::{Identity, Standing};
-use conuredb::storage::kv;
+use conure_storage::storage::disk::{Disk, MemDisk};
+use conure_storage::storage::identity::{Identity, Standing};
+use conure_storage::storage::kv;
 use conuredb::types::{AskedBy, KeyRange, NodeId};
 use tokio::time::{sleep, timeout};
 

@@ -3,10 +3,10 @@
 use conure_simulation::client::{get, transfer, wait_for};
 use conure_simulation::grpc::{Caller, Status, unary};
 use conure_simulation::world::World;
+use conure_storage::knobs;
 use conuredb::etcd::proto::{
     LeaseGrantRequest, LeaseLeasesRequest, LeaseTimeToLiveRequest, LockRequest, PutRequest,
 };
-use conuredb::knobs;
 use futures_util::future::join_all;
 use prost::Message;
 use tokio::time::{Duration, Instant, sleep, timeout};

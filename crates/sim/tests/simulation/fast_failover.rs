@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use conure_node::actors::messages::RequestError;
+use conure_node::actors::node::NodeOptions;
+use conure_node::actors::raft::context::RaftTiming;
 use conure_simulation::client as clients;
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
-use conuredb::actors::messages::RequestError;
-use conuredb::actors::node::NodeOptions;
-use conuredb::actors::raft::context::RaftTiming;
 use conuredb::types::RequestId;
 use tokio::time::{Instant, sleep};
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use conure_node::actors::messages::{Applied, RequestError, Role};
 use conure_simulation::client as clients;
 use conure_simulation::world::World;
-use conuredb::actors::messages::{Applied, RequestError, Role};
 use tokio::time::{Instant, sleep};
 
 use super::{NAMES, isolate, other_nodes, start_three_nodes};

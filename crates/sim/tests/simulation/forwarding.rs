@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use conure_node::actors::messages::RequestError;
+use conure_node::actors::node::NodeOptions;
+use conure_node::actors::raft::context::RaftTiming;
 use conure_simulation::client::{
     get_record, key_of, leader, put, send, transfer, wait_for, wait_for_voters, write,
 };
 use conure_simulation::environment::options;
 use conure_simulation::grpc::{Caller, unary};
 use conure_simulation::world::World;
-use conuredb::actors::messages::RequestError;
-use conuredb::actors::node::NodeOptions;
-use conuredb::actors::raft::context::RaftTiming;
 use conuredb::etcd::proto::{PutRequest, PutResponse};
 use conuredb::types::{KeyRange, Lifetime, Operation, Outcome, RequestId};
 use conuredb::types::{Txn, TxnOp, TxnResult};

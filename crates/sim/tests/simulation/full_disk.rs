@@ -1,11 +1,11 @@
 //! Full disks: a leader refuses puts and recovers automatically; a follower waits and catches up.
 
 use conure_harness::incompressible;
+use conure_node::actors::messages::RequestError;
 use conure_simulation::client::{self as clients, wait_for};
 use conure_simulation::world::World;
-use conuredb::actors::messages::RequestError;
-use conuredb::storage::disk::{Calls, Fault};
-use conuredb::storage::reserve;
+use conure_storage::storage::disk::{Calls, Fault};
+use conure_storage::storage::reserve;
 use conuredb::types::Outcome;
 
 use super::{NAMES, other_nodes, start_three_nodes};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use conure_harness::incompressible;
+use conure_node::actors::messages::RequestError;
 use conure_simulation::client::{self as clients, wait_for};
 use conure_simulation::world::World;
-use conuredb::actors::messages::RequestError;
 use tokio::time::sleep;
 
 use super::{NAMES, put_eventually, start_three_nodes};

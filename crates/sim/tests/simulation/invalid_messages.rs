@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use conure_node::actors::peer::Spawner;
+use conure_node::actors::peer::dial::Dialer;
+use conure_node::actors::peer::handshake::{PeerInfo, Purpose};
+use conure_node::actors::peer::link::Link;
+use conure_node::actors::peer::versions::Versions;
+use conure_node::actors::raft::rpc::Response;
 use conure_simulation::client::{get, put, status, transfer};
 use conure_simulation::environment::{options, raft_addr};
 use conure_simulation::world::World;
-use conuredb::actors::peer::Spawner;
-use conuredb::actors::peer::dial::Dialer;
-use conuredb::actors::peer::handshake::{PeerInfo, Purpose};
-use conuredb::actors::peer::link::Link;
-use conuredb::actors::peer::versions::Versions;
-use conuredb::actors::raft::rpc::Response;
-use conuredb::codec;
+use conure_storage::codec;
 use conuredb::metrics::Metrics;
 use conuredb::types::NEWEST_LEVEL;
 use tokio::runtime::Handle;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use conure_node::actors::messages::Consistency;
 use conure_simulation::client::{self as clients, key_of};
 use conure_simulation::world::World;
-use conuredb::actors::messages::Consistency;
 use conuredb::types::{Condition, Lease, LeaseId, Lifetime, Operation, Outcome};
 use tokio::time::sleep;
 

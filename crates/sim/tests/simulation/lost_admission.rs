@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use conure_node::actors::messages::Join;
+use conure_node::actors::node::{NodeOptions, Secret};
 use conure_simulation::client::{join_request, members, remove, status, wait_for, wait_for_voters};
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
-use conuredb::actors::messages::Join;
-use conuredb::actors::node::{NodeOptions, Secret};
 use conuredb::types::AskedBy;
 use tokio::time::{sleep, timeout};
 

@@ -6,15 +6,15 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
+use conure_node::actors::raft::members::directory::find_fault;
+use conure_node::actors::raft::members::recover::Survivor;
+use conure_node::actors::raft::state_machine::stored_members;
 use conure_simulation::client as clients;
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
-use conuredb::actors::raft::members::directory::find_fault;
-use conuredb::actors::raft::members::recover::Survivor;
-use conuredb::actors::raft::state_machine::stored_members;
-use conuredb::storage::disk::{Calls, Disk, Fault, MemDisk};
-use conuredb::storage::identity::{self, Identity};
-use conuredb::storage::kv::{self, Kv, KvSnapshot};
+use conure_storage::storage::disk::{Calls, Disk, Fault, MemDisk};
+use conure_storage::storage::identity::{self, Identity};
+use conure_storage::storage::kv::{self, Kv, KvSnapshot};
 use tokio::time::sleep;
 
 use super::{
@@ -211,7 +211,7 @@ fn run_matrix(age: Age) {
                 let case = Case { file, damage, age, victim, starts_first };
                 let disk = case.damaged_disk(&own, &other);
                 let is_intact = matches!(find_fault(copy(&disk)), Ok(None));
-                let is_recoverable = Survivor::open(&copy(&disk)).is_ok();
+                let is_recoverable = Survivor::open(&copy(&disk), Default::default()).is_ok();
                 let outcome = World::run(3, async |world| case.run(&world, &own, disk).await).0;
                 assert_eq!(outcome, case.expected(), "{case:?}");
                 // Without an extent, the files of a joiner may simply predate its membership.
@@ -310,7 +310,10 @@ fn only_node_refuses_without_its_log_and_its_checkpoint_is_recent() {
         let error = world.try_start("n1", options("n1", &[])).await.unwrap_err();
         assert!(error.to_string().contains("the log is missing"), "{error}");
         assert!(disk.contents() == files);
-        assert_eq!(Survivor::salvage(&copy(&disk)).unwrap().0.checkpoint, state.applied());
+        assert_eq!(
+            Survivor::salvage(&copy(&disk), Default::default()).unwrap().0.checkpoint,
+            state.applied()
+        );
     });
 }
 
@@ -332,7 +335,10 @@ fn only_node_with_an_older_segment_refuses_and_its_valid_entries_are_salvaged() 
                 disk.open(COMMIT).unwrap().set_len(36).unwrap();
             }
             world.try_start("n1", options("n1", &[])).await.unwrap_err();
-            assert_eq!(Some(Survivor::salvage(&copy(&disk)).unwrap().0.last), kept);
+            assert_eq!(
+                Some(Survivor::salvage(&copy(&disk), Default::default()).unwrap().0.last),
+                kept
+            );
         });
     }
 }

@@ -48,11 +48,11 @@ mod stale_reads;
 mod stall;
 mod succession;
 
+use conure_node::actors::messages::{RequestError, Role};
+use conure_node::actors::node::NodeOptions;
 use conure_simulation::client as clients;
 use conure_simulation::environment::{options, raft_addr, with_default_timeouts};
 use conure_simulation::world::World;
-use conuredb::actors::messages::{RequestError, Role};
-use conuredb::actors::node::NodeOptions;
 use conuredb::types::{ADMIN, AccessChange, Operation, Outcome};
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use conure_harness::incompressible;
+use conure_node::actors::messages::{Join, Member, RequestError};
+use conure_node::actors::node::NodeOptions;
+use conure_node::actors::raft::context::RaftTiming;
 use conure_simulation::client::{
     self as clients, are_healthy, get, join, join_request, leader, put, remove, send_join, status,
     wait_for, wait_for_voters,
 };
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
-use conuredb::actors::messages::{Join, Member, RequestError};
-use conuredb::actors::node::NodeOptions;
-use conuredb::actors::raft::context::RaftTiming;
-use conuredb::storage::disk::Disk;
+use conure_storage::storage::disk::Disk;
 use conuredb::types::AskedBy;
 use tokio::time::sleep;
 

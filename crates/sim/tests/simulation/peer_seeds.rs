@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use conure_node::actors::messages::Join;
+use conure_node::actors::node::NodeOptions;
 use conure_simulation::client::{
     get, join_request, members, remove, send_join, status, wait_for_voters, write,
 };
 use conure_simulation::environment::{options, raft_addr};
 use conure_simulation::world::World;
-use conuredb::actors::messages::Join;
-use conuredb::actors::node::NodeOptions;
 use conuredb::types::{AskedBy, MemberAttribute, Operation, UpdatedPeerUrl};
 use tokio::time::sleep;
 

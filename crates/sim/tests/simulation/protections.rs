@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use conure_base::protections::{ProtectionKind, Protections};
 use conure_simulation::client as clients;
 use conure_simulation::world::World;
-use conuredb::protections::{ProtectionKind, Protections};
 use tokio::time::sleep;
 
 use super::options;

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use conure_node::actors::node::NodeOptions;
 use conure_simulation::client::{
     self as clients, get, join, put, remove, status, wait_for, wait_for_voters,
 };
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
-use conuredb::actors::node::NodeOptions;
 use conuredb::types::{Level, NEWEST_LEVEL, OLDEST_LIVE_LEVEL};
 use tokio::time::{Instant, sleep};
 

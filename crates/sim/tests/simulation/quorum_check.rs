@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use conure_node::actors::messages::{Remove, RequestError};
 use conure_simulation::client::{members, put, remove, transfer};
 use conure_simulation::world::World;
-use conuredb::actors::messages::{Remove, RequestError};
 use conuredb::api::health::Verdict;
 use tokio::time::{Instant, sleep};
 

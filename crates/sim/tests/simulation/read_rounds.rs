@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use conure_node::actors::messages::{Consistency, Join};
+use conure_node::actors::node::NodeOptions;
+use conure_node::actors::raft::context::RaftTiming;
 use conure_simulation::client::{get, join_request, leader, put, send_join, view, wait_for_voters};
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
-use conuredb::actors::messages::{Consistency, Join};
-use conuredb::actors::node::NodeOptions;
-use conuredb::actors::raft::context::RaftTiming;
 use conuredb::types::AskedBy;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};

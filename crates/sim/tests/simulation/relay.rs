@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use conure_node::actors::messages::relay::{NodeRequest, RelayError};
+use conure_node::actors::messages::{RequestError, Service};
 use conure_simulation::client::{wait_for, wait_for_voters};
 use conure_simulation::world::World;
-use conuredb::actors::messages::relay::{NodeRequest, RelayError};
-use conuredb::actors::messages::{RequestError, Service};
 use tokio::time::{Instant, sleep};
 
 use super::{FIVE_NAMES, NAMES, set_hung, start_with_default_timeouts};

@@ -3,15 +3,15 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use conure_node::actors::membership::autopilot::Rules;
+use conure_node::actors::messages::RequestError;
+use conure_node::actors::node::NodeOptions;
 use conure_simulation::client::{
     get, join, join_request, leader, put, remove, send_join, status, transfer, wait_for,
     wait_for_voters,
 };
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
-use conuredb::actors::membership::autopilot::Rules;
-use conuredb::actors::messages::RequestError;
-use conuredb::actors::node::NodeOptions;
 use conuredb::types::AskedBy;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use conure_node::actors::messages::{Join, Member, RequestError};
+use conure_node::actors::node::NodeOptions;
 use conure_simulation::client::{
     join_request, leader, members, remove, send_join, status, transfer, wait_for, wait_for_voters,
 };
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
-use conuredb::actors::messages::{Join, Member, RequestError};
-use conuredb::actors::node::NodeOptions;
 use conuredb::types::AskedBy;
 use tokio::time::sleep;
 

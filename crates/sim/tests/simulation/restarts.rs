@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use conure_simulation::client::{self as clients, wait_for};
 use conure_simulation::world::World;
-use conuredb::storage::disk::Disk;
-use conuredb::storage::disk::{Calls, Fault};
+use conure_storage::storage::disk::Disk;
+use conure_storage::storage::disk::{Calls, Fault};
 use tokio::time::sleep;
 
 use super::{

@@ -4,20 +4,20 @@ use std::io::Cursor;
 use std::sync::Arc;
 use std::time::Duration;
 
+use conure_node::actors::membership::rendezvous::{Mismatch, Outcome, Rendezvous};
+use conure_node::actors::peer::net::Network;
+use conure_node::actors::raft::members::bootstrap::membership_of;
 use conure_simulation::client::get_record;
 use conure_simulation::client::{get, key_of, wait_for_voters, write};
 use conure_simulation::environment::raft_addr;
 use conure_simulation::world::World;
-use conuredb::actors::membership::rendezvous::{Mismatch, Outcome, Rendezvous};
-use conuredb::actors::peer::net::Network;
-use conuredb::actors::raft::members::bootstrap::membership_of;
+use conure_storage::storage::backup::Export;
+use conure_storage::storage::backup::etcd::{EtcdImportOptions, import_etcd};
+use conure_storage::storage::backup::restore::NewNode;
+use conure_storage::storage::bolt::write::File;
+use conure_storage::storage::disk::{Disk, MemDisk};
+use conure_storage::storage::identity::{Identity, Standing};
 use conuredb::env::Clock;
-use conuredb::storage::backup::Export;
-use conuredb::storage::backup::etcd::import_etcd_for;
-use conuredb::storage::backup::restore::NewNode;
-use conuredb::storage::bolt::write::File;
-use conuredb::storage::disk::{Disk, MemDisk};
-use conuredb::storage::identity::{Identity, Standing};
 use conuredb::types::{Condition, Lifetime, Operation};
 use futures_util::future::join_all;
 use tokio::sync::watch;
@@ -39,7 +39,7 @@ async fn save(world: &World) -> Vec<u8> {
         lifetime,
     };
     write(world, "source", put, None).await.unwrap();
-    let mut file = File::new(&world.state("source").unwrap()).unwrap();
+    let mut file = File::sorted_in_rounds(&world.state("source").unwrap(), &|_, _| {}).unwrap();
     let bytes = std::iter::from_fn(|| file.next_chunk().unwrap()).flatten().collect();
     world.kill("source");
     bytes
@@ -77,8 +77,18 @@ async fn start(
                 Vec::from_iter(voters.iter().map(|it| it.node_id)),
             );
             let node = NewNode { name: name.into(), node_id, cluster_id, membership, now_ms };
-            import_etcd_for(&disk, options.store.clone(), &node, &ids, Cursor::new(snapshot), true)
-                .unwrap();
+            import_etcd(
+                &disk,
+                EtcdImportOptions {
+                    store: options.store.clone(),
+                    members: ids.to_vec(),
+                    with_accounts: true,
+                    ..Default::default()
+                },
+                &node,
+                Cursor::new(snapshot),
+            )
+            .unwrap();
         }
     };
     Rendezvous { members, own, node_id, fingerprint, network, secret, random, clock, progress }

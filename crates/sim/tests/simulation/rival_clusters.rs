@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use conure_node::actors::messages::RequestError;
+use conure_node::actors::node::NodeOptions;
 use conure_simulation::client::{self as clients, wait_for};
 use conure_simulation::environment::{options, raft_addr};
 use conure_simulation::world::World;
-use conuredb::actors::messages::RequestError;
-use conuredb::actors::node::NodeOptions;
 use tokio::time::sleep;
 
 use super::{NAMES, put_eventually, start_three_nodes};

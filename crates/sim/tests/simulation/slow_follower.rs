@@ -2,9 +2,9 @@
 
 use std::cell::Cell;
 
+use conure_node::actors::messages::Consistency;
 use conure_simulation::client as clients;
 use conure_simulation::world::World;
-use conuredb::actors::messages::Consistency;
 use conuredb::types::{KeyRange, Operation, Txn, TxnOp};
 use futures_util::future::join_all;
 use tokio::time::{Duration, Instant, sleep};

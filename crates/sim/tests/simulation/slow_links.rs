@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use conure_node::actors::membership::autopilot::Rules;
+use conure_node::actors::messages::{Consistency, RequestError};
+use conure_node::actors::node::NodeOptions;
+use conure_node::actors::raft::context::RaftTiming;
 use conure_simulation::client::{self as clients, get, put};
 use conure_simulation::environment::{options, with_default_timeouts};
 use conure_simulation::world::World;
-use conuredb::actors::membership::autopilot::Rules;
-use conuredb::actors::messages::{Consistency, RequestError};
-use conuredb::actors::node::NodeOptions;
-use conuredb::actors::raft::context::RaftTiming;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use conure_harness::incompressible;
+use conure_node::actors::node::NodeOptions;
+use conure_node::actors::raft::context::RaftTiming;
 use conure_simulation::client::{self as clients, wait_for};
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
-use conuredb::actors::node::NodeOptions;
-use conuredb::actors::raft::context::RaftTiming;
-use conuredb::storage::disk::Disk;
+use conure_storage::storage::disk::Disk;
 use tokio::time::sleep;
 
 use super::put_eventually;

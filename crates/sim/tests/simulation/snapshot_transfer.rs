@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use conure_harness::incompressible;
+use conure_node::actors::node::NodeOptions;
+use conure_node::actors::peer::net::{Network, Stream};
+use conure_node::actors::raft::context::RaftTiming;
 use conure_simulation::client::{get, put, status, wait_for, wait_for_voters};
 use conure_simulation::environment::{options, raft_addr};
 use conure_simulation::world::World;
-use conuredb::actors::node::NodeOptions;
-use conuredb::actors::peer::net::{Network, Stream};
-use conuredb::actors::raft::context::RaftTiming;
-use conuredb::storage::disk::Disk;
+use conure_storage::storage::disk::Disk;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};

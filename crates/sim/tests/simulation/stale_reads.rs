@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use conure_harness::incompressible;
+use conure_node::actors::messages::{Consistency, RequestError};
+use conure_node::actors::node::NodeOptions;
+use conure_node::actors::raft::context::RaftTiming;
 use conure_simulation::client as clients;
 use conure_simulation::environment::options;
 use conure_simulation::world::World;
-use conuredb::actors::messages::{Consistency, RequestError};
-use conuredb::actors::node::NodeOptions;
-use conuredb::actors::raft::context::RaftTiming;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 

@@ -5,17 +5,17 @@ mod rehearsals;
 use std::sync::Arc;
 use std::time::Duration;
 
+use conure_node::actors::backup::BackupOptions;
+use conure_node::actors::membership::confirm_recovery;
+use conure_node::actors::messages::Join;
+use conure_node::actors::node::{NodeOptions, Protection, Secret};
+use conure_node::actors::raft::state_machine::stored_members;
 use conure_simulation::backups::bucket::Bucket;
 use conure_simulation::client::{self as clients, wait_for};
 use conure_simulation::environment::raft_addr;
 use conure_simulation::recovery::{is_superseded, recover, restore};
 use conure_simulation::world::World;
-use conuredb::actors::backup::BackupOptions;
-use conuredb::actors::membership::confirm_recovery;
-use conuredb::actors::messages::Join;
-use conuredb::actors::node::{NodeOptions, Protection, Secret};
-use conuredb::actors::raft::state_machine::stored_members;
-use conuredb::storage::disk::Disk;
+use conure_storage::storage::disk::Disk;
 use conuredb::types::AskedBy;
 use tokio::time::sleep;
 

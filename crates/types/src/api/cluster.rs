@@ -83,7 +83,7 @@ impl CompressionStatus {
 pub struct StorageStatus {
     /// The members whose disk is full.
     pub full_members: Vec<String>,
-    /// `None` from a release before 0.7.
+    /// How values are compressed, if the server reports it.
     pub compression: Option<CompressionStatus>,
 }
 
@@ -106,10 +106,9 @@ pub struct Compacting {
 /// The `role` in the status of a node of an eventually consistent store.
 pub const REPLICA_ROLE: &str = "replica";
 
-/// The request header, and its value, with which a client that has other servers refuses a KVS node that has left its store.
-#[doc(hidden)]
+/// The request header with which a client that has other servers refuses a KVS node that has left its store.
 pub const REQUIRE_HEADER: &str = "x-conure-require";
-#[doc(hidden)]
+/// The value of [`REQUIRE_HEADER`].
 pub const REQUIRE_MEMBER: &str = "member";
 
 /// The response of `GET /raft/config`: the members of the cluster.

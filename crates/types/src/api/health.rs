@@ -4,7 +4,6 @@ mod restarts;
 
 use serde::{Deserialize, Serialize};
 
-#[doc(hidden)]
 pub use self::restarts::UnsafeRestart;
 
 /// The response of `GET /cluster/health`.
@@ -117,8 +116,8 @@ pub struct RunningTask {
     pub seconds_left: Option<u64>,
 }
 
-#[doc(hidden)]
 impl RunningTask {
+    /// Creates a task of this kind.
     pub fn new(kind: &str, percent: u8, seconds_left: Option<u64>) -> RunningTask {
         RunningTask { kind: kind.into(), percent, seconds_left }
     }
@@ -131,15 +130,15 @@ impl ClusterHealth {
     }
 }
 
-#[doc(hidden)]
 impl HealthProblem {
+    /// Creates a problem that names no member.
     pub fn new(code: &str, severity: Severity, detail: String, remedy: &str) -> HealthProblem {
         HealthProblem { code: code.into(), severity, member: None, detail, remedy: remedy.into() }
     }
 }
 
-#[doc(hidden)]
 impl MemberHealth {
+    /// Creates the health of a member of which nothing else is known yet.
     pub fn new(id: String, voter: bool, reachable: bool, in_service: Option<bool>) -> MemberHealth {
         MemberHealth { id, voter, reachable, in_service, ..MemberHealth::default() }
     }

@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize, Serializer};
 use crate::types::{BadLeaseId, LeaseId, Record, Revision};
 
 /// The request header, with the value `true`, by which a client says that it will not continue a page that has `limit` entries.
-#[doc(hidden)]
 pub const LAST_PAGE_HEADER: &str = "x-conure-last-page";
 
 /// Standard base64 with padding, using SIMD instructions if the CPU has them.

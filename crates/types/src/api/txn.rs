@@ -107,7 +107,7 @@ pub struct ExtendedTxnDone {
 }
 
 impl ExtendedTxnDone {
-    #[doc(hidden)]
+    /// Creates a response from its fields.
     pub fn new(
         succeeded: bool,
         revision: Revision,

@@ -37,7 +37,7 @@ pub struct PrefixUsage {
 }
 
 impl PrefixUsage {
-    #[doc(hidden)]
+    /// Creates the usage of a prefix from its fields.
     pub fn new(prefix: Bytes, count: u64, bytes: u64) -> PrefixUsage {
         PrefixUsage { prefix, count, bytes }
     }

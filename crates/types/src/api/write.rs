@@ -37,7 +37,7 @@ pub struct DeletedBatch {
 }
 
 impl DeletedBatch {
-    #[doc(hidden)]
+    /// Creates a response from its fields.
     pub fn new(deleted: u64, revision: Revision, more: bool) -> DeletedBatch {
         DeletedBatch { deleted, revision, more }
     }

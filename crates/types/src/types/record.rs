@@ -5,8 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::LeaseId;
 
-/// A counter of the store's write transactions, which is the same on every node. An empty store is at revision 1, or at
-/// 0 below protocol level 7.
+/// A counter of the store's write transactions, which is the same on every node. An empty store is at revision 1.
 pub type Revision = u64;
 
 /// A stored value with its revision metadata (the fields of etcd's `KeyValue`).

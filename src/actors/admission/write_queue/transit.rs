@@ -44,14 +44,14 @@ struct Probe<'a> {
 }
 
 impl WindowedBytes {
-    pub fn total(self) -> u64 {
+    pub(crate) fn total(self) -> u64 {
         self.request + self.response
     }
 }
 
 impl WriteQueue {
     /// Records that a write is being proposed or forwarded. Returns `None` if it does not count against the window.
-    pub fn begin_transit(
+    pub(crate) fn begin_transit(
         &self,
         operation: &Operation,
         path: impl FnOnce() -> Path,
@@ -67,7 +67,7 @@ impl WriteQueue {
     }
 
     /// Waits until the window needs a probe. Cancel safe.
-    pub async fn until_probe_is_due(&self) {
+    pub(crate) async fn until_probe_is_due(&self) {
         self.probe_is_due.notified().await;
     }
 
@@ -128,12 +128,12 @@ impl Transit<'_> {
     }
 
     /// Records that this node, the leader, has applied the write.
-    pub fn note_applied(self) {
+    pub(crate) fn note_applied(self) {
         self.arrive();
     }
 
     /// Records that the leader has answered the write.
-    pub fn note_answered(self) {
+    pub(crate) fn note_answered(self) {
         if self.bytes.response > 0 {
             self.arrive();
         }
@@ -143,7 +143,7 @@ impl Transit<'_> {
     ///
     /// # Panics
     /// If that was already recorded.
-    pub fn note_received(&mut self) {
+    pub(crate) fn note_received(&mut self) {
         assert!(!self.is_at_leader, "a write arrives only once");
         self.is_at_leader = true;
         self.arrive();

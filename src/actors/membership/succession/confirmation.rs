@@ -60,7 +60,7 @@ pub fn confirm_recovery(disk: &Arc<dyn Disk>) -> io::Result<ClusterId> {
 }
 
 /// Gives a node that was just recovered its marker file, so that the loss of that file can be told from a first start.
-pub(crate) fn begin_recovery(disk: &dyn Disk, state: &KvSnapshot) -> io::Result<()> {
+pub fn begin_recovery(disk: &dyn Disk, state: &KvSnapshot) -> io::Result<()> {
     if !stored_predecessors(state)?.is_empty() && Marker::RECOVERED.read(disk)?.is_none() {
         Marker::RECOVERED.write(disk, UNDECIDED)?;
     }
@@ -81,7 +81,7 @@ pub(super) struct Confirmation {
 }
 
 impl Confirmation {
-    pub fn new(admin: Admin, disk: Arc<dyn Disk>, listed: Vec<String>) -> Confirmation {
+    pub(crate) fn new(admin: Admin, disk: Arc<dyn Disk>, listed: Vec<String>) -> Confirmation {
         let mut this = Confirmation {
             admin,
             disk,
@@ -96,7 +96,7 @@ impl Confirmation {
         this
     }
 
-    pub async fn run(mut self, callers: watch::Receiver<Option<PeerInfo>>) {
+    pub(crate) async fn run(mut self, callers: watch::Receiver<Option<PeerInfo>>) {
         // The recorded members may be outdated. A leader that expects a member at this address dials it within this time.
         let caller_wait = MIN_INTERVAL + 2 * self.admin.context().timing.heartbeat_interval;
         let is_open = matches!(self.role, Role::Undecided | Role::Provisional);

@@ -19,7 +19,7 @@ pub(super) struct SuccessorWatch {
 
 impl SuccessorWatch {
     /// Stops the node when it finds a successor.
-    pub async fn until_superseded(&self) {
+    pub(crate) async fn until_superseded(&self) {
         let context = self.admin.context();
         let mut successor = context.recovery.successor.subscribe();
         let evidence = loop {
@@ -57,7 +57,7 @@ impl SuccessorWatch {
 }
 
 /// Fails if the node in this directory was superseded.
-pub(crate) fn refuse_if_superseded(disk: &dyn Disk) -> io::Result<()> {
+pub fn refuse_if_superseded(disk: &dyn Disk) -> io::Result<()> {
     match Marker::SUPERSEDED.read(disk)? {
         Some(evidence) => Err(io::Error::other(describe(disk, &evidence))),
         None => Ok(()),

@@ -34,7 +34,7 @@ pub(super) enum OldCluster {
 
 impl OldCluster {
     /// Judges a cluster by the probes of its voters. An answer is whether the node there takes part in that cluster.
-    pub fn of_voters(voters: &[Probe<bool>]) -> OldCluster {
+    pub(crate) fn of_voters(voters: &[Probe<bool>]) -> OldCluster {
         let running = voters.iter().filter(|it| **it == Probe::Answered(true)).count();
         let unknown = voters.iter().filter(|it| matches!(it, Probe::Unknown(_))).count();
         if running >= majority_of(voters.len()) {
@@ -51,7 +51,7 @@ impl OldCluster {
 
 impl Role {
     /// Returns the role of a node that is alone, after a search. `has_writes` is whether clients have written to it.
-    pub fn next(self, old: OldCluster, has_writes: bool) -> Role {
+    pub(crate) fn next(self, old: OldCluster, has_writes: bool) -> Role {
         match (self, old) {
             (Role::Successor | Role::Rehearsal | Role::Unreadable, _) => self,
             (Role::Provisional, _) if has_writes => Role::Successor,
@@ -64,7 +64,7 @@ impl Role {
 
     /// Returns the role of a node that has had other members. `is_successor` is the decision of its cluster. Without one, as below
     /// protocol level 13, the node keeps its role. Its own takeover stands, because an operator may have confirmed it.
-    pub fn in_cluster(self, is_successor: Option<bool>) -> Role {
+    pub(crate) fn in_cluster(self, is_successor: Option<bool>) -> Role {
         match (self, is_successor) {
             (Role::Successor, _) | (_, Some(true)) => Role::Successor,
             (_, Some(false)) => Role::Rehearsal,
@@ -76,17 +76,17 @@ impl Role {
     }
 
     /// Returns whether the node may serve the clients of the old cluster, and continue its backup.
-    pub fn takes_over(self) -> bool {
+    pub(crate) fn takes_over(self) -> bool {
         matches!(self, Role::Provisional | Role::Successor)
     }
 
     /// Returns whether the old cluster may be in service instead.
-    pub fn is_rehearsal(self) -> bool {
+    pub(crate) fn is_rehearsal(self) -> bool {
         matches!(self, Role::Rehearsal | Role::Rejected | Role::Unreadable)
     }
 
     /// Returns the text of the marker file. Taking over holds only for one address.
-    pub fn to_marker(self, cluster_id: ClusterId, address: &str) -> String {
+    pub(crate) fn to_marker(self, cluster_id: ClusterId, address: &str) -> String {
         match self {
             Role::Undecided => UNDECIDED.into(),
             Role::Rejected => "rejected".into(),
@@ -96,7 +96,7 @@ impl Role {
         }
     }
 
-    pub fn from_marker(text: &str, cluster_id: ClusterId, address: &str) -> Role {
+    pub(crate) fn from_marker(text: &str, cluster_id: ClusterId, address: &str) -> Role {
         let own_id = cluster_id.to_string();
         match text.split_whitespace().collect::<Vec<_>>()[..] {
             [UNDECIDED] => Role::Undecided,

@@ -22,7 +22,7 @@ pub(super) struct Search {
 
 impl Search {
     /// `caller` is the address of a node of another cluster that has dialed this one. It may have joined after the copy was made.
-    pub async fn run(
+    pub(crate) async fn run(
         admin: &Admin,
         predecessors: Vec<Predecessor>,
         listed: Vec<String>,
@@ -45,13 +45,13 @@ impl Search {
     }
 
     /// Returns the state of the predecessor that is most likely to live.
-    pub fn old_cluster(&self) -> OldCluster {
+    pub(crate) fn old_cluster(&self) -> OldCluster {
         self.predecessors.iter().map(|it| self.state_of(it)).max().unwrap_or(OldCluster::Lost)
     }
 
     /// Returns whether an old cluster expects a member where this node is. A node may be unable to dial itself, so its
     /// advertised address counts unless the probe shows that it leads elsewhere.
-    pub fn is_in_place_of_member(&self) -> bool {
+    pub(crate) fn is_in_place_of_member(&self) -> bool {
         let is_own = |address: &String| match self.probes.get(address) {
             Some(Probe::Answered(node)) => node.info.node_id == self.own.node_id,
             Some(Probe::Nobody) => false,
@@ -67,13 +67,13 @@ impl Search {
     }
 
     /// Returns the names and addresses of the old members that run.
-    pub fn running(&self) -> Vec<String> {
+    pub(crate) fn running(&self) -> Vec<String> {
         let nodes = self.predecessors.iter().flat_map(|it| self.members_of(it));
         nodes.map(|node| format!("{} at {}", node.info.name, node.address)).collect()
     }
 
     /// Returns the addresses that reject this node, with the reasons.
-    pub fn rejections(&self) -> Vec<String> {
+    pub(crate) fn rejections(&self) -> Vec<String> {
         let rejections = self.probes.iter().filter_map(|(address, probe)| match probe {
             Probe::Unknown(Doubt::Rejected(reason)) => Some(format!("{address}: {reason}")),
             _ => None,

@@ -50,7 +50,7 @@ pub struct Wait {
 }
 
 impl Wait {
-    pub fn is_only_for_seeds(&self) -> bool {
+    pub(crate) fn is_only_for_seeds(&self) -> bool {
         self.sources.is_empty() && self.silent_members.is_empty() && !self.seeds.is_empty()
     }
 }
@@ -100,7 +100,7 @@ impl LocalReplica {
         }
     }
 
-    pub fn set_state(&self, state: NodeState) {
+    pub(crate) fn set_state(&self, state: NodeState) {
         self.state.send_if_modified(|current| std::mem::replace(current, state) != state);
     }
 }

@@ -171,7 +171,7 @@ async fn invalid_or_missing_hello_fails_within_the_timeout() {
 }
 
 #[test]
-fn handshake_has_its_released_bytes() {
+fn handshake_has_its_recorded_bytes() {
     let (name, raft_addr, http_addr) = ("n".into(), "r".into(), "h".into());
     let info = PeerInfo { cluster_id: ClusterId(1), node_id: 2, name, raft_addr, http_addr };
     let rest = [1, 2, 1, b'n', 1, b'r', 1, b'h', 4];

@@ -32,17 +32,17 @@ pub(super) struct Reply {
 }
 
 impl Reply {
-    pub fn send(self, response: Result<Bytes, LinkError>) {
+    pub(crate) fn send(self, response: Result<Bytes, LinkError>) {
         let _ = self.sender.send(response); // the caller may have given up
     }
 
-    pub fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.sender.is_closed()
     }
 
     /// Claims the request for sending, after which it cannot be withdrawn. Returns `false` if it was abandoned or
     /// withdrawn.
-    pub fn claim(&self) -> bool {
+    pub(crate) fn claim(&self) -> bool {
         !self.is_closed()
             && self.claimed.as_ref().is_none_or(|claimed| !claimed.swap(true, Ordering::AcqRel))
     }
@@ -57,16 +57,16 @@ pub(super) struct PendingRequests {
 }
 
 impl PendingRequests {
-    pub fn new(traffic: Arc<PeerTraffic>, state: Arc<ConnectionState>) -> PendingRequests {
+    pub(crate) fn new(traffic: Arc<PeerTraffic>, state: Arc<ConnectionState>) -> PendingRequests {
         PendingRequests { pending: Mutex::default(), state, traffic }
     }
 
-    pub fn pending(&self) -> MutexGuard<'_, BTreeMap<u64, Reply>> {
+    pub(crate) fn pending(&self) -> MutexGuard<'_, BTreeMap<u64, Reply>> {
         self.pending.lock()
     }
 
     /// Fails all pending requests with `Lost`.
-    pub fn fail_all(&self, address: &str, reason: &str) {
+    pub(crate) fn fail_all(&self, address: &str, reason: &str) {
         for reply in std::mem::take(&mut *self.pending()).into_values() {
             let (address, reason) = (address.to_owned(), reason.to_owned());
             reply.send(Err(LinkError::Lost { address, reason }));
@@ -74,7 +74,7 @@ impl PendingRequests {
     }
 
     /// Waits until every pending request has completed or been abandoned.
-    pub async fn wait_until_drained(&self) {
+    pub(crate) async fn wait_until_drained(&self) {
         while self.pending().values().any(|reply| !reply.is_closed()) {
             sleep(DRAIN_POLL_INTERVAL).await;
         }

@@ -28,13 +28,13 @@ const RECORD_LIMIT_DIVISOR: usize = 2;
 const REQUEST_OVERHEAD_BYTES: usize = 1024;
 
 /// A command and the channel for its outcome.
-pub struct Proposal {
+pub(crate) struct Proposal {
     pub command: Command,
     pub reply: oneshot::Sender<Attempt>,
 }
 
 /// The encoded commands of one entry and their reply channels.
-pub struct Batch {
+pub(crate) struct Batch {
     payload: Vec<u8>,
     waiting: Vec<oneshot::Sender<Attempt>>,
     /// The size of the largest entry that the log accepts.
@@ -44,19 +44,19 @@ pub struct Batch {
 }
 
 impl Batch {
-    pub fn new(max_record_bytes: usize) -> Batch {
+    pub(crate) fn new(max_record_bytes: usize) -> Batch {
         Batch { payload: Vec::new(), waiting: Vec::new(), max_record_bytes, term: None }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.waiting.len()
     }
 
-    pub fn has_room_for(&self, command: &Command) -> bool {
+    pub(crate) fn has_room_for(&self, command: &Command) -> bool {
         let len_bytes = command.operation.payload_bytes() + ENVELOPE_BYTES;
         let max_bytes = MAX_ENTRY_BYTES.min(self.max_record_bytes / RECORD_LIMIT_DIVISOR);
         self.is_empty()
@@ -64,7 +64,7 @@ impl Batch {
     }
 
     /// Returns whether the batch is large enough to propose without waiting, given `uncommitted` commands in flight.
-    pub fn is_large_enough(&self, uncommitted: usize) -> bool {
+    pub(crate) fn is_large_enough(&self, uncommitted: usize) -> bool {
         self.len() >= uncommitted.min(MAX_ENTRY_COMMANDS) || self.is_large()
     }
 
@@ -73,18 +73,14 @@ impl Batch {
     }
 
     /// Estimates how many more commands of the current average size would make `is_large_enough` true.
-    pub fn missing_commands(&self, uncommitted: usize) -> usize {
+    pub(crate) fn missing_commands(&self, uncommitted: usize) -> usize {
         let by_bytes = (LARGE_BATCH_BYTES * self.len()).div_ceil(self.payload.len().max(1));
         uncommitted.min(MAX_ENTRY_COMMANDS).min(by_bytes).saturating_sub(self.len())
     }
 
     /// Adds a command, or replies with an error if it cannot be encoded or is too large. `has_room_for` must be true.
-    pub fn add(&mut self, proposal: Proposal) {
-        self.add_tagged(proposal, None);
-    }
-
-    /// Like `add`, for a command that the node which forwarded it may be tracking.
-    pub(super) fn add_tagged(&mut self, proposal: Proposal, tag: Option<ProposalTag>) {
+    /// The node which forwarded it may be tracking it by `tag`.
+    pub(super) fn add(&mut self, proposal: Proposal, tag: Option<ProposalTag>) {
         let Proposal { command, reply } = proposal;
         // The caller has given up and reported an unknown outcome, so the command can be dropped. A renewal
         // still shows that the holder was alive.
@@ -127,7 +123,7 @@ impl Batch {
     }
 
     /// Takes all commands out. The next batch is likely to be similar, so the same capacity is reserved for it.
-    pub fn take(&mut self) -> Batch {
+    pub(crate) fn take(&mut self) -> Batch {
         let payload = Vec::with_capacity(MAX_ENTRY_BYTES.min(self.payload.len() + ENVELOPE_BYTES));
         let waiting = Vec::with_capacity(self.len());
         std::mem::replace(self, Batch { payload, waiting, ..Batch::new(self.max_record_bytes) })
@@ -139,7 +135,7 @@ impl Batch {
     }
 
     /// Returns the entry's payload and the reply channels.
-    pub fn into_parts(self) -> (Vec<u8>, Vec<oneshot::Sender<Attempt>>) {
+    pub(crate) fn into_parts(self) -> (Vec<u8>, Vec<oneshot::Sender<Attempt>>) {
         (self.payload, self.waiting)
     }
 }
@@ -173,8 +169,8 @@ mod tests {
         let tag = |term| Some(ProposalTag { id: ProposalId { origin: 1, sequence: term }, term });
         let mut batch = Batch::new(4 << 10);
         let ((too_long, _refused), (short, _response)) = (put(4 << 10), put(10));
-        batch.add_tagged(too_long, tag(1));
-        batch.add_tagged(short, tag(2));
+        batch.add(too_long, tag(1));
+        batch.add(short, tag(2));
         assert_eq!((batch.len(), batch.term), (1, Some(2)));
     }
 
@@ -184,7 +180,7 @@ mod tests {
         let (longest, mut longest_response) =
             put((4 << 10) - REQUEST_OVERHEAD_BYTES - ENVELOPE_BYTES);
         assert!(batch.has_room_for(&longest.command));
-        batch.add(longest);
+        batch.add(longest, None);
         assert!(
             longest_response.try_recv().is_err(),
             "the reply is sent only once the command is applied"
@@ -194,7 +190,7 @@ mod tests {
 
         let mut batch = Batch::new(4 << 10);
         let (too_long, mut response) = put(4 << 10);
-        batch.add(too_long);
+        batch.add(too_long, None);
         match response.try_recv() {
             Ok(Attempt::Refused(RequestError::Refused { detail })) => {
                 assert!(detail.contains("at most 3072"), "{detail}");
@@ -204,7 +200,7 @@ mod tests {
         assert!(batch.is_empty());
         let (short, _response) = put(10);
         assert!(batch.has_room_for(&short.command));
-        batch.add(short);
+        batch.add(short, None);
         let (payload, waiting) = batch.into_parts();
         assert_eq!(waiting.len(), 1);
         assert!(payload.len() < 10 + ENVELOPE_BYTES, "{} bytes", payload.len());

@@ -6,10 +6,10 @@
 //! * [`batch`]: the commands of one entry and their reply channels;
 //! * [`window`]: the adaptive batching window.
 
-pub mod batch;
+pub(crate) mod batch;
 mod progress;
-pub mod propose;
+pub(crate) mod propose;
 mod proposer;
 mod queue;
 mod reply;
-pub mod window;
+pub(crate) mod window;

@@ -27,11 +27,11 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    pub fn sample(&mut self, turn: u64) {
+    pub(crate) fn sample(&mut self, turn: u64) {
         self.sampled_turn = turn;
     }
 
-    pub fn note_committed(&mut self, turn: u64, latency: Duration) {
+    pub(crate) fn note_committed(&mut self, turn: u64, latency: Duration) {
         let earlier = self.unapplied.insert(turn, Instant::now());
         assert!(earlier.is_none(), "an entry commits only once");
         if turn == self.sampled_turn && latency <= MAX_COMMIT_LATENCY {
@@ -41,22 +41,22 @@ impl Progress {
     }
 
     /// Records that an entry was applied, or has failed.
-    pub fn note_finished(&mut self, turn: u64) {
+    pub(crate) fn note_finished(&mut self, turn: u64) {
         if self.unapplied.remove(&turn).is_some_and(|at| at.elapsed() >= MAX_APPLY_DELAY) {
             self.busy_until = Some(Instant::now());
         }
     }
 
     /// Returns the time in which an entry commits if it waits for no other.
-    pub fn commit_latency(&self) -> Duration {
+    pub(crate) fn commit_latency(&self) -> Duration {
         self.commit_latencies.iter().copied().min().unwrap_or_default()
     }
 
-    pub fn was_store_busy_within(&self, time: Duration) -> bool {
+    pub(crate) fn was_store_busy_within(&self, time: Duration) -> bool {
         self.busy_until.is_some_and(|until| until.elapsed() < time)
     }
 
-    pub fn is_store_busy(&self) -> bool {
+    pub(crate) fn is_store_busy(&self) -> bool {
         let oldest = self.unapplied.values().next();
         oldest.is_some_and(|committed_at| committed_at.elapsed() >= MAX_APPLY_DELAY)
     }

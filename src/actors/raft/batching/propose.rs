@@ -69,7 +69,7 @@ pub struct ProposalObservers {
 impl RaftHandle {
     /// Wraps `raft` and spawns its proposer. Its log store reports flushes to `sequence`. Its network layer observes
     /// `hurry_until`.
-    pub(crate) fn new(
+    pub fn new(
         raft: Raft,
         log: &Log,
         sequence: Arc<BatchSequence>,
@@ -85,7 +85,7 @@ impl RaftHandle {
     }
 
     /// Returns this node's current term. It may lag behind the stored vote.
-    pub(crate) fn term(&self) -> u64 {
+    pub fn term(&self) -> u64 {
         self.raft.metrics().borrow_watched().current_term
     }
 
@@ -102,13 +102,13 @@ impl RaftHandle {
     }
 
     /// Temporarily disables the delay on commit index updates, because reads are waiting for them.
-    pub fn hurry(&self) {
+    pub(crate) fn hurry(&self) {
         self.hurry_until.send_replace(Instant::now() + NO_DELAY_PERIOD);
     }
 
     /// Proposes a command on this node, which believes that it is the leader, and waits for the outcome.
     /// The node that forwarded it may be tracking it by `tag`.
-    pub(crate) fn propose(
+    pub fn propose(
         &self,
         command: Command,
         tag: Option<ProposalTag>,
@@ -180,7 +180,7 @@ impl BatchSequence {
     }
 
     /// Reports an append to the log. Returns the turn to pass to [`BatchSequence::flushed`] when it is durable.
-    pub(crate) fn staged(&self) -> u64 {
+    pub fn staged(&self) -> u64 {
         self.staged_appends.fetch_add(1, Ordering::AcqRel);
         self.begun()
     }

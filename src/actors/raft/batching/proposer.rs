@@ -75,7 +75,7 @@ pub(super) struct Proposer {
 }
 
 impl Proposer {
-    pub fn new(
+    pub(crate) fn new(
         raft: Raft,
         log: Log,
         queue: queue::Receiver<Queued>,
@@ -87,7 +87,7 @@ impl Proposer {
     }
 
     /// Runs until all senders of the queue have been dropped.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let (mut committing, mut replying) = (FuturesUnordered::new(), FuturesUnordered::new());
         let reply = |turn: u64, entry: Committed| entry.reply_when_applied().map(move |()| turn);
         let mut sequence = SequenceSubscription::new(&self.sequence);
@@ -191,7 +191,7 @@ impl Proposer {
             {
                 *grace_ms = (*grace_ms).max(RENEWAL_GRACE.as_millis() as u64);
             }
-            batch.add_tagged(queued.proposal, queued.tag);
+            batch.add(queued.proposal, queued.tag);
         }
         false
     }

@@ -10,7 +10,7 @@ use tokio::sync::mpsc::error::{SendError, TrySendError};
 use tokio::sync::{Notify, mpsc};
 
 /// Creates a queue with a capacity of `capacity` items.
-pub fn bounded<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
+pub(crate) fn bounded<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     let (sender, items) = mpsc::channel(capacity);
     let threshold =
         Arc::new(WakeThreshold { items: AtomicUsize::new(usize::MAX), reached: Notify::new() });
@@ -26,18 +26,18 @@ struct WakeThreshold {
     reached: Notify,
 }
 
-pub struct Sender<T> {
+pub(crate) struct Sender<T> {
     items: mpsc::Sender<T>,
     threshold: Arc<WakeThreshold>,
 }
 
 impl<T> Sender<T> {
-    pub async fn send(&self, item: T) -> Result<(), SendError<T>> {
+    pub(crate) async fn send(&self, item: T) -> Result<(), SendError<T>> {
         self.items.send(item).await.inspect(|()| self.wake())
     }
 
     /// Like `send`, but fails instead of waiting if the queue is full.
-    pub fn try_send(&self, item: T) -> Result<(), TrySendError<T>> {
+    pub(crate) fn try_send(&self, item: T) -> Result<(), TrySendError<T>> {
         self.items.try_send(item).inspect(|()| self.wake())
     }
 
@@ -49,7 +49,7 @@ impl<T> Sender<T> {
     }
 }
 
-pub struct Receiver<T> {
+pub(crate) struct Receiver<T> {
     items: mpsc::Receiver<T>,
     /// An item that has been taken from the channel but not yet popped.
     first: Option<T>,
@@ -57,23 +57,23 @@ pub struct Receiver<T> {
 }
 
 impl<T> Receiver<T> {
-    pub fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.items.len() + usize::from(self.first.is_some())
     }
 
     /// Returns the next item without removing it.
-    pub fn peek(&mut self) -> Option<&T> {
+    pub(crate) fn peek(&mut self) -> Option<&T> {
         self.first = self.pop();
         self.first.as_ref()
     }
 
-    pub fn pop(&mut self) -> Option<T> {
+    pub(crate) fn pop(&mut self) -> Option<T> {
         self.first.take().or_else(|| self.items.try_recv().ok())
     }
 
     /// Waits until `items` items are queued. Returns `false` if the queue is closed, but detects that only if `items`
     /// is at most 1.
-    pub async fn wait_for(&mut self, items: usize) -> bool {
+    pub(crate) async fn wait_for(&mut self, items: usize) -> bool {
         if items <= 1 && self.first.is_none() {
             self.first = self.items.recv().await;
             return self.first.is_some();

@@ -25,7 +25,7 @@ pub(super) struct Committed {
 
 impl Committed {
     /// Waits until the entry is applied or has failed, and replies to each of its commands.
-    pub async fn reply_when_applied(self) {
+    pub(crate) async fn reply_when_applied(self) {
         let Committed { submitted, completed, tracked, waiting, .. } = self;
         let result = match submitted {
             Ok(()) => completed.await.map_err(|_| Fatal::Stopped),

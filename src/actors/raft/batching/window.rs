@@ -69,7 +69,7 @@ enum State {
 }
 
 /// The estimator of the command arrival pattern, which sets the target size of the next batch.
-pub struct BatchWindow {
+pub(crate) struct BatchWindow {
     state: State,
     /// The number of commands that the next entry waits for.
     target_size: usize,
@@ -98,7 +98,7 @@ impl Default for BatchWindow {
 
 impl BatchWindow {
     /// Returns the number of commands that the next entry waits for.
-    pub fn target_size(&self) -> usize {
+    pub(crate) fn target_size(&self) -> usize {
         self.target_size
     }
 
@@ -106,7 +106,7 @@ impl BatchWindow {
     ///
     /// Clients that missed the previous entry wait equally long for the clients that were in it. Proposing their
     /// commands in a separate entry would split the two groups permanently.
-    pub fn max_wait(&self) -> Duration {
+    pub(crate) fn max_wait(&self) -> Duration {
         let clients = self.target_size.max(self.last_target_size) as u32;
         let limit = (MAX_WAIT_COMMIT_LATENCIES * self.commit_latency).clamp(BASE_WAIT, MAX_WAIT);
         Duration::from_millis((BASE_WAIT + WAIT_PER_CLIENT * clients).min(limit).as_millis() as u64)
@@ -114,7 +114,7 @@ impl BatchWindow {
 
     /// Records that an entry with `commands` commands was proposed. `has_waited` is set if its maximum wait had
     /// elapsed.
-    pub fn proposed(&mut self, commands: usize, has_waited: bool) {
+    pub(crate) fn proposed(&mut self, commands: usize, has_waited: bool) {
         self.wait = match self.target_size {
             0 | 1 => WaitResult::None,
             target_size if commands >= target_size => WaitResult::TargetReached,
@@ -135,7 +135,7 @@ impl BatchWindow {
 
     /// Records that an entry with `commands` commands committed `commit_latency` after it was proposed. Of the commands that
     /// arrived since, `in_flight` are in uncommitted entries and `waiting` are still queued.
-    pub fn committed(
+    pub(crate) fn committed(
         &mut self,
         commands: usize,
         commit_latency: Duration,

@@ -30,7 +30,7 @@ const MIN_TRANSFER_TARGET_TIMEOUT: Duration = Duration::from_millis(1_200);
 
 /// The longest time for which a voter promises not to vote. It is the same for all nodes, so a node that restarts with
 /// other settings still knows how long its last promise may last.
-pub(crate) const MAX_VOTE_PROMISE: Duration = Duration::from_secs(1);
+pub const MAX_VOTE_PROMISE: Duration = Duration::from_secs(1);
 
 /// The timing and checkpoint settings of Raft.
 #[derive(Debug, Clone, Copy)]
@@ -52,7 +52,7 @@ pub struct RaftTiming {
 
 impl RaftTiming {
     /// Returns the log size after which a checkpoint is taken under normal load.
-    pub fn usual_checkpoint_bytes(&self) -> u64 {
+    pub(crate) fn usual_checkpoint_bytes(&self) -> u64 {
         match self.checkpoint_bytes {
             0 => scaled(USUAL_CHECKPOINT_BYTES),
             configured => configured,
@@ -61,7 +61,7 @@ impl RaftTiming {
 
     /// Returns the threshold under heavy write load, given `dirty_bytes` of dirty pages. Scattered writes to a large
     /// store dirty one page each, so a later checkpoint writes little more than an earlier one.
-    pub fn busy_checkpoint_bytes(&self, dirty_bytes: u64) -> u64 {
+    pub(crate) fn busy_checkpoint_bytes(&self, dirty_bytes: u64) -> u64 {
         match self.checkpoint_bytes {
             0 => (dirty_bytes / PAGE_BYTES_PER_LOG_BYTE)
                 .clamp(scaled(USUAL_CHECKPOINT_BYTES), scaled(MAX_CHECKPOINT_BYTES)),
@@ -71,13 +71,13 @@ impl RaftTiming {
 
     /// Returns openraft's leader lease: how long a leader remains one after its last quorum acknowledgement. Followers
     /// do not vote for another node before it expires.
-    pub fn leader_lease(&self) -> Duration {
+    pub(crate) fn leader_lease(&self) -> Duration {
         self.election_timeout_max
     }
 
     /// Returns the upper limit on the read lease: how long a leader may serve lease reads, counted from when it sent
     /// the request that a quorum last acknowledged. `None` if lease reads are disabled.
-    pub fn lease_of_reads(&self) -> Option<Duration> {
+    pub(crate) fn lease_of_reads(&self) -> Option<Duration> {
         Some(self.election_timeout_min.saturating_sub(self.lease_clock_drift?))
     }
 
@@ -120,13 +120,13 @@ impl RaftTiming {
 
     /// Returns the time without contact after which a follower considers its leader lost. It allows for more than one
     /// election, so if none has succeeded by then, no quorum is reachable.
-    pub fn contact_timeout(&self) -> Duration {
+    pub(crate) fn contact_timeout(&self) -> Duration {
         self.election_timeout_max * 2
     }
 
     /// Returns how long a request that no leader has accepted keeps retrying. It covers several elections, although the
     /// first usually succeeds. With long timeouts it covers at least one.
-    pub fn no_leader_timeout(&self) -> Duration {
+    pub(crate) fn no_leader_timeout(&self) -> Duration {
         // The margin covers the votes.
         let one_election = self.contact_timeout() + self.election_timeout_min / 2;
         (2 * self.contact_timeout()).min(NO_LEADER_TIMEOUT_CAP).max(one_election)
@@ -140,13 +140,13 @@ impl RaftTiming {
     }
 
     /// Returns the delay before a request checks for a leader again.
-    pub fn retry_pause(&self) -> Duration {
+    pub(crate) fn retry_pause(&self) -> Duration {
         self.heartbeat_interval / 4
     }
 }
 
 /// Scales a log size down in simulations.
-pub(crate) fn scaled(log_bytes: u64) -> u64 {
+pub fn scaled(log_bytes: u64) -> u64 {
     log_bytes >> knobs::get().checkpoint_shift
 }
 

@@ -71,7 +71,7 @@ impl Position {
 }
 
 /// Monitors the progress of the store until this Raft instance stops.
-pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
+pub(crate) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     StoreMonitor { context: &context, raft: &raft }.run().await;
 }
 
@@ -108,7 +108,7 @@ impl StoreMonitor<'_> {
 }
 
 /// Handles [`Request::AskApplied`].
-pub fn serve(
+pub(crate) fn serve(
     context: &Context,
     caller: NodeId,
     is_stalled: bool,

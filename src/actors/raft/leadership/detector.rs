@@ -22,7 +22,7 @@ use crate::types::NodeId;
 const PROBE_DELAYS_MS: [u64; 8] = [0, 1, 1, 2, 4, 8, 16, 32];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
-pub enum FailureSignal {
+pub(crate) enum FailureSignal {
     #[display("its process has exited (its connections closed, and its port refuses new ones)")]
     ProcessExited,
     #[display("it is unreachable (no heartbeats, and its port does not respond)")]
@@ -32,7 +32,7 @@ pub enum FailureSignal {
 }
 
 /// A leader that this node follows as a voter.
-pub struct FollowedLeader {
+pub(crate) struct FollowedLeader {
     pub leader: NodeId,
     /// The metrics from before the probe, so that an election in the meantime can be detected.
     pub metrics_before: Metrics,
@@ -55,7 +55,7 @@ pub(super) struct Detector<'a> {
 }
 
 impl<'a> Detector<'a> {
-    pub fn new(context: &'a Context, raft: &'a Arc<RaftHandle>) -> Self {
+    pub(crate) fn new(context: &'a Context, raft: &'a Arc<RaftHandle>) -> Self {
         Detector { context, raft }
     }
 
@@ -63,7 +63,7 @@ impl<'a> Detector<'a> {
     ///
     /// Calls `on_disconnect` whenever the leader's connections have closed, so that the caller can start work while the
     /// port is probed. If the probe confirms the failure, the third value is the result of that call.
-    pub async fn next_failure<T>(
+    pub(crate) async fn next_failure<T>(
         &self,
         on_disconnect: impl Fn(&FollowedLeader) -> T,
     ) -> Option<(FollowedLeader, FailureSignal, Option<T>)> {

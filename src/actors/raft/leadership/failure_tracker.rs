@@ -54,7 +54,7 @@ impl Drop for IgnoreGuard<'_> {
 
 impl FailureTracker {
     /// Records a new connection from a member.
-    pub fn note_connected(&self, info: &PeerInfo) {
+    pub(crate) fn note_connected(&self, info: &PeerInfo) {
         self.state.send_modify(|state| {
             let (count, address) = state.connected.entry(info.node_id).or_default();
             *count += 1;
@@ -71,7 +71,7 @@ impl FailureTracker {
     }
 
     /// Records that a connection from a member has closed.
-    pub fn note_disconnected(&self, node_id: NodeId) {
+    pub(crate) fn note_disconnected(&self, node_id: NodeId) {
         self.state.send_modify(|state| {
             let Some((count, _)) = state.connected.get_mut(&node_id) else { return };
             *count -= 1;
@@ -84,7 +84,7 @@ impl FailureTracker {
     }
 
     /// Waits for members to lose their last connection. Returns each such member once, with its address.
-    pub async fn next_disconnects(&self) -> BTreeMap<NodeId, String> {
+    pub(crate) async fn next_disconnects(&self) -> BTreeMap<NodeId, String> {
         let mut changes = self.state.subscribe();
         // Cannot fail: `self` owns the sender.
         let _ = changes.wait_for(|state| !state.disconnected.is_empty()).await;
@@ -97,7 +97,7 @@ impl FailureTracker {
     }
 
     /// Marks `leader` as failed. A signal that its process has exited is ignored if it is still connected.
-    pub fn note_failed(&self, leader: NodeId, signal: FailureSignal) {
+    pub(crate) fn note_failed(&self, leader: NodeId, signal: FailureSignal) {
         self.state.send_modify(|state| {
             if signal != FailureSignal::ProcessExited || !state.connected.contains_key(&leader) {
                 state.failed_leader = Some(leader);
@@ -107,7 +107,7 @@ impl FailureTracker {
 
     /// Records a message from `leader`, which clears its failure only if it is connected. Otherwise the message was
     /// merely still in flight.
-    pub fn note_message(&self, leader: NodeId) {
+    pub(crate) fn note_message(&self, leader: NodeId) {
         if self.is_known_failed(leader) {
             self.state.send_modify(|state| {
                 state.failed_leader.take_if(|failed| state.connected.contains_key(failed));
@@ -115,24 +115,24 @@ impl FailureTracker {
         }
     }
 
-    pub fn is_known_failed(&self, leader: NodeId) -> bool {
+    pub(crate) fn is_known_failed(&self, leader: NodeId) -> bool {
         self.state.borrow().failed_leader == Some(leader)
     }
 
     /// Waits up to `limit` for `leader` to be marked as failed. Returns whether it was.
-    pub async fn wait_until_failed(&self, leader: NodeId, limit: Duration) -> bool {
+    pub(crate) async fn wait_until_failed(&self, leader: NodeId, limit: Duration) -> bool {
         let mut changes = self.state.subscribe();
         let failed = changes.wait_for(|state| state.failed_leader == Some(leader));
         timeout(limit, failed).await.is_ok_and(|state| state.is_ok())
     }
 
     /// Records that this node is a candidate in `term` to replace the failed `leader`.
-    pub fn note_candidacy(&self, term: u64, leader: NodeId) {
+    pub(crate) fn note_candidacy(&self, term: u64, leader: NodeId) {
         self.state.send_modify(|state| state.candidacy = Some((term, leader)));
     }
 
     /// Returns the failed leader that this node is a candidate to replace in `term`. `None` for a voluntary transfer.
-    pub fn replaced_leader(&self, term: u64) -> Option<NodeId> {
+    pub(crate) fn replaced_leader(&self, term: u64) -> Option<NodeId> {
         self.state
             .borrow()
             .candidacy
@@ -141,11 +141,11 @@ impl FailureTracker {
     }
 
     /// Records that the leader with this vote serves no lease reads.
-    pub fn note_without_lease(&self, vote: Vote) {
+    pub(crate) fn note_without_lease(&self, vote: Vote) {
         self.state.send_modify(|state| state.without_lease = Some(vote));
     }
 
-    pub fn is_without_lease(&self, vote: &Vote) -> bool {
+    pub(crate) fn is_without_lease(&self, vote: &Vote) -> bool {
         self.state.borrow().without_lease.as_ref() == Some(vote)
     }
 
@@ -156,7 +156,7 @@ impl FailureTracker {
         IgnoreGuard(self)
     }
 
-    pub fn is_ignored(&self, leader: NodeId) -> bool {
+    pub(crate) fn is_ignored(&self, leader: NodeId) -> bool {
         self.ignored_leader.load(Ordering::SeqCst) == leader
     }
 }

@@ -54,13 +54,13 @@ pub(super) enum Fitness {
 }
 
 impl Fitness {
-    pub fn own(context: &Context) -> Fitness {
+    pub(crate) fn own(context: &Context) -> Fitness {
         let (stalls, is_full) = (&context.stalls, context.is_full());
         // The log of a full disk may be waiting for space.
         Fitness::new(stalls.own().is_some() || log_stall::is_stalled(context) && !is_full, is_full)
     }
 
-    pub fn of_member(context: &Context, id: NodeId) -> Fitness {
+    pub(crate) fn of_member(context: &Context, id: NodeId) -> Fitness {
         Fitness::new(context.conditions.is_stalled(id), context.full_members().contains(&id))
     }
 
@@ -79,7 +79,7 @@ impl Fitness {
 }
 
 /// Applies the policy until this Raft instance stops.
-pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
+pub(crate) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     if context.find_successor(context.members().members).await {
         return;
     }

@@ -50,7 +50,7 @@ pub(super) fn is_stalled(context: &Context) -> bool {
 }
 
 /// Monitors log flushes until this Raft instance stops.
-pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
+pub(crate) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     let (stall_timeout, mut detector) =
         (context.timing.contact_timeout(), StallDetector::default());
     while let Some(log) = context.log.load_full().filter(|_| context.is_running(&raft)) {

@@ -48,7 +48,7 @@ const BASE_DETECTION_TIMEOUT: Duration = Duration::from_millis(50);
 const MAX_ATTEMPTS: usize = 8;
 
 /// Replaces failed leaders until this Raft instance stops.
-pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
+pub(crate) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     if context.is_eventual() {
         return;
     }
@@ -110,7 +110,7 @@ fn leader_name(metrics: &Metrics, leader: NodeId) -> &str {
 
 /// Queries each voter for whether it serves lease reads as leader, which also opens a connection to it. Should be
 /// called as soon as another node becomes the leader.
-pub async fn query_voter_leases(context: Arc<Context>, metrics: Metrics) {
+pub(crate) async fn query_voter_leases(context: Arc<Context>, metrics: Metrics) {
     if metrics.current_leader.is_none_or(|leader| leader == metrics.id) {
         return;
     }
@@ -243,7 +243,7 @@ fn leader_not_failed() -> RequestError {
 }
 
 /// Handles [`Request::AskGone`].
-pub async fn handle_failure_query(
+pub(crate) async fn handle_failure_query(
     context: &Context,
     leader: NodeId,
 ) -> Result<Response, RequestError> {
@@ -258,7 +258,7 @@ pub async fn handle_failure_query(
 
 /// Handles a takeover vote request. Passes it to Raft only if `leader` is the last leader that this node followed, and
 /// this node has also detected its failure.
-pub async fn vote(
+pub(crate) async fn vote(
     context: &Context,
     leader: NodeId,
     request: VoteRequest<TypeConfig>,

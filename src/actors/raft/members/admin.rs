@@ -96,7 +96,7 @@ impl Admin {
     }
 
     /// Asks the members whether they can store an entry, until the answers suffice.
-    pub(crate) async fn survey(&self, suffices: impl Fn(&Survey) -> bool) -> Survey {
+    pub async fn survey(&self, suffices: impl Fn(&Survey) -> bool) -> Survey {
         Survey::take(&self.context, suffices).await
     }
 
@@ -116,7 +116,7 @@ impl Admin {
     }
 
     /// Confirms this node's leadership with a quorum.
-    pub async fn confirm_leadership(&self) -> Result<(), RequestError> {
+    pub(crate) async fn confirm_leadership(&self) -> Result<(), RequestError> {
         let raft = self.context.raft()?;
         confirm(&raft, self.context.timing.election_timeout_max).await.map(|_| ())
     }
@@ -230,12 +230,12 @@ impl Admin {
     }
 
     /// Returns how recently a member must have responded to count as responsive.
-    pub fn response_timeout(&self) -> Duration {
+    pub(crate) fn response_timeout(&self) -> Duration {
         self.context.timing.election_timeout_max * 2
     }
 
     /// Returns the members from Raft if it is running, and from the store otherwise.
-    pub fn known_members(&self) -> Vec<Member> {
+    pub(crate) fn known_members(&self) -> Vec<Member> {
         match self.context.raft.load().is_some() {
             true => self.context.members().members,
             false => self.applied_members(),
@@ -290,7 +290,7 @@ impl Admin {
     }
 
     /// Returns whether this node participates in Raft and its applied state lists it as a current or removed member.
-    pub fn was_member(&self) -> bool {
+    pub(crate) fn was_member(&self) -> bool {
         if !self.context.takes_part() {
             return false;
         }
@@ -300,7 +300,7 @@ impl Admin {
     }
 
     /// Transfers leadership to `to`.
-    pub async fn transfer_leadership_to(
+    pub(crate) async fn transfer_leadership_to(
         &self,
         to: &Member,
         deadline: Instant,
@@ -347,7 +347,10 @@ impl Admin {
     }
 
     /// Transfers leadership to the most up-to-date other voter, if this node is the leader.
-    pub async fn transfer_to_best_voter(&self, deadline: Instant) -> Result<(), RequestError> {
+    pub(crate) async fn transfer_to_best_voter(
+        &self,
+        deadline: Instant,
+    ) -> Result<(), RequestError> {
         let raft = self.context.raft()?;
         step_aside_avoiding(&self.context, &raft, &self.stopping_members().await, deadline).await;
         match self.leads() {

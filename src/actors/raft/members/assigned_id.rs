@@ -10,7 +10,7 @@ use crate::types::NodeId;
 /// Tells the invited incarnation `claimant` to continue as `node_id`.
 #[derive(Message)]
 #[rtype(result = "Result<(), RequestError>")]
-pub struct AssignId {
+pub(crate) struct AssignId {
     pub claimant: NodeId,
     pub node_id: NodeId,
 }

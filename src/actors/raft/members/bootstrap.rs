@@ -64,7 +64,7 @@ impl Shared {
     }
 
     /// Writes the initial entries of a new cluster, or those that are missing after a crash.
-    pub async fn write_initial_entries(&self, log: &LogStore) -> Result<(), String> {
+    pub(crate) async fn write_initial_entries(&self, log: &LogStore) -> Result<(), String> {
         // A restored store continues from its existing state.
         if self.context.reader.snapshot().applied().is_some() {
             return Ok(());

@@ -37,7 +37,11 @@ enum CallerStatus {
 }
 
 /// Checks that `caller` may send `request`.
-pub fn check(context: &Context, caller: &PeerInfo, request: &Request) -> Result<(), RequestError> {
+pub(crate) fn check(
+    context: &Context,
+    caller: &PeerInfo,
+    request: &Request,
+) -> Result<(), RequestError> {
     if is_open_to_all(&caller.name, request) {
         return Ok(());
     }

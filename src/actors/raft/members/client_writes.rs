@@ -14,7 +14,7 @@ use crate::types::{AccessChange, Operation};
 
 /// A search that reads each entry once.
 #[derive(Default)]
-pub struct ClientWrites {
+pub(crate) struct ClientWrites {
     next_index: u64,
     /// The last entry that may have changed a key.
     last_key_write: Option<u64>,
@@ -23,7 +23,7 @@ pub struct ClientWrites {
 
 impl ClientWrites {
     /// Returns whether this cluster may have acknowledged a client's change. Fails if that is not known yet.
-    pub fn exist(&mut self, context: &Context) -> io::Result<bool> {
+    pub(crate) fn exist(&mut self, context: &Context) -> io::Result<bool> {
         let log = context.log.load_full().ok_or_else(|| io::Error::other("the log is not open"))?;
         self.is_found = self.is_found || self.search(&log)?;
         if let Some(index) = self.last_key_write.filter(|_| !self.is_found) {

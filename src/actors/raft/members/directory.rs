@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use openraft::EntryPayload;
 
-pub(crate) use self::decision::{Contents, Decision, Fault, Part, decide};
+pub use self::decision::{Contents, Decision, Fault, Part, decide};
 use super::recover::describe_gap;
 use crate::actors::raft::format;
 use crate::actors::raft::replay::{logged_entries, logged_memberships};

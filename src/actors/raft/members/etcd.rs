@@ -15,9 +15,7 @@ use crate::types::{MemberAttributes, NodeId, Operation};
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Context {
-    pub(crate) fn member_attributes(
-        &self,
-    ) -> Result<BTreeMap<NodeId, MemberAttributes>, RequestError> {
+    pub fn member_attributes(&self) -> Result<BTreeMap<NodeId, MemberAttributes>, RequestError> {
         self.reader
             .snapshot()
             .member_attributes()
@@ -27,7 +25,7 @@ impl Context {
 
 impl Admin {
     /// Publishes `url` if it differs from the replicated value. The comparison reads only memory.
-    pub async fn publish_etcd_url(&self, url: Option<&String>) {
+    pub(crate) async fn publish_etcd_url(&self, url: Option<&String>) {
         let (context, node_id) = (self.context(), self.context().own_id());
         let is_published = || context.etcd.borrow().urls.get(&node_id) == url;
         if is_published() {

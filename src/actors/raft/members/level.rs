@@ -59,7 +59,7 @@ impl Context {
 }
 
 /// Raises the protocol level when possible, until it is the newest or this Raft instance stops.
-pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
+pub(crate) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     let admin = Admin::new(context.clone());
     let newest = context.peers.dialer().versions.newest();
     let mut last_negotiated = Instant::now();

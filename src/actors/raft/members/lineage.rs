@@ -35,7 +35,7 @@ pub struct Predecessor {
 
 /// What a node tells the nodes of other clusters. It travels as JSON, so that a later release can add fields.
 #[derive(Serialize, Deserialize)]
-pub struct Lineage {
+pub(crate) struct Lineage {
     pub cluster_id: ClusterId,
     pub predecessors: Vec<Predecessor>,
     /// Whether this node has confirmed that the predecessors were lost.
@@ -61,7 +61,7 @@ pub struct Findings {
 }
 
 impl Findings {
-    pub fn old_members(&self) -> Vec<String> {
+    pub(crate) fn old_members(&self) -> Vec<String> {
         self.running.iter().chain(&self.running_ancestors).cloned().collect()
     }
 }
@@ -91,7 +91,7 @@ pub(crate) fn stored_predecessors(state: &KvSnapshot) -> io::Result<Vec<Predeces
 }
 
 impl Context {
-    pub(crate) fn predecessors(&self) -> io::Result<Vec<Predecessor>> {
+    pub fn predecessors(&self) -> io::Result<Vec<Predecessor>> {
         if planted(PlantedBug::RecoveredNodeYields) {
             return Ok(Vec::new());
         }
@@ -99,7 +99,7 @@ impl Context {
     }
 
     /// Records for the whole cluster whether it replaces its predecessors, unless that is known or the protocol level is too low.
-    pub(crate) async fn decide_recovery(
+    pub async fn decide_recovery(
         &self,
         is_successor: bool,
         timeout: Duration,

@@ -14,18 +14,18 @@
 //! * `client_writes`: whether a new cluster has been written to;
 //! * `lineage`: the clusters from which this one was recovered.
 
-pub mod admin;
+pub(crate) mod admin;
 pub(crate) mod assigned_id;
 pub mod bootstrap;
-pub mod callers;
+pub(crate) mod callers;
 pub(crate) mod client_writes;
 pub mod directory;
-pub mod etcd;
+pub(crate) mod etcd;
 mod invitation;
-pub mod level;
+pub(crate) mod level;
 pub(crate) mod lineage;
-pub mod not_ready;
+pub(crate) mod not_ready;
 pub(crate) mod probe;
 pub mod recover;
-pub mod removal;
+pub(crate) mod removal;
 pub(crate) mod root_password;

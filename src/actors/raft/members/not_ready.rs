@@ -56,7 +56,7 @@ impl NotReadyReason {
     }
 
     /// Sets the reason of one cause. Returns whether it changed.
-    pub(crate) fn refuse(&self, cause: Cause, cluster_id: ClusterId, reason: String) -> bool {
+    pub fn refuse(&self, cause: Cause, cluster_id: ClusterId, reason: String) -> bool {
         self.replace(cause, Some((cluster_id, reason)))
     }
 
@@ -75,7 +75,7 @@ impl NotReadyReason {
         old.get(&cause) != new.as_ref()
     }
 
-    pub(crate) fn backlog(&self) -> Backlog {
+    pub fn backlog(&self) -> Backlog {
         **self.backlog.load()
     }
 

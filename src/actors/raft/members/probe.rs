@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The result of asking an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Probe<T = Box<FoundNode>> {
+pub(crate) enum Probe<T = Box<FoundNode>> {
     Answered(T),
     /// The machine refuses the connection, so no node listens there.
     Nobody,
@@ -32,7 +32,7 @@ pub enum Probe<T = Box<FoundNode>> {
 
 /// The reason why a probe has no result, with its error message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Doubt {
+pub(crate) enum Doubt {
     /// Nothing came back: the machine is gone, hangs or cannot be reached, or the connection closed without a byte.
     Silent(String),
     /// A program runs there, but the handshake failed, as with another secret or certificate.
@@ -40,7 +40,7 @@ pub enum Doubt {
 }
 
 /// An authenticated node.
-pub struct FoundNode {
+pub(crate) struct FoundNode {
     /// The address at which it was found.
     pub address: String,
     pub info: PeerInfo,
@@ -85,7 +85,7 @@ pub(crate) async fn probe(
 
 impl<T> Probe<T> {
     /// Returns the answer, or why there is none.
-    pub fn answer(&self) -> Result<&T, &str> {
+    pub(crate) fn answer(&self) -> Result<&T, &str> {
         match self {
             Probe::Answered(answer) => Ok(answer),
             Probe::Nobody => Err("connection refused"),
@@ -93,7 +93,7 @@ impl<T> Probe<T> {
         }
     }
 
-    pub fn map<U>(&self, convert: impl FnOnce(&T) -> U) -> Probe<U> {
+    pub(crate) fn map<U>(&self, convert: impl FnOnce(&T) -> U) -> Probe<U> {
         match self {
             Probe::Answered(answer) => Probe::Answered(convert(answer)),
             Probe::Nobody => Probe::Nobody,
@@ -124,7 +124,7 @@ impl<T> Probe<T> {
 
 impl FoundNode {
     /// Returns its record of `cluster_id`, if its cluster was recovered from that one.
-    pub fn predecessor(&self, cluster_id: ClusterId) -> Option<&Predecessor> {
+    pub(crate) fn predecessor(&self, cluster_id: ClusterId) -> Option<&Predecessor> {
         self.lineage.as_ref()?.predecessors.iter().find(|it| it.cluster_id == cluster_id)
     }
 }

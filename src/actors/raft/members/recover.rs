@@ -121,16 +121,8 @@ pub struct Survivor {
 
 impl Survivor {
     /// Reads a data directory. No node may be running on it.
-    pub fn open(disk: &Arc<dyn Disk>) -> Result<Survivor, RecoverError> {
-        Survivor::open_with(disk, Compression::default())
-    }
-
-    /// Like [`Survivor::open`], with the compression of the values in the log.
-    #[doc(hidden)]
-    pub fn open_with(
-        disk: &Arc<dyn Disk>,
-        compression: Compression,
-    ) -> Result<Survivor, RecoverError> {
+    /// `compression` applies to the values in its log.
+    pub fn open(disk: &Arc<dyn Disk>, compression: Compression) -> Result<Survivor, RecoverError> {
         let identity = Identity::load(disk)?;
         let identity =
             identity.ok_or_else(|| RecoverError::NoNode { directory: disk.locate("") })?;
@@ -153,17 +145,11 @@ impl Survivor {
 
     /// Like [`Survivor::open`], but uses whatever is intact in a damaged directory, and also returns a description of each loss.
     /// Without an identity, the cluster is unknown, and the node takes the name of the first member.
-    pub fn salvage(disk: &Arc<dyn Disk>) -> Result<(Survivor, Vec<&'static str>), RecoverError> {
-        Survivor::salvage_with(disk, Compression::default())
-    }
-
-    /// Like [`Survivor::salvage`], with the compression of the values in the log.
-    #[doc(hidden)]
-    pub fn salvage_with(
+    pub fn salvage(
         disk: &Arc<dyn Disk>,
         compression: Compression,
     ) -> Result<(Survivor, Vec<&'static str>), RecoverError> {
-        let refusal = match Survivor::open_with(disk, compression) {
+        let refusal = match Survivor::open(disk, compression) {
             Err(error @ RecoverError::Outside { .. }) => return Err(error),
             Err(error) => error,
             Ok(survivor) => return Ok((survivor, Vec::new())),

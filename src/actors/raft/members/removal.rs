@@ -26,14 +26,14 @@ pub struct NoteRemoval {
 /// A notification that this node is missing entries that it has acknowledged.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub struct NoteLogRegression {
+pub(crate) struct NoteLogRegression {
     pub node_id: NodeId,
     /// The highest log index that it had acknowledged.
     pub acknowledged: u64,
 }
 
 /// Logs why this node does not participate in Raft.
-pub fn log_status(identity: &Identity) {
+pub(crate) fn log_status(identity: &Identity) {
     let cluster = identity.cluster_id;
     match identity.standing {
         Standing::LogRegressed => log::error!(

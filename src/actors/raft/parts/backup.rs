@@ -38,7 +38,7 @@ impl Backup {
         }
     }
 
-    pub fn note_writer(&self, writer: u32) {
+    pub(crate) fn note_writer(&self, writer: u32) {
         let mut writers = self.known_writers.lock();
         writers.retain(|known| *known != writer);
         writers.push_front(writer);
@@ -46,7 +46,7 @@ impl Backup {
     }
 
     /// Returns whether a timeline with this random number is known to be of this cluster, and not of a copy.
-    pub fn knows_writer(&self, writer: u32) -> bool {
+    pub(crate) fn knows_writer(&self, writer: u32) -> bool {
         self.writer == Some(writer) || self.known_writers.lock().contains(&writer)
     }
 }

@@ -35,7 +35,7 @@ impl Disks {
     }
 
     /// Waits for an fsync of the log's disk. Any counts, since the one that this requests may queue behind several.
-    pub async fn probe_log(&self) -> Result<Duration, String> {
+    pub(crate) async fn probe_log(&self) -> Result<Duration, String> {
         let mut fsyncs = self.log_fsyncs.subscribe();
         let requested = async {
             let _turn = self.log_turn.clone().lock_owned().await;
@@ -56,7 +56,7 @@ impl Disks {
     }
 
     /// Returns why the disk of the store does not work. A checkpoint in progress stands in for the probe.
-    pub async fn probe_store(&self, disk: &Arc<dyn Disk>) -> Option<String> {
+    pub(crate) async fn probe_store(&self, disk: &Arc<dyn Disk>) -> Option<String> {
         let probe = async {
             let _turn = self.store_turn.clone().lock_owned().await;
             // The limit is shorter than the wait, so that a probe that hangs is overdue by the end of that.

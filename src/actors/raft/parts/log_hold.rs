@@ -16,16 +16,16 @@ impl LogHold {
         LogHold { max_bytes, ..LogHold::default() }
     }
 
-    pub fn keep_from(&self, index: u64) {
+    pub(crate) fn keep_from(&self, index: u64) {
         self.first_kept.store(index, Relaxed);
     }
 
-    pub fn first_kept(&self) -> u64 {
+    pub(crate) fn first_kept(&self) -> u64 {
         self.first_kept.load(Relaxed)
     }
 
     /// Returns whether a purge has reached the kept entries since the last call.
-    pub fn take_blocked(&self) -> bool {
+    pub(crate) fn take_blocked(&self) -> bool {
         self.has_blocked.swap(false, Relaxed)
     }
 

@@ -29,7 +29,7 @@ pub struct Promise {
 }
 
 /// The last promise of each member.
-pub type Promises = BTreeMap<NodeId, Promise>;
+pub(crate) type Promises = BTreeMap<NodeId, Promise>;
 
 impl Context {
     /// Returns how much longer this node must neither vote nor campaign, because it may have made a promise just before

@@ -40,13 +40,13 @@ const HEDGE_AFTER: Duration = Duration::from_millis(2);
 
 /// The voters that responded first in the last round. The next round queries them first.
 #[derive(Clone, Default)]
-pub struct Quorum {
+pub(crate) struct Quorum {
     fastest: Vec<NodeId>,
 }
 
 /// The term of a follower's stored vote, at a time after its waiting reads began.
 #[derive(Clone, Copy)]
-pub struct TermReport {
+pub(crate) struct TermReport {
     pub node_id: NodeId,
     pub term: u64,
 }
@@ -160,7 +160,7 @@ fn last_entry_if_applied(context: &Context) -> Option<LogId> {
 
 /// Handles [`Request::AskTerm`]. Reads the term from the log, because openraft's metrics lag: they may still show the
 /// old term after this node's vote has helped to elect a new leader.
-pub fn handle_term_query(context: &Context) -> Result<Response, RequestError> {
+pub(crate) fn handle_term_query(context: &Context) -> Result<Response, RequestError> {
     // A node that does not participate in Raft must not count towards the quorum.
     context.raft()?;
     let none =

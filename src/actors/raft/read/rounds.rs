@@ -48,7 +48,7 @@ const ROUNDS_PER_ROUND_TRIP: u32 = 16;
 const MAX_ROUNDS_IN_FLIGHT: usize = 2 * ROUNDS_PER_ROUND_TRIP as usize;
 
 /// The result of a round: the read index, or an error whose kind determines whether to retry.
-pub type Round = Result<u64, RequestError>;
+pub(crate) type Round = Result<u64, RequestError>;
 
 /// The handle through which reads on any thread wait for a round.
 pub struct Rounds {
@@ -273,7 +273,7 @@ async fn run_round(context: &Context) -> Round {
 }
 
 /// Confirms this node's leadership with a round of heartbeats, and returns the read index.
-pub async fn confirm(raft: &RaftHandle, limit: Duration) -> Round {
+pub(crate) async fn confirm(raft: &RaftHandle, limit: Duration) -> Round {
     if planted(PlantedBug::ReadWithoutQuorum) {
         let committed = raft.metrics().borrow_watched().local_committed;
         return Ok(committed.map_or(0, |id| id.index));

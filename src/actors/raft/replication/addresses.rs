@@ -13,7 +13,7 @@ const MAX_ADVERTISED: usize = 64;
 
 /// The known addresses of each peer.
 #[derive(Default)]
-pub struct Addresses {
+pub(crate) struct Addresses {
     /// The addresses in the membership.
     registered: BTreeMap<NodeId, String>,
     /// The addresses advertised in handshakes, where they differ from the membership.
@@ -26,14 +26,14 @@ pub struct Addresses {
 
 impl Addresses {
     /// Returns the address at which to dial a node, if one is known.
-    pub fn get(&self, node_id: NodeId) -> Option<&str> {
+    pub(crate) fn get(&self, node_id: NodeId) -> Option<&str> {
         let advertised = self.advertised.get(&node_id).or(self.expected.get(&node_id));
         let advertised = advertised.filter(|_| self.moved.contains(&node_id));
         advertised.or_else(|| self.registered.get(&node_id)).map(String::as_str)
     }
 
     /// Records a new membership. Discards a member's advertised address if its address in the membership has changed.
-    pub fn remember(&mut self, members: BTreeMap<NodeId, String>) {
+    pub(crate) fn remember(&mut self, members: BTreeMap<NodeId, String>) {
         let Addresses { registered, advertised, expected, moved } = self;
         advertised.retain(|node_id, advertised| {
             let address = members.get(node_id);
@@ -46,7 +46,7 @@ impl Addresses {
     }
 
     /// Records the address that a node advertised in a handshake.
-    pub fn note_advertised(&mut self, node_id: NodeId, address: &str) {
+    pub(crate) fn note_advertised(&mut self, node_id: NodeId, address: &str) {
         // Early in startup no members are known. Until they are, treat any node that proved the secret as a member.
         let may_be_member = self.registered.is_empty() && self.advertised.len() < MAX_ADVERTISED;
         match self.registered.get(&node_id) {
@@ -62,7 +62,7 @@ impl Addresses {
 
     /// Records that a node is unreachable at `address`, so that the next attempt uses its other address, if any.
     /// Returns the advertised address if this call switches to it.
-    pub fn note_unreachable(&mut self, node_id: NodeId, address: &str) -> Option<&str> {
+    pub(crate) fn note_unreachable(&mut self, node_id: NodeId, address: &str) -> Option<&str> {
         let advertised = self.advertised.get(&node_id).or(self.expected.get(&node_id))?;
         if advertised == address {
             self.moved.remove(&node_id);

@@ -8,10 +8,10 @@
 //! * [`pipeline`]: pipelined appends;
 //! * [`transfer`]: chunked snapshot transfer.
 
-pub mod addresses;
-pub mod network;
-pub mod peers;
-pub mod pipeline;
-pub mod reachability;
+pub(crate) mod addresses;
+pub(crate) mod network;
+pub(crate) mod peers;
+pub(crate) mod pipeline;
+pub(crate) mod reachability;
 mod round_trips;
-pub mod transfer;
+pub(crate) mod transfer;

@@ -45,7 +45,7 @@ use crate::types::NodeId;
 
 /// The state that the clients of all peers share.
 #[derive(Clone)]
-pub struct NetworkFactory {
+pub(crate) struct NetworkFactory {
     pub(super) own_id: NodeId,
     pub(super) peers: Peers,
     pub(super) log: LogStore,
@@ -113,7 +113,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
 
 /// The client for Raft RPCs to one peer.
 #[derive(derive_more::Deref)]
-pub struct PeerClient {
+pub(crate) struct PeerClient {
     #[deref]
     shared: NetworkFactory,
     pub(super) target: NodeId,

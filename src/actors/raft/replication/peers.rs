@@ -44,7 +44,7 @@ pub enum Lane {
 
 /// The limit on the wait for a response.
 #[derive(Clone, Copy)]
-pub enum Timeout {
+pub(crate) enum Timeout {
     /// The caller's own deadline. The request is withdrawn if it is unsent after `send_within` for lack of a connection.
     Total { limit: Duration, send_within: Option<Duration> },
     /// The time for which nothing may move on the connection. This suits whatever may be large, or wait behind something large.
@@ -52,7 +52,7 @@ pub enum Timeout {
 }
 
 impl Timeout {
-    pub fn total(limit: Duration) -> Timeout {
+    pub(crate) fn total(limit: Duration) -> Timeout {
         Timeout::Total { limit, send_within: None }
     }
 }
@@ -87,7 +87,7 @@ pub enum PeerError {
 
 impl PeerError {
     /// Returns whether the request was certainly never sent.
-    pub fn surely_unsent(&self) -> bool {
+    pub(crate) fn surely_unsent(&self) -> bool {
         matches!(self, PeerError::Link(LinkError::Unreachable { .. } | LinkError::TakenBack { .. }))
     }
 }
@@ -163,7 +163,7 @@ impl Peers {
     }
 
     /// Returns whether any link to a member has an open connection.
-    pub(crate) fn is_connected(&self, node_id: NodeId) -> bool {
+    pub fn is_connected(&self, node_id: NodeId) -> bool {
         let links = self.links.lock();
         links.iter().any(|((id, _), link)| *id == node_id && link.version().is_some())
     }
@@ -180,7 +180,7 @@ impl Peers {
     }
 
     /// Makes the next heartbeat reconnect and renegotiate the protocol version.
-    pub fn ask_version_again(&self, node_id: NodeId) {
+    pub(crate) fn ask_version_again(&self, node_id: NodeId) {
         if let Some(link) = self.close(node_id, Lane::Heartbeat) {
             self.dialer.versions.forget(link.address());
         }
@@ -196,7 +196,7 @@ impl Peers {
     }
 
     /// Records the members' current addresses and drops the links to non-members.
-    pub fn remember(&self, members: BTreeMap<NodeId, String>) {
+    pub(crate) fn remember(&self, members: BTreeMap<NodeId, String>) {
         let mut links = self.links.lock();
         links.retain(|(node_id, _), _| members.contains_key(node_id));
         self.monitoring_links.lock().retain(|node_id, _| members.contains_key(node_id));
@@ -212,13 +212,13 @@ impl Peers {
     }
 
     /// Records the address that a member advertised in its handshake.
-    pub fn note_advertised(&self, info: &PeerInfo) {
+    pub(crate) fn note_advertised(&self, info: &PeerInfo) {
         self.addresses.lock().note_advertised(info.node_id, &info.raft_addr);
     }
 
     /// Returns the estimated round-trip time to a member, or zero if it has not been measured. It is capped at the
     /// longest that a heartbeat survives, so that no wait that follows from it outlasts an election by much.
-    pub(crate) fn round_trip(&self, node_id: NodeId, timing: &RaftTiming) -> Duration {
+    pub fn round_trip(&self, node_id: NodeId, timing: &RaftTiming) -> Duration {
         self.round_trips
             .lock()
             .estimate(node_id)
@@ -227,7 +227,7 @@ impl Peers {
     }
 
     /// Returns the longest such estimate of any member.
-    pub(crate) fn longest_round_trip(&self, timing: &RaftTiming) -> Duration {
+    pub fn longest_round_trip(&self, timing: &RaftTiming) -> Duration {
         self.round_trips.lock().longest().unwrap_or_default().min(timing.heartbeat_timeout())
     }
 
@@ -240,7 +240,7 @@ impl Peers {
         self.round_trips.lock().note_leader_change();
     }
 
-    pub(crate) fn promises(&self) -> MutexGuard<'_, Promises> {
+    pub fn promises(&self) -> MutexGuard<'_, Promises> {
         self.promises.lock()
     }
 
@@ -311,7 +311,11 @@ impl Peers {
 }
 
 /// Sends a request over `link`. Converts a `Response::Failed` into an error.
-pub async fn ask(link: &Link, request: &Request, timeout: Duration) -> Result<Response, PeerError> {
+pub(crate) async fn ask(
+    link: &Link,
+    request: &Request,
+    timeout: Duration,
+) -> Result<Response, PeerError> {
     ask_with(link, request, Timeout::total(timeout)).await
 }
 

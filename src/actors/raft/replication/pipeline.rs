@@ -27,7 +27,7 @@ use crate::actors::raft::types::{TypeConfig, expected_bytes};
 type Request = AppendEntriesRequest<TypeConfig>;
 
 /// The result of a request as reported to openraft.
-pub type Result = std::result::Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
+pub(crate) type Result = std::result::Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// The maximum number of requests in flight to one peer.
 const MAX_IN_FLIGHT_REQUESTS: usize = 32;
@@ -38,7 +38,7 @@ const MAX_IN_FLIGHT_BYTES: usize = 8 * 1024 * 1024;
 /// The time to wait for new entries to carry the commit index before sending an empty request. A single client that
 /// writes continuously sends its next put within this time. The peer applies committed entries up to this much later,
 /// which breaks no guarantee.
-pub const EMPTY_REQUEST_DELAY: Duration = Duration::from_millis(1);
+pub(crate) const EMPTY_REQUEST_DELAY: Duration = Duration::from_millis(1);
 
 /// A large group of clients takes longer to send its next writes than a single client. The delay therefore grows by
 /// `EMPTY_REQUEST_DELAY` for every `COMMANDS_PER_DELAY_STEP` commands in the last entry, up to a total of
@@ -66,7 +66,7 @@ where
 
 /// The inputs from outside openraft that determine when requests are sent.
 #[derive(Clone)]
-pub struct Signals {
+pub(crate) struct Signals {
     /// The index after the last entry of the local log.
     pub log_end: watch::Receiver<u64>,
     /// The time until which empty requests are sent without delay, because reads depend on them.
@@ -76,7 +76,7 @@ pub struct Signals {
 }
 
 /// Pipelines `requests` through `send`, delaying empty ones by `empty_request_delay`. Returns the stream of results for openraft.
-pub fn run<'a, S, F, A>(
+pub(crate) fn run<'a, S, F, A>(
     requests: S,
     signals: Signals,
     empty_request_delay: Duration,

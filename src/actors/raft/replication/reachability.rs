@@ -36,7 +36,7 @@ struct State {
 
 impl Reachability {
     /// Records an incoming connection from a member.
-    pub fn note_caller(&self, member: NodeId) {
+    pub(crate) fn note_caller(&self, member: NodeId) {
         let mut state = self.0.lock();
         if state.callers.len() >= MAX_CALLERS {
             state.callers.clear();
@@ -44,12 +44,12 @@ impl Reachability {
         state.callers.insert(member);
     }
 
-    pub fn is_called_by(&self, member: NodeId) -> bool {
+    pub(crate) fn is_called_by(&self, member: NodeId) -> bool {
         self.0.lock().callers.contains(&member)
     }
 
     /// Records the result of contacting `leader`. Returns whether this is a new failure.
-    pub fn note_leader(&self, leader: NodeId, failure: Option<String>) -> bool {
+    pub(crate) fn note_leader(&self, leader: NodeId, failure: Option<String>) -> bool {
         let mut state = self.0.lock();
         let had_failed = state.failed.as_ref().is_some_and(|(failed, ..)| *failed == leader);
         if failure.is_none() {
@@ -60,12 +60,12 @@ impl Reachability {
     }
 
     /// Records that a request to the leader failed, so that reachability must be confirmed again.
-    pub fn require_recheck(&self) {
+    pub(crate) fn require_recheck(&self) {
         self.0.lock().reached_leader = None;
     }
 
     /// Returns whether a reachability check of `leader` is due.
-    pub fn is_check_due(&self, leader: NodeId) -> bool {
+    pub(crate) fn is_check_due(&self, leader: NodeId) -> bool {
         let state = self.0.lock();
         let is_early = |(failed, _, at): &(NodeId, String, Instant)| {
             *failed == leader && at.elapsed() < RETRY_DELAY
@@ -75,7 +75,7 @@ impl Reachability {
 
     /// Returns the reason why this node is not ready with `leader` as its leader, or `None` if it is ready. After a
     /// leader change, it stays ready until a reachability check fails.
-    pub fn not_ready_reason(&self, leader: NodeId) -> Option<String> {
+    pub(crate) fn not_ready_reason(&self, leader: NodeId) -> Option<String> {
         let state = self.0.lock();
         match (&state.failed, state.reached_leader) {
             (Some((failed, reason, _)), _) if *failed == leader => Some(reason.clone()),
@@ -85,7 +85,7 @@ impl Reachability {
     }
 
     /// Records the last seed node's reason for refusing this node's join request.
-    pub fn note_refusal(&self, reason: Option<String>) {
+    pub(crate) fn note_refusal(&self, reason: Option<String>) {
         self.0.lock().join_refusal = reason;
     }
 

@@ -21,7 +21,7 @@ const LASTING_SAMPLES: usize = 3;
 
 /// The recent round-trip times to each member.
 #[derive(Default)]
-pub struct RoundTrips {
+pub(crate) struct RoundTrips {
     peers: BTreeMap<NodeId, Samples>,
     leader_changed_at: Option<Instant>,
 }

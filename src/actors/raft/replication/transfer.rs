@@ -47,7 +47,7 @@ use crate::storage::kv::KvSnapshot;
 
 /// The error from sending a snapshot.
 #[derive(Debug, thiserror::Error)]
-pub enum SendError {
+pub(crate) enum SendError {
     /// The receiver or the network failed.
     #[error(transparent)]
     Peer(#[from] PeerError),
@@ -62,7 +62,7 @@ const MAX_BURST: Duration = Duration::from_millis(100);
 
 /// The timeout and the limits of a snapshot transfer.
 #[derive(Debug, Clone, Copy)]
-pub struct Pace {
+pub(crate) struct Pace {
     /// The time for which a chunk may make no progress.
     pub timeout: Duration,
     /// The average rate, enforced by sleeping between chunks; 0 means unlimited.
@@ -122,7 +122,7 @@ async fn send_chunks(
 }
 
 /// Replaces the local store with a pinned state of another store in the same process.
-pub async fn copy(
+pub(crate) async fn copy(
     storage: &Addr<StorageActor>,
     generation: u64,
     pinned: KvSnapshot,
@@ -191,7 +191,7 @@ pub(crate) fn respond_to_begin(result: io::Result<Response>) -> Result<Response,
 }
 
 /// Stores a received chunk.
-pub async fn receive_chunk(
+pub(crate) async fn receive_chunk(
     storage: &Addr<StorageActor>,
     transfer: u64,
     sequence: u64,
@@ -208,7 +208,7 @@ pub async fn receive_chunk(
 }
 
 /// Finishes receiving a snapshot: verifies it against its metadata and has Raft install it.
-pub async fn end(
+pub(crate) async fn end(
     storage: &Addr<StorageActor>,
     raft: &Raft,
     transfer: u64,

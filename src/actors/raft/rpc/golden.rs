@@ -1,5 +1,5 @@
-//! The bytes of every peer message, and of the records that Raft stores. Released nodes send and expect the lines of
-//! `golden.txt`, so a line may be added but never changed.
+//! The bytes of every peer message, and of the records that Raft stores. Peers of level 13 send, and data directories
+//! hold, the lines of `golden.txt`, so a line may be added but never changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -251,7 +251,7 @@ fn stored_line<T: format::Format + PartialEq>(name: &str, value: &T) -> String {
 }
 
 #[test]
-fn messages_and_records_have_their_released_bytes() {
+fn messages_and_records_have_their_recorded_bytes() {
     let actual = [
         lines(requests()),
         lines(responses()),

@@ -69,7 +69,7 @@ impl LogClock {
     }
 
     /// Returns whether this is simply the wall clock, which needs no synchronization.
-    pub fn is_wall(&self) -> bool {
+    pub(crate) fn is_wall(&self) -> bool {
         self.is_wall
     }
 
@@ -97,7 +97,7 @@ impl LogClock {
 
     /// Returns the current time if it is authoritative, or `None` if the clock has not been synchronized since this
     /// node started.
-    pub fn synchronized_ms(&self) -> Option<u64> {
+    pub(crate) fn synchronized_ms(&self) -> Option<u64> {
         if self.is_wall {
             return Some(self.wall.unix_ms());
         }

@@ -57,7 +57,7 @@ impl Context {
     }
 
     /// Returns the offset that converts deadlines to wall-clock time.
-    pub(crate) fn clock_offset(&self) -> ClockOffset {
+    pub fn clock_offset(&self) -> ClockOffset {
         // On a node that is starting or catching up, the periodic check may not have seen the cluster's offset yet.
         if !self.log_clock.is_synchronized() || self.not_ready.backlog() != Backlog::Nothing {
             self.load_log_clock();
@@ -99,7 +99,7 @@ impl Context {
 }
 
 /// Keeps the log clock synchronized until this Raft instance stops.
-pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
+pub(crate) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     ClockSync { context: &context, raft: &raft }.run().await;
 }
 

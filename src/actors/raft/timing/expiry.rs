@@ -43,13 +43,13 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time in which a new leader expires nothing. A client retries within a second, which leaves another second for
 /// the write.
-pub const GRACE: Duration = Duration::from_secs(2);
+pub(crate) const GRACE: Duration = Duration::from_secs(2);
 
 /// The time to wait for the outcome of an expiry before checking again.
 const EXPIRE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Expires what is due, until this Raft instance stops.
-pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
+pub(crate) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     Expiry { context: &context, raft: &raft }.run().await;
 }
 

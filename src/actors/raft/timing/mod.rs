@@ -3,10 +3,10 @@
 //! * [`clock`]: the log clock; [`clock_sync`]: its synchronization across nodes;
 //! * [`expiry`]: expiry of records and leases; [`retention`]: history trimming.
 
-pub mod clock;
-pub mod clock_sync;
-pub mod expiry;
+pub(crate) mod clock;
+pub(crate) mod clock_sync;
+pub(crate) mod expiry;
 mod outages;
 pub(super) mod pauses;
-pub mod retention;
+pub(crate) mod retention;
 mod wall_clocks;

@@ -27,12 +27,12 @@ pub(super) struct OutageDetector {
 }
 
 impl OutageDetector {
-    pub fn new(usual_delay: Duration) -> OutageDetector {
+    pub(crate) fn new(usual_delay: Duration) -> OutageDetector {
         OutageDetector { usual_delay, age: Duration::ZERO, slowness: None }
     }
 
     /// Records the age of the last acknowledgement by a quorum, and returns whether that is an outage.
-    pub fn observe(&mut self, age: Duration) -> bool {
+    pub(crate) fn observe(&mut self, age: Duration) -> bool {
         let previous = std::mem::replace(&mut self.age, age);
         if age < previous && (self.usual_delay..MAX_TOLERATED_DELAY).contains(&previous) {
             let longest = self.slowness.map_or(previous, |(delay, _)| delay.max(previous));

@@ -36,7 +36,7 @@ struct CheckState {
 }
 
 /// Enforces the retention until this Raft instance stops.
-pub async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
+pub(crate) async fn run(context: Arc<Context>, raft: Arc<RaftHandle>) {
     let mut checks = CheckState::default();
     loop {
         context.next_tick(CHECK_INTERVAL).await;

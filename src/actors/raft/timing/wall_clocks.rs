@@ -20,7 +20,7 @@ pub(super) struct MajorityTime {
 
 impl MajorityTime {
     /// Computes the result from the offsets of the clocks that responded, out of `voters` in total.
-    pub fn from_offsets(mut behind_ms: Vec<i64>, voters: usize) -> Option<MajorityTime> {
+    pub(crate) fn from_offsets(mut behind_ms: Vec<i64>, voters: usize) -> Option<MajorityTime> {
         behind_ms.sort_unstable();
         let last = majority_of(voters) - 1;
         let majority_ms = *behind_ms.get(last)?;
@@ -29,7 +29,7 @@ impl MajorityTime {
     }
 
     /// Returns whether the voters that did not respond could change the result by at most `OFFSET_TOLERANCE_MS`.
-    pub fn is_certain(&self) -> bool {
+    pub(crate) fn is_certain(&self) -> bool {
         self.behind_ms - self.least_behind_ms <= OFFSET_TOLERANCE_MS
     }
 }
@@ -43,15 +43,15 @@ pub(super) struct SteadyClock {
 }
 
 impl SteadyClock {
-    pub fn new(clock: &dyn Clock) -> SteadyClock {
+    pub(crate) fn new(clock: &dyn Clock) -> SteadyClock {
         SteadyClock { started: Instant::now(), started_ms: clock.unix_ms() as i64 }
     }
 
-    pub fn now_ms(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> u64 {
         (self.started.elapsed().as_millis() as u64).saturating_add_signed(self.started_ms)
     }
 
-    pub fn detect_step(&mut self, clock: &dyn Clock) -> Option<i64> {
+    pub(crate) fn detect_step(&mut self, clock: &dyn Clock) -> Option<i64> {
         let step_ms = clock.unix_ms() as i64 - self.now_ms() as i64;
         if step_ms.abs() <= OFFSET_TOLERANCE_MS {
             return None;

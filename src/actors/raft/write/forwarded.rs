@@ -13,7 +13,7 @@ use crate::knobs;
 use crate::types::Operation;
 
 /// The identifiers that a follower sends with a forwarded write.
-pub struct Source {
+pub(crate) struct Source {
     pub connection: ConnectionId,
     /// Set if the sender tracks the write in its log.
     pub tag: Option<ProposalTag>,
@@ -22,7 +22,7 @@ pub struct Source {
 }
 
 /// Handles a write forwarded by a peer. It is proposed here or refused, never forwarded again.
-pub async fn serve(
+pub(crate) async fn serve(
     context: &Context,
     source: Source,
     write: Write,

@@ -25,7 +25,7 @@ pub(super) struct SentWrite<'a> {
 
 impl SentWrite<'_> {
     /// Returns a future that withdraws the write of a caller who has gone. It completes when that is settled.
-    pub fn withdraw(
+    pub(crate) fn withdraw(
         self,
         context: &Context,
         raft: &RaftHandle,
@@ -34,7 +34,11 @@ impl SentWrite<'_> {
     }
 
     /// Works like `withdraw`, but the request follows the write. A write that only needs more time on a slow link thus commits.
-    pub fn settle(self, context: &Context, raft: &RaftHandle) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn settle(
+        self,
+        context: &Context,
+        raft: &RaftHandle,
+    ) -> impl Future<Output = ()> + use<> {
         let SentWrite { leader, lane, number, term, .. } = self;
         let limit = context.timing.contact_timeout();
         let (peers, node, timing) = (context.peers.clone(), self.node.clone(), context.timing);

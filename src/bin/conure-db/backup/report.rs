@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use conuredb::storage::backup::restore::{NewNode, Restored};
+use conure_storage::storage::backup::restore::{NewNode, Restored};
 
 use super::{RestoreArgs, shell_quote, taken_at};
 use crate::keys::KeySource;

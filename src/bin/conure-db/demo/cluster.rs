@@ -9,20 +9,20 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use actix::System;
+use conure_base::config::kvs::KvsConfig;
+use conure_base::config::{Config, HostPort, Secret};
+use conure_base::proof;
+use conure_base::protections::Protections;
+use conure_node::actors::node::Protection;
+use conure_node::actors::peer::net::NoNetwork;
+use conure_storage::storage::disk::FileDisk;
 use conure_storage::sync::Mutex;
-use conuredb::actors::node::Protection;
-use conuredb::actors::peer::net::NoNetwork;
 use conuredb::client::{Client, ClientOptions, Credentials};
-use conuredb::config::kvs::KvsConfig;
-use conuredb::config::{Config, HostPort, Secret};
 use conuredb::env::Clock;
 use conuredb::logs::LogSwitch;
 use conuredb::os::OsClock;
 use conuredb::os::replica_transport::HttpTransport;
 use conuredb::os::tls::{Tls, read_ca};
-use conuredb::proof;
-use conuredb::protections::Protections;
-use conuredb::storage::disk::FileDisk;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
@@ -150,7 +150,7 @@ impl Cluster {
         settings.replica.address = self.replica_address(number);
         settings.replica.seeds = vec![self.replica_address(0)];
         settings.transport =
-            Some(self.links.transport_for(number, HttpTransport::new(SYNC_PATH, tls)?));
+            Some(self.links.transport_for(number, HttpTransport::new(SYNC_PATH, tls, None)?));
         Ok(settings)
     }
 

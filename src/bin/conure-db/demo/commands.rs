@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use conure_shell::shell::for_terminal_or_script;
+use conure_shell::shell::{Done, Extra, Spec, columns};
 use conuredb::api::cluster::Members;
 use conuredb::client::Client;
-use conuredb::shell::for_terminal_or_script;
-use conuredb::shell::{Done, Extra, Spec, columns};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};

@@ -11,9 +11,10 @@ use std::net::TcpListener;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use conure_node::actors::peer::net::{Listener, Network, Stream};
+use conure_node::actors::replica::transport::ReplicaTransport;
 use conure_storage::sync::Mutex;
-use conuredb::actors::peer::net::{Listener, Network, Stream};
-use conuredb::actors::replica::transport::ReplicaTransport;
+use conuredb::client::progress::Progress;
 use conuredb::os::net::{TcpNetwork, listen_on};
 use conuredb::os::replica_transport::HttpTransport;
 use conuredb::os::tls::{Tls, TlsNetwork};
@@ -123,8 +124,14 @@ struct NodeTransport {
 }
 
 impl ReplicaTransport for NodeTransport {
-    fn ask(&self, address: &str, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
-        let response = self.inner.ask(address, request);
+    fn exchange(
+        &self,
+        address: &str,
+        via: Option<std::net::SocketAddr>,
+        request: Bytes,
+        progress: Progress,
+    ) -> BoxFuture<'static, Result<Bytes, String>> {
+        let response = self.inner.exchange(address, via, request, progress);
         let Some(mut gate) = self.links.gate(self.number, address) else { return response };
         Box::pin(async move {
             gate.wait_until_open().await;

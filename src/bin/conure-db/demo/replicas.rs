@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use conure_shell::shell::{Done, columns};
 use conuredb::client::ReadOptions;
-use conuredb::shell::{Done, columns};
 use conuredb::types::Condition;
 use serde_json::{Map, json};
 use tokio::time::{sleep, timeout};

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use conuredb::actors::messages::{Gateway, Write};
+use conure_node::actors::messages::{Gateway, Write};
 use conuredb::types::{AuthorizedOperation, Caller, Operation};
 
 /// The interval that etcd uses.

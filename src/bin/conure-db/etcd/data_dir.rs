@@ -12,13 +12,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-use conuredb::config::Config;
+use conure_base::config::Config;
+use conure_storage::storage::disk::{Disk, FileDisk};
+use conure_storage::storage::encryption::{EncryptedDisk, Keyring};
+use conure_storage::storage::identity::{self, Identity};
+use conure_storage::storage::node_file::NodeFile;
 use conuredb::env::Random;
 use conuredb::os::OsRandom;
-use conuredb::storage::disk::{Disk, FileDisk};
-use conuredb::storage::encryption::{EncryptedDisk, Keyring};
-use conuredb::storage::identity::{self, Identity};
-use conuredb::storage::node_file::NodeFile;
 use conuredb::types::NodeId;
 
 use super::files;
@@ -131,7 +131,7 @@ fn move_node(from: &Path, to: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use conuredb::storage::identity::Standing;
+    use conure_storage::storage::identity::Standing;
     use conuredb::types::ClusterId;
 
     use super::*;

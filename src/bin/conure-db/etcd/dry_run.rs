@@ -13,14 +13,14 @@ use std::time::Instant;
 
 use actix::System;
 use bytesize::ByteSize;
-use conuredb::actors::space::is_near_quota;
-use conuredb::config::Config;
-use conuredb::shell::signals::signal;
-use conuredb::storage::backup::etcd::{EtcdError, import_etcd_with, read_accounts, read_members};
-use conuredb::storage::backup::restore::RestoreError;
-use conuredb::storage::disk::Disk;
-use conuredb::storage::kv::Kv;
-use conuredb::storage::store::StoreOptions;
+use conure_base::config::Config;
+use conure_node::actors::space::is_near_quota;
+use conure_shell::shell::signals::signal;
+use conure_storage::storage::backup::etcd::{EtcdError, import_etcd, read_accounts, read_members};
+use conure_storage::storage::backup::restore::RestoreError;
+use conure_storage::storage::disk::Disk;
+use conure_storage::storage::kv::Kv;
+use conure_storage::storage::store::StoreOptions;
 use conuredb::types::KeyRange;
 use futures_util::future::select_all;
 use rustix::fs::{Access, access};
@@ -139,7 +139,7 @@ fn rehearse(
         None => {}
     }
     let started = Instant::now();
-    let accounts = match import_etcd_with(
+    let accounts = match import_etcd(
         &disk,
         import_options(config.compression),
         &new_node(&config.node_id)?,

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use conuredb::storage::disk::replace_path;
+use conure_storage::storage::disk::replace_path;
 
 /// Replaces a file atomically, and creates its directories. Only the owner may read it.
 pub fn replace(path: &Path, contents: &[u8]) -> io::Result<()> {

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use conuredb::actors::peer::net::Network;
-use conuredb::config::{HostPort, HttpAddr};
+use conure_base::config::{HostPort, HttpAddr};
+use conure_node::actors::peer::net::Network;
 use conuredb::etcd::{Policy, PortPolicy};
 use conuredb::frontend::protected_mode::Exposure;
 use conuredb::frontend::tls::ClientTls;

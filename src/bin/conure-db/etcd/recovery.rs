@@ -4,18 +4,18 @@ use std::fs::File;
 use std::io::{self, Error};
 use std::sync::Arc;
 
-use conuredb::actors::membership::rendezvous::{Outcome, Rendezvous};
-use conuredb::actors::peer::net::Network;
-use conuredb::actors::raft::members::bootstrap::{membership_of, membership_of_one};
-use conuredb::actors::raft::members::recover::Survivor;
-use conuredb::config::Config;
+use conure_base::config::Config;
+use conure_node::actors::membership::rendezvous::{Outcome, Rendezvous};
+use conure_node::actors::peer::net::Network;
+use conure_node::actors::raft::members::bootstrap::{membership_of, membership_of_one};
+use conure_node::actors::raft::members::recover::Survivor;
+use conure_storage::storage::backup::etcd::{fingerprint, import_etcd};
+use conure_storage::storage::backup::restore::NewNode;
+use conure_storage::storage::disk::{self, Disk, OverlayDisk};
+use conure_storage::storage::encryption::{Keyring, Rekey};
+use conure_storage::storage::identity::{Identity, Standing};
 use conuredb::env::{Clock, Random};
 use conuredb::os::{OsClock, OsRandom};
-use conuredb::storage::backup::etcd::{fingerprint, import_etcd_with};
-use conuredb::storage::backup::restore::NewNode;
-use conuredb::storage::disk::{self, Disk, OverlayDisk};
-use conuredb::storage::encryption::{Keyring, Rekey};
-use conuredb::storage::identity::{Identity, Standing};
 use conuredb::types::{ClusterId, Compression, NodeId};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -90,7 +90,7 @@ impl Recovery {
         }
         let overlay: Arc<dyn Disk> =
             Arc::new(OverlayDisk::new(Rekey::plan(locked.clone(), &self.keys)?.reader())?);
-        let survivor = Survivor::open(&overlay).map_err(Error::other)?;
+        let survivor = Survivor::open(&overlay, Default::default()).map_err(Error::other)?;
         let (old, last) = (survivor.identity.clone(), survivor.last);
         if survivor.members.iter().all(|member| member.node_id == old.node_id) {
             return Ok(());
@@ -163,8 +163,7 @@ fn create_node(
     let node = NewNode { name, node_id, cluster_id, membership, now_ms };
     let mut options = import_options(compression);
     options.members = Vec::from_iter(voters.iter().map(|voter| voter.node_id));
-    let (summary, accounts) =
-        import_etcd_with(disk, options, &node, database).map_err(Error::other)?;
+    let (summary, accounts) = import_etcd(disk, options, &node, database).map_err(Error::other)?;
     accounts.notes.iter().for_each(|note| log::warn!("{note}"));
     log::info!(
         "imported {}, {} and {} at revision {}",

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use conuredb::actors::membership::node_name;
-use conuredb::config::HttpAddr;
+use conure_base::config::HttpAddr;
+use conure_node::actors::membership::node_name;
 
 use super::data_dir::DataDir;
 use super::stamp::Stamp;

@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use conuredb::config::{Config, HttpAddr};
+use conure_base::config::{Config, HttpAddr};
 use conuredb::os::tls::{Tls, TlsSource};
 use rustls::{CipherSuite, SupportedCipherSuite};
 

@@ -8,8 +8,8 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use conuredb::actors::messages::{Gateway, GetStatus};
-use conuredb::platform;
+use conure_base::platform;
+use conure_node::actors::messages::{Gateway, GetStatus};
 use rustix::fs::Access;
 use rustix::stdio::dup2_stderr;
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use conuredb::actors::membership::node_name;
-use conuredb::config::{Cli, Config, ConfigError};
+use conure_base::config::{Cli, Config, ConfigError};
+use conure_node::actors::membership::node_name;
+use conure_storage::storage::engine::IS_ROCKSDB;
 use conuredb::etcd::Policy;
-use conuredb::storage::engine::IS_ROCKSDB;
 use conuredb::types::MAX_TTL_MS;
 
 use super::flags::Treatment;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use conuredb::text;
+use conure_storage::text;
 
 use super::values::{Value, Values};
 

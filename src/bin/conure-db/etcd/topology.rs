@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::ToSocketAddrs;
 
-use conuredb::config::{Config, HostPort, HttpAddr};
+use conure_base::config::{Config, HostPort, HttpAddr};
 
 use super::files;
 use super::restored::Restored;
@@ -209,7 +209,7 @@ fn url(value: &Value, text: &str) -> Result<HttpAddr, String> {
         format!(
             "{}: invalid URL {:?}: {why}",
             value.origin,
-            conuredb::config::mask_credentials(text)
+            conure_base::config::mask_credentials(text)
         )
     })
 }

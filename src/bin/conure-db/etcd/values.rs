@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use config::ValueKind;
-use conuredb::config::cli::key_and_value;
-use conuredb::config::parse_yaml;
-use conuredb::text;
+use conure_base::config::cli::key_and_value;
+use conure_base::config::parse_yaml;
+use conure_storage::text;
 
 use super::flags::{self, Flag, Treatment};
 

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use conuredb::config::{Cli, Config, HostPort, mask_credentials};
+use conure_base::config::{Cli, Config, HostPort, mask_credentials};
 use conuredb::os::profile::Profile;
 use serde::{Deserialize, Serialize};
 

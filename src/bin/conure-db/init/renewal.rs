@@ -6,9 +6,9 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
-use conuredb::config::read_tls_section;
+use conure_base::config::read_tls_section;
+use conure_storage::storage::disk::replace_path;
 use conuredb::os::profile::{ADMIN_NAME, Profile};
-use conuredb::storage::disk::replace_path;
 use x509_parser::pem::Pem;
 
 use super::machine::MachineFile;

@@ -2,10 +2,10 @@
 
 use std::io::Write;
 
-use conuredb::shell::for_terminal_or_script;
-use conuredb::storage::disk::Disk;
-use conuredb::storage::log::inspect::{dump, survey};
-use conuredb::storage::log::{LogError, LogState};
+use conure_shell::shell::for_terminal_or_script;
+use conure_storage::storage::disk::Disk;
+use conure_storage::storage::log::inspect::{dump, survey};
+use conure_storage::storage::log::{LogError, LogState};
 
 use crate::offline::{Failure, Verdict, display_or, format_count, format_vote};
 

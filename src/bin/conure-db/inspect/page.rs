@@ -2,9 +2,9 @@
 
 use std::io::{self, Write};
 
-use conuredb::shell::for_terminal_or_script;
-use conuredb::storage::inspect::StoreFile;
-use conuredb::storage::inspect::page::{Body, CellPayload, Content, NodeDump};
+use conure_shell::shell::for_terminal_or_script;
+use conure_storage::storage::inspect::StoreFile;
+use conure_storage::storage::inspect::page::{Body, CellPayload, Content, NodeDump};
 
 use super::{format_page_ref, print_meta};
 use crate::offline::{Failure, Verdict, display_or, quoted};

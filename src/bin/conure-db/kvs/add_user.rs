@@ -5,11 +5,12 @@ use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
-use conuredb::config::kvs::users;
-use conuredb::config::password_file::first_line;
+use conure_base::config::kvs::users;
+use conure_base::config::password_file::first_line;
+use conure_shell::shell;
+use conure_storage::text;
 use conuredb::frontend::{MIN_PASSWORD_CHARS, hash_password};
 use conuredb::types::{ACCOUNT_NAME_RULE, ADMIN, Access, hash_of, is_account_name};
-use conuredb::{shell, text};
 use serde_json::json;
 
 use super::users_file;
@@ -138,7 +139,7 @@ fn read_password(path: &Path) -> Result<String, String> {
     } else {
         std::fs::File::open(path).and_then(first_line)
     };
-    line.map(|line| conuredb::text::trimmed(&line).to_owned())
+    line.map(|line| conure_storage::text::trimmed(&line).to_owned())
         .map_err(|error| format!("cannot read the password from {}: {error}", path.display()))
 }
 

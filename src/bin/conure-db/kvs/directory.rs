@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use conuredb::config::kvs::KvsConfig;
-use conuredb::config::kvs::environment::Environment;
-use conuredb::storage::disk::FileDisk;
+use conure_base::config::kvs::KvsConfig;
+use conure_base::config::kvs::environment::Environment;
+use conure_storage::storage::disk::FileDisk;
 
 use crate::directory_checks;
 use crate::from_etcd::holds_node;

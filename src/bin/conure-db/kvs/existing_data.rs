@@ -5,9 +5,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use conuredb::config::kvs::KvsConfig;
-use conuredb::storage::disk::FileDisk;
-use conuredb::text;
+use conure_base::config::kvs::KvsConfig;
+use conure_storage::storage::disk::FileDisk;
+use conure_storage::text;
 
 use crate::directory_checks::read_identity;
 use crate::from_etcd::holds_node;

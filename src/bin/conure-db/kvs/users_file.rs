@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use conuredb::actors::messages::replica::Replicas;
-use conuredb::config::kvs::users;
+use conure_base::config::kvs::users;
+use conure_node::actors::messages::replica::Replicas;
+use conure_storage::text;
 use conuredb::frontend::FileUsers;
 use conuredb::frontend::options::{Options, Users};
-use conuredb::text;
 use conuredb::types::Access;
 
 /// A change is applied once two consecutive reads agree, so that a half-written file is not.

@@ -17,7 +17,7 @@ use crate::frontend::admission::MemoryHold;
 use crate::frontend::options::BODY_STEP_BYTES;
 
 /// Reads the messages of a request.
-pub struct Reader {
+pub(crate) struct Reader {
     body: RequestBody,
     /// The part of the last chunk that has not been decoded.
     chunk: Bytes,
@@ -28,13 +28,16 @@ pub struct Reader {
 }
 
 impl Reader {
-    pub fn new(body: RequestBody, decoder: Decoder, max_wait: Duration) -> Reader {
+    pub(crate) fn new(body: RequestBody, decoder: Decoder, max_wait: Duration) -> Reader {
         Reader { body, chunk: Bytes::new(), decoder, max_wait, is_finished: false }
     }
 
     /// Reads the only message of a unary call, and returns it with the memory charged for it. Calls `on_progress`
     /// for each [`BODY_STEP_BYTES`].
-    pub async fn read_unary<Q>(&mut self, on_progress: impl Fn()) -> Result<(Q, MemoryHold), Status>
+    pub(crate) async fn read_unary<Q>(
+        &mut self,
+        on_progress: impl Fn(),
+    ) -> Result<(Q, MemoryHold), Status>
     where
         Q: Message + Json + Default + 'static,
     {
@@ -49,7 +52,7 @@ impl Reader {
     }
 
     /// Reads and drops the rest of the body. An HTTP/1.1 client that is still sending would not see an error response.
-    pub async fn discard(&mut self) {
+    pub(crate) async fn discard(&mut self) {
         self.decoder.buffer = Vec::new();
         self.decoder.hold.release();
         drop(self.decoder.arriving.finish());
@@ -57,7 +60,7 @@ impl Reader {
     }
 
     /// Returns the messages of a streaming call. The stream ends after the first error.
-    pub fn into_stream<Q: Message + Json + Default + 'static>(self) -> RequestStream<Q> {
+    pub(crate) fn into_stream<Q: Message + Json + Default + 'static>(self) -> RequestStream<Q> {
         let messages = stream::unfold(Some(self), |reader| async move {
             let mut reader = reader?;
             reader.decoder.hold.release();

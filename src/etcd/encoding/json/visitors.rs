@@ -12,13 +12,13 @@ use super::Fields;
 use super::value::Json;
 
 /// A visitor for the value of a field, which yields `None` for `null`.
-pub struct FieldVisitor<T> {
+pub(crate) struct FieldVisitor<T> {
     field: &'static str,
     kind: PhantomData<T>,
 }
 
 impl<T> FieldVisitor<T> {
-    pub fn new(field: &'static str) -> FieldVisitor<T> {
+    pub(crate) fn new(field: &'static str) -> FieldVisitor<T> {
         FieldVisitor { field, kind: PhantomData }
     }
 }
@@ -48,7 +48,7 @@ impl<'de, T: Json> Visitor<'de> for FieldVisitor<T> {
 }
 
 /// A visitor for a JSON object.
-pub struct MessageVisitor<M>(pub PhantomData<M>);
+pub(crate) struct MessageVisitor<M>(pub PhantomData<M>);
 
 impl<'de, M: Fields> Visitor<'de> for MessageVisitor<M> {
     type Value = M;
@@ -69,7 +69,7 @@ impl<'de, M: Fields> Visitor<'de> for MessageVisitor<M> {
 }
 
 /// A visitor for a JSON array, whose elements must not be `null`.
-pub struct ListVisitor<T>(pub FieldVisitor<T>);
+pub(crate) struct ListVisitor<T>(pub FieldVisitor<T>);
 
 impl<'de, T: Json> Visitor<'de> for ListVisitor<T> {
     type Value = Vec<T>;
@@ -88,7 +88,7 @@ impl<'de, T: Json> Visitor<'de> for ListVisitor<T> {
 }
 
 /// A JSON value other than an array or an object.
-pub enum Scalar<'de> {
+pub(crate) enum Scalar<'de> {
     Bool(bool),
     Integer(i128),
     Text(Cow<'de, str>),
@@ -96,7 +96,7 @@ pub enum Scalar<'de> {
 
 impl Scalar<'_> {
     /// Returns the value as an integer. It may be given as a string, and may have an exponent.
-    pub fn as_integer(&self) -> Option<i128> {
+    pub(crate) fn as_integer(&self) -> Option<i128> {
         match self {
             Scalar::Bool(_) => None,
             Scalar::Integer(number) => Some(*number),

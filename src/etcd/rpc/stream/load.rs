@@ -17,7 +17,7 @@ use crate::frontend::top::{self, StreamKind};
 use crate::frontend::trace;
 
 /// A message of a response stream.
-pub trait StreamResponse: Message + Json + Default + 'static {
+pub(crate) trait StreamResponse: Message + Json + Default + 'static {
     const KIND: StreamKind = StreamKind::Subscription;
 
     /// Returns the key for which the message counts, if the request does not name it.

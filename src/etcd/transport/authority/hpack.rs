@@ -28,11 +28,11 @@ const SYMBOLS: &[u8] = b"012aceiost %-./3456789=A_bdfghlmnpru:BCDEFGHIJKLMNOPQRS
     &*,;XZ!\"()?'+|#>\0$@[]~^}<`{";
 
 /// A header block that is not valid HPACK.
-pub struct Malformed;
+pub(crate) struct Malformed;
 
 /// Rewrites the header blocks of one connection, in order.
 #[derive(Default)]
-pub struct Rewriter {
+pub(crate) struct Rewriter {
     /// Bit n is set if the nth newest entry of the dynamic table is an `:authority`. The table has 4,096 bytes and an
     /// entry takes at least 32, so 128 bits suffice. Evictions need no tracking: they do not renumber the remaining
     /// entries.
@@ -41,7 +41,7 @@ pub struct Rewriter {
 
 impl Rewriter {
     /// Returns the block with every invalid `:authority` replaced, or `None` if there is none.
-    pub fn rewrite(&mut self, block: &[u8]) -> Result<Option<Vec<u8>>, Malformed> {
+    pub(crate) fn rewrite(&mut self, block: &[u8]) -> Result<Option<Vec<u8>>, Malformed> {
         let mut rewritten: Option<Vec<u8>> = None;
         let (mut rest, mut copied) = (block, 0);
         while let Some(&first) = rest.first() {

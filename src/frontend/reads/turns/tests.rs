@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::*;
-use crate::actors::messages::ConnectionId;
+use conure_node::actors::messages::ConnectionId;
 
 /// A thread, whose clock is the number of batches that it has read.
 #[derive(Default)]

@@ -4,12 +4,12 @@ use super::{KEY_TTL, Kind, Parameter, parameter};
 
 /// The parameters of GET, PUT and DELETE on `/kv/{path}` in the KVS API. They lack `redirect`, because a KVS node never
 /// forwards requests.
-pub const KVS_GET: &[Parameter] =
+pub(crate) const KVS_GET: &[Parameter] =
     &[parameter("after", Kind::Bytes, "Waits until this node has this version or a later one.")];
-pub const KVS_PUT: &[Parameter] = &[KEY_TTL];
-pub const KVS_DELETE: &[Parameter] = &[];
+pub(crate) const KVS_PUT: &[Parameter] = &[KEY_TTL];
+pub(crate) const KVS_DELETE: &[Parameter] = &[];
 
-pub const KVS_LEAVE: &[Parameter] = &[
+pub(crate) const KVS_LEAVE: &[Parameter] = &[
     parameter("force", Kind::Flag, "Removes the node even if writes exist only there."),
     parameter(
         "handover",

@@ -4,7 +4,7 @@ use serde_json::{Map, Value, json};
 
 use super::{base64, duration, flag, list, number, object, or_null, reference, text};
 
-pub fn add_to(schemas: &mut Map<String, Value>) {
+pub(crate) fn add_to(schemas: &mut Map<String, Value>) {
     let mut add = |name: &str, schema| drop(schemas.insert(name.to_owned(), schema));
     let role = || {
         fields! {

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use super::{flag, list, number, object, one_of, or_null, text};
 use crate::api::top::Grouping;
 
-pub fn add_to(schemas: &mut Map<String, Value>) {
+pub(crate) fn add_to(schemas: &mut Map<String, Value>) {
     let role = || one_of(&["leader", "follower", "candidate", "learner"]);
     let suffrage = || one_of(&["voter", "nonvoter"]);
     let example = |text| json!({ "type": "string", "examples": [text] });

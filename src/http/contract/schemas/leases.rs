@@ -7,7 +7,7 @@ use super::{
     text,
 };
 
-pub fn add_to(schemas: &mut Map<String, Value>) {
+pub(crate) fn add_to(schemas: &mut Map<String, Value>) {
     let mut add = |name: &str, schema| drop(schemas.insert(name.to_owned(), schema));
     add("Grant", object(fields! { ttl: duration() }));
     add("Granted", object(fields! { id: lease_id(), ttl_ms: number(), expires_at_ms: number() }));

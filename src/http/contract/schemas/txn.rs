@@ -9,7 +9,7 @@ use super::{
 use crate::http::contract::parameters::Kind;
 use crate::types::{MAX_KEY_BYTES, MAX_TXN_RANGE_ITEMS};
 
-pub fn add_to(schemas: &mut Map<String, Value>) {
+pub(crate) fn add_to(schemas: &mut Map<String, Value>) {
     schemas.insert("Txn".to_owned(), request());
     schemas.insert("TxnAnswer".to_owned(), response());
 }

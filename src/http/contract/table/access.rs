@@ -24,7 +24,7 @@ const CHANGE_ERRORS: &[Code] = &[
     Code::Internal,
 ];
 
-pub static RESOURCES: &[Resource] = &[
+pub(crate) static RESOURCES: &[Resource] = &[
     Resource {
         path: Path::Exact("/login"),
         label: "login",

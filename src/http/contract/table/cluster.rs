@@ -44,7 +44,7 @@ const fn change(
     }
 }
 
-pub static RESOURCES: &[Resource] = &[
+pub(crate) static RESOURCES: &[Resource] = &[
     Resource {
         path: Path::Exact("/cluster/health"),
         label: "cluster_health",

@@ -163,7 +163,7 @@ const fn delete(id: &'static str, parameters: &'static [&'static [Parameter]]) -
     }
 }
 
-pub static RESOURCES: &[Resource] = &[
+pub(crate) static RESOURCES: &[Resource] = &[
     Resource {
         path: Path::Parameterized { prefix: "/kv/", parameter: &p::KEY_IN_PATH, suffix: "" },
         label: "kv",

@@ -41,7 +41,7 @@ const fn operation(
 
 const READ: &[&[Parameter]] = &[p::READ_LEASES];
 
-pub static RESOURCES: &[Resource] = &[
+pub(crate) static RESOURCES: &[Resource] = &[
     Resource {
         path: Path::Exact("/leases"),
         label: "leases",

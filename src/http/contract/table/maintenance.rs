@@ -10,7 +10,7 @@ use crate::http::contract::{Content, Endpoint, Operation, Path, Resource, Succes
 use crate::http::error::Code;
 use crate::http::protocol::headers::NDJSON;
 
-pub static RESOURCES: &[Resource] = &[
+pub(crate) static RESOURCES: &[Resource] = &[
     Resource {
         path: Path::Exact("/backup"),
         label: "backup",

@@ -6,20 +6,20 @@ use super::{
     BODY_ERRORS, COMMON_ERRORS, JSON, OK, RELAY_ERRORS, STATUS_ERRORS, TEXT, content, document,
     get_operation, relayed_operation,
 };
-use crate::actors::messages::relay::NodeRequest;
 use crate::http::access_control::RequiredPermission;
 use crate::http::admin::{health, log_level, relay};
 use crate::http::contract::{
     Body, Endpoint, Operation, Path, Resource, Success, Verb, parameters as p,
 };
 use crate::metrics;
+use conure_node::actors::messages::relay::NodeRequest;
 
 const LOG_LEVEL_RESPONSES: &[Success] = &[document(
     "The current log filter.",
     &[content(TEXT, "LogFilter"), content(JSON, "LogLevel")],
 )];
 
-pub static RESOURCES: &[Resource] = &[
+pub(crate) static RESOURCES: &[Resource] = &[
     Resource {
         path: Path::Exact("/status"),
         label: "status",

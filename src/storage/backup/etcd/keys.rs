@@ -19,7 +19,7 @@ use crate::types::{MAX_KEY_BYTES, Revision};
 const SORT_BYTES: usize = 32 << 20;
 
 /// The location of a key's last change. `bytes` is 0 for a deleted key.
-pub struct ValueLocation {
+pub(crate) struct ValueLocation {
     pub offset: u64,
     pub bytes: u32,
     /// The position of this change within its revision.
@@ -27,10 +27,10 @@ pub struct ValueLocation {
 }
 
 /// The keys that exist, in key order.
-pub struct LiveKeys(SortedEntries);
+pub(crate) struct LiveKeys(SortedEntries);
 
 impl LiveKeys {
-    pub fn next(&mut self) -> Result<Option<(Vec<u8>, ValueLocation)>, StorageError> {
+    pub(crate) fn next(&mut self) -> Result<Option<(Vec<u8>, ValueLocation)>, StorageError> {
         while let Some((key, encoded)) = self.0.next()? {
             let location = ValueLocation::decode(&encoded);
             if location.bytes > 0 {
@@ -61,7 +61,7 @@ impl ValueLocation {
 }
 
 /// The sorted keys, the last revision, and the keys that are too long.
-pub struct SortedKeys {
+pub(crate) struct SortedKeys {
     pub keys: LiveKeys,
     pub revision: Revision,
     pub violations: LimitViolations,
@@ -76,7 +76,7 @@ fn split_revision_key(revision_key: &[u8]) -> Option<(Revision, u32, &[u8])> {
 }
 
 /// Finds the last change of each key, and the revision of the store. `saved_revision` is that of the snapshot, if known.
-pub fn sort_keys<F: Read + Seek>(
+pub(crate) fn sort_keys<F: Read + Seek>(
     disk: &Arc<dyn Disk>,
     file: &mut BoltFile<F>,
     saved_revision: Revision,

@@ -81,6 +81,6 @@ fn describe_key(key: &[u8]) -> String {
     format!("the key \"{}{ellipsis}\"", prefix.escape_ascii())
 }
 
-pub fn describe_large_value(key: &[u8], bytes: usize) -> String {
+pub(crate) fn describe_large_value(key: &[u8], bytes: usize) -> String {
     format!("{} with a value of {bytes} bytes (at most {MAX_VALUE_BYTES})", describe_key(key))
 }

@@ -72,7 +72,19 @@ fn import_with(
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let (node_id, cluster_id, membership) = (1, ClusterId(1), Bytes::new());
     let node = NewNode { name: "node1".into(), node_id, cluster_id, membership, now_ms: 1_000_000 };
-    (disk, restore_etcd(&shared, StoreOptions { cache_bytes: 1 << 20 }, &node, snapshot))
+    (
+        disk,
+        import_etcd(
+            &shared,
+            EtcdImportOptions {
+                store: StoreOptions { cache_bytes: 1 << 20 },
+                ..Default::default()
+            },
+            &node,
+            snapshot,
+        )
+        .map(|(summary, _)| summary),
+    )
 }
 
 #[test]

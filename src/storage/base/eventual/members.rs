@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of members. Replication uses a full mesh.
-pub const MAX_MEMBERS: usize = 256;
+pub(crate) const MAX_MEMBERS: usize = 256;
 
 /// The maximum number of entries in a list, including removed members.
 const MAX_ENTRIES: usize = 4 * MAX_MEMBERS;
@@ -42,7 +42,6 @@ impl Members {
     }
 
     /// Returns the entries of the former members.
-    #[doc(hidden)]
     pub fn removed(&self) -> impl Iterator<Item = &Entry> {
         self.0.values().filter(|entry| !entry.is_present)
     }

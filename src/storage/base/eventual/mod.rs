@@ -22,20 +22,19 @@
 //! The central invariant: if a node's version vector covers a version, the node holds that version or a greater one of
 //! the same key, or it held such a version as a tombstone that is now within its GC horizon.
 
-pub mod gc;
-pub mod identity;
+pub(crate) mod gc;
+pub(crate) mod identity;
 pub mod members;
 mod node_state;
-pub mod origins;
-pub mod resync;
-pub mod stamp;
+pub(crate) mod origins;
+pub(crate) mod resync;
+pub(crate) mod stamp;
 pub mod step;
-pub mod vector;
+pub(crate) mod vector;
 
 pub use self::gc::{Agreement, GcHorizon, SyncState, agree, cut};
 pub use self::identity::{StoreId, StoreIds};
 pub use self::members::Members;
-#[doc(hidden)]
 pub use self::node_state::NodeState;
 pub use self::origins::OriginHistory;
 pub use self::resync::{ResyncAction, resync_action};

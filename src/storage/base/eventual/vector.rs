@@ -30,7 +30,6 @@ impl Vector {
     }
 
     /// Returns whether `other` covers writes of an origin of which this vector covers none.
-    #[doc(hidden)]
     pub fn lacks_origin_of(&self, other: &Vector) -> bool {
         other.beyond(self).any(|origin| self.of(origin) == 0)
     }

@@ -25,10 +25,8 @@ mod tokens;
 
 pub(crate) use self::accounts::AccessBuilder;
 pub use self::accounts::{AccountChange, ROOT};
-#[doc(hidden)]
 pub use self::names::{ACCOUNT_NAME_RULE, MAX_ACCOUNT_NAME_BYTES, is_account_name};
 pub use self::permissions::{RangePermission, RolePermissions};
-#[doc(hidden)]
 pub use self::tokens::{MAX_EXTENDED_TOKENS, MAX_PERMANENT_TOKENS, TokenExtension, TokenKind};
 
 /// The built-in admin role, which always exists and cannot be changed.
@@ -53,7 +51,7 @@ pub(crate) struct AccessRules {
 }
 
 impl AccessRules {
-    pub const CURRENT: AccessRules = AccessRules {
+    pub(crate) const CURRENT: AccessRules = AccessRules {
         max_users: MAX_USERS,
         max_roles: MAX_ROLES,
         max_prefixes: MAX_PREFIXES,
@@ -106,7 +104,7 @@ pub struct Token {
 }
 
 impl Token {
-    pub fn is_valid_at(&self, now_ms: u64) -> bool {
+    pub(crate) fn is_valid_at(&self, now_ms: u64) -> bool {
         self.expires_at_ms == 0 || now_ms < self.expires_at_ms
     }
 }
@@ -252,12 +250,6 @@ impl Access {
         Some(RolePermissions { is_admin, rate: *rate, roles, ranges })
     }
 
-    /// Returns the owner of a token, if the token is valid at `now_ms`.
-    pub fn user_of(&self, hash: &TokenHash, now_ms: u64) -> Option<&str> {
-        let token = self.tokens.get(hash)?;
-        token.is_valid_at(now_ms).then_some(token.user.as_str())
-    }
-
     /// Applies a change. A refused change has no effect.
     pub(crate) fn change_at(
         &mut self,
@@ -282,7 +274,6 @@ impl Access {
     }
 
     /// Checks the limit on the total size of the users and roles.
-    #[doc(hidden)]
     pub fn check_size(&self) -> Result<(), AccessRefusal> {
         let rules = codec::encode(&(&self.users, &self.roles, &self.ranges));
         let fits = rules.is_ok_and(|rules| rules.len() <= MAX_RULES_MIB << 20);

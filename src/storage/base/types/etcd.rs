@@ -45,7 +45,6 @@ impl EtcdState {
 }
 
 /// The differences between a member's entry in etcd's member list and that in the Raft membership.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberAttributes {
     pub name: Option<String>,
@@ -53,7 +52,6 @@ pub struct MemberAttributes {
 }
 
 /// A new value for one field of [`MemberAttributes`].
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberAttribute {
     Name(Option<String>),
@@ -61,7 +59,6 @@ pub enum MemberAttribute {
 }
 
 /// A peer URL that an operator has set, and that the member has not announced yet.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdatedPeerUrl {
     pub is_https: bool,

@@ -7,7 +7,6 @@ use super::plan::{Guard, NewValue, Plan, Step};
 use super::{Condition, Key, KeyRange, Operand, RangeOperand};
 
 /// A key or a range.
-#[doc(hidden)]
 #[derive(Clone, Copy)]
 #[non_exhaustive]
 pub enum Keys<'a> {
@@ -16,7 +15,6 @@ pub enum Keys<'a> {
 }
 
 /// One use of keys by a guard or a step.
-#[doc(hidden)]
 #[derive(Clone, Copy)]
 #[non_exhaustive]
 pub struct KeyUse<'a> {

@@ -9,11 +9,10 @@ use super::{LeaseId, Outcome};
 
 /// The shortest interval at which an idle leader advances the lease clock. A leader change extends a lease by at most
 /// about this much.
-#[doc(hidden)]
 pub const LEASE_TICK_MS: u64 = 500;
 
 /// The maximum number of leases. That many take about 110 MB of the store's file, and no separate memory.
-pub const MAX_LEASES: u64 = 1_000_000;
+pub(crate) const MAX_LEASES: u64 = 1_000_000;
 
 /// The maximum number of keys of one lease. One log entry deletes them all, so this bounds the work of an entry to about
 /// a second.
@@ -48,7 +47,6 @@ pub enum Renewal {
 
 impl Renewal {
     /// Converts the outcome of a single keep-alive.
-    #[doc(hidden)]
     pub fn from_outcome(outcome: &Outcome) -> Option<Renewal> {
         match outcome {
             Outcome::Lease(lease) => Some(Renewal::Renewed { ttl_ms: lease.ttl_ms }),

@@ -21,7 +21,6 @@ pub(crate) mod plan;
 mod properties;
 mod request_id;
 mod retention;
-#[doc(hidden)]
 pub mod since;
 mod txn;
 
@@ -35,7 +34,6 @@ pub use conure_types::types::*;
 pub use self::access::*;
 pub use self::compression::Compression;
 pub use self::etcd::*;
-#[doc(hidden)]
 pub use self::footprint::{KeyUse, Keys};
 pub use self::lease::*;
 pub use self::level::*;
@@ -43,7 +41,6 @@ pub use self::modification::*;
 pub use self::nested::*;
 pub use self::operation::{Command, EXPIRE_BATCH_KEYS, MAX_TTL_MS, Operation};
 pub use self::outcome::Outcome;
-#[doc(hidden)]
 pub use self::plan::Plan;
 pub use self::request_id::{MAX_CLIENT_BYTES, RequestId};
 pub use self::retention::{HistoryBounds, Retention};

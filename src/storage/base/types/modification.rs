@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 use super::{Increment, Key, LeaseId, Record};
 
 /// The action of [`Operation::Modify`](super::Operation::Modify).
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Modification {
@@ -30,7 +29,6 @@ impl Modification {
 }
 
 /// The record that an add or a touch has written.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Modified {
@@ -48,7 +46,6 @@ impl From<Record> for Modified {
 }
 
 /// The reason why a modification is impossible.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ModifyRefusal {

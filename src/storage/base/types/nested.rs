@@ -4,7 +4,7 @@
 //! select one branch of each transaction, and thereby a *path*: the puts, deletes and reads to execute. If any of these
 //! fails, nothing changes. The writes of the path form one revision, in the order of its parts.
 //!
-//! No path may put a key twice. One that puts and also deletes a key ([`TxnPart::writes_twice`]) needs protocol level 13. In no
+//! No path may put a key twice. One that puts and also deletes a key needs protocol level 13. In no
 //! other way does a revision change a key more than once.
 
 mod writes;

@@ -12,7 +12,6 @@ use super::{
 };
 
 /// The guards and steps of a write.
-#[doc(hidden)]
 #[non_exhaustive]
 pub struct Plan<'a> {
     pub(crate) root: Step<'a>,
@@ -87,7 +86,6 @@ pub(crate) struct Read<'a> {
 
 impl Operation {
     /// Returns the plan of an operation that names keys.
-    #[doc(hidden)]
     pub fn plan(&self) -> Option<Plan<'_>> {
         let delete = |range, limit| Step::DeleteRange { range, limit, with_previous: false };
         let root = match self {
@@ -140,7 +138,6 @@ impl Operation {
 }
 
 impl TxnPart {
-    #[doc(hidden)]
     pub fn plan(&self) -> Plan<'_> {
         Plan { root: self.step(), reply: Reply::Path }
     }
@@ -167,23 +164,23 @@ impl TxnPart {
 }
 
 impl<'a> Put<'a> {
-    pub fn source_key(&self) -> &'a Key {
+    pub(crate) fn source_key(&self) -> &'a Key {
         if let NewValue::Copied { from, .. } = self.value { from } else { self.key }
     }
 
     /// Returns whether the put is refused without a source.
-    pub fn needs_source(&self) -> bool {
+    pub(crate) fn needs_source(&self) -> bool {
         matches!(self.value, NewValue::Kept) || self.expiry == NewExpiry::Kept
     }
 
     /// Returns whether the result or a refusal tells the client something about the source.
-    pub fn reveals_source(&self) -> bool {
+    pub(crate) fn reveals_source(&self) -> bool {
         let is_sum = matches!(self.value, NewValue::Sum(_));
         is_sum || self.needs_source() || self.with_previous || self.condition != Condition::None
     }
 
     /// Returns whether the put does not depend on its source.
-    pub fn is_blind(&self) -> bool {
+    pub(crate) fn is_blind(&self) -> bool {
         self.expiry == NewExpiry::Given && !self.reveals_source()
     }
 

@@ -40,13 +40,11 @@ impl Operation {
     }
 
     /// Returns the name of this operation in the request logs.
-    #[doc(hidden)]
     pub fn action(&self) -> &'static str {
         self.properties().action
     }
 
     /// Returns whether this operation can grow the state permanently.
-    #[doc(hidden)]
     pub fn grows_state(&self) -> bool {
         self.unwrapped().properties().class == Class::LeaseGrant
             // Deletes, which free space, wait for the rise to the oldest live level.
@@ -56,13 +54,11 @@ impl Operation {
     }
 
     /// Borrows the client's operation without the authorization wrapper.
-    #[doc(hidden)]
     pub fn unwrapped(&self) -> &Operation {
         if let Operation::Judged(authorized) = self { &authorized.operation } else { self }
     }
 
     /// Returns whether this operation only renews leases.
-    #[doc(hidden)]
     pub fn is_renewal(&self) -> bool {
         matches!(
             self.unwrapped(),
@@ -72,7 +68,6 @@ impl Operation {
 
     /// Returns whether an eventually consistent store ignores this operation. It replicates keys independently, which
     /// rules out transactions, leases and range deletes.
-    #[doc(hidden)]
     pub fn needs_consensus(&self) -> bool {
         matches!(self.properties().class, Class::Keys | Class::LeaseGrant)
     }

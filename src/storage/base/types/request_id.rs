@@ -32,7 +32,6 @@ impl RequestId {
     /// Scopes an idempotency key to a user, so that one user cannot fetch another's stored outcome, which may contain
     /// values that the write read. The space is a safe separator, because the client ID in an idempotency key cannot
     /// contain one.
-    #[doc(hidden)]
     pub fn of_user(self, user: &str) -> RequestId {
         RequestId { client: format!("{user} {}", self.client), ..self }
     }

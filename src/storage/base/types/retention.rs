@@ -27,12 +27,9 @@ impl Default for Retention {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryBounds {
     /// Whether the operator explicitly set the number of changes to its default value, which makes it a hard limit.
-    #[doc(hidden)]
     pub fixed_changes: bool,
     /// The same for bytes.
-    #[doc(hidden)]
     pub fixed_bytes: bool,
     /// The disk space that history may use, if the leader's disk is short of space.
-    #[doc(hidden)]
     pub space_bytes: Option<u64>,
 }

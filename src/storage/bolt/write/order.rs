@@ -37,12 +37,12 @@ pub(super) enum ChangeOrder {
 }
 
 impl ChangeOrder {
-    pub fn in_rounds(state: &KvSnapshot) -> ChangeOrder {
+    pub(crate) fn in_rounds(state: &KvSnapshot) -> ChangeOrder {
         ChangeOrder::InRounds(state.by_change(KeyValue::len_bytes))
     }
 
     /// Sorts the records on `disk`. `progress` receives the number of records that were read, and their total.
-    pub fn on_disk(
+    pub(crate) fn on_disk(
         state: &KvSnapshot,
         disk: Arc<dyn Disk>,
         progress: &dyn Fn(u64, u64),
@@ -58,7 +58,7 @@ impl ChangeOrder {
         sort(state, space, false, progress).map(ChangeOrder::OnDisk)
     }
 
-    pub fn next(&mut self) -> Result<Option<OrderedRecord>, StorageError> {
+    pub(crate) fn next(&mut self) -> Result<Option<OrderedRecord>, StorageError> {
         match self {
             ChangeOrder::InRounds(records) => {
                 let measured = records.next().transpose()?;
@@ -79,7 +79,7 @@ impl ChangeOrder {
     }
 
     /// Starts again from the first record of `state`.
-    pub fn rewind(&mut self, state: &KvSnapshot) -> Result<(), StorageError> {
+    pub(crate) fn rewind(&mut self, state: &KvSnapshot) -> Result<(), StorageError> {
         match self {
             ChangeOrder::InRounds(_) => *self = ChangeOrder::in_rounds(state),
             ChangeOrder::OnDisk(entries) => entries.rewind()?,

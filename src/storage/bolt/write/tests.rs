@@ -100,7 +100,7 @@ fn buckets_after(operations: Vec<Operation>) -> BTreeMap<String, Pairs> {
         payload: Payload::Command(Command { time_ms: 0, request_id: None, operation }),
     });
     kv.apply(entries.collect()).unwrap();
-    let mut writer = File::new(&kv.reader().snapshot()).unwrap();
+    let mut writer = File::sorted_in_rounds(&kv.reader().snapshot(), &|_, _| {}).unwrap();
     let chunks = std::iter::from_fn(|| writer.next_chunk().unwrap());
     let file = chunks.collect::<Vec<_>>().concat();
     assert_eq!(file.len() as u64, writer.len_bytes());
@@ -188,7 +188,9 @@ fn keys_are_read_once_for_the_sort_which_leaves_the_disk_some_space() {
     let contents = |mut file: File| {
         std::iter::from_fn(|| file.next_chunk().unwrap()).collect::<Vec<_>>().concat()
     };
-    assert!(contents(sort().unwrap()) == contents(File::new(&state).unwrap()));
+    assert!(
+        contents(sort().unwrap()) == contents(File::sorted_in_rounds(&state, &|_, _| {}).unwrap())
+    );
     assert_eq!(reads.get(), 3_000);
 
     // A cancellation ends the scan, the merge after it, and the rounds.
@@ -248,6 +250,6 @@ fn values_pass_through_the_sort_if_the_disk_has_room() {
         let file = File::sorted_on(&state, Arc::new(scratch.clone()), &|_, _| {}).unwrap();
         let sorted_bytes: usize = scratch.contents().values().map(Vec::len).sum();
         assert_eq!(sorted_bytes > 1_400_000, has_values, "{sorted_bytes}");
-        assert!(contents(file) == contents(File::new(&state).unwrap()));
+        assert!(contents(file) == contents(File::sorted_in_rounds(&state, &|_, _| {}).unwrap()));
     }
 }

@@ -13,7 +13,7 @@ use crate::storage::bolt::page::{BRANCH, BranchElement, Header, LEAF, LeafElemen
 const MIN_CHILDREN: usize = 2;
 
 /// A sequence of consecutively numbered pages, which are either written or only counted.
-pub struct Pages {
+pub(crate) struct Pages {
     /// The number of the next page.
     pub next: u64,
     /// Pages written and not yet taken. `None` if pages are only counted.
@@ -22,25 +22,31 @@ pub struct Pages {
 
 impl Pages {
     /// Starts at page number `next`. If `buffer` is `None`, pages are only counted.
-    pub fn new(next: u64, buffer: Option<Vec<u8>>) -> Pages {
+    pub(crate) fn new(next: u64, buffer: Option<Vec<u8>>) -> Pages {
         Pages { next, buffer }
     }
 
-    pub fn is_writing(&self) -> bool {
+    pub(crate) fn is_writing(&self) -> bool {
         self.buffer.is_some()
     }
 
-    pub fn buffered_bytes(&self) -> usize {
+    pub(crate) fn buffered_bytes(&self) -> usize {
         self.buffer.as_ref().map_or(0, Vec::len)
     }
 
     /// Returns the pages written since the last call.
-    pub fn take(&mut self) -> Vec<u8> {
+    pub(crate) fn take(&mut self) -> Vec<u8> {
         self.buffer.as_mut().map(take).unwrap_or_default()
     }
 
     /// Adds a page that holds all of `parts`, with overflow pages as needed, and returns its number.
-    pub fn add(&mut self, flags: u16, count: usize, len_bytes: usize, parts: &[&[u8]]) -> u64 {
+    pub(crate) fn add(
+        &mut self,
+        flags: u16,
+        count: usize,
+        len_bytes: usize,
+        parts: &[&[u8]],
+    ) -> u64 {
         let (number, span) = (self.next, (size_of::<Header>() + len_bytes).div_ceil(PAGE_BYTES));
         self.next += span as u64;
         if let Some(buffer) = &mut self.buffer {
@@ -62,7 +68,7 @@ impl Pages {
 
 /// A tree that is being built.
 #[derive(Default)]
-pub struct Tree {
+pub(crate) struct Tree {
     leaf: Leaf,
     /// For each level, lowest first, the children that no written branch refers to yet.
     branches: Vec<Vec<Child>>,
@@ -93,7 +99,7 @@ impl Leaf {
 impl Tree {
     /// Adds an entry. The caller must append the value, of `value_bytes` bytes, to the returned buffer, unless pages
     /// are only counted.
-    pub fn put(
+    pub(crate) fn put(
         &mut self,
         pages: &mut Pages,
         flags: u32,
@@ -121,7 +127,7 @@ impl Tree {
     }
 
     /// Writes the remaining pages, the root last, and returns the page number of the root.
-    pub fn finish(mut self, pages: &mut Pages) -> u64 {
+    pub(crate) fn finish(mut self, pages: &mut Pages) -> u64 {
         if self.branches.is_empty() {
             return add_leaf(pages, self.leaf);
         }

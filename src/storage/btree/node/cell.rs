@@ -8,7 +8,7 @@ use crate::storage::pages::page::PageRef;
 
 /// A decoded entry of a node, with its full key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cell<'a> {
+pub(crate) struct Cell<'a> {
     pub key: &'a [u8],
     pub payload: Payload<'a>,
 }
@@ -63,7 +63,7 @@ impl<'a> Payload<'a> {
 
 impl Cell<'_> {
     /// Returns the size of the cell and its slot in a node with a prefix of `prefix_len` bytes.
-    pub fn size(&self, prefix_len: usize) -> usize {
+    pub(crate) fn size(&self, prefix_len: usize) -> usize {
         SLOT_BYTES + self.len(prefix_len)
     }
 

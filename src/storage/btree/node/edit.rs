@@ -9,25 +9,25 @@ use crate::storage::pages::page::PageRef;
 
 /// A mutable view of a node. Callers must ensure that an inserted cell fits and starts with the node's prefix
 /// ([`Node::has_room_for`]).
-pub struct NodeMut<'a> {
+pub(crate) struct NodeMut<'a> {
     bytes: &'a mut [u8],
 }
 
 impl Node<'_> {
     /// Returns whether [`NodeMut::insert`] can insert this cell once `removed_bytes` of other cells are removed.
-    pub fn has_room_for(&self, cell: &Cell<'_>, removed_bytes: usize) -> bool {
+    pub(crate) fn has_room_for(&self, cell: &Cell<'_>, removed_bytes: usize) -> bool {
         self.strip_prefix(cell.key).is_some()
             && self.used_bytes() - removed_bytes + cell.size(self.prefix_len()) <= self.bytes.len()
     }
 }
 
 impl<'a> NodeMut<'a> {
-    pub fn new(bytes: &'a mut [u8]) -> NodeMut<'a> {
+    pub(crate) fn new(bytes: &'a mut [u8]) -> NodeMut<'a> {
         NodeMut { bytes }
     }
 
     /// Writes the sorted `cells` into a new page.
-    pub fn fill(bytes: &'a mut [u8], level: u8, cells: &[Cell<'_>]) {
+    pub(crate) fn fill(bytes: &'a mut [u8], level: u8, cells: &[Cell<'_>]) {
         let prefix_len = prefix_len_of(level, cells);
         let prefix = cells.last().map_or(&[][..], |last| &last.key[..prefix_len]);
         let mut node = NodeMut::init(bytes, level, prefix);
@@ -35,7 +35,7 @@ impl<'a> NodeMut<'a> {
     }
 
     /// Initializes an empty node whose keys will all start with `prefix`, except the first key of a branch.
-    pub fn init(bytes: &'a mut [u8], level: u8, prefix: &[u8]) -> NodeMut<'a> {
+    pub(crate) fn init(bytes: &'a mut [u8], level: u8, prefix: &[u8]) -> NodeMut<'a> {
         let heap_start = bytes.len();
         bytes[NODE_HEADER_BYTES..][..prefix.len()].copy_from_slice(prefix);
         bytes[LEVEL_OFFSET] = level;
@@ -46,12 +46,12 @@ impl<'a> NodeMut<'a> {
     }
 
     /// Appends a cell whose key is greater than all others.
-    pub fn push(&mut self, cell: &Cell<'_>) {
+    pub(crate) fn push(&mut self, cell: &Cell<'_>) {
         self.insert(self.as_node().count(), cell);
     }
 
     /// Inserts `cell` before `slot`. The node must have enough space, counting its dead bytes.
-    pub fn insert(&mut self, slot: usize, cell: &Cell<'_>) {
+    pub(crate) fn insert(&mut self, slot: usize, cell: &Cell<'_>) {
         let node = self.as_node();
         let (count, is_unbounded) = (node.count(), slot == 0 && !node.is_leaf());
         // The first cell of a branch covers all keys below the second, so its own key is not stored.
@@ -82,7 +82,7 @@ impl<'a> NodeMut<'a> {
         self.put_u16(COUNT_OFFSET, count + 1);
     }
 
-    pub fn remove(&mut self, slot: usize) {
+    pub(crate) fn remove(&mut self, slot: usize) {
         let (count, dead) = (self.as_node().count(), self.as_node().dead());
         let len = self.as_node().cell_size(slot) - SLOT_BYTES;
         let slots_start = self.as_node().slots_start();
@@ -95,7 +95,7 @@ impl<'a> NodeMut<'a> {
 
     /// Replaces the value of the leaf cell at `slot`, in place if both values are inline and of equal length. The node
     /// must have enough space.
-    pub fn set_value(&mut self, slot: usize, cell: &Cell<'_>) {
+    pub(crate) fn set_value(&mut self, slot: usize, cell: &Cell<'_>) {
         let node = self.as_node();
         if let (Payload::Inline(old), Payload::Inline(new)) = (node.payload(slot), &cell.payload)
             && old.len() == new.len()
@@ -110,18 +110,18 @@ impl<'a> NodeMut<'a> {
     }
 
     /// Points the branch's cell at `slot` to another child, whose totals are then pending.
-    pub fn set_child(&mut self, slot: usize, child: PageRef) {
+    pub(crate) fn set_child(&mut self, slot: usize, child: PageRef) {
         self.set_child_with(slot, child, Summary::Pending);
     }
 
-    pub fn set_child_with(&mut self, slot: usize, child: PageRef, summary: Summary) {
+    pub(crate) fn set_child_with(&mut self, slot: usize, child: PageRef, summary: Summary) {
         let at = self.as_node().slot(slot).offset;
         child.encode(&mut self.bytes[at..]);
         self.set_summary(slot, summary);
     }
 
     /// Sets the summary of the branch's cell at `slot`. Returns `false` if the cell has no space for one.
-    pub fn set_summary(&mut self, slot: usize, summary: Summary) -> bool {
+    pub(crate) fn set_summary(&mut self, slot: usize, summary: Summary) -> bool {
         let slot = self.as_node().slot(slot);
         if slot.is_extended {
             summary.encode(&mut self.bytes[slot.offset..]);
@@ -130,7 +130,7 @@ impl<'a> NodeMut<'a> {
     }
 
     /// Points the out-of-line leaf cell at `slot` to a relocated overflow page.
-    pub fn set_value_page(&mut self, slot: usize, value: PageRef) {
+    pub(crate) fn set_value_page(&mut self, slot: usize, value: PageRef) {
         let at = self.as_node().slot(slot).offset + OVERFLOW_CELL_BYTES - PageRef::ENCODED_BYTES;
         value.encode(&mut self.bytes[at..]);
     }

@@ -10,7 +10,7 @@ use crate::storage::pages::page::u32_at;
 
 impl Node<'_> {
     /// Searches a leaf for `key`. Returns its slot (`Ok`) or its insertion point (`Err`).
-    pub fn search(&self, key: &[u8]) -> Result<usize, usize> {
+    pub(crate) fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let slots = self.slots();
         let Some(suffix) = self.strip_prefix(key) else {
             return Err(if key < self.prefix() { 0 } else { slots.len() });
@@ -38,13 +38,13 @@ impl Node<'_> {
     }
 
     /// Returns whether all keys of a leaf are less than `key`.
-    pub fn is_all_less_than(&self, key: &[u8]) -> bool {
+    pub(crate) fn is_all_less_than(&self, key: &[u8]) -> bool {
         let Some(suffix) = self.strip_prefix(key) else { return key > self.prefix() };
         self.compare(self.count() - 1, suffix, key_head(suffix)).is_lt()
     }
 
     /// Returns the slot of the child of a branch that covers `key`: the last slot whose key is not greater.
-    pub fn child_slot(&self, key: &[u8]) -> usize {
+    pub(crate) fn child_slot(&self, key: &[u8]) -> usize {
         let slots = self.slots();
         let Some(suffix) = self.strip_prefix(key) else {
             return if key < self.prefix() { 0 } else { slots.len() - 1 };

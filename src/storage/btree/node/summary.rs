@@ -93,7 +93,7 @@ impl Summary {
 
     /// Returns whether the subtree is known to hold only tombstones from before `revision`.
     #[inline]
-    pub fn is_deleted_before(self, revision: Revision) -> bool {
+    pub(crate) fn is_deleted_before(self, revision: Revision) -> bool {
         self.known().is_some_and(|totals| totals.keys == 0 && totals.deleted_at < revision)
     }
 
@@ -126,24 +126,24 @@ impl Summary {
 impl Node<'_> {
     /// Returns the summary at `slot` of a branch.
     #[inline]
-    pub fn summary(&self, slot: usize) -> Summary {
+    pub(crate) fn summary(&self, slot: usize) -> Summary {
         let slot = self.slot(slot);
         Summary::decode(&slot, &self.bytes[slot.offset..])
     }
 
     /// Returns the totals of the whole node, unless a cell lacks them.
-    pub fn totals(&self) -> Option<Totals> {
+    pub(crate) fn totals(&self) -> Option<Totals> {
         self.totals_of(0..self.count())
     }
 
     /// Returns the totals of some cells, unless one lacks them.
-    pub fn totals_of(&self, slots: std::ops::Range<usize>) -> Option<Totals> {
+    pub(crate) fn totals_of(&self, slots: std::ops::Range<usize>) -> Option<Totals> {
         let (totals, end) = self.sum_while_known(slots.clone());
         (end == slots.end).then_some(totals)
     }
 
     /// Adds the totals of `slots`, up to the first cell that lacks them. Also returns the slot at which it stopped.
-    pub fn sum_while_known(&self, slots: std::ops::Range<usize>) -> (Totals, usize) {
+    pub(crate) fn sum_while_known(&self, slots: std::ops::Range<usize>) -> (Totals, usize) {
         let cells = self.slots()[slots.clone()].iter().map(decode_slot);
         let mut sum = Totals::default();
         if self.is_leaf() {

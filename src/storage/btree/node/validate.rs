@@ -9,7 +9,7 @@ use crate::storage::pages::page::{self, PageKind, span_of_payload, u16_at, u32_a
 impl Node<'_> {
     /// Checks everything that the accessors and searches rely on: cells within the page, strictly ascending keys and
     /// plausible references. The error describes the problem.
-    pub fn validate(bytes: &[u8]) -> Result<(), String> {
+    pub(crate) fn validate(bytes: &[u8]) -> Result<(), String> {
         let node = Node { bytes };
         let at = page::reference(bytes);
         let is_leaf = page::kind(bytes) == PageKind::Leaf;

@@ -43,16 +43,16 @@ struct PlannedFault {
 }
 
 impl Faults {
-    pub fn plan(&mut self, calls: Calls, nth: u64, fault: Fault) {
+    pub(crate) fn plan(&mut self, calls: Calls, nth: u64, fault: Fault) {
         self.0.push(PlannedFault { calls, countdown: nth, fault });
     }
 
-    pub fn remaining(&self) -> usize {
+    pub(crate) fn remaining(&self) -> usize {
         self.0.len()
     }
 
     /// Counts down the planned faults that match `calls`, and removes and returns the one that is due.
-    pub fn take_due(&mut self, calls: Calls) -> Option<Fault> {
+    pub(crate) fn take_due(&mut self, calls: Calls) -> Option<Fault> {
         let mut due = None;
         self.0.retain_mut(|planned| {
             let is_match = planned.calls == Calls::All || planned.calls == calls;

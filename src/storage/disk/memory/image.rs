@@ -56,36 +56,36 @@ struct Change {
 
 impl FileImage {
     /// Creates a file whose contents are durable.
-    pub fn durable(content: Vec<u8>) -> FileImage {
+    pub(crate) fn durable(content: Vec<u8>) -> FileImage {
         let content = Arc::new(content);
         FileImage { live: content.clone(), durable: content, ..FileImage::default() }
     }
 
-    pub fn live(&self) -> &[u8] {
+    pub(crate) fn live(&self) -> &[u8] {
         &self.live
     }
 
-    pub fn len(&self) -> u64 {
+    pub(crate) fn len(&self) -> u64 {
         self.live.len() as u64
     }
 
     /// Returns the space that the file occupies.
-    pub fn allocated_bytes(&self) -> u64 {
+    pub(crate) fn allocated_bytes(&self) -> u64 {
         self.len().saturating_sub(self.holes.len() as u64 * BLOCK_BYTES)
     }
 
     /// Returns the space needed to fill the holes that a write to this range touches.
-    pub fn hole_bytes(&self, written: Range<u64>) -> u64 {
+    pub(crate) fn hole_bytes(&self, written: Range<u64>) -> u64 {
         self.holes.range(blocks(written)).count() as u64 * BLOCK_BYTES
     }
 
     /// Extends the file with a hole. Whole blocks take no space, but a partial block does.
-    pub fn extend_sparse(&mut self, len: u64) {
+    pub(crate) fn extend_sparse(&mut self, len: u64) {
         self.holes.extend(self.len().div_ceil(BLOCK_BYTES)..len / BLOCK_BYTES);
         self.set_len(len);
     }
 
-    pub fn write(&mut self, offset: u64, data: &[u8]) {
+    pub(crate) fn write(&mut self, offset: u64, data: &[u8]) {
         for block in blocks(offset..offset + data.len() as u64) {
             self.holes.remove(&block);
         }
@@ -93,7 +93,7 @@ impl FileImage {
         self.change(Change { offset, data: data.into(), len_after });
     }
 
-    pub fn set_len(&mut self, len: u64) {
+    pub(crate) fn set_len(&mut self, len: u64) {
         let truncated_bytes = self.len().saturating_sub(len) as usize;
         self.holes.split_off(&(len / BLOCK_BYTES));
         self.change(Change { offset: len, data: vec![0; truncated_bytes].into(), len_after: len });
@@ -105,7 +105,7 @@ impl FileImage {
     }
 
     /// Makes all changes so far durable.
-    pub fn sync(&mut self) {
+    pub(crate) fn sync(&mut self) {
         for change in self.unsynced.drain(..) {
             change.apply(Arc::make_mut(&mut self.durable));
         }
@@ -113,12 +113,12 @@ impl FileImage {
 
     /// Models a failed sync after which the OS treats the pages as clean: reads still see the data, but no later sync
     /// writes it.
-    pub fn drop_unsynced(&mut self) {
+    pub(crate) fn drop_unsynced(&mut self) {
         self.unsynced.clear();
     }
 
     /// Flips a bit, both on the medium and as reads see it.
-    pub fn flip_bit(&mut self, offset: u64, bit: u8) {
+    pub(crate) fn flip_bit(&mut self, offset: u64, bit: u8) {
         for content in [&mut self.live, &mut self.durable] {
             if let Some(byte) = Arc::make_mut(content).get_mut(offset as usize) {
                 *byte ^= 1 << bit;
@@ -127,7 +127,7 @@ impl FileImage {
     }
 
     /// Applies a power cut, which leaves only the contents of the medium.
-    pub fn crash(&mut self, cut: &mut PowerCut<'_>, write_unit: usize) {
+    pub(crate) fn crash(&mut self, cut: &mut PowerCut<'_>, write_unit: usize) {
         match cut {
             PowerCut::KeepNone => self.unsynced.clear(),
             PowerCut::KeepAll => self.sync(),

@@ -30,12 +30,12 @@ pub(super) enum NameChange {
 
 impl Names {
     /// Creates a directory whose entries are durable.
-    pub fn durable(names: BTreeMap<String, Inode>) -> Names {
+    pub(crate) fn durable(names: BTreeMap<String, Inode>) -> Names {
         Names { live: names.clone(), durable: names, unsynced: Vec::new() }
     }
 
     /// Returns a directory with the same names, which refer to copies of the files.
-    pub fn fork(&self) -> Names {
+    pub(crate) fn fork(&self) -> Names {
         let mut copies: HashMap<*const Mutex<FileImage>, Inode> = HashMap::new();
         let mut copy = |inode: &Inode| -> Inode {
             let copied = || Arc::new(Mutex::new(image(inode).clone()));
@@ -54,21 +54,21 @@ impl Names {
         Names { live, durable, unsynced: unsynced.collect() }
     }
 
-    pub fn live(&self) -> &BTreeMap<String, Inode> {
+    pub(crate) fn live(&self) -> &BTreeMap<String, Inode> {
         &self.live
     }
 
-    pub fn change(&mut self, change: NameChange) {
+    pub(crate) fn change(&mut self, change: NameChange) {
         change.apply(&mut self.live);
         self.unsynced.push(change);
     }
 
-    pub fn sync(&mut self) {
+    pub(crate) fn sync(&mut self) {
         self.durable = self.live.clone();
         self.unsynced.clear();
     }
 
-    pub fn crash(&mut self, cut: &mut PowerCut<'_>) {
+    pub(crate) fn crash(&mut self, cut: &mut PowerCut<'_>) {
         for change in self.unsynced.drain(..) {
             if cut.keeps_name_change() {
                 change.apply(&mut self.durable);

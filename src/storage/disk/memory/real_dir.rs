@@ -5,7 +5,7 @@
 
 /// The directory and its copies from before each crash. Empty in a build without RocksDB.
 #[derive(Default)]
-pub struct RealDir {
+pub(crate) struct RealDir {
     /// The last directory is the current one.
     #[cfg(feature = "rocksdb")]
     directories: Vec<tempfile::TempDir>,
@@ -13,9 +13,9 @@ pub struct RealDir {
 
 #[cfg(not(feature = "rocksdb"))]
 impl RealDir {
-    pub fn crash(&mut self) {}
+    pub(crate) fn crash(&mut self) {}
 
-    pub fn fork(&self) -> RealDir {
+    pub(crate) fn fork(&self) -> RealDir {
         RealDir {}
     }
 }

@@ -11,7 +11,7 @@ use crate::storage::node_file::LOCK;
 
 /// Creates a temporary directory that mirrors the subdirectories of `base`, if that is a real directory. It is removed
 /// on drop.
-pub fn to_folders(base: &dyn Disk) -> io::Result<TempDir> {
+pub(crate) fn to_folders(base: &dyn Disk) -> io::Result<TempDir> {
     let links = tempfile::tempdir()?;
     let Ok(directory) = base.directory() else { return Ok(links) };
     let directory = std::path::absolute(directory)?;

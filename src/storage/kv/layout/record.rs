@@ -61,14 +61,16 @@ pub(crate) struct EncodedRecord {
 impl EncodedRecord {
     /// Parses an entry. The value shares its buffers.
     #[inline]
-    pub fn parse(StoredValue { mut head, body }: StoredValue) -> Result<EncodedRecord, BadBytes> {
+    pub(crate) fn parse(
+        StoredValue { mut head, body }: StoredValue,
+    ) -> Result<EncodedRecord, BadBytes> {
         let plain_len = record_head::plain_len(&head);
         let (stored, stamp) = decode_stamped_head(&mut head)?;
         let value = EncodedValue { bytes: remaining_value(head, body)?, plain_len };
         Ok(EncodedRecord { stored, stamp, value })
     }
 
-    pub fn head(&self) -> Vec<u8> {
+    pub(crate) fn head(&self) -> Vec<u8> {
         let mut head = Vec::new();
         append_head(&mut head, &self.stored, self.stamp.as_ref(), self.value.plain_len);
         head

@@ -9,7 +9,7 @@ use crate::types::{Expiry, Record};
 use proptest::prelude::*;
 
 /// Generates every kind of record expiry.
-pub fn expiries() -> impl Strategy<Value = Expiry> {
+pub(crate) fn expiries() -> impl Strategy<Value = Expiry> {
     prop_oneof![
         Just(Expiry::Never),
         any::<u64>().prop_map(|ms| Expiry::At { ms }),

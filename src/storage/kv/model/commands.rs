@@ -13,13 +13,13 @@ use crate::storage::kv::{Entry, Payload};
 use crate::types::*;
 
 /// The keys are the single bytes below this. They are few, so that commands conflict.
-pub const KEYS: u8 = 24;
+pub(crate) const KEYS: u8 = 24;
 
 /// The admin, a user who may write the even keys, and one without permissions.
 const USERS: [&str; 3] = [ADMIN, "even", "guest"];
 
 /// Returns an entry that may follow the state of `model`. It raises the protocol level to at most `max_level`.
-pub fn random_entry(model: &Model, max_level: Level, seed: u64) -> Entry {
+pub(crate) fn random_entry(model: &Model, max_level: Level, seed: u64) -> Entry {
     let mut generator = Generator { model, max_level, state: seed, user: ADMIN };
     let id = LogId { term: 1, index: model.last_id.map_or(0, |last| last.index + 1) };
     Entry { id, payload: generator.payload() }

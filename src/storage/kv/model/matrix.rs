@@ -136,7 +136,8 @@ impl Target {
     }
 
     /// Returns the guards of a nested transaction.
-    pub fn range_compares(&self, is: Relation) -> Vec<RangeCompare> {
+    #[cfg(test)]
+    pub(crate) fn range_compares(&self, is: Relation) -> Vec<RangeCompare> {
         let operands = [
             RangeOperand::Lease(self.expected.lease().map_or(0, |id| id.number() as i64)),
             RangeOperand::Value(self.expected.value.clone()),

@@ -1,4 +1,4 @@
-//! Entries of a released protocol level apply exactly as they did in its release, or replicas and backups diverge.
+//! Entries of a frozen protocol level apply exactly as they did in its release, or replicas and backups diverge.
 //!
 //! The digests cover the outcomes of random logs and every stored byte. They were recorded with the state machine of
 //! release 0.5.0, or of the release that froze a later level. Never update them to make a change pass; give the change a new level.
@@ -27,7 +27,7 @@ const DIGESTS: [(Level, u64, &str, &str); 8] = [
 ];
 
 #[test]
-fn released_levels_apply_as_recorded() {
+fn frozen_levels_apply_as_recorded() {
     for (level, count, logs, results) in DIGESTS {
         assert_digests(level, count, logs, results);
     }

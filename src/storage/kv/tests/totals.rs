@@ -12,7 +12,7 @@ use crate::types::{NEWEST_LEVEL, Txn, TxnOp};
 type Map = BTreeMap<String, String>;
 
 /// Asserts the result of both kinds of measurement, and returns the number of steps that they took at most.
-pub fn assert_usage(
+pub(crate) fn assert_usage(
     state: &KvSnapshot,
     change: ChangeId,
     range: &KeyRange,

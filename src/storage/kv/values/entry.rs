@@ -11,11 +11,11 @@ use crate::storage::kv::{CHANGES, KV, bad_value};
 use crate::storage::{TreeId, record_head};
 
 /// The trees of such entries. Values move only from the first to the second.
-pub const VALUE_TREES: [TreeId; 2] = [KV, CHANGES];
+pub(crate) const VALUE_TREES: [TreeId; 2] = [KV, CHANGES];
 
 /// The size and the form of a value, read from the head of its entry.
 #[derive(Clone, Copy)]
-pub struct ValueSize {
+pub(crate) struct ValueSize {
     pub plain_len: usize,
     pub is_compressed: bool,
     pub saved_bytes: usize,
@@ -23,7 +23,7 @@ pub struct ValueSize {
 
 impl ValueSize {
     /// Returns `None` if the entry has no value.
-    pub fn of(tree: TreeId, entry: &EntryRef<'_>) -> Option<ValueSize> {
+    pub(crate) fn of(tree: TreeId, entry: &EntryRef<'_>) -> Option<ValueSize> {
         let (head, stored_len) = match tree {
             KV => (entry.head(), entry.value_len()),
             CHANGES => change::replaced_span(entry.head(), entry.value_len())
@@ -39,13 +39,13 @@ impl ValueSize {
 }
 
 /// A parsed entry.
-pub enum ValueEntry {
+pub(crate) enum ValueEntry {
     Record(EncodedRecord),
     Change(ChangeEntry<Bytes>, EncodedValue),
 }
 
 impl ValueEntry {
-    pub fn read(tree: TreeId, entry: &EntryRef<'_>) -> Result<ValueEntry, StorageError> {
+    pub(crate) fn read(tree: TreeId, entry: &EntryRef<'_>) -> Result<ValueEntry, StorageError> {
         let parsed = if tree == KV {
             EncodedRecord::parse(entry.value()?).map(ValueEntry::Record)
         } else {
@@ -55,14 +55,14 @@ impl ValueEntry {
         parsed.map_err(bad_value)
     }
 
-    pub fn value_mut(&mut self) -> &mut EncodedValue {
+    pub(crate) fn value_mut(&mut self) -> &mut EncodedValue {
         match self {
             ValueEntry::Record(EncodedRecord { value, .. }) | ValueEntry::Change(_, value) => value,
         }
     }
 
     /// Encodes the entry, and calls `store` with its head and its body.
-    pub fn encode<T>(self, store: impl FnOnce(&[u8], &[u8]) -> T) -> T {
+    pub(crate) fn encode<T>(self, store: impl FnOnce(&[u8], &[u8]) -> T) -> T {
         match self {
             ValueEntry::Record(record) => store(&record.head(), &record.value.bytes),
             ValueEntry::Change(change, EncodedValue { bytes, plain_len }) => {

@@ -26,10 +26,10 @@ use crate::storage::store::cursor::Bounds;
 use crate::types::{Compression, Revision};
 
 /// The work of a step, in bytes of plain values: a few milliseconds.
-pub const STEP_BYTES: usize = 512 << 10;
+pub(crate) const STEP_BYTES: usize = 512 << 10;
 
 /// The cost of visiting an entry, and of rewriting it, in the same unit.
-pub const ENTRY_COST_BYTES: usize = 64;
+pub(crate) const ENTRY_COST_BYTES: usize = 64;
 const REWRITE_COST_BYTES: usize = 1 << 10;
 
 /// A recompression in progress; see [`Kv::begin_recompression`].
@@ -53,7 +53,7 @@ enum Phase {
 }
 
 /// A pass over the entries that a tree had at its start.
-pub struct Scan {
+pub(crate) struct Scan {
     tree: TreeId,
     remaining: Bounds,
 }
@@ -264,7 +264,7 @@ impl Recompression {
 }
 
 impl Scan {
-    pub fn new(state: &KvSnapshot, tree: TreeId) -> Result<Scan, StorageError> {
+    pub(crate) fn new(state: &KvSnapshot, tree: TreeId) -> Result<Scan, StorageError> {
         let last = state
             .entries(tree)
             .visit_back(|entry| ControlFlow::Break(Bytes::copy_from_slice(entry.key)))?;
@@ -278,7 +278,7 @@ impl Scan {
     }
 
     /// Passes entries to `visit`, which returns their cost, for one step. Returns whether the scan is complete.
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         state: &KvSnapshot,
         mut visit: impl FnMut(&EntryRef<'_>) -> Result<usize, StorageError>,

@@ -18,7 +18,7 @@ use crate::storage::kv::{KV, KvSnapshot};
 const READ_COST_BYTES: usize = 8 << 10;
 
 /// A sample in progress.
-pub struct Sampler {
+pub(crate) struct Sampler {
     scan: Option<Scan>,
     /// The chosen keys whose values have yet to be read, and their total size.
     chosen: BinaryHeap<Candidate>,
@@ -39,7 +39,7 @@ struct Candidate {
 }
 
 impl Sampler {
-    pub fn new(state: &KvSnapshot) -> Result<Sampler, StorageError> {
+    pub(crate) fn new(state: &KvSnapshot) -> Result<Sampler, StorageError> {
         Ok(Sampler {
             scan: Some(Scan::new(state, KV)?),
             chosen: BinaryHeap::new(),
@@ -52,7 +52,7 @@ impl Sampler {
     }
 
     /// Runs one step, and returns whether the sample is complete.
-    pub fn step(&mut self, state: &KvSnapshot) -> Result<bool, StorageError> {
+    pub(crate) fn step(&mut self, state: &KvSnapshot) -> Result<bool, StorageError> {
         let Some(mut scan) = self.scan.take() else { return self.read_values(state) };
         let is_complete = scan.step(state, |entry| {
             if let Some(size) =
@@ -67,7 +67,7 @@ impl Sampler {
     }
 
     /// Trains a dictionary, if one is worthwhile. History is assumed to hold values like the live ones.
-    pub fn train(&self, id: DictionaryId) -> Option<Vec<u8>> {
+    pub(crate) fn train(&self, id: DictionaryId) -> Option<Vec<u8>> {
         let mean_bytes = self.value_bytes.checked_div(self.value_count)?;
         let value_count = self.value_count + self.history_bytes / mean_bytes;
         // A simulated store has too few values for a dictionary, so each counts several times.

@@ -24,13 +24,13 @@ fn open_for_model(disk: &MemDisk) -> Result<(Log, LogWriter, Recovery), LogError
 
 /// The observable state of a log.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct ModelState {
+pub(crate) struct ModelState {
     state: LogState,
     entries: Vec<LogEntry>,
 }
 
 impl ModelState {
-    pub fn from_log(log: &Log) -> ModelState {
+    pub(crate) fn from_log(log: &Log) -> ModelState {
         ModelState::read(log).expect("all entries can be read")
     }
 
@@ -45,21 +45,21 @@ impl ModelState {
 }
 
 /// A log and its model, updated together.
-pub struct Driver {
+pub(crate) struct Driver {
     pub log: Log,
     pub writer: LogWriter,
     pub history: StateHistory,
 }
 
 /// The states a log went through since it was opened.
-pub struct StateHistory {
+pub(crate) struct StateHistory {
     /// The state after each record, oldest first.
     states: Vec<(Lsn, ModelState)>,
     pub durable: Lsn,
 }
 
 impl StateHistory {
-    pub fn new() -> StateHistory {
+    pub(crate) fn new() -> StateHistory {
         StateHistory { states: vec![(Lsn(0), ModelState::default())], durable: Lsn(0) }
     }
 
@@ -74,7 +74,7 @@ impl StateHistory {
     }
 
     /// Checks a log that was opened after a crash.
-    pub fn check_recovered(&self, log: &Log, context: &str) {
+    pub(crate) fn check_recovered(&self, log: &Log, context: &str) {
         let recovered = ModelState::from_log(log);
         // Start at the last state at or before the durable LSN, which holds until the next record.
         let first = self.states.partition_point(|(lsn, _)| *lsn <= self.durable) - 1;
@@ -84,7 +84,10 @@ impl StateHistory {
 }
 
 impl Driver {
-    pub fn open(disk: &MemDisk, history: StateHistory) -> Result<Driver, (StateHistory, LogError)> {
+    pub(crate) fn open(
+        disk: &MemDisk,
+        history: StateHistory,
+    ) -> Result<Driver, (StateHistory, LogError)> {
         let opened = open_for_model(disk)
             .and_then(|(log, writer, _)| Ok((ModelState::read(&log)?, log, writer)));
         match opened {
@@ -97,7 +100,12 @@ impl Driver {
         }
     }
 
-    pub fn append(&mut self, term: u64, count: u64, payload_bytes: usize) -> Result<(), LogError> {
+    pub(crate) fn append(
+        &mut self,
+        term: u64,
+        count: u64,
+        payload_bytes: usize,
+    ) -> Result<(), LogError> {
         let next = self.history.current().state.next_index().unwrap_or(1);
         let new: Vec<_> =
             (next..next + count).map(|index| sized_entry(term, index, payload_bytes)).collect();
@@ -111,14 +119,14 @@ impl Driver {
         Ok(())
     }
 
-    pub fn save_vote(&mut self, number: u64) -> Result<(), LogError> {
+    pub(crate) fn save_vote(&mut self, number: u64) -> Result<(), LogError> {
         let lsn = self.log.save_vote(vote(number))?;
         self.history.push(lsn, |model| model.state.vote = Some(vote(number)));
         Ok(())
     }
 
     /// Truncates the log to its first `keep` entries.
-    pub fn truncate(&mut self, keep: usize) -> Result<(), LogError> {
+    pub(crate) fn truncate(&mut self, keep: usize) -> Result<(), LogError> {
         let current = self.history.current();
         let last = match keep.checked_sub(1) {
             Some(at) => current.entries.get(at).map(|entry| entry.id).or(current.state.last),
@@ -129,7 +137,7 @@ impl Driver {
         Ok(())
     }
 
-    pub fn purge(&mut self, upto: LogId) -> Result<(), LogError> {
+    pub(crate) fn purge(&mut self, upto: LogId) -> Result<(), LogError> {
         let lsn = self.log.purge(upto)?;
         self.history.push(lsn, |model| {
             if model.state.purged.is_some_and(|purged| purged.index >= upto.index) {
@@ -143,30 +151,30 @@ impl Driver {
     }
 
     /// Purges the first `count` entries.
-    pub fn purge_entries(&mut self, count: usize) -> Result<(), LogError> {
+    pub(crate) fn purge_entries(&mut self, count: usize) -> Result<(), LogError> {
         let entries = &self.history.current().entries;
         let upto = count.checked_sub(1).and_then(|at| entries.get(at)).map(|entry| entry.id);
         upto.map_or(Ok(()), |upto| self.purge(upto))
     }
 
-    pub fn flush(&mut self) -> Result<(), LogError> {
+    pub(crate) fn flush(&mut self) -> Result<(), LogError> {
         let result = self.writer.flush();
         self.history.durable = self.log.durable();
         result.map(|_| ())
     }
 
-    pub fn maintain(&mut self) -> Result<(), LogError> {
+    pub(crate) fn maintain(&mut self) -> Result<(), LogError> {
         let result = self.writer.maintain();
         self.history.durable = self.log.durable();
         result.map(|_| ())
     }
 
-    pub fn check(&self, context: &str) {
+    pub(crate) fn check(&self, context: &str) {
         assert_eq!(ModelState::from_log(&self.log), *self.history.current(), "{context}");
     }
 
     /// Runs a fixed workload that rolls and recycles segments, truncates, votes and purges.
-    pub fn run_workload(&mut self) -> Result<(), LogError> {
+    pub(crate) fn run_workload(&mut self) -> Result<(), LogError> {
         for term in 1..=6 {
             self.save_vote(term)?;
             self.append(term, 5, 300)?;

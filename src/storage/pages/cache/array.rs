@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::AtomicU32;
 
 /// An array of integers, all initially zero.
-pub struct Array {
+pub(crate) struct Array {
     buckets: [OnceLock<Box<[AtomicU32]>>; BUCKETS],
 }
 
@@ -19,26 +19,26 @@ const BUCKETS: usize = 21;
 
 /// Returns the bucket of `index` and its offset in that bucket. Bucket `b` begins at index `first_len * (2^b - 1)`.
 #[inline]
-pub fn locate(index: usize, first_len: usize) -> (usize, usize) {
+pub(crate) fn locate(index: usize, first_len: usize) -> (usize, usize) {
     let shifted = index + first_len;
     let bucket = (shifted / first_len).ilog2() as usize;
     (bucket, shifted - (first_len << bucket))
 }
 
 impl Array {
-    pub fn new() -> Array {
+    pub(crate) fn new() -> Array {
         Array { buckets: [const { OnceLock::new() }; BUCKETS] }
     }
 
     /// Returns the element at `index`, or `None` if its bucket was never allocated.
     #[inline]
-    pub fn get(&self, index: usize) -> Option<&AtomicU32> {
+    pub(crate) fn get(&self, index: usize) -> Option<&AtomicU32> {
         let (bucket, offset) = locate(index, FIRST_BUCKET_LEN);
         self.buckets.get(bucket)?.get()?.get(offset)
     }
 
     /// Returns the element at `index`, allocating its bucket if necessary.
-    pub fn get_or_alloc(&self, index: usize) -> &AtomicU32 {
+    pub(crate) fn get_or_alloc(&self, index: usize) -> &AtomicU32 {
         let (bucket, offset) = locate(index, FIRST_BUCKET_LEN);
         &self.buckets[bucket].get_or_init(|| zeros(FIRST_BUCKET_LEN << bucket))[offset]
     }

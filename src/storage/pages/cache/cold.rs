@@ -34,12 +34,12 @@ const EPOCH_FLUSHES: usize = 3;
 
 /// The position of the sweep.
 #[derive(Default)]
-pub struct Sweep {
+pub(crate) struct Sweep {
     block: u32,
 }
 
 impl Sweep {
-    pub fn step(&mut self, cache: &Cache) {
+    pub(crate) fn step(&mut self, cache: &Cache) {
         cache.large.evict_cold(STEPS_PER_PASS as usize, MAX_LARGE_PAGES_PER_STEP, KEPT_CACHE_BYTES);
         let blocks = cache.allocate_to_block_boundary().saturating_sub(RETAINED_BLOCKS);
         if blocks == 0 {

@@ -20,16 +20,16 @@ use crate::storage::pages::page::PAGE_BYTES;
 use crate::storage::platform;
 
 /// Number of a frame.
-pub type FrameId = u32;
+pub(crate) type FrameId = u32;
 
 /// Frames in the first mapping: one huge page of 2 MiB.
 const FIRST_MAPPING_FRAMES: usize = 512;
 const HUGE_PAGE_BYTES: usize = FIRST_MAPPING_FRAMES * PAGE_BYTES;
 
 /// Frames per block.
-pub const BLOCK_FRAMES: u32 = FIRST_MAPPING_FRAMES as u32;
+pub(crate) const BLOCK_FRAMES: u32 = FIRST_MAPPING_FRAMES as u32;
 
-pub fn frames_of(block: u32) -> Range<FrameId> {
+pub(crate) fn frames_of(block: u32) -> Range<FrameId> {
     block * BLOCK_FRAMES..(block + 1) * BLOCK_FRAMES
 }
 
@@ -53,7 +53,7 @@ const CACHE_LINE_BYTES: usize = 64;
 
 /// Prefetches a range of bytes into the CPU cache. Loading one cache line after another would stall on each.
 #[inline]
-pub fn prefetch(start: *const u8, len: usize) {
+pub(crate) fn prefetch(start: *const u8, len: usize) {
     #[cfg(target_arch = "x86_64")]
     for at in (0..len).step_by(CACHE_LINE_BYTES) {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
@@ -65,7 +65,7 @@ pub fn prefetch(start: *const u8, len: usize) {
 }
 
 /// All frames of a pool.
-pub struct Frames {
+pub(crate) struct Frames {
     mappings: [OnceLock<Mapping>; MAPPINGS],
     /// For each frame, the last evictable page that it held. Eviction checks in the page table whether it still does.
     pages: Array,
@@ -88,13 +88,13 @@ unsafe impl Send for Mapping {}
 unsafe impl Sync for Mapping {}
 
 impl Frames {
-    pub fn new() -> Frames {
+    pub(crate) fn new() -> Frames {
         let (pages, evictable) = (Array::new(), Array::new());
         Frames { mappings: [const { OnceLock::new() }; MAPPINGS], pages, evictable }
     }
 
     /// Records that the frame holds page `number` and is evictable.
-    pub fn set_page(&self, id: FrameId, number: u64) {
+    pub(crate) fn set_page(&self, id: FrameId, number: u64) {
         self.pages.get_or_alloc(id as usize).store(number as u32, Ordering::Relaxed);
         self.evictable
             .get_or_alloc(id as usize / FRAMES_PER_WORD)
@@ -102,7 +102,7 @@ impl Frames {
     }
 
     /// Marks the frame as not evictable.
-    pub fn clear_evictable(&self, id: FrameId) {
+    pub(crate) fn clear_evictable(&self, id: FrameId) {
         // The bit is usually clear already, and a load is cheaper than an atomic read-modify-write.
         if let Some(word) = self.evictable.get(id as usize / FRAMES_PER_WORD)
             && word.load(Ordering::Relaxed) & bit(id) != 0
@@ -112,7 +112,7 @@ impl Frames {
     }
 
     /// Returns the first evictable frame in `range`, and the number of its page.
-    pub fn first_evictable(&self, range: Range<FrameId>) -> Option<(FrameId, u64)> {
+    pub(crate) fn first_evictable(&self, range: Range<FrameId>) -> Option<(FrameId, u64)> {
         let mut at = range.start;
         while at < range.end {
             let word = self.evictable.get(at as usize / FRAMES_PER_WORD);
@@ -130,7 +130,7 @@ impl Frames {
     }
 
     /// Prefaults the memory of these frames, so that the first write to them does not wait for it.
-    pub fn prefault(&self, frames: Range<FrameId>) {
+    pub(crate) fn prefault(&self, frames: Range<FrameId>) {
         for id in huge_pages(frames) {
             let (bucket, at) = locate(id as usize, FIRST_MAPPING_FRAMES);
             if bucket >= FIRST_HUGE_MAPPING {
@@ -145,7 +145,7 @@ impl Frames {
     ///
     /// # Safety
     /// The frames must be mapped, and must not be read or written during the call.
-    pub unsafe fn release_block(&self, block: u32) {
+    pub(crate) unsafe fn release_block(&self, block: u32) {
         let start = self.pointer(frames_of(block).start).cast();
         // SAFETY: mappings consist of whole blocks, which are aligned for any page size; the caller guarantees the rest.
         unsafe { platform::release_memory(start, HUGE_PAGE_BYTES) };
@@ -155,14 +155,14 @@ impl Frames {
     ///
     /// # Panics
     /// If the OS provides no address space, as for any allocation.
-    pub fn ensure_mapped(&self, id: FrameId) {
+    pub(crate) fn ensure_mapped(&self, id: FrameId) {
         let (bucket, _) = locate(id as usize, FIRST_MAPPING_FRAMES);
         self.mappings[bucket].get_or_init(|| Mapping::new(bucket));
     }
 
     /// Prefetches the first `len` bytes of a mapped frame into the CPU cache.
     #[inline]
-    pub fn prefetch(&self, id: FrameId, len: usize) {
+    pub(crate) fn prefetch(&self, id: FrameId, len: usize) {
         prefetch(self.pointer(id).as_ptr().cast(), len.min(PAGE_BYTES));
     }
 
@@ -180,7 +180,7 @@ impl Frames {
     ///
     /// # Safety
     /// The frame must be mapped, and must not be written while the reference lives.
-    pub unsafe fn bytes(&self, id: FrameId) -> &[u8; PAGE_BYTES] {
+    pub(crate) unsafe fn bytes(&self, id: FrameId) -> &[u8; PAGE_BYTES] {
         // SAFETY: the memory is mapped while `self` lives, is initialized (zeros or earlier writes) and needs an
         // alignment of one; the caller guarantees the rest.
         unsafe { self.pointer(id).as_ref() }
@@ -191,7 +191,7 @@ impl Frames {
     /// # Safety
     /// The frame must be mapped, and must not be accessed in any other way while the reference lives.
     #[allow(clippy::mut_from_ref)] // the safety contract guarantees exclusive access
-    pub unsafe fn bytes_mut(&self, id: FrameId) -> &mut [u8; PAGE_BYTES] {
+    pub(crate) unsafe fn bytes_mut(&self, id: FrameId) -> &mut [u8; PAGE_BYTES] {
         // SAFETY: as for `bytes`.
         unsafe { self.pointer(id).as_mut() }
     }

@@ -30,7 +30,7 @@ type Shard = HashMap<u64, CachedPage, FixedState>;
 
 /// The cached large pages, by number. Lock order: lock `clock` before modifying a shard.
 #[derive(Default)]
-pub struct LargePages {
+pub(crate) struct LargePages {
     shards: [RwLock<Shard>; SHARDS],
     clock: Mutex<Clock>,
 }
@@ -80,7 +80,7 @@ impl Clock {
 }
 
 impl LargePages {
-    pub fn get(&self, number: u64) -> Option<Arc<Page>> {
+    pub(crate) fn get(&self, number: u64) -> Option<Arc<Page>> {
         let shard = self.shard(number).read().unwrap_or_else(PoisonError::into_inner);
         let cached = shard.get(&number)?;
         cached.referenced.store(true, Ordering::Relaxed);
@@ -92,21 +92,21 @@ impl LargePages {
     }
 
     /// Returns whether exactly the page `at` is cached and dirty.
-    pub fn is_dirty(&self, at: PageRef) -> bool {
+    pub(crate) fn is_dirty(&self, at: PageRef) -> bool {
         let shard = self.shard(at.number).read().unwrap_or_else(PoisonError::into_inner);
         let cached = shard.get(&at.number);
         cached.is_some_and(|cached| cached.position.is_none() && cached.page.reference() == at)
     }
 
     /// Inserts a dirty page, and evicts clean ones in its place.
-    pub fn publish(&self, number: u64, page: Arc<Page>, limit_bytes: usize) {
+    pub(crate) fn publish(&self, number: u64, page: Arc<Page>, limit_bytes: usize) {
         let mut clock = self.clock.lock();
         self.insert(&mut clock, number, page);
         self.evict(&mut clock, limit_bytes);
     }
 
     /// Inserts a page read from disk, unless it is too large to cache.
-    pub fn install(&self, number: u64, page: Arc<Page>, limit_bytes: usize) {
+    pub(crate) fn install(&self, number: u64, page: Arc<Page>, limit_bytes: usize) {
         if page.bytes().len() <= limit_bytes / MAX_PAGE_DIVISOR {
             let (mut clock, birth) = (self.clock.lock(), page.reference().birth);
             self.insert(&mut clock, number, page);
@@ -115,12 +115,12 @@ impl LargePages {
     }
 
     /// Makes a dirty page evictable once it is on disk.
-    pub fn mark_clean(&self, number: u64, birth: u64, limit_bytes: usize) {
+    pub(crate) fn mark_clean(&self, number: u64, birth: u64, limit_bytes: usize) {
         self.admit(&mut self.clock.lock(), number, birth, limit_bytes);
     }
 
     /// Drops a page that no root contains any more.
-    pub fn remove(&self, number: u64) {
+    pub(crate) fn remove(&self, number: u64) {
         let mut clock = self.clock.lock();
         if let Some(mut cached) = self.write_shard(number).remove(&number) {
             clock.unlink(&mut cached);
@@ -129,7 +129,7 @@ impl LargePages {
 
     /// Advances the hand over `1 / divisor` of the clean pages, at most `max_pages`, and evicts those that were not
     /// read. Stops when no more than `retained_bytes` remain.
-    pub fn evict_cold(&self, divisor: usize, max_pages: usize, retained_bytes: usize) {
+    pub(crate) fn evict_cold(&self, divisor: usize, max_pages: usize, retained_bytes: usize) {
         let pages = self.clock.lock().ring.len().div_ceil(divisor).min(max_pages);
         for _ in 0..pages {
             let mut clock = self.clock.lock();
@@ -142,12 +142,12 @@ impl LargePages {
 
     /// Returns the total size of the cached clean pages.
     #[cfg(test)]
-    pub fn clean_bytes(&self) -> usize {
+    pub(crate) fn clean_bytes(&self) -> usize {
         self.clock.lock().bytes
     }
 
     /// Returns the total size of all cached pages.
-    pub fn total_bytes(&self) -> usize {
+    pub(crate) fn total_bytes(&self) -> usize {
         let clock = self.clock.lock();
         clock.bytes + clock.dirty_bytes
     }

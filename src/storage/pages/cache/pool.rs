@@ -7,13 +7,13 @@ use super::{Guard, ID_MASK};
 use crate::sync::Mutex;
 
 /// The frames and their pool. Deferred releases may keep this alive after the cache is dropped.
-pub struct FrameMemory {
+pub(crate) struct FrameMemory {
     pub frames: Frames,
     pool: Mutex<Pool>,
 }
 
 #[derive(Default)]
-pub struct Pool {
+pub(crate) struct Pool {
     /// Unused frames, taken in LIFO order.
     pub free: Vec<FrameId>,
     /// Unused blocks whose memory was returned to the OS.
@@ -32,12 +32,12 @@ pub struct Pool {
 
 impl Pool {
     /// Returns the number of frames that use memory.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.allocated as usize - self.released_blocks.len() * BLOCK_FRAMES as usize
     }
 
     /// Takes an unused frame, preferring one that is already backed by memory.
-    pub fn take(&mut self, frames: &Frames) -> FrameId {
+    pub(crate) fn take(&mut self, frames: &Frames) -> FrameId {
         if self.free.is_empty()
             && let Some(block) = self.released_blocks.pop()
         {
@@ -47,7 +47,7 @@ impl Pool {
     }
 
     /// Allocates a frame that was never used before.
-    pub fn allocate(&mut self, frames: &Frames) -> FrameId {
+    pub(crate) fn allocate(&mut self, frames: &Frames) -> FrameId {
         let id = self.allocated;
         assert!(id < ID_MASK, "the page cache exceeds 2^29 frames (2 TiB)");
         frames.ensure_mapped(id);
@@ -57,12 +57,12 @@ impl Pool {
 }
 
 impl FrameMemory {
-    pub fn new() -> FrameMemory {
+    pub(crate) fn new() -> FrameMemory {
         FrameMemory { frames: Frames::new(), pool: Mutex::default() }
     }
 
     /// Returns frames to the pool once no reader can be using them.
-    pub fn release_later(
+    pub(crate) fn release_later(
         self: &Arc<FrameMemory>,
         pool: &mut Pool,
         frames: Vec<FrameId>,
@@ -80,7 +80,7 @@ impl FrameMemory {
         });
     }
 
-    pub fn pool(&self) -> MutexGuard<'_, Pool> {
+    pub(crate) fn pool(&self) -> MutexGuard<'_, Pool> {
         self.pool.lock()
     }
 }

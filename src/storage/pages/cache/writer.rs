@@ -51,7 +51,7 @@ impl CacheWriter {
     }
 
     /// Creates a private overflow page for a value.
-    pub fn create_value(&mut self, at: PageRef, body: &[u8], guard: &Guard) {
+    pub(crate) fn create_value(&mut self, at: PageRef, body: &[u8], guard: &Guard) {
         let kind = page::PageKind::Value;
         match at.span {
             1 => self.create(kind, at, guard, |bytes| page::set_payload(bytes, body)),
@@ -60,7 +60,7 @@ impl CacheWriter {
     }
 
     /// Creates a private copy of a committed page.
-    pub fn create_copy(&mut self, from: &[u8], at: PageRef, guard: &Guard) -> &mut [u8] {
+    pub(crate) fn create_copy(&mut self, from: &[u8], at: PageRef, guard: &Guard) -> &mut [u8] {
         debug_assert_eq!(from.len(), at.len_bytes());
         let bytes: &mut [u8] = if at.span > 1 {
             let copy = Page::from_verified(from.to_vec());
@@ -96,7 +96,7 @@ impl CacheWriter {
     ///
     /// # Panics
     /// If there is no such page.
-    pub fn private_bytes(&self, at: PageRef) -> &[u8] {
+    pub(crate) fn private_bytes(&self, at: PageRef) -> &[u8] {
         if at.span > 1 { self.large[&at.number].bytes() } else { self.private_frame_bytes(at) }
     }
 
@@ -108,7 +108,7 @@ impl CacheWriter {
     }
 
     /// Returns the bytes of a private page for writing. Panics as [`CacheWriter::private`] does.
-    pub fn private_mut(&mut self, at: PageRef) -> &mut [u8] {
+    pub(crate) fn private_mut(&mut self, at: PageRef) -> &mut [u8] {
         if at.span > 1 {
             let page = self.large.get_mut(&at.number).expect("private pages are always cached");
             return page.bytes_mut();
@@ -119,7 +119,7 @@ impl CacheWriter {
     }
 
     /// Drops a private page and returns whether it existed.
-    pub fn drop_private(&mut self, at: PageRef) -> bool {
+    pub(crate) fn drop_private(&mut self, at: PageRef) -> bool {
         if at.span > 1 {
             return self.take_large(at).is_some();
         }
@@ -165,7 +165,7 @@ impl CacheWriter {
 
     /// Evicts a public page that belongs only to older roots, unless it is dirty. Readers of those roots reload it from
     /// disk.
-    pub fn evict_if_clean(&mut self, at: PageRef) {
+    pub(crate) fn evict_if_clean(&mut self, at: PageRef) {
         if at.span == 1
             && let Some(slot) = self.cache.table.get(at.number as usize)
             && slot.load(Ordering::Relaxed) & DIRTY == 0
@@ -182,7 +182,7 @@ impl CacheWriter {
     }
 
     /// Schedules the deferred release of the frames of dropped pages. Called after each commit.
-    pub fn release_retired(&mut self, guard: &Guard) {
+    pub(crate) fn release_retired(&mut self, guard: &Guard) {
         if !self.retired.is_empty() {
             let retired = std::mem::take(&mut self.retired);
             self.retired.reserve(retired.len());
@@ -194,7 +194,7 @@ impl CacheWriter {
 
     /// Runs one step of returning cold memory to the OS ([`super::cold`]). First returns the writer's spare and retired
     /// frames to the pool, because a block is released only if all of its frames are free.
-    pub fn release_cold_memory(&mut self) {
+    pub(crate) fn release_cold_memory(&mut self) {
         self.release_retired(&pin());
         self.cache.memory.pool().free.append(&mut self.spare);
         self.sweep.step(&self.cache);

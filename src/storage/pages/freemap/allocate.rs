@@ -16,7 +16,7 @@ impl Freemap {
 
     /// Returns the page at which [`Freemap::allocate`] would allocate `span` pages, or `None` if it would extend the
     /// file.
-    pub fn peek_allocation(
+    pub(crate) fn peek_allocation(
         &mut self,
         span: u32,
         source: &impl MapPages,
@@ -29,7 +29,7 @@ impl Freemap {
     }
 
     /// Restarts the sweep, releases all claimed regions, and turns the pages in `recently_freed` into ordinary free pages.
-    pub fn restart_sweep(&mut self) {
+    pub(crate) fn restart_sweep(&mut self) {
         for number in std::mem::take(&mut self.recently_freed) {
             let (group, at) = locate(number);
             self.groups[group].mark_free(at..at + 1);

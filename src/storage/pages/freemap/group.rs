@@ -20,17 +20,17 @@ use crate::storage::pages::meta::META_PAGES;
 use crate::storage::pages::page::{HEADER_BYTES, PAGE_BYTES, PageRef};
 
 /// A map page carries one bit for each page of its group and nothing else.
-pub const PAYLOAD_BYTES: usize = PAGE_BYTES - HEADER_BYTES;
+pub(crate) const PAYLOAD_BYTES: usize = PAGE_BYTES - HEADER_BYTES;
 
 const WORDS: usize = PAYLOAD_BYTES / 8;
 
 /// Pages in a group: 32,512, or 127 MiB of the file.
-pub const GROUP_PAGES: u64 = WORDS as u64 * 64;
+pub(crate) const GROUP_PAGES: u64 = WORDS as u64 * 64;
 
 type Words = [u64; WORDS];
 
 /// A group of pages. Its methods identify pages by their index in the group.
-pub struct Group {
+pub(crate) struct Group {
     /// Number of its first page.
     first: u64,
     /// `None` until the group is loaded from disk.
@@ -53,24 +53,24 @@ struct Bits {
 
 impl Group {
     /// Creates a group beyond the end of the file, with no free or live pages.
-    pub fn beyond_end(first: u64) -> Group {
+    pub(crate) fn beyond_end(first: u64) -> Group {
         let bits = Some(Box::new(Bits { live: [0; WORDS], taken: [!0; WORDS] }));
         Group { first, bits, free: 0, live: 0, longest_run: 0, page: None, changed: false }
     }
 
     /// Creates an unloaded group that is stored in `page`, in a file of `end` pages.
-    pub fn on_disk(first: u64, end: u64, page: PageRef, free: u32) -> Group {
+    pub(crate) fn on_disk(first: u64, end: u64, page: PageRef, free: u32) -> Group {
         let live = pages_below(first, end) - free;
         let page = Some(page);
         Group { first, bits: None, free, live, longest_run: free, page, changed: false }
     }
 
-    pub fn is_loaded(&self) -> bool {
+    pub(crate) fn is_loaded(&self) -> bool {
         self.bits.is_some()
     }
 
     /// Validates and loads the payload of the group's map page.
-    pub fn load(&mut self, payload: &[u8], end: u64) -> Result<(), String> {
+    pub(crate) fn load(&mut self, payload: &[u8], end: u64) -> Result<(), String> {
         if payload.len() != PAYLOAD_BYTES {
             return Err(format!("{} bytes instead of {PAYLOAD_BYTES} for a group", payload.len()));
         }
@@ -104,31 +104,31 @@ impl Group {
     }
 
     /// Returns the payload for the group's map page.
-    pub fn payload(&self) -> Vec<u8> {
+    pub(crate) fn payload(&self) -> Vec<u8> {
         self.bits().live.iter().flat_map(|word| word.to_le_bytes()).collect()
     }
 
     /// Returns the number of pages that may be allocated.
-    pub fn free(&self) -> u32 {
+    pub(crate) fn free(&self) -> u32 {
         self.free
     }
 
-    pub fn has_live(&self) -> bool {
+    pub(crate) fn has_live(&self) -> bool {
         self.live > 0
     }
 
     /// Returns the number of the group's pages within the file that are not live.
-    pub fn free_on_disk(&self, end: u64) -> u32 {
+    pub(crate) fn free_on_disk(&self, end: u64) -> u32 {
         pages_below(self.first, end) - self.live
     }
 
     /// Returns whether the group may have a free run of `pages`.
-    pub fn may_have_run(&self, pages: u32) -> bool {
+    pub(crate) fn may_have_run(&self, pages: u32) -> bool {
         self.longest_run >= pages
     }
 
     /// Marks free pages as live.
-    pub fn mark_allocated(&mut self, range: Range<u32>) {
+    pub(crate) fn mark_allocated(&mut self, range: Range<u32>) {
         let bits = self.bits_mut();
         let was_free = set(&mut bits.taken, &range) & set(&mut bits.live, &range);
         assert!(was_free, "page {} is allocated twice", self.page_number(range.start));
@@ -138,7 +138,7 @@ impl Group {
     }
 
     /// Marks dead pages as live.
-    pub fn mark_live(&mut self, range: Range<u32>) {
+    pub(crate) fn mark_live(&mut self, range: Range<u32>) {
         let was_dead = set(&mut self.bits_mut().live, &range);
         assert!(was_dead, "page {} is already live", self.page_number(range.start));
         self.live += range.len() as u32;
@@ -146,7 +146,7 @@ impl Group {
     }
 
     /// Marks live pages as dead.
-    pub fn mark_dead(&mut self, range: Range<u32>) {
+    pub(crate) fn mark_dead(&mut self, range: Range<u32>) {
         let was_live = clear(&mut self.bits_mut().live, &range);
         assert!(was_live, "page {} is freed twice", self.page_number(range.start));
         self.live -= range.len() as u32;
@@ -154,7 +154,7 @@ impl Group {
     }
 
     /// Marks dead pages as free.
-    pub fn mark_free(&mut self, range: Range<u32>) {
+    pub(crate) fn mark_free(&mut self, range: Range<u32>) {
         let was_dead = clear(&mut self.bits_mut().taken, &range);
         assert!(was_dead, "page {} is freed twice", self.page_number(range.start));
         self.free += range.len() as u32;
@@ -162,7 +162,7 @@ impl Group {
     }
 
     /// Marks free pages as beyond the end of the file.
-    pub fn mark_beyond_end(&mut self, range: Range<u32>) {
+    pub(crate) fn mark_beyond_end(&mut self, range: Range<u32>) {
         let was_free = set(&mut self.bits_mut().taken, &range);
         assert!(was_free, "page {} is truncated while in use", self.page_number(range.start));
         self.free -= range.len() as u32;
@@ -170,23 +170,23 @@ impl Group {
         self.changed |= self.live == 0 && self.page.is_some();
     }
 
-    pub fn is_live(&self, range: Range<u32>) -> bool {
+    pub(crate) fn is_live(&self, range: Range<u32>) -> bool {
         masks(&range).all(|(word, mask)| self.bits().live[word] & mask == mask)
     }
 
     /// Returns a bit for each free page of the 64 from `first`, which must be a multiple of 64.
-    pub fn free_mask(&self, first: u32) -> u64 {
+    pub(crate) fn free_mask(&self, first: u32) -> u64 {
         !self.bits().taken[first as usize / 64]
     }
 
     /// Returns the first free page at or after `from`.
-    pub fn find_page(&self, from: u32) -> Option<u32> {
+    pub(crate) fn find_page(&self, from: u32) -> Option<u32> {
         next_bit(&self.bits().taken, from, false)
     }
 
     /// Returns the start of the first free run of at least `pages`. If there is none, records the length of the longest
     /// run.
-    pub fn find_run(&mut self, pages: u32) -> Option<u32> {
+    pub(crate) fn find_run(&mut self, pages: u32) -> Option<u32> {
         let mut longest_run = 0;
         for run in self.runs() {
             if run.len() >= pages as usize {
@@ -199,7 +199,7 @@ impl Group {
     }
 
     /// Returns all free runs.
-    pub fn runs(&self) -> impl Iterator<Item = Range<u32>> {
+    pub(crate) fn runs(&self) -> impl Iterator<Item = Range<u32>> {
         let taken = &self.bits().taken;
         let mut at = 0;
         std::iter::from_fn(move || {
@@ -210,7 +210,7 @@ impl Group {
     }
 
     /// Returns the start of the free run that ends just before `below`.
-    pub fn free_run_start(&self, below: u32) -> u32 {
+    pub(crate) fn free_run_start(&self, below: u32) -> u32 {
         let taken = &self.bits().taken;
         masks(&(0..below))
             .rev()
@@ -232,7 +232,7 @@ impl Group {
 }
 
 /// Returns how many pages of the group that starts at `first` are within a file of `end` pages.
-pub fn pages_below(first: u64, end: u64) -> u32 {
+pub(crate) fn pages_below(first: u64, end: u64) -> u32 {
     end.saturating_sub(first).min(GROUP_PAGES) as u32
 }
 

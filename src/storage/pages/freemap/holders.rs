@@ -19,7 +19,7 @@ use crate::storage::pages::page::{PageRef, TxnId};
 
 /// The roots that are held, oldest first.
 #[derive(Default)]
-pub struct Holders {
+pub(crate) struct Holders {
     roots: Vec<Holder>,
     held_pages: u64,
 }
@@ -33,7 +33,7 @@ struct Holder {
 }
 
 impl Holders {
-    pub fn hold(&mut self, txn: TxnId) {
+    pub(crate) fn hold(&mut self, txn: TxnId) {
         match self.roots.binary_search_by_key(&txn, |root| root.txn) {
             Ok(at) => self.roots[at].holds += 1,
             Err(at) => self.roots.insert(at, Holder { txn, holds: 1, held: Vec::new() }),
@@ -41,7 +41,7 @@ impl Holders {
     }
 
     /// Releases one hold on root `txn`, and returns the pages that are no longer held.
-    pub fn release(&mut self, txn: TxnId) -> Vec<PageRef> {
+    pub(crate) fn release(&mut self, txn: TxnId) -> Vec<PageRef> {
         let at = self.roots.binary_search_by_key(&txn, |root| root.txn);
         let at = at.unwrap_or_else(|_| panic!("root {txn} is released but not held"));
         self.roots[at].holds -= 1;
@@ -56,7 +56,7 @@ impl Holders {
 
     /// Attaches `page` to the newest holder older than transaction `death` if that root contains it, and returns
     /// whether it did. No holder from `death` on may contain the page.
-    pub fn try_attach(&mut self, page: PageRef, death: TxnId) -> bool {
+    pub(crate) fn try_attach(&mut self, page: PageRef, death: TxnId) -> bool {
         let below = self.roots.partition_point(|root| root.txn < death);
         match self.roots[..below].last_mut() {
             Some(root) if root.txn >= page.birth => {
@@ -68,11 +68,11 @@ impl Holders {
         }
     }
 
-    pub fn held_pages(&self) -> u64 {
+    pub(crate) fn held_pages(&self) -> u64 {
         self.held_pages
     }
 
-    pub fn held(&self) -> impl Iterator<Item = PageRef> {
+    pub(crate) fn held(&self) -> impl Iterator<Item = PageRef> {
         self.roots.iter().flat_map(|root| root.held.iter().copied())
     }
 }

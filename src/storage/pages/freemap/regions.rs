@@ -32,7 +32,7 @@ const MIN_FREE_TO_LOAD: u32 = GROUP_PAGES as u32 / 16;
 
 /// Pages that are kept together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PageClass {
+pub(crate) enum PageClass {
     /// Nodes that any write may replace.
     Nodes,
     /// Nodes that are freed in the order in which they were written.
@@ -86,12 +86,12 @@ struct Claim {
 }
 
 impl Claims {
-    pub fn is_claimed(&self, number: u64) -> bool {
+    pub(crate) fn is_claimed(&self, number: u64) -> bool {
         self.by_region.get((number / REGION_PAGES) as usize).is_some_and(Option::is_some)
     }
 
     /// Records that pages have become free. If their region is going to be written, they are reused first.
-    pub fn note_free(&mut self, number: u64, span: u32) {
+    pub(crate) fn note_free(&mut self, number: u64, span: u32) {
         let region = number / REGION_PAGES;
         let Some(Some(claim)) = self.by_region.get_mut(region as usize) else {
             self.freed_pages += u64::from(span);
@@ -111,7 +111,7 @@ impl Claims {
 
 impl Freemap {
     /// Works like [`Freemap::allocate`], but places the pages near the others of `class` if it can.
-    pub fn allocate_in(
+    pub(crate) fn allocate_in(
         &mut self,
         class: PageClass,
         span: u32,
@@ -225,7 +225,7 @@ impl Freemap {
     }
 
     /// Returns the pages that are free now, as far as the map is loaded.
-    pub fn free_set(&self) -> FreeSet {
+    pub(crate) fn free_set(&self) -> FreeSet {
         let masks = (0..self.end.div_ceil(REGION_PAGES)).map(|region| {
             let is_loaded = self.groups[locate(region * REGION_PAGES).0].is_loaded();
             if is_loaded { self.free_mask(region) } else { 0 }
@@ -235,10 +235,10 @@ impl Freemap {
 }
 
 /// A copy of the free pages, at 32 KiB per GiB of file.
-pub struct FreeSet(Vec<u64>);
+pub(crate) struct FreeSet(Vec<u64>);
 
 impl FreeSet {
-    pub fn contains(&self, number: u64) -> bool {
+    pub(crate) fn contains(&self, number: u64) -> bool {
         let mask = self.0.get((number / REGION_PAGES) as usize);
         mask.is_some_and(|mask| mask >> (number % REGION_PAGES) & 1 == 1)
     }

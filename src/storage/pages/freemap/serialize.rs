@@ -30,14 +30,14 @@ pub struct SerializedMap {
 }
 
 /// The state needed to undo a serialization.
-pub struct Undo {
+pub(crate) struct Undo {
     /// The parts of the map that were replaced, with their previous pages.
     before: Vec<(MapPart, Option<PageRef>)>,
     serialized_end: u64,
 }
 
 impl Undo {
-    pub fn superseded(&self) -> impl Iterator<Item = PageRef> {
+    pub(crate) fn superseded(&self) -> impl Iterator<Item = PageRef> {
         self.before.iter().filter_map(|&(_, page)| page)
     }
 }
@@ -51,7 +51,7 @@ enum MapPart {
 
 impl Freemap {
     /// Decodes the map root `at` for a file of `end` pages.
-    pub fn decode_root(at: PageRef, payload: &[u8], end: u64) -> Result<Freemap, String> {
+    pub(crate) fn decode_root(at: PageRef, payload: &[u8], end: u64) -> Result<Freemap, String> {
         let count = end.div_ceil(GROUP_PAGES);
         if payload.len() as u64 != count * ENTRY_BYTES as u64 {
             return Err(format!("{} bytes for the {count} groups of {end} pages", payload.len()));
@@ -106,7 +106,7 @@ impl Freemap {
     }
 
     /// Records that the last serialized map is durable, and frees the pages that it replaced.
-    pub fn commit_serialized(&mut self) {
+    pub(crate) fn commit_serialized(&mut self) {
         for page in self.take_undo().superseded() {
             self.mark_free(page);
         }
@@ -120,7 +120,7 @@ impl Freemap {
     }
 
     /// Undoes the last serialization, whose map was not written. The previous map is the newest again.
-    pub fn abort_serialized(&mut self) {
+    pub(crate) fn abort_serialized(&mut self) {
         let undo = self.take_undo();
         self.serialized_end = undo.serialized_end;
         for (part, before) in undo.before {

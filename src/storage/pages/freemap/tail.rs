@@ -8,7 +8,7 @@ use crate::storage::pages::page::PageRef;
 
 impl Freemap {
     /// Moves the end of the file down to the start of the free tail.
-    pub fn truncate_tail(&mut self) {
+    pub(crate) fn truncate_tail(&mut self) {
         let start = self.tail_start(self.recently_freed_pages());
         let is_in_tail = |number: &mut u64| *number >= start;
         for number in self.recently_freed.extract_if(.., is_in_tail) {
@@ -27,7 +27,7 @@ impl Freemap {
     /// Returns the number of pages that [`Freemap::truncate_tail`] removes, either now or once the next serialization
     /// has moved the map's own pages out of the tail. Serialization moves the map's pages whenever this number is not
     /// zero.
-    pub fn tail_pages(&self) -> u64 {
+    pub(crate) fn tail_pages(&self) -> u64 {
         let start = self.movable_tail_start();
         let in_tail = self.newest_map_pages().filter(|page| page.number >= start);
         self.end - start - in_tail.map(|page| u64::from(page.span)).sum::<u64>()

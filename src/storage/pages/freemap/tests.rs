@@ -11,7 +11,7 @@ use super::*;
 
 /// A fake disk with the last map page written to each page number. It counts reads and can fail them.
 #[derive(Default)]
-pub struct FakeMapPages {
+pub(crate) struct FakeMapPages {
     pub written: BTreeMap<u64, (PageRef, Vec<u8>)>,
     pub reads: Cell<u32>,
     pub fails_at: Cell<Option<u32>>,
@@ -38,14 +38,14 @@ impl MapPages for FakeMapPages {
 }
 
 impl FakeMapPages {
-    pub fn write(&mut self, serialized: &SerializedMap) {
+    pub(crate) fn write(&mut self, serialized: &SerializedMap) {
         for (page, payload) in serialized.pages.iter().chain(&serialized.root) {
             self.written.insert(page.number, (*page, payload.clone()));
         }
     }
 
     /// Opens a map that was written here.
-    pub fn open(&self, root: PageRef, end: u64) -> Freemap {
+    pub(crate) fn open(&self, root: PageRef, end: u64) -> Freemap {
         Freemap::decode_root(root, &self.payload(root).unwrap(), end).unwrap()
     }
 }

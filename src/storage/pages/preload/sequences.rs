@@ -20,7 +20,7 @@ struct Sequence {
 
 impl Sequences {
     /// Records a read in `region`, and returns whether it is the first there that continues a sequence.
-    pub fn record(&mut self, region: u64, at: PageRef) -> bool {
+    pub(crate) fn record(&mut self, region: u64, at: PageRef) -> bool {
         let slot = |region: u64| region as usize % SLOTS;
         let continues = [region, region.wrapping_sub(1)].into_iter().any(|region| {
             let end = self.0[slot(region)].end;

@@ -29,12 +29,12 @@ pub(super) struct Output<'a> {
 }
 
 impl Output<'_> {
-    pub fn new(checkpoint: &Checkpoint) -> Output<'_> {
+    pub(crate) fn new(checkpoint: &Checkpoint) -> Output<'_> {
         let (slice, write_back_time) = Default::default();
         Output { checkpoint, slice, unsynced_bytes: 0, write_back_time, is_sync_cheap: false }
     }
 
-    pub fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
+    pub(crate) fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
         let pager = &self.checkpoint.pager;
         let max_bytes = knobs::get().checkpoint_chunk_bytes.unwrap_or(MAX_REQUEST_BYTES as usize);
         for (offset, bytes) in (offset..).step_by(max_bytes).zip(bytes.chunks(max_bytes)) {
@@ -56,7 +56,7 @@ impl Output<'_> {
     }
 
     /// Makes all writes durable.
-    pub fn sync(&mut self) -> Result<(), StorageError> {
+    pub(crate) fn sync(&mut self) -> Result<(), StorageError> {
         self.write_back()?;
         let (device, sync) =
             (self.checkpoint.pager.device(), || self.checkpoint.sync("sync the pages"));

@@ -38,7 +38,7 @@ const MIN_SAVING_DIVISOR: usize = 8;
 
 /// The limits of a walk.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub(crate) struct Limits {
     /// Pages beyond this page number are relocated below it.
     pub target: u64,
     /// Merged leaves may be allocated up to this page number.
@@ -50,7 +50,7 @@ pub struct Limits {
 }
 
 /// A walk over one tree, or over several in sequence.
-pub struct Walk {
+pub(crate) struct Walk {
     limits: Limits,
     read_pages: u64,
     /// The key at which to resume; `None` when the tree is finished.
@@ -61,13 +61,13 @@ pub struct Walk {
 }
 
 impl Walk {
-    pub fn new(limits: Limits) -> Walk {
+    pub(crate) fn new(limits: Limits) -> Walk {
         Walk { limits, read_pages: 0, resume_key: None, is_blocked: false, is_stopped: false }
     }
 
     /// Processes one window of leaves of `tree`, starting at the leaf for `from`. Returns whether the walk can continue
     /// within its budget.
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         draft: &mut Draft,
         tree: &mut Tree,

@@ -3,9 +3,9 @@
 use super::{TestRequest, populated_server};
 use crate::http::contract::authorization;
 use crate::http::contract::server::{Reply, Server};
-use conuredb::actors::messages::RequestError;
+use conure_base::config::{Limits, Timeouts};
+use conure_node::actors::messages::RequestError;
 use conuredb::api::access::Role;
-use conuredb::config::{Limits, Timeouts};
 use conuredb::env::{Locality, Machine};
 use conuredb::http::HttpOptions;
 use conuredb::types::{LeaseId, LeaseLimit, ModifyRefusal, NotOwner, Outcome};

@@ -5,13 +5,13 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
-use conuredb::actors::raft::context::{USUAL_CHECKPOINT_BYTES, USUAL_CHECKPOINT_ENTRIES};
-use conuredb::actors::raft::types::ENVELOPE_BYTES;
-use conuredb::codec::{self, CodecError};
-use conuredb::storage::error::StorageError;
-use conuredb::storage::kv::{Entry, Kv, KvReader, KvSnapshot, Payload};
-use conuredb::storage::store::checkpoint::{Checkpoint, CheckpointDone};
-use conuredb::storage::store::compact::CompactProgress;
+use conure_node::actors::raft::context::{USUAL_CHECKPOINT_BYTES, USUAL_CHECKPOINT_ENTRIES};
+use conure_node::actors::raft::types::ENVELOPE_BYTES;
+use conure_storage::codec::{self, CodecError};
+use conure_storage::storage::error::StorageError;
+use conure_storage::storage::kv::{Entry, Kv, KvReader, KvSnapshot, Payload};
+use conure_storage::storage::store::checkpoint::{Checkpoint, CheckpointDone};
+use conure_storage::storage::store::compact::CompactProgress;
 use conuredb::types::{Command, Condition, Key, KeyRange, Lifetime, LogId, Operation};
 
 use super::{convert_to_records, disk, store_options};

@@ -1,6 +1,6 @@
 //! A location that is down or slow while the leader changes or purges its log. The backup must continue without a gap.
 
-use conuredb::actors::messages::archive::Target;
+use conure_node::actors::messages::archive::Target;
 use conuredb::types::{Condition, Lifetime, Operation};
 use tokio::time::{Duration, sleep};
 

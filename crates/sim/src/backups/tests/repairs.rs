@@ -1,6 +1,6 @@
 //! Objects that cannot be read for a while. Every revision must be restorable afterwards.
 
-use conuredb::actors::messages::archive::Target;
+use conure_node::actors::messages::archive::Target;
 use futures_util::future::join;
 use tokio::time::{Duration, sleep};
 

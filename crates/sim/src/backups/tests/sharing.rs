@@ -1,6 +1,6 @@
 //! Two clusters write to one location.
 
-use conuredb::actors::messages::archive::Target;
+use conure_node::actors::messages::archive::Target;
 use tokio::time::{Duration, sleep};
 
 use super::{one_node, script};

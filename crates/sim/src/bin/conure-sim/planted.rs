@@ -26,7 +26,7 @@ mod built {
     use std::time::Instant;
     use std::{fs, io};
 
-    use conuredb::planted_bugs::PlantedBug;
+    use conure_storage::planted_bugs::PlantedBug;
 
     use crate::cli::{PlantedArgs, Selection};
     use crate::failure::fails;
@@ -87,7 +87,8 @@ mod built {
     /// Reads the seeds by the names of their bugs. A missing file has none.
     #[allow(clippy::disallowed_methods, reason = "the file is not part of a simulation")]
     fn read_seeds(path: &Path) -> io::Result<BTreeMap<String, u64>> {
-        let parse = |bytes: Vec<u8>| Ok(serde_json::from_slice(conuredb::text::strip_bom(&bytes))?);
+        let parse =
+            |bytes: Vec<u8>| Ok(serde_json::from_slice(conure_storage::text::strip_bom(&bytes))?);
         match fs::read(path).and_then(parse) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeMap::new()),
             Err(error) => Err(io::Error::other(format!(
@@ -170,7 +171,7 @@ mod built {
 
     /// Plants a bug in this thread. Fails if the name is unknown.
     pub fn plant_by_name(name: &str) -> io::Result<()> {
-        conuredb::planted_bugs::plant(Some(find_bug(name)?));
+        conure_storage::planted_bugs::plant(Some(find_bug(name)?));
         Ok(())
     }
 }

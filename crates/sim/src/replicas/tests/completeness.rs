@@ -1,6 +1,6 @@
 //! A node neither leaves with writes that only it has, nor passes for complete without the writes of the others.
 
-use conuredb::actors::messages::replica::Leave;
+use conure_node::actors::messages::replica::Leave;
 
 use super::*;
 use crate::grpc::Caller;

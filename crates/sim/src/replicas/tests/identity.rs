@@ -1,6 +1,6 @@
 //! Store IDs, seeds with several addresses, and nodes that change their address.
 
-use conuredb::actors::messages::replica::Leave;
+use conure_node::actors::messages::replica::Leave;
 
 use super::*;
 

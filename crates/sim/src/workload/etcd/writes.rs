@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use conuredb::actors::messages::RequestError;
+use conure_node::actors::messages::RequestError;
 use conuredb::etcd::proto::{
     DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse,
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest, LeaseRevokeResponse,

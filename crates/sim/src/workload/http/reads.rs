@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use conuredb::storage::kv::Change;
+use conure_storage::storage::kv::Change;
 use conuredb::types::Revision;
 use serde_json::{Value, json};
 

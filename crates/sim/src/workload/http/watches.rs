@@ -3,7 +3,7 @@
 //! The events between two IDs must be exactly the model's changes. With `initial=true`, the keys before `synced` must be
 //! its state.
 
-use conuredb::storage::kv::Change;
+use conure_storage::storage::kv::Change;
 use conuredb::types::Revision;
 use serde_json::{Value, json};
 use tokio::time::timeout;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use conure_simulation::client as clients;
 use conure_simulation::world::World;
+use conure_storage::storage::disk::{Calls, Fault, MemDisk};
 use conuredb::api::health::Severity::{self, Notice, Warning};
-use conuredb::storage::disk::{Calls, Fault, MemDisk};
 use tokio::time::sleep;
 
 use super::conditions::{Condition, Site};

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use conure_base::config::Config;
+use conure_node::actors::backup::BackupOptions;
+use conure_node::actors::node::{NextStart, Protection, Secret};
 use conure_simulation::backups::bucket::Bucket;
 use conure_simulation::client as clients;
 use conure_simulation::world::World;
-use conuredb::actors::backup::BackupOptions;
-use conuredb::actors::node::{NextStart, Protection, Secret};
-use conuredb::config::Config;
+use conure_storage::storage::encryption::Keyring;
+use conure_storage::storage::kv;
 use conuredb::env::Clock;
-use conuredb::storage::encryption::Keyring;
-use conuredb::storage::kv;
 use conuredb::types::{Alarm, AlarmKind, Operation};
 use tokio::time::{Instant, sleep};
 

@@ -23,7 +23,6 @@ pub struct UnsafeRestart<'a> {
     pub problem: Option<&'a HealthProblem>,
 }
 
-#[doc(hidden)]
 impl ClusterHealth {
     /// Returns the size of a group among `members` in which all can connect to each other. It may miss a larger one.
     ///

@@ -21,7 +21,7 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Admin {
     /// Connects to `address` and returns the identity of the node there.
-    pub async fn fetch_peer_info(&self, address: &str) -> Result<PeerInfo, RequestError> {
+    pub(crate) async fn fetch_peer_info(&self, address: &str) -> Result<PeerInfo, RequestError> {
         Ok(self.fetch_peer(address).await?.0)
     }
 
@@ -55,7 +55,7 @@ impl Admin {
 
     /// Probes a member's claimed new address and records it if a node of this cluster responds. Used while there is no
     /// leader, since members that have moved may be needed to elect one.
-    pub async fn probe_new_address(&self, address: &str) {
+    pub(crate) async fn probe_new_address(&self, address: &str) {
         let own = self.context.identity.borrow().cluster_id;
         if let Ok(info) = self.fetch_peer_info(address).await
             && info.cluster_id == own
@@ -67,7 +67,7 @@ impl Admin {
 
     /// Prompts a member to connect to this leader, and returns whether it has. The prompt is a membership query about
     /// this node, which a follower forwards to its leader.
-    pub async fn prompt_to_connect(&self, member: &Member) -> bool {
+    pub(crate) async fn prompt_to_connect(&self, member: &Member) -> bool {
         let request = Request::Standing { node_id: self.context.own_id() };
         // Only the resulting connection matters, not the response.
         let _ = self.send_to_member(member, &request, RPC_TIMEOUT).await;
@@ -75,7 +75,7 @@ impl Admin {
     }
 
     /// Checks that this node can reach its leader, unless that has already been confirmed.
-    pub async fn check_leader_reachable(&self) {
+    pub(crate) async fn check_leader_reachable(&self) {
         let (context, own) = (&self.context, self.context.own_id());
         let leader = context.raft().ok().and_then(|raft| context.leader(&raft));
         let Some((leader, node)) = leader.filter(|(leader, _)| *leader != own) else { return };
@@ -110,7 +110,7 @@ impl Admin {
 
     /// Invites the node at `address` into this cluster, optionally replacing a corrupt incarnation. Returns the
     /// incarnation with which it joins.
-    pub async fn invite(
+    pub(crate) async fn invite(
         &self,
         address: &str,
         cluster_id: ClusterId,
@@ -177,7 +177,7 @@ impl Admin {
     }
 
     /// Forwards a request to the leader.
-    pub async fn forward_to_leader(
+    pub(crate) async fn forward_to_leader(
         &self,
         request: Request,
         timeout: Duration,
@@ -200,7 +200,11 @@ impl Admin {
     }
 
     /// Sends a join request to each of the other members in turn until one succeeds.
-    pub async fn ask_to_join(&self, members: &[Member], join: &Join) -> Result<(), RequestError> {
+    pub(crate) async fn ask_to_join(
+        &self,
+        members: &[Member],
+        join: &Join,
+    ) -> Result<(), RequestError> {
         let (own, timeout) = (self.context.own_id(), Admin::inner_timeout(join.timeout));
         let request = Request::Join(Join { timeout, ..join.clone() });
         let mut refusal = RequestError::NoLeader { reason: "there is no other member".into() };
@@ -217,7 +221,7 @@ impl Admin {
 
     /// Has a member drain, and waits until its clients have left. Returns whether that took any time. A member that does not
     /// respond cannot serve them either.
-    pub(crate) async fn drain(&self, member: &Member, deadline: Instant) -> bool {
+    pub async fn drain(&self, member: &Member, deadline: Instant) -> bool {
         let responds = |peer: &Peer| {
             peer.member.node_id == member.node_id && peer.silent_for <= self.response_timeout()
         };
@@ -238,7 +242,7 @@ impl Admin {
     }
 
     /// Notifies a node of its removal. If it is down, it finds out later through `query_own_membership`.
-    pub async fn notify_removed(&self, member: &Member) {
+    pub(crate) async fn notify_removed(&self, member: &Member) {
         let request = Request::Removed { node_id: member.node_id };
         if let Err(error) = self.send_to_member(member, &request, RPC_TIMEOUT).await {
             log::info!("failed to notify {} of its removal: {error}", member.name);
@@ -247,7 +251,7 @@ impl Admin {
 
     /// Queries the other members, which forward to the leader, for whether this node is still a member. Returns
     /// `NotMember` only on the authority of a confirmed leader.
-    pub async fn query_own_membership(&self) -> MemberStanding {
+    pub(crate) async fn query_own_membership(&self) -> MemberStanding {
         let own = self.context.own_id();
         for member in self.known_members() {
             if member.node_id == own {

@@ -10,21 +10,21 @@ use crate::types::{Access, ClusterId, NodeId, ROOT};
 
 impl Admin {
     /// Returns the id of this node's current incarnation.
-    pub(crate) fn own_id(&self) -> NodeId {
+    pub fn own_id(&self) -> NodeId {
         self.context.own_id()
     }
 
-    pub(crate) fn cluster_id(&self) -> ClusterId {
+    pub fn cluster_id(&self) -> ClusterId {
         self.context.identity.borrow().cluster_id
     }
 
     /// Returns the members according to Raft, or none if it is not running.
-    pub(crate) fn members(&self) -> Vec<Member> {
+    pub fn members(&self) -> Vec<Member> {
         self.context.members().members
     }
 
     /// Returns whether this node has bootstrapped a cluster or was invited to one.
-    pub(crate) fn has_cluster(&self) -> bool {
+    pub fn has_cluster(&self) -> bool {
         self.cluster_id().is_some()
     }
 
@@ -51,7 +51,7 @@ impl Admin {
             || state.access().map_or(true, has_accounts)
     }
 
-    pub(crate) fn uptime(&self) -> Duration {
+    pub fn uptime(&self) -> Duration {
         self.context.started.elapsed()
     }
 
@@ -65,7 +65,7 @@ impl Admin {
     }
 
     /// Returns whether this node is about to start Raft, or Raft has not reported its members yet.
-    pub(crate) fn is_starting(&self) -> bool {
+    pub fn is_starting(&self) -> bool {
         self.has_cluster() && self.context.takes_part() && self.members().is_empty()
     }
 }

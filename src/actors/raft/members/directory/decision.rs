@@ -59,7 +59,7 @@ pub enum Fault {
 }
 
 /// Decides what a node does with its directories. `is_replaceable` tells whether other members could supply the data.
-pub(crate) fn decide(contents: &Contents, is_replaceable: impl FnOnce() -> bool) -> Decision {
+pub fn decide(contents: &Contents, is_replaceable: impl FnOnce() -> bool) -> Decision {
     let Contents { standing, has_cluster, has_run, log, store } = contents;
     let has_entries = matches!(log, Part::Foreign | Part::Intact(LogState { last: Some(_), .. }))
         || matches!(store, Part::Foreign | Part::Intact(Some(_)));

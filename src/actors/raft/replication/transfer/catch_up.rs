@@ -54,7 +54,7 @@ pub(super) struct CatchUp<'a> {
 }
 
 impl<'a> CatchUp<'a> {
-    pub fn new(
+    pub(crate) fn new(
         client: &'a PeerClient,
         vote: Vote,
         pace: Pace,
@@ -76,7 +76,7 @@ impl<'a> CatchUp<'a> {
     }
 
     /// Runs until the member has durably stored everything up to the target, or has a higher vote.
-    pub async fn run(mut self) -> Result<Reply, SendError> {
+    pub(crate) async fn run(mut self) -> Result<Reply, SendError> {
         loop {
             match self.step().await {
                 Ok(Some(reply)) => {

@@ -56,7 +56,7 @@ impl Sources {
 
 impl Source {
     /// Starts sending a snapshot that the receiver has accepted, in place of any other to the same member.
-    pub fn spawn(self) -> Results {
+    pub(crate) fn spawn(self) -> Results {
         let ((stop, stopped), (sender, results)) = (oneshot::channel(), mpsc::channel(2));
         self.peers.snapshot_sources.0.lock().insert(self.target, (self.transfer, stop));
         self.peers.dialer().spawner.clone().spawn(async move {

@@ -66,7 +66,7 @@ pub(super) struct Recorded {
 
 impl SyncState {
     /// Returns the query that is due, if any.
-    pub fn next_query(&mut self, check: &Check) -> Option<Query> {
+    pub(crate) fn next_query(&mut self, check: &Check) -> Option<Query> {
         self.first_synchronized_ms = self.first_synchronized_ms.or(check.synchronized_ms);
         // A leader proposes the bound before its other commands, so a later command shows that the bound is in the log.
         let has_later_command =
@@ -88,12 +88,12 @@ impl SyncState {
         })
     }
 
-    pub fn note_query(&mut self, leader: NodeId, now: Instant) {
+    pub(crate) fn note_query(&mut self, leader: NodeId, now: Instant) {
         self.last_query = Some((now, leader));
     }
 
     /// Returns the operation that makes the replicated state agree with a comparison, if one is needed.
-    pub fn record(&mut self, offset: Offset, recorded: &Recorded) -> Option<Operation> {
+    pub(crate) fn record(&mut self, offset: Offset, recorded: &Recorded) -> Option<Operation> {
         match offset {
             Offset::AtLeast(least_ms) => {
                 self.has_bound |= recorded.has_bound_for(least_ms);
@@ -122,13 +122,13 @@ impl SyncState {
 
 impl Recorded {
     /// Returns the amount by which the true offset may be below the recorded one.
-    pub fn doubt_ms(&self) -> i64 {
+    pub(crate) fn doubt_ms(&self) -> i64 {
         self.bound_ms.map_or(0, |ms| (self.ahead_ms - ms).max(0))
     }
 
     /// Returns the bound and the offset to propose after a full outage, when the log clock has resumed `ahead_of_local_ms`
     /// ahead of the local wall clock.
-    pub fn after_outage(
+    pub(crate) fn after_outage(
         &self,
         majority: &MajorityTime,
         ahead_of_local_ms: i64,

@@ -3,7 +3,7 @@
 //! etcd reads that flag only at a member's first start, so it is outdated in every cluster that has grown or replaced a member.
 //! A migration is a first start again.
 
-use conuredb::config::HttpAddr;
+use conure_base::config::HttpAddr;
 use serde::Deserialize;
 
 use crate::etcd::topology::{is_same_endpoint, parse_url, without_wildcard};

@@ -258,7 +258,7 @@ impl AccessBuilder {
     /// The most by which an addition is larger in the rules than as a change.
     const OVERHEAD_BYTES: usize = 8;
 
-    pub fn add(&mut self, change: &AccountChange) -> Result<(), AccessRefusal> {
+    pub(crate) fn add(&mut self, change: &AccountChange) -> Result<(), AccessRefusal> {
         let encoded = codec::encode(change).map_err(|_| AccessRefusal::TooLarge)?;
         let bytes = self.bytes + encoded.len() + Self::OVERHEAD_BYTES;
         let Access { users, roles, .. } = &self.access;

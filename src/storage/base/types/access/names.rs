@@ -1,15 +1,12 @@
 //! The names of users and roles. They take what the common name of a certificate can contain.
 
 /// The maximum length of a name. A common name has up to 64 characters of up to four bytes.
-#[doc(hidden)]
 pub const MAX_ACCOUNT_NAME_BYTES: usize = 256;
 
 /// The rule of [`is_account_name`], for error messages.
-#[doc(hidden)]
 pub const ACCOUNT_NAME_RULE: &str = "1 to 256 bytes of text without control characters or surrounding spaces, other than @node and @admin-token";
 
 /// Returns whether a user or a role may have this name. A valid name is safe to print on a terminal.
-#[doc(hidden)]
 pub fn is_account_name(name: &str) -> bool {
     // The replacement character stands for what could not be read, so such a name must match no user.
     let is_allowed =

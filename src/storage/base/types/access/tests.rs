@@ -62,15 +62,15 @@ fn tokens_end_by_expiry_eviction_or_password_change() {
     let mut access =
         access_with(&[set_user("ada", &[ADMIN]), token(1, 10), token(2, 0), token(3, 90)]);
     let epoch = access.epoch;
-    assert_eq!(access.user_of(&[1; 32], 9), Some("ada"));
-    assert_eq!(access.user_of(&[1; 32], 10), None);
-    assert_eq!(access.user_of(&[2; 32], u64::MAX), Some("ada"));
+    assert_eq!(user_of(&access, &[1; 32], 9), Some("ada"));
+    assert_eq!(user_of(&access, &[1; 32], 10), None);
+    assert_eq!(user_of(&access, &[2; 32], u64::MAX), Some("ada"));
     for hash in 4..=MAX_TOKENS_OF_USER as u8 + 10 {
         access.change(&token(hash, 90), 10).unwrap();
     }
     assert_eq!(access.tokens.len(), MAX_TOKENS_OF_USER);
-    assert_eq!(access.user_of(&[2; 32], 10), Some("ada"), "a non-expiring token is not evicted");
-    assert_eq!(access.user_of(&[3; 32], 10), None, "the oldest expiring token was evicted");
+    assert_eq!(user_of(&access, &[2; 32], 10), Some("ada"), "a non-expiring token is not evicted");
+    assert_eq!(user_of(&access, &[3; 32], 10), None, "the oldest expiring token was evicted");
     assert_eq!(access.epoch, epoch, "a login revokes no permission");
     let password = Some("hash".to_owned());
     let change = AccessChange::SetUser { name: "ada".to_owned(), roles: None, password };
@@ -259,4 +259,9 @@ proptest! {
             prop_assert!(keys.iter().any(|key| range.contains(key) && !is_allowed(key)));
         }
     }
+}
+
+/// Returns the owner of a token, if the token is valid at `now_ms`.
+fn user_of<'a>(access: &'a Access, hash: &TokenHash, now_ms: u64) -> Option<&'a str> {
+    access.tokens.get(hash).filter(|token| token.is_valid_at(now_ms)).map(|token| &*token.user)
 }

@@ -16,7 +16,6 @@ use super::{
 use crate::types::MAX_NODE_NAME_BYTES;
 
 /// The maximum number of non-expiring tokens per user. They do not count toward [`MAX_TOKENS_OF_USER`].
-#[doc(hidden)]
 pub const MAX_PERMANENT_TOKENS: usize = 1_024;
 
 /// The maximum number of signing keys per user. A node registers one every 12 hours and one after each restart.
@@ -30,7 +29,6 @@ const MAX_REVOCATIONS: usize = 4_096;
 const MAX_ENTRIES: usize = 262_144;
 
 /// The part of these that extended tokens may take. The rest remains for logins.
-#[doc(hidden)]
 pub const MAX_EXTENDED_TOKENS: usize = MAX_ENTRIES / 2;
 
 /// The time for which an extended token stays in the table after its expiry. A node that had no quorum may still extend it.
@@ -43,7 +41,6 @@ const EXTENDED_TAG: &[u8; 8] = b"\0sliding";
 
 /// The meaning of an entry, which is encoded in its table key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum TokenKind {
     /// The key is the SHA-256 of a token.
     Stored,
@@ -57,7 +54,6 @@ pub enum TokenKind {
 
 /// A later expiry for a signed token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(hidden)]
 #[non_exhaustive]
 pub struct TokenExtension {
     /// The table keys of the token's own entry, which may not exist yet, and of its signing key, which may be gone.
@@ -119,7 +115,6 @@ impl AccessChange {
 
 impl Access {
     /// Returns whether the user can have another stored token that expires.
-    #[doc(hidden)]
     pub fn has_token_quota(&self, user: &str, now_ms: u64) -> bool {
         let expiring = self.entries_of(user, TokenKind::Stored);
         expiring.filter(|(_, token)| now_ms < token.expires_at_ms).count() < MAX_TOKENS_OF_USER
@@ -186,7 +181,6 @@ impl Access {
     }
 
     /// Returns how much of [`MAX_EXTENDED_TOKENS`] is used.
-    #[doc(hidden)]
     pub fn extended_token_count(&self) -> usize {
         let entries =
             self.tokens.iter().filter(|(key, _)| TokenKind::from_key(key) == TokenKind::Extended);

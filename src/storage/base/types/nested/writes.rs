@@ -12,7 +12,8 @@ use super::TxnPart;
 
 impl TxnPart {
     /// Returns whether any path puts a key and writes it again. Deletes may overlap.
-    pub fn writes_twice(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn writes_twice(&self) -> bool {
         WriteSet::from_part(self, Rule::OncePerKey).is_none()
     }
 
@@ -20,7 +21,6 @@ impl TxnPart {
     ///
     /// As in etcd, a key that is put may also be deleted by a range without an end, or by an inner transaction that follows the one
     /// with the put. A put that keeps the key's value or lifetime must not follow its delete.
-    #[doc(hidden)]
     pub fn has_duplicate_key(&self) -> bool {
         WriteSet::from_part(self, Rule::Etcd).is_none()
     }
@@ -28,6 +28,7 @@ impl TxnPart {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Rule {
+    #[cfg(test)]
     OncePerKey,
     Etcd,
 }

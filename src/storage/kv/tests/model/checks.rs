@@ -14,7 +14,7 @@ use crate::storage::kv::{
 
 impl Model {
     /// Checks the current state and the extent of history.
-    pub fn check_current(&self, state: &KvSnapshot) {
+    pub(crate) fn check_current(&self, state: &KvSnapshot) {
         assert_eq!((state.revision(), state.oldest_revision()), (self.revision(), self.oldest));
         assert_eq!(
             collect_records(state.records(&KeyRange::default(), false, false)),
@@ -169,7 +169,7 @@ impl Model {
     }
 
     /// Checks that the store can still read the state that each part of a nested transaction saw, if its response needs it.
-    pub fn check_part_states(&self, state: &KvSnapshot) {
+    pub(crate) fn check_part_states(&self, state: &KvSnapshot) {
         for (change, expected) in &self.part_states {
             match state.records_before(&KeyRange::default(), *change, false, false) {
                 Ok(records) => {
@@ -234,7 +234,12 @@ impl Model {
     }
 }
 
-pub fn check_usage(state: &KvSnapshot, change: ChangeId, range: &KeyRange, expected: &State) {
+pub(crate) fn check_usage(
+    state: &KvSnapshot,
+    change: ChangeId,
+    range: &KeyRange,
+    expected: &State,
+) {
     let sizes = expected
         .iter()
         .filter(|(key, _)| range.contains(key))
@@ -242,17 +247,17 @@ pub fn check_usage(state: &KvSnapshot, change: ChangeId, range: &KeyRange, expec
     assert_usage(state, change, range, sizes);
 }
 
-pub fn collect_records(records: crate::storage::kv::Records) -> State {
+pub(crate) fn collect_records(records: crate::storage::kv::Records) -> State {
     let pairs = records.map(|pair| pair.unwrap());
     pairs.map(|(key, record)| (key.as_bytes().to_vec(), record)).collect()
 }
 
-pub fn contents(state: &KvSnapshot) -> Vec<Vec<(Bytes, Bytes)>> {
+pub(crate) fn contents(state: &KvSnapshot) -> Vec<Vec<(Bytes, Bytes)>> {
     TreeId::all().map(|tree| state.entries(tree).map(|entry| entry.unwrap()).collect()).collect()
 }
 
 /// Returns the contents without compression, and checks the recorded savings.
-pub fn plain_contents(state: &KvSnapshot) -> Vec<Vec<(Bytes, Bytes)>> {
+pub(crate) fn plain_contents(state: &KvSnapshot) -> Vec<Vec<(Bytes, Bytes)>> {
     let mut trees = Vec::from_iter(TreeId::all().map(|_| Vec::new()));
     let add = |tree: TreeId, key: &[u8], value| {
         trees[tree.index()].push((Bytes::copy_from_slice(key), value))

@@ -8,7 +8,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
-use conuredb::storage::disk::MemDisk;
+use conure_storage::storage::disk::MemDisk;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde::Serialize;

@@ -12,7 +12,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use conuredb::storage::disk::{Disk, MemDisk, PowerCut};
+use conure_storage::storage::disk::{Disk, MemDisk, PowerCut};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

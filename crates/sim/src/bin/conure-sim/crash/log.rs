@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use conuredb::storage::disk::{Disk, MemDisk};
-use conuredb::storage::log::{Log, LogEntry, LogOptions, LogWriter};
+use conure_storage::storage::disk::{Disk, MemDisk};
+use conure_storage::storage::log::{Log, LogEntry, LogOptions, LogWriter};
 use conuredb::types::LogId;
 use rand::RngExt;
 use rand::rngs::StdRng;

@@ -10,15 +10,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use conure_harness::incompressible;
-use conuredb::actors::storage::PinnedView;
-use conuredb::codec;
-use conuredb::storage::disk::{Disk, MemDisk};
-use conuredb::storage::inspect::survey::{Finding, survey};
-use conuredb::storage::kv::model::Model;
-use conuredb::storage::kv::{Entry, FILE, Kv, Payload, Recompression};
-use conuredb::storage::log::{Log, LogEntry, LogWriter};
-use conuredb::storage::store::Store;
-use conuredb::storage::store::compact::CompactProgress;
+use conure_node::actors::storage::PinnedView;
+use conure_storage::codec;
+use conure_storage::storage::disk::{Disk, MemDisk};
+use conure_storage::storage::inspect::survey::{Finding, survey};
+use conure_storage::storage::kv::model::Model;
+use conure_storage::storage::kv::{Entry, FILE, Kv, Payload, Recompression};
+use conure_storage::storage::log::{Log, LogEntry, LogWriter};
+use conure_storage::storage::store::Store;
+use conure_storage::storage::store::compact::CompactProgress;
 use conuredb::types::{
     Alarm, AlarmKind, Command, Compression, Condition, Key, KeyRange, LeaseId, Lifetime, LogId,
     NEWEST_LEVEL, NestedTxn, Operation, RangeCompare, RangeOperand, Relation, Retention, TxnPart,

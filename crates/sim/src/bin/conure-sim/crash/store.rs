@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use conuredb::knobs::{self, Knobs};
-use conuredb::storage::TreeId;
-use conuredb::storage::disk::{Disk, MemDisk};
-use conuredb::storage::store::compact::{CompactProgress, STEP_PAGES};
-use conuredb::storage::store::cursor::Bounds;
-use conuredb::storage::store::snapshot::Snapshot;
-use conuredb::storage::store::{Store, StoreOptions};
+use conure_storage::knobs::{self, Knobs};
+use conure_storage::storage::TreeId;
+use conure_storage::storage::disk::{Disk, MemDisk};
+use conure_storage::storage::store::compact::{CompactProgress, STEP_PAGES};
+use conure_storage::storage::store::cursor::Bounds;
+use conure_storage::storage::store::snapshot::Snapshot;
+use conure_storage::storage::store::{Store, StoreOptions};
 use rand::RngExt;
 use rand::rngs::StdRng;
 

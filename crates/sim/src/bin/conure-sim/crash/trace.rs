@@ -9,7 +9,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use conuredb::storage::disk::{Disk, DiskFile, MemDisk};
+use conure_storage::storage::disk::{Disk, DiskFile, MemDisk};
 
 /// The states that a crash may leave, as indexes into the workload's history: from `durable`, the last acknowledged
 /// state, to `newest`, the state being written.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use conuredb::storage::kv::model::Model;
+use conure_storage::storage::kv::model::Model;
 use conuredb::types::{Alarm, LeaseId, LogId, Revision};
 
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -1,0 +1,28 @@
+//! The memory of a node: its division into budgets (`plan`), and the counter that enforces a budget (`pool`).
+//!
+//! docs/design/memory.md describes what each budget covers.
+
+mod plan;
+mod pool;
+
+use bytes::Bytes;
+
+pub use self::plan::{ClientCosts, MAX_UNCOUNTED_BYTES};
+pub use self::plan::{Demand, MemoryPlan, Part};
+pub use self::pool::{Charge, Pool};
+
+/// Returns the same bytes, which keep `owner` alive until their last slice is dropped. A share of a budget thus follows its data.
+pub fn keeping(bytes: Bytes, owner: impl Send + 'static) -> Bytes {
+    struct Keeping<T> {
+        bytes: Bytes,
+        _owner: T,
+    }
+
+    impl<T> AsRef<[u8]> for Keeping<T> {
+        fn as_ref(&self) -> &[u8] {
+            &self.bytes
+        }
+    }
+
+    Bytes::from_owner(Keeping { bytes, _owner: owner })
+}
