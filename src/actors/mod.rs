@@ -3,14 +3,14 @@
 //! Read in this order:
 //! * [`messages`]: everything that crosses an actor boundary; `messages::internal` is internal to this layer;
 //! * [`node`]: wiring, startup and shutdown of the actors;
-//! * [`storage`], [`log`]: the writers of the store and the log; [`space`]: their handling of a full disk;
-//! * [`identity_store`]: the node's identity, and detection of a lost data directory;
+//! * [`storage`], `log`: the writers of the store and the log; [`space`]: their handling of a full disk;
+//! * `identity_store`: the node's identity, and detection of a lost data directory;
 //! * [`scrub`]: background verification of data on disk;
 //! * [`peer`]: connections between nodes;
 //! * [`raft`]: consensus, and the paths of reads and writes;
 //! * [`membership`]: cluster membership;
 //! * `health`: the verdict on the cluster;
-//! * [`watch`]: delivery of applied changes to watchers;
+//! * `watch`: delivery of applied changes to watchers;
 //! * [`replica`]: replication in an eventually consistent store;
 //! * [`http`]: the owner of the running HTTP server.
 //!

@@ -14,7 +14,7 @@
 //! A delete frees space only after a checkpoint, which releases tree pages and log segments. But a checkpoint first
 //! extends the store's file, by an amount called its *growth*. Puts are therefore accepted only while there is space
 //! for the growth in addition to the reserve. The log actor checks the free space every second, and after writing a
-//! fraction of a segment. When space is scarce ([`Space::is_scarce`]), checkpoints are taken early and the log is kept
+//! fraction of a segment. When space is scarce (`Space::is_scarce`), checkpoints are taken early and the log is kept
 //! short.
 //!
 //! If the log actor or the storage actor finds the disk full anyway, it calls `Space::note_full`, which releases the

@@ -74,7 +74,6 @@ pub(crate) fn find<T>(
 }
 
 /// Returns the leaf under `root` that `key` belongs in.
-#[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
 pub(crate) fn find_leaf(
     pages: &impl Pages,
     root: PageRef,

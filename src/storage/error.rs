@@ -4,7 +4,7 @@
 //!
 //! * [`StorageError::is_disk_full`]: free some space and retry.
 //! * [`StorageError::is_corrupt`]: refuse the operation, and restore the node from its peers.
-//! * [`StorageError::is_fatal`]: the state on disk is unknown; close the store and replay the log.
+//! * `StorageError::is_fatal`: the state on disk is unknown; close the store and replay the log.
 //!
 //! There is no "not found" variant: a missing key is a normal result.
 

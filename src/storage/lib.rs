@@ -7,6 +7,8 @@
 //! Applications use it through `conuredb`, and its other names may change in any release.
 
 #![warn(unreachable_pub)]
+// With that feature both engines are compiled, and the state machine uses little of the B-tree.
+#![cfg_attr(feature = "rocksdb", allow(dead_code, unreachable_pub))]
 
 use conure_types::api;
 

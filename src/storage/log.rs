@@ -294,7 +294,7 @@ impl Log {
         Ok(inner.last_lsn)
     }
 
-    /// Replaces the vote, at most [`MAX_VOTE_BYTES`] long.
+    /// Replaces the vote, at most `MAX_VOTE_BYTES` long.
     pub fn save_vote(&self, vote: Bytes) -> Result<Lsn, LogError> {
         check_len("a vote", vote.len(), MAX_VOTE_BYTES)?;
         let mut inner = self.shared.lock_for_staging()?;

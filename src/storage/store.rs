@@ -22,7 +22,6 @@
 pub mod checkpoint;
 mod checkpointing;
 pub mod compact;
-#[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
 mod costs;
 pub mod cursor;
 mod history_pages;
@@ -32,7 +31,6 @@ pub(crate) mod root;
 pub mod snapshot;
 mod tree_sizes;
 pub mod txn;
-#[cfg_attr(feature = "rocksdb", allow(dead_code))]
 pub(crate) mod warm_up;
 
 use std::sync::Arc;

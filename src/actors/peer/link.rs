@@ -1,7 +1,7 @@
 //! The client side of the peer protocol: one persistent connection that multiplexes many requests.
 //!
 //! A [`Link`] connects on first use and reconnects on demand. Its task owns the connection. Callers queue requests (up
-//! to [`QUEUE_REQUESTS`]) and wait for the response with the same request number. The error shows whether the peer may
+//! to `QUEUE_REQUESTS`) and wait for the response with the same request number. The error shows whether the peer may
 //! have received a request: after [`LinkError::Unreachable`] it was never sent, after [`LinkError::Lost`] it may have
 //! been. A caller that can try another peer may withdraw a request that has found no connection in time
 //! ([`LinkError::TakenBack`]).

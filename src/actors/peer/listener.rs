@@ -1,7 +1,7 @@
 //! The server side of the peer protocol: accepts connections, authenticates peers and serves their requests.
 //!
 //! The listener holds at most [`MAX_CONNECTIONS`] connections, and limits the duration and size of a handshake. Each
-//! connection may have [`MAX_IN_FLIGHT`] requests and a limited amount of payload in progress; at either limit
+//! connection may have `MAX_IN_FLIGHT` requests and a limited amount of payload in progress; at either limit
 //! it is no longer read, and TCP applies backpressure. A host whose connections are refused causes one log line
 //! per reason and [`REPEAT_AFTER`]. A connection that is idle for [`IDLE_TIMEOUT`]
 //! is considered dead, since callers close idle connections much earlier.

@@ -8,23 +8,23 @@
 //! * `replay`: the replay of the log at startup;
 //! * `purge`: the policy for purging old log entries; `log_needs`: the entries that members still need;
 //! * `context`: the state that the handlers and tasks share; `parts`: some of its fields;
-//! * [`mod@write`], [`batching`] and `tracker`: the write path;
-//! * [`mod@read`] and [`freshness`]: the read path;
+//! * [`mod@write`], `batching` and `tracker`: the write path;
+//! * [`mod@read`] and `freshness`: the read path;
 //! * `check_in` and `full_disks`: what followers and the leader tell each other periodically;
-//! * [`services`]: the entry points of reads and writes;
+//! * `services`: the entry points of reads and writes;
 //! * `applied_log`: applied entries that the backup reads from other members;
 //! * `pinned`: pinned states for reads and backups;
-//! * [`rpc`], [`serve`] and `follower`: the RPCs between peers, and their handlers;
-//! * [`replication`]: the links that carry those RPCs;
+//! * [`rpc`], `serve` and `follower`: the RPCs between peers, and their handlers;
+//! * `replication`: the links that carry those RPCs;
 //! * `relay`: requests about one node that another member passes on;
 //! * `report` and `survey`: each member's report on itself, and the quorum check;
 //! * `outlook`: whether a member could open new connections, and start again;
-//! * [`monitor`]: metrics and checkpoint scheduling;
-//! * [`timing`]: the log clock, expiry and history retention;
+//! * `monitor`: metrics and checkpoint scheduling;
+//! * `timing`: the log clock, expiry and history retention;
 //! * `leadership`: leadership transfer and failover;
 //! * [`members`]: bootstrap and membership changes;
 //! * [`observer`]: the simulator's hook;
-//! * [`actor`]: the actor that owns all of this, and the node's life cycle.
+//! * `actor`: the actor that owns all of this, and the node's life cycle.
 //!
 //! openraft runs on a runtime supplied by the outermost layer. In a real node that is the `consensus` thread.
 

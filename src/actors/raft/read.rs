@@ -1,8 +1,8 @@
 //! Linearizable reads using a read index (Raft dissertation, section 6.4).
 //!
 //! A read obtains the commit index as of its start from a leader that a quorum confirms. It then waits until this node
-//! has applied that index and reads the local state. One confirmation round serves many reads ([`rounds`]), and usually
-//! contacts only as many voters as necessary ([`quorum`]).
+//! has applied that index and reads the local state. One confirmation round serves many reads (`rounds`), and usually
+//! contacts only as many voters as necessary (`quorum`).
 //!
 //! A lease read skips the round while the leader's read lease is valid (`lease`). A follower that falls behind slows
 //! the leader down (`backpressure`).

@@ -146,7 +146,7 @@ impl Context {
         }
     }
 
-    /// Tests this node's disks, and describes the node. Takes at most [`PROBE_TIMEOUT`].
+    /// Tests this node's disks, and describes the node. Takes at most `PROBE_TIMEOUT`.
     pub async fn report(self: &Arc<Self>) -> Report {
         let store_probe = self.disks.probe_store(&self.space.disk);
         let (probe, store_disk_error, leadership) =

@@ -19,7 +19,6 @@ pub(crate) mod formats;
 pub(crate) mod revisions;
 mod rules;
 mod store_ids;
-#[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
 mod totals;
 
 pub(crate) use self::rules::Rules;

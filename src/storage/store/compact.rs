@@ -198,7 +198,6 @@ impl Store {
 
     /// Returns whether the free pages may merely be those that a burst of overwrites has left, and that the next would need again.
     /// It needs up to two more copies of the data: for the durable root, and for a checkpoint in flight.
-    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
     pub(crate) fn can_compaction_wait(&self) -> bool {
         let (trigger, live_pages) = (&self.compaction_trigger, self.freemap().live_pages());
         let has_shrunk = self.has_lost_entries() || live_pages < trigger.peak_live_pages / 4 * 3;
@@ -232,7 +231,6 @@ impl Store {
     }
 
     /// Makes the next step begin a new compaction, which first waits for the pages that commits have replaced so far.
-    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
     pub(crate) fn restart_compaction(&mut self) {
         self.compaction = None;
         self.compaction_trigger.first_wait = Some(Wait::Txn(self.root().txn));

@@ -134,7 +134,6 @@ impl<P: Pages> Range<P> {
     }
 
     /// Skips the subtrees that hold only tombstones from before `revision`. Other tombstones are still returned.
-    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
     pub(crate) fn skip_deleted_before(self, revision: Revision) -> Range<P> {
         Range { deleted_before: revision, ..self }
     }

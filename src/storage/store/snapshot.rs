@@ -93,7 +93,6 @@ pub struct Snapshot {
 
 impl Snapshot {
     /// Returns a snapshot of a root in a file that no store has open.
-    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the offline check does not support that engine
     pub(crate) fn of_file(pager: Arc<Pager>, root: Root) -> Snapshot {
         Snapshot { pager, root: Arc::new(root), uncached: Some(Arc::default()) }
     }
@@ -155,18 +154,15 @@ impl Snapshot {
     }
 
     /// Returns the totals of the live records in `range`, unless the tree lacks them.
-    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
     pub(crate) fn totals(&self, range: &KeyRange) -> Result<Option<Totals>, StorageError> {
         btree::totals::of_range(self, self.root.tree(RECORDS), range)
     }
 
-    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
     pub(crate) fn dictionaries(&self) -> &DictionaryCache {
         &self.pager.dictionaries
     }
 
     /// Returns the error for an entry whose contents are corrupt, with the position of its leaf, and records it.
-    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
     pub(crate) fn corrupt_entry(
         &self,
         tree: TreeId,

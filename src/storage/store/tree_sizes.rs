@@ -19,7 +19,6 @@ pub(super) struct TreeSizes {
 impl Store {
     /// Returns the size of a tree's pages. The first call reads all its nodes, and leaves out what is below an unreadable one.
     /// The tree must not pass overflow pages to or from another, as records and changes do.
-    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
     pub(crate) fn tree_bytes(&self, id: TreeId) -> u64 {
         let grown = self.tree_sizes.grown_pages[id.index()];
         let initial = self.tree_sizes.initial_pages[id.index()].get_or_init(|| {

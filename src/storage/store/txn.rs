@@ -101,7 +101,6 @@ impl<'a> WriteTxn<'a> {
 
     /// Starts the disk reads that writes to these keys will need, so that they overlap. A failed read is not reported
     /// here, but by the write that needs the page.
-    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
     pub(crate) fn read_ahead(&self, tree: TreeId, keys: &[&[u8]]) {
         // A single key has nothing to overlap with, and a store that is cached needs no reads.
         if let ([_, _, ..], Ok(tree)) = (keys, self.tree(tree))
@@ -160,7 +159,7 @@ impl<'a> WriteTxn<'a> {
     ///
     /// `decide` receives the current value and an empty vector, and returns whether to set the key. The new value is
     /// what `decide` appends to the vector, at most 255 bytes, followed by `body`. Returns the overflow page that
-    /// [`Present::keep_body`] kept.
+    /// `Present::keep_body` kept.
     pub fn replace(
         &mut self,
         tree: TreeId,
@@ -178,7 +177,6 @@ impl<'a> WriteTxn<'a> {
     /// Offers consecutive entries of `range` to `decide`, which may give each a new value of at most 255 bytes by appending it to
     /// the vector. The start of the range must be an existing key. The run ends after a few leaves. Returns the overflow pages that
     /// [`Present::keep_body`] kept, in order.
-    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
     pub(crate) fn replace_run(
         &mut self,
         tree: TreeId,
@@ -189,7 +187,6 @@ impl<'a> WriteTxn<'a> {
     }
 
     /// Stores the first few `entries`, whose keys must ascend, if that is faster than puts. Returns their number, which may be 0.
-    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
     pub(crate) fn try_append<'v, K: AsRef<[u8]>>(
         &mut self,
         tree: TreeId,
@@ -199,7 +196,6 @@ impl<'a> WriteTxn<'a> {
     }
 
     /// Returns the totals of the live records in `range`, unless they are missing or pending.
-    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the state machine then uses the other engine
     pub(crate) fn totals(&self, range: &KeyRange) -> Result<Option<Totals>, StorageError> {
         totals::of_range(&self.store.draft, self.tree(RECORDS)?, range)
     }

@@ -1,13 +1,13 @@
 //! Raft membership.
 //!
-//! * [`admin`]: membership changes, for the membership actor;
-//! * [`level`]: protocol level upgrades;
+//! * `admin`: membership changes, for the membership actor;
+//! * `level`: protocol level upgrades;
 //! * [`bootstrap`]: bootstrap of a single-node cluster;
 //! * [`directory`]: whether the files of a node allow it to start;
-//! * [`etcd`]: publication of a member's etcd client URL;
-//! * [`callers`]: authorization of peer requests;
-//! * [`not_ready`]: reasons outside Raft for which a node does not serve;
-//! * [`removal`]: nodes that must stop participating;
+//! * `etcd`: publication of a member's etcd client URL;
+//! * `callers`: authorization of peer requests;
+//! * `not_ready`: reasons outside Raft for which a node does not serve;
+//! * `removal`: nodes that must stop participating;
 //! * [`recover`]: recovery from one survivor after a permanent loss of quorum;
 //! * `invitation`: when a node may discard its data to join;
 //! * `probe`: the query of a node that may belong to any cluster;

@@ -60,7 +60,7 @@ impl Renewal {
 /// A limit that a command would have exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 pub enum LeaseLimit {
-    /// [`MAX_LEASES`].
+    /// `MAX_LEASES`.
     #[display("the maximum number of leases is reached; revoke some, or wait for them to expire")]
     Leases,
     /// [`MAX_LEASE_KEYS`], of this lease.

@@ -59,7 +59,6 @@ impl KvSnapshot {
 
     /// Returns the key of each corrupt dictionary with the number of values, in the records and in history, that need it. Values
     /// beyond a corrupt page are not counted.
-    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the offline check does not support that engine
     pub(crate) fn values_of_corrupt_dictionaries(&self) -> Vec<(Vec<u8>, u64)> {
         let mut counts =
             BTreeMap::from_iter(self.corrupt_dictionaries().into_iter().map(|id| (id, 0)));
@@ -83,7 +82,6 @@ impl KvSnapshot {
     }
 
     /// Decodes every compressed value, and calls `report` for each entry that fails.
-    #[cfg_attr(feature = "rocksdb", allow(dead_code))] // the offline check does not support that engine
     pub(crate) fn check_values(
         &self,
         on_read: &dyn Fn(u64),
