@@ -4,6 +4,7 @@
 //! ```text
 //! archives.rs  finds and unpacks the files of released versions
 //! stored.rs    files of released versions (tests/compatibility/released), opened by the current programs
+//! tails.rs     an old cluster whose members have different uncommitted entries
 //! rolling.rs   three Raft nodes of a released version, replaced one by one under writes
 //! kvs.rs       the same for the nodes of an eventually consistent (KVS) store
 //! embedding.rs the example of release 0.8 that embeds a node, compiled against the current library
@@ -22,3 +23,4 @@ mod rolling;
 #[cfg(not(feature = "rocksdb"))]
 mod single_child;
 mod stored;
+mod tails;
