@@ -12,6 +12,7 @@ mod withdrawal;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use self::forward::forward;
@@ -22,7 +23,7 @@ use super::tracker::ProposalTag;
 use crate::actors::admission::Path;
 use crate::actors::messages::{Destination, Origin, RequestError, Write, request_id_for_log};
 use crate::metrics::InFlight;
-use crate::types::{Command, Operation, Outcome};
+use crate::types::{Command, OLDEST_LIVE_LEVEL, Operation, Outcome};
 
 const NO_LEADER: &str = "an election is in progress, or no quorum is reachable";
 
@@ -155,6 +156,22 @@ impl Context {
         let write = Write::internal(operation, timeout, false);
         propose(self, raft, &write, None, Instant::now() + timeout).await
     }
+
+    /// Proposes operations of this leader in their order, ahead of every write that has had to wait for it. If the store's level is
+    /// outdated, its rise precedes them in the log.
+    pub(super) async fn submit_first(
+        &self,
+        raft: &RaftHandle,
+        operations: impl Iterator<Item = Operation>,
+        timeout: Duration,
+    ) {
+        let raise = self.outdated_level().map(|_| Operation::Raise { level: OLDEST_LIVE_LEVEL });
+        let deadline = Instant::now() + timeout;
+        join_all(raise.into_iter().chain(operations).map(async |operation| {
+            append(self, raft, &Write::internal(operation, timeout, false), None, deadline).await
+        }))
+        .await;
+    }
 }
 
 /// Proposes a write on this node, which believes that it is the leader.
@@ -170,6 +187,17 @@ async fn propose(
     {
         return Attempt::NotTaken { reason };
     }
+    append(context, raft, write, tag, deadline).await
+}
+
+/// Appends a write to this leader's log, whatever the store's level is, and waits for the outcome.
+async fn append(
+    context: &Context,
+    raft: &RaftHandle,
+    write: &Write,
+    tag: Option<ProposalTag>,
+    deadline: Instant,
+) -> Attempt {
     context.write_queue.set_destination(Destination::OwnLog);
     let has_alarm = context.etcd.borrow().has_no_space();
     if let Some(refusal) = context.space.refuses(&write.operation, has_alarm) {

@@ -17,7 +17,7 @@ mod decision;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
@@ -204,8 +204,9 @@ impl ClockSync<'_> {
         self.context.log_clock.begin(now_ms.saturating_add_signed(-lag_ms));
         let ahead_of_local_ms = self.context.log_clock.now_ms() as i64 - now_ms as i64;
         // Both proposals go ahead of the clients' writes.
-        let [bound, offset] = recorded.after_outage(&majority, ahead_of_local_ms);
-        join(self.propose_once(bound), self.propose_once(offset)).await;
+        let proposals = recorded.after_outage(&majority, ahead_of_local_ms).into_iter().flatten();
+        let timeout = self.context.timing.election_timeout_max;
+        self.context.submit_first(self.raft, proposals, timeout).await;
     }
 
     fn recorded(&self, state: &KvSnapshot) -> Recorded {
